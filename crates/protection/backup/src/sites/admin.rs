@@ -184,20 +184,16 @@ impl SiteAdmin {
     /// Returns the bootstrap and key objects of a site and their mirrors, by name.
     pub async fn key_objects(&self, id: SiteId) -> Result<Vec<(String, Bytes)>, Failure> {
         let site = self.open(&self.record(id).await?).await?;
-        let reading = async {
-            let mut objects = Vec::new();
-            for prefix in [BOOTSTRAP_NAME, KEYS_PREFIX].map(repo::mirror::names).as_flattened() {
-                let listed = site.list(prefix, None, site::LIST_LIMIT_MAX).await?;
-                for object in listed.into_iter().filter(|object| (1..=KEY_OBJECT_LENGTH_MAX).contains(&object.size)) {
-                    match site.get(&object.name).await {
-                        Err(SiteError::BadName { .. } | SiteError::NotFound { .. }) => {}
-                        read => objects.push((object.name, read?)),
-                    }
-                }
-            }
-            Ok(objects)
-        };
-        self.in_time(reading).await
+        let objects = self.in_time(read_key_objects(&site)).await?;
+        let is_mirrored = |bytes: &Bytes| objects.iter().filter(|(_, other)| other == bytes).count() > 1;
+        if objects.iter().any(|(name, _)| name.starts_with(KEYS_PREFIX))
+            && objects.iter().all(|(_, bytes)| is_mirrored(bytes))
+        {
+            return Ok(objects);
+        }
+        // The caller works on a copy, and so cannot read again (docs/protocols/protection-repository.md#second-reads).
+        site.reconnect();
+        self.in_time(read_key_objects(&site)).await
     }
 
     pub(super) const fn context(&self) -> &BackupContext {
@@ -322,4 +318,18 @@ async fn expect_repository(site: &Site, record: &types::Site) -> Result<(), Site
     };
     let types::Site { url, repository, .. } = record;
     Err(SiteError::Config(format!("{url} does not hold repository {repository}: it has {found} {BOOTSTRAP_NAME}")))
+}
+
+async fn read_key_objects(site: &Site) -> Result<Vec<(String, Bytes)>, SiteError> {
+    let mut objects = Vec::new();
+    for prefix in [BOOTSTRAP_NAME, KEYS_PREFIX].map(repo::mirror::names).as_flattened() {
+        let listed = site.list(prefix, None, site::LIST_LIMIT_MAX).await?;
+        for object in listed.into_iter().filter(|object| (1..=KEY_OBJECT_LENGTH_MAX).contains(&object.size)) {
+            match site.get(&object.name).await {
+                Err(SiteError::BadName { .. } | SiteError::NotFound { .. }) => {}
+                read => objects.push((object.name, read?)),
+            }
+        }
+    }
+    Ok(objects)
 }

@@ -17,6 +17,8 @@ use crate::fixture::{Fixture, SET, check};
 enum WrongAnswer {
     Missing,
     Zeros,
+    /// Zeros, after which the store closes the connection.
+    ZerosAndClose,
 }
 
 /// A store that answers each ranged read of an upload object, or of the primary copy of a run, wrongly until it is repeated
@@ -40,6 +42,10 @@ impl Backend for WrongOnce {
         Box::pin(std::future::ready(match self.answer {
             WrongAnswer::Missing => Err(SiteError::NotFound { site: "memory".to_owned(), name: name.to_owned() }),
             WrongAnswer::Zeros => Ok(range.map(|_| 0).collect()),
+            WrongAnswer::ZerosAndClose => {
+                self.reconnect();
+                Ok(range.map(|_| 0).collect())
+            }
         }))
     }
 
@@ -112,4 +118,20 @@ async fn check_reads_an_object_again_before_it_reports_damage() {
         let report = repo::check_without_key(open(&fixture, answer).await.site()).await.unwrap();
         assert!(report.findings.is_empty(), "{answer:?}, without a key: {:?}", report.findings);
     }
+}
+
+#[tokio::test]
+async fn key_of_a_copied_slot_is_not_taken_from_one_answer() {
+    let fixture = fixture().await;
+    let repository = open(&fixture, WrongAnswer::ZerosAndClose).await;
+    let row = repository.at(SET, Epoch(1)).unwrap().extents().await.unwrap().next().await.unwrap().unwrap();
+    let mut address = repo::Inventory::of(&repository).address(row.extent.unwrap().location).await.unwrap().unwrap();
+    // Turns it into the address of a slot that a prune has copied from an object with another salt.
+    let object = &mut address.object;
+    object.number.0 |= 1 << 23;
+    object.writer.sequence += 1000;
+    let slot = types::encoding::encode(&(2_u8, 0_u64, object.writer, [9_u8; 16], &object.wrapped_key));
+    (address.location.slot_offset, address.location.slot_length) = (0, slot.len().try_into().unwrap());
+    repository.site().put_new(&format!("objects/{}", object.writer), slot.into()).await.unwrap();
+    assert_eq!(address.slot_key(repository.site()).await.unwrap().salt, [9; 16]);
 }

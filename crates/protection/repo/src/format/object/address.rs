@@ -45,14 +45,21 @@ impl BlockAddress {
         Ok(SealedSlot { key: self.key_in(&bytes), address: self.clone(), bytes })
     }
 
-    /// Returns what [`SealedSlot::key`] would be. That costs one small request if a prune wrote the object, and else none.
+    /// Returns what [`SealedSlot::key`] would be. That costs two small requests if a prune wrote the object, and else none.
     pub async fn slot_key(&self, site: &Site) -> Result<SlotKey, RepoError> {
         if !self.object.number.is_repacked() {
             return Ok(SlotKey::of(&self.object));
         }
         let Range { start, end } = self.location.slot_range();
         let end = end.min(start.saturating_add(CopiedSlot::KEY_LENGTH_MAX));
-        Ok(self.key_in(&confirming_damage(site, || self.fetch(site, start..end)).await?))
+        let read = || Box::pin(confirming_damage(site, move || self.fetch(site, start..end)));
+        // Nothing authenticates these bytes, so two answers must agree, or else a third decides.
+        let (first, second) = futures::try_join!(read(), read())?;
+        if first == second {
+            return Ok(self.key_in(&first));
+        }
+        site.reconnect();
+        Ok(self.key_in(&read().await?))
     }
 
     fn key_in(&self, start: &[u8]) -> SlotKey {
