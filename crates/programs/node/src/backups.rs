@@ -16,7 +16,7 @@ use control::secrets::SharedSecret;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use runtime::{Clock, Files};
-use site::{Operation, Site, SiteError};
+use site::{Operation, Site, SiteError, Veto};
 use types::{BlockLocation, BlockPart, BlockRange, ErrorKind, Extent, NodeId};
 use wire::{Connection, ErrorCode, Failure, peer, v1};
 
@@ -95,19 +95,19 @@ impl Peers for BackupHost {
 }
 
 impl Sites for BackupHost {
-    /// Opens no site while the metadata is reverted. The right metadata would take a commit made now for another cluster's.
+    /// The site is unusable while the metadata is reverted. The right metadata would take a commit made now for another
+    /// cluster's.
     fn open(&self, record: &types::Site) -> Result<Site, SiteError> {
+        let state = self.state.clone();
         let cause = control::hold::Cause::MetadataReverted;
-        let (kind, reason) = match self.state.peek(|view| cause.is_held(&view)) {
-            Ok(false) => return self.secrets.open(record),
-            Ok(true) => {
-                let reason = format!("no site is used during the hold {}: see `holdfast cluster holds`", cause.id());
-                (ErrorKind::Conflict, reason)
-            }
-            Err(error) => (ErrorKind::Unavailable, error.to_string()),
-        };
-        let (site, name) = (record.url.clone(), "objects".to_owned());
-        Err(SiteError::Request { site, name, operation: Operation::List, kind, reason })
+        Ok(self.secrets.open(record)?.guarded(move |operation| match state.peek(|view| cause.is_held(&view)) {
+            _ if operation == Operation::GetLock => None,
+            Ok(is_held) => is_held.then(|| Veto {
+                kind: ErrorKind::Conflict,
+                reason: format!("no site is used during the hold {}: see `holdfast cluster holds`", cause.id()),
+            }),
+            Err(error) => Some(Veto { kind: ErrorKind::Unavailable, reason: error.to_string() }),
+        }))
     }
 }
 

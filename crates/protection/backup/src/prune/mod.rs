@@ -19,6 +19,7 @@ use repo::{
     Amount, CommitKind, Manifest, NewCommit, ObjectNumber, PruneOptions, PruneReport, SoftDelete, SweepOptions,
     SweepReport,
 };
+use site::Operation;
 use types::{Epoch, PolicyId, PolicySpec, PolicyTarget, Site, SiteId, Timestamp};
 
 pub use self::job::Prune;
@@ -111,6 +112,7 @@ impl Maintainer {
         progress: &Progress,
     ) -> Result<Pruned, MaintenanceError> {
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
+        let session = session.stopping_at_hold(&[Operation::Put, Operation::Delete]);
         let lock = session.lock().await?;
         let mut deleted = Amount::default();
         let mut result = Box::pin(self.rewrite(&lock, PruneOptions::default(), purpose, progress)).await;
@@ -180,7 +182,7 @@ impl Maintainer {
     /// # Errors
     /// There is no such backup, it may not be deleted, or as for [`Maintainer::prune`].
     pub async fn edit(&self, site: SiteId, backup: Epoch, edit: Edit) -> Result<(), MaintenanceError> {
-        let session = Box::pin(ClaimedSite::open(self, site)).await?;
+        let session = Box::pin(ClaimedSite::open(self, site)).await?.stopping_at_hold(&[Operation::Delete]);
         if edit == Edit::Delete {
             Box::pin(self.check_minimum_retention(&session, backup)).await?;
         }

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use control::hold::Hold;
 use control::{By, StateError};
 use namespace::{StoreError, View};
 use policy::schedule::utc;
@@ -30,7 +31,9 @@ const REMOVALS_MAX: usize = 1000;
 pub(crate) fn apply_soft_delete(manifest: &mut Manifest, view: &View, site: SiteId) -> Result<Timestamp, StateError> {
     let now = view.state_time();
     manifest.soft_delete.set_period(view.site(site)?.settings.soft_delete(), now);
-    manifest.purge(|deletion| is_over(deletion, view));
+    if Hold::widest(view)?.is_none() {
+        manifest.purge(|deletion| is_over(deletion, view));
+    }
     let pending = SiteHistory::of(view, site)?.pending_holds;
     manifest.backups.iter_mut().for_each(|backup| backup.held |= pending.contains(&backup.epoch));
     Ok(now)

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use control::hold::{Cause, Finding};
 use types::{Change, Content, Job, JobPhase, Lin, Policy};
 
 use crate::cluster::Cluster;
@@ -255,5 +256,51 @@ async fn automatic_prune_waits_for_a_failed_backup_to_be_resumed() {
         runtime::Clock::real().sleep(Duration::from_millis(20)).await;
     }
     assert_restores(&cluster, &resumed, &tree).await;
+    cluster.stop().await;
+}
+
+/// Makes two backups of a policy that then keeps one, and stops the uploads under `prefix`.
+async fn about_to_expire(prefix: &'static str) -> (Cluster, Policy, Arc<Gate>) {
+    let mut cluster = Cluster::new().await;
+    let policy = cluster.policy("nightly", &[(cluster.mkdir(Lin::ROOT, "data"), "/data")]);
+    cluster.start_all(small());
+    for _ in 0..2 {
+        cluster.back_up(&policy).await;
+    }
+    cluster.update_policy(&policy, |spec| spec.retention.last = 1);
+    let gate = Arc::new(Gate::closed(prefix));
+    cluster.decorate_site(|inner| gate.wrap(inner));
+    (cluster, policy, gate)
+}
+
+/// Sets a hold while an upload waits at the gate.
+async fn hold_at(gate: &Gate, cluster: &Cluster) {
+    while gate.rejected() == 0 {
+        runtime::Clock::real().sleep(Duration::from_millis(5)).await;
+    }
+    let view = cluster.view();
+    let finding = Finding { cause: Cause::UnknownBlocks, places: Vec::new() };
+    cluster.apply(finding.hold(&view, view.revision()).unwrap().into());
+    gate.open();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_hold_stops_a_running_prune() {
+    let (cluster, _, gate) = Box::pin(about_to_expire("tables/")).await;
+    let maintainer = cluster.maintainer(cluster.nodes[0]);
+    let prune = Box::pin(maintainer.prune(cluster.site_record.id, Duration::ZERO));
+    let (pruned, ()) = futures::join!(prune, hold_at(&gate, &cluster));
+    assert_eq!(cluster.repository().await.backups().len(), 2);
+    assert!(pruned.unwrap_err().to_string().contains("holdfast cluster holds"));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_hold_keeps_a_running_backup_from_expiring_others() {
+    let (cluster, policy, gate) = Box::pin(about_to_expire("manifests/")).await;
+    let job = cluster.start_job(&policy, cluster.nodes[0]);
+    hold_at(&gate, &cluster).await;
+    cluster.succeed(&job).await;
+    assert_eq!(cluster.repository().await.backups().len(), 3);
     cluster.stop().await;
 }

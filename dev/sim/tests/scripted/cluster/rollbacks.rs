@@ -248,7 +248,7 @@ fn older_data_directory_writes_no_backup() {
         copy(&cluster, "old-data", "n1/data");
         start(&mut cluster, &[1]);
         eventually("the alert", || is_reported_as_reverted(&cli));
-        cli.fails("backup run p", "metadata_reverted");
+        assert!(!cli.fails("backup run p", "metadata_reverted").stderr.contains("check the mount"));
         put(&cli, "meanwhile");
 
         stop(&mut cluster, &[1]);

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use control::StateError;
+use control::hold::Hold;
 use repo::{
     BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Commit, CommitKind, NewCommit, RepoError, RootRecord,
     RunOptions,
@@ -103,8 +104,8 @@ impl Coordinator {
 
     /// Builds the commit on the site's head and prepares it in Raft.
     ///
-    /// Waits while another job's commit is pending, and rebuilds if the head moves. If the commit is already prepared,
-    /// because a response was lost, returns the job unchanged.
+    /// Waits while another job's commit is pending, and rebuilds if the head moves or a hold begins. If the commit is
+    /// already prepared, because a response was lost, returns the job unchanged.
     pub(super) async fn prepare_commit(&self, job: &Job, coalesced: Coalesced) -> Result<Job, CoordinatorError> {
         loop {
             let record = self.site_record().await?;
@@ -117,6 +118,7 @@ impl Coordinator {
                 continue;
             }
             let parent = record.state.head;
+            let was_held = self.is_held().await?;
             let (owner, head, ticket) = futures::join!(
                 Box::pin(repo::check_owner(&self.site, self.record.repository, self.record.generation)),
                 Box::pin(self.check_head(job, &self.site)),
@@ -125,6 +127,9 @@ impl Coordinator {
             let ticket = owner.map_err(Into::into).and(head).and(ticket)?;
             // Everything that the commit references must have gone to the same repository as the commit will.
             self.check_site().await?;
+            if !was_held && self.is_held().await? {
+                continue;
+            }
             let parent = parent.map(|parent| parent.number);
             let operation = JobOperation::PrepareCommit { job: job.id, fence: job.fence, parent, ticket };
             match self.propose(job, operation).await {
@@ -246,6 +251,10 @@ impl Coordinator {
         let view = self.context.state.latest().await?;
         let id = self.record.id;
         runtime::blocking(move || Ok(view.site(id)?)).await
+    }
+
+    async fn is_held(&self) -> Result<bool, StateError> {
+        Ok(self.context.state.read(|view| Hold::widest(&view)).await?.is_some())
     }
 
     async fn head_moved(&self, parent: Option<u64>) -> Result<bool, CoordinatorError> {

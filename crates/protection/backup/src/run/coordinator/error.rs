@@ -1,6 +1,7 @@
 //! Coordinator errors.
 
 use control::StateError;
+use control::hold::Cause;
 use namespace::{Failure, StoreError};
 use repo::RepoError;
 use site::SiteError;
@@ -102,6 +103,8 @@ impl CoordinatorError {
         // Other nodes report only the text of their problem.
         let advice = if problems.iter().all(|problem| problem.reason.contains(" is full: ")) {
             "make room"
+        } else if problems.iter().any(|problem| problem.reason.contains(Cause::MetadataReverted.id())) {
+            "end that hold"
         } else if site.url.starts_with("file:") {
             "check the mount there"
         } else {

@@ -4,14 +4,18 @@
 //! Raft, uploaded, then confirmed.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use control::hold::Hold;
 use control::{State, StateError};
 use namespace::View;
 use repo::{CoalesceContext, CommitKind, Head, NewCommit, Repository, Writer, WriterKeys};
-use site::Site;
-use types::{Epoch, Fence, Job, JobOperation, Maintenance, MaintenanceStep, Outcome, PolicyTarget, SiteId, SiteState};
+use site::{Operation, Site, Veto};
+use types::{
+    Epoch, ErrorKind, Fence, Job, JobOperation, Maintenance, MaintenanceStep, Outcome, PolicyTarget, SiteId, SiteState,
+};
 
 use super::{Maintainer, MaintenanceError};
 use crate::BackupContext;
@@ -123,6 +127,20 @@ impl ClaimedSite {
         };
         let OpenRepository { site, keys, .. } = context.repositories(options).open(&record).await?;
         Ok(Self { claim, record, site, keys, dir: context.dir.join(format!("site-{id}.prune")) })
+    }
+
+    /// Makes these requests fail from the moment at which the cluster has a hold (docs/protocols/storage-deletion.md#holds).
+    pub fn stopping_at_hold(self, operations: &'static [Operation]) -> Self {
+        let state = Arc::clone(&self.maintainer().context.state);
+        let veto = move || match state.peek(|view| Hold::widest(&view)) {
+            Ok(hold) => hold.map(|hold| Veto {
+                kind: ErrorKind::Conflict,
+                reason: format!("the hold {} pauses prunes: see `holdfast cluster holds`", hold.cause.id()),
+            }),
+            Err(error) => Some(Veto { kind: ErrorKind::Unavailable, reason: error.to_string() }),
+        };
+        let site = self.site.guarded(move |operation| if operations.contains(&operation) { veto() } else { None });
+        Self { site, ..self }
     }
 
     const fn maintainer(&self) -> &Maintainer {

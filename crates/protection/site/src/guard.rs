@@ -1,0 +1,132 @@
+//! A backend decorator that keeps requests from changing a site.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use types::ErrorKind;
+
+use crate::probe::PROBE_PREFIX;
+use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Reply, Site, SiteError};
+
+/// Why a request is not sent.
+#[derive(Debug)]
+pub struct Veto {
+    /// The category of the resulting error.
+    pub kind: ErrorKind,
+    /// The cause, and what to do.
+    pub reason: String,
+}
+
+impl Site {
+    /// Returns the same site, on which every put and delete fails without a request.
+    pub fn read_only(&self) -> Self {
+        self.guarded(|operation| {
+            let reason = "the site is read-only, because this cluster has not adopted its repository";
+            matches!(operation, Operation::Put | Operation::Delete | Operation::GetLock | Operation::SetLock)
+                .then(|| Veto { kind: ErrorKind::Conflict, reason: reason.to_owned() })
+        })
+    }
+
+    /// Returns the same site, which asks `veto` before each request. A veto of [`Operation::GetLock`] hides Object Lock.
+    pub fn guarded(&self, veto: impl Fn(Operation) -> Option<Veto> + Send + Sync + 'static) -> Self {
+        Self::over(self.url(), Arc::new(Guard { veto: Box::new(veto), ..Guard::of(self) }))
+    }
+
+    /// Returns the same site, on which each put first asks whether the name exists. That stands in for conditional writes,
+    /// except between concurrent writers.
+    pub fn with_checked_puts(&self) -> Self {
+        Self::over(self.url(), Arc::new(Guard { checks_puts: true, ..Guard::of(self) }))
+    }
+}
+
+#[derive(derive_more::Debug)]
+#[debug("Guard({inner:?})")]
+struct Guard {
+    site: String,
+    inner: Arc<dyn Backend>,
+    veto: Box<dyn Fn(Operation) -> Option<Veto> + Send + Sync>,
+    checks_puts: bool,
+}
+
+impl Guard {
+    fn of(site: &Site) -> Self {
+        Self { site: site.url().to_owned(), inner: site.backend(), veto: Box::new(|_| None), checks_puts: false }
+    }
+
+    fn send<'a, T: 'a>(
+        &self,
+        operation: Operation,
+        name: &str,
+        request: impl FnOnce() -> Reply<'a, T>,
+    ) -> Reply<'a, T> {
+        let Some(Veto { kind, reason }) = (self.veto)(operation) else { return request() };
+        let error = SiteError::Request { site: self.site.clone(), name: name.to_owned(), operation, kind, reason };
+        Box::pin(async move { Err(error) })
+    }
+
+    async fn put(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
+        // A probe must see what the store itself does.
+        if self.checks_puts && !name.starts_with(PROBE_PREFIX) {
+            match self.inner.size(name).await {
+                Err(SiteError::NotFound { .. }) => {}
+                found => return found.map(|_| Put::AlreadyExists),
+            }
+        }
+        self.inner.put_new(name, bytes).await
+    }
+}
+
+impl Backend for Guard {
+    fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
+        self.send(Operation::Put, name, || Box::pin(self.put(name, bytes)))
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {
+        self.send(Operation::Get, name, || self.inner.get(name))
+    }
+
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
+        self.send(Operation::GetRange, name, || self.inner.get_range(name, range))
+    }
+
+    fn size<'a>(&'a self, name: &'a str) -> Reply<'a, u64> {
+        self.send(Operation::Size, name, || self.inner.size(name))
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
+        self.send(Operation::List, prefix, || self.inner.list(prefix, after, limit))
+    }
+
+    fn page_max(&self) -> usize {
+        self.inner.page_max()
+    }
+
+    fn reconnect(&self) {
+        self.inner.reconnect();
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
+        self.send(Operation::Delete, name, || self.inner.delete(name))
+    }
+
+    fn overwrite<'a>(&'a self, name: &'a str, bytes: &'static [u8]) -> Reply<'a, ()> {
+        self.send(Operation::Put, name, || self.inner.overwrite(name, bytes))
+    }
+
+    fn default_lock(&self) -> Reply<'_, Option<DefaultLock>> {
+        if (self.veto)(Operation::GetLock).is_some() { Box::pin(async { Ok(None) }) } else { self.inner.default_lock() }
+    }
+
+    fn lock_of<'a>(&'a self, name: &'a str) -> Reply<'a, Option<Lock>> {
+        if (self.veto)(Operation::GetLock).is_some() { Box::pin(async { Ok(None) }) } else { self.inner.lock_of(name) }
+    }
+
+    fn set_lock<'a>(&'a self, name: &'a str, lock: Lock) -> Reply<'a, ()> {
+        self.send(Operation::SetLock, name, || self.inner.set_lock(name, lock))
+    }
+
+    fn detects_stalls(&self) -> bool {
+        self.inner.detects_stalls()
+    }
+}
