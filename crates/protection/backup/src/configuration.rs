@@ -19,6 +19,7 @@ use types::{
 };
 
 use crate::BackupContext;
+use crate::sites::revert::ProbedStore;
 use crate::sites::{DivergentBackups, GrantedKey, SavedCommit, SiteHistory, SiteSpace, TieringKey, Verification};
 use crate::withdrawals::SavedWithdrawals;
 
@@ -68,6 +69,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (NotificationSecret::KIND, Recovery::Copied),
     (Verification::KIND, Recovery::Copied),
     (DivergentBackups::KIND, Recovery::Copied),
+    (ProbedStore::KIND, Recovery::Copied),
     ("former minimum retention", Recovery::Copied),
     ("tiering pin", Recovery::Copied),
     (BILLING_SETTINGS, Recovery::Copied),

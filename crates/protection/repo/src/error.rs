@@ -77,12 +77,20 @@ pub enum RepoError {
     },
     /// Another cluster has adopted the repository (docs/protocols/protection-repository.md#repository-owner).
     #[error(
-        "this cluster is fenced: cluster {cluster} has adopted the repository at {site} (generation {generation}); \
-         if that is a promoted standby, run `holdfast cluster follow` here; otherwise retire this cluster, take the \
-         repository back with `holdfast site adopt SITE --kit FILE`, or move the policies to a new site with \
-         `holdfast policy update --site`"
+        "this cluster is fenced: {} has adopted the repository at {site} (generation {generation}); {}",
+        if *is_same_cluster { "a later copy of it".to_owned() } else { format!("cluster {cluster}") },
+        if *is_same_cluster {
+            "if that copy still runs, retire this one; if this one was reverted to an earlier image, start the newest \
+             image, or continue with `holdfast site adopt SITE --kit FILE`, which keeps the newer backups"
+        } else {
+            "if that is a promoted standby, run `holdfast cluster follow` here; otherwise retire this cluster, take the \
+             repository back with `holdfast site adopt SITE --kit FILE`, or move the policies to a new site with \
+             `holdfast policy update --site`"
+        }
     )]
     Fenced {
+        /// Whether the new owner has this cluster's ID.
+        is_same_cluster: bool,
         /// The site URL.
         site: String,
         /// The new owner.

@@ -12,7 +12,7 @@ use backup::Configuration;
 use repo::{
     BackupInfo, Chain, Interval, JournalEntry, Journals, Listed, RebuildOptions, RepoError, Repository, RunReference,
 };
-use types::{Epoch, Policy, SiteId};
+use types::{Epoch, Lin, Policy, SiteId};
 
 use crate::ImportContext;
 use crate::job::{Job, PathFailure, Source};
@@ -128,7 +128,9 @@ impl Extension<'_> {
             }
         };
         self.configuration.revision = self.configuration.revision.max(last.revision);
-        Ok(Source { definition: Some(last.definition), time: Some(interval.time), ..source })
+        // The ID of a snapshot is the revision that took it.
+        let anchor_lin = Some(anchor.origin.map_or(Lin::ROOT, |origin| Lin(origin.snapshot.0)));
+        Ok(Source { definition: Some(last.definition), time: Some(interval.time), anchor_lin, ..source })
     }
 
     /// Promoting an earlier interval would hide the later ones.

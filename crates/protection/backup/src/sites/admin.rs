@@ -18,6 +18,7 @@ use types::{ErrorKind, Operation, OperationError, Outcome, Principal, RecordKind
 use wire::{ErrorCode, Failure, InvalidMessage, invalid_setting, v1};
 
 use super::maintenance::Maintainer;
+use super::revert::ProbedStore;
 use super::{OpenError, Repositories, SiteHistory, site_credentials};
 use crate::BackupContext;
 
@@ -101,7 +102,8 @@ impl SiteAdmin {
         if known.is_none() && !self.in_time(site.list(COMMITS_PREFIX, None, 1)).await?.is_empty() {
             return Err(occupied(&record.url));
         }
-        self.in_time(self.probe(&site)).await?;
+        let probed = self.in_time(self.probe(&site)).await?;
+        ProbedStore::note(self.context(), &record, probed.conditional_create).await?;
         record.credentials = self.distribute(&record, keys, &credentials).await?;
         for (name, bytes) in objects {
             self.in_time(site.put_same(&name, bytes)).await?;
@@ -173,6 +175,7 @@ impl SiteAdmin {
         };
         Ok(match context.clock.timeout(PROBE_TIMEOUT, Box::pin(probing)).await {
             Ok(Ok((site::ProbeReport { conditional_create, can_overwrite, can_delete }, has_object_lock))) => {
+                ProbedStore::note(context, &record, conditional_create).await?;
                 let problem = if has_keys { "" } else { "the node lacks the repository's keys" }.to_owned();
                 v1::SiteTest { conditional_create, can_overwrite, can_delete, has_object_lock, problem, ..test }
             }

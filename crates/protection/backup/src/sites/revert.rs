@@ -44,6 +44,24 @@ impl DivergentBackups {
     }
 }
 
+/// What a probe has found out about the store of a repository, whose ID is the record's name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ProbedStore {
+    /// Whether a put replaces an existing object. A reverted node uses names again, and must then look before it writes.
+    pub overwrites: bool,
+}
+
+impl Record for ProbedStore {
+    const KIND: &'static str = "probed store";
+}
+
+impl ProbedStore {
+    pub(super) async fn note(context: &BackupContext, site: &Site, has_conditions: bool) -> Result<(), StateError> {
+        let set = |record: &mut Self| record.overwrites = !has_conditions;
+        Box::pin(context.state.update(&site.repository.to_string(), By::NODE, set)).await
+    }
+}
+
 /// Returns whether the commit `newest` comes after all that the cluster has confirmed or prepared. `state` must have been read
 /// after the listing that found it.
 pub(crate) fn is_ahead(newest: Option<&str>, state: &SiteState) -> bool {

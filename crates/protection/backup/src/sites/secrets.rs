@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use types::RepositoryId;
 use wire::{ErrorCode, Failure};
 
+use super::revert::ProbedStore;
 use super::{ReadKey, TieringKey};
 use crate::{Keys, Sites};
 
@@ -235,6 +236,11 @@ impl Sites for Secrets {
             let record = current.unwrap_or_else(|| opened.clone());
             Ok(Config { credentials: site_credentials(&this.keystore, &record)?, settings: *record.settings })
         })?;
+        let site = match self.state.peek(|view| view.record::<ProbedStore>(&record.repository.to_string())) {
+            Ok(None) => site,
+            Ok(Some(probed)) if !probed.value.overwrites => site,
+            _ => site.with_checked_puts(),
+        };
         Ok(if record.is_read_only() { site.read_only() } else { site })
     }
 }

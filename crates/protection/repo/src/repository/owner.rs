@@ -17,10 +17,10 @@ pub async fn check_owner(site: &Site, repository: RepositoryId, generation: Gene
     if generation == Generation::READ_ONLY {
         return Err(RepoError::NotAdopted { site: url });
     }
-    match owners_after(site, repository, generation).await?.first() {
-        Some(owner) => Err(RepoError::Fenced { site: url, cluster: owner.cluster, generation: owner.generation }),
-        None => Ok(()),
-    }
+    let Some(owner) = owners_after(site, repository, generation).await?.into_iter().next() else { return Ok(()) };
+    let cluster = owner.cluster;
+    let is_same_cluster = site.size(&Name::Owner { generation, cluster }.to_string()).await.is_ok();
+    Err(RepoError::Fenced { site: url, cluster, generation: owner.generation, is_same_cluster })
 }
 
 /// Makes `cluster` the owner under a generation above `newest`, that of the newest commit, and returns it. Idempotent

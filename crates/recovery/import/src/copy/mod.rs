@@ -102,8 +102,7 @@ impl Copier<'_> {
             }
             let created = match (&item.data, found) {
                 (Data::Outdated, _) => {
-                    let reason =
-                        "an older version was recovered: restore this one with `holdfast restore --to-cluster`";
+                    let reason = "another version was recovered: restore this one with `holdfast restore --to-cluster`";
                     Err(PathFailure::Rejected(ErrorKind::Conflict, reason.to_owned()))
                 }
                 (_, Found::Complete) => Ok(None),

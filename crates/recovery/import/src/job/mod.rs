@@ -26,7 +26,7 @@ use crate::standby::Standby;
 
 /// Warnings kept per job.
 const WARNINGS_MAX: usize = 50;
-/// LINs reserved for each source after the first, for directories whose own LINs a newer backup has taken.
+/// LINs reserved for each source after the first, for inodes whose own LINs a newer backup has taken.
 pub const SPARE_LINS: u64 = 1 << 20;
 /// A unit of the recall has about this many inodes or bytes.
 const RECALL_INODES: u64 = 4096;
@@ -153,6 +153,9 @@ pub struct Source {
     pub snapshot: Option<SnapshotId>,
     /// Whether the set in that snapshot equals the backup, so that the next backup may build on it.
     pub is_exact: bool,
+    /// Of a recovery from a journal: the files with higher LINs were created after the journal's anchor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub anchor_lin: Option<Lin>,
 }
 
 /// The stage of a job. Indices refer to [`Job::sources`].

@@ -31,7 +31,7 @@ pub enum Data {
     Large(Lin),
     /// The backup is partial and lacks it.
     Unreadable,
-    /// An earlier attempt has restored the file from an older backup, and clients may have changed it since.
+    /// An earlier attempt has restored this LIN from another backup, and clients may have changed it since.
     Outdated,
 }
 

@@ -76,6 +76,7 @@ impl Plan {
         let name = context.seed.uuid().to_string();
         let spare_lins = job.spare_lins(index);
         let (job, listed) = (job.clone(), repository.clone());
+        let anchor_lin = source.anchor_lin;
         let stop = CancelOnDrop::default();
         let stopped = stop.0.clone();
         // Mostly CPU-bound, with blocking reads of the state in between.
@@ -91,7 +92,14 @@ impl Plan {
             files.create_dirs(&dir)?;
             let file = files.create(&dir.join(format!("{name}.units")))?;
             files.remove(file.path())?;
-            let newer = snapshot.map(|view| Newer { view, attempts, coverage, spare_lins, recreated: BTreeMap::new() });
+            let newer = snapshot.map(|view| Newer {
+                view,
+                attempts,
+                coverage,
+                spare_lins,
+                anchor_lin,
+                recreated: BTreeMap::new(),
+            });
             let units = UnitWriter::new(file, scope.clone());
             let walk = Walk::new(backup, scope, newer, existing, later, SpillDir::new(&files, &dir.join(name)), units);
             let cancelled = || Err(ImportError::rejected(ErrorKind::Unavailable, "planning was cancelled"));

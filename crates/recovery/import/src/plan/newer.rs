@@ -10,7 +10,7 @@ use std::ops::Range;
 use control::optional;
 use namespace::View;
 use serde::{Deserialize, Serialize};
-use types::{FileKind, Lin, Name, Timestamp};
+use types::{ErrorKind, FileKind, Lin, Name, Timestamp};
 
 use super::coverage::{Candidate, Coverage};
 use crate::ImportError;
@@ -22,6 +22,8 @@ pub struct Newer {
     pub attempts: Vec<View>,
     pub coverage: Vec<Coverage>,
     pub spare_lins: Range<u64>,
+    /// That of the source that is being planned; see [`crate::job::Source::anchor_lin`].
+    pub anchor_lin: Option<Lin>,
     /// The directories that stand in for moved ones at their former paths.
     pub recreated: BTreeMap<Lin, Lin>,
 }
@@ -69,6 +71,18 @@ impl Newer {
 
     pub fn has_inode(&self, lin: Lin) -> Result<bool, ImportError> {
         Ok(optional(self.view.attributes(lin))?.is_some())
+    }
+
+    /// Returns whether the LIN of an inode that a journal has created, and last changed at `ctime`, may denote another one
+    /// here (docs/protocols/protection-repository.md#reverted-owner).
+    pub fn may_have_reused(&self, lin: Lin, ctime: Timestamp) -> Result<bool, ImportError> {
+        Ok(self.anchor_lin.is_some_and(|anchor| lin > anchor)
+            && optional(self.view.attributes(lin))?.is_some_and(|inode| inode.ctime > ctime))
+    }
+
+    pub fn spare_lin(&mut self) -> Result<Lin, ImportError> {
+        let message = "too many inodes differ between the policies: recover to an earlier time with --at";
+        self.spare_lins.next().map(Lin).ok_or_else(|| ImportError::rejected(ErrorKind::Unsupported, message))
     }
 
     /// Returns the change time of a file that an earlier attempt has restored.

@@ -209,7 +209,7 @@ impl Walk {
             Some((existing, place)) => existing.keep_directory(place, &item.inode)?,
             None => None,
         };
-        let lin = kept.map_or_else(|| self.new_lin(link.source), |(lin, _)| Item::of_existing(lin));
+        let lin = kept.map_or_else(|| self.new_lin(link.source, &item.inode), |(lin, _)| Ok(Item::of_existing(lin)))?;
         if kept.is_none_or(|(_, differs)| differs) {
             self.narrow(&mut item, link.source, &link.path, link.place.as_deref()).await?;
             self.units.push(Item { lin, ..item })?;
@@ -262,8 +262,7 @@ impl Walk {
                 parent = *lin;
                 continue;
             }
-            let too_many = || ImportError::rejected(ErrorKind::Unsupported, "too many directories have moved");
-            let lin = newer.spare_lins.next().map(Lin).ok_or_else(too_many)?;
+            let lin = newer.spare_lin()?;
             newer.recreated.insert(*source, lin);
             self.units.push(Item::new(lin, vec![(parent, name.clone())], inode))?;
             parent = lin;
@@ -284,13 +283,16 @@ impl Walk {
         };
         let moved = newer.has_inode(link.source)?.then_some(link.source);
         let Some(lin) = named.map(|(lin, _)| lin).or(moved) else { return Ok(Target::New) };
+        let saved = self.inode(link.source).await?;
+        if named.is_none() && newer.may_have_reused(lin, saved.ctime)? {
+            return Ok(Target::New);
+        }
         let origin = match link.origin.as_ref().zip(link.entry.as_ref()) {
             Some((above, (_, name))) if named.is_some() && above.moved.is_empty() => above.kept(name, lin),
             Some((above, (_, name))) => above.left(name, link.source),
             None => Origin::ROOT,
         };
         let is_complete = newer.selects_all(&newer.path(lin)?);
-        let saved = self.inode(link.source).await?;
         let found = newer.view.attributes(lin)?;
         let has_same_access = (saved.mode, saved.uid, saved.gid) == (found.mode, found.uid, found.gid)
             && saved.xattrs == newer.view.xattrs(lin)?;
@@ -321,10 +323,13 @@ impl Walk {
             }
             let inode = rows.inode(source).await?.ok_or_else(|| self.damaged("an entry has no inode"))?;
             let mut item = self.item(names, inode, false)?;
-            if let Some(restored) =
-                self.newer.as_ref().map(|newer| newer.restored_version(source)).transpose()?.flatten()
+            if let Some(newer) = &self.newer
+                && let Some(restored) = newer.restored_version(source)?
             {
-                if restored < item.inode.ctime {
+                let named = item.links.first().map(|(parent, name)| newer.entry(*parent, name)).transpose()?.flatten();
+                if restored < item.inode.ctime
+                    || (named.is_none() && newer.may_have_reused(source, item.inode.ctime)?)
+                {
                     self.units.push(Item { lin: source, data: Data::Outdated, ..item })?;
                 }
                 continue;
@@ -336,7 +341,7 @@ impl Walk {
                 continue;
             }
             self.narrow(&mut item, source, &path, places.first()).await?;
-            item.lin = self.new_lin(source);
+            item.lin = self.new_lin(source, &item.inode)?;
             if self.scope.is_instant() {
                 self.units.push(item)?;
             } else {
@@ -360,9 +365,15 @@ impl Walk {
         Ok(Item::new(Item::DESTINATION, links, inode))
     }
 
-    const fn new_lin(&mut self, source: Lin) -> Lin {
+    fn new_lin(&mut self, source: Lin, inode: &InodeRecord) -> Result<Lin, ImportError> {
         self.count += 1;
-        if matches!(self.scope, Scope::Cluster { .. }) { source } else { Lin(self.count) }
+        if let Some(newer) = &mut self.newer
+            && newer.may_have_reused(source, inode.ctime)?
+        {
+            self.is_exact = false;
+            return newer.spare_lin();
+        }
+        Ok(if matches!(self.scope, Scope::Cluster { .. }) { source } else { Lin(self.count) })
     }
 
     /// In an overwrite, returns the hash of the data, unless the backup lacks that.

@@ -44,6 +44,8 @@ pub struct Bucket {
     objects: Arc<dyn Backend>,
     rule: Arc<Mutex<Rule>>,
     requests: Arc<Mutex<Vec<Request>>>,
+    /// The objects that puts have replaced; `None` while puts are conditional.
+    overwritten: Arc<Mutex<Option<Vec<String>>>>,
 }
 
 impl Bucket {
@@ -52,7 +54,13 @@ impl Bucket {
         let sites = Sites::install(&world());
         let objects = sites.connect(&URL.parse().unwrap()).unwrap();
         let rule: Rule = Box::new(|_| None);
-        let bucket = Self { sites, objects, rule: Arc::new(Mutex::new(rule)), requests: Arc::default() };
+        let bucket = Self {
+            sites,
+            objects,
+            rule: Arc::new(Mutex::new(rule)),
+            requests: Arc::default(),
+            overwritten: Arc::default(),
+        };
         world().provide::<dyn Connector>(None, Arc::new(bucket.clone()));
         fs::write(cli.dir().join("credentials"), CREDENTIALS).unwrap();
         cli.add_site(format!("{URL} --region us-east-1 --credentials-file DIR/credentials {options}").trim_end());
@@ -71,6 +79,25 @@ impl Bucket {
     /// Returns the requests since the last call, including the refused ones.
     pub fn take_requests(&self) -> Vec<Request> {
         std::mem::take(&mut *self.requests.lock())
+    }
+
+    /// Lets every put replace an existing object.
+    pub fn ignore_conditions(&self) {
+        *self.overwritten.lock() = Some(Vec::new());
+    }
+
+    pub fn overwritten(&self) -> Vec<String> {
+        self.overwritten.lock().clone().unwrap_or_default()
+    }
+
+    async fn put(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
+        let put = self.objects.put_new(name, bytes.clone()).await?;
+        match self.overwritten.lock().as_mut() {
+            Some(names) if put == Put::AlreadyExists => names.push(name.to_owned()),
+            _ => return Ok(put),
+        }
+        self.objects.delete(name).await?;
+        self.objects.put_new(name, bytes).await
     }
 
     /// Deletes an object, whatever the rule.
@@ -118,7 +145,7 @@ impl Connector for Bucket {
 
 impl Backend for Bucket {
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
-        self.send(Operation::Put, name, bytes.len() as u64, self.objects.put_new(name, bytes))
+        self.send(Operation::Put, name, bytes.len() as u64, Box::pin(self.put(name, bytes)))
     }
 
     fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {

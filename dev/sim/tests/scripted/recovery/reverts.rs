@@ -8,6 +8,7 @@ use sim::cluster::patient::eventually;
 use sim::cluster::{Cluster, simulate};
 
 use super::{contents, start_old};
+use crate::backup::bucket::{Bucket, Refusal};
 use crate::support::runbooks::{start, stop};
 
 /// Stops the nodes, replaces their directories that end in `to` with copies of those that end in `from`, and starts them.
@@ -96,5 +97,75 @@ fn reverted_node_does_not_fork_its_journal() {
         eventually("the alert", || cli.run_json("status").text().contains("newer journal entries"));
         cli.ok("backup run p");
         add_to_journal("late");
+    });
+}
+
+#[test]
+fn recovery_keeps_a_lost_journal_apart_from_the_files_that_reuse_its_lins() {
+    simulate(|| {
+        let (mut cluster, old) = start_old(&[
+            "fs mkdir /p /q",
+            "policy create p --site cloud /p",
+            "policy create q --site cloud /q --continuous 1s",
+            "backup run q",
+        ]);
+        let fill = |policy: &str| {
+            for number in 0..20 {
+                let directory = old.dir().join(format!("{policy}/{number}"));
+                fs::create_dir_all(&directory).unwrap();
+                fs::write(directory.join(policy), format!("{policy}{number}")).unwrap();
+            }
+            old.all_ok(&[&format!("fs put -r DIR/{policy} /{policy}/tree"), &format!("fs put DIR/kit /{policy}/end")]);
+        };
+        copy_disks(&mut cluster, &[1], "", ".image");
+        fill("q");
+        eventually("the interval", || old.run("repo cat --kit DIR/kit /q/end").code == Some(0));
+        copy_disks(&mut cluster, &[1], ".image", "");
+        fill("p");
+        old.ok("backup run p");
+
+        let recovered = Cluster::formed(1).unwrap();
+        let new = recovered.cli(1).in_dir(old.dir());
+        new.all_ok(&["cluster recover --kit DIR/kit", "fsck"]);
+        for policy in ["p", "q"] {
+            let trees = [old.dir().join(policy), new.download(&format!("fs get -r /{policy}/tree"))];
+            let [written, found] = trees.map(|tree| Vec::from_iter(contents(&tree).into_values()));
+            assert_eq!(written, found, "{policy}");
+        }
+    });
+}
+
+#[test]
+fn reverted_node_overwrites_nothing_at_a_store_without_conditional_writes() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        let bucket = Bucket::add(&cli, "");
+        bucket.ignore_conditions();
+        cli.all_ok(&["site test cloud", "fs put DIR/kit /file", "policy create p --site cloud /"]);
+        copy_disks(&mut cluster, &[1], "", ".image");
+        bucket.refuse(|request| request.name.contains("manifests/").then_some(Refusal::Denied));
+        cli.fails("backup run p", "403");
+        bucket.accept_all();
+        copy_disks(&mut cluster, &[1], ".image", "");
+        // This job has the same names as the one that the node has forgotten.
+        cli.run("backup run p");
+        let overwritten = bucket.overwritten();
+        assert!(overwritten.iter().all(|name| name.starts_with("probe/")), "{overwritten:?}");
+        cli.ok("backup run p");
+    });
+}
+
+#[test]
+fn node_that_is_reverted_to_before_its_adoption_is_told_so() {
+    simulate(|| {
+        let (mut cluster, cli) = start_old(&["policy create p --site cloud /"]);
+        copy_disks(&mut cluster, &[1], "", ".image");
+        cli.ok("backup run p");
+        for _ in 0..2 {
+            copy_disks(&mut cluster, &[1], ".image", "");
+            cli.fails("backup run p", "to an earlier image").assert_stderr("holdfast site adopt");
+            cli.all_ok(&["site adopt cloud --kit DIR/kit", "backup run p"]);
+        }
     });
 }
