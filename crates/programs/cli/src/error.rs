@@ -110,6 +110,9 @@ pub enum CliError {
         plural(*failed, "path")
     )]
     Damaged { failed: u64 },
+    /// A recovery has left out files, which have already been printed.
+    #[error("{advice}")]
+    IncompleteRecovery { advice: String, is_damage: bool },
     /// Some files need objects in an offline storage class, which have already been printed.
     #[error(
         "{} could not be restored because {} archived: thaw what is listed above (S3 restore-object, Azure \
@@ -212,10 +215,14 @@ impl CliError {
             Self::Exists { .. } => (Exit::Conflict, ErrorCode::RecordExists),
             Self::SiteInUse { .. } => (Exit::Conflict, ErrorCode::SiteInUse),
             Self::NotDrained { .. } => (Exit::Conflict, ErrorCode::NotDrained),
-            Self::Partial { .. } => (Exit::Failed, ErrorCode::Partial),
+            Self::Partial { .. } | Self::IncompleteRecovery { is_damage: false, .. } => {
+                (Exit::Failed, ErrorCode::Partial)
+            }
             Self::NotTiered { .. } => (Exit::Conflict, ErrorCode::NotTiered),
             Self::PartialBackup { .. } => (Exit::PartialBackup, ErrorCode::PartialBackup),
-            Self::Damaged { .. } => (Exit::Corrupt, ErrorCode::Damaged),
+            Self::Damaged { .. } | Self::IncompleteRecovery { is_damage: true, .. } => {
+                (Exit::Corrupt, ErrorCode::Damaged)
+            }
             Self::Archived { .. } => (Exit::Conflict, ErrorCode::Archived),
             Self::OverQuota { .. } => (Exit::OverQuota, ErrorCode::OverQuota),
             Self::Job { kind, .. } => ((*kind).into(), ErrorCode::Job),

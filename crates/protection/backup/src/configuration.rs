@@ -3,11 +3,11 @@
 //!
 //! Records and quotas that exceed their size limits are omitted and counted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use control::secrets::{NotificationSecret, SharedSecret};
 use namespace::{Failure, View};
-use repo::{PrivateKey, Repository, SealedSecrets, WriterKeys};
+use repo::{Omission, PrivateKey, Repository, SealedSecrets, WriterKeys};
 use runtime::Seed;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -19,6 +19,7 @@ use types::{
 };
 
 use crate::BackupContext;
+use crate::restores::Restores;
 use crate::sites::revert::ProbedStore;
 use crate::sites::{DivergentBackups, GrantedKey, SavedCommit, SiteHistory, SiteSpace, TieringKey, Verification};
 use crate::withdrawals::SavedWithdrawals;
@@ -171,6 +172,9 @@ pub struct Configuration {
     pub cluster: Option<ClusterId>,
     #[serde(default)]
     secrets: Option<SealedSecrets>,
+    /// What restores had left out of the backup's snapshot. [`Repository::omissions`] reads it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub omissions: BTreeSet<Omission>,
 }
 
 /// A pool, and the placement rules that name it.
@@ -289,6 +293,7 @@ impl Configuration {
 
     fn of(view: &View, job: &Job) -> Result<Self, Failure> {
         let mut configuration = Self::current(view)?;
+        configuration.omissions = Restores::of(view)?.omissions(job.snapshot);
         let policy = configuration.policies.iter_mut().find(|policy| policy.id == job.policy);
         if let Some(target) = policy.and_then(|policy| policy.target_mut(job.site)) {
             *target = Target {
@@ -319,6 +324,7 @@ impl Configuration {
             pools: pools(view)?,
             cluster: None,
             secrets: None,
+            omissions: BTreeSet::new(),
         })
     }
 }

@@ -33,6 +33,7 @@ mod plan;
 mod prune;
 mod ransomware;
 mod rebuild;
+mod restores;
 mod retention;
 mod rpc;
 mod run;

@@ -8,7 +8,8 @@ use namespace::View;
 use policy::schedule;
 use repo::{BackupInfo, Manifest};
 use types::{Epoch, PolicyTarget, Timestamp};
-use wire::JobName;
+
+use crate::restores::Restores;
 
 /// How far back journals reach if the policy does not say.
 const KEEP_JOURNAL_DEFAULT: Duration = Duration::from_hours(24);
@@ -42,8 +43,8 @@ pub enum Reason {
     /// It would expire, but its policy is paused.
     #[display("policy is paused")]
     Paused,
-    /// It would expire, but a restore into the cluster is running, or has left files out.
-    #[display("a restore is incomplete")]
+    /// It would expire, but a restore from its policy is running, or has left files out of the newest backup.
+    #[display("a restore is incomplete, or not backed up yet")]
     IncompleteRestore,
     /// It would expire, but may have files that the cluster's metadata has lost.
     #[display("the cluster has a hold")]
@@ -88,23 +89,21 @@ impl Reason {
 
 /// Tells for which policies nothing may expire, because their older backups may be the only ones with files that the cluster
 /// lacks (docs/protocols/protection-backups.md#incomplete-restores).
-#[derive(Clone, Copy)]
 pub(crate) struct Suspension {
-    /// The reason that applies to all policies.
-    general: Option<Reason>,
+    is_held: bool,
+    restores: Restores,
 }
 
 impl Suspension {
     pub fn of(view: &View) -> Result<Self, StateError> {
-        let hold = control::hold::Hold::widest(view)?.map(|_| Reason::ClusterHold);
-        let restore = control::job::is_unfinished(view, JobName::RESTORE)?.then_some(Reason::IncompleteRestore);
-        Ok(Self { general: hold.or(restore) })
+        Ok(Self { is_held: control::hold::Hold::widest(view)?.is_some(), restores: Restores::of(view)? })
     }
 
     /// Returns why the policy's retention is suspended, if it is.
-    pub fn reason(self, policy: &PolicyTarget) -> Option<Reason> {
+    pub fn reason(&self, policy: &PolicyTarget) -> Option<Reason> {
+        let restore = self.restores.need(policy).then_some(Reason::IncompleteRestore);
         let paused = policy.spec.schedule.paused.then_some(Reason::Paused);
-        self.general.or(paused)
+        self.is_held.then_some(Reason::ClusterHold).or(restore).or(paused)
     }
 }
 
@@ -112,7 +111,7 @@ impl Suspension {
 pub(crate) fn apply(
     manifest: &mut Manifest,
     policies: &[PolicyTarget],
-    suspension: Suspension,
+    suspension: &Suspension,
     now: Timestamp,
 ) -> Vec<Decision> {
     let backups: Vec<_> = manifest.retained().cloned().collect();

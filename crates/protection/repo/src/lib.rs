@@ -44,6 +44,7 @@ pub use format::metadata::manifest::{
 };
 pub use format::metadata::owner::OwnerObject;
 pub use format::metadata::soft_delete::{Deletion, SoftDelete};
+pub use format::metadata::state::Omission;
 pub use format::names::{Interval, JournalId, Writer};
 pub use format::object::{
     BlockAddress, BlockIdentity, OBJECT_VERSION, ObjectKey, ObjectOptions, ObjectReader, ObjectSummary, ObjectWriter,

@@ -10,12 +10,12 @@ use backup::Configuration;
 use backup::sites::DivergentBackups;
 use control::optional;
 use namespace::View;
-use repo::{BackupInfo, CommitKind, Listed, NewCommit, RepoError, Repository, Writer};
+use repo::{BackupInfo, CommitKind, Listed, NewCommit, Omission, RepoError, Repository, Writer};
 use restore::sites::is_before;
 use types::{CommitReference, ErrorKind, Generation, Incarnation, SiteState, Timestamp};
 
 use crate::grant::Grant;
-use crate::job::{Job, PathFailure, SPARE_LINS, Source};
+use crate::job::{Job, SPARE_LINS, Source};
 use crate::journal::{self, Promoted};
 use crate::{ImportContext, ImportError, configure, repeat, space, standby};
 
@@ -58,6 +58,8 @@ pub async fn run(
         .into_iter()
         .for_each(|warning| job.warn(warning));
     leave_out_divergent(job, &configuration);
+    Box::pin(inherit_omissions(job, &repository)).await?;
+    configuration.omissions.clone_from(&job.omissions);
     let newest = job.sources.first().map(|source| repository.at(source.set, source.epoch)).transpose()?;
     job.configuration_time = newest.map(|backup| backup.info().snapshot_time);
     let has_kit = job.site.state.kit_exported;
@@ -129,8 +131,17 @@ pub async fn promote(
     job.site.state = site_state(repository, &configuration);
     check_location(job, &configuration, has_kit);
     if let Some(problem) = standby.damage.map(|damage| damage.reason).or(standby.obstacle) {
-        job.warn(format!("later changes are lost: {problem}"));
+        let newest = Box::pin(repository.journals())
+            .await?
+            .tails()
+            .into_iter()
+            .rfind(|tail| tail.journal.anchor == backup.epoch);
+        let interval = newest.map(|interval| interval.time);
+        let omission =
+            Omission { site: job.site.url.clone(), policy: backup.policy.clone(), backup: backup.epoch, interval };
+        job.omit(omission, &format!("later changes were left out ({problem})"));
     }
+    Box::pin(inherit_omissions(job, repository)).await?;
     Box::pin(prepare_adoption(context, job, repository, Promoted::default(), &configuration)).await?;
     let behind = configuration.revision.0.saturating_sub(context.view().await?.revision().0);
     context.reserve_lins(job, behind.saturating_add(SKIPPED_LINS)).await.map(drop)
@@ -201,14 +212,27 @@ fn leave_out_divergent(job: &mut Job, configuration: &Configuration) {
     let repository = job.site.repository.to_string();
     let mut records = configure::saved_records::<DivergentBackups>(configuration);
     let Some((_, divergent)) = records.find(|(name, _)| *name == repository) else { return };
-    for Source { policy, epoch, .. } in job.sources.extract_if(.., |source| divergent.epochs.contains(&source.epoch)) {
-        let reason = format!(
-            "the cluster was reverted to before this backup, so it cannot be merged with the later ones: use \
-             `holdfast restore --kit KIT --backup {epoch} --path PATH --to-cluster PATH`"
+    let dropped = Vec::from_iter(job.sources.extract_if(.., |source| divergent.epochs.contains(&source.epoch)));
+    for Source { policy, epoch, .. } in dropped {
+        let omission = Omission { site: job.site.url.clone(), policy, backup: epoch, interval: None };
+        job.omit(
+            omission,
+            "the cluster was reverted to before this backup, so it cannot be merged with the later ones",
         );
-        job.report
-            .fail(&format!("backup {epoch} of policy {policy:?}"), PathFailure::Rejected(ErrorKind::Conflict, reason));
     }
+}
+
+/// Reports the files that the sources lack because they are backups of an incompletely restored cluster.
+async fn inherit_omissions(job: &mut Job, repository: &Repository<Listed>) -> Result<(), RepoError> {
+    for (index, source) in job.sources.clone().into_iter().enumerate() {
+        for omission in repository.omissions(repository.at(source.set, source.epoch)?.info()).await? {
+            // The newest backup knows better about the other policies.
+            if index == 0 || omission.policy == source.policy {
+                job.omit(omission, "the later backups may lack files of it, which an earlier restore had left out");
+            }
+        }
+    }
+    Ok(())
 }
 
 fn warn_about_later_policies(job: &mut Job, latest: &[Source]) {

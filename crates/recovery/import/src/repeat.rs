@@ -9,10 +9,11 @@ use control::{StateError, optional};
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::encoding::Feature;
-use types::{Change, ErrorKind, Operation, SnapshotId, SnapshotState};
+use types::{Change, ErrorKind, Lin, NAME_LENGTH_MAX, Name, Operation, SnapshotId, SnapshotState};
 use wire::JobName;
 
 use crate::job::{Job, Report, Scope, Source, Stage};
+use crate::plan::{Data, Item};
 use crate::prepare::REFETCH_COMMAND;
 use crate::{ImportContext, ImportError};
 
@@ -94,6 +95,7 @@ pub async fn repetition(context: &ImportContext, last: &Job, wanted: Job) -> Res
         lin_offset: last.lin_offset,
         lins_end: last.lins_end,
         report: attempts.lasting.clone(),
+        omissions: last.omissions.clone(),
         ..Job::new(last.scope.clone(), site)
     };
     // A prune can run now, and would miss blocks that are being imported as tiered.
@@ -110,6 +112,38 @@ pub async fn repetition(context: &ImportContext, last: &Job, wanted: Job) -> Res
         job.advance();
     }
     Ok(job)
+}
+
+/// Gives other names to those items of a repetition whose own have since been taken, and warns about each.
+pub async fn avoid_taken_names(
+    context: &ImportContext,
+    job: &Job,
+    mut items: Vec<Item>,
+) -> Result<Vec<Item>, ImportError> {
+    let rename = move |view: View| {
+        let mut warnings = Vec::new();
+        for item in items.iter_mut().filter(|item| matches!(item.data, Data::Listed(_) | Data::Large(_))) {
+            for (parent, name) in &mut item.links {
+                if optional(view.lookup(*parent, name))?.is_some_and(|entry| entry.lin != item.lin) {
+                    *name = name_beside(name, item.lin);
+                    let directory = view.directory_path(*parent)?.unwrap_or_else(|| "...".into());
+                    let path = format!("{}/{name}", String::from_utf8_lossy(&directory).trim_end_matches('/'));
+                    warnings.push(format!("a newer file has taken the name of the one that is recovered as {path:?}"));
+                }
+            }
+        }
+        Ok::<_, namespace::Failure>((items, warnings))
+    };
+    let (items, warnings) = context.state.read(rename).await?;
+    context.update(job.id, |job| warnings.iter().for_each(|warning| job.warn(warning.clone()))).await?;
+    Ok(items)
+}
+
+fn name_beside(name: &Name, lin: Lin) -> Name {
+    let suffix = format!(".recovered-{lin}");
+    let mut stem = String::from_utf8_lossy(name.as_bytes()).into_owned();
+    stem.truncate(stem.floor_char_boundary(NAME_LENGTH_MAX - suffix.len()));
+    Name::new(stem + &suffix).expect("the suffix fits, and has no special characters")
 }
 
 /// Deletes the snapshots of a recovery that has been completed or dismissed.

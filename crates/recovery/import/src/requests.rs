@@ -8,7 +8,7 @@ use control::job::shared;
 use control::secrets::SharedSecret;
 use control::{By, optional};
 use namespace::View;
-use repo::{Interval, Listed, PrivateKey, Repository, Secret};
+use repo::{Interval, Listed, Omission, PrivateKey, Repository, Secret};
 use site::Credentials;
 use types::{Action, Epoch, ErrorKind, Generation, Lin, Name, Principal, Site, SiteId, UseKind};
 use wire::v1::start_restore_request::Scope as Requested;
@@ -201,6 +201,7 @@ impl ImportContext {
             commit,
             parent,
             restores_permissions: restore_permissions,
+            warnings: repository.omissions(info).await?.iter().map(Omission::warning).collect(),
             ..Job::new(scope, site)
         })
     }

@@ -313,7 +313,10 @@ impl Runner {
             if unit == 0 {
                 Box::pin(self.attach_lists(job)).await?;
             }
-            let items = plan.read(unit).await?;
+            let mut items = plan.read(unit).await?;
+            if job.is_repetition() {
+                items = Box::pin(repeat::avoid_taken_names(&self.context, job, items)).await?;
+            }
             let copied = Box::pin(copy::run(&self.context, job, backup, fallbacks, unit, items, &self.failed)).await?;
             let Some(report) = copied else { break };
             if report.damaged > 0 {

@@ -71,7 +71,7 @@ impl Purpose {
         let now = apply_soft_delete(manifest, view, site.id)?;
         match self {
             Self::ManualPrune | Self::AutomaticPrune => {
-                return Ok(retention::apply(manifest, policies, Suspension::of(view)?, now));
+                return Ok(retention::apply(manifest, policies, &Suspension::of(view)?, now));
             }
             // An earlier attempt may have committed the deletion.
             Self::Deletion(epoch) if manifest.backups.iter().any(|backup| backup.epoch == epoch) => {

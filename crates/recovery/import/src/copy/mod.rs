@@ -329,6 +329,9 @@ fn rejected(error: &types::OperationError) -> PathFailure {
             "a directory has this name now: move it away or remove it with `holdfast fs rm -r`, and restore again"
                 .to_owned()
         }
+        error if error.kind() == ErrorKind::NotFound => {
+            format!("{error}: if its directory has been deleted, fetch it with `holdfast restore --to-cluster`")
+        }
         error => error.to_string(),
     };
     PathFailure::Rejected(error.kind(), reason)

@@ -80,7 +80,7 @@ pub fn describe(view: &View, listed: &mut v1::Job, now: Timestamp) -> Result<(),
         listed.problems.splice(1..1, failures);
         if let Some(advice) = listed.problems.last_mut() {
             *advice = format!(
-                "{}; no backup expires until it is complete, or until you run `holdfast job dismiss {name}`",
+                "{}; the backups that it needs are kept until it succeeds, or until you run `holdfast job dismiss {name}`",
                 remedy(&job, &details)
             );
         }
@@ -104,6 +104,9 @@ fn remedy(job: &Job, details: &v1::RestoreJob) -> String {
         }
         Scope::Path { .. } => "run it again from the same backup".to_owned(),
         Scope::Cluster { .. } if !details.incomplete => "run it again".to_owned(),
+        Scope::Cluster { .. } if job.stage == Stage::Finished && details.failed == job.omissions.len() as u64 => {
+            format!("{incomplete}, fetch the missing files as it says, and then dismiss it")
+        }
         Scope::Cluster { .. } if job.is_repeatable() => {
             format!("{incomplete}, and repeat `holdfast cluster recover` to fetch what has become readable")
         }

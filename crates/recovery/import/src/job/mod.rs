@@ -9,12 +9,12 @@ use std::ops::Range;
 use bytes::Bytes;
 use control::job::shared::{self, Listed, SharedJob};
 use namespace::{StoreError, View};
-use repo::ExtentRecord;
+use repo::{ExtentRecord, Omission};
 pub use restore::{Counts, PathFailure, Report};
 use serde::{Deserialize, Serialize};
 use types::{
-    ClusterRole, CommitTicket, Condition, Epoch, ImportLock, Lin, Name, RecordUpdate, SetId, SnapshotId, Timestamp,
-    WritePriority,
+    ClusterRole, CommitTicket, Condition, Epoch, ErrorKind, ImportLock, Lin, Name, RecordUpdate, SetId, SnapshotId,
+    Timestamp, WritePriority,
 };
 use wire::JobName;
 
@@ -32,7 +32,7 @@ pub const SPARE_LINS: u64 = 1 << 20;
 const RECALL_INODES: u64 = 4096;
 const RECALL_BYTES: u64 = 64 << 20;
 
-/// A restore job.
+/// A restore job. `backup/src/restores.rs` reads some of its stored fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
     /// The number in its name.
@@ -84,6 +84,9 @@ pub struct Job {
     /// Of a path: whether permissions are restored even where that widens access.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub restores_permissions: bool,
+    /// The recovery points with files that the job does not even try to restore.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub omissions: BTreeSet<Omission>,
 }
 
 /// The snapshot that an overwrite took before its first change.
@@ -283,6 +286,7 @@ impl Job {
             standby: None,
             attempts: None,
             restores_permissions: false,
+            omissions: BTreeSet::new(),
         }
     }
 
@@ -472,6 +476,19 @@ impl Job {
             && self.restores_permissions == other.restores_permissions
             && self.site.repository == other.site.repository
             && has_same_policy
+    }
+
+    /// Records as one failure that files of a recovery point are missing, and how to fetch them.
+    pub fn omit(&mut self, omission: Omission, reason: &str) {
+        let what = format!("backup {} of policy {:?} at {}", omission.backup, omission.policy, omission.site);
+        let advice = format!(
+            "{reason}: fetch each missing path with `holdfast restore --kit KIT {} --path PATH --to-cluster PATH`; for a \
+             directory, --overwrite --dry-run lists what it lacks",
+            omission.selector()
+        );
+        if self.omissions.insert(omission) {
+            self.report.fail(&what, PathFailure::Rejected(ErrorKind::Conflict, advice));
+        }
     }
 
     pub fn warn(&mut self, warning: String) {

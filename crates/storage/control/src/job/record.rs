@@ -10,7 +10,7 @@ use prost_types::Any;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use types::encoding::is_default;
-use types::{Condition, ErrorKind, NodeId, Record, RecordWrite, Timestamp};
+use types::{Condition, ErrorKind, NodeId, Record, RecordWrite, Revision, Timestamp};
 use wire::v1::JobState;
 use wire::v1::job_progress::Unit;
 use wire::{ErrorCode, Failure, JobName, RequestId, v1};
@@ -180,8 +180,11 @@ impl<P: Serialize + DeserializeOwned> Job<P> {
 
     /// Returns whether the job has failed in whole or in part, and has been neither dismissed nor superseded by a later result in `jobs`.
     pub fn needs_attention(&self, jobs: &[Self]) -> bool {
-        let has_result = |job: &Self| job.has_report() || job.has_failed() || job.must_finish;
-        self.has_failed() && !self.is_dismissed && !jobs.iter().any(|later| later.follows(self) && has_result(later))
+        self.has_failed() && !self.is_dismissed && !jobs.iter().any(|later| later.supersedes(self))
+    }
+
+    fn supersedes(&self, other: &Self) -> bool {
+        self.follows(other) && (self.has_report() || self.has_failed() || self.must_finish)
     }
 
     fn has_failed(&self) -> bool {
@@ -247,10 +250,34 @@ pub fn is_open(view: &View, kind: &str) -> Result<bool, StoreError> {
     Ok(!view.records_with_prefix::<Open>(&format!("{kind}-"))?.is_empty())
 }
 
-/// Returns whether a job of this kind, other than a dry run, is open or needs attention.
-pub fn is_unfinished(view: &View, kind: &str) -> Result<bool, StoreError> {
-    let jobs: Vec<Job> = Job::of_kind(view, kind)?;
-    Ok(jobs.iter().any(|job| (job.ended.is_none() && !job.is_dismissed) || job.needs_attention(&jobs)))
+/// A job that is open, or has failed in whole or in part.
+pub struct Unfinished<P> {
+    /// Its value, or some fields of that.
+    pub value: P,
+    /// Whether it is queued or running.
+    pub is_open: bool,
+    /// The revision at which a later job has superseded its failure.
+    pub superseded: Option<Revision>,
+}
+
+/// Returns the jobs of a kind that are open or have failed, except dry runs, and failures that were dismissed along with a later
+/// job or on their own.
+pub fn unfinished<P>(view: &View, kind: &str) -> Result<Vec<Unfinished<P>>, StoreError>
+where
+    P: Clone + Serialize + DeserializeOwned,
+{
+    let jobs = view.records_with_prefix::<Job<P>>(&format!("{kind}-"))?;
+    let describe = |job: &Job<P>| {
+        let is_open = job.ended.is_none();
+        let later = || jobs.iter().filter(|later| !is_open && later.value.supersedes(job));
+        let is_dismissed = job.is_dismissed || later().any(|later| later.value.is_dismissed);
+        ((is_open || job.has_failed()) && !is_dismissed).then(|| Unfinished {
+            value: job.parameters.clone(),
+            is_open,
+            superseded: later().map(|later| later.modified).min(),
+        })
+    };
+    Ok(jobs.iter().filter_map(|stored| describe(&stored.value)).collect())
 }
 
 /// Returns all jobs, without their reports and in no particular order. `now` is the wall clock time.

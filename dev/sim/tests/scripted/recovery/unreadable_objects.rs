@@ -5,8 +5,10 @@ use std::path::PathBuf;
 
 use sim::cluster::patient::eventually;
 use sim::cluster::{Cli, Cluster, simulate};
+use site::Operation;
 
 use super::{contents, start_old};
+use crate::backup::bucket::{Bucket, Refusal, Request};
 use crate::support::write_random;
 
 #[test]
@@ -127,5 +129,80 @@ fn nothing_expires_until_a_restore_is_complete_and_the_policy_is_resumed() {
         cli.ok("policy resume p");
         assert_eq!(retained(&cli), 1);
         assert!(!cli.run_json("status").text().contains("backups_deleted"));
+    });
+}
+
+#[test]
+fn backup_of_an_incomplete_tree_says_so_in_every_further_cluster() {
+    simulate(|| {
+        let (_cluster, old) = start_old(&POLICY);
+        let objects = back_up(&old, "file");
+        hide(&objects);
+        let clusters = [(); 3].map(|()| Cluster::formed(1).unwrap());
+        let [first, second, third] = clusters.each_ref().map(|cluster| cluster.cli(1).in_dir(old.dir()));
+        first.exits(7, "cluster recover --kit DIR/kit");
+        put_back(&objects);
+        first.ok("backup run p");
+
+        let advice = "restore --kit KIT --backup 1 --path PATH --to-cluster PATH";
+        for (cli, backups) in [(&second, 3), (&third, 4)] {
+            cli.fails("cluster recover --kit DIR/kit", advice);
+            assert!(!cli.finds("status", advice).text().contains("repeat `holdfast cluster recover`"));
+            assert_eq!(retained(cli), backups, "the only backup with the file has expired");
+        }
+        third.exits(0, "restore --kit DIR/kit DIR/incomplete").assert_stderr("--backup 1");
+        third.exits(0, "restore --kit DIR/kit --path /d --to-cluster /copy").assert_stderr("--backup 1");
+        let fetch = |path| advice.replace("KIT", "DIR/kit").replace("PATH", path);
+        assert!(third.ok(&format!("{} --overwrite --dry-run", fetch("/"))).contains("sub/file"));
+        third.all_ok(&[&fetch("/d/sub/file"), "job dismiss restore-1"]);
+        assert_eq!(retained(&third), 1);
+        assert!(!third.exits(0, "restore --kit DIR/kit DIR/complete").stderr.contains("--backup"));
+    });
+}
+
+#[test]
+fn failed_restore_lets_other_policies_expire() {
+    simulate(|| {
+        let (_cluster, cli) = start_old(&POLICY);
+        let objects = back_up(&cli, "file");
+        hide(&objects);
+        cli.exits(7, "restore --kit DIR/kit --path /d/sub --to-cluster /copy");
+        put_back(&objects);
+        cli.all_ok(&["fs mkdir /e", "policy create q --site cloud /e --keep-last 1", "backup run q", "backup run q"]);
+        assert_eq!(cli.rows("backup list --policy q").len(), 1);
+    });
+}
+
+#[test]
+fn repeated_recovery_keeps_both_versions_of_a_recreated_file() {
+    simulate(|| {
+        let (_cluster, old) = start_old(&POLICY);
+        let objects = back_up(&old, "file");
+        hide(&objects);
+        let cluster = Cluster::formed(1).unwrap();
+        let new = cluster.cli(1).in_dir(old.dir());
+        let incomplete = new.exits(7, "cluster recover --kit DIR/kit");
+        put_back(&objects);
+        new.all_ok(&["fs put DIR/block /d/sub/file", "backup run p"]);
+        new.exits(0, "cluster recover --kit DIR/kit").assert_stderr("/d/sub/file.recovered-");
+        let versions = ["block", "file"].map(|name| fs::read(old.dir().join(name)).unwrap());
+        assert!(contents(&new.download("fs get -r /d")).into_values().eq(versions));
+        incomplete.assert_stderr("repeat `holdfast cluster recover`");
+        new.ok("repo prune cloud");
+        assert_eq!(new.rows("backup list --policy p").len(), 2, "no later backup has the file yet");
+    });
+}
+
+#[test]
+fn last_copy_of_a_key_object_is_read_again_before_it_counts_as_missing() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        let bucket = Bucket::add(&cli, "");
+        let is_key = |request: &Request| request.operation == Operation::Get && request.name.starts_with("keys/");
+        bucket.lose(&format!("mirror/{}", bucket.take_requests().into_iter().find(is_key).unwrap().name));
+        let mut answer = Some(Refusal::NotFound);
+        bucket.refuse(move |request| answer.take_if(|_| is_key(request)));
+        cli.ok("repo kit cloud --passphrase-file DIR/passphrase --output DIR/second-kit");
     });
 }

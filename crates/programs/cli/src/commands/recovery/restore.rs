@@ -140,6 +140,10 @@ async fn restore(
     let counter = Arc::new(Recording::new(site.backend()));
     let site = Site::over(site.url(), Arc::<Recording>::clone(&counter));
     let (mut repository, backup) = arguments.source.open_at(&site, &invocation.output).await?;
+    // The files matter more than this warning, so a failure to read it is ignored.
+    for omission in repository.omissions(backup.info()).await.unwrap_or_default() {
+        warn(invocation.output.format(), &omission.warning());
+    }
     let names_time = arguments.source.has_time() || backup.interval().is_some();
     if arguments.rebuild_tables {
         repository = rebuild_tables(repository, spool.path("tables"), invocation).await?;

@@ -184,6 +184,7 @@ impl Coordinator {
         let view = self.context.state.latest().await?;
         let mut policy = view.policy_target(job.target())?;
         policy.target.base = Some(job.epoch);
+        policy.target.base_snapshot = Some(job.snapshot);
         let mut commit =
             NewCommit::after(head.as_ref(), repository, self.writer(job), CommitKind::Backup, view.state_time());
         let now = apply_soft_delete(&mut commit.manifest, &view, self.record.id)?;
@@ -193,7 +194,7 @@ impl Coordinator {
         let suspension = Suspension::of(&view)?;
         drop(view);
         let expiring = std::slice::from_ref(&policy);
-        let decisions = retention::apply(&mut commit.manifest, expiring, suspension, now);
+        let decisions = retention::apply(&mut commit.manifest, expiring, &suspension, now);
         let before = head.as_ref().map(|head| &head.manifest);
         SiteHistory::note(&self.context, &self.record, Change { before, after: &commit.manifest, expiring }).await?;
         let runs = std::mem::take(&mut commit.manifest.runs);

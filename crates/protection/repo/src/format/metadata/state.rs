@@ -1,20 +1,68 @@
 //! State objects (`state/`): the cluster's configuration at the time of a backup, or an *interim* one after it. The contents are opaque to this
-//! crate.
+//! crate, except for the [`Omission`]s.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use runtime::Seed;
+use serde::{Deserialize, Serialize};
+use types::{Epoch, Timestamp};
 
+use crate::error::unless_damaged;
 use crate::format::metadata::manifest::StateReference;
 use crate::format::metadata::sealed::Kind;
 use crate::mirror::{self, DamageLog};
 use crate::names::{Name, STATE_PREFIX, Writer};
-use crate::{JournalCursor, Listed, RepoError, Repository};
+use crate::{BackupInfo, JournalCursor, Listed, RepoError, Repository};
 
 const KIND: Kind = Kind { magic: b"HFstate", version: 1, purpose: "holdfast repository state v1" };
 
+/// A recovery point with files that a cluster lacks, because a restore has left them out
+/// (docs/protocols/protection-backups.md#incomplete-restores).
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Omission {
+    /// The URL of its site.
+    pub site: String,
+    /// The name of its policy.
+    pub policy: String,
+    /// The backup.
+    pub backup: Epoch,
+    /// The time of an interval of that backup's journal.
+    pub interval: Option<Timestamp>,
+}
+
+impl Omission {
+    /// Returns the options of `holdfast restore` that select the recovery point.
+    pub fn selector(&self) -> String {
+        match self.interval {
+            Some(time) => format!("--policy {} --at @{}.{:09}", self.policy, time.seconds, time.nanoseconds),
+            None => format!("--backup {}", self.backup),
+        }
+    }
+
+    /// Returns the warning for someone who restores from a backup that has this omission.
+    pub fn warning(&self) -> String {
+        format!(
+            "this backup may lack files that an earlier restore had left out: restore those from {} with {}",
+            self.site,
+            self.selector()
+        )
+    }
+}
+
 impl<S> Repository<S> {
+    /// Returns what the cluster lacked when it made a backup. A manifest cannot say that, since earlier releases would
+    /// reject it. A configuration that is lost counts as having none.
+    pub async fn omissions(&self, backup: &BackupInfo) -> Result<BTreeSet<Omission>, RepoError> {
+        #[derive(Deserialize)]
+        struct Saved {
+            omissions: BTreeSet<Omission>,
+        }
+        let Some(state) = backup.state else { return Ok(BTreeSet::new()) };
+        let json = unless_damaged(Box::pin(self.read_state(state)).await)?.unwrap_or_default();
+        Ok(serde_json::from_slice::<Saved>(&json).map(|saved| saved.omissions).unwrap_or_default())
+    }
+
     /// Reads and decrypts whichever copy of a configuration is intact.
     pub async fn read_state(&self, state: StateReference) -> Result<Vec<u8>, RepoError> {
         self.read_state_of(state.writer).await

@@ -259,7 +259,7 @@ fn refused_requests_change_nothing() {
         standby.fails("cluster promote --force", "credentials that may write");
         standby.fails("fs mkdir /refused", "not the primary");
         bucket.accept_all();
-        standby.run("cluster promote --force").assert_code(0).assert_stderr("later changes are lost");
+        standby.fails("cluster promote --force", "later changes were left out");
         assert_eq!(listing(&standby), intact);
     });
 }

@@ -51,6 +51,33 @@ fn stuck_standby(primary_site: &Cluster, bucket: &Bucket) -> (Cluster, Cli, Stri
     (standby_site, standby, served)
 }
 
+/// Fetches `/data/large` with the first restore command in `advice`.
+fn fetch_as_advised(cli: &Cli, advice: &str) {
+    let command = advice.split('`').find_map(|part| part.strip_prefix("holdfast restore --kit KIT")).expect(advice);
+    let options = command.replace("PATH", "/data/large");
+    cli.ok(&format!("restore --kit DIR/kit --credentials-file DIR/credentials{options}"));
+    assert!(cli.bytes("fs cat /data/large") == std::fs::read(cli.dir().join("large")).unwrap());
+}
+
+#[test]
+fn forced_promotion_says_how_to_fetch_the_rest_of_the_journal() {
+    simulate(|| {
+        let (_primary_site, primary, bucket) = start_primary();
+        let standby_site = Cluster::formed(1).unwrap();
+        let standby = standby_site.cli(1).in_dir(primary.dir());
+        standby.ok(FOLLOW);
+        bucket.refuse(|request| is_large_download(request).then_some(Refusal::NotFound));
+        write_random(&primary.dir().join("large"), 2 << 20);
+        primary.ok("fs put DIR/large /data/large");
+        wait_until_protected(&primary);
+        wait_for_problem(&standby, "next backup");
+        let promoted = standby.exits(1, "cluster promote --force");
+        bucket.accept_all();
+        standby.ok("backup run p");
+        fetch_as_advised(&standby, &promoted.stderr);
+    });
+}
+
 #[test]
 fn forced_promotion_gives_up_a_step_and_keeps_what_clients_read() {
     simulate(|| {
@@ -61,13 +88,16 @@ fn forced_promotion_gives_up_a_step_and_keeps_what_clients_read() {
         standby.fails("cluster promote", "cannot read the data");
         assert!(bucket.take_requests().iter().all(|request| request.operation != Operation::Put));
 
-        standby.run("cluster promote --force").assert_code(0).assert_stderr("later changes are lost");
+        let promoted = standby.run("cluster promote --force");
         assert_eq!(listing(&standby), served);
         assert_same(&primary.dir().join("served"), &standby.download("fs get -r /data"));
         assert!(standby.rows("export list").is_empty(), "the last backup has no export");
-        standby.all_ok(&["fsck", "backup run p --accept-shrunk"]);
+        standby.all_ok(&["fsck", "policy update p --keep-last 1 --keep-journal 1s", "backup run p --accept-shrunk"]);
         bucket.accept_all();
         assert_continues_backups(&standby);
+        standby.ok("backup run p");
+        assert_eq!(standby.rows("backup list --policy p").len(), 5, "the backup with the later changes has expired");
+        fetch_as_advised(&standby, &promoted.assert_code(1).stderr);
     });
 }
 
@@ -114,7 +144,7 @@ fn journal_that_is_lost_after_it_was_served_does_not_take_clients_back() {
         standby_site.node(1).start().unwrap();
         standby_site.wait_until_ready().unwrap();
         wait_for_problem(&standby, "next backup");
-        standby.ok("cluster promote --force");
+        standby.fails("cluster promote --force", "later changes were left out");
         assert_eq!(listing(&standby), served);
         assert!(standby.bytes("fs cat /data/served") == std::fs::read(primary.dir().join("block")).unwrap());
     });

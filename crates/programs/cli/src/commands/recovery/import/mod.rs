@@ -86,6 +86,10 @@ pub async fn wait(name: &JobName, until: Until, client: &Client, output: &mut Ou
     job.warnings.iter().chain(&aftermath(&job)).for_each(|warning| warn(output.format(), warning));
     output.summary(summary(&job).unwrap_or_else(|| job::status_line(&described)), &job::value(&described, &[]))?;
     job::check_outcome(&described)?;
+    if let Some(advice) = described.problems.last().filter(|_| job.incomplete && job.failed > job.unreadable) {
+        let is_damage = job.failed == job.damaged + job.unreadable;
+        return Err(CliError::IncompleteRecovery { advice: advice.clone(), is_damage });
+    }
     let report = Report { failed: job.failed, damaged: job.damaged, unreadable: job.unreadable, ..Report::default() };
     crate::commands::recovery::restore::outcome(&report, "restore older versions with --backup and --to-cluster")
 }
