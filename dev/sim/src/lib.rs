@@ -9,6 +9,7 @@
 #![allow(clippy::print_stderr, reason = "a failed run explains itself")]
 #![recursion_limit = "256"]
 
+mod access;
 pub mod checkers;
 pub mod cluster;
 mod disk;
@@ -23,6 +24,7 @@ mod trace;
 pub mod workloads;
 mod world;
 
+pub use access::access;
 pub use disk::{Drive, Image, Trouble};
 pub use interpose::{cpu_time, end_on_closed_pipe};
 pub use net::DEFAULT_LATENCY;

@@ -70,6 +70,8 @@ enum Scenario {
     Brief,
     /// Only those random runs that revert and clone nodes, and swap their disks
     Images,
+    /// Change permissions at random, and compare what users can read and write with a model
+    Access,
     /// Store and read 200 small files
     Store,
     /// Leave a cluster idle for a minute
@@ -84,6 +86,7 @@ impl Scenario {
             Self::Random => sim::random(world, Length::Full, bug),
             Self::Brief => sim::random(world, Length::Brief, bug),
             Self::Images => sim::images(world, bug),
+            Self::Access => sim::access(world),
             Self::Store => scenarios::store(world),
             Self::Idle => scenarios::idle(world),
             Self::Restart => scenarios::restart(world),

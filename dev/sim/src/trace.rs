@@ -32,7 +32,7 @@ struct State {
     process: Option<Arc<str>>,
     lines: VecDeque<Line>,
     digest: DefaultHasher,
-    counts: BTreeMap<&'static str, u64>,
+    counts: BTreeMap<String, u64>,
 }
 
 struct Line {
@@ -66,12 +66,17 @@ impl Trace {
 
     /// Counts a fault that has taken effect, for the coverage report.
     pub fn count(&self, fault: &'static str) {
-        *self.state.lock().counts.entry(fault).or_default() += 1;
+        self.tally(fault.to_owned());
         self.record(format_args!("fault {fault}"));
     }
 
+    /// Counts any other event for the coverage report.
+    pub(crate) fn tally(&self, event: String) {
+        *self.state.lock().counts.entry(event).or_default() += 1;
+    }
+
     /// Returns how often each fault has taken effect.
-    pub fn counts(&self) -> BTreeMap<&'static str, u64> {
+    pub fn counts(&self) -> BTreeMap<String, u64> {
         self.state.lock().counts.clone()
     }
 

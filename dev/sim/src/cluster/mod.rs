@@ -39,6 +39,12 @@ thread_local! {
 /// # Panics
 /// The test or a simulated process has panicked.
 pub fn simulate(test: impl FnOnce() + Send) {
+    let seed = testkit::seed().child(std::thread::current().name().unwrap_or_default()).u64();
+    World::run(seed, |current| within(current, test));
+}
+
+/// Lets `script` use the helpers of this module in a new world.
+pub(crate) fn within<T>(current: &World, script: impl FnOnce() -> T) -> T {
     struct Leave;
     impl Drop for Leave {
         fn drop(&mut self) {
@@ -46,13 +52,10 @@ pub fn simulate(test: impl FnOnce() + Send) {
             CLUSTERS.set(Vec::new());
         }
     }
-    let seed = testkit::seed().child(std::thread::current().name().unwrap_or_default()).u64();
-    World::run(seed, |current| {
-        CURRENT.set(Some(current.clone()));
-        let _leave = Leave;
-        Sites::install(current);
-        test();
-    });
+    CURRENT.set(Some(current.clone()));
+    let _leave = Leave;
+    Sites::install(current);
+    script()
 }
 
 /// Returns the world of the running test, for faults and for further machines.

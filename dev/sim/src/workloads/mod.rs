@@ -3,7 +3,7 @@
 mod admin;
 mod backups;
 mod files;
-mod nfs;
+pub(crate) mod nfs;
 pub(crate) mod operator;
 mod registers;
 mod rotations;
@@ -20,6 +20,6 @@ pub use snapshots::Snapshots;
 use types::Name;
 pub use undo::Undo;
 
-fn name(text: &str) -> Name {
+pub(crate) fn name(text: &str) -> Name {
     Name::new(text.to_owned()).expect("the name is valid")
 }

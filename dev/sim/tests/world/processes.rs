@@ -126,6 +126,6 @@ fn services_and_fault_points_reach_processes() {
             world.wait(world.spawn(&machine, &[], main), SECOND).unwrap()
         });
         assert_eq!(found, ["common", "own"]);
-        assert_eq!(Vec::from_iter(world.trace().counts()), [("enabled", 2)]);
+        assert_eq!(Vec::from_iter(world.trace().counts()), [("enabled".to_owned(), 2)]);
     });
 }

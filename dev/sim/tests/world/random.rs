@@ -36,6 +36,16 @@ fn status_overstates_the_survival_after_an_unnoticed_clone() {
 }
 
 #[test]
+fn access_agrees_with_its_model() {
+    let (has_passed, report) = simulate("--scenario access --seed 8 --seeds 2 --jobs 1");
+    assert!(has_passed, "{report}");
+    for way in ["mount", "nfs", "link", "nfs snapshot", "old-nfs-handle", "old-mount-handle", "fs-access"] {
+        let has_had = |outcome: &&str| report.contains(&format!("probe {way} read {outcome}"));
+        assert!(["allowed", "refused"].iter().all(has_had), "{way}: {report}");
+    }
+}
+
+#[test]
 fn scenario_that_cannot_plant_a_bug_refuses_it() {
     let (has_passed, report) = simulate("--scenario idle --seed 117 --plant early-ack");
     assert!(!has_passed && report.contains("--plant needs"), "{report}");

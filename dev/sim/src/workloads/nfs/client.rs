@@ -19,27 +19,29 @@ const LAST_FRAGMENT: u32 = 1 << 31;
 const READ_BYTES_MAX: u32 = 64 << 10;
 
 /// Changes when the server may have lost unstable writes.
-pub(super) type Verifier = [u8; 8];
+pub(crate) type Verifier = [u8; 8];
 
-/// A client that calls as root, one call at a time.
-pub(super) struct Client {
+/// A client that makes one call at a time.
+pub(crate) struct Client {
     server: String,
     stream: Option<TcpStream>,
     last_xid: u32,
+    /// The UID and the GID of the next calls. It is root at first.
+    pub(crate) caller: u32,
 }
 
 impl Client {
     /// The clients of one machine need transaction IDs that are far apart.
-    pub(super) const fn new(server: String, last_xid: u32) -> Self {
-        Self { server, stream: None, last_xid }
+    pub(crate) const fn new(server: String, last_xid: u32) -> Self {
+        Self { server, stream: None, last_xid, caller: 0 }
     }
 
     /// Closes the connection. The next call opens another.
-    pub(super) fn disconnect(&mut self) {
+    pub(crate) fn disconnect(&mut self) {
         self.stream = None;
     }
 
-    pub(super) async fn mount(&mut self, path: &str) -> Result<nfs_fh3, String> {
+    pub(crate) async fn mount(&mut self, path: &str) -> Result<nfs_fh3, String> {
         let procedure = [mount::PROGRAM, mount::VERSION, MOUNT_PROGRAM::MOUNTPROC3_MNT as u32];
         let results = self.call(procedure, &dirpath(Opaque::borrowed(path.as_bytes()))).await;
         match decode::<mountres3<'static>>(&results) {
@@ -48,7 +50,7 @@ impl Client {
         }
     }
 
-    pub(super) async fn create(&mut self, directory: &nfs_fh3, name: &str) -> Result<nfs_fh3, nfsstat3> {
+    pub(crate) async fn create(&mut self, directory: &nfs_fh3, name: &str) -> Result<nfs_fh3, nfsstat3> {
         let where_ = nfs3::diropargs3 { dir: directory.clone(), name: name.as_bytes().into() };
         let how = nfs3::createhow3::UNCHECKED(sattr3 { mode: Nfs3Option::Some(0o644), ..sattr3::default() });
         let results = self.nfs(NFS_PROGRAM::NFSPROC3_CREATE, &nfs3::CREATE3args { where_, how }).await;
@@ -58,15 +60,27 @@ impl Client {
         }
     }
 
+    pub(crate) async fn lookup(&mut self, directory: &nfs_fh3, name: &str) -> Result<nfs_fh3, nfsstat3> {
+        let what = nfs3::diropargs3 { dir: directory.clone(), name: name.as_bytes().into() };
+        let results = self.nfs(NFS_PROGRAM::NFSPROC3_LOOKUP, &nfs3::LOOKUP3args { what }).await;
+        Ok(status(decode::<nfs3::LOOKUP3res>(&results))?.object)
+    }
+
+    pub(crate) async fn remove(&mut self, directory: &nfs_fh3, name: &str) -> Result<(), nfsstat3> {
+        let object = nfs3::diropargs3 { dir: directory.clone(), name: name.as_bytes().into() };
+        let results = self.nfs(NFS_PROGRAM::NFSPROC3_REMOVE, &nfs3::REMOVE3args { object }).await;
+        status(decode::<nfs3::REMOVE3res>(&results)).map(drop)
+    }
+
     /// Reads the start of a file.
-    pub(super) async fn read(&mut self, file: &nfs_fh3) -> Result<Vec<u8>, nfsstat3> {
+    pub(crate) async fn read(&mut self, file: &nfs_fh3) -> Result<Vec<u8>, nfsstat3> {
         let arguments = nfs3::READ3args { file: file.clone(), offset: 0, count: READ_BYTES_MAX };
         let results = self.nfs(NFS_PROGRAM::NFSPROC3_READ, &arguments).await;
         Ok(status(decode::<nfs3::READ3res<'static>>(&results))?.data.to_vec())
     }
 
     /// Writes at the start of a file.
-    pub(super) async fn write(
+    pub(crate) async fn write(
         &mut self,
         file: &nfs_fh3,
         data: &[u8],
@@ -78,7 +92,7 @@ impl Client {
         Ok(status(decode::<nfs3::WRITE3res>(&results))?.verf.0)
     }
 
-    pub(super) async fn commit(&mut self, file: &nfs_fh3) -> Result<Verifier, nfsstat3> {
+    pub(crate) async fn commit(&mut self, file: &nfs_fh3) -> Result<Verifier, nfsstat3> {
         let arguments = nfs3::COMMIT3args { file: file.clone(), offset: 0, count: 0 };
         let results = self.nfs(NFS_PROGRAM::NFSPROC3_COMMIT, &arguments).await;
         Ok(status(decode::<nfs3::COMMIT3res>(&results))?.verf.0)
@@ -99,7 +113,7 @@ impl Client {
     /// Returns the encoded results. A retransmission has the same transaction ID, and a new connection.
     async fn call(&mut self, procedure: [u32; 3], arguments: &impl Pack) -> Vec<u8> {
         self.last_xid = self.last_xid.wrapping_add(1);
-        let record = encode(self.last_xid, procedure, arguments);
+        let record = encode(self.last_xid, self.caller, procedure, arguments);
         let clock = Clock::real();
         loop {
             if let Ok(Ok(reply)) = clock.timeout(CALL_TIMEOUT, self.exchange(&record)).await {
@@ -129,8 +143,8 @@ impl Client {
     }
 }
 
-fn encode(xid: u32, [prog, vers, proc]: [u32; 3], arguments: &impl Pack) -> Vec<u8> {
-    let cred = opaque_auth::auth_unix(&auth_unix { uid: 0, gid: 0, ..auth_unix::default() });
+fn encode(xid: u32, caller: u32, [prog, vers, proc]: [u32; 3], arguments: &impl Pack) -> Vec<u8> {
+    let cred = opaque_auth::auth_unix(&auth_unix { uid: caller, gid: caller, ..auth_unix::default() });
     let body = msg_body::CALL(call_body { rpcvers: 2, prog, vers, proc, cred, verf: opaque_auth::default() });
     let mut record = Vec::new();
     rpc_msg { xid, body }.pack(&mut record).expect("writing to memory succeeds");

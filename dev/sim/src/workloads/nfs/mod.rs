@@ -2,7 +2,7 @@
 //!
 //! An older version means that an acknowledged write was lost, or that a former holder of the address was not fenced.
 
-mod client;
+pub(crate) mod client;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
