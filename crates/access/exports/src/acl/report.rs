@@ -73,7 +73,21 @@ pub fn check_access(
     let unexported = Export { root: Lin::ROOT, root_squash: false, ..Export::default() };
     let subject = export.as_ref().unwrap_or(&unexported).subject(who);
     let inquiry = Inquiry { directory, view, subject, export, above, file, has_control };
-    Ok(v1::AccessReport { verdicts: inquiry.verdicts()? })
+    let mut verdicts = inquiry.verdicts()?;
+    if let Some(reason) = refusal_of_account(view, directory, uid)? {
+        for verdict in &mut verdicts {
+            *verdict = v1::AccessVerdict { action: verdict.action.clone(), ..ruling(&inquiry.file, false, reason) };
+        }
+    }
+    Ok(v1::AccessReport { verdicts })
+}
+
+/// Returns why the nodes refuse a UID before they look at any file, if they do.
+fn refusal_of_account(view: &View, directory: &Directory, uid: u32) -> Result<Option<&'static str>, ClusterError> {
+    if directory.retired_uids().contains(&uid) {
+        return Ok(Some("the account has been deleted or disabled"));
+    }
+    Ok(cluster::accounts::blocklist(view)?.find(Some(uid), None).map(|_| "the user is blocked"))
 }
 
 fn windows_acl_grants_control(view: &View, acls: &Acls, who: &Credentials) -> Result<bool, ClusterError> {

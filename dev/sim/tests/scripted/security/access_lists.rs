@@ -109,6 +109,19 @@ fn list_of_a_directory_that_no_backup_has_binds_no_new_file() {
 }
 
 #[test]
+fn report_knows_blocked_and_deleted_users() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1);
+        cli.ok("user block bob");
+        assert_eq!(readers(&cluster, "/finance/plan"), "ann carl");
+        let uid = cli.json("user show carl")["uid"].clone();
+        cli.ok("user delete carl");
+        assert_eq!(cli.rows(&format!("fs access /finance/plan --user {uid}"))[0]["allowed"], false);
+    });
+}
+
+#[test]
 fn snapshots_need_todays_permissions_too() {
     simulate(|| {
         let cluster = department(Cluster::formed(1).unwrap());
