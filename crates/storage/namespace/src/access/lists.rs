@@ -80,9 +80,25 @@ impl Guard<'_> {
         let search = PathSearch { lin: file.lin, has_one_link: file.nlink == 1, root: self.subject.root };
         let has_path = match file.nlink {
             0 => admits(search.root),
+            2.. if need == Need::Write && file.kind != FileKind::Directory => self.has_writable_link(search)?,
             _ => search.run(self.rows, self.point, self.cost, &|directory| Ok(admits(directory)))?,
         };
         if has_path && admits(file.lin) { Ok(()) } else { Err(OperationError::AccessDenied { lin: file.lin }.into()) }
+    }
+
+    /// Returns whether the lists allow writing through one of a file's hard links. A link that the subject cannot reach counts
+    /// only if it can reach none, and is thus using a handle or a lease.
+    fn has_writable_link(&self, search: PathSearch) -> Result<bool, Failure> {
+        let scope = self.alias_scope();
+        let allows = |directory, wanted| self.lists.limit(directory, self.subject).contains(wanted);
+        let has_open_path = |wanted| {
+            search.run(self.rows, self.point, self.cost, &|directory| {
+                Ok(allows(directory, wanted) && self.check(&self.inode_in(&scope, directory)?, Need::Search).is_ok())
+            })
+        };
+        let is_writable = |directory| Ok(allows(directory, Permissions::WRITE));
+        Ok(has_open_path(Permissions::WRITE)?
+            || (!has_open_path(Permissions::READ)? && search.run(self.rows, self.point, self.cost, &is_writable)?))
     }
 
     /// Checks that a new name in `parent` leaves an inode under the lists that one of its names is under already.

@@ -122,6 +122,20 @@ fn report_knows_blocked_and_deleted_users() {
 }
 
 #[test]
+fn hard_link_in_a_closed_directory_lets_no_reader_write() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1);
+        cli.all_ok(&[
+            "fs acl /finance/plan --only user:carl=write",
+            "fs mkdir -m 700 /closed",
+            "fs ln /finance/plan /closed/plan",
+        ]);
+        assert!(may(&cluster, "carl", "cat /finance/plan") && !may(&cluster, "carl", "append /finance/plan"));
+    });
+}
+
+#[test]
 fn snapshots_need_todays_permissions_too() {
     simulate(|| {
         let cluster = department(Cluster::formed(1).unwrap());
