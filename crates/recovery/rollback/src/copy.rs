@@ -57,6 +57,8 @@ pub struct TreeCopy {
     pub(crate) safeguards: Option<Box<Safeguards>>,
     /// The inodes of the snapshot whose copies only their owners may use, until the caller sets their permissions.
     pub(crate) private: BTreeSet<Lin>,
+    /// The topmost of the directories that were missing above the destination.
+    pub(crate) created_parent: Option<FilePath>,
 }
 
 /// A request to copy one inode of the snapshot into a live directory.
@@ -109,6 +111,7 @@ impl TreeCopy {
             resume: false,
             safeguards: None,
             private: BTreeSet::new(),
+            created_parent: None,
         }
     }
 
@@ -166,6 +169,7 @@ impl TreeCopy {
                     self.describe(lin, None, &prefix).await?;
                 inode = NewInode { mode, uid, gid, xattrs, ..inode };
             }
+            self.created_parent.get_or_insert_with(|| prefix.clone());
             let create = Create::new(parent, name.clone(), inode);
             parent = session.execute_on_inode("create the directory", Change::Create(create)).await?.lin;
         }

@@ -155,7 +155,8 @@ impl SnapshotRestore {
             messages = [safeguards.notes.lines(), safeguards.attached].concat();
         }
         if path_components(&self.path).eq(path_components(&self.destination)) {
-            messages.extend(reattach(state, Provenance::Snapshot(view), &self.path).await.map_err(Failure::from)?);
+            let top = restore.created_parent.take().unwrap_or(destination);
+            messages.extend(reattach(state, Provenance::Snapshot(view), top.as_bytes()).await.map_err(Failure::from)?);
         }
         Ok((restore.restored().clone(), messages))
     }

@@ -136,6 +136,20 @@ fn hard_link_in_a_closed_directory_lets_no_reader_write() {
 }
 
 #[test]
+fn recreated_parent_is_exported_again() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1);
+        cli.all_ok(&[
+            "snapshot create monday",
+            "fs rm -r --yes /finance",
+            "snapshot restore monday /finance/payroll/june",
+        ]);
+        assert_eq!(cli.json("export show finance")["current_path"], "/finance");
+    });
+}
+
+#[test]
 fn snapshots_need_todays_permissions_too() {
     simulate(|| {
         let cluster = department(Cluster::formed(1).unwrap());
