@@ -33,7 +33,7 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 const PAGE: usize = 1024;
 
 /// The actions that can withdraw access, or take a withdrawal back.
-const ACTIONS: [Action; 14] = [
+const ACTIONS: [Action; 15] = [
     Action::BlockUser,
     Action::UnblockUser,
     Action::RevokeUser,
@@ -44,6 +44,7 @@ const ACTIONS: [Action; 14] = [
     Action::SetSmbPassword,
     Action::SetConsolePassword,
     Action::RemoveConsolePassword,
+    Action::CreateExport,
     Action::UpdateExport,
     Action::DeleteExport,
     Action::SetAcl,

@@ -150,6 +150,25 @@ fn recreated_parent_is_exported_again() {
 }
 
 #[test]
+fn recovery_leaves_an_export_open_that_was_created_again() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1);
+        fs::create_dir(cluster.path("bucket")).unwrap();
+        cli.add_site("file://DIR/bucket");
+        cli.all_ok(&["policy create all --site cloud /", "backup run all"]);
+        for line in ["export delete finance", "export create finance /finance"] {
+            cli.ok(line);
+            sim::cluster::sleep(std::time::Duration::from_secs(4));
+        }
+        let recovered = Cluster::formed(1).unwrap();
+        let new = recovered.cli(1).in_dir(cluster.dir());
+        new.ok("cluster recover --kit DIR/kit --no-adopt");
+        assert_eq!(new.json("export show finance")["blocked"], serde_json::json!([]));
+    });
+}
+
+#[test]
 fn snapshots_need_todays_permissions_too() {
     simulate(|| {
         let cluster = department(Cluster::formed(1).unwrap());
