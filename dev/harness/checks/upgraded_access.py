@@ -106,8 +106,8 @@ def populate(cluster, users, gids):
         export(name)
     for user in GROUPS:
         for name in EXPORTS:
-            client = f"{user}-{name}"
-            cluster.cli("user", "create", client, "--role=client", "--run-as", user, "--export", name, "--output", cluster.directory / client)
+            output = cluster.directory / f"{user}-{name}"
+            cluster.cli("user", "create", output.name, "--role=client", "--run-as", user, "--export", name, "--output", output)
 
 
 def is_allowed(action, *arguments):

@@ -1,8 +1,6 @@
 """The rows of `scripts/conformance --permissions` for readers who try to write, and for users whose access is withdrawn."""
 
-import re
 import struct
-import subprocess
 from contextlib import ExitStack, closing
 
 from harness.file_clients import EDITED, ORIGINAL, Smbclient, attempt
@@ -84,17 +82,14 @@ def check_nested_list(trial):
 
 
 def check_closed_folder(trial):
-    """`fs acl` leaves a file open over SMB, and must print the command that closes it."""
+    """`fs acl` must also end the access of a file that is open over SMB."""
     owner = trial.clients["smbprotocol"]["owner"]
     owner.mkdir("closed")
     owner.write("closed/file", ORIGINAL)
     with closing(trial.smb(type(owner), "colleague")) as colleague, colleague.held("closed/file", is_writing=True) as write:
-        command = trial.cluster.command("fs", "acl", trial.absolute("closed"), f"--only=user:{trial.department.users['owner']}=write")
-        warnings = subprocess.run(command, env=trial.cluster.environment, capture_output=True, text=True, check=True).stderr
-        for connection in re.findall(r"`holdfast fs open --close (\S+)`", warnings):
-            trial.cluster.cli("fs", "open", "--close", connection)
+        trial.cluster.cli("fs", "acl", trial.absolute("closed"), f"--only=user:{trial.department.users['owner']}=write")
         attempt(write)
-    trial.record("an open file in a closed folder", None if trial.content("closed/file") == ORIGINAL else f"written after {warnings!r}")
+    trial.record("an open file in a closed folder", None if trial.content("closed/file") == ORIGINAL else "it was written")
 
 
 def hold_files(trial, stack, role, paths, is_writing):

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use types::ErrorKind;
 use wire::v1;
 
-use crate::{Client, printable};
+use crate::{Client, ClientError, printable};
 
 impl Client {
     rpcs! {
@@ -19,26 +20,49 @@ impl Client {
         preview_acl(PreviewAclRequest) -> PreviewAclResponse = permissions.preview_acl, "preview the change";
     }
 
-    /// Warns about each SMB connection that has a file open at or below `path` which its user could not open again. As on
-    /// Windows, an open file keeps its access when an ACL changes. Files that cannot be checked are left out.
-    pub async fn warn_about_open_files(&self, path: Bytes) {
-        let Some(warn) = self.router().on_warning.get() else { return };
+    /// Returns the files at or below `path` that SMB users have open, but could not open again. An open file keeps its access when
+    /// an ACL changes. Files that cannot be checked are left out.
+    pub async fn refused_open_files(&self, path: Bytes) -> Vec<v1::OpenFile> {
         let listing = self.open_files(v1::ListOpenFilesRequest { path, local: false }).await.unwrap_or_default();
-        let mut named = BTreeSet::new();
-        for v1::OpenFile { id, path, actor, mode, .. } in listing.files {
-            let actor = actor.filter(|actor| actor.protocol == "smb" && !named.contains(&id));
-            let Some(v1::Actor { uid: Some(uid), user, .. }) = actor else { continue };
-            let action = if mode == "write" { "edit" } else { "read" };
-            let request = v1::CheckAccessRequest { path: path.clone(), user: uid.to_string() };
+        if listing.truncated || !listing.unreachable_nodes.is_empty() {
+            self.warn("not all open files were checked, and SMB clients keep those: see `holdfast fs open`");
+        }
+        let mut refused = Vec::new();
+        for file in listing.files {
+            let actor = file.actor.as_ref().filter(|actor| actor.protocol == "smb");
+            let Some(uid) = actor.and_then(|actor| actor.uid) else { continue };
+            let action = if file.mode == "write" { "edit" } else { "read" };
+            let request = v1::CheckAccessRequest { path: file.path.clone(), user: uid.to_string() };
             let verdicts = self.check_access(request).await.unwrap_or_default().verdicts;
             if verdicts.iter().any(|verdict| verdict.action == action && !verdict.allowed) {
-                warn(&format!(
-                    "{} can still {action} {}, which is open over SMB: to end that connection, run `holdfast fs open --close {id}`",
-                    printable(user.as_bytes()),
-                    printable(&path)
-                ));
-                named.insert(id);
+                refused.push(file);
             }
+        }
+        refused
+    }
+
+    /// Ends the SMB connections that have lost access to an open file since [`Self::refused_open_files`] returned `before`.
+    /// Those in `before` are only named, because they may be a file admin's, or come through another export.
+    pub async fn disconnect_refused(&self, path: Bytes, before: &[v1::OpenFile]) -> Result<(), ClientError> {
+        let mut ended = BTreeSet::new();
+        for v1::OpenFile { id, path, actor, .. } in self.refused_open_files(path).await {
+            let user = printable(actor.unwrap_or_default().user.as_bytes());
+            let file = printable(&path);
+            if before.iter().any(|old| old.id == id && old.path == path) {
+                self.warn(&format!("{user} still has {file} open over SMB: see `holdfast fs open --close {id}`"));
+            } else if ended.insert(id.clone()) {
+                match self.close_open_file(v1::CloseOpenFileRequest { id }).await {
+                    Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                    _ => self.warn(&format!("disconnected {user}, who had {file} open over SMB")),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn warn(&self, text: &str) {
+        if let Some(handle) = self.router().on_warning.get() {
+            handle(text);
         }
     }
 }

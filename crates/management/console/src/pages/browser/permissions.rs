@@ -49,8 +49,9 @@ async fn submit(
         request.only = std::mem::take(&mut request.set);
         request.remove.clear();
     }
+    let refused = Box::pin(client.refused_open_files(location.path().into())).await;
     let job = client.set_acl(request).await?.job;
-    Box::pin(client.warn_about_open_files(location.path().into())).await;
+    Box::pin(client.disconnect_refused(location.path().into(), &refused)).await?;
     Ok(job)
 }
 

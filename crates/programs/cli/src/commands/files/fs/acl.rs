@@ -70,11 +70,12 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     if arguments.dry_run {
         return show_preview(&client.preview_acl(v1::PreviewAclRequest { change: Some(request) }).await?, output);
     }
+    let refused = Box::pin(client.refused_open_files(path.clone())).await;
     let v1::SetAclResponse { acl, job } = client.set_acl(request).await?;
     if !arguments.detach {
         wait_for_job(job, client, output).await?;
     }
-    Box::pin(client.warn_about_open_files(path.clone())).await;
+    Box::pin(client.disconnect_refused(path.clone(), &refused)).await?;
     show(&path, &acl.unwrap_or_default(), job.map(JobName::acl), output)
 }
 
