@@ -1,8 +1,11 @@
 """The rows of `scripts/conformance --permissions` for readers who try to write, and for users whose access is withdrawn."""
 
+import itertools
 import struct
+import subprocess
 from contextlib import ExitStack, closing
 
+from harness.cluster import stop, wait_until
 from harness.file_clients import EDITED, ORIGINAL, Smbclient, attempt
 
 # MS-FSCC, section 2.4, and MS-SMB2, section 2.2.13.
@@ -79,6 +82,27 @@ def check_nested_list(trial):
     before = trial.acl("nested")
     error = attempt(owner.publish, "nested").error
     trial.judge("an unlisted owner changes the ACL of a nested export", False, error, trial.acl("nested"), before, None)
+    names = notifications(trial, owner, "nested/secret")
+    trial.record("an unlisted user watches the share above", f"the user was told {names!r}" if "secret" in names else None)
+
+
+def notifications(trial, watcher, path):
+    """Returns what a client that watches the whole share is told while the colleague creates a file."""
+    colleague, log, numbers = trial.smb(Smbclient, "colleague"), trial.cluster.directory / "notifications", itertools.count()
+
+    def is_told_of(name):
+        colleague.write(f"{name}-{next(numbers)}", ORIGINAL)
+        return name in log.read_text()
+
+    with open(log, "w") as file:
+        process = subprocess.Popen(["stdbuf", "-oL", "smbclient", *watcher.arguments, "-c", "notify \\"], stdout=file)
+    try:
+        wait_until(lambda: is_told_of("earlier"), "a notification", interval=0.5)
+        colleague.write(path, ORIGINAL)
+        wait_until(lambda: is_told_of("later"), "a notification", interval=0.5)
+    finally:
+        stop([process])
+    return log.read_text()
 
 
 def check_closed_folder(trial):

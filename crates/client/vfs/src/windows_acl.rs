@@ -110,6 +110,24 @@ impl Vfs {
         Ok(self.translator()?.show(&file).ok_or(Errno::TOOBIG)?.into())
     }
 
+    /// Returns the Windows ACL of a directory that only root may use.
+    ///
+    /// # Errors
+    /// `EOPNOTSUPP` without a translator.
+    pub fn closed_windows_acl(&self) -> Result<Bytes> {
+        let mode = 0o700;
+        let file = FileAcls {
+            is_directory: true,
+            mode,
+            uid: 0,
+            gid: 0,
+            access: Acl::of_mode(mode),
+            default: None,
+            windows: None,
+        };
+        Ok(self.translator()?.show(&file).ok_or(Errno::TOOBIG)?.into())
+    }
+
     /// Stores a Windows ACL, with the POSIX ACLs and the mode that enforce it.
     ///
     /// # Errors

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use fuser::INodeNo;
 use icu_normalizer::{ComposingNormalizerBorrowed, DecomposingNormalizerBorrowed};
 use rustix::io::Errno;
-use types::{AttributeChanges, Credentials, Name, Permissions, XattrMode};
-use vfs::{NewFile, Node, Relay, Requester, Result, WINDOWS_ACL};
+use types::{AttributeChanges, Credentials, FileKind, Name, Permissions, XattrMode};
+use vfs::{NewFile, Node, Relay, Requester, Result, View, WINDOWS_ACL};
 
 use super::State;
 use super::call::Process;
@@ -63,19 +63,32 @@ impl State {
     /// Refuses a change that a file server makes by its own authority, unless the access lists let its client write. The server
     /// has checked nothing but the inode's ACL.
     pub(super) async fn check_server_change(&self, ino: INodeNo) -> Result<()> {
+        self.check_client(self.node(ino)?, Permissions::WRITE).await
+    }
+
+    /// Checks the access lists for the client, if any, on whose behalf a file server acts by its own authority.
+    async fn check_client(&self, node: Node, wanted: Permissions) -> Result<()> {
         let relay = Requester::current().and_then(|requester| requester.relay).filter(|relay| !relay.is_confined);
         let (Some(relay @ Relay { uid: Some(uid), .. }), Some(export)) = (relay, self.export.clone()) else {
             return Ok(());
         };
-        let node = self.node(ino)?;
         let credentials = self.groups.of_account(uid);
         let client = Requester { export, credentials, relay: Some(Relay { is_confined: true, ..relay }), caller: None };
-        client.scope(Box::pin(self.vfs.check_limit(node, Permissions::WRITE))).await
+        client.scope(Box::pin(self.vfs.check_limit(node, wanted))).await
+    }
+
+    /// Samba decides by this ACL alone who is told of the changes in a directory. So a directory appears closed to a client
+    /// that an access list refuses. After an error, Samba would go by the mode.
+    async fn windows_acl(&self, node: Node) -> Result<Bytes> {
+        let is_closed = node.view == View::Head
+            && self.vfs.stat(node).await?.attributes.kind == FileKind::Directory
+            && self.check_client(node, Permissions::EXECUTE).await.is_err_and(|error| error.0 == Errno::ACCESS);
+        if is_closed { self.vfs.closed_windows_acl() } else { self.vfs.windows_acl(node).await }
     }
 
     pub(super) async fn find_xattr(&self, node: Node, name: Bytes) -> Result<Option<Bytes>> {
         if self.is_for_server && name == WINDOWS_ACL {
-            return Box::pin(self.vfs.windows_acl(node)).await.map(Some);
+            return Box::pin(self.windows_acl(node)).await.map(Some);
         }
         let name = self.stored_xattr_name(node, name).await?;
         self.vfs.shown_xattr(node, &name).await
