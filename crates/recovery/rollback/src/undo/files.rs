@@ -110,6 +110,8 @@ impl Files {
     /// Returns the names that a file has in `view`, each with the inode (the original or a copy) that it refers to.
     /// Temporary entries of undo jobs are left out.
     pub fn names(&self, view: &View, file: Lin) -> Result<BTreeMap<Slot, Lin>, ClusterError> {
+        #[cfg(test)]
+        super::tests::NAME_SCANS.with(|scans| scans.set(scans.get() + 1));
         let mut names = BTreeMap::new();
         for inode in self.inodes(view, file)? {
             let slots = view.links_of(&inode)?.into_iter().map(|(parent, name)| Slot { parent, name });

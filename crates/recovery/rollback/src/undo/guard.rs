@@ -54,7 +54,7 @@ impl Guard {
         let seen = std::mem::replace(&mut self.seen, head.revision());
         let mut visited = BTreeSet::new();
         for_each_change(head, seen, |event| {
-            let mut filled = Vec::from_iter(additions(event).filter(|_| !is_by_undo(event)));
+            let mut filled = Vec::from_iter(additions(event).filter(|lin| !is_by_undo(event) && visited.insert(*lin)));
             while let Some(lin) = filled.pop() {
                 self.movable.remove(&lin);
                 let parents = optional(head.links(lin))?.unwrap_or_default().into_iter().map(|(parent, _)| parent);

@@ -20,7 +20,7 @@ use super::gaps::{self, Gaps};
 
 /// The most files that one undo handles, because it keeps a [`History`] of each in memory.
 const FILES_MAX: usize = 2_000_000;
-const CACHED_DIRECTORIES_MAX: usize = 65_536;
+pub const CACHED_MAX: usize = 65_536;
 
 /// When the user and others have changed one aspect of a file: either its data or its attributes.
 #[derive(Clone, Copy, Default)]
@@ -178,6 +178,8 @@ pub struct Scope {
     pub is_missing: bool,
     /// Caches the results of [`Self::has_directory`].
     directories: BTreeMap<Lin, bool>,
+    /// Caches the files that have no name at the path. Reading a file's names costs as much as it has ever had.
+    outside: BTreeSet<Lin>,
     /// The directories above the selected path that the user has not renamed, each with its parent and name in the
     /// snapshot.
     ancestors: BTreeMap<Lin, Slot>,
@@ -201,6 +203,7 @@ impl Scope {
             roots,
             is_missing: live.is_none(),
             directories: BTreeMap::new(),
+            outside: BTreeSet::new(),
             ancestors: ancestors(&files.base.view, &selection.path)?,
             renamed_ancestors: BTreeMap::new(),
         })
@@ -220,7 +223,7 @@ impl Scope {
             return Ok(true);
         }
         let mut parents: Vec<_> = places().map(|place| place.parent).collect();
-        for view in [&files.base.view, &files.live] {
+        for view in [&files.base.view, &files.live].into_iter().filter(|_| !self.outside.contains(&file)) {
             parents.extend(files.names(view, file)?.into_keys().map(|slot| slot.parent));
         }
         for parent in parents {
@@ -228,6 +231,10 @@ impl Scope {
                 return Ok(true);
             }
         }
+        if self.outside.len() >= CACHED_MAX {
+            self.outside.clear();
+        }
+        self.outside.insert(file);
         Ok(false)
     }
 
@@ -244,7 +251,7 @@ impl Scope {
                 next = files.names(view, file)?.into_keys().next().map(|slot| slot.parent);
             }
         }
-        if self.directories.len() >= CACHED_DIRECTORIES_MAX {
+        if self.directories.len() >= CACHED_MAX {
             self.directories.clear();
         }
         self.directories.insert(directory, is_below);

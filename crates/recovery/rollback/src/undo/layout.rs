@@ -14,6 +14,7 @@ use types::{FileKind, Lin, Name, Revision};
 use super::events::{Slot, additions, for_each_change, is_by_undo};
 use super::files::Files;
 use super::goal::Goal;
+use super::history::CACHED_MAX;
 use super::{LISTED_MAX, Selection};
 
 /// How many directory entries are read at a time.
@@ -74,12 +75,20 @@ impl Layout {
     fn keep_additions_in_place(&mut self, selection: &Selection) -> Result<(), ClusterError> {
         let moves = self.goals.values().filter_map(|goal| goal.relocation.as_ref());
         let Some(first) = moves.map(|moved| moved.since).min() else { return Ok(()) };
+        // Only a file's last addition matters, and it may have very many.
+        let mut added = BTreeMap::new();
         for_each_change(&self.files.live.clone(), first, |event| {
             for lin in additions(event).filter(|_| !selection.matches(event) && !is_by_undo(event)) {
-                self.keep_in_place(self.files.file(lin), event.revision)?;
+                added.insert(self.files.file(lin), event.revision);
             }
-            Ok(())
-        })
+            if added.len() >= CACHED_MAX { self.keep_all_in_place(std::mem::take(&mut added)) } else { Ok(()) }
+        })?;
+        self.keep_all_in_place(added)
+    }
+
+    fn keep_all_in_place(&mut self, added: BTreeMap<Lin, Revision>) -> Result<(), ClusterError> {
+        let ordered = BTreeSet::from_iter(added.into_iter().map(|(file, revision)| (revision, file)));
+        ordered.into_iter().try_for_each(|(revision, file)| self.keep_in_place(file, revision))
     }
 
     /// Cancels the moves back of a file, and of the directories above it, that the user moved before the revision `added`.

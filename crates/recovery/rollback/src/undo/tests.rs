@@ -1,6 +1,7 @@
 //! Tests the undo's planner on a state store without a cluster. The fixture applies the steps of each plan one by one,
 //! in place of the job. `bob` is the user whose changes are undone, and `ann` is someone else.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -25,6 +26,11 @@ const UNDO: Origin = Origin { protocol: Protocol::Undo, ..Origin::INTERNAL };
 const SETUP: &str = "ann mkdir p; ann put p/a A; ann put p/b B; ann mkdir p/d; ann put p/d/c C; ann mkdir out; ann put out/o O; \
                      ann snap monday";
 const ORIGINAL: &str = "out/ out/o=O p/ p/a=A p/b=B p/d/ p/d/c=C";
+
+thread_local! {
+    /// Counts the scans for the names of a file. Each costs as many rows as the file has ever had names.
+    pub static NAME_SCANS: Cell<usize> = const { Cell::new(0) };
+}
 
 struct Fixture {
     store: Store,
@@ -488,4 +494,19 @@ fn repeated_undo_keeps_the_original_that_another_user_wrote_during_the_first() {
     assert_eq!(steps.iter().map(|step| fixture.step(step)).collect::<Vec<_>>(), [true, false]);
     assert_eq!(fixture.undo("monday", usize::MAX), (0, vec!["/p/a".to_owned()]));
     assert_eq!(fixture.tree(), format!("{ORIGINAL} p/x=Y"));
+}
+
+#[test]
+fn names_are_not_scanned_for_each_rename_outside_the_path() {
+    let scans = |renames| {
+        let mut fixture = Fixture::new();
+        fixture.run("bob write p/a X; bob mv out/o out/0");
+        for number in 0..renames {
+            fixture.run(&format!("bob mv out/{number} out/{}", number + 1));
+        }
+        NAME_SCANS.set(0);
+        fixture.plan("monday");
+        NAME_SCANS.get()
+    };
+    assert_eq!(scans(100), scans(10));
 }
