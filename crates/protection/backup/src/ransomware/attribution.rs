@@ -11,6 +11,7 @@ use namespace::{Failure, View};
 use types::{Actor, FileAction, FileAuditGap, FileEvent, FileEventFilter, Lin, Protocol, Revision};
 
 use super::changes::Replacement;
+use super::suspects::personal_uid;
 
 /// Events per read.
 const PAGE_EVENTS: usize = 1000;
@@ -43,6 +44,10 @@ fn involve(actors: &mut Vec<Actor>, actor: &Actor) {
     }
 }
 
+fn have_same_uid(one: &Actor, other: &Actor) -> bool {
+    personal_uid(one).is_some() && personal_uid(one) == personal_uid(other)
+}
+
 impl Roles {
     /// Takes an event of the new file. Events arrive newest first.
     fn note(&mut self, action: FileAction, actor: &Actor) {
@@ -59,7 +64,16 @@ impl Roles {
     }
 
     /// Returns who is responsible, or else those who may be.
-    pub fn responsible(mut self) -> Vec<Actor> {
+    pub fn responsible(self) -> Vec<Actor> {
+        let mut actors = self.involved();
+        // The host that has asserted the account's UID is either that user's, or frames that user.
+        if matches!(&actors[..], [one, other] if have_same_uid(one, other)) {
+            actors.retain(|actor| !actor.origin.is_verified);
+        }
+        actors
+    }
+
+    fn involved(mut self) -> Vec<Actor> {
         if self.is_in_place {
             return self.writers;
         }
@@ -71,7 +85,9 @@ impl Roles {
         {
             self.earlier_writers.retain(|writer| writer.identity() != creator.identity());
         }
-        for actor in [namer, remover].into_iter().chain(self.creator).chain(self.earlier_writers) {
+        // A user does not get away by removing the document over another protocol.
+        let remover = Some(remover).filter(|remover| !have_same_uid(remover, &namer));
+        for actor in [namer].into_iter().chain(remover).chain(self.creator).chain(self.earlier_writers) {
             involve(&mut self.writers, &actor);
         }
         self.writers
@@ -211,6 +227,18 @@ mod tests {
         ] {
             assert_eq!(responsible(script), "bob", "{script}");
         }
+    }
+
+    #[test]
+    fn user_is_responsible_despite_using_two_protocols() {
+        let [smb, nfs] = [Protocol::Smb, Protocol::Nfs].map(|protocol| Actor {
+            principal: None,
+            origin: Origin { protocol, uid: Some(7), address: None, is_verified: protocol == Protocol::Smb },
+        });
+        let mut replaced = Roles { remover: Some(nfs.clone()), ..Roles::default() };
+        replaced.note(FileAction::Create, &smb);
+        let overwritten = Roles { is_in_place: true, writers: vec![smb.clone(), nfs.clone()], ..Roles::default() };
+        assert_eq!([replaced.responsible(), overwritten.responsible()], [[smb], [nfs]]);
     }
 
     #[test]

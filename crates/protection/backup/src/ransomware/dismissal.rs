@@ -1,4 +1,4 @@
-//! Ends an incident, once each of its files has been restored, removed or accepted.
+//! Ends an incident, once each of its files has been restored or accepted.
 //!
 //! A dismissal checks the live files, takes the snapshot from which detection starts again, checks that too, and then
 //! updates the record. A crash in between leaves the incident open, and perhaps an unused snapshot.
@@ -9,7 +9,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use control::{By, StateError, optional};
 use namespace::{Failure, View};
-use types::{Action, Change, ErrorKind, Lin, Operation, Outcome, Principal, SnapshotId, path_components};
+use types::{
+    Action, Change, ErrorKind, FileKind, Lin, Name, Operation, Outcome, Principal, SnapshotId, path_components,
+};
 use wire::{AlertCode, ErrorCode, invalid_setting};
 
 use super::analysis::{Analyst, ProfileCache, baselines};
@@ -38,13 +40,15 @@ pub struct Incidents {
 struct Remaining {
     encrypted: BTreeSet<Lin>,
     unexamined: BTreeSet<Lin>,
+    /// The result of [`lost_paths`].
+    lost: BTreeSet<Vec<u8>>,
 }
 
 impl Incidents {
     /// Ends the alerts about a suspected attack, if there is one. The clean snapshot stays locked and the backups stay held.
     ///
     /// # Errors
-    /// `FilesEncrypted` if a file that is not at or below one of `accepted_paths` looks encrypted, or cannot be examined.
+    /// `FilesEncrypted` if a file that is not at or below one of `accepted_paths` looks encrypted, is gone, or cannot be examined.
     pub async fn dismiss(&self, principal: Principal, accepted_paths: &[Bytes]) -> Result<(), StateError> {
         if !accepted_paths.iter().all(|path| path.starts_with(b"/")) {
             return Err(invalid_setting("an accepted path must start with `/`, the cluster's root").into());
@@ -89,11 +93,12 @@ impl Incidents {
         let read = move |head: View| {
             let files = at.map_or_else(|| Ok(head.clone()), |at| head.at(at))?;
             let scene = Scene::of(head)?;
-            Ok::<_, Failure>((files, bases(&scene, at)?, scene))
+            let bases = bases(&scene, at)?;
+            Ok::<_, Failure>((lost_paths(&scene, &bases, &files)?, files, bases, scene))
         };
-        let (files, bases, scene) = self.context.state.read(read).await?;
+        let (lost, files, bases, scene) = self.context.state.read(read).await?;
         let mut analyst = Analyst::new(Arc::clone(&self.context.blocks), self.profiles.clone());
-        let mut remaining = known_victims(&mut analyst, &files, scene.findings).await?;
+        let mut remaining = Remaining { lost, ..known_victims(&mut analyst, &files, scene.findings).await? };
         for base in bases {
             let comparison = analyst.compare(&scene.view, base, at, 1, READS_MAX).await?;
             remaining.encrypted.extend(comparison.replaced.iter().map(|replacement| replacement.file));
@@ -113,6 +118,36 @@ fn bases(scene: &Scene, end: Option<SnapshotId>) -> Result<BTreeSet<SnapshotId>,
     snapshots
         .retain(|snapshot| first.is_some_and(|first| snapshot.id >= first) && end.is_none_or(|end| snapshot.id < end));
     Ok(baselines(&snapshots, 1).into_iter().map(|(_, snapshot)| snapshot.id).chain(locked).collect())
+}
+
+/// Returns the former paths of the victims whose ciphertext has been removed or emptied in `files`, with nothing in their place.
+/// The attacker may have copied it elsewhere.
+fn lost_paths(scene: &Scene, bases: &BTreeSet<SnapshotId>, files: &View) -> Result<BTreeSet<Vec<u8>>, Failure> {
+    let mut lost = BTreeSet::new();
+    let Some(incident) = &scene.findings.incident else { return Ok(lost) };
+    for file in &incident.files {
+        let original = BTreeSet::from([*incident.originals.get(file).unwrap_or(file)]);
+        let mut paths = Vec::new();
+        for base in bases {
+            paths.extend(unaccepted_paths(&scene.view.at(*base)?, &original, &[])?);
+        }
+        let mut has_data = Sample::of(files, *file)?.is_some();
+        for path in &paths {
+            has_data = has_data || has_data_at(files, path)?;
+        }
+        lost.extend(paths.into_iter().next().filter(|_| !has_data));
+    }
+    Ok(lost)
+}
+
+fn has_data_at(view: &View, path: &[u8]) -> Result<bool, Failure> {
+    let (mut lin, mut kind) = (Lin::ROOT, FileKind::Directory);
+    for name in path_components(path).filter_map(|name| Name::new(name.to_vec()).ok()) {
+        let found = if kind == FileKind::Directory { optional(view.lookup(lin, &name))? } else { None };
+        let Some(entry) = found else { return Ok(false) };
+        (lin, kind) = (entry.lin, entry.kind);
+    }
+    Ok(kind == FileKind::File && Sample::of(view, lin)?.is_some())
 }
 
 /// Examines the files that were found earlier. No comparison finds those that have been moved, or that no snapshot has intact.
@@ -138,11 +173,13 @@ impl Remaining {
     /// Fails unless all files are accepted. Blocks.
     fn check(&self, view: &View, accepted_paths: &[Bytes]) -> Result<(), StateError> {
         let mut problems = Vec::new();
-        for (files, problem) in [
-            (&self.encrypted, "these files still look encrypted"),
-            (&(&self.unexamined - &self.encrypted), "these paths could not be examined in this attempt"),
+        let unaccepted = |files: &BTreeSet<Lin>| unaccepted_paths(view, files, accepted_paths);
+        let lost = self.lost.iter().filter(|path| !is_accepted(path, accepted_paths)).cloned().collect();
+        for (paths, problem) in [
+            (unaccepted(&self.encrypted)?, "these files still look encrypted"),
+            (lost, "these files were encrypted, are gone, and have not been restored"),
+            (unaccepted(&(&self.unexamined - &self.encrypted))?, "these paths could not be examined in this attempt"),
         ] {
-            let paths = unaccepted_paths(view, files, accepted_paths)?;
             if !paths.is_empty() {
                 problems.push(format!("{problem} ({}): {}", paths.len(), list(&paths)));
             }
@@ -150,7 +187,7 @@ impl Remaining {
         if problems.is_empty() {
             return Ok(());
         }
-        let advice = "restore or remove them, or accept them or their directories with \
+        let advice = "restore them and remove the encrypted copies, or accept them or their directories with \
                       `holdfast status --dismiss ransomware_suspected --accept PATH`";
         let message = format!("{}; {advice}", problems.join("; "));
         Err(wire::Failure::new(ErrorKind::Conflict, ErrorCode::FilesEncrypted, message).into())

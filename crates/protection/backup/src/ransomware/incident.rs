@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use types::{Blocklist, Export, Lin, PolicyId, Record, SiteId, SnapshotId, Timestamp};
 use wire::{AlertCode, v1};
 
+use super::changes::Replacement;
 use super::evidence::{Evidence, Suspect, Victim};
 use super::suspects::{Target, users};
 
@@ -102,6 +103,9 @@ pub struct Incident {
     /// The first files that were found.
     #[serde(default)]
     pub files: BTreeSet<Lin>,
+    /// For those of them that have replaced another inode, that one.
+    #[serde(default)]
+    pub originals: BTreeMap<Lin, Lin>,
     /// The exports that had such files when the alert was raised.
     #[serde(default)]
     pub exports: BTreeSet<String>,
@@ -116,7 +120,13 @@ impl Incident {
     const SPREAD_MAX: usize = 32;
 
     /// Adds the result of a comparison.
-    pub fn add(&mut self, victims: &[Victim], evidence: &Evidence, by_export: &BTreeMap<String, Evidence>) {
+    pub fn add(
+        &mut self,
+        victims: &[Victim],
+        replaced: &[Replacement],
+        evidence: &Evidence,
+        by_export: &BTreeMap<String, Evidence>,
+    ) {
         if evidence.files > self.evidence.files {
             self.evidence = evidence.clone();
         }
@@ -125,6 +135,8 @@ impl Incident {
                 self.files.insert(victim.file);
             }
         }
+        let known = replaced.iter().filter(|pair| pair.original != pair.file && self.files.contains(&pair.file));
+        self.originals.extend(known.map(|pair| (pair.file, pair.original)));
         if self.exports.is_empty() {
             self.exports.extend(by_export.keys().cloned());
         }

@@ -224,7 +224,10 @@ impl Scene {
         };
         let record = |findings: &mut Findings| {
             if findings.dismissals == self.findings.dismissals {
-                findings.incident.get_or_insert_with(|| incident.clone()).add(&victims, &evidence, &by_export);
+                findings
+                    .incident
+                    .get_or_insert_with(|| incident.clone())
+                    .add(&victims, replaced, &evidence, &by_export);
             }
         };
         context.state.update(Findings::NAME, By::NODE, record).await?;
@@ -261,6 +264,7 @@ impl Scene {
             held: Vec::new(),
             blocked: Vec::new(),
             files: BTreeSet::new(),
+            originals: BTreeMap::new(),
             exports: BTreeSet::new(),
             spread: BTreeMap::new(),
         })

@@ -67,7 +67,7 @@ impl Target {
 }
 
 /// Root and the squashed user are shared by many people.
-fn personal_uid(actor: &Actor) -> Option<u32> {
+pub fn personal_uid(actor: &Actor) -> Option<u32> {
     actor.origin.uid.filter(|uid| ![0, Credentials::NOBODY.uid].contains(uid))
 }
 

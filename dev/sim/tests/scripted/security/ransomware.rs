@@ -262,7 +262,8 @@ fn spread_is_reported_and_the_incident_lasts_until_each_file_is_restored_or_acce
 
         cli.all_ok(&["fs mv /sales/0.pdf /moved", "fs rm /sales/1.pdf"]);
         cli.fails(&format!("{DISMISS} --accept /sales/2.pdf /mov"), "still look encrypted (1): /moved;");
-        cli.ok(&format!("{DISMISS} --accept /sales/2.pdf /moved"));
+        cli.fails(&format!("{DISMISS} --accept /sales/2.pdf /moved"), "have not been restored (1): /sales/1.pdf;");
+        cli.ok(&format!("{DISMISS} --accept /sales/1.pdf /sales/2.pdf /moved"));
         assert_eq!(summary(cli), None);
         cli.exits(0, "audit").assert_stdout("accept=/moved");
     });
