@@ -33,7 +33,7 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 const PAGE: usize = 1024;
 
 /// The actions that can withdraw access, or take a withdrawal back.
-const ACTIONS: [Action; 15] = [
+const ACTIONS: [Action; 16] = [
     Action::BlockUser,
     Action::UnblockUser,
     Action::RevokeUser,
@@ -49,6 +49,7 @@ const ACTIONS: [Action; 15] = [
     Action::DeleteExport,
     Action::SetAcl,
     Action::RevokeShare,
+    Action::SetSignInPolicy,
 ];
 
 /// How far a site has the withdrawals. The record's name is the site's ID.

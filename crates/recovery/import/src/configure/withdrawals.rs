@@ -10,8 +10,8 @@ use backup::{Configuration, SHARE_FIGURES, SHARE_LINK};
 use namespace::{StoreError, View};
 use repo::{Listed, Repository};
 use types::{
-    AccessList, AccessLists, BlockedUser, Blocklist, ClusterId, Credentials, DomainMember, Export, LocalUser, Login,
-    Network, Record, Timestamp, USERS_GID, User, UserRole,
+    AUTHENTICATED_GID, AccessList, AccessLists, BlockedUser, Blocklist, ClusterId, Credentials, DomainMember, Export,
+    Grant, LocalUser, Login, Network, Record, SignInPolicy, Timestamp, Trustee, USERS_GID, User, UserRole,
 };
 
 use super::links::SavedLink;
@@ -33,6 +33,9 @@ const RESTRICTED: &str = "these exports were restricted; see `holdfast export sh
 const CLOSED: &str = "these exports were deleted or given to other hosts, and are closed until `holdfast export update \
                       EXPORT --unblock 0.0.0.0/0 --unblock ::/0`";
 const UNLISTED: &str = "the access lists of these directories were narrowed; see `holdfast export show`";
+const JOINED: &str = "these users joined groups, and are not in them here; if the ACL of a file denies such a group, repeat \
+                      `holdfast group add`";
+const CODE: &str = "these sign-ins began to require one-time codes, and do until `holdfast user require-code off`";
 const LINK: &str = "these share links ended, and are left out";
 
 /// Applies the withdrawals of the repository's newest configuration to `saved`. Returns warnings that name them.
@@ -141,6 +144,9 @@ impl Narrowing<'_> {
                 self.block(BlockedUser { name, uid: Some(uid), since: Timestamp::default() });
                 continue;
             };
+            if !later.run_as.groups.iter().all(|gid| user.run_as.is_in_group(*gid)) {
+                self.note(JOINED, &name);
+            }
             let run_as = common_groups(&user.run_as, &later.run_as);
             let demoted = LocalUser { run_as, is_admin: user.is_admin && later.is_admin, secret: user.secret };
             self.replace(DEMOTED, &name, &user, &demoted);
@@ -152,7 +158,13 @@ impl Narrowing<'_> {
 
     fn domain_members(&mut self) {
         let later = by_name::<DomainMember>(self.later);
-        for (uid, member) in by_name::<DomainMember>(self.saved) {
+        let members = by_name::<DomainMember>(self.saved);
+        for (uid, later) in &later {
+            if later.groups.iter().any(|gid| members.get(uid).is_none_or(|member| !member.groups.contains(gid))) {
+                self.note(JOINED, uid);
+            }
+        }
+        for (uid, member) in members {
             let groups = later.get(&uid).map(|later| &later.groups & &member.groups).unwrap_or_default();
             self.replace(DEMOTED, &uid, &member, &DomainMember { groups, ..member.clone() });
         }
@@ -183,6 +195,11 @@ impl Narrowing<'_> {
     }
 
     fn logins(&mut self) {
+        let policy = |of: &Configuration| by_name::<SignInPolicy>(of).remove(SignInPolicy::NAME).unwrap_or_default();
+        if policy(self.later).requires_code && !policy(self.saved).requires_code {
+            self.saved.put(SignInPolicy::NAME, &policy(self.later));
+            self.note(CODE, "console");
+        }
         let later = by_name::<Login>(self.later);
         for (name, login) in by_name::<Login>(self.saved) {
             if later.get(&name).is_none_or(|later| later.secret != login.secret) {
@@ -196,19 +213,29 @@ impl Narrowing<'_> {
         let Some(later) = by_name::<AccessLists>(self.later).remove(AccessLists::NAME) else { return };
         let mut lists = by_name::<AccessLists>(self.saved).remove(AccessLists::NAME).unwrap_or_default();
         let accounts: Vec<_> = by_name::<LocalUser>(self.saved).into_values().map(|user| user.run_as).collect();
+        let regrouped = self.regrouped();
         for (alias, later) in later.by_alias {
-            let narrowed = match lists.by_alias.get(&alias) {
+            let mut narrowed = match lists.by_alias.get(&alias) {
                 Some(list) => list.intersection(&later, &accounts),
                 // A first list only limits. The journal may already have files that follow it.
-                None if lists.of(later.directory).is_none() => AccessList { former: None, ..later },
+                None if lists.of(later.directory).is_none() => AccessList { former: None, ..later.clone() },
                 None => continue,
             };
+            regrouped.iter().for_each(|[old, new]| limit_user(&mut narrowed, old, &later, new));
             if narrowed.is_enforced && lists.by_alias.get(&alias) != Some(&narrowed) {
                 self.note(UNLISTED, &narrowed.path);
             }
             lists.by_alias.insert(alias, narrowed);
         }
         self.saved.put(AccessLists::NAME, &lists);
+    }
+
+    /// Returns the saved and the later IDs of each account whose groups differ.
+    fn regrouped(&self) -> Vec<[Credentials; 2]> {
+        let mut later = by_name::<LocalUser>(self.later);
+        let saved = by_name::<LocalUser>(self.saved).into_iter();
+        let both = saved.filter_map(|(name, user)| Some([user.run_as, later.remove(&name)?.run_as]));
+        both.filter(|[old, new]| old.uid == new.uid && old != new).collect()
     }
 
     fn links(&mut self) {
@@ -248,6 +275,22 @@ impl Narrowing<'_> {
     }
 }
 
+/// Gives a user an entry in `list` if `later` gives less with the `new` groups. Joining a group can withdraw access, but the
+/// membership cannot be taken over, because it may grant something elsewhere.
+fn limit_user(list: &mut AccessList, old: &Credentials, later: &AccessList, new: &Credentials) {
+    let limit = |list: &AccessList, who: &Credentials| {
+        let mut who = who.clone();
+        who.groups.push(AUTHENTICATED_GID);
+        list.limit(&Export::default().subject(who))
+    };
+    let entry = Grant { trustee: Trustee::User(old.uid), permissions: limit(list, old) & limit(later, new) };
+    if entry.permissions != limit(list, old) {
+        list.entries.retain(|other| other.trustee != entry.trustee);
+        list.entries.push(entry);
+        list.entries.sort_by_key(|entry| entry.trustee);
+    }
+}
+
 /// Returns `old` without the groups that `new` lacks.
 fn common_groups(old: &Credentials, new: &Credentials) -> Credentials {
     let groups = old.groups.iter().copied().filter(|gid| new.is_in_group(*gid)).collect();
@@ -271,6 +314,8 @@ fn restrict(old: &Export, new: &Export) -> Option<Export> {
         smb_address: new.smb_address.and(old.smb_address),
         smb_encrypt: old.smb_encrypt || new.smb_encrypt,
         no_snapshots: old.no_snapshots || new.no_snapshots,
+        audit_reads: old.audit_reads || new.audit_reads,
+        block_suspects: old.block_suspects || new.block_suspects,
         ..old.clone()
     })
 }

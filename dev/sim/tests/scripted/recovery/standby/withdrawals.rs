@@ -172,3 +172,34 @@ fn withdrawal_that_has_not_reached_a_site_raises_an_alert() {
         webhook.wait_for("resolved", "withdrawal_not_saved cloud");
     });
 }
+
+#[test]
+fn recovery_keeps_later_safeguards_and_denials_by_group() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        let _bucket = Bucket::add(&cli, "");
+        cli.all_ok(&[
+            "group create interns",
+            "user create dan --no-password",
+            "export create data /data --allow everyone=write --allow group:interns=none",
+            "policy create p / --site cloud",
+            "backup run p",
+            "export update data --audit-reads --block-suspects",
+            "group add interns dan",
+        ]);
+        sleep(Duration::from_secs(3));
+        cli.ok("user require-code on");
+        sleep(Duration::from_secs(3));
+
+        let site = Cluster::formed(1).unwrap();
+        let new = site.cli(1).in_dir(cli.dir());
+        new.ok(&format!("{RECOVER} --no-adopt"));
+        let safeguards = |cli: &Cli| {
+            let export = cli.json("export show data");
+            let is_admitted = cli.rows("user access dan").iter().any(|item| item["kind"] == "export");
+            json!([cli.json("user require-code"), export["audit_reads"], export["block_suspects"], is_admitted])
+        };
+        assert_eq!(safeguards(&new), safeguards(&cli));
+    });
+}
