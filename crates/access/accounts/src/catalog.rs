@@ -14,6 +14,7 @@ use types::{
 };
 
 use super::account::{Account, by_name};
+use super::history::Recalled;
 use super::ids::NextUid;
 use super::plan::invalid;
 
@@ -39,6 +40,8 @@ pub struct Catalog {
     pub histories: BTreeMap<String, AccountHistory>,
     /// Whether the format level allows `histories` to be written.
     pub keeps_history: bool,
+    /// Empty until [`Self::recall`] is called.
+    pub recalled: Recalled,
     pub next_uid: Option<Stored<NextUid>>,
     /// The lowest UID or GID that may be allocated; see [`FirstId`].
     pub first_id: u32,
@@ -64,6 +67,7 @@ impl Catalog {
                 .map(|stored| (stored.name, stored.value))
                 .collect(),
             keeps_history: format_level::is_enabled(view, Feature::AccountHistory)?,
+            recalled: Recalled::default(),
             next_uid: view.record(NextUid::NAME)?,
             first_id: view.record::<FirstId>(FirstId::NAME)?.map_or(FirstId::DEFAULT.0, |first| first.value.0),
             acting_admins: Vec::new(),

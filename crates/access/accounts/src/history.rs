@@ -7,8 +7,8 @@ use namespace::{StoreError, View};
 use service::admission::denied;
 use types::encoding::Feature;
 use types::{
-    AccountHistory, Action, AuditRecord, BlockedUser, Condition, LocalUser, Login, Principal, RecordUpdate, Revision,
-    Stored,
+    AccountHistory, Action, AuditEvent, AuditRecord, BlockedUser, Condition, LocalUser, Login, Principal, RecordUpdate,
+    Revision, Stored,
 };
 use wire::{AlertCode, v1};
 
@@ -19,6 +19,18 @@ use crate::users::CERTIFIERS_MAX;
 
 /// Audit records per read.
 const PAGE: usize = 1024;
+/// The most changes of exports and permissions that are listed.
+const CHANGES_MAX: usize = 50;
+
+/// What only the audit log says about an admin.
+#[derive(Default)]
+pub struct Recalled {
+    /// By name, the users whom it was the last to unblock.
+    unblocked: BTreeMap<String, BlockedUser>,
+    /// Its last changes of exports and permissions, and the number of all.
+    changes: Vec<AuditEvent>,
+    change_count: usize,
+}
 
 impl Catalog {
     fn history(&self, uid: u32) -> AccountHistory {
@@ -71,14 +83,14 @@ impl Catalog {
         self.identities().filter(|user| self.history(user.value.run_as.uid).created_by.is_none())
     }
 
-    /// Adds what the audit log says that `admin` has done to the accounts from before [`Feature::AccountHistory`]. The
+    /// Adds what the audit log says that `admin` has done, also to accounts from before [`Feature::AccountHistory`]. The
     /// resulting histories lack the other admins, so they must not be stored. Performs blocking I/O.
     pub fn recall(mut self, view: &View, admin: Option<&str>) -> Result<Self, StoreError> {
         let Some(admin) = admin.filter(|name| self.role(name).is_some()) else { return Ok(self) };
         let uids = BTreeMap::from_iter(self.without_history().map(|user| (user.name.clone(), user.value.run_as.uid)));
         // The admins whose keys or passwords it may have had by the time of a record.
         let mut aliases = BTreeSet::from([admin.to_owned()]);
-        let mut position = (!uids.is_empty()).then(Revision::default);
+        let mut position = Some(Revision::default());
         while let Some(after) = position {
             let page = view.audit_log_after(after, PAGE)?;
             position = page.last().map(|(revision, _)| *revision);
@@ -95,6 +107,7 @@ impl Catalog {
                 if self.role(name).is_some_and(|role| role.value.certified_by.iter().any(|admin| by.contains(admin))) {
                     aliases.insert(name.to_owned());
                 }
+                self.recall_setting(&event, !by.is_empty());
                 let Some(uid) = uids.get(name) else { continue };
                 let history = self.histories.entry(uid.to_string()).or_default();
                 match event.action {
@@ -110,7 +123,37 @@ impl Catalog {
         Ok(self)
     }
 
-    /// Lists the present accounts that `admin` has created or changed.
+    fn recall_setting(&mut self, event: &AuditEvent, is_by_admin: bool) {
+        if event.action == Action::UnblockUser
+            && let Ok(user) = self.blocked_user(&event.resource)
+        {
+            self.recalled.unblocked.remove(&user.name);
+            self.recalled.unblocked.extend(is_by_admin.then(|| (user.name.clone(), user)));
+        } else if is_by_admin && matches!(event.action, Action::CreateExport | Action::UpdateExport | Action::SetAcl) {
+            let Recalled { changes, change_count, .. } = &mut self.recalled;
+            *change_count += 1;
+            changes.push(event.clone());
+            changes.drain(..changes.len().saturating_sub(CHANGES_MAX));
+        }
+    }
+
+    fn recalled_items(&self, admin: &str) -> Vec<v1::AccessItem> {
+        let Recalled { unblocked, changes, change_count } = &self.recalled;
+        let mut items = Vec::new();
+        for BlockedUser { name, uid, .. } in unblocked.values() {
+            let is_open = self.blocklist.find(*uid, Some(name)).is_none();
+            let state = if is_open { "it is still valid" } else { "it is blocked again" };
+            items.push(item("unblocked", name, format!("unblocked by {admin}; {state}"), is_open));
+        }
+        let setting =
+            |name: &str, what: &str| item("setting", name, format!("{what}; not reverted: see `holdfast audit`"), true);
+        items.extend(changes.iter().map(|event| setting(event.action.name(), &event.resource)));
+        let earlier = change_count - changes.len();
+        items.extend((earlier > 0).then(|| setting("others", &format!("{earlier} earlier changes"))));
+        items
+    }
+
+    /// Lists the present accounts that `admin` has created or changed, and what has been recalled of it.
     pub fn changed_by(&self, admin: &str) -> Vec<v1::AccessItem> {
         let mut items = Vec::new();
         let uids = self.histories.keys().filter_map(|key| key.parse::<u32>().ok());
@@ -132,10 +175,11 @@ impl Catalog {
                 items.push(item("promoted", &name, detail, is_open));
             }
         }
+        items.extend(self.recalled_items(admin));
         items
     }
 
-    /// Returns the writes that block the account of `admin` and those that it has created, and remove each SMB password
+    /// Returns the writes that block the account of `admin` and those that it has created or unblocked, and remove each SMB password
     /// that it may know. The account `spared` is left alone.
     pub fn cascade(&self, admin: &str, spared: Option<&str>) -> RecordUpdate {
         let mut update = RecordUpdate::default();
@@ -155,6 +199,9 @@ impl Catalog {
                 let name = if self.active_role(name).is_some() { uid.to_string() } else { name.clone() };
                 list.users.push(BlockedUser { name, uid: Some(uid), since: self.now });
             }
+        }
+        for user in self.recalled.unblocked.values().filter(|user| Some(user.name.as_str()) != spared) {
+            list.add(user.clone());
         }
         self.put_blocklist(update, &list)
             .audited(Action::BlockUser, format!("{admin}: with the accounts that it has created"))

@@ -219,3 +219,15 @@ fn block_closes_every_way_in_that_is_listed() {
         assert_eq!(office.ways_in("bob"), [""; 0]);
     });
 }
+
+#[test]
+fn cascade_blocks_again_whom_the_admin_has_unblocked_and_names_its_exports() {
+    simulate(|| {
+        let Office { root, users, .. } = &Office::start();
+        root.all_ok(&["user create leaver --no-password", "user block leaver"]);
+        users.all_ok(&[&as_user("ada", "user unblock leaver"), &as_user("ada", "export create loot /")]);
+        let listed = root.ok("user revoke ada --cascade");
+        assert_eq!(root.json("user show leaver")["blocked"], true, "{listed}");
+        assert!(listed.contains("leaver: unblocked by ada") && listed.contains("loot"), "{listed}");
+    });
+}

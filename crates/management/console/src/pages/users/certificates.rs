@@ -98,7 +98,10 @@ async fn submit_revocation(page: &Page, request: v1::RevokeUserRequest) -> PageR
             notice.push(format!("It may hold the keys of these {what}, which remain valid: {}.", names.join(", ")));
         }
     }
-    notice.extend(response.accounts.iter().map(|item| format!("Account {}: {}.", item.name, item.detail)));
+    for item in &response.accounts {
+        let what = if item.kind == "setting" { "Setting" } else { "Account" };
+        notice.push(format!("{what} {}: {}.", item.name, item.detail));
+    }
     Ok(page.redirect(PATH, notice.join(" ")))
 }
 
@@ -224,7 +227,7 @@ fn cascade_card(page: &Page, name: &str) -> Markup {
     let body = html! {
         p {
             "A cascade also revokes the roles that this admin has created or renewed, blocks its own account and those that it "
-            "has created, and removes the passwords that it has set. Your own account is spared."
+            "has created or unblocked, and removes the passwords that it has set. Your own account is spared."
         }
         (page.button(&format!("{}/cascade", url(name)), "Revoke and cascade", Some(question.as_str())))
     };

@@ -326,10 +326,12 @@ async fn revoke(request: v1::RevokeUserRequest, client: &Client, invocation: &mu
     let headings = ["NAME", "ROLE", "EXPORTS", "RUN AS", "EXPIRES", "ACCOUNT ENDS"];
     invocation.output.table(&headings, &Vec::from_iter(revoked.iter().map(row)))?;
     for item in &accounts {
-        invocation.output.line(client::printable(format!("account {}: {}", item.name, item.detail).as_bytes()))?;
+        let what = if item.kind == "setting" { "setting" } else { "account" };
+        invocation.output.line(client::printable(format!("{what} {}: {}", item.name, item.detail).as_bytes()))?;
     }
-    let open =
-        accounts.into_iter().filter(|item| item.open && matches!(item.kind.as_str(), "created" | "set-password"));
+    let open = accounts
+        .into_iter()
+        .filter(|item| item.open && matches!(item.kind.as_str(), "created" | "set-password" | "unblocked"));
     let mut open = Vec::from_iter(open.map(|item| item.name));
     open.dedup();
     let remedies = [
