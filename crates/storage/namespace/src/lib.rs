@@ -68,7 +68,7 @@ pub use rules::InheritedRule;
 pub use salvage::{ClosedStore, Salvaged};
 pub use schema::change_flags::ChangeFlags;
 pub use schema::family::Family;
-pub use schema::rows::{HeldLeases, LastConsistencyCheck, LeaseCounts, Usage};
+pub use schema::rows::{FinalPermissions, HeldLeases, LastConsistencyCheck, LeaseCounts, Usage};
 pub use schema::time::{CLOCK_SKEW_MAX, TIME_SLACK, TimeJump};
 pub use session::LEASE_TICKS;
 pub use storage::budget::{is_bounded_by_size, is_quick};

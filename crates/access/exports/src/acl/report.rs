@@ -48,7 +48,8 @@ struct Inquiry<'a> {
 }
 
 /// Reports whether `user` may read, edit, create, rename, delete and change the permissions at `path`, and why. The
-/// user is assumed to come through the innermost export that contains the file, or from `/` if none does.
+/// user is assumed to come through the innermost export that contains the file, or from `/` if none does. A refusal names the
+/// other exports that allow the action.
 pub fn check_access(
     view: &View,
     directory: &Directory,
@@ -58,13 +59,46 @@ pub fn check_access(
     let uid = directory.require_uid(user)?;
     let who = directory.credentials(uid).unwrap_or_else(|| Credentials::new(uid, Credentials::NOBODY.gid));
     let walk = Walk::existing(view, path)?;
-    let depth_of = |export: &Export| walk.lins.iter().position(|lin| *lin == export.root);
     let exports = view.records::<Export>()?.into_iter().map(|stored| stored.value);
-    let export =
-        exports.filter(|export| depth_of(export).is_some()).max_by_key(|export| (depth_of(export), !export.read_only));
+    let mut exports: Vec<_> = exports.filter(|export| depth_of(&walk, export).is_some()).collect();
+    exports.sort_by_key(|export| (depth_of(&walk, export), !export.read_only));
+    let through = |export| verdicts_through(view, directory, &walk, export, who.clone());
+    let mut verdicts = through(exports.pop())?;
+    if let Some(reason) = refusal_of_account(view, directory, uid)? {
+        for verdict in &mut verdicts {
+            verdict.allowed = false;
+            verdict.entry = None;
+            reason.clone_into(&mut verdict.reason);
+        }
+        return Ok(v1::AccessReport { verdicts });
+    }
+    for export in exports {
+        let exception = format!(", but export {:?} allows it", export.name);
+        for (verdict, other) in verdicts.iter_mut().zip(through(Some(export))?) {
+            if other.allowed && !verdict.allowed {
+                verdict.reason.push_str(&exception);
+            }
+        }
+    }
+    Ok(v1::AccessReport { verdicts })
+}
+
+/// Returns how far down a path an export's directory is, if it is on it.
+fn depth_of(walk: &Walk, export: &Export) -> Option<usize> {
+    walk.lins.iter().position(|lin| *lin == export.root)
+}
+
+fn verdicts_through(
+    view: &View,
+    directory: &Directory,
+    walk: &Walk,
+    export: Option<Export>,
+    who: Credentials,
+) -> Result<Vec<v1::AccessVerdict>, ClusterError> {
+    let top = export.as_ref().and_then(|export| depth_of(walk, export)).unwrap_or(0);
     let step = |depth, lin| Acls::read(view, lin).map(|acls| Step { path: walk.path(depth), acls });
     let depth = walk.lins.len() - 1;
-    let above = walk.lins.iter().enumerate().take(depth).skip(export.as_ref().and_then(depth_of).unwrap_or(0));
+    let above = walk.lins.iter().enumerate().take(depth).skip(top);
     let above = above.map(|(depth, lin)| step(depth, *lin)).collect::<Result<_, _>>()?;
     let who = if export.as_ref().is_some_and(|export| export.root_squash) { who.squashed() } else { who };
     let file = step(depth, walk.last())?;
@@ -72,14 +106,7 @@ pub fn check_access(
     let has_control = is_share && file.acls.has_windows_acl && windows_acl_grants_control(view, &file.acls, &who)?;
     let unexported = Export { root: Lin::ROOT, root_squash: false, ..Export::default() };
     let subject = export.as_ref().unwrap_or(&unexported).subject(who);
-    let inquiry = Inquiry { directory, view, subject, export, above, file, has_control };
-    let mut verdicts = inquiry.verdicts()?;
-    if let Some(reason) = refusal_of_account(view, directory, uid)? {
-        for verdict in &mut verdicts {
-            *verdict = v1::AccessVerdict { action: verdict.action.clone(), ..ruling(&inquiry.file, false, reason) };
-        }
-    }
-    Ok(v1::AccessReport { verdicts })
+    Inquiry { directory, view, subject, export, above, file, has_control }.verdicts()
 }
 
 /// Returns why the nodes refuse a UID before they look at any file, if they do.

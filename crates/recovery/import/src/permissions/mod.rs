@@ -40,6 +40,18 @@ impl Inode {
         Ok(Self { file: view.attributes(lin)?, xattrs: view.xattrs(lin)? })
     }
 
+    /// Like [`Self::read`], but an inode that has been removed since has the permissions that it had at the end.
+    pub fn read_final(view: &View, lin: Lin) -> Result<Self, namespace::Failure> {
+        let mut inode = Self::read(view, lin)?;
+        if let Some(last) = view.final_permissions(lin)? {
+            let file = Attributes { mode: last.mode, uid: last.uid, gid: last.gid, ..view.attributes(lin)? };
+            let acls = [(Acl::ACCESS, last.access_acl), (Acl::DEFAULT, last.default_acl)];
+            let xattrs = acls.into_iter().filter_map(|(name, acl)| Some((Bytes::from_static(name), acl?))).collect();
+            inode.adopt(&Self { file, xattrs });
+        }
+        Ok(inode)
+    }
+
     fn acl(&self) -> Option<Acl> {
         self.xattrs.iter().find(|(name, _)| name == Acl::ACCESS).and_then(|(_, value)| Acl::decode(value))
     }

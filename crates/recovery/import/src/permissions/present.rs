@@ -34,8 +34,14 @@ impl Present {
     /// Decides on an inode that has its LIN from this cluster. `replaced` is the live inode whose place it takes.
     pub fn decide(&self, saved: Inode, replaced: Option<Lin>) -> Result<Decision, Failure> {
         let lin = saved.file.lin;
+        self.decide_against(saved, self.last_view_with(lin)?, replaced)
+    }
+
+    /// `last` is the newest view that has the inode.
+    fn decide_against(&self, saved: Inode, last: Option<&View>, replaced: Option<Lin>) -> Result<Decision, Failure> {
+        let lin = saved.file.lin;
         let namesake = replaced.filter(|other| *other != lin).map(|other| find(&self.live, other)).transpose()?;
-        let latest = self.last_view_with(lin)?.map(|view| Inode::read(view, lin)).transpose()?;
+        let latest = last.map(|view| Inode::read_final(view, lin)).transpose()?;
         let mut decision = self.check.decide(saved, latest.as_ref(), namesake.flatten().as_ref());
         if replaced != Some(lin) && (self.is_elsewhere || exists(&self.live, lin)?) {
             let unlisted = self.unlisted(lin, &decision.inode);
@@ -47,8 +53,9 @@ impl Present {
     /// Like [`Self::decide`], for an inode of a snapshot. One that has since been moved into a more restricted directory becomes
     /// private, because that directory will no longer protect it.
     pub fn decide_in(&self, saved: &View, lin: Lin, replaced: Option<Lin>) -> Result<Decision, Failure> {
-        let mut decision = self.decide(Inode::read(saved, lin)?, replaced)?;
-        let Some((view, former)) = self.last_view_with(lin)?.zip(only_parent(saved, lin)?) else { return Ok(decision) };
+        let last = self.last_view_with(lin)?;
+        let mut decision = self.decide_against(Inode::read(saved, lin)?, last.or(Some(saved)), replaced)?;
+        let Some((view, former)) = last.zip(only_parent(saved, lin)?) else { return Ok(decision) };
         let mut next = only_parent(view, lin)?;
         let mut excluded = BTreeSet::new();
         while let Some(directory) = next

@@ -38,6 +38,8 @@ pub enum Content {
 pub enum Metadata {
     /// From a version in a snapshot. With `has_mtime`, its modification time is restored too.
     Saved { version: Version, has_mtime: bool },
+    /// From the last version of a removed file, with the permissions that it had at the end.
+    Final(Version),
     /// From this live inode, so that a copy keeps the attributes that others have set.
     Live(Lin),
 }

@@ -161,12 +161,12 @@ impl Plan {
 /// Returns the next change needed to give the live inode `lin` the attributes of `metadata`, or `None` if it has them
 /// all. Each change is conditional on the inode's revision, so they are made one at a time.
 pub fn metadata_change(live: &View, lin: Lin, metadata: Metadata) -> Result<Option<Change>, namespace::Failure> {
-    let (view, source, has_mtime) = match metadata {
-        Metadata::Saved { version, has_mtime } => (live.at(version.snapshot)?, version.lin, has_mtime),
-        Metadata::Live(source) => (live.clone(), source, false),
+    let Inode { file: saved, xattrs } = match metadata {
+        Metadata::Saved { version, .. } => Inode::read(&live.at(version.snapshot)?, version.lin)?,
+        Metadata::Final(version) => Inode::read_final(&live.at(version.snapshot)?, version.lin)?,
+        Metadata::Live(source) => Inode::read(live, source)?,
     };
-    let saved = view.attributes(source)?;
-    let xattrs = view.xattrs(source)?;
+    let has_mtime = matches!(metadata, Metadata::Saved { has_mtime: true, .. });
     let wanted = NewInode { uid: saved.uid, gid: saved.gid, xattrs, ..NewInode::new(saved.kind, saved.mode) };
     let current = live.attributes(lin)?;
     let changes = AttributeChanges { mtime: Some(saved.mtime), ..AttributeChanges::default() };
@@ -312,8 +312,7 @@ impl Builder {
             Some(lin) => (Inode::read(&files.live, lin)?, Metadata::Live(lin)),
             None => {
                 let Some(version) = files.newest(changes.file, Revision(u64::MAX))? else { return Ok(()) };
-                let latest = Inode::read(&files.live.at(version.snapshot)?, version.lin)?;
-                (latest, Metadata::Saved { version, has_mtime: false })
+                (Inode::read_final(&files.live.at(version.snapshot)?, version.lin)?, Metadata::Final(version))
             }
         };
         let decision =

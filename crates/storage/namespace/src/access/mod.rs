@@ -184,7 +184,16 @@ impl<'a> Guard<'a> {
         self.cost.set(self.cost.get() + 2);
         let Stamped { revision, row } = tree::inode(self.rows, self.point, lin)?;
         let acl = if row.xattrs == 0 { None } else { self.xattr(lin, Acl::ACCESS)? };
-        let attributes = row.attributes(lin, revision);
+        self.protect(scope, row.attributes(lin, revision), acl)
+    }
+
+    /// Decodes a stored access ACL, and expands its alias.
+    fn protect(
+        &self,
+        scope: &AliasScope<'_>,
+        attributes: Attributes,
+        acl: Option<Bytes>,
+    ) -> Result<Protected, Failure> {
         let acl = acl.and_then(|value| Acl::decode(&value)).map(|acl| scope.confine(&attributes, acl)).transpose()?;
         Ok(Protected { attributes, acl: acl.map(|acl| self.lists.expand(acl)) })
     }

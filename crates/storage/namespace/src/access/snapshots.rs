@@ -1,11 +1,12 @@
 //! Applies today's permissions to a snapshot, so that closing a file also closes its earlier versions.
 //!
-//! An inode that still exists is checked where it is now. A removed one is checked in the newest snapshot that has it, and so is
-//! whatever has its name today, because programs save a file by replacing it. The same goes for the directories above it.
+//! An inode that still exists is checked where it is now. A removed one is checked with its final permissions, at its place in the
+//! newest snapshot that has it. So is whatever has its name today, because programs save a file by replacing it.
+//! The same goes for the directories above it.
 
-use types::{FileKind, Lin, Name, OperationError, Revision, SnapshotId, SnapshotState, Subject};
+use types::{Attributes, FileKind, Lin, Name, OperationError, Revision, SnapshotId, SnapshotState, Subject};
 
-use super::{DIRECTORIES_MAX, Guard, Need};
+use super::{DIRECTORIES_MAX, Guard, Need, Protected};
 use crate::error::Failure;
 use crate::fs::standby;
 use crate::schema::keys::{EntryKey, KeyRange};
@@ -41,7 +42,7 @@ impl Guard<'_> {
         let mut last = self.clone();
         while !self.is_linked(lin, today.point)? {
             last.point = last.newest_snapshot_with(lin)?;
-            let inode = last.inode(lin)?;
+            let inode = last.as_removed(lin)?;
             last.check(&inode, need)?;
             last.check_lists(&inode.attributes, need)?;
             let (parent, name) = last.link_in_export(lin)?;
@@ -60,6 +61,14 @@ impl Guard<'_> {
             lin = namesake.attributes.lin;
         }
         Ok(())
+    }
+
+    /// Loads a removed inode with the permissions that it had at the end.
+    fn as_removed(&self, lin: Lin) -> Result<Protected, Failure> {
+        let inode = self.inode(lin)?;
+        let Some(last) = tree::inode(self.rows, self.point, lin)?.row.final_permissions else { return Ok(inode) };
+        let attributes = Attributes { mode: last.mode, uid: last.uid, gid: last.gid, ..inode.attributes };
+        self.protect(&self.alias_scope(), attributes, last.access_acl)
     }
 
     fn is_linked(&self, lin: Lin, point: ReadPoint) -> Result<bool, Failure> {

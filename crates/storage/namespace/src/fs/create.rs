@@ -89,6 +89,7 @@ fn row(tx: &Transaction<'_>, new: &NewInode, body: Body, size: u64) -> InodeRow 
         xattrs_length: 0,
         extents: 0,
         rewritten_from: None,
+        final_permissions: None,
         atime: new.atime.unwrap_or(tx.file_time()),
         mtime: new.mtime.unwrap_or(tx.file_time()),
         ctime: tx.file_time(),

@@ -194,6 +194,9 @@ impl Transaction<'_> {
         }
         self.remove_entry(key, entry)?;
         let is_last = is_directory || inode.row.nlink == 1;
+        if is_last {
+            self.record_final_permissions(&inode)?;
+        }
         if is_last && !is_open(self, entry.lin)? {
             return Ok(self.delete_inode(&inode)?);
         }

@@ -6,6 +6,7 @@
 //! (docs/protocols/storage-data.md#deadlists).
 
 mod change_index;
+mod final_permissions;
 pub mod pins;
 
 use std::time::Duration;

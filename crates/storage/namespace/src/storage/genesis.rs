@@ -50,6 +50,7 @@ pub const fn root() -> InodeRow {
         xattrs_length: 0,
         extents: 0,
         rewritten_from: None,
+        final_permissions: None,
         atime: epoch,
         mtime: epoch,
         ctime: epoch,

@@ -294,6 +294,11 @@ impl<'a> Transaction<'a> {
         self.write(T::FAMILY, key.encode(), Some(row));
     }
 
+    /// Replaces the body of a history row. `key` includes its birth, and `version` its death.
+    pub fn amend_history<T: Versioned>(&mut self, key: Vec<u8>, version: &Stamped<T::Row>) {
+        self.write(T::HISTORY, key, Some(encode(version)));
+    }
+
     /// Deletes a head row, moving it to the history if a snapshot sees it.
     pub fn delete_version<T: Versioned>(&mut self, key: &T::Key) -> Result<Retired, StoreError> {
         self.delete_version_as_of::<T>(key, self.revision())

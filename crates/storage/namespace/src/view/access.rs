@@ -10,9 +10,11 @@ use super::View;
 use crate::access::{AliasScope, Guard, Need, Protected, is_beneath};
 use crate::error::{Failure, StoreError};
 use crate::schema::keys::RecordKey;
+use crate::schema::rows::FinalPermissions;
 use crate::schema::tables::Records;
 use crate::storage::list_cache::access_lists;
 use crate::storage::read::Read as _;
+use crate::storage::tree;
 
 /// Authorization, at the head or at the view's snapshot.
 impl View {
@@ -84,6 +86,11 @@ impl View {
             known: RefCell::default(),
         };
         scope.confine(&self.attributes(lin)?, acl)
+    }
+
+    /// Returns the permissions with which an inode of this snapshot was later removed, if it has others here.
+    pub fn final_permissions(&self, lin: Lin) -> Result<Option<Box<FinalPermissions>>, Failure> {
+        Ok(tree::inode(&*self.rows, self.point, lin)?.row.final_permissions)
     }
 
     /// Returns the access lists. Like all records, they are read at the head.

@@ -110,6 +110,24 @@ pub struct InodeRow {
     /// If a rewrite wrote this version, the revision of the last change that was not a rewrite. Set from format level 2.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub rewritten_from: Option<Revision>,
+    /// Set from format level 3 in the history of a removed inode, if this version has other permissions.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub final_permissions: Option<Box<FinalPermissions>>,
+}
+
+/// The permissions that an inode had when it lost its last name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FinalPermissions {
+    /// Permission, set-ID and sticky bits.
+    pub mode: u32,
+    /// The owner.
+    pub uid: u32,
+    /// The owning group.
+    pub gid: u32,
+    /// The encoded access ACL.
+    pub access_acl: Option<Bytes>,
+    /// The encoded default ACL of a directory.
+    pub default_acl: Option<Bytes>,
 }
 
 /// The kind-specific content of an inode.
