@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use types::{Lin, Name, PgId, PgVersion, PlacementGroup, Pool, PoolId};
+use types::{Lin, Name, PgId, PgVersion, PlacementGroup, Pool, PoolId, VolumeId};
 
 /// The stripe size: small enough to spread a large file over all disks, large enough for long local reads.
 const STRIPE_LENGTH: u64 = 256 << 20;
@@ -68,6 +68,8 @@ pub struct PlacementMap {
     pools: BTreeMap<PoolId, Vec<Group>>,
     /// For each pool with erasure coding, the shard pool to which its blocks are converted.
     shard_pools: BTreeMap<PoolId, PoolId>,
+    /// The volumes of each writable group.
+    volumes: BTreeMap<PgId, Vec<VolumeId>>,
 }
 
 impl PlacementMap {
@@ -88,7 +90,9 @@ impl PlacementMap {
             let target = pool.conversion_target()?;
             Some((pool.id, pools.iter().find(|coded| coded.shards == Some(target))?.id))
         };
+        let volumes = |group: &PlacementGroup| group.replicas.iter().map(|replica| replica.volume).collect();
         Self {
+            volumes: writable.iter().map(|group| (group.id, volumes(group))).collect(),
             pools: pools.iter().map(of_pool).collect(),
             shard_pools: pools.iter().filter_map(with_shard_pool).collect(),
         }
@@ -99,6 +103,19 @@ impl PlacementMap {
         let groups = self.pools.get(&pool)?;
         let index = key.hash.wrapping_add(attempt.into()).checked_rem(groups.len() as u64)?;
         groups.get(usize::try_from(index).ok()?).copied()
+    }
+
+    /// Returns how many attempts lead from the last of the `full` groups to the next one that shares the fewest volumes with them.
+    /// Returns `None` if that group is unknown, or alone in its pool.
+    pub fn attempts_to_avoid(&self, full: &[PgId]) -> Option<u32> {
+        let last = *full.last()?;
+        let groups = self.pools.values().find(|groups| groups.iter().any(|group| group.id == last))?;
+        let volumes = |pg: PgId| self.volumes.get(&pg).map_or(&[][..], Vec::as_slice);
+        let shared = |pg: PgId| {
+            full.iter().flat_map(|other| volumes(*other)).filter(|volume| volumes(pg).contains(volume)).count()
+        };
+        let following = groups.iter().cycle().skip_while(|group| group.id != last).take(groups.len()).skip(1);
+        (1..).zip(following).min_by_key(|(_, group)| shared(group.id)).map(|(attempts, _)| attempts)
     }
 
     /// Like [`Self::choose`], among the coded groups to which the blocks of `pool` are converted.

@@ -142,14 +142,18 @@ struct PutBatch<'a> {
 }
 
 impl PutBatch<'_> {
-    /// Falls back to other placement groups, which may be on other disks, when one is out of space.
-    async fn send_with_fallback(&mut self, attempt: u32) -> Result<ReplicaSet, ClientError> {
+    /// Falls back to other placement groups, on other disks if there are any, when one is out of space.
+    async fn send_with_fallback(&mut self, mut attempt: u32) -> Result<ReplicaSet, ClientError> {
         let mut response = self.replicate(attempt).await;
-        for skip in 1..GROUPS_TRIED {
+        let mut full = Vec::new();
+        for _ in 1..GROUPS_TRIED {
             match response {
                 Err(error) if error.kind() == ErrorKind::NoSpace => {
                     self.session.release_abandoned();
-                    response = self.replicate(attempt.saturating_add(skip)).await;
+                    full.extend(self.to.as_ref().map(|(group, _)| group.id));
+                    let placement = Box::pin(self.session.client().placement()).await?;
+                    attempt = attempt.saturating_add(placement.attempts_to_avoid(&full).unwrap_or(1));
+                    response = self.replicate(attempt).await;
                 }
                 response => return response,
             }
