@@ -55,8 +55,8 @@ pub struct TreeCopy {
     resume: bool,
     /// Without them, the copies get the permissions that the snapshot has.
     pub(crate) safeguards: Option<Box<Safeguards>>,
-    /// The inodes of the snapshot whose copies only their owners may use, until the caller sets their permissions.
-    pub(crate) private: BTreeSet<Lin>,
+    /// The names of the copies that only their owners may use, until the caller sets their permissions.
+    pub(crate) private: BTreeSet<Name>,
     /// The topmost of the directories that were missing above the destination.
     pub(crate) created_parent: Option<FilePath>,
 }
@@ -263,7 +263,8 @@ impl TreeCopy {
                     permissions::Inode { file: inode.attributes, xattrs: inode.xattrs } = decision.inode;
                 }
             }
-            for inode in inodes.iter_mut().flatten().filter(|inode| self.private.contains(&inode.attributes.lin)) {
+            let private = inodes.iter_mut().zip(page).filter(|(_, entry)| self.private.contains(&entry.name));
+            for inode in private.filter_map(|(inode, _)| inode.as_mut().ok()) {
                 inode.attributes.mode &= !SHARED_BITS;
             }
             let mut items = Vec::new();

@@ -14,8 +14,8 @@ use control::job::JobError;
 use import::{Provenance, RestoredTree};
 use namespace::View;
 use types::{
-    Author, Change, Create, ErrorKind, FileKind, Guarded, Lin, NewInode, Operation, OperationError, Origin, Principal,
-    Protocol, Request, Revision, SnapshotId,
+    Author, Change, Create, ErrorKind, FileKind, Guarded, Lin, Name, NewInode, Operation, OperationError, Origin,
+    Principal, Protocol, Request, Revision, SnapshotId,
 };
 use wire::Failure;
 
@@ -180,7 +180,7 @@ impl<'a> Applier<'a> {
             let path = step.path.clone();
             changes.push(match step.action {
                 Action::Create { content: Content::Copy(version), metadata, .. } => {
-                    private.extend(metadata.map(|_| version.lin));
+                    private.extend(metadata.map(|_| name.clone()));
                     let entry = RestoreEntry { source: version.lin, parent, name, replace: false, path };
                     copies.entry(version.snapshot).or_default().push(entry);
                     continue;
@@ -212,7 +212,7 @@ impl<'a> Applier<'a> {
         &mut self,
         snapshot: SnapshotId,
         entries: &[RestoreEntry],
-        private: &BTreeSet<Lin>,
+        private: &BTreeSet<Name>,
     ) -> Result<(), JobError> {
         if self.pinned.insert(snapshot) {
             match self.session.pin_snapshot(snapshot, "rollback").await {

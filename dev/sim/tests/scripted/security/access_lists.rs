@@ -169,6 +169,21 @@ fn recovery_leaves_an_export_open_that_was_created_again() {
 }
 
 #[test]
+fn undo_gives_two_copies_of_one_version_their_own_permissions() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1);
+        cli.all_ok(&["snapshot create monday", "fs ln /finance/plan /finance/alias"]);
+        assert!(may(&cluster, "bob", "append /finance/plan"));
+        cli.all_ok(&["snapshot rollback monday /finance/plan", "fs acl /finance/plan --only user:bob=write"]);
+        assert!(may(&cluster, "bob", "append /finance/plan"));
+        cli.ok("snapshot rollback monday /finance --changed-by bob");
+        assert_eq!(readers(&cluster, "/finance/plan"), "ann bob");
+        assert_eq!(readers(&cluster, "/finance/alias"), "ann bob carl");
+    });
+}
+
+#[test]
 fn snapshots_need_todays_permissions_too() {
     simulate(|| {
         let cluster = department(Cluster::formed(1).unwrap());
