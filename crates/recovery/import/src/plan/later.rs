@@ -12,7 +12,7 @@ use types::encoding::Feature;
 use types::{AccessLists, FileKind, Lin, Name, Timestamp, path_components};
 
 use crate::ImportError;
-use crate::configure::{saved_directory, saved_records};
+use crate::configure::{apply_withdrawals, saved_directory, saved_records};
 use crate::job::{Job, Scope};
 use crate::permissions::{Decision, Inode, Notes, PermissionCheck, Present};
 use crate::prepare::{choose_sources, read_configuration};
@@ -86,7 +86,8 @@ impl Later {
         backup: &BackupInfo,
         at: Timestamp,
     ) -> Result<(), ImportError> {
-        let saved = read_configuration(repository, &choose_sources(repository, None)?).await?;
+        let mut saved = read_configuration(repository, &choose_sources(repository, None)?).await?;
+        apply_withdrawals(repository, &mut saved).await?;
         self.check.accounts = Arc::new(saved_directory(&saved));
         self.check.lists = Arc::new(saved_records::<AccessLists>(&saved).next().unwrap_or_default().1);
         let id = repository.id().to_string();
