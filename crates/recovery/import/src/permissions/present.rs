@@ -17,6 +17,8 @@ pub struct Present {
     pub live: View,
     /// The snapshots in between, oldest first.
     pub later: Arc<[View]>,
+    /// The newest snapshot before those. It has the final permissions of its inodes that have been removed.
+    pub earlier: Option<View>,
     /// Compares the versions.
     pub check: PermissionCheck,
     /// Whether the restore goes to another path, where no access list follows it.
@@ -26,15 +28,21 @@ pub struct Present {
 impl Present {
     /// Prepares for a restore in place. `is_later` selects the snapshots that are newer than its source.
     pub fn new(live: View, may_widen: bool, is_later: impl Fn(&Snapshot) -> bool) -> Result<Self, ClusterError> {
-        let later = live.snapshots()?.into_iter().filter(|found| found.state == SnapshotState::Live && is_later(found));
-        let later = later.map(|found| live.at(found.id)).collect::<Result<_, _>>()?;
-        Ok(Self { check: PermissionCheck::new(&live, may_widen)?, live, later, is_elsewhere: false })
+        let snapshots = live.snapshots()?.into_iter().filter(|found| found.state == SnapshotState::Live);
+        let (later, earlier): (Vec<_>, Vec<_>) = snapshots.partition(is_later);
+        let earlier = earlier.last().map(|found| live.at(found.id)).transpose()?;
+        let later = later.iter().map(|found| live.at(found.id)).collect::<Result<_, _>>()?;
+        Ok(Self { check: PermissionCheck::new(&live, may_widen)?, live, later, earlier, is_elsewhere: false })
     }
 
     /// Decides on an inode that has its LIN from this cluster. `replaced` is the live inode whose place it takes.
     pub fn decide(&self, saved: Inode, replaced: Option<Lin>) -> Result<Decision, Failure> {
         let lin = saved.file.lin;
-        self.decide_against(saved, self.last_view_with(lin)?, replaced)
+        let last = match (self.last_view_with(lin)?, &self.earlier) {
+            (None, Some(earlier)) if exists(earlier, lin)? => Some(earlier),
+            (last, _) => last,
+        };
+        self.decide_against(saved, last, replaced)
     }
 
     /// `last` is the newest view that has the inode.

@@ -184,6 +184,20 @@ fn undo_gives_two_copies_of_one_version_their_own_permissions() {
 }
 
 #[test]
+fn directory_that_was_closed_and_removed_comes_closed_from_a_backup() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1);
+        fs::create_dir(cluster.path("bucket")).unwrap();
+        cli.add_site("file://DIR/bucket");
+        cli.all_ok(&["policy create all --site cloud /", "backup run all"]);
+        cli.all_ok(&["fs acl /finance/payroll --only group:payroll=write", "fs rm -r /finance/payroll"]);
+        cli.ok("restore --kit DIR/kit --path /finance --to-cluster --overwrite /finance");
+        assert_eq!(readers(&cluster, "/finance/payroll/june"), "ann");
+    });
+}
+
+#[test]
 fn snapshots_need_todays_permissions_too() {
     simulate(|| {
         let cluster = department(Cluster::formed(1).unwrap());
