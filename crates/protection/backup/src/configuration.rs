@@ -22,7 +22,6 @@ use crate::BackupContext;
 use crate::restores::Restores;
 use crate::sites::revert::ProbedStore;
 use crate::sites::{DivergentBackups, GrantedKey, SavedCommit, SiteHistory, SiteSpace, TieringKey, Verification};
-use crate::withdrawals::SavedWithdrawals;
 
 const VERSION: u32 = 4;
 /// The kind of the record that turns billing on. Its crate is above this one, like those of the other literals.
@@ -116,7 +115,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("round trips", Recovery::Dropped),
     ("SMB host", Recovery::Dropped),
     (SavedCommit::KIND, Recovery::Dropped),
-    (SavedWithdrawals::KIND, Recovery::Dropped),
+    ("saved withdrawals", Recovery::Dropped),
     (SiteHistory::KIND, Recovery::Dropped),
     (SiteSpace::KIND, Recovery::Dropped),
     (TieringKey::KIND, Recovery::Dropped),
