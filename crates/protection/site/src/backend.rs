@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use crate::{DefaultLock, Listed, Lock, Put, SiteError};
+use crate::{DefaultLock, Listed, Lock, Put, SiteError, ThawTier};
 
 /// The result of a backend request.
 pub type Reply<'a, T> = BoxFuture<'a, Result<T, SiteError>>;
@@ -63,6 +63,11 @@ pub trait Backend: fmt::Debug + Send + Sync {
     /// Sets an object's retention.
     fn set_lock<'a>(&'a self, _name: &'a str, _lock: Lock) -> Reply<'a, ()> {
         Box::pin(async { Err(SiteError::config("only S3 sites have Object Lock")) })
+    }
+
+    /// Starts the retrieval of an archived object. It is no error if one is under way.
+    fn thaw<'a>(&'a self, _name: &'a str, _tier: ThawTier) -> Reply<'a, ()> {
+        Box::pin(async { Err(SiteError::config("only S3 and Azure sites can thaw objects")) })
     }
 
     /// Makes later requests use new connections, if the backend has any.

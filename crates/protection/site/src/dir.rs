@@ -174,7 +174,11 @@ fn first_files(root: &Path, start: &Path, wanted: impl Fn(&str) -> bool, limit: 
             smallest.pop();
         }
     }
-    Ok(smallest.into_sorted_vec().into_iter().map(|(name, size, modified)| Listed { name, size, modified }).collect())
+    Ok(smallest
+        .into_sorted_vec()
+        .into_iter()
+        .map(|(name, size, modified)| Listed { name, size, modified, archived: false })
+        .collect())
 }
 
 impl Backend for Dir {

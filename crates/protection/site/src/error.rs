@@ -38,6 +38,9 @@ pub enum Operation {
     /// Set the retention of an object.
     #[display("lock")]
     SetLock,
+    /// Request the retrieval of an archived object.
+    #[display("thaw")]
+    Thaw,
 }
 
 /// An error from a site. Variants name the site and, where applicable, the object.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use types::ErrorKind;
 
 use crate::probe::PROBE_PREFIX;
-use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Reply, Site, SiteError};
+use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Reply, Site, SiteError, ThawTier};
 
 /// Why a request is not sent.
 #[derive(Debug)]
@@ -104,6 +104,10 @@ impl Backend for Guard {
 
     fn reconnect(&self) {
         self.inner.reconnect();
+    }
+
+    fn thaw<'a>(&'a self, name: &'a str, tier: ThawTier) -> Reply<'a, ()> {
+        self.send(Operation::Thaw, name, || self.inner.thaw(name, tier))
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {

@@ -36,5 +36,5 @@ pub use memory::Memory;
 pub use probe::ProbeReport;
 pub use recording::{Recording, Requests};
 pub use retry::Retry;
-pub use site::{Connector, DATA_PREFIX, LIST_LIMIT_MAX, Listed, Put, READ_LENGTH_MAX, Site};
+pub use site::{Connector, DATA_PREFIX, LIST_LIMIT_MAX, Listed, Put, READ_LENGTH_MAX, Site, ThawTier};
 pub use types::{SiteCredentials as Credentials, SiteIdentity as Identity};

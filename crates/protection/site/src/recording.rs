@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
 
-use crate::{Backend, Listed, Operation, Put, Reply};
+use crate::{Backend, Listed, Operation, Put, Reply, ThawTier};
 
 /// Request counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -99,6 +99,11 @@ impl Backend for Recording {
 
     fn reconnect(&self) {
         self.inner.reconnect();
+    }
+
+    fn thaw<'a>(&'a self, name: &'a str, tier: ThawTier) -> Reply<'a, ()> {
+        self.count(Operation::Thaw, 0, 0);
+        self.inner.thaw(name, tier)
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {

@@ -40,6 +40,18 @@ pub struct Listed {
     pub size: u64,
     /// When it was stored, by the store's own clock, in seconds since 1970. Writers cannot choose it.
     pub modified: Option<i64>,
+    /// Whether it is in an offline storage class, even if a thawed copy is readable. Listings do not show the archive
+    /// tiers of S3 Intelligent-Tiering, so a read of any object can fail with [`SiteError::Archived`].
+    pub archived: bool,
+}
+
+/// How urgently an archived object is retrieved. Azure has one priority for both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+pub enum ThawTier {
+    /// The cheapest retrieval: up to 12 hours from S3 Glacier, and 48 from Deep Archive.
+    Bulk,
+    /// Up to 5 hours from S3 Glacier, and 12 from Deep Archive.
+    Standard,
 }
 
 /// Opens sites in a simulation, which provides it through [`runtime::host::service`].
@@ -185,6 +197,11 @@ impl Site {
     /// is the last page.
     pub async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>, SiteError> {
         self.backend.list(prefix, after, limit.min(self.page_max())).await
+    }
+
+    /// Asks the store to make an archived object readable, which takes hours. Repeating the request is harmless.
+    pub async fn thaw(&self, name: &str, tier: ThawTier) -> Result<(), SiteError> {
+        self.backend.thaw(name, tier).await
     }
 
     /// Returns the largest page size: [`LIST_LIMIT_MAX`] for object stores, more for a directory or an unordered store.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use runtime::{Clock, Seed};
-use site::{Backend, Connector, Listed, Location, Memory, Operation, Put, Reply, SiteError};
+use site::{Backend, Connector, Listed, Location, Memory, Operation, Put, Reply, SiteError, ThawTier};
 
 use super::directory;
 use crate::interpose::EPOCH;
@@ -38,6 +38,8 @@ struct Store {
     times: Mutex<BTreeMap<String, i64>>,
     /// The objects for which a read has had a wrong answer.
     misread: Mutex<BTreeSet<String>>,
+    /// The virtual time at which the requested retrievals of archived objects end.
+    thawed_at: Mutex<Option<Duration>>,
 }
 
 /// How a request to a bucket fails.
@@ -66,6 +68,9 @@ impl SiteProblem {
 }
 
 impl Sites {
+    /// How long the retrieval of an archived object takes at most.
+    pub const THAW_TIME: Duration = Duration::from_secs(30);
+
     /// Makes all machines open their sites here.
     pub fn install(world: &World) -> Self {
         let sites = Self(Arc::new(Shared {
@@ -76,6 +81,12 @@ impl Sites {
         }));
         world.provide::<dyn Connector>(None, Arc::new(sites.clone()));
         sites
+    }
+
+    /// Returns the objects of the bucket at `url`, to archive or damage them.
+    pub fn objects(&self, url: &str) -> Arc<Memory> {
+        let location: Location = url.parse().expect("the URL of a bucket");
+        Arc::clone(&self.0.stores.lock().entry(location.to_string()).or_default().objects)
     }
 
     /// Makes this percentage of the requests to buckets fail. Zero ends the problem.
@@ -142,6 +153,9 @@ impl Connection {
     }
 
     async fn read(&self, name: &str, request: Reply<'_, Bytes>) -> Result<Bytes, SiteError> {
+        if self.store.thawed_at.lock().take_if(|time| *time <= self.shared.trace.now()).is_some() {
+            self.store.objects.finish_thaws();
+        }
         let bytes = request.await?;
         if self.answers_wrongly(SiteProblem::WrongStatus, name) {
             return Err(SiteError::NotFound { site: self.url.clone(), name: name.to_owned() });
@@ -216,6 +230,14 @@ impl Backend for Connection {
 
     fn page_max(&self) -> usize {
         self.backend.page_max()
+    }
+
+    fn thaw<'a>(&'a self, name: &'a str, tier: ThawTier) -> Reply<'a, ()> {
+        let request = async move {
+            self.store.thawed_at.lock().get_or_insert(self.shared.trace.now() + Sites::THAW_TIME);
+            self.backend.thaw(name, tier).await
+        };
+        self.send(Operation::Thaw, name, Box::pin(request))
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {

@@ -1,6 +1,7 @@
-//! Azure's Delete Blob request. `object_store` deletes only in batches, which hide the status of each blob and which
-//! Azurite fails under a shared access signature.
+//! Azure's Set Blob Tier and Delete Blob requests. `object_store` deletes only in batches, which hide the status of each
+//! blob and which Azurite fails under a shared access signature.
 
+use http::request::Builder;
 use object_store::ClientOptions;
 use object_store::azure::{AzureAuthorizer, AzureCredentialProvider};
 use object_store::client::{HttpClient, HttpConnector as _, HttpRequestBody};
@@ -9,14 +10,14 @@ use url::Url;
 
 use super::transport::Connector;
 
-pub struct BlobDeleter {
+pub struct Azure {
     http: HttpClient,
     endpoint: Url,
     account: String,
     credentials: AzureCredentialProvider,
 }
 
-impl BlobDeleter {
+impl Azure {
     pub fn new(
         connector: Connector,
         account: &str,
@@ -27,9 +28,23 @@ impl BlobDeleter {
     }
 
     pub async fn delete(&self, container: &str, path: &Path) -> object_store::Result<()> {
+        self.send(http::Request::delete(self.url(container, path).as_str())).await
+    }
+
+    /// Moves an archived blob to the hot tier, the only one without a minimum period of storage.
+    pub async fn rehydrate(&self, container: &str, path: &Path) -> object_store::Result<()> {
+        let request = http::Request::put(format!("{}?comp=tier", self.url(container, path)));
+        self.send(request.header("x-ms-access-tier", "Hot").header("content-length", "0")).await
+    }
+
+    fn url(&self, container: &str, path: &Path) -> Url {
         let mut url = self.endpoint.clone();
         url.path_segments_mut().expect("an HTTP URL has a path").pop_if_empty().push(container).extend(path.parts());
-        let mut request = http::Request::delete(url.as_str()).body(HttpRequestBody::empty()).map_err(generic)?;
+        url
+    }
+
+    async fn send(&self, request: Builder) -> object_store::Result<()> {
+        let mut request = request.body(HttpRequestBody::empty()).map_err(generic)?;
         let credential = self.credentials.get_credential().await?;
         AzureAuthorizer::new(&credential, &self.account).try_authorize(&mut request)?;
         self.http.execute(request).await.map(drop).map_err(generic)

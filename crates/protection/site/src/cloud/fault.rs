@@ -73,7 +73,9 @@ fn classify(status: u16, code: &str, detail: &str) -> (Class, &'static str) {
     let mentions = |word| format!("{code} {detail}").to_lowercase().contains(word);
     match (status, code) {
         (_, "NoSuchBucket" | "ContainerNotFound") => (Class::NoBucket, "create the bucket, or correct its name"),
-        (_, "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated") => (Class::Archived, ""),
+        (_, "InvalidObjectState" | "RestoreAlreadyInProgress" | "BlobArchived" | "BlobBeingRehydrated") => {
+            (Class::Archived, "")
+        }
         (304 | 412, _) | (_, "BlobAlreadyExists" | "UnauthorizedBlobOverwrite") => (Class::Exists, ""),
         (404, "") => (Class::BareNotFound, "no object store seems to have answered: check --endpoint and any proxy"),
         (404, _) => (Class::NoObject, "check the bucket and --endpoint"),

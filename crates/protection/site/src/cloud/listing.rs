@@ -12,12 +12,15 @@ use object_store::ObjectMeta;
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 
 use super::fault::{Class, Fault};
+use super::s3;
 use crate::{LIST_LIMIT_MAX, Listed};
 
 /// A store that lists this many names in byte order does not do so by chance.
 const ORDER_SAMPLE: usize = 16;
 /// The names that one pass over an unordered listing keeps: about 50 MiB.
 const UNORDERED_PAGE: usize = 250_000;
+/// Precedes the encoded key of an archived object, because `object_store` drops the storage class.
+const ARCHIVED_MARK: &str = "+";
 
 /// What a store's listings have shown about their order.
 #[derive(Default)]
@@ -60,8 +63,16 @@ pub fn is_listing(xml: &str) -> bool {
 
 /// Encodes the text of each `Key` (S3, Google) and `Name` (Azure) element. In XML text, `<` is always escaped.
 pub fn encode_keys(xml: &str) -> String {
+    let entries = xml.split_inclusive("</Contents>").flat_map(|entry| entry.split_inclusive("</Blob>"));
+    entries.map(encode_entry).collect()
+}
+
+fn encode_entry(xml: &str) -> String {
+    let class = xml.split('<').find_map(|piece| piece.strip_prefix("StorageClass>"));
+    let mark =
+        if class.is_some_and(s3::is_offline) || xml.contains("<AccessTier>Archive<") { ARCHIVED_MARK } else { "" };
     let encode = |piece: &str| match piece.split_once('>') {
-        Some((tag @ ("Key" | "Name"), text)) => format!("{tag}>{}", BASE64_URL_SAFE.encode(text)),
+        Some((tag @ ("Key" | "Name"), text)) => format!("{tag}>{mark}{}", BASE64_URL_SAFE.encode(text)),
         _ => piece.to_owned(),
     };
     xml.split('<').map(encode).collect::<Vec<_>>().join("<")
@@ -69,12 +80,19 @@ pub fn encode_keys(xml: &str) -> String {
 
 /// Skips directory markers, and keys that XML could not carry: as a cursor, a mangled key would jump over others.
 fn decode(root: &str, object: &ObjectMeta) -> Option<Listed> {
-    let text = String::from_utf8(BASE64_URL_SAFE.decode(object.location.as_ref()).ok()?).ok()?;
+    let encoded: &str = object.location.as_ref();
+    let archived = encoded.starts_with(ARCHIVED_MARK);
+    let text = String::from_utf8(BASE64_URL_SAFE.decode(encoded.trim_start_matches(ARCHIVED_MARK)).ok()?).ok()?;
     let key = quick_xml::escape::unescape(&text).ok()?;
     let name = key.strip_prefix(root)?.to_owned();
     let size = object.size;
     let modified = Some(object.last_modified.timestamp());
-    (!key.ends_with('/') && !name.contains(char::REPLACEMENT_CHARACTER)).then_some(Listed { name, size, modified })
+    (!key.ends_with('/') && !name.contains(char::REPLACEMENT_CHARACTER)).then_some(Listed {
+        name,
+        size,
+        modified,
+        archived,
+    })
 }
 
 /// Lists the first `limit` objects in byte order, with all names relative to `root`.

@@ -27,7 +27,9 @@ use self::fault::{Class, Fault};
 use self::providers::Client;
 pub use self::versions::VersionsAt;
 use crate::probe::PROBE_PREFIX;
-use crate::{Backend, Bucket, Credentials, DATA_PREFIX, DefaultLock, Listed, Lock, Operation, Put, Reply, SiteError};
+use crate::{
+    Backend, Bucket, Credentials, DATA_PREFIX, DefaultLock, Listed, Lock, Operation, Put, Reply, SiteError, ThawTier,
+};
 
 /// The delay before each attempt with reloaded credentials. The second gives a rotation time to reach this node.
 const REFRESH_DELAYS: [Duration; 2] = [Duration::ZERO, Duration::from_millis(300)];
@@ -187,6 +189,21 @@ impl Cloud {
         read.await?.ok_or_else(|| SiteError::OutOfRange { site: self.bucket.to_string(), name: name.to_owned(), range })
     }
 
+    async fn thaw_version(&self, name: &str, version: Option<&str>, tier: ThawTier) -> Result<(), SiteError> {
+        let request = self.on_object(Operation::Thaw, name, |client, path| async move {
+            let result = match &client.azure {
+                Some(azure) => azure.rehydrate(&self.bucket.name, &path).await.map_err(Fault::from),
+                None => client.s3()?.thaw(path.as_ref(), version, tier).await,
+            };
+            match result {
+                // A retrieval is under way, or has just ended.
+                Err(Fault { class: Class::Archived, .. }) => Ok(()),
+                result => result,
+            }
+        });
+        request.await
+    }
+
     async fn create(&self, client: Arc<Client>, path: Path, name: &str, bytes: Bytes) -> Result<Put, Fault> {
         // The probe stands in for data, so that a wrong class fails when it is set and not in the next backup.
         let is_data = name.starts_with(DATA_PREFIX) || name.starts_with(PROBE_PREFIX);
@@ -249,9 +266,13 @@ impl Backend for Cloud {
         self.order.page_max()
     }
 
+    fn thaw<'a>(&'a self, name: &'a str, tier: ThawTier) -> Reply<'a, ()> {
+        Box::pin(self.thaw_version(name, None, tier))
+    }
+
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
         Box::pin(self.on_object(Operation::Delete, name, move |client, path| async move {
-            let deleted = match &client.deleter {
+            let deleted = match &client.azure {
                 Some(azure) => azure.delete(&self.bucket.name, &path).await,
                 None => client.store.delete(&path).await,
             };

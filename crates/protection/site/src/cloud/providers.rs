@@ -9,7 +9,7 @@ use object_store::path::Path;
 use object_store::{Attribute, ObjectStore, PutMode, PutOptions, RetryConfig};
 use types::SiteSettings;
 
-use super::azure::BlobDeleter;
+use super::azure::Azure;
 use super::fault::{Class, Fault};
 use super::s3::S3;
 use super::transport::{Connector, Pool};
@@ -28,7 +28,7 @@ impl<T: ObjectStore + PaginatedListStore> Store for T {}
 /// A store, and what it was built from.
 pub struct Client {
     pub store: Box<dyn Store>,
-    pub deleter: Option<BlobDeleter>,
+    pub azure: Option<Azure>,
     pub s3: Option<S3>,
     pub config: Config,
     pub identity: Identity,
@@ -82,7 +82,7 @@ impl Client {
         let endpoint = connector.endpoint.as_str().trim_end_matches('/').to_owned();
         // Callers retry, with one policy for all backends.
         let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
-        let mut deleter = None;
+        let mut azure_client = None;
         let mut s3_client = None;
         let store = match bucket.provider {
             Provider::S3 => {
@@ -98,7 +98,7 @@ impl Client {
                 let builder = azure(&identity, &environment).with_account(account).with_endpoint(endpoint);
                 let builder = builder.with_container_name(&bucket.name).with_http_connector(connector.clone());
                 boxed(builder.with_retry(retry).build().and_then(|store| {
-                    deleter = Some(BlobDeleter::new(connector, account, store.credentials().clone())?);
+                    azure_client = Some(Azure::new(connector, account, store.credentials().clone())?);
                     Ok(store)
                 }))
             }
@@ -107,7 +107,7 @@ impl Client {
                 boxed(builder.with_bucket_name(&bucket.name).with_http_connector(connector).with_retry(retry).build())
             }
         };
-        Ok(Self { store: store?, deleter, s3: s3_client, config, identity, pool })
+        Ok(Self { store: store?, azure: azure_client, s3: s3_client, config, identity, pool })
     }
 
     /// Uploads an object with the site's checksum, in the storage class `class` or else the bucket's default.

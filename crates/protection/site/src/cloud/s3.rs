@@ -1,4 +1,4 @@
-//! The S3 requests that `object_store` lacks: Object Lock, listings of versions, and uploads with `Content-MD5`.
+//! The S3 requests that `object_store` lacks: Object Lock, listings of versions, thawing, and uploads with `Content-MD5`.
 
 use std::time::Duration;
 
@@ -17,7 +17,10 @@ use serde::de::DeserializeOwned;
 use super::fault::{Class, Fault};
 use super::transport::Connector;
 use crate::lock::{format_time, parse_time};
-use crate::{DefaultLock, Lock, LockMode};
+use crate::{DefaultLock, Lock, LockMode, ThawTier};
+
+/// How long S3 keeps, and charges for, the readable copy of a thawed object.
+const THAW_DAYS: u32 = 7;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -104,6 +107,23 @@ impl S3 {
         self.upload(request, bytes).await
     }
 
+    /// `RestoreObject`.
+    pub async fn thaw(&self, key: &str, version: Option<&str>, tier: ThawTier) -> Result<(), Fault> {
+        let version = version.map(|id| format!("&versionId={}", escape(id))).unwrap_or_default();
+        let send = |days: &str| {
+            let body = format!(
+                "<RestoreRequest xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">{days}\
+                 <GlacierJobParameters><Tier>{tier}</Tier></GlacierJobParameters></RestoreRequest>"
+            );
+            self.upload(self.request(Method::POST, &format!("{}?restore={version}", path(key))), body.into())
+        };
+        match send(&format!("<Days>{THAW_DAYS}</Days>")).await {
+            // Intelligent-Tiering moves the object back instead of copying it, and rejects a period.
+            Err(Fault { class: Class::Misconfigured, .. }) => send("").await,
+            result => result,
+        }
+    }
+
     /// Returns one page of `ListObjectVersions`: up to `limit` entries after the given key and version.
     pub async fn versions(&self, prefix: &str, [key, version]: &[String; 2], limit: usize) -> Result<String, Fault> {
         let parameters = [("prefix", prefix), ("key-marker", key), ("version-id-marker", version)];
@@ -134,6 +154,11 @@ impl S3 {
         AwsAuthorizer::new(&credential, "s3", &self.region).try_authorize(&mut request, None)?;
         self.http.execute(request).await.map_err(fault)
     }
+}
+
+/// Returns whether objects of a storage class must be thawed before they are read.
+pub fn is_offline(class: &str) -> bool {
+    matches!(class, "GLACIER" | "DEEP_ARCHIVE")
 }
 
 fn fault(error: impl std::error::Error + Send + Sync + 'static) -> Fault {

@@ -15,7 +15,7 @@ use super::Cloud;
 use super::fault::{Class, Fault};
 use super::s3::{self, S3};
 use crate::lock::parse_time;
-use crate::{Backend, LIST_LIMIT_MAX, Listed, Operation, Put, Reply, SiteError};
+use crate::{Backend, LIST_LIMIT_MAX, Listed, Operation, Put, Reply, SiteError, ThawTier};
 
 /// Objects whose version is remembered. Any other costs a listing before it is read.
 const CACHED_MAX: usize = 1 << 14;
@@ -27,6 +27,7 @@ struct Version {
     time: Timestamp,
     /// `None` for a delete marker.
     size: Option<u64>,
+    archived: bool,
 }
 
 #[derive(Debug)]
@@ -128,6 +129,7 @@ struct Entry {
     version_id: String,
     last_modified: String,
     size: Option<u64>,
+    storage_class: Option<String>,
 }
 
 /// One page of a listing.
@@ -162,9 +164,10 @@ fn parse(xml: &str) -> Result<Page, Fault> {
 
 impl Entry {
     fn parse(self) -> Result<(String, Version), Fault> {
-        let Self { key, version_id: id, last_modified, size } = self;
+        let Self { key, version_id: id, last_modified, size, storage_class } = self;
+        let archived = storage_class.is_some_and(|class| s3::is_offline(&class));
         let time = parse_time(&last_modified).ok_or_else(|| s3::malformed(format!("{key:?} has an invalid time")))?;
-        Ok((key, Version { id, time, size }))
+        Ok((key, Version { id, time, size, archived }))
     }
 }
 
@@ -193,13 +196,22 @@ impl Backend for VersionsAt {
         Box::pin(async move {
             let objects = self.objects(prefix, after, limit).await?.into_iter();
             Ok(objects
-                .map(|(name, version)| Listed { name, size: version.size.unwrap_or_default(), modified: None })
+                .map(|(name, version)| Listed {
+                    name,
+                    size: version.size.unwrap_or_default(),
+                    modified: None,
+                    archived: version.archived,
+                })
                 .collect())
         })
     }
 
     fn reconnect(&self) {
         self.cloud.reconnect();
+    }
+
+    fn thaw<'a>(&'a self, name: &'a str, tier: ThawTier) -> Reply<'a, ()> {
+        Box::pin(async move { self.cloud.thaw_version(name, Some(&self.version(name).await?.id), tier).await })
     }
 
     fn delete<'a>(&'a self, _: &'a str) -> Reply<'a, ()> {

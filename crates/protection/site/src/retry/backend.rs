@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use types::ErrorKind;
 
-use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Reply, Retry, SiteError};
+use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Reply, Retry, SiteError, ThawTier};
 
 /// Adds a deadline and retries to every request.
 #[derive(Debug)]
@@ -84,6 +84,10 @@ impl Backend for Retrying {
 
     fn reconnect(&self) {
         self.inner.reconnect();
+    }
+
+    fn thaw<'a>(&'a self, name: &'a str, tier: ThawTier) -> Reply<'a, ()> {
+        Box::pin(self.request(Operation::Thaw, name, move || self.inner.thaw(name, tier)))
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use sim::cluster::{Cli, Runtime, world};
 use sim::services::Sites;
-use site::{Backend, Connector, Listed, Location, Operation, Put, Reply, SiteError};
+use site::{Backend, Connector, Listed, Location, Operation, Put, Reply, SiteError, ThawTier};
 use types::ErrorKind;
 
 const URL: &str = "s3://backups/nas";
@@ -65,6 +65,11 @@ impl Bucket {
         fs::write(cli.dir().join("credentials"), CREDENTIALS).unwrap();
         cli.add_site(format!("{URL} --region us-east-1 --credentials-file DIR/credentials {options}").trim_end());
         bucket
+    }
+
+    /// Returns the stored objects, to archive them.
+    pub fn objects(&self) -> Arc<site::Memory> {
+        self.sites.objects(URL)
     }
 
     /// Replaces the rule.
@@ -162,6 +167,10 @@ impl Backend for Bucket {
 
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
         self.send(Operation::List, prefix, 0, self.objects.list(prefix, after, limit))
+    }
+
+    fn thaw<'a>(&'a self, name: &'a str, tier: ThawTier) -> Reply<'a, ()> {
+        self.send(Operation::Thaw, name, 0, self.objects.thaw(name, tier))
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
