@@ -70,6 +70,8 @@ enum Scenario {
     Brief,
     /// Only those random runs that revert and clone nodes, and swap their disks
     Images,
+    /// Random runs on timed disks of mixed kinds, which become slow, fail and are rebuilt
+    Disks,
     /// Change permissions at random, and compare what users can read and write with a model
     Access,
     /// Store and read 200 small files
@@ -85,6 +87,7 @@ impl Scenario {
         match self {
             Self::Random => sim::random(world, Length::Full, bug),
             Self::Brief => sim::random(world, Length::Brief, bug),
+            Self::Disks => sim::disks(world),
             Self::Images => sim::images(world, bug),
             Self::Access => sim::access(world),
             Self::Store => scenarios::store(world),

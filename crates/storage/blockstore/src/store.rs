@@ -337,7 +337,9 @@ impl BlockStore {
         let closed = || BlockStoreError::Closed { volume: self.inner.volume };
         let (reply, response) = oneshot::channel();
         self.inner.writer.send(command(Reply(reply))).await.map_err(|_| closed())?;
-        response.await.map_err(|_| closed())?
+        let result = response.await.map_err(|_| closed())?;
+        runtime::host::wait_for_disk(Some(&self.inner.options.dir)).await;
+        result
     }
 
     /// Runs `work` on the writer thread, after all earlier commands.

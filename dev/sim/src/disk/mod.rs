@@ -1,5 +1,6 @@
 //! A node's disk: real files, with injected errors and a model of what a crash leaves of them.
 
+mod device;
 mod mirror;
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 use runtime::{FileChange, FileHook, FileOperation, Seed, Space};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
+pub use self::device::{Device, DeviceCounts, Timing};
 use self::mirror::Mirror;
 use crate::{Machine, Trace, World};
 

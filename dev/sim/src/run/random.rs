@@ -78,7 +78,7 @@ pub(super) fn form(world: &World, nodes: Nodes, bug: Option<Bug>) -> Result<Run,
     Ok(run)
 }
 
-fn inject_faults(
+pub(super) fn inject_faults(
     run: &Run,
     time: Duration,
     faults: Vec<Box<dyn Fault>>,

@@ -13,6 +13,7 @@ use futures::future::{BoxFuture, LocalBoxFuture};
 use parking_lot::Mutex;
 use runtime::host::{DelayPoint, Host, Listener, Socket};
 use runtime::{FileChange, FileHook, FileOperation, Seed, Space};
+use tokio::time::Instant;
 
 use super::Machine;
 use crate::Trace;
@@ -51,6 +52,8 @@ pub(super) struct Life {
     is_killed: AtomicBool,
     /// Whether a file was renamed since the last delay was drawn.
     has_renamed: AtomicBool,
+    /// When the disks complete the file operations for which no task has begun to wait.
+    served_at: Mutex<Option<Instant>>,
 }
 
 impl Life {
@@ -60,6 +63,7 @@ impl Life {
             boot: machine.boot(),
             is_killed: AtomicBool::new(false),
             has_renamed: AtomicBool::new(false),
+            served_at: Mutex::default(),
         }
     }
 
@@ -69,6 +73,11 @@ impl Life {
 
     pub(super) fn end(&self) {
         self.is_killed.store(true, Ordering::Relaxed);
+    }
+
+    fn record_request(&self, completion: Option<Instant>) {
+        let mut served_at = self.served_at.lock();
+        *served_at = completion.max(*served_at);
     }
 
     fn require(&self) -> io::Result<()> {
@@ -84,7 +93,12 @@ impl FileHook for Life {
         self.require()
     }
 
+    fn read(&self, path: &Path, offset: u64, length: usize) {
+        self.record_request(self.machine.device_of(path).and_then(|device| device.read(path, offset, length as u64)));
+    }
+
     fn after(&self, change: FileChange<'_>) {
+        self.record_request(self.machine.device_of(change.path()).and_then(|device| device.change(change)));
         if matches!(change, FileChange::Renamed { .. }) {
             self.has_renamed.store(true, Ordering::Relaxed);
         }
@@ -137,6 +151,15 @@ impl Host for ProcessHost {
                 tokio::task::yield_now().await;
             }
         })
+    }
+
+    fn disk_time(&self, dir: Option<&Path>) -> Duration {
+        let completion = match dir {
+            Some(dir) => self.life.machine.device_of(dir).and_then(|device| device.written_at()),
+            None => self.life.served_at.lock().take(),
+        };
+        // A timer would round up to a millisecond. The rest still delays the disk's next request.
+        Duration::from_millis(completion.map_or(0, |time| (time - Instant::now()).as_millis() as u64))
     }
 
     fn spawn_local(&self, make: Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>) {

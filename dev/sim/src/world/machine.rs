@@ -1,5 +1,6 @@
 //! A simulated machine: its addresses, directory, wall clock and power.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -11,6 +12,7 @@ use parking_lot::Mutex;
 use runtime::FileHook;
 
 use crate::Trace;
+use crate::disk::Device;
 use crate::net::{MachineId, Network};
 
 /// A machine. Clones share it. It is `Send`, so that a file hook or a service can act on it while a process runs.
@@ -31,6 +33,8 @@ struct Inner {
 struct Settings {
     file_hook: Option<Arc<dyn FileHook>>,
     disk_delay: Duration,
+    /// By the absolute path of their directories.
+    devices: BTreeMap<PathBuf, Device>,
     is_off: bool,
     power_losses: u64,
 }
@@ -74,6 +78,16 @@ impl Machine {
     pub fn set_disk_delay(&self, delay: Duration) {
         self.record(format_args!("has a disk delay of {delay:?}"));
         self.0.settings.lock().disk_delay = delay;
+    }
+
+    /// Returns the disk of a directory, which is absolute or relative to the machine's. At first it takes no time.
+    pub fn device(&self, dir: impl AsRef<Path>) -> Device {
+        self.0.settings.lock().devices.entry(self.dir().join(dir)).or_default().clone()
+    }
+
+    /// Returns the disk of the innermost directory that contains `path` and has one.
+    pub(super) fn device_of(&self, path: &Path) -> Option<Device> {
+        self.0.settings.lock().devices.iter().rfind(|(dir, _)| path.starts_with(dir)).map(|(_, device)| device.clone())
     }
 
     /// Steps the wall clock forward or back. The offset survives a power loss.

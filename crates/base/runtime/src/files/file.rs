@@ -57,6 +57,7 @@ impl File {
 
     /// Reads into `buffer` from `offset` and returns the count, which is short only at end of file.
     pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<usize, FileError> {
+        self.open.hook.read(self.path(), offset, buffer.len());
         self.run(FileOperation::Read, |file| read_up_to(file, offset, buffer))
     }
 
@@ -66,6 +67,7 @@ impl File {
     /// Returns the OS error with the path and operation. See also [`FileError::is_unexpected_eof`].
     pub fn read_exact_at(&self, offset: u64, length: usize) -> Result<Vec<u8>, FileError> {
         let mut buffer = vec![0; length];
+        self.open.hook.read(self.path(), offset, length);
         self.run(FileOperation::Read, |file| file.read_exact_at(&mut buffer, offset))?;
         Ok(buffer)
     }
@@ -98,6 +100,7 @@ impl File {
     /// Like [`File::read_exact_at`], but bypasses the page cache if the file system has direct I/O. That takes a third of the
     /// CPU time of a read that misses the cache.
     pub fn read_direct_at(&self, offset: u64, length: usize) -> Result<Bytes, FileError> {
+        self.open.hook.read(self.path(), offset, length);
         let skipped = (offset % Self::PAGE_LENGTH as u64) as usize;
         let pages_length = (skipped + length).next_multiple_of(Self::PAGE_LENGTH);
         // The read fills the spare capacity, which needs no zeroing but must consist of whole pages.

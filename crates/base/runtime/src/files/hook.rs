@@ -18,6 +18,9 @@ pub trait FileHook: Send + Sync {
     /// Runs after each successful modification or sync, before it returns to the caller.
     fn after(&self, _change: FileChange<'_>) {}
 
+    /// Runs before each read of a range of an open file, so that a simulated disk can tell a seek from a sequential read.
+    fn read(&self, _path: &Path, _offset: u64, _length: usize) {}
+
     /// Returns the capacity to report for `path`, or `None` for that of the real file system.
     fn space(&self, _path: &Path) -> Option<Space> {
         None
@@ -108,6 +111,12 @@ impl OptionalHook {
     pub(crate) fn after(&self, change: FileChange<'_>) {
         if let Some(hook) = &self.0 {
             hook.after(change);
+        }
+    }
+
+    pub(crate) fn read(&self, path: &Path, offset: u64, length: usize) {
+        if let Some(hook) = &self.0 {
+            hook.read(path, offset, length);
         }
     }
 

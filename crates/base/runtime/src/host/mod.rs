@@ -26,6 +26,12 @@ pub trait Host: Send + Sync {
     /// Returns a future that stands for the time that another thread would take.
     fn delay(&self, point: DelayPoint) -> BoxFuture<'static, ()>;
 
+    /// Returns the time until the disk of `dir` has completed its writes. Without a directory, returns the time until the
+    /// file operations since the last such call are complete.
+    fn disk_time(&self, _dir: Option<&Path>) -> Duration {
+        Duration::ZERO
+    }
+
     /// Runs the future that `make` returns as a task of this process.
     fn spawn_local(&self, make: Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>);
 
@@ -127,6 +133,14 @@ pub fn current() -> Option<Arc<dyn Host>> {
 pub fn service<T: ?Sized + 'static>() -> Option<Arc<T>> {
     let service = current()?.service(TypeId::of::<Arc<T>>())?;
     service.downcast_ref::<Arc<T>>().cloned()
+}
+
+/// Waits for [`Host::disk_time`], because a simulated file operation returns at once. Does nothing outside a simulation.
+pub async fn wait_for_disk(dir: Option<&Path>) {
+    let time = current().map_or(Duration::ZERO, |host| host.disk_time(dir));
+    if !time.is_zero() {
+        Box::pin(crate::Clock::real().sleep(time)).await;
+    }
 }
 
 /// Returns whether the caller should take a rare but legal path, such as a retry. Always false outside a simulation.

@@ -80,6 +80,7 @@ pub(super) fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static
 async fn between_delays<F: Future>(host: Arc<dyn Host>, make: impl FnOnce() -> F) -> F::Output {
     host.delay(DelayPoint::BeforeBlocking).await;
     let output = make().await;
+    host::wait_for_disk(None).await;
     host.delay(DelayPoint::AfterBlocking).await;
     output
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use super::TaskOutput;
-use crate::host::{DelayPoint, Host};
+use crate::host::{DelayPoint, Host, wait_for_disk};
 
 /// The owner of a resource that only one thread modifies. [`crate::Tasks::spawn_worker`] starts it.
 pub trait Worker: Send + Sized + 'static {
@@ -49,7 +49,9 @@ pub(super) async fn simulate<W: Worker>(
     let mut next = queue.recv().await;
     while let Some(first) = next {
         host.delay(DelayPoint::BeforeBatch).await;
-        next = match worker.batch(first, &mut queue) {
+        let flow = worker.batch(first, &mut queue);
+        wait_for_disk(None).await;
+        next = match flow {
             ControlFlow::Continue(None) => queue.recv().await,
             ControlFlow::Continue(left) => left,
             ControlFlow::Break(()) => None,
