@@ -89,7 +89,7 @@ impl Pool {
 pub struct RecoverySettings {
     /// How long a node or volume may be down before its replicas are rebuilt elsewhere.
     pub down_timeout_seconds: u64,
-    /// The percentage of the time that a node may spend copying replicas while clients read or write; 1 to 100.
+    /// The percentage of a disk's time that background work gets while clients keep that disk busy; 1 to 100.
     pub share_percent: u32,
 }
 
@@ -100,7 +100,7 @@ impl RecoverySettings {
 
 impl Default for RecoverySettings {
     fn default() -> Self {
-        Self { down_timeout_seconds: 600, share_percent: 15 }
+        Self { down_timeout_seconds: 600, share_percent: 30 }
     }
 }
 

@@ -9,6 +9,8 @@ pub enum Feature {
     VolumeVersion,
     /// A change of the mode also updates the file's ACL, in the same operation.
     AtomicChmod,
+    /// Every node converts blocks to shards, and not only the leader.
+    DistributedCoding,
     /// Jobs that fetch what an earlier recovery has left out.
     RepeatedRecovery,
     /// Access lists that are stored apart from the ACLs of files.

@@ -260,7 +260,7 @@ impl BlockReader {
     ) -> Result<Option<v1::StoredBlock>, ClusterError> {
         let BlockPart { id, range } = part;
         let connection = self.peers.connect(node, Traffic::Bulk)?;
-        let request = peer::GetRequest { ids: vec![id.into()], ranges: vec![range.into()] };
+        let request = peer::GetRequest { ids: vec![id.into()], ranges: vec![range.into()], ..Default::default() };
         let transfer = self.peers.links.start_read(node);
         let response = self.peers.call(node, timeout, connection.call(request)).await;
         transfer.finish(response.as_ref().ok().map(|found| found.blocks.iter().map(|block| block.stored.len()).sum()));

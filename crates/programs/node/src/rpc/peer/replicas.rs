@@ -43,7 +43,7 @@ impl Replicas for ReplicasService {
     async fn get(&self, request: Request<peer::GetRequest>) -> RpcResult<peer::GetResponse> {
         calling_node(&request)?;
         let member = self.daemon.member()?;
-        let peer::GetRequest { ids, ranges } = request.into_inner();
+        let peer::GetRequest { ids, ranges, .. } = request.into_inner();
         let read_local = |part: BlockPart| async move {
             Ok(member.volumes.get(part).await?.map(|block| to_message(part.id, block)))
         };
