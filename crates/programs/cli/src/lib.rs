@@ -18,6 +18,7 @@ mod exit;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod invocation;
+mod prices;
 mod rotation;
 mod signals;
 mod transfer;

@@ -1,5 +1,6 @@
 //! Durations and sizes, in a notation that can be parsed again without loss.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 /// The sizes in bytes and the names, largest first.
@@ -37,6 +38,13 @@ pub fn parse_bytes(input: &str) -> Result<u64, String> {
     let unit = unit_bytes(input.strip_prefix(number).unwrap_or_default());
     unit.and_then(|unit| scale(number.trim_end(), unit))
         .ok_or_else(|| "expected a size such as 500MiB, 20GB or 1.5TiB".to_owned())
+}
+
+/// Parses bytes per second, such as `1MiB/s` or `512K`. The unit is required, because rclone takes a bare number for KiB.
+pub fn parse_rate(input: &str) -> Result<NonZeroU64, String> {
+    let size = Some(input.strip_suffix("/s").unwrap_or(input)).filter(|size| size.ends_with(char::is_alphabetic));
+    let rate = size.and_then(|size| NonZeroU64::new(parse_bytes(size).ok()?));
+    rate.ok_or_else(|| "expected a positive rate with a unit, such as 512KiB/s or 10MB/s".to_owned())
 }
 
 /// Like [`parse_bytes`], but rejects a small number without a unit, because `50` is hardly meant as 50 bytes.

@@ -1,4 +1,4 @@
-//! A backend decorator that keeps requests from changing a site.
+//! A backend decorator that refuses or delays requests.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use types::ErrorKind;
 
 use crate::probe::PROBE_PREFIX;
-use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Reply, Site, SiteError, ThawTier};
+use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Reply, Site, SiteError, ThawTier, Throttle};
 
 /// Why a request is not sent.
 #[derive(Debug)]
@@ -38,6 +38,12 @@ impl Site {
     pub fn with_checked_puts(&self) -> Self {
         Self::over(self.url(), Arc::new(Guard { checks_puts: true, ..Guard::of(self) }))
     }
+
+    /// Returns the same site, whose puts and reads wait for `throttle`. Apply it after [`Self::with_retries`], so that the
+    /// wait does not count against a deadline.
+    pub fn throttled(&self, throttle: impl Throttle) -> Self {
+        Self::over(self.url(), Arc::new(Guard { throttle: Some(Box::new(throttle)), ..Guard::of(self) }))
+    }
 }
 
 #[derive(derive_more::Debug)]
@@ -47,11 +53,18 @@ struct Guard {
     inner: Arc<dyn Backend>,
     veto: Box<dyn Fn(Operation) -> Option<Veto> + Send + Sync>,
     checks_puts: bool,
+    throttle: Option<Box<dyn Throttle>>,
 }
 
 impl Guard {
     fn of(site: &Site) -> Self {
-        Self { site: site.url().to_owned(), inner: site.backend(), veto: Box::new(|_| None), checks_puts: false }
+        Self {
+            site: site.url().to_owned(),
+            inner: site.backend(),
+            veto: Box::new(|_| None),
+            checks_puts: false,
+            throttle: None,
+        }
     }
 
     fn send<'a, T: 'a>(
@@ -65,7 +78,14 @@ impl Guard {
         Box::pin(async move { Err(error) })
     }
 
+    async fn admit(&self, operation: Operation, name: &str, bytes: u64) {
+        if let Some(throttle) = &self.throttle {
+            throttle.admit(operation, name, bytes).await;
+        }
+    }
+
     async fn put(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
+        self.admit(Operation::Put, name, bytes.len() as u64).await;
         // A probe must see what the store itself does.
         if self.checks_puts && !name.starts_with(PROBE_PREFIX) {
             match self.inner.size(name).await {
@@ -83,11 +103,20 @@ impl Backend for Guard {
     }
 
     fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {
-        self.send(Operation::Get, name, || self.inner.get(name))
+        let get = async move {
+            let bytes = self.inner.get(name).await?;
+            self.admit(Operation::Get, name, bytes.len() as u64).await;
+            Ok(bytes)
+        };
+        self.send(Operation::Get, name, || Box::pin(get))
     }
 
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
-        self.send(Operation::GetRange, name, || self.inner.get_range(name, range))
+        let get = async move {
+            self.admit(Operation::GetRange, name, range.end.saturating_sub(range.start)).await;
+            self.inner.get_range(name, range).await
+        };
+        self.send(Operation::GetRange, name, || Box::pin(get))
     }
 
     fn size<'a>(&'a self, name: &'a str) -> Reply<'a, u64> {

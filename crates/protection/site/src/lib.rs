@@ -17,10 +17,12 @@ mod guard;
 mod location;
 mod lock;
 mod memory;
+mod prices;
 mod probe;
 mod recording;
 mod retry;
 mod site;
+mod throttle;
 
 pub mod settings;
 
@@ -33,8 +35,10 @@ pub use guard::Veto;
 pub use location::{Bucket, Location, Provider};
 pub use lock::{DefaultLock, Lock, LockMode};
 pub use memory::Memory;
+pub use prices::{Prices, Usage};
 pub use probe::ProbeReport;
 pub use recording::{Recording, Requests};
 pub use retry::Retry;
 pub use site::{Connector, DATA_PREFIX, LIST_LIMIT_MAX, Listed, Put, READ_LENGTH_MAX, Site, ThawTier};
+pub use throttle::{Pacer, Throttle};
 pub use types::{SiteCredentials as Credentials, SiteIdentity as Identity};

@@ -6,8 +6,8 @@ use types::{ErrorKind, Timestamp};
 
 use crate::{Operation, Site, SiteError};
 
-/// Who can lift a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Who can lift a lock. The stronger mode is the greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LockMode {
     /// Holders of `s3:BypassGovernanceRetention`.
     Governance,

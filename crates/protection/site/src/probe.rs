@@ -40,6 +40,18 @@ pub(crate) async fn probe(site: &Site, token: &str) -> Result<ProbeReport, SiteE
     })
 }
 
+impl Site {
+    /// Returns whether `other` is this very store under another address, rather than a copy. Uses the object `probe/<token>`,
+    /// which remains if deletion is not permitted.
+    pub async fn is_same_store(&self, other: &Self, token: &str) -> Result<bool, SiteError> {
+        let name = format!("{PROBE_PREFIX}{token}");
+        self.put_same(&name, Bytes::from_static(b"holdfast probe")).await?;
+        let listed = other.list(&name, None, 1).await;
+        if_permitted(self.backend().delete(&name).await)?;
+        Ok(!listed?.is_empty())
+    }
+}
+
 /// Stores reject by policy, retention rule or missing feature, each with its own status, so any permanent error counts.
 fn if_permitted<T>(result: Result<T, SiteError>) -> Result<Option<T>, SiteError> {
     match result {

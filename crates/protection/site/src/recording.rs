@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
 
-use crate::{Backend, Listed, Operation, Put, Reply, ThawTier};
+use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Reply, ThawTier};
 
 /// Request counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,13 +37,18 @@ impl Requests {
 #[derive(Debug)]
 pub struct Recording {
     inner: Arc<dyn Backend>,
-    requests: Mutex<Requests>,
+    requests: Arc<Mutex<Requests>>,
 }
 
 impl Recording {
     /// Wraps a backend.
     pub fn new(inner: Arc<dyn Backend>) -> Self {
-        Self { inner, requests: Mutex::default() }
+        Self::sharing(inner, Arc::default())
+    }
+
+    /// Wraps a backend, and adds to counters that others may share.
+    pub const fn sharing(inner: Arc<dyn Backend>, requests: Arc<Mutex<Requests>>) -> Self {
+        Self { inner, requests }
     }
 
     /// Returns and resets the counters.
@@ -109,5 +114,28 @@ impl Backend for Recording {
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
         self.count(Operation::Delete, 0, 0);
         self.inner.delete(name)
+    }
+
+    fn overwrite<'a>(&'a self, name: &'a str, bytes: &'static [u8]) -> Reply<'a, ()> {
+        self.count(Operation::Put, bytes.len(), 0);
+        self.inner.overwrite(name, bytes)
+    }
+
+    // Stores without Object Lock answer these two without a request.
+    fn default_lock(&self) -> Reply<'_, Option<DefaultLock>> {
+        async move { Ok(self.inner.default_lock().await?.inspect(|_| self.count(Operation::GetLock, 0, 0))) }.boxed()
+    }
+
+    fn lock_of<'a>(&'a self, name: &'a str) -> Reply<'a, Option<Lock>> {
+        async move { Ok(self.inner.lock_of(name).await?.inspect(|_| self.count(Operation::GetLock, 0, 0))) }.boxed()
+    }
+
+    fn set_lock<'a>(&'a self, name: &'a str, lock: Lock) -> Reply<'a, ()> {
+        self.count(Operation::SetLock, 0, 0);
+        self.inner.set_lock(name, lock)
+    }
+
+    fn detects_stalls(&self) -> bool {
+        self.inner.detects_stalls()
     }
 }
