@@ -34,7 +34,8 @@ impl Topology {
                 // The total can mislead, because a large node holds only one member of each block.
                 let placeable =
                     self.usable(&Pool { replicas: members, ..pool.clone() }, |space| room(space) + space.block_bytes);
-                unplaceable += after.saturating_sub(placeable.saturating_mul(copies(members)));
+                // Enlarging a single node by one member of what does not fit may suffice.
+                unplaceable += (after / copies(members)).saturating_sub(placeable);
             }
         }
         let volumes = self.volumes.values().filter(|volume| volume.stays() && nodes.contains(&volume.node));
