@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cluster::ClusterError;
+use cluster::membership::NodeStates;
 use futures::stream::BoxStream;
 use namespace::{FileExtents, NamedLock, Need, SeekResult, View};
 use runtime::blocking;
@@ -323,13 +324,15 @@ impl Namespace for NamespaceService {
         let context = self.0.context()?;
         admit_holder(context, &request, wire::reading_session(request.metadata())).await?;
         context.require_formed().await?;
-        let read = |view: View| Ok::<_, ClusterError>((view.pools()?, view.placement_groups()?));
-        let (mut pools, mut groups) = context.state.read(read).await?;
+        let read =
+            |view: View| Ok::<_, ClusterError>((view.pools()?, view.placement_groups()?, NodeStates::read(&view)?));
+        let (mut pools, mut groups, states) = context.state.read(read).await?;
         // Erasure-coded pools are left out: clients write only to replicated pools, and any node can serve a read of a
         // coded block.
         pools.retain(|pool| pool.shards.is_none());
         groups.retain(|group| group.scheme.is_none());
         Ok(Response::new(v1::PlacementGroupsResponse {
+            small_file_groups: states.classes().small_file_groups(&pools, &groups).iter().map(|pg| pg.0).collect(),
             pools: pools.into_iter().map(Into::into).collect(),
             groups: groups.into_iter().map(Into::into).collect(),
             nodes: online_nodes(context),

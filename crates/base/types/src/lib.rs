@@ -55,7 +55,7 @@ pub use cluster::address::{FloatingAddress, InvalidAddress};
 pub use cluster::consistency::{ConsistencyCheck, Divergence};
 pub use cluster::distance::{Distances, RoundTrips};
 pub use cluster::erasure::{ErasureCheck, ErasurePolicy, ErasureScheme, InvalidScheme, ParityBackup, ShardPool};
-pub use cluster::labels::{Constraint, InvalidLabel, Labels, ParseRankError, Rank};
+pub use cluster::labels::{Constraint, DiskClass, InvalidLabel, Labels, ParseDiskClassError, ParseRankError, Rank};
 pub use cluster::location::{BlockLocation, CloudCopy, NewLocation, NewReplicas, Relocation, TieredUsage};
 pub use cluster::pool::{GroupChange, NodeVolume, Pool, PoolOperation, RecoverySettings, ReplicaChange};
 pub use cluster::replica::{Backfill, BackfillScan, BlockCount, FreedReplica, GroupUsage, ReplicaOperation};

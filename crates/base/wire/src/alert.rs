@@ -85,7 +85,7 @@ alert_codes! {
         "Repair is automatic. Check the node's disks, and replace one that keeps failing.";
     DiskFailed = "disk_failed", Error,
         "The blocks on the disk have fewer replicas.",
-        "Repair the disk, or replace it with `holdfast disk add` and `holdfast disk remove`.";
+        "Repair the disk, or replace it with `holdfast disk replace`. `holdfast disk list` shows its serial number.";
     DiskStalled = "disk_stalled", Error,
         "The blocks on the disk have fewer replicas until it responds.",
         "Check the disk, its cable and the node's kernel log.";
@@ -170,6 +170,10 @@ alert_codes! {
     ClusterDemoted = "cluster_demoted", Warning,
         "Files cannot be changed here.",
         "Promote the standby and run `holdfast cluster follow` here, or undo this with `holdfast cluster promote`.";
+    DiskSlow = "disk_slow", Warning,
+        "The disk may be about to fail. It is read last and avoided for new placement groups, but keeps its data.",
+        "Check it with `smartctl`, and replace it with `holdfast disk replace`. If its class is wrong, run \
+         `holdfast disk add DIR --class hdd` on its node.";
     VolumeNearlyFull = "volume_nearly_full", Warning,
         "Writes will fail when it is full.",
         "See `holdfast fs df`. Delete files and snapshots, or add capacity with `holdfast disk add`.";

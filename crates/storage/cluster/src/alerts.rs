@@ -184,6 +184,10 @@ fn disks(status: &v1::NodeStatus) -> Vec<v1::Alert> {
         let code = if failed.transient { AlertCode::DiskStalled } else { AlertCode::DiskFailed };
         alerts.push(code.alert(&format!("{node}:{}", failed.dir), format!("Node {node}: {}.", failed.reason)));
     }
+    for v1::VolumeStatus { dir, .. } in status.volumes.iter().filter(|volume| volume.slow && status.reachable) {
+        let summary = format!("Disk {dir} of node {node} is much slower than the others of its class.");
+        alerts.push(AlertCode::DiskSlow.alert(&format!("{node}:{dir}"), summary));
+    }
     // A full disk is also nearly full, so that the warning does not clear when things get worse.
     for volume in status.volumes.iter().filter(|volume| volume.capacity_bytes > 0 && !volume.retiring) {
         let subject = format!("{node}:{}", volume.dir);

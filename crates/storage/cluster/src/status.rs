@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use types::{Divergence, Node, NodeId, PlacementGroup, Pool, ReplicaState, Timestamp};
 use wire::v1;
 
-use crate::luks::LuksCache;
+use crate::device::DeviceCache;
 use crate::maintenance::{MetadataSpace, StateSamples};
 use crate::membership::NodeStates;
 use crate::net::{LocalStatus, Survey, node_id};
@@ -35,8 +35,8 @@ pub struct NodeReporter {
     pub volumes: Arc<Volumes>,
     /// The data directory.
     pub data_dir: PathBuf,
-    /// Reports which directories are on LUKS.
-    pub luks: LuksCache,
+    /// Reports the devices of the directories.
+    pub devices: DeviceCache,
     /// Reports the space of the data directory.
     pub metadata_space: MetadataSpace,
     /// Reports client I/O, the rate of repair, and the scrubs.
@@ -64,12 +64,14 @@ impl LocalStatus for NodeReporter {
         async move {
             let VolumesStatus { capacity, volumes, damaged_blocks, unreconciled, suspect, failed } =
                 self.volumes.status().await;
-            let data_dir_luks = self.luks.get(None, &self.data_dir).await;
+            let data_dir_luks = self.devices.get(None, Some(self.data_dir.as_path())).await.luks;
             let clock = self.clock.report();
             let now = Timestamp { seconds: clock.now.unwrap_or_default().seconds, nanoseconds: 0 };
             let mut reported = Vec::new();
             for space in volumes {
-                let luks = self.luks.get(Some(space.volume), &space.dir).await;
+                // The directory of a failed volume may be a bare mount point, which is on another drive.
+                let works = failed.iter().all(|failed| failed.volume != space.volume);
+                let device = self.devices.get(Some(space.volume), works.then_some(space.dir.as_path())).await;
                 let integrity = self.integrity(&space, damaged_blocks > 0, now).await;
                 reported.push(v1::VolumeStatus {
                     volume: space.volume.to_string(),
@@ -77,7 +79,10 @@ impl LocalStatus for NodeReporter {
                     capacity_bytes: space.capacity.capacity_bytes,
                     free_bytes: space.capacity.free_bytes,
                     block_bytes: space.capacity.block_bytes,
-                    luks,
+                    luks: device.luks,
+                    disk_class: device.class.map(|class| class.to_string()),
+                    device: device.drives,
+                    serial_number: device.serial_numbers,
                     ..integrity
                 });
             }
@@ -271,8 +276,13 @@ impl Records {
             let state = self.states.of(node);
             let replicas = self.groups.iter().flat_map(|group| &group.replicas).filter(|replica| replica.volume == *id);
             let reported = reported.iter().find(|found| found.volume == volume).cloned().unwrap_or_default();
+            let disk = state.disk(*id).updated_from(&reported);
             v1::VolumeStatus {
                 volume,
+                disk_class: disk.class.map(|class| class.to_string()),
+                device: disk.device,
+                serial_number: disk.serial_number,
+                slow: disk.is_slow,
                 placement_groups: u32::try_from(replicas.count()).unwrap_or(u32::MAX),
                 retiring: state.retiring.contains(id),
                 out: state.lost.contains(id),

@@ -7,6 +7,7 @@
 //!   the data ([`Topology::redundancy`]) and the usable space ([`Topology::usable_space`]).
 //! - [`choose_sites()`] chooses the sites for the copies of a backup.
 
+mod classes;
 mod exclusion;
 mod locations;
 mod map;
@@ -16,6 +17,7 @@ mod sites;
 mod spread;
 mod topology;
 
+pub use classes::Classes;
 pub use exclusion::excluded_members;
 pub use locations::LocationRisk;
 pub use map::{Group, PlacementKey, PlacementMap};

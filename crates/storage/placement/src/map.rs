@@ -3,7 +3,7 @@
 //! Small files are placed by directory, and larger ones by file and 256 MiB stripe, so that related data shares disks
 //! and a backup worker can read it locally.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use types::{Lin, Name, PgId, PgVersion, PlacementGroup, Pool, PoolId, VolumeId};
 
@@ -16,12 +16,13 @@ pub struct PlacementKey {
     /// The file or directory whose placement rule selects the pool.
     pub owner: Lin,
     hash: u64,
+    is_small_file: bool,
 }
 
 impl PlacementKey {
     /// Returns the key for the small files of a directory.
     pub fn of_directory(directory: Lin) -> Self {
-        Self::hashed(directory, &[])
+        Self { is_small_file: true, ..Self::hashed(directory, &[]) }
     }
 
     /// Returns the key for an offset in a new large file, which has no LIN yet.
@@ -37,7 +38,7 @@ impl PlacementKey {
     /// Returns the same key under another inode's placement rule.
     #[must_use]
     pub const fn owned_by(self, owner: Lin) -> Self {
-        Self { owner, hash: self.hash }
+        Self { owner, ..self }
     }
 
     fn hashed(owner: Lin, parts: &[&[u8]]) -> Self {
@@ -48,7 +49,7 @@ impl PlacementKey {
         }
         let mut number = [0; 8];
         hasher.finalize_xof().fill(&mut number);
-        Self { owner, hash: u64::from_be_bytes(number) }
+        Self { owner, hash: u64::from_be_bytes(number), is_small_file: false }
     }
 }
 
@@ -64,12 +65,13 @@ pub struct Group {
 /// The placement groups that have a quorum of active replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlacementMap {
-    /// The writable groups of every pool, sorted by ID.
+    /// The writable groups of every pool: first those for small files, then the others, each sorted by ID.
     pools: BTreeMap<PoolId, Vec<Group>>,
     /// For each pool with erasure coding, the shard pool to which its blocks are converted.
     shard_pools: BTreeMap<PoolId, PoolId>,
     /// The volumes of each writable group.
     volumes: BTreeMap<PgId, Vec<VolumeId>>,
+    small_file_groups: BTreeSet<PgId>,
 }
 
 impl PlacementMap {
@@ -95,13 +97,26 @@ impl PlacementMap {
             volumes: writable.iter().map(|group| (group.id, volumes(group))).collect(),
             pools: pools.iter().map(of_pool).collect(),
             shard_pools: pools.iter().filter_map(with_shard_pool).collect(),
+            small_file_groups: BTreeSet::new(),
         }
+    }
+
+    /// Makes these groups the first choice of small files, and of no others; see [`crate::Classes::small_file_groups`].
+    #[must_use]
+    pub fn with_small_file_groups(mut self, small_file_groups: BTreeSet<PgId>) -> Self {
+        for groups in self.pools.values_mut() {
+            groups.sort_by_key(|group| !small_file_groups.contains(&group.id));
+        }
+        Self { small_file_groups, ..self }
     }
 
     /// Returns a pool's group for a key, or `None` if it has no writable one. Each further attempt selects the next.
     pub fn choose(&self, pool: PoolId, key: PlacementKey, attempt: u32) -> Option<Group> {
         let groups = self.pools.get(&pool)?;
-        let index = key.hash.wrapping_add(attempt.into()).checked_rem(groups.len() as u64)?;
+        let small = groups.partition_point(|group| self.small_file_groups.contains(&group.id)) as u64;
+        let preferred = if key.is_small_file { 0..small } else { small..groups.len() as u64 };
+        let first = key.hash.checked_rem(preferred.end - preferred.start).map_or(key.hash, |at| preferred.start + at);
+        let index = first.wrapping_add(attempt.into()).checked_rem(groups.len() as u64)?;
         groups.get(usize::try_from(index).ok()?).copied()
     }
 

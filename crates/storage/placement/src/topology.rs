@@ -7,6 +7,8 @@ use types::{
     Constraint, Distances, GroupUsage, Labels, NodeId, PgId, PlacementGroup, Pool, PoolId, VolumeId, WritePriority,
 };
 
+use crate::Classes;
+
 /// What should happen to the replicas on a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disposition {
@@ -75,6 +77,12 @@ impl Space {
 pub struct Topology {
     /// The volumes of all nodes. A replica on any other volume counts as [`Disposition::Abandoned`].
     pub volumes: BTreeMap<VolumeId, Volume>,
+    /// The classes of the volumes.
+    pub classes: Classes,
+    /// The slow volumes. They keep their replicas, and receive one only if redundancy or a rule needs that.
+    pub slow: BTreeSet<VolumeId>,
+    /// For each volume that is being replaced, the one that should take its replicas.
+    pub successors: BTreeMap<VolumeId, VolumeId>,
     /// The round trips between the nodes.
     pub distances: Distances,
     /// All pools.
@@ -152,6 +160,33 @@ impl Topology {
         self.nearby_sets(constraint).iter().map(BTreeSet::len).max().unwrap_or_default()
     }
 
+    /// Like [`Self::eligible_nodes`], but counts only the nodes that have a volume of the required class.
+    pub fn eligible_nodes_with_class(&self, constraint: &Constraint) -> usize {
+        let volumes =
+            self.volumes.values().filter(|volume| volume.stays() && self.classes.satisfy(constraint, volume.id));
+        let nodes: BTreeSet<NodeId> = volumes.map(|volume| volume.node).collect();
+        self.nearby_sets(constraint).iter().map(|set| set.intersection(&nodes).count()).max().unwrap_or_default()
+    }
+
+    /// Returns the reason, if any, why some replicas of a pool cannot be on the class of disk that it requires.
+    pub fn class_shortfall(&self, pool: &Pool) -> Option<Shortfall> {
+        let nodes = pool.constraint.class.map(|_| self.eligible_nodes_with_class(&pool.constraint))?;
+        (nodes < usize::from(pool.replicas)).then(|| Shortfall { pool: pool.clone(), nodes })
+    }
+
+    /// Returns the volumes that a pool uses in the long run. If too few nodes have its class, the others contribute all of theirs.
+    pub(crate) fn volumes_of(&self, pool: &Pool) -> Vec<&Volume> {
+        let nodes = self.nodes_of(pool);
+        let eligible = self.volumes.values().filter(|volume| volume.stays() && nodes.contains(&volume.node));
+        let (mut volumes, mut others): (Vec<&Volume>, Vec<&Volume>) =
+            eligible.partition(|volume| self.classes.satisfy(&pool.constraint, volume.id));
+        if self.class_shortfall(pool).is_some() {
+            others.retain(|other| volumes.iter().all(|volume| volume.node != other.node));
+            volumes.append(&mut others);
+        }
+        volumes
+    }
+
     /// Returns the reason, if any, why a pool cannot have all its replicas. Nodes that are only briefly down count.
     pub fn shortfall(&self, pool: &Pool) -> Option<Shortfall> {
         let nodes = self.eligible_nodes(&pool.constraint);
@@ -217,9 +252,8 @@ impl Topology {
     }
 
     pub(crate) fn usable(&self, pool: &Pool, bytes: impl Fn(Space) -> u64) -> u64 {
-        let eligible = self.nodes_of(pool);
         let mut nodes: BTreeMap<NodeId, u64> = BTreeMap::new();
-        for volume in self.volumes.values().filter(|volume| volume.stays() && eligible.contains(&volume.node)) {
+        for volume in self.volumes_of(pool) {
             if let Some(space) = volume.space {
                 let total = nodes.entry(volume.node).or_default();
                 *total = total.saturating_add(bytes(space));
@@ -249,9 +283,8 @@ impl Topology {
     pub fn fingerprint(&self) -> String {
         let mut hasher = blake3::Hasher::new();
         for pool in &self.pools {
-            let nodes = self.nodes_of(pool);
             hasher.update(&pool.replicas.to_be_bytes()).update(&self.groups_of(pool).count().to_be_bytes());
-            for volume in self.volumes.values().filter(|volume| volume.stays() && nodes.contains(&volume.node)) {
+            for volume in self.volumes_of(pool) {
                 hasher.update(volume.id.0.as_bytes()).update(volume.labels.location.as_bytes());
             }
         }

@@ -16,10 +16,10 @@ use control::By;
 use namespace::View;
 use types::encoding::Feature;
 use types::{
-    AUTHENTICATED_GID, AccessList, AccessLists, Acl, Action, Condition, Directory, ErrorKind, Export, FormerAccessList,
-    Grant, Lin, Permissions, Principal, RecordUpdate, Timestamp, Trustee, USERS_GID,
+    AUTHENTICATED_GID, AccessList, AccessLists, Acl, Action, Condition, Directory, Export, FormerAccessList, Grant,
+    Lin, Permissions, Principal, RecordUpdate, Timestamp, Trustee, USERS_GID,
 };
-use wire::{ErrorCode, Failure, invalid_setting, v1};
+use wire::{invalid_setting, v1};
 
 pub use self::advice::{check_removals, crossing_links, unlisted};
 pub use self::convert::{check_convertible, convert_acls};
@@ -45,14 +45,7 @@ pub fn are_enabled(view: &View) -> Result<bool, ClusterError> {
 
 /// Fails unless the cluster's format level has access lists, which `action` needs.
 pub fn require(view: &View, action: &str) -> Result<(), ClusterError> {
-    if are_enabled(view)? {
-        return Ok(());
-    }
-    let level = Feature::AccessLists.level();
-    let message = format!(
-        "{action} needs format level {level}: upgrade every node, and run `holdfast cluster upgrade --to {level}`"
-    );
-    Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, message).into())
+    cluster::format_level::require(view, Feature::AccessLists, action)
 }
 
 /// Parses the entries of a list, and resolves their names.

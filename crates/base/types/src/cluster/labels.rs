@@ -7,6 +7,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::Record;
+use crate::named::named_enum;
 
 /// A grade of reliability and performance. A better grade compares as greater.
 #[derive(
@@ -37,6 +38,30 @@ impl FromStr for Rank {
             "C" | "c" => Ok(Self::C),
             _ => Err(ParseRankError(text.to_owned())),
         }
+    }
+}
+
+named_enum! {
+    /// The kind of device that a volume is on.
+    #[serde(rename_all = "lowercase")]
+    DiskClass {
+        /// A solid-state drive.
+        Ssd = "ssd",
+        /// A hard disk.
+        Hdd = "hdd",
+    }
+}
+
+/// The text is not a [`DiskClass`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid disk class: expected ssd or hdd")]
+pub struct ParseDiskClassError;
+
+impl FromStr for DiskClass {
+    type Err = ParseDiskClassError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Self::from_name(&text.to_ascii_lowercase()).ok_or(ParseDiskClassError)
     }
 }
 
@@ -104,10 +129,13 @@ pub struct Constraint {
     pub organizations: BTreeSet<String>,
     /// The longest allowed round trip between any two replicas of a block, in microseconds; see [`crate::Distances`].
     pub max_distance_us: Option<u64>,
+    /// The class of the disks to use on those nodes. Unlike the other fields, it gives way if redundancy needs another disk.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub class: Option<DiskClass>,
 }
 
 impl Constraint {
-    /// Returns whether a node with these labels may store the data. Distances are checked separately.
+    /// Returns whether a node with these labels may store the data. Distances and classes are checked separately.
     pub fn admits(&self, labels: &Labels) -> bool {
         let allows = |allowed: &BTreeSet<String>, name: &String| allowed.is_empty() || allowed.contains(name);
         labels.rank >= self.rank
@@ -115,7 +143,7 @@ impl Constraint {
             && allows(&self.organizations, &labels.organization)
     }
 
-    /// Returns whether every set of nodes satisfies the constraint.
+    /// Returns whether every set of disks satisfies the constraint.
     pub fn allows_all(&self) -> bool {
         *self == Self::default()
     }
@@ -132,6 +160,7 @@ impl fmt::Display for Constraint {
             list("locations", &self.locations),
             list("organizations", &self.organizations),
             self.max_distance_us.map(distance),
+            self.class.map(|class| format!("class {class}")),
         ];
         let parts: Vec<String> = parts.into_iter().flatten().collect();
         if parts.is_empty() { f.write_str("any node") } else { f.write_str(&parts.join("; ")) }

@@ -7,6 +7,8 @@ pub enum Feature {
     SpareAuthorityKey,
     /// A version of the volumes' identity files that keeps an earlier release from opening them.
     VolumeVersion,
+    /// Records of the class, device and slowness of each disk; rules that name a class; jobs that replace a disk.
+    DiskRecords,
     /// A change of the mode also updates the file's ACL, in the same operation.
     AtomicChmod,
     /// Every node converts blocks to shards, and not only the leader.

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use types::{Constraint, Labels, Rank};
+use types::{Constraint, DiskClass, Labels, Rank};
 
 use crate::{Failure, InvalidMessage, Numbered as _, duration, duration_message, invalid_setting, v1};
 
@@ -35,11 +35,17 @@ impl v1::NodeLabels {
 }
 
 impl From<Constraint> for v1::PlacementConstraint {
-    fn from(Constraint { rank, locations, organizations, max_distance_us }: Constraint) -> Self {
+    fn from(Constraint { rank, locations, organizations, max_distance_us, class }: Constraint) -> Self {
         let locations = Vec::from_iter(locations);
         let organizations = Vec::from_iter(organizations);
         let max_distance = max_distance_us.map(|micros| duration_message(Duration::from_micros(micros)));
-        Self { rank: rank.number(), locations, organizations, max_distance }
+        Self {
+            rank: rank.number(),
+            locations,
+            organizations,
+            max_distance,
+            disk_class: class.map(|class| class.to_string()),
+        }
     }
 }
 
@@ -47,7 +53,7 @@ impl TryFrom<v1::PlacementConstraint> for Constraint {
     type Error = Failure;
 
     fn try_from(message: v1::PlacementConstraint) -> Result<Self, Failure> {
-        let v1::PlacementConstraint { rank, locations, organizations, max_distance } = message;
+        let v1::PlacementConstraint { rank, locations, organizations, max_distance, disk_class } = message;
         let max_distance = duration("max_distance", max_distance)?;
         for (field, names) in [("locations", &locations), ("organizations", &organizations)] {
             if names.len() > NAMES_MAX {
@@ -60,6 +66,7 @@ impl TryFrom<v1::PlacementConstraint> for Constraint {
             locations: locations.into_iter().collect(),
             organizations: organizations.into_iter().collect(),
             max_distance_us: max_distance.map(|limit| u64::try_from(limit.as_micros()).unwrap_or(u64::MAX)),
+            class: disk_class.as_deref().map(str::parse::<DiskClass>).transpose().map_err(invalid_setting)?,
         })
     }
 }

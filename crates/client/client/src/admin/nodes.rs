@@ -12,5 +12,7 @@ impl Client {
         add_volume(AddVolumeRequest) -> AddVolumeResponse = nodes.add_volume, "add the disk";
         /// Starts to move all replicas off a volume, which is then removed.
         retire_volume(RetireVolumeRequest) -> RetireVolumeResponse = nodes.retire_volume, "retire the disk";
+        /// Adds a volume to a node, and starts the job that moves the replicas of another onto it.
+        replace_volume(ReplaceVolumeRequest) -> Job = nodes.replace_volume, "replace the disk";
     }
 }

@@ -140,7 +140,8 @@ impl Client {
             each(response.groups).map_err(|source| ClientError::InvalidResponse { action, source })?;
         let addresses = groups.iter().map(|group| (group.id, active_addresses(group, &response.nodes)));
         *self.shared.placement.addresses.lock() = Some(addresses.collect());
-        Ok(PlacementMap::new(&pools, &groups))
+        let small_file_groups = response.small_file_groups.into_iter().map(PgId).collect();
+        Ok(PlacementMap::new(&pools, &groups).with_small_file_groups(small_file_groups))
     }
 }
 

@@ -17,7 +17,7 @@ pub async fn nodes(page: Page) -> PageResult {
         (recovery(&cluster, &pools))
         (survival(&cluster, page.now()))
         (ui::card("Members", ui::table(&["Node", "Status", "Role", "Rank", "Location", "#Missing replicas", "#Stored", "Space", ""], nodes)))
-        (ui::card("Disks", ui::table(&["Node", "Directory", "Status", "#Placement groups", "#Stored", "Space"], disks)))
+        (ui::card("Disks", ui::table(&["Node", "Directory", "Status", "Class", "#Latency", "#Placement groups", "#Stored", "Space"], disks)))
         @if !pools.is_empty() { (ui::card("Pools", pool_table(&pools))) }
     };
     let add = page.button_for("Cluster/CreateTokens", "/nodes/token", "Add a node", None);
@@ -139,14 +139,18 @@ fn disk_row(node: &v1::NodeStatus, volume: &v1::VolumeStatus) -> Markup {
         Some(_) => (Tone::Bad, "failed"),
         None if !node.reachable => (Tone::Neutral, "unknown"),
         None if volume.retiring => (Tone::Warn, "retiring"),
+        None if volume.slow => (Tone::Warn, "slow"),
         None => (Tone::Good, "ok"),
     };
+    let latency = volume.latency.and_then(|latency| std::time::Duration::try_from(latency).ok());
     let label = if volume.dir.is_empty() { &volume.volume } else { &volume.dir };
     html! {
         tr {
             td.nowrap { (name(node)) }
-            td.mono { (ui::name(label.as_bytes())) }
+            td.mono { (ui::name(label.as_bytes())) div.muted { (volume.device) " " (volume.serial_number) } }
             td { (ui::badge(tone, state)) @if let Some(failure) = failure { div.muted { (failure.reason) } } }
+            td { (volume.disk_class()) }
+            td.num { @if let Some(latency) = latency { (format!("{:.1} ms", latency.as_secs_f64() * 1000.0)) } }
             td.num { (format::count(volume.placement_groups.into())) }
             td.num { @if node.reachable { (format::bytes(volume.block_bytes)) } }
             (space(volume.capacity_bytes, volume.free_bytes))

@@ -1,7 +1,7 @@
 //! The commands with which the admin API changes this node's identity.
 
 use tokio::sync::oneshot;
-use types::{Labels, Principal};
+use types::{DiskClass, Labels, Principal};
 use wire::{ErrorCode, Failure, v1};
 
 use crate::NodeError;
@@ -21,15 +21,27 @@ pub enum Command {
     },
     /// Joins the cluster that issued `token`.
     Join { token: String, labels: Labels, reply: oneshot::Sender<Result<v1::JoinClusterResponse, NodeError>> },
-    /// Makes the empty directory `dir` a volume of this node.
-    AddVolume {
-        principal: Principal,
-        dir: std::path::PathBuf,
-        reply: oneshot::Sender<Result<types::VolumeId, NodeError>>,
-    },
+    /// Makes a directory a volume of this node.
+    AddVolume { volume: NewVolume, reply: oneshot::Sender<Result<v1::AddVolumeResponse, NodeError>> },
+}
+
+/// A directory that should become a volume.
+pub struct NewVolume {
+    /// Who asks. Only a user of the admin socket may name a directory that the node does not offer.
+    pub principal: Principal,
+    pub dir: std::path::PathBuf,
+    /// Overrides the detected class.
+    pub class: Option<DiskClass>,
+    /// If it replaces another volume, the room that it needs for that.
+    pub needed_bytes: Option<u64>,
 }
 
 impl super::Daemon {
+    /// Submits [`Command::AddVolume`].
+    pub async fn add_volume(&self, volume: NewVolume) -> Result<v1::AddVolumeResponse, Failure> {
+        self.submit(|reply| Command::AddVolume { volume, reply }).await
+    }
+
     /// Submits a command and waits for its result.
     pub async fn submit<T>(
         &self,

@@ -30,7 +30,7 @@ use crate::NodeError;
 use crate::cli::Arguments;
 use crate::config::{Config, mebibytes};
 
-pub use self::command::{COMMAND_QUEUE, Command};
+pub use self::command::{COMMAND_QUEUE, Command, NewVolume};
 pub use self::data_dir::DataDir;
 pub use self::member::{Member, Pki, client_identity};
 pub use self::platform::Platform;

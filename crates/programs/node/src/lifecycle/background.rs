@@ -10,7 +10,7 @@ use cluster::gc::{FreedCollector, HoldMeter, OnceChecked, OrphanCollector, Remov
 use cluster::health::HealthMonitor;
 use cluster::leases::{DelayLimiter, RecallWatcher, Revoker};
 use cluster::maintenance::{BaseReleaser, Compactor, ConsistencyChecker, Housekeeper, Reopener, Scrubber};
-use cluster::membership::{FailureDetector, MembershipController, SessionCloser, VolumeMonitor};
+use cluster::membership::{DiskMonitor, FailureDetector, MembershipController, SessionCloser, VolumeMonitor};
 use cluster::net::{DistancePublisher, Heartbeat};
 use cluster::repair::{DamageReporter, Reconciler, RepairContext, Repairer};
 use cluster::rules::{RuleEnforcer, RuleSuspender};
@@ -194,6 +194,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
         bytes_per_second: mebibytes(blocks.repair_mib_per_second),
     };
     runner.spawn("erasure coding", Converter::new(conversion));
+    runner.spawn("disk monitor", DiskMonitor::new(state(), member.survey.clone()));
     runner.spawn("volume monitor", VolumeMonitor::new(state(), volumes()));
     runner.spawn("previous volumes", PreviousVolumes::new(state(), volumes(), member.config.name.clone()));
     for volume in member.volumes.ids() {

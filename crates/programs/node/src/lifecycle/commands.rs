@@ -33,8 +33,8 @@ pub async fn serve(daemon: Arc<Daemon>, mut commands: mpsc::Receiver<Command>) {
             Command::Join { token, labels, reply } => {
                 let _ = reply.send(Box::pin(join::join(&daemon, &token, labels)).await);
             }
-            Command::AddVolume { principal, dir, reply } => {
-                let _ = reply.send(Box::pin(volumes::add(&daemon, principal, dir)).await);
+            Command::AddVolume { volume, reply } => {
+                let _ = reply.send(Box::pin(volumes::add(&daemon, volume)).await);
             }
         }
     }

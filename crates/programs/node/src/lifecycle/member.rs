@@ -68,7 +68,7 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
     let reporter = Arc::new(NodeReporter {
         credentials: keys.pki.credentials.subscribe(),
         data_dir: config.data_dir.clone(),
-        luks: cluster::luks::LuksCache::default(),
+        devices: cluster::device::DeviceCache::default(),
         metadata_space: MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics),
         activity: cluster::repair::Activity::new(clock.clone()),
         volumes: Arc::clone(&volumes),

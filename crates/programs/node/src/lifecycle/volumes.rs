@@ -4,20 +4,23 @@
 //! file but not registered holds no replicas: it has been retired, or its addition was interrupted. Either way it is
 //! closed and forgotten.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use auth::{AddedVolume, Identity};
-use blockstore::volumes::{Claim, Claimed, Volumes};
-use cluster::ClusterError;
-use cluster::membership::TakeBack;
+use blockstore::volumes::{Claim, Claimed, Opener, Volumes};
+use cluster::device::Device;
+use cluster::membership::{NodeStates, TakeBack};
+use cluster::{ClusterError, format_level};
+use control::{By, State};
 use runtime::blocking;
-use types::{ErrorKind, Operation, Principal, Registration, VolumeId};
-use wire::{ErrorCode, Failure};
+use types::encoding::Feature;
+use types::{Action, DiskClass, ErrorKind, Operation, Principal, Registration, VolumeId, WritePriority};
+use wire::{ErrorCode, Failure, v1};
 
 use super::background;
-use crate::NodeError;
-use crate::daemon::{Daemon, Member};
+use crate::daemon::{Daemon, Member, NewVolume};
+use crate::{NodeError, confinement};
 
 /// Opens the volumes of a member. If some have traded directories, records that in its identity.
 ///
@@ -34,18 +37,37 @@ pub async fn open(daemon: &Arc<Daemon>, identity: &mut Identity) -> Result<Volum
     Ok(volumes)
 }
 
-/// Makes a directory a volume of this node. It must be empty, or be a volume of this cluster that no running node has.
+/// Makes a directory a volume of this node. It must be empty, or be a volume of this cluster that no running node has. To get a
+/// class or to replace another, it may also be a working volume of this node.
 ///
 /// # Errors
 /// The directory is unsuitable, or there is no leader.
-pub async fn add(daemon: &Arc<Daemon>, principal: Principal, dir: PathBuf) -> Result<VolumeId, NodeError> {
+pub async fn add(daemon: &Arc<Daemon>, new: NewVolume) -> Result<v1::AddVolumeResponse, NodeError> {
     let member = daemon.member().map_err(ClusterError::from)?;
+    if new.class.is_some() {
+        member.state.read(|view| format_level::require(&view, Feature::DiskRecords, "setting a class")).await?;
+    }
     // The directory may be that of a volume that has just been retired.
     close_retired(daemon, member).await?;
-    if let Some(id) = Box::pin(resume_take_back(member, &dir)).await? {
-        return Ok(id);
+    let resumed = Box::pin(resume_take_back(member, &new.dir)).await?;
+    let may_exist = new.class.is_some() || new.needed_bytes.is_some();
+    let existing = member.volumes.dirs().into_iter().find(|(_, dir)| *dir == new.dir).map(|(id, _)| id);
+    let existing = resumed.or(existing.filter(|id| may_exist && member.volumes.is_writable(*id)));
+    if existing.is_none() {
+        check_directory(daemon, member, &new).await?;
     }
-    check_directory(daemon, member, dir.clone()).await?;
+    check_room(daemon, member, &new, existing).await?;
+    let id = match existing {
+        Some(id) => record_class(member, id, &new).await.map(|()| id)?,
+        None => Box::pin(create(daemon, member, new)).await?,
+    };
+    // Wait until it is applied locally, so that this node lists it.
+    member.state.latest().await?;
+    Ok(v1::AddVolumeResponse { volume: id.to_string(), existed: existing.is_some() && resumed.is_none() })
+}
+
+async fn create(daemon: &Arc<Daemon>, member: &Arc<Member>, new: NewVolume) -> Result<VolumeId, NodeError> {
+    let dir = new.dir.clone();
     let claim = Claim { cluster: Some(member.identity.cluster), reuses_others: false };
     let Claimed { volumes, has_blocks, unlabelled } =
         daemon.volume_opener().claim(std::slice::from_ref(&dir), claim).await?;
@@ -61,13 +83,29 @@ pub async fn add(daemon: &Arc<Daemon>, principal: Principal, dir: PathBuf) -> Re
     let volume = AddedVolume { id, dir };
     daemon.blocking(move |daemon| update_identity(daemon, |identity| identity.added.push(volume))).await?;
     background::spawn_volume(member, id);
+    record_class(member, id, &new).await?;
     let register = Registration::AddVolume { node: member.node(), volume: id };
-    member.state.propose_for(principal, Operation::Register(register)).await?;
+    member.state.propose_for(new.principal, Operation::Register(register)).await?;
     Box::pin(take_back.complete(member.node())).await?;
-    // Wait until it is applied locally, so that this node lists it.
-    member.state.latest().await?;
     tracing::info!(volume = %id, "added volume");
     Ok(id)
+}
+
+/// Records the requested class of a volume, or the detected one if it has none.
+async fn record_class(member: &Member, id: VolumeId, new: &NewVolume) -> Result<(), ClusterError> {
+    if !member.state.read(|view| format_level::is_enabled(&view, Feature::DiskRecords)).await? {
+        return Ok(());
+    }
+    let dir = new.dir.clone();
+    let detected = blocking(move || Device::under(&dir)).await.class;
+    let audited = |class: DiskClass| By::user(new.principal.clone(), Action::AddVolume, format!("{id}: class {class}"));
+    <dyn State>::transact(&member.state, new.class.map_or(By::NODE, audited), NodeStates::read, |states| {
+        let mut state = states.of(member.node()).clone();
+        let disk = state.disks.entry(id).or_default();
+        disk.class = new.class.or(disk.class).or(detected);
+        Ok((states.update(member.node(), &state), ()))
+    })
+    .await
 }
 
 /// Completes an interrupted addition, after which the volume in `dir` is still registered with its former node too.
@@ -83,13 +121,50 @@ async fn resume_take_back(member: &Member, dir: &Path) -> Result<Option<VolumeId
     Ok(Some(id))
 }
 
-async fn check_directory(daemon: &Daemon, member: &Member, dir: PathBuf) -> Result<(), ClusterError> {
-    let refuse = |reason: &str| {
-        let message = format!("cannot use {} as a disk: {reason}", dir.display());
-        ClusterError::from(Failure::new(ErrorKind::InvalidRequest, ErrorCode::UnusableDirectory, message))
+fn unusable(dir: &Path, reason: &str) -> ClusterError {
+    let message = format!("cannot use {} as a disk: {reason}", dir.display());
+    Failure::new(ErrorKind::InvalidRequest, ErrorCode::UnusableDirectory, message).into()
+}
+
+/// Checks that a replacement is large enough, before anything is written to it.
+async fn check_room(
+    daemon: &Daemon,
+    member: &Member,
+    new: &NewVolume,
+    existing: Option<VolumeId>,
+) -> Result<(), ClusterError> {
+    let Some(needed) = new.needed_bytes else { return Ok(()) };
+    let Opener { reserve_bytes, capacity_bytes, context, .. } = daemon.volume_opener();
+    let dir = new.dir.clone();
+    let space = blocking(move || context.files.free_space(&dir)).await;
+    let space = space.map_err(|error| unusable(&new.dir, &error.to_string()))?;
+    let capacity = capacity_bytes.unwrap_or(u64::MAX).min(space.total);
+    let available = match existing {
+        Some(id) => member.volumes.usage(id).await?.available_bytes(),
+        None => space.free.saturating_sub(reserve_bytes).min(capacity),
     };
+    let room = available.saturating_sub(WritePriority::Background.reserve_bytes(capacity));
+    if room >= needed {
+        return Ok(());
+    }
+    let [room, needed] = [room, needed].map(types::rounded_bytes);
+    let advice = "use a larger one, or spread the data with `holdfast disk add` and `holdfast disk remove`";
+    Err(unusable(&new.dir, &format!("it is too small, with room for {room} of the {needed} needed; {advice}")))
+}
+
+async fn check_directory(daemon: &Daemon, member: &Member, new: &NewVolume) -> Result<(), ClusterError> {
+    let dir = new.dir.clone();
+    let refuse = |reason: &str| unusable(&dir, reason);
     if !dir.is_absolute() {
         return Err(refuse("the path is not absolute"));
+    }
+    let is_local = matches!(new.principal, Principal::User(_));
+    let path = dir.clone();
+    if !is_local && !blocking(move || confinement::is_offered_mount_point(&path)).await {
+        return Err(refuse(
+            "over the network, it must be an empty mount point that belongs to the user who runs holdfastd; mount the \
+             disk and `chown` it, or run this command on its node",
+        ));
     }
     let mut dirs: Vec<_> = member.volumes.dirs().into_iter().map(|(_, dir)| dir).collect();
     if dirs.contains(&dir) {
@@ -101,7 +176,7 @@ async fn check_directory(daemon: &Daemon, member: &Member, dir: PathBuf) -> Resu
     let path = dir.clone();
     let entries = blocking(move || files.list(&path)).await.map_err(|error| refuse(&error.to_string()))?;
     let is_volume = ["volume", "segments"].into_iter().all(|name| entries.iter().any(|entry| entry.name == name));
-    if is_volume || entries.iter().all(|entry| entry.name == "lost+found") {
+    if (is_volume && is_local) || entries.iter().all(|entry| entry.name == "lost+found") {
         Ok(())
     } else {
         Err(refuse("it is not empty"))

@@ -69,3 +69,7 @@ fn check_address(address: &str) -> Result<(), InvalidMessage> {
 fn no_record(what: types::RecordKind, name: &str) -> Failure {
     ClusterError::from(OperationError::NoRecord { what, name: name.chars().take(NAME_LENGTH_MAX).collect() }).into()
 }
+
+fn parse_class(name: Option<String>) -> Result<Option<types::DiskClass>, Failure> {
+    name.map(|name| name.parse::<types::DiskClass>()).transpose().map_err(invalid_setting)
+}

@@ -4,6 +4,7 @@
 
 use backup::{Configuration, SavedPool};
 use control::{By, optional};
+use types::encoding::Feature;
 use types::{ErrorKind, Labels, Lin, Operation, Pool, PoolId, PoolOperation};
 
 use super::Configurer;
@@ -78,6 +79,11 @@ impl Configurer<'_> {
             return Ok(());
         }
         let constraint = saved.constraint.clone();
+        let has_classes = |view: namespace::View| cluster::format_level::is_enabled(&view, Feature::DiskRecords);
+        if constraint.class.is_some() && !self.context.state.read(has_classes).await? {
+            // The pool's rules are refused too, each with a warning.
+            return Ok(());
+        }
         self.add(what.clone(), Operation::Pool(PoolOperation::Ensure { constraint })).await?;
         let pools = self.context.state.read(|view| view.pools()).await?;
         let Some(pool) = pools.iter().find(|pool| pool.constraint == saved.constraint) else { return Ok(()) };

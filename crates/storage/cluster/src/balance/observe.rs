@@ -61,6 +61,8 @@ pub(crate) fn read_topology(view: &View) -> Result<Topology, ClusterError> {
     let states = NodeStates::read(view)?;
     let labels = view.node_labels()?;
     let mut topology = Topology {
+        classes: states.classes(),
+        slow: states.slow_volumes(),
         distances: view.distances()?,
         pools: view.pools()?,
         groups: view.placement_groups()?,
@@ -70,6 +72,7 @@ pub(crate) fn read_topology(view: &View) -> Result<Topology, ClusterError> {
         ..Topology::default()
     };
     for node in view.nodes()? {
+        topology.successors.extend(&states.of(node.id).successors);
         for &id in &node.volumes {
             let labels = labels.get(&node.id).cloned().unwrap_or_default();
             let disposition = states.of(node.id).disposition(id);

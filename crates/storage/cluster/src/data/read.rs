@@ -7,6 +7,8 @@
 //!    replica;
 //! 4. offline replicas, each of which may cost a timeout.
 //!
+//! A replica on a slow disk, even a local one, comes after the other online replicas.
+//!
 //! A coded block is assembled from its shards (`shards`), each of which is searched for in the same way.
 //!
 //! If no source returns the block, a linearizable read decides the error:
@@ -40,6 +42,8 @@ use crate::{ClusterError, ReplicatedState};
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often background work checks that a replica which has not answered yet is still online.
 const ONLINE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a read waits for other nodes before it uses a slow local disk after all.
+const SLOW_DISK_DELAY: Duration = Duration::from_secs(1);
 /// Non-replica nodes queried concurrently.
 const SEARCH_CONCURRENCY: usize = 8;
 /// Locations tried for a block that moves while it is read.
@@ -103,6 +107,11 @@ impl BlockReader {
     /// The block is deleted, temporarily unavailable, corrupt or lost.
     #[runtime::boxed]
     pub async fn read(&self, pg: PgId, part: BlockPart) -> Result<v1::StoredBlock, ClusterError> {
+        if self.peers.registry.has_slow_volume(self.state.node)
+            && let Some(block) = Box::pin(self.read_around_slow_disk(part)).await
+        {
+            return Ok(block);
+        }
         let id = part.id;
         let mut failure = None;
         if let Some(block) = self.read_volumes(part, &mut failure).await? {
@@ -125,6 +134,24 @@ impl BlockReader {
             }
         }
         Err(moving(id).into())
+    }
+
+    /// Tries the other replicas of a block if the local one is on a slow disk.
+    async fn read_around_slow_disk(&self, part: BlockPart) -> Option<v1::StoredBlock> {
+        let location = self.state.read_local(move |view| view.block_location(part.id)).await.ok()??;
+        let BlockLocation::Replicas { pg, id } = location else { return None };
+        let group = self.state.read_local(move |view| view.placement_group(pg)).await.ok()?;
+        if group.scheme.is_some() || !self.is_slow(&group, self.state.node) {
+            return None;
+        }
+        let search = Box::pin(self.search(&group, BlockPart { id, ..part }, SearchScope::Replicas));
+        let block = self.state.clock.timeout(SLOW_DISK_DELAY, search).await.ok()?.ok()??;
+        Some(v1::StoredBlock { id: Some(part.id.into()), ..block })
+    }
+
+    /// Returns whether a node's member of a group is on a slow disk.
+    pub(super) fn is_slow(&self, group: &PlacementGroup, node: NodeId) -> bool {
+        group.replica_of(node).is_some_and(|member| self.peers.registry.is_slow(member.volume))
     }
 
     /// Reads from one location. If that has no intact copy, returns `None` and records why, unless it is simply absent.
@@ -232,6 +259,7 @@ impl BlockReader {
         let nodes: Vec<_> = self.peers.others().into_iter().map(|node| node.id).collect();
         let mut sources = Sources::new(group, &nodes, self.state.node, |node| self.peers.is_online(node));
         self.peers.links.sort(&mut sources.replicas);
+        sources.replicas.sort_by_key(|node| self.is_slow(group, *node));
         let read = |node| async move {
             if scope == SearchScope::AllNodes {
                 return self.read_from(node, part, FETCH_TIMEOUT).await;

@@ -88,13 +88,14 @@ struct ShardReader<'a> {
     block: BlockId,
     /// Whole shards of a block with another digest count as absent.
     digest: Option<Digest>,
-    /// Nodes that are probably down, although they may not count as offline yet.
+    /// Nodes that are probably down, although they may not count as offline yet, or whose shard is on a slow disk.
     overdue: BTreeSet<NodeId>,
 }
 
 impl<'a> ShardReader<'a> {
     fn new(reader: &BlockReader, group: &'a PlacementGroup, scheme: ErasureScheme, block: BlockId) -> Self {
-        let overdue = reader.peers.liveness.overdue();
+        let mut overdue = reader.peers.liveness.overdue();
+        overdue.extend(group.replicas.iter().map(|member| member.node).filter(|node| reader.is_slow(group, *node)));
         // Shards have digests of their own, so the expected one applies only to the block.
         let mut reader = reader.clone();
         Self { digest: reader.digest.take(), reader, group, scheme, block, overdue }

@@ -51,7 +51,7 @@ pub async fn requested_policy(
 }
 
 fn check_conversion(topology: &Topology, pool: &Pool, scheme: Option<ErasureScheme>) -> Result<(), Failure> {
-    let nodes = topology.eligible_nodes(&pool.constraint);
+    let nodes = topology.eligible_nodes_with_class(&pool.constraint);
     if let Some(scheme) = scheme.filter(|scheme| nodes < usize::from(scheme.shards())) {
         return Err(unplaceable(pool, scheme, nodes));
     }

@@ -53,6 +53,21 @@ pub fn is_enabled(view: &View, feature: Feature) -> Result<bool, StoreError> {
     Ok(current(view)? >= feature.level())
 }
 
+/// Checks that the cluster's level allows a feature, which `action` needs.
+///
+/// # Errors
+/// `Conflict` if the level has to be raised first.
+pub fn require(view: &View, feature: Feature, action: &str) -> Result<(), crate::ClusterError> {
+    if is_enabled(view, feature)? {
+        return Ok(());
+    }
+    let level = feature.level();
+    let message = format!(
+        "{action} needs format level {level}: upgrade every node, and run `holdfast cluster upgrade --to {level}`"
+    );
+    Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, message).into())
+}
+
 /// Returns the names of the members whose release lacked a feature when they last started.
 pub fn nodes_without(view: &View, feature: Feature) -> Result<Vec<String>, StoreError> {
     let levels = view.record::<Levels>(NAME)?.map(|stored| stored.value).unwrap_or_default();

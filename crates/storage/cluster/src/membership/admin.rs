@@ -4,20 +4,22 @@
 //! exception is maintenance: the administrator stops the node on that answer, so it is atomic with the change of mode.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
 use control::{By, State};
 use namespace::{StoreError, View};
+use types::encoding::Feature;
 use types::{
     Action, ErrorKind, Node, NodeId, PlacementGroup, Pool, Principal, RecordUpdate, Replica, ReplicaState, VolumeId,
 };
 use wire::{ErrorCode, Failure, v1};
 
-use super::{Mode, NodeState, NodeStates, voters};
-use crate::balance::check_drain;
+use super::{Mode, NodeState, NodeStates, Replacement, voters};
+use crate::balance::{check_drain, observe};
 use crate::net::{Survey, node_id, working_volumes};
 use crate::repair::doubtful_volumes;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, format_level};
 
 /// Counting stops here; the number only serves as a warning.
 const SOLE_REPLICAS_MAX: usize = 10_000;
@@ -61,8 +63,9 @@ impl NodeAdmin<'_> {
             state.mode = mode;
             state.accept_loss.extend(&accept_loss);
             if mode == Mode::InService {
-                state.retiring.clear();
-                state.accept_loss.clear();
+                // A replacement outlasts maintenance, and is cancelled through its job.
+                state.retiring.retain(|volume| state.successors.contains_key(volume));
+                state.accept_loss.retain(|volume| state.successors.contains_key(volume));
             }
         })
         .await
@@ -75,14 +78,7 @@ impl NodeAdmin<'_> {
     pub async fn retire_volume(&self, volume: VolumeId, accept_loss: bool) -> Result<(), ClusterError> {
         let cluster = self.inspect().await?;
         let Node { name, volumes, .. } = &cluster.node;
-        if !volumes.contains(&volume) {
-            return Err(Failure::new(
-                ErrorKind::NotFound,
-                ErrorCode::NoVolume,
-                format!("node {name} has no disk {volume}"),
-            )
-            .into());
-        }
+        cluster.check_has(volume)?;
         if volumes.iter().all(|other| *other == volume || cluster.states.of(self.node).retiring.contains(other)) {
             let advice = "add another with `holdfast disk add`, or use `holdfast node remove`";
             return Err(refusal(ErrorCode::LastVolume, format!("this is the last disk of node {name}: {advice}")));
@@ -92,9 +88,52 @@ impl NodeAdmin<'_> {
         self.update(Action::RetireVolume, &format!("{volume} on {name}"), |state| {
             state.retiring.retain(|other| volumes.contains(other));
             state.retiring.insert(volume);
+            state.successors.remove(&volume);
             state.accept_loss.extend(&accept_loss);
         })
         .await
+    }
+
+    /// Checks that `old` can be replaced, has `add` make `dir` a volume with the given bytes of room, and returns the job to start.
+    ///
+    /// # Errors
+    /// The volume does not exist, its node is not up and in service, `dir` is unsuitable, or data would be lost.
+    pub async fn prepare_replacement<F: Future<Output = Result<VolumeId, Failure>>>(
+        &self,
+        old: VolumeId,
+        dir: &Path,
+        accept_loss: bool,
+        add: impl FnOnce(u64) -> F,
+    ) -> Result<Replacement, ClusterError> {
+        self.state.read(|view| format_level::require(&view, Feature::DiskRecords, "`disk replace`")).await?;
+        let cluster = self.inspect().await?;
+        cluster.check_has(old)?;
+        let name = &cluster.node.name;
+        let state = cluster.states.of(self.node);
+        let refuse = |message: String| Err(refusal(ErrorCode::CannotDrain, message));
+        let reported = cluster.statuses.iter().find(|status| node_id(status) == self.node && status.reachable);
+        let Some(v1::NodeStatus { volumes, .. }) = reported.filter(|_| state.mode == Mode::InService) else {
+            return refuse(format!(
+                "node {name} must be up and in service: start it, or run `holdfast node resume {name}`"
+            ));
+        };
+        let existing = volumes.iter().find(|volume| Path::new(&volume.dir) == dir);
+        let existing = existing.and_then(|volume| volume.volume.parse::<VolumeId>().ok());
+        if existing.is_some_and(|new| new == old || (state.retiring.contains(&new) && cluster.check_has(new).is_ok())) {
+            return refuse(format!(
+                "{} is the directory of a disk to be removed: mount the new disk on another",
+                dir.display()
+            ));
+        }
+        if state.successors.get(&old).is_some_and(|new| Some(*new) != existing) {
+            return refuse("another disk is replacing this one: see `holdfast job list`".to_owned());
+        }
+        let accept_loss = !self.check_data_can_move(&cluster, &[old], accept_loss).await?.is_empty();
+        let needed_bytes = observe(self.state, self.survey).await?.room_to_replace(old);
+        let new = add(needed_bytes).await?;
+        let id = old.to_string();
+        let old_dir = volumes.iter().find(|volume| volume.volume == id).map_or(&id, |volume| &volume.dir);
+        Ok(Replacement { node: self.node, old, new, subject: format!("{name}:{old_dir}"), accept_loss })
     }
 
     /// Checks that everything on `volumes` can be read from somewhere. If not, and the loss is accepted, returns the
@@ -168,6 +207,14 @@ struct ClusterView {
 }
 
 impl ClusterView {
+    fn check_has(&self, volume: VolumeId) -> Result<(), Failure> {
+        if self.node.volumes.contains(&volume) {
+            return Ok(());
+        }
+        let message = format!("node {} has no disk {volume}", self.node.name);
+        Err(Failure::new(ErrorKind::NotFound, ErrorCode::NoVolume, message))
+    }
+
     fn others(&self) -> impl Iterator<Item = (&v1::NodeStatus, &NodeState)> {
         let others = self.statuses.iter().filter(|status| node_id(status) != self.node.id);
         others.map(|status| (status, self.states.of(node_id(status))))

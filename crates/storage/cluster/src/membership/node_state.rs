@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use namespace::View;
-use placement::Disposition;
+use namespace::{StoreError, View};
+use placement::{Classes, Disposition};
 use serde::{Deserialize, Serialize};
 use types::{Condition, NodeId, Record, RecordUpdate, Revision, Stored, Timestamp, VolumeId};
 use wire::v1;
 
+use super::Disk;
 use crate::ClusterError;
 
 /// The state of a node. A node without this record is in service and up.
@@ -28,6 +29,12 @@ pub struct NodeState {
     pub lost: BTreeSet<VolumeId>,
     /// Volumes whose blocks may be given up while they are unavailable, even if no other replica has them.
     pub accept_loss: BTreeSet<VolumeId>,
+    /// What is known about the disk of each volume. Empty before [`types::encoding::Feature::DiskRecords`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub disks: BTreeMap<VolumeId, Disk>,
+    /// For each volume that a job is replacing, the volume that takes its replicas.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub successors: BTreeMap<VolumeId, VolumeId>,
     /// When the node last brought a volume that already had blocks, in cluster time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub took_back: Option<Timestamp>,
@@ -83,6 +90,11 @@ pub struct Outage {
 }
 
 impl NodeState {
+    /// Returns what is known about the disk of a volume.
+    pub fn disk(&self, volume: VolumeId) -> Disk {
+        self.disks.get(&volume).cloned().unwrap_or_default()
+    }
+
     /// Returns what placement must do with one of this node's volumes.
     pub fn disposition(&self, volume: VolumeId) -> Disposition {
         let is_leaving = self.mode.is_leaving() || self.retiring.contains(&volume);
@@ -152,6 +164,11 @@ pub struct NodeStates {
 impl NodeStates {
     /// Reads all states.
     pub fn read(view: &View) -> Result<Self, ClusterError> {
+        Ok(Self::load(view)?)
+    }
+
+    /// Like [`Self::read`], for callers that can only fail as the store does.
+    pub(crate) fn load(view: &View) -> Result<Self, StoreError> {
         let entry =
             |stored: Stored<NodeState>| Some((NodeId(stored.name.parse().ok()?), (stored.value, stored.modified)));
         Ok(Self { stored: view.records::<NodeState>()?.into_iter().filter_map(entry).collect(), ..Self::default() })
@@ -160,6 +177,20 @@ impl NodeStates {
     /// Returns the state of a node.
     pub fn of(&self, node: NodeId) -> &NodeState {
         self.stored.get(&node).map_or(&self.initial, |(state, _)| state)
+    }
+
+    /// Returns the classes of all nodes' volumes.
+    pub fn classes(&self) -> Classes {
+        Classes(self.disks().filter_map(|(volume, disk)| Some((*volume, disk.class?))).collect())
+    }
+
+    /// Returns the slow volumes of all nodes.
+    pub fn slow_volumes(&self) -> BTreeSet<VolumeId> {
+        self.disks().filter(|(_, disk)| disk.is_slow).map(|(volume, _)| *volume).collect()
+    }
+
+    fn disks(&self) -> impl Iterator<Item = (&VolumeId, &Disk)> {
+        self.stored.values().flat_map(|(state, _)| &state.disks)
     }
 
     /// Returns an update that replaces the state of a node, unless that has changed since it was read.

@@ -1,4 +1,5 @@
 //! Reports this node's volumes as lost once they have been failing for the down timeout, and as usable when they recover.
+//! Also returns a volume to service whose replacement was cancelled or has failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use runtime::Clock;
 use tokio::time::Instant;
 use types::VolumeId;
 
-use super::{Mode, NodeState, NodeStates, down_timeout};
+use super::{Mode, NodeState, NodeStates, Replacement, down_timeout};
 use crate::{ClusterError, ReplicatedState};
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -35,8 +36,12 @@ impl Task for VolumeMonitor {
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let node = self.state.node;
-        let read = |view: View| Ok::<_, ClusterError>((view.nodes()?, NodeStates::read(&view)?, down_timeout(&view)?));
-        let (nodes, states, timeout) = self.state.read_local(read).await?;
+        let read = move |view: View| {
+            let states = NodeStates::read(&view)?;
+            let state = Replacement::without_ended(&view, states.of(node).clone())?;
+            Ok::<_, ClusterError>((view.nodes()?, states, state, down_timeout(&view)?))
+        };
+        let (nodes, states, state, timeout) = self.state.read_local(read).await?;
         let Some(record) = nodes.into_iter().find(|record| record.id == node) else { return Ok(INTERVAL) };
         let failed = self.volumes.status().await.failed;
         let attached = self.volumes.ids();
@@ -46,7 +51,6 @@ impl Task for VolumeMonitor {
         let since = |volume: VolumeId| (volume, self.failing_since.get(&volume).copied().unwrap_or(now));
         self.failing_since = record.volumes.into_iter().filter(is_failing).map(since).collect();
 
-        let state = states.of(node);
         let is_lost = |volume: &VolumeId, since: Instant| {
             // Rebuilding an index can take hours, but ends by itself.
             let is_expected = state.mode == Mode::Maintenance || self.volumes.is_opening(*volume);
@@ -57,7 +61,10 @@ impl Task for VolumeMonitor {
         let lost: BTreeSet<VolumeId> = lost.map(|(volume, _)| *volume).collect();
         if lost != state.lost {
             tracing::warn!(?lost, "the set of lost volumes has changed");
-            self.state.propose(states.update(node, &NodeState { lost, ..state.clone() })).await?;
+        }
+        let state = NodeState { lost, ..state };
+        if state != *states.of(node) {
+            self.state.propose(states.update(node, &state)).await?;
         }
         Ok(INTERVAL)
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use auth::{KnownKey, Membership};
 use namespace::View;
 use parking_lot::RwLock;
-use types::{Node, NodeId};
+use types::{Node, NodeId, VolumeId};
 
 use crate::membership::NodeStates;
 use crate::{ClusterError, ReplicatedState};
@@ -28,6 +28,7 @@ struct Cache {
     announced: BTreeMap<NodeId, Announced>,
     /// Only grows, because a fenced node stays a Raft learner for a moment after its records are deleted.
     fenced: BTreeSet<NodeId>,
+    slow_volumes: BTreeSet<VolumeId>,
     /// The highest node ID ever assigned.
     last_id: u64,
     /// Whether a peer has reported that this node was removed.
@@ -69,6 +70,7 @@ impl Registry {
         let nodes = view.nodes()?;
         let states = NodeStates::read(view)?;
         self.known.write().fenced.extend(nodes.iter().map(|node| node.id).filter(|node| states.of(*node).fenced));
+        self.known.write().slow_volumes = states.slow_volumes();
         self.replace(nodes, view.last_node_id());
         Ok(())
     }
@@ -76,6 +78,17 @@ impl Registry {
     /// Returns whether a new cluster was forced without a node (docs/protocols/storage-cluster.md#forced-new-cluster).
     pub fn is_fenced(&self, id: NodeId) -> bool {
         self.known.read().fenced.contains(&id)
+    }
+
+    /// Returns whether a volume is slow, and should be read last.
+    pub fn is_slow(&self, volume: VolumeId) -> bool {
+        self.known.read().slow_volumes.contains(&volume)
+    }
+
+    /// Returns whether some volume of a node is slow.
+    pub(crate) fn has_slow_volume(&self, id: NodeId) -> bool {
+        let known = self.known.read();
+        known.nodes.get(&id).is_some_and(|node| known.slow_volumes.iter().any(|slow| node.volumes.contains(slow)))
     }
 
     fn replace(&self, nodes: Vec<Node>, last_id: NodeId) {

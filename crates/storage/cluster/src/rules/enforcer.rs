@@ -18,6 +18,7 @@ use types::{
 };
 use wire::{ErrorCode, Failure};
 
+use super::targets::placement_map;
 use crate::data::BlockMover;
 use crate::pacing::transfer_time;
 use crate::{ClusterError, ReplicatedState};
@@ -83,7 +84,7 @@ impl RuleEnforcer {
             let mut next = start.clone();
             let read = move |view: View| {
                 let misplaced = view.misplaced_blocks(&mut next)?;
-                Ok::<_, ClusterError>((next, misplaced, PlacementMap::new(&view.pools()?, &view.placement_groups()?)))
+                Ok::<_, ClusterError>((next, misplaced, placement_map(&view, &view.placement_groups()?)?))
             };
             let (next, misplaced, map) = self.state.read_local(read).await?;
             if misplaced.is_empty() || attempt == ATTEMPTS {

@@ -12,9 +12,10 @@ mod report;
 mod suspender;
 mod targets;
 
+use types::encoding::Feature;
 use types::{
-    Action, Condition, Constraint, ErrorKind, FileKind, Lin, OperationError, PlacementCheck, PlacementRule, Pool,
-    PoolId, Principal, RecordUpdate,
+    Action, Condition, Constraint, DiskClass, ErrorKind, FileKind, Lin, OperationError, PlacementCheck, PlacementRule,
+    Pool, PoolId, Principal, RecordUpdate,
 };
 use wire::{ErrorCode, Failure};
 
@@ -26,6 +27,7 @@ pub use self::suspender::RuleSuspender;
 pub use self::targets::Targets;
 use crate::balance::{ensure_pool, observe};
 use crate::leases::Holders;
+use crate::membership::NodeStates;
 use crate::net::Survey;
 use crate::{ClusterError, ReplicatedState};
 
@@ -48,6 +50,9 @@ pub async fn set(
 ) -> Result<(), ClusterError> {
     let (path, pools) =
         state.read(move |view| Ok::<_, ClusterError>((check_new(&view, directory)?, view.pools()?))).await?;
+    if let Some(class) = constraint.class {
+        state.read(move |view| check_class(&view, class)).await?;
+    }
     if !best_effort {
         check_feasible(state, survey, &constraint, &pools).await?;
     }
@@ -104,6 +109,18 @@ fn check_new(view: &namespace::View, directory: Lin) -> Result<String, ClusterEr
     report::printable_path(view, directory)
 }
 
+fn check_class(view: &namespace::View, class: DiskClass) -> Result<(), ClusterError> {
+    crate::format_level::require(view, Feature::DiskRecords, "a rule with a class")?;
+    if NodeStates::read(view)?.classes().0.values().any(|found| *found == class) {
+        return Ok(());
+    }
+    let text = format!(
+        "no disk has the class {class}: see `holdfast disk list`, then add a disk or correct its class with `holdfast \
+         disk add DIR --class {class}`"
+    );
+    Err(Failure::new(ErrorKind::Conflict, ErrorCode::RuleUnsatisfiable, text).into())
+}
+
 async fn check_feasible(
     state: &ReplicatedState,
     survey: &Survey,
@@ -114,7 +131,7 @@ async fn check_feasible(
     let pool = existing.or_else(|| pools.iter().find(|pool| pool.id == PoolId::DEFAULT));
     let replicas = pool.map_or(1, |pool| usize::from(pool.replicas));
     let topology = observe(state, survey).await?;
-    let eligible = topology.eligible_nodes(constraint);
+    let eligible = topology.eligible_nodes_with_class(constraint);
     if eligible >= replicas {
         return Ok(());
     }
@@ -125,9 +142,10 @@ async fn check_feasible(
         let text = "the distances between the nodes have not been measured yet: try again shortly";
         return Err(Failure::new(ErrorKind::Unavailable, ErrorCode::NotMeasured, text).into());
     }
+    let what = if constraint.class.is_some() { "disk" } else { "node" };
     let text = format!(
         "the rule ({constraint}) cannot be met (replicas: {replicas}, qualifying nodes: {eligible}): see `holdfast \
-         node list`, then add or relabel nodes, relax the rule, or use --best-effort"
+         {what} list`, then add or relabel {what}s, relax the rule, or use --best-effort"
     );
     Err(Failure::new(ErrorKind::Conflict, ErrorCode::RuleUnsatisfiable, text).into())
 }

@@ -190,6 +190,7 @@ impl<'a> Report<'a> {
         let constraint = pool.map(|pool| pool.constraint.clone()).unwrap_or_default();
         let shortfall = pool.and_then(|pool| self.topology.shortfall(pool));
         let parts = self.topology.pools.iter().filter(|part| part.owner() == rule.pool);
+        let shortfall = shortfall.or_else(|| parts.clone().find_map(|part| self.topology.class_shortfall(part)));
         let is_violated =
             parts.flat_map(|part| self.topology.groups_of(part)).any(|group| !self.obeys(group, &constraint));
         let suspension = "too few allowed nodes are available, so new data goes to the default pool";
@@ -288,6 +289,7 @@ impl<'a> Report<'a> {
     fn obeys(&self, group: &PlacementGroup, constraint: &Constraint) -> bool {
         group.replicas.iter().all(|replica| {
             self.labels.get(&replica.node).is_some_and(|labels| constraint.admits(labels))
+                && self.topology.classes.satisfy(constraint, replica.volume)
                 && group
                     .replicas
                     .iter()

@@ -6,6 +6,15 @@ use namespace::{StoreError, View};
 use placement::{PlacementKey, PlacementMap};
 use types::{Lin, PlacementGroup, PoolId};
 
+use crate::membership::NodeStates;
+
+/// Returns the map of all `groups`, as clients use it.
+pub(super) fn placement_map(view: &View, groups: &[PlacementGroup]) -> Result<PlacementMap, StoreError> {
+    let pools = view.pools()?;
+    let small_file_groups = NodeStates::load(view)?.classes().small_file_groups(&pools, groups);
+    Ok(PlacementMap::new(&pools, groups).with_small_file_groups(small_file_groups))
+}
+
 /// The writable placement groups, and the pools that the rules assign to some files and directories.
 pub struct Targets {
     map: PlacementMap,
@@ -17,7 +26,7 @@ impl Targets {
     /// Reads the targets for keys with these owners.
     pub fn read(view: &View, owners: BTreeSet<Lin>) -> Result<Self, StoreError> {
         let groups = view.placement_groups()?;
-        let map = PlacementMap::new(&view.pools()?, &groups);
+        let map = placement_map(view, &groups)?;
         let mut pools = BTreeMap::new();
         for owner in owners {
             pools.insert(owner, map.only_pool().map_or_else(|| view.pool_for(owner), Ok)?);

@@ -8,7 +8,7 @@
 //!
 //! During a hold a move frees nothing. Groups then leave only a nearly full volume, so that they can accept writes again.
 
-use types::NodeVolume;
+use types::{DiskClass, NodeVolume};
 
 use super::projection::{ProjectedGroup, Projection, ReplicaSlot, capacity, shuffle};
 use super::repair::is_movable;
@@ -77,7 +77,7 @@ impl<'p> Pass<'p> {
         let mut volumes: Vec<&Volume> = topology.volumes.values().filter(|volume| volume.is_target()).collect();
         let weight: f64 = volumes.iter().map(|volume| self.measure.of_volume(projection, volume)).sum();
         let mean = weight / volumes.iter().map(|volume| capacity(volume)).sum::<f64>();
-        let mut saturated = Vec::new();
+        let mut saturated: Vec<_> = topology.slow.iter().copied().collect();
         loop {
             let usage = |volume: &Volume| self.measure.usage(projection, volume, 0.0);
             volumes.sort_by(|a, b| usage(a).total_cmp(&usage(b)));
@@ -100,11 +100,11 @@ impl<'p> Pass<'p> {
             let emptier = self.measure.usage(projection, to, weight / 2.0);
             fuller > emptier * TOLERANCE && projection.stored(fuller - emptier) >= self.difference_min
         };
-        let is_nearly_full = |volume: &Volume| used(volume) as f64 / capacity(volume) > FILL_MAX;
         let is_relief = is_nearly_full(from) && !is_nearly_full(to);
         if !improves(0.0) || (projection.topology.is_held && !is_relief) {
             return None;
         }
+        let takes_small_files = is_nearly_full(from) || projection.topology.classes.is(to.id, DiskClass::Ssd);
         self.groups.iter().find(|group| {
             let weight = self.measure.of_group(group);
             if weight == 0.0 || !group.replicas.contains(&place(from)) || !improves(weight) {
@@ -112,6 +112,8 @@ impl<'p> Pass<'p> {
             }
             let slot = ReplicaSlot::new(group, Some(place(from)));
             is_movable(projection, group)
+                && (takes_small_files || !group.is_for_small_files)
+                && !projection.leaves_class(group.pool, from.id, to.id)
                 && projection.admits(to, &slot)
                 && projection.has_room(to, &slot)
                 && !overfills(projection, from, to, slot.bytes)
@@ -124,6 +126,10 @@ impl<'p> Pass<'p> {
 fn overfills(projection: &Projection<'_>, from: &Volume, to: &Volume, bytes: u64) -> bool {
     let after = (used(to) + projection.load(to.id).incoming_bytes + bytes) as f64 / capacity(to);
     bytes > 0 && after > FILL_MAX.max(used(from) as f64 / capacity(from))
+}
+
+pub fn is_nearly_full(volume: &Volume) -> bool {
+    used(volume) as f64 / capacity(volume) > FILL_MAX
 }
 
 fn used(volume: &Volume) -> u64 {

@@ -1,6 +1,6 @@
-//! Estimates whether a pool's blocks fit after a change of its settings.
+//! Estimates whether a pool's blocks fit after a change of its settings, and a volume's on its replacement.
 
-use types::{ErasureScheme, Pool, WritePriority};
+use types::{BLOCK_LENGTH_MAX, ErasureScheme, Pool, VolumeId, WritePriority};
 
 use super::projection::Projection;
 use crate::{Space, Topology};
@@ -38,9 +38,24 @@ impl Topology {
                 unplaceable += (after / copies(members)).saturating_sub(placeable);
             }
         }
-        let volumes = self.volumes.values().filter(|volume| volume.stays() && nodes.contains(&volume.node));
+        let volumes = self.volumes_of(pool).into_iter();
         let total_room = volumes.filter_map(|volume| volume.space).map(room).fold(0, u64::saturating_add);
         added.saturating_sub(freed).saturating_sub(total_room).max(unplaceable)
+    }
+
+    /// Returns the room for background work, in bytes, with which one volume can take all replicas of `volume`.
+    pub fn room_to_replace(&self, volume: VolumeId) -> u64 {
+        let projection = Projection::new(self);
+        let mut moved = 0;
+        let mut needed = 0;
+        for group in projection.groups.iter().filter(|group| group.replicas.iter().any(|on| on.volume == volume)) {
+            let bytes = group.usage.live.bytes;
+            let stored = projection.stored(bytes as f64) as u64;
+            // A move starts only if its group would fit without compression.
+            needed = u64::max(needed, moved + if self.is_online(volume) { bytes } else { stored });
+            moved += stored;
+        }
+        needed + u64::from(BLOCK_LENGTH_MAX)
     }
 
     /// Returns the space that one replica or shard of each of a pool's blocks occupies. Replicas are counted before

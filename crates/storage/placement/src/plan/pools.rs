@@ -1,14 +1,15 @@
 //! Grows pools with the cluster. Extents name their placement group, so groups are added and never split.
 
-use types::{NodeVolume, Pool, PoolId, PoolOperation};
+use types::{DiskClass, NodeVolume, Pool, PoolId, PoolOperation};
 
+use super::balance::is_nearly_full;
 use super::projection::{Projection, ReplicaSlot};
 
 /// The replica count that the default pool reaches by itself.
 const DEFAULT_REPLICAS: usize = 3;
 /// Replicas per volume: moving one then changes a volume's share by about 4 %.
 const REPLICAS_PER_VOLUME: usize = 24;
-/// The number of groups in a pool is a multiple of this.
+/// The number of groups that a pool grows by.
 const GROUPS_STEP: usize = 64;
 /// Every client loads all groups.
 const GROUPS_MAX: usize = 4096;
@@ -40,15 +41,16 @@ pub fn grow(projection: &mut Projection<'_>) {
 pub fn new_groups(projection: &mut Projection<'_>, pool: &Pool) -> Option<PoolOperation> {
     let topology = projection.topology;
     let replicas = usize::from(pool.replicas);
-    let volumes =
-        topology.volumes.values().filter(|volume| volume.stays() && projection.is_eligible(pool, volume.node));
-    let wanted = (volumes.count() * REPLICAS_PER_VOLUME / replicas.max(1)).min(GROUPS_MAX);
+    let wanted = (topology.volumes_of(pool).len() * REPLICAS_PER_VOLUME / replicas.max(1)).min(GROUPS_MAX);
     let existing = topology.groups_of(pool).count();
     if existing >= wanted {
-        return None;
+        // Groups for small files are added again after they have moved to hard disks, so their number needs a limit.
+        let limit = (2 * wanted.max(GROUPS_STEP)).min(GROUPS_MAX);
+        return if existing < limit { new_small_file_group(projection, pool, existing) } else { None };
     }
-    let groups: Vec<_> =
-        (existing..existing + GROUPS_STEP).map(|seed| new_group(projection, pool, seed as u64)).collect();
+    let groups: Vec<_> = (existing..GROUPS_MAX.min(existing + GROUPS_STEP))
+        .map(|seed| new_group(projection, empty_slot(pool, seed)))
+        .collect();
     let existing = u32::try_from(existing).ok()?;
     let needed = if pool.shards.is_some() { replicas } else { replicas / 2 + 1 };
     let are_writable = groups.iter().all(|group| group.len() >= needed);
@@ -59,9 +61,30 @@ pub fn new_groups(projection: &mut Projection<'_>, pool: &Pool) -> Option<PoolOp
     Some(PoolOperation::AddGroups { pool: pool.id, existing, groups })
 }
 
-fn new_group(projection: &mut Projection<'_>, pool: &Pool, seed: u64) -> Vec<NodeVolume> {
-    let mut slot = ReplicaSlot { pool, bytes: 0, from: None, others: Vec::new(), leaving: Vec::new(), seed };
-    while slot.others.len() < usize::from(pool.replicas)
+/// Returns a further group for small files, if the pool has too few, and enough nodes have an SSD with room.
+fn new_small_file_group(projection: &mut Projection<'_>, pool: &Pool, existing: usize) -> Option<PoolOperation> {
+    let topology = projection.topology;
+    let present = projection.groups.iter().filter(|group| group.pool.id == pool.id && group.is_for_small_files).count();
+    if present >= topology.classes.small_file_groups_wanted(pool, &topology.groups) {
+        return None;
+    }
+    let group = new_group(projection, ReplicaSlot { prefers_ssd: true, ..empty_slot(pool, existing) });
+    let volumes = group.iter().filter_map(|member| topology.volumes.get(&member.volume));
+    let suitable = volumes.filter(|volume| topology.classes.is(volume.id, DiskClass::Ssd) && !is_nearly_full(volume));
+    if suitable.count() < usize::from(pool.replicas) {
+        group.into_iter().for_each(|volume| projection.transfer(0, Some(volume), None));
+        return None;
+    }
+    Some(PoolOperation::AddGroups { pool: pool.id, existing: existing.try_into().ok()?, groups: vec![group] })
+}
+
+const fn empty_slot(pool: &Pool, seed: usize) -> ReplicaSlot<'_> {
+    let seed = seed as u64;
+    ReplicaSlot { pool, bytes: 0, from: None, others: Vec::new(), leaving: Vec::new(), seed, prefers_ssd: false }
+}
+
+fn new_group(projection: &mut Projection<'_>, mut slot: ReplicaSlot<'_>) -> Vec<NodeVolume> {
+    while slot.others.len() < usize::from(slot.pool.replicas)
         && let Some(volume) = projection.best_volume(&slot)
     {
         projection.transfer(0, None, Some(volume));

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use types::{
-    BLOCK_LENGTH_MAX, GroupChange, GroupUsage, NodeId, NodeVolume, PgId, PlacementGroup, Pool, PoolId, PoolOperation,
-    ReplicaChange, ReplicaState, VolumeId, WritePriority,
+    BLOCK_LENGTH_MAX, DiskClass, GroupChange, GroupUsage, NodeId, NodeVolume, PgId, PlacementGroup, Pool, PoolId,
+    PoolOperation, ReplicaChange, ReplicaState, VolumeId, WritePriority,
 };
 
 use super::Plan;
@@ -23,6 +23,7 @@ pub struct ProjectedGroup<'a> {
     pub usage: &'a GroupUsage,
     /// The replicas that remain after its moves.
     pub replicas: Vec<NodeVolume>,
+    pub is_for_small_files: bool,
 }
 
 impl ProjectedGroup<'_> {
@@ -53,6 +54,7 @@ pub struct ReplicaSlot<'v> {
     pub leaving: Vec<NodeId>,
     /// Breaks ties, so that each volume shares groups with many others.
     pub seed: u64,
+    pub prefers_ssd: bool,
 }
 
 impl<'v> ReplicaSlot<'v> {
@@ -62,7 +64,15 @@ impl<'v> ReplicaSlot<'v> {
         let current = group.current.replicas.iter().map(|replica| replica.node);
         let leaving = current.filter(|node| group.replicas.iter().all(|replica| replica.node != *node)).collect();
         let from = from.map(|from| from.volume);
-        Self { pool: group.pool, bytes: group.usage.live.bytes, from, others, leaving, seed: group.current.id.0.into() }
+        Self {
+            pool: group.pool,
+            bytes: group.usage.live.bytes,
+            from,
+            others,
+            leaving,
+            seed: group.current.id.0.into(),
+            prefers_ssd: group.is_for_small_files,
+        }
     }
 }
 
@@ -84,6 +94,7 @@ impl<'a> Projection<'a> {
         let mut loads: BTreeMap<VolumeId, Load> = BTreeMap::new();
         let mut groups = Vec::new();
         let mut plain_bytes = 0;
+        let small_file_groups = topology.classes.small_file_groups(&topology.pools, &topology.groups);
         for pool in &topology.pools {
             for group in topology.groups_of(pool) {
                 let usage = topology.usage_of(group.id);
@@ -96,7 +107,8 @@ impl<'a> Projection<'a> {
                     load.incoming_bytes += lacking;
                     plain_bytes += if topology.is_online(replica.volume) { usage.live.bytes - lacking } else { 0 };
                 }
-                groups.push(ProjectedGroup { current: group, pool, usage, replicas });
+                let is_for_small_files = small_file_groups.contains(&group.id);
+                groups.push(ProjectedGroup { current: group, pool, usage, replicas, is_for_small_files });
             }
         }
         groups.sort_by_key(|group| std::cmp::Reverse(group.usage.live.bytes));
@@ -170,16 +182,33 @@ impl<'a> Projection<'a> {
         room.saturating_sub(BLOCK_LENGTH_MAX.into())
     }
 
-    /// Returns the best volume for a slot: in the location with the fewest replicas, then the least used.
+    /// Returns whether a move would take a replica off the class of disk that its pool requires.
+    pub fn leaves_class(&self, pool: &Pool, from: VolumeId, to: VolumeId) -> bool {
+        let classes = &self.topology.classes;
+        classes.satisfy(&pool.constraint, from) && !classes.satisfy(&pool.constraint, to)
+    }
+
+    /// Returns the best volume for a slot. In order of importance, it has the pool's class, replaces the slot's former volume, is
+    /// in the location with the fewest replicas, is not slow, is an SSD if the slot prefers one, and is the least used.
     pub fn best_volume(&self, slot: &ReplicaSlot<'_>) -> Option<NodeVolume> {
         let volumes = self.topology.volumes.values();
         let candidates = volumes.filter(|volume| self.admits(volume, slot) && self.has_room(volume, slot));
+        let Topology { classes, slow, successors, .. } = self.topology;
+        let successor = slot.from.and_then(|from| successors.get(&from));
         let best = candidates.min_by_key(|volume| {
             let load = self.load(volume.id);
             let weight = if slot.bytes == 0 { load.groups + 1 } else { load.bytes + slot.bytes };
             // Positive floats are ordered like their bits.
             let usage = (weight as f64 / capacity(volume)).to_bits();
-            (self.colocated(volume.id, &slot.others), usage, shuffle((slot.seed, volume.id.0)))
+            (
+                !classes.satisfy(&slot.pool.constraint, volume.id),
+                successor != Some(&volume.id),
+                self.colocated(volume.id, &slot.others),
+                slow.contains(&volume.id),
+                slot.prefers_ssd && !classes.is(volume.id, DiskClass::Ssd),
+                usage,
+                shuffle((slot.seed, volume.id.0)),
+            )
         });
         best.map(|volume| NodeVolume { node: volume.node, volume: volume.id })
     }

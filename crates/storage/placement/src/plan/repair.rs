@@ -12,8 +12,16 @@ use crate::Disposition;
 type Rule = fn(&mut Projection<'_>, &ProjectedGroup<'_>) -> Option<()>;
 
 /// The rules by priority. The urgent ones come first for all groups, and so get the free space.
-const RULES: [Rule; 7] =
-    [cancel_backfill, replace_lost, replace_excluded, add_missing, remove_surplus, move_misplaced, spread_locations];
+const RULES: [Rule; 8] = [
+    cancel_backfill,
+    replace_lost,
+    replace_excluded,
+    add_missing,
+    remove_surplus,
+    move_misplaced,
+    move_to_class,
+    spread_locations,
+];
 
 /// Applies to each group the first rule that changes it.
 pub fn repair_groups(projection: &mut Projection<'_>) {
@@ -128,6 +136,7 @@ fn remove_surplus(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -
             !belongs(projection, group.pool, replica),
             !projection.topology.is_online(replica.volume),
             !group.usage.is_complete(replica.node),
+            !projection.topology.classes.satisfy(&group.pool.constraint, replica.volume),
             projection.colocated(replica.volume, &group.others(replica.volume)),
             volume.map(|volume| (weight as f64 / capacity(volume)).to_bits()),
         )
@@ -156,6 +165,25 @@ fn move_misplaced(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -
     Some(())
 }
 
+/// Moves a replica to the class of disk that its pool requires.
+fn move_to_class(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -> Option<()> {
+    let topology = projection.topology;
+    let has_class = |volume| topology.classes.satisfy(&group.pool.constraint, volume);
+    if !is_movable(projection, group) {
+        return None;
+    }
+    for &from in group.replicas.iter().filter(|replica| !has_class(replica.volume)) {
+        let slot = ReplicaSlot::new(group, Some(from));
+        if let Some(to) = projection.best_volume(&slot).filter(|to| has_class(to.volume)) {
+            projection.move_replica(group, from, to);
+            return Some(());
+        }
+        let lacks_space = topology.volumes.values().any(|to| has_class(to.id) && projection.admits(to, &slot));
+        projection.plan.without_space += u32::from(lacks_space);
+    }
+    None
+}
+
 /// Moves a replica from a location that has several to one that has fewer.
 fn spread_locations(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -> Option<()> {
     if !is_movable(projection, group) {
@@ -166,7 +194,8 @@ fn spread_locations(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>)
     let from = sharing.max_by_key(|replica| (colocated(replica), projection.load(replica.volume).bytes))?;
     let slot = ReplicaSlot::new(group, Some(from));
     let to = projection.best_volume(&slot)?;
-    let is_better = projection.colocated(to.volume, &slot.others) < colocated(&from);
+    let is_better = projection.colocated(to.volume, &slot.others) < colocated(&from)
+        && !projection.leaves_class(group.pool, from.volume, to.volume);
     is_better.then(|| projection.move_replica(group, from, to))
 }
 

@@ -68,7 +68,7 @@ impl Namespace for Node {
         let state = self.state();
         let groups = state.groups.iter().map(|(&id, &version)| group(id, version)).collect();
         let pools = vec![v1::Pool { id: 1, replicas: 3, holds_shards: false }];
-        Ok(Response::new(v1::PlacementGroupsResponse { pools, groups, nodes: Vec::new() }))
+        Ok(Response::new(v1::PlacementGroupsResponse { pools, groups, ..Default::default() }))
     }
 
     async fn lookup(&self, _request: Request<v1::LookupRequest>) -> Result<Response<v1::LookupResponse>, Status> {

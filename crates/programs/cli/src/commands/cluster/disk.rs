@@ -1,9 +1,11 @@
-//! `holdfast disk`: lists, adds and retires the volumes of nodes.
+//! `holdfast disk`: lists, adds, replaces and retires the volumes of nodes.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Subcommand;
 use serde_json::{Value, json};
+use types::DiskClass;
 use wire::{AlertCode, v1};
 
 use crate::commands::cluster::drain::Drain;
@@ -21,11 +23,36 @@ pub enum Command {
     List,
     /// Add a disk to the local node; data moves onto it in the background
     ///
-    /// The node remembers the disk, so its configuration file need not change.
-    #[command(after_help = examples(&["holdfast disk add /srv/disk3"]))]
+    /// The node remembers the disk, so its configuration file need not change. To correct the class of a disk, add it again
+    /// with --class.
+    #[command(after_help = examples(&["holdfast disk add /srv/disk3", "holdfast disk add /srv/nvme1 --class ssd"]))]
     Add {
         /// Empty directory on the disk, or a volume that has left this cluster
         dir: PathBuf,
+        /// Class of the disk, instead of the detected one: ssd or hdd
+        #[arg(long)]
+        class: Option<DiskClass>,
+    },
+    /// Add a new disk, give it the replicas of an old one that works or has failed, and remove the old one
+    ///
+    /// This is a job, which continues if the command is interrupted. After `job cancel`, both disks stay in service.
+    #[command(after_help = examples(&["holdfast disk replace nas-2 /srv/disk3 /srv/new"]))]
+    Replace {
+        /// Name or ID of the node
+        node: String,
+        /// Directory or UUID of the old disk, as shown by `disk list`
+        old: String,
+        /// Absolute path of an empty directory on the new disk; over the network, a mount point that the node's user owns
+        new: String,
+        /// Class of the new disk, instead of the detected one: ssd or hdd
+        #[arg(long)]
+        class: Option<DiskClass>,
+        /// Proceed even if the old disk has failed and had the only replica of some blocks
+        #[arg(long)]
+        accept_loss: bool,
+        /// Return once the job has started
+        #[arg(long)]
+        detach: bool,
     },
     /// Move all replicas off a disk, whether it works or has failed, and remove it from its node
     ///
@@ -51,28 +78,57 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let nodes = invocation.connect().await?.status().await?.nodes;
             let rows: Vec<_> =
                 nodes.iter().flat_map(|node| node.volumes.iter().map(move |volume| row(node, volume))).collect();
-            invocation
-                .output
-                .table(&["NODE", "DIRECTORY", "UUID", "STATE", "GROUPS", "DATA", "FREE", "CAPACITY"], &rows)
+            invocation.output.table(
+                &[
+                    "NODE",
+                    "DIRECTORY",
+                    "UUID",
+                    "STATE",
+                    "GROUPS",
+                    "DATA",
+                    "FREE",
+                    "CAPACITY",
+                    "CLASS",
+                    "LATENCY",
+                    "DEVICE",
+                    "SERIAL",
+                ],
+                &rows,
+            )
         }
-        Command::Add { dir } => add(dir, invocation).await,
+        Command::Add { dir, class } => add(dir, class, invocation).await,
+        Command::Replace { node, old, new, class, accept_loss, detach } => {
+            let client = invocation.connect().await?;
+            let status = client.status().await?;
+            let node = super::node::resolve(&status, &node)?;
+            let volume = resolve(&status, node, &old)?;
+            let disk_class = class.map(|class| class.to_string());
+            let request = v1::ReplaceVolumeRequest { node, volume, dir: new, disk_class, accept_loss };
+            let job = client.replace_volume(request).await?;
+            Box::pin(super::job::follow(&job, detach, &client, &mut invocation.output)).await
+        }
         Command::Remove { node, disk, accept_loss, detach } => {
             retire(&node, disk, accept_loss, !detach, invocation).await
         }
     }
 }
 
-async fn add(dir: PathBuf, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn add(dir: PathBuf, class: Option<DiskClass>, invocation: &mut Invocation) -> Result<(), CliError> {
     invocation.cluster.select_local_node()?;
     let dir = std::path::absolute(&dir).unwrap_or(dir).display().to_string();
     let client = invocation.connect().await?;
-    let volume = client.add_volume(v1::AddVolumeRequest { dir: dir.clone() }).await?.volume;
+    let request = v1::AddVolumeRequest { dir: dir.clone(), disk_class: class.map(|class| class.to_string()) };
+    let v1::AddVolumeResponse { volume, existed } = client.add_volume(request).await?;
+    let value = json!({ "volume": volume, "directory": dir });
+    if let Some(class) = class.filter(|_| existed) {
+        return invocation.output.summary(format!("disk {dir} now has the class {class}"), &value);
+    }
     // The disk has been added even if the status cannot be read.
     let alerts = client.status().await.unwrap_or_default().alerts;
     if let Some(alert) = alerts.iter().find(|alert| alert.is(AlertCode::DisksNotMirrored)) {
         warn(invocation.output.format(), &format_args!("{} {}", alert.summary, alert.remedy));
     }
-    invocation.output.summary(format!("added disk {dir} as {volume}"), &json!({ "volume": volume, "directory": dir }))
+    invocation.output.summary(format!("added disk {dir} as {volume}"), &value)
 }
 
 async fn retire(
@@ -85,12 +141,7 @@ async fn retire(
     let client = invocation.connect().await?;
     let status = client.status().await?;
     let node = super::node::resolve(&status, node)?;
-    let owner = status.member(node);
-    let is_named = |found: &&v1::VolumeStatus| {
-        found.volume == disk || (!disk.is_empty() && Path::new(&found.dir) == Path::new(&disk))
-    };
-    let volume = owner.and_then(|owner| owner.volumes.iter().find(is_named)).map(|found| found.volume.clone());
-    let volume = volume.ok_or_else(|| CliError::NotFound { what: "disk", name: disk.clone() })?;
+    let volume = resolve(&status, node, &disk)?;
     client.retire_volume(v1::RetireVolumeRequest { node, volume: volume.clone(), accept_loss }).await?;
     let subject = format!("disk {disk} of node {}", status.node_name(node));
     if wait {
@@ -104,6 +155,19 @@ async fn retire(
         .summary(format!("{subject} is {state}"), &json!({ "node": node, "volume": volume, "state": state }))
 }
 
+/// Returns the UUID of the volume of a node that `disk` names.
+fn resolve(status: &v1::ClusterStatus, node: u64, disk: &str) -> Result<String, CliError> {
+    let is_named = |found: &&v1::VolumeStatus| {
+        found.volume == disk || (!disk.is_empty() && Path::new(&found.dir) == Path::new(disk))
+    };
+    let found = status.member(node).and_then(|owner| owner.volumes.iter().find(is_named));
+    if found.is_none() && status.member(node).is_some_and(|owner| !owner.reachable) {
+        let name = status.node_name(node);
+        return Err(CliError::usage(format!("node {name} is unreachable, so its disks are known only by UUID")));
+    }
+    found.map(|found| found.volume.clone()).ok_or_else(|| CliError::NotFound { what: "disk", name: disk.to_owned() })
+}
+
 fn row(node: &v1::NodeStatus, volume: &v1::VolumeStatus) -> (Vec<String>, Value) {
     let v1::Node { id, name, .. } = node.node.clone().unwrap_or_default();
     let failure = node.failed_volumes.iter().find(|failed| failed.volume == volume.volume);
@@ -113,8 +177,12 @@ fn row(node: &v1::NodeStatus, volume: &v1::VolumeStatus) -> (Vec<String>, Value)
         _ if !node.reachable => node.health_name(),
         Some(_) => "failed",
         None if volume.free_bytes == 0 => "full",
+        None if volume.slow => "slow",
         None => "ok",
     };
+    let latency = volume.latency.and_then(|latency| Duration::try_from(latency).ok());
+    let latency_ms = latency.map(|latency| latency.as_micros() as f64 / 1000.0);
+    let [device, serial] = [&volume.device, &volume.serial_number].map(|text| (!text.is_empty()).then(|| text.clone()));
     let value = json!({
         "node": id,
         "name": name,
@@ -126,11 +194,18 @@ fn row(node: &v1::NodeStatus, volume: &v1::VolumeStatus) -> (Vec<String>, Value)
         "block_bytes": volume.block_bytes,
         "free_bytes": volume.free_bytes,
         "capacity_bytes": volume.capacity_bytes,
+        "class": volume.disk_class,
+        "latency_ms": latency_ms,
+        "slow": volume.slow,
+        "device": device,
+        "serial": serial,
     });
     let size = |bytes: u64| if volume.capacity_bytes > 0 { text::bytes(bytes) } else { "?".to_owned() };
     let dir = if volume.dir.is_empty() { "?" } else { volume.dir.as_str() };
     let mut cells =
         vec![name, dir.to_owned(), volume.volume.clone(), state.to_owned(), volume.placement_groups.to_string()];
     cells.extend([volume.block_bytes, volume.free_bytes, volume.capacity_bytes].map(size));
+    let details = [volume.disk_class.clone(), latency_ms.map(|latency| format!("{latency:.1} ms")), device, serial];
+    cells.extend(details.map(|detail| detail.unwrap_or_else(|| "-".to_owned())));
     (cells, value)
 }

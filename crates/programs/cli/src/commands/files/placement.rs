@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use client::{Client, printable};
 use runtime::Clock;
 use serde_json::{Value, json};
-use types::{Constraint, Rank};
+use types::{Constraint, DiskClass, Rank};
 use wire::{ErrorCode, v1};
 
 use super::fs::resolve;
@@ -34,6 +34,7 @@ pub enum Command {
     #[command(after_help = examples(&[
         "holdfast placement set /finance --rank A --locations tokyo,osaka",
         "holdfast placement set /render --organizations studio --max-distance 5ms --wait",
+        "holdfast placement set /vms --class ssd",
     ]))]
     Set {
         /// Directory in the cluster
@@ -64,7 +65,7 @@ pub enum Command {
     },
 }
 
-/// The nodes that a rule allows.
+/// The nodes and disks that a rule allows.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub struct ConstraintOptions {
@@ -80,15 +81,19 @@ pub struct ConstraintOptions {
     /// Keep the replicas of each block within this round-trip time of each other, such as 20ms
     #[arg(long, value_name = "DURATION", value_parser = text::parse_duration)]
     pub max_distance: Option<Duration>,
+    /// Keep the data on disks of this class: ssd or hdd
+    #[arg(long)]
+    pub class: Option<DiskClass>,
 }
 
 impl From<ConstraintOptions> for Constraint {
-    fn from(ConstraintOptions { rank, locations, organizations, max_distance }: ConstraintOptions) -> Self {
+    fn from(ConstraintOptions { rank, locations, organizations, max_distance, class }: ConstraintOptions) -> Self {
         Self {
             rank: rank.unwrap_or_default(),
             locations: locations.into_iter().collect(),
             organizations: organizations.into_iter().collect(),
             max_distance_us: max_distance.map(|limit| u64::try_from(limit.as_micros()).unwrap_or(u64::MAX)),
+            class,
         }
     }
 }
@@ -196,7 +201,7 @@ fn state(rule: &v1::PlacementRule) -> String {
 }
 
 fn rule_value(rule: &v1::PlacementRule) -> Value {
-    let Constraint { rank, locations, organizations, max_distance_us } = constraint(rule);
+    let Constraint { rank, locations, organizations, max_distance_us, class } = constraint(rule);
     json!({
         "path": text::name(&rule.path),
         "former_path": rule.path.is_empty().then(|| text::name(&rule.former_path)),
@@ -205,6 +210,7 @@ fn rule_value(rule: &v1::PlacementRule) -> Value {
         "locations": locations,
         "organizations": organizations,
         "max_distance_ms": max_distance_us.map(|micros| micros as f64 / 1000.0),
+        "class": class,
         "best_effort": rule.best_effort,
         "pool": rule.pool,
         "state": state_name(rule),

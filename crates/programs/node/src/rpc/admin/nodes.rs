@@ -1,13 +1,14 @@
 //! The `Nodes` service: draining, removal and maintenance of nodes, and their volumes.
 
 use cluster::membership::{Mode, NodeAdmin, drain_progress};
+use cluster::net::Traffic;
 use tonic::{Request, Response};
 use types::{NodeId, VolumeId};
 use wire::v1::nodes_server::Nodes;
-use wire::{Failure, RpcResult, v1};
+use wire::{Failure, RpcResult, peer, v1};
 
-use crate::daemon::Command;
-use crate::rpc::{AdminService, invalid_setting, principal};
+use crate::daemon::NewVolume;
+use crate::rpc::{AdminService, invalid_setting, parse_class, principal};
 
 impl AdminService {
     fn node_admin<T>(&self, request: &Request<T>, node: u64) -> Result<NodeAdmin<'_>, Failure> {
@@ -18,6 +19,30 @@ impl AdminService {
             principal: principal(request)?,
             node: NodeId(node),
         })
+    }
+
+    /// Adds the new volume of a replacement to this node or another.
+    async fn add_replacement(
+        &self,
+        admin: &NodeAdmin<'_>,
+        change: &v1::ReplaceVolumeRequest,
+        needed_bytes: u64,
+    ) -> Result<VolumeId, Failure> {
+        let v1::ReplaceVolumeRequest { dir, disk_class, .. } = change.clone();
+        let node = admin.node;
+        let volume = if node == admin.state.node {
+            let principal = admin.principal.clone();
+            let class = parse_class(disk_class)?;
+            let new = NewVolume { principal, dir: dir.into(), class, needed_bytes: Some(needed_bytes) };
+            self.daemon.add_volume(new).await?.volume
+        } else {
+            let peers = &self.daemon.member()?.peers;
+            let owner = admin.state.read_local(move |view| view.node(node)).await?;
+            let mut client = peers.channel(&owner, Traffic::Log)?.replicas();
+            let request = peer::AddReplacementRequest { dir, disk_class, needed_bytes };
+            peers.call(node, wire::REQUEST_TIMEOUT_MAX, client.add_replacement(request)).await?.volume
+        };
+        Ok(VolumeId(wire::uuid("volume", &volume)?))
     }
 }
 
@@ -46,9 +71,22 @@ impl Nodes for AdminService {
 
     async fn add_volume(&self, request: Request<v1::AddVolumeRequest>) -> RpcResult<v1::AddVolumeResponse> {
         let principal = principal(&request)?;
-        let dir = std::path::PathBuf::from(request.into_inner().dir);
-        let volume = self.daemon.submit(|reply| Command::AddVolume { principal, dir, reply }).await?;
-        Ok(Response::new(v1::AddVolumeResponse { volume: volume.to_string() }))
+        let v1::AddVolumeRequest { dir, disk_class } = request.into_inner();
+        let volume = NewVolume { principal, dir: dir.into(), class: parse_class(disk_class)?, needed_bytes: None };
+        Ok(Response::new(self.daemon.add_volume(volume).await?))
+    }
+
+    async fn replace_volume(&self, request: Request<v1::ReplaceVolumeRequest>) -> RpcResult<v1::Job> {
+        let change = request.get_ref();
+        let admin = self.node_admin(&request, change.node)?;
+        let old = VolumeId(wire::uuid("volume", &change.volume)?);
+        let add = |needed_bytes| self.add_replacement(&admin, change, needed_bytes);
+        let replacement =
+            Box::pin(admin.prepare_replacement(old, change.dir.as_ref(), change.accept_loss, add)).await?;
+        let job = self.daemon.member()?.jobs().start(admin.principal.clone(), &replacement).await?;
+        // The job does this too, but by then the balancer would have begun to fill the new volume from other disks.
+        replacement.begin(admin.state).await?;
+        Ok(Response::new(job))
     }
 
     async fn retire_volume(&self, request: Request<v1::RetireVolumeRequest>) -> RpcResult<v1::RetireVolumeResponse> {

@@ -11,7 +11,8 @@ use types::{BlockPart, NodeId, OperationError, PgId, PgVersion, PlacementGroup};
 use wire::peer::replicas_server::Replicas;
 use wire::{RpcResult, peer};
 
-use crate::rpc::{calling_node, daemon_service};
+use crate::daemon::NewVolume;
+use crate::rpc::{calling_node, daemon_service, parse_class};
 
 daemon_service!(ReplicasService);
 
@@ -65,6 +66,17 @@ impl Replicas for ReplicasService {
             volumes.insert(types::VolumeId(wire::uuid("volumes", volume)?));
         }
         Ok(Response::new(crate::scrub::scrub_node(Arc::clone(member), volumes.into_iter().collect())))
+    }
+
+    async fn add_replacement(
+        &self,
+        request: Request<peer::AddReplacementRequest>,
+    ) -> RpcResult<peer::AddReplacementResponse> {
+        let principal = types::Principal::Node(calling_node(&request)?);
+        let peer::AddReplacementRequest { dir, disk_class, needed_bytes } = request.into_inner();
+        let class = parse_class(disk_class)?;
+        let new = NewVolume { principal, dir: dir.into(), class, needed_bytes: Some(needed_bytes) };
+        Ok(Response::new(peer::AddReplacementResponse { volume: self.daemon.add_volume(new).await?.volume }))
     }
 
     async fn find_previous(

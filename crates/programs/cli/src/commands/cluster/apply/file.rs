@@ -83,6 +83,7 @@ pub struct PlacementEntry {
     pub locations: Vec<String>,
     pub organizations: Vec<String>,
     pub max_distance: Option<Period>,
+    pub class: Option<types::DiskClass>,
     pub best_effort: bool,
 }
 

@@ -29,9 +29,10 @@ pub async fn plan(source: &Source, declared: &Declarations, client: &Client) -> 
         {
             return Err(invalid("the file has another rule for this directory".to_owned()));
         }
-        let PlacementEntry { rank, locations, organizations, max_distance, best_effort } = entry.get_ref().clone();
+        let PlacementEntry { rank, locations, organizations, max_distance, class, best_effort } =
+            entry.get_ref().clone();
         let max_distance = max_distance.map(|period| period.0);
-        let constraint = Constraint::from(ConstraintOptions { rank, locations, organizations, max_distance });
+        let constraint = Constraint::from(ConstraintOptions { rank, locations, organizations, max_distance, class });
         let current = others.iter().position(|rule| Lin(rule.directory) == directory).map(|index| others.remove(index));
         let old = current.map(|rule| fields(&placement::constraint(&rule), rule.best_effort));
         let diff = Diff::new("placement", &path.0, old, fields(&constraint, best_effort));
@@ -41,12 +42,13 @@ pub async fn plan(source: &Source, declared: &Declarations, client: &Client) -> 
 }
 
 fn fields(constraint: &Constraint, best_effort: bool) -> Fields {
-    let Constraint { rank, locations, organizations, max_distance_us } = constraint;
+    let Constraint { rank, locations, organizations, max_distance_us, class } = constraint;
     vec![
         ("rank", json!(rank)),
         ("locations", json!(locations)),
         ("organizations", json!(organizations)),
         ("max_distance", json!(max_distance_us.map(|micros| format!("{:?}", Duration::from_micros(micros))))),
+        ("class", json!(class)),
         ("best_effort", json!(best_effort)),
     ]
 }

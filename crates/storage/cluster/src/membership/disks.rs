@@ -1,0 +1,133 @@
+//! Records the class and the drives of this node's volumes, and which of them are slow
+//! (docs/protocols/storage-data.md#disk-classes).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use control::Task;
+use namespace::View;
+use runtime::Clock;
+use serde::{Deserialize, Serialize};
+use types::encoding::Feature;
+use types::{DiskClass, VolumeId};
+use wire::v1;
+
+use super::NodeStates;
+use crate::net::{Survey, node_id};
+use crate::{ClusterError, ReplicatedState, format_level};
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The interval until the disks can be recorded, which a rule that names a class depends on.
+const FIRST_INTERVAL: Duration = Duration::from_millis(500);
+/// A disk becomes slow at this multiple of the usual latency of its class.
+const SLOW_FACTOR: u32 = 5;
+/// It stays slow down to this multiple, so that the alert does not flap.
+const RECOVERED_FACTOR: u32 = 3;
+/// The consecutive measurements that it takes to change the verdict: a minute in which the disk is used.
+const MEASUREMENTS: u32 = 12;
+/// The least that counts as usual for an SSD. A lower median says more about caches than about the disks.
+const SSD_LATENCY_MIN: Duration = Duration::from_millis(2);
+/// The same for any other disk.
+const LATENCY_MIN: Duration = Duration::from_millis(10);
+
+/// What the cluster remembers about the disk of a volume, also after it has failed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Disk {
+    /// Detected once. Afterwards only an administrator changes it, so a new driver or controller moves no data.
+    pub class: Option<DiskClass>,
+    /// The paths of its drives, separated by commas; empty if unknown.
+    pub device: String,
+    /// Their serial numbers, likewise.
+    pub serial_number: String,
+    /// Whether its latency has stayed far above that of its class.
+    pub is_slow: bool,
+}
+
+impl Disk {
+    /// Adds what the disk's node has detected, if anything.
+    pub(crate) fn updated_from(self, reported: &v1::VolumeStatus) -> Self {
+        if reported.device.is_empty() {
+            return self;
+        }
+        let class = self.class.or(DiskClass::from_name(reported.disk_class()));
+        Self { class, device: reported.device.clone(), serial_number: reported.serial_number.clone(), ..self }
+    }
+}
+
+/// The recent measurements of one disk.
+#[derive(Default)]
+struct Trend {
+    latency: Duration,
+    /// How many in a row have contradicted the recorded verdict.
+    contradictions: u32,
+}
+
+impl Trend {
+    /// Returns whether a disk is slow, given the latencies of the `others` of its class.
+    fn judge(&mut self, disk: &Disk, latency: Duration, mut others: Vec<Duration>) -> bool {
+        others.sort_unstable();
+        let least = if disk.class == Some(DiskClass::Ssd) { SSD_LATENCY_MIN } else { LATENCY_MIN };
+        let factor = if disk.is_slow { RECOVERED_FACTOR } else { SLOW_FACTOR };
+        let seems_slow = others.get(others.len() / 2).is_some_and(|median| latency / factor >= least.max(*median));
+        // An idle disk keeps reporting its last latency, which is no further evidence against it.
+        let is_new = std::mem::replace(&mut self.latency, latency) != latency;
+        self.contradictions =
+            if seems_slow == disk.is_slow { 0 } else { self.contradictions + u32::from(is_new || !seems_slow) };
+        if self.contradictions >= MEASUREMENTS { seems_slow } else { disk.is_slow }
+    }
+}
+
+/// The task that maintains this node's [`Disk`]s.
+pub struct DiskMonitor {
+    state: ReplicatedState,
+    survey: Survey,
+    trends: BTreeMap<VolumeId, Trend>,
+}
+
+impl DiskMonitor {
+    /// Creates the task.
+    pub const fn new(state: ReplicatedState, survey: Survey) -> Self {
+        Self { state, survey, trends: BTreeMap::new() }
+    }
+}
+
+impl Task for DiskMonitor {
+    type Error = ClusterError;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+        let node = self.state.node;
+        let read = |view: View| {
+            format_level::is_enabled(&view, Feature::DiskRecords)?.then(|| NodeStates::read(&view)).transpose()
+        };
+        let Some(states) = self.state.read_local(read).await? else { return Ok(FIRST_INTERVAL) };
+        let nodes = self.survey.last_known().await?;
+        let Some(own) = nodes.iter().find(|status| node_id(status) == node) else { return Ok(FIRST_INTERVAL) };
+        let latencies: BTreeMap<_, _> = nodes.iter().flat_map(|status| &status.volumes).filter_map(latency).collect();
+        let classes = states.classes().0;
+        let mut state = states.of(node).clone();
+        state.disks.clear();
+        for reported in &own.volumes {
+            let Ok(volume) = reported.volume.parse::<VolumeId>() else { continue };
+            let mut disk = states.of(node).disk(volume).updated_from(reported);
+            if let Some(&latency) = latencies.get(&volume) {
+                let is_peer = |other: VolumeId| other != volume && classes.get(&other).copied() == disk.class;
+                let others = latencies.iter().filter(|(other, _)| is_peer(**other)).map(|(_, time)| *time).collect();
+                disk.is_slow = self.trends.entry(volume).or_default().judge(&disk, latency, others);
+            }
+            state.disks.extend((disk != Disk::default()).then_some((volume, disk)));
+        }
+        self.trends.retain(|volume, _| latencies.contains_key(volume));
+        if state != *states.of(node) {
+            tracing::info!(disks = ?state.disks, "recording the disks");
+            self.state.update_if_current(states.update(node, &state)).await?;
+            // The update may have lost a race, which the next step makes up for.
+            return Ok(FIRST_INTERVAL);
+        }
+        Ok(INTERVAL)
+    }
+}
+
+fn latency(status: &v1::VolumeStatus) -> Option<(VolumeId, Duration)> {
+    Some((status.volume.parse().ok()?, status.latency?.try_into().ok()?))
+}

@@ -1,0 +1,119 @@
+//! The job that replaces a volume by another of the same node (docs/protocols/storage-data.md#disk-replacement).
+//!
+//! It retires the old volume with the new one as its successor, and follows the balancer's moves. If the job is cancelled or
+//! fails, the node returns the old volume to service.
+
+use std::time::Duration;
+
+use control::job::{self, JobError, JobKind, Progress};
+use control::{By, State};
+use namespace::View;
+use serde::{Deserialize, Serialize};
+use types::{Action, ErrorKind, NodeId, VolumeId};
+use wire::{ErrorCode, Failure};
+
+use super::{NodeState, NodeStates};
+use crate::{ClusterError, ReplicatedState};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The replacement of one volume.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Replacement {
+    /// The node of both volumes.
+    pub node: NodeId,
+    /// The volume to remove.
+    pub old: VolumeId,
+    /// The volume that takes its replicas.
+    pub new: VolumeId,
+    /// The names of the node and of the old volume's directory.
+    pub subject: String,
+    /// Whether the blocks that only the old volume has are given up.
+    pub accept_loss: bool,
+}
+
+impl JobKind for Replacement {
+    const NAME: &'static str = "disk-replace";
+    const ACTION: Action = Action::RetireVolume;
+
+    type Context = ReplicatedState;
+    type Report = ();
+
+    fn subject(&self) -> String {
+        self.subject.clone()
+    }
+
+    async fn run(&self, state: &ReplicatedState, progress: &Progress) -> Result<(), JobError> {
+        Ok(self.follow(state, progress).await.map_err(Failure::from)?)
+    }
+}
+
+impl Replacement {
+    /// Starts the moves. It is idempotent, and lasts only while the job is open.
+    #[runtime::boxed]
+    pub async fn begin(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
+        <dyn State>::transact(state, By::NODE, NodeStates::read, |states| {
+            let mut node = states.of(self.node).clone();
+            node.retiring.insert(self.old);
+            node.successors.insert(self.old, self.new);
+            node.accept_loss.extend(self.accept_loss.then_some(self.old));
+            Ok((states.update(self.node, &node), ()))
+        })
+        .await
+    }
+
+    #[runtime::boxed]
+    async fn follow(&self, state: &ReplicatedState, progress: &Progress) -> Result<(), ClusterError> {
+        self.begin(state).await?;
+        // Later reads are local, so that elections do not use up the attempts of a job that takes days.
+        state.latest().await?;
+        let mut total = 0;
+        loop {
+            let this = self.clone();
+            let Some(left) = state.read_local(move |view| this.bytes_left(&view)).await? else { return Ok(()) };
+            total = left.max(total);
+            progress.begin_transfer("copying", total);
+            progress.set_bytes(total - left);
+            state.clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the bytes to copy, before compression, or `None` once the old volume has been removed.
+    fn bytes_left(&self, view: &View) -> Result<Option<u64>, ClusterError> {
+        if !view.node(self.node)?.volumes.contains(&self.old) {
+            return Ok(None);
+        }
+        let stopped = |reason: &str| Failure::new(ErrorKind::Conflict, ErrorCode::CannotDrain, reason);
+        let states = NodeStates::read(view)?;
+        let NodeState { retiring, lost, .. } = states.of(self.node);
+        if !retiring.contains(&self.old) {
+            return Err(stopped("the old disk was returned to service: run `holdfast disk replace` again").into());
+        }
+        if lost.contains(&self.new) || retiring.contains(&self.new) {
+            return Err(stopped("the new disk has failed or is being removed: see `holdfast disk list`").into());
+        }
+        let usage = view.group_usage()?;
+        let mut left = 0;
+        for group in view.placement_groups()? {
+            let Some(usage) = usage.get(&group.id) else { continue };
+            left += match usage.backfills.iter().find(|(_, backfill)| backfill.replaces == Some(self.old)) {
+                Some((node, _)) => usage.lacking_bytes(*node),
+                None if group.replicas.iter().any(|replica| replica.volume == self.old) => usage.live.bytes,
+                None => 0,
+            };
+        }
+        Ok(Some(left))
+    }
+
+    /// Returns a node's state without the replacements whose jobs have ended.
+    pub(super) fn without_ended(view: &View, mut state: NodeState) -> Result<NodeState, ClusterError> {
+        for old in state.successors.clone().into_keys() {
+            if !job::unfinished::<Self>(view, Self::NAME)?.iter().any(|job| job.is_open && job.value.old == old) {
+                state.successors.remove(&old);
+                state.retiring.remove(&old);
+                state.accept_loss.remove(&old);
+            }
+        }
+        Ok(state)
+    }
+}
