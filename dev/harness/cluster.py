@@ -20,8 +20,10 @@ class Cluster:
 
     nodes = 3
 
-    def __init__(self, directory, settings="", nfs=False, first_settings=""):
+    def __init__(self, directory, settings="", nfs=False, first_settings="", volumes=None):
+        """`volumes` has a list of directories for each node."""
         self.directory = directory
+        self.volumes = volumes
         self.settings = settings
         self.first_settings = first_settings
         self.nfs = nfs
@@ -55,8 +57,9 @@ class Cluster:
         directory = self.node(number)
         directory.mkdir(exist_ok=True)
         nfs = f'[nfs]\nlisten = "127.0.0.1:{free_ports(1)[0]}"\n' if self.nfs else ""
+        volumes = [str(path) for path in self.volumes[number - 1]] if self.volumes else ["volume"]
         (directory / "holdfastd.toml").write_text(
-            f'data_dir = "data"\nvolumes = ["volume"]\n'
+            f'data_dir = "data"\nvolumes = {json.dumps(volumes)}\n'
             f'[network]\nlisten = "127.0.0.1:{port}"\nadvertise = "127.0.0.1:{port}"\n'
             f'[admin]\nsocket = "admin.sock"\n[metrics]\nlisten = "127.0.0.1:{metrics_port}"\n{nfs}{self.settings}'
             + (self.first_settings if number == 1 else "")

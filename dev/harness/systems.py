@@ -2,6 +2,7 @@
 
 Each system is a context manager that starts the servers in a directory, and yields the command of a FUSE client that stays in
 the foreground, without its mount point. All but Holdfast need private network, mount and process namespaces.
+Given hard disks, a system keeps its data on them, and any separate metadata store in the directory.
 """
 
 import signal
@@ -11,10 +12,12 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from harness.cluster import Cluster, programs, run, stop, wait_until
+from harness.hard_disks import by_node
 
 # GlusterFS rejects loopback addresses for bricks. This one exists only in the benchmark's own network namespace.
 ADDRESS = "192.0.2.1"
 INTERFACE = "eth0"
+CEPH_SEPARATE_DATABASE = ["--bluestore-block-db-create=true", "--bluestore-block-db-size=2147483648"]
 CEPH_CONFIG = """[global]
 fsid = {fsid}
 mon host = {address}
@@ -62,8 +65,8 @@ def running(cluster, file_audit):
 
 
 @contextmanager
-def holdfast(work, role="admin", file_audit=True):
-    cluster = Cluster(work)
+def holdfast(work, disks=(), role="admin", file_audit=True):
+    cluster = Cluster(work, volumes=disks and by_node(disks))
     with running(cluster, file_audit) as program:
         if role == "client":
             cluster.cli("export", "create", "bench", "/", "--no-root-squash")
@@ -72,20 +75,21 @@ def holdfast(work, role="admin", file_audit=True):
         yield [*program, "mount"]
 
 
-def holdfast_client(work):
+def holdfast_client(work, disks=()):
     """Mounts in the client role, whose blocks and permissions the nodes verify."""
-    return holdfast(work, role="client")
+    return holdfast(work, disks, role="client")
 
 
 @contextmanager
-def glusterfs(work):
+def glusterfs(work, disks=()):
+    bricks = [disk.format() / "brick" for disk in disks] or [work / f"brick{number}" for number in range(3)]
     for private in "/var/lib/glusterd", "/var/log/glusterfs":
         run(["mount", "-t", "tmpfs", "tmpfs", private])
     daemon = subprocess.Popen(["glusterd", "--no-daemon"])
     gluster = ["gluster", "--mode=script", "volume"]
     try:
         wait_until(lambda: subprocess.run([*gluster, "list"], capture_output=True).returncode == 0, "glusterd")
-        run([*gluster, "create", "bench", "replica", "3", *(f"{ADDRESS}:{work}/brick{n}" for n in range(3)), "force"])
+        run([*gluster, "create", "bench", "replica", "3", *(f"{ADDRESS}:{brick}" for brick in bricks), "force"])
         run([*gluster, "start", "bench"])
         yield ["glusterfs", "--no-daemon", "--volfile-server", ADDRESS, "--volfile-id", "bench"]
     finally:
@@ -94,7 +98,7 @@ def glusterfs(work):
 
 
 @contextmanager
-def cephfs(work):
+def cephfs(work, disks=()):
     config = work / "ceph.conf"
     config.write_text(CEPH_CONFIG.format(fsid=uuid.uuid4(), address=ADDRESS, work=work))
     daemons = []
@@ -111,10 +115,11 @@ def cephfs(work):
 
     try:
         start("mon", "a", "--mkfs")
-        for _ in range(3):
+        for disk in disks or [None] * 3:
             identity = str(uuid.uuid4())
-            start("osd", ceph("osd", "new", identity).strip(), "--mkfs", "--osd-uuid", identity)
-        wait_until(lambda: "3 up" in ceph("osd", "stat"), "the OSDs")
+            devices = [f"--bluestore-block-path={disk.device}", *CEPH_SEPARATE_DATABASE] if disk else []
+            start("osd", ceph("osd", "new", identity).strip(), "--mkfs", "--osd-uuid", identity, *devices)
+        wait_until(lambda: f"{len(disks) or 3} up" in ceph("osd", "stat"), "the OSDs")
         for pool in "metadata", "data":
             ceph("osd", "pool", "create", pool, "32")
         ceph("fs", "new", "bench", "metadata", "data")
@@ -125,6 +130,16 @@ def cephfs(work):
         for daemon in daemons:
             daemon.kill()
             daemon.wait()
+
+
+class LocalDisk:
+    """Stands in for a `Mount`, to show what one disk does without a cluster."""
+
+    peak_mib = 0
+    drop_caches = staticmethod(drop_page_cache)
+
+    def __init__(self, path):
+        self.path = path
 
 
 class Mount:

@@ -11,6 +11,7 @@ import sys
 import tempfile
 import threading
 import time
+from collections import namedtuple
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
@@ -18,7 +19,9 @@ from pathlib import Path
 
 from harness import systems
 from harness.cluster import run
+from harness.hard_disks import hard_disks, total
 from harness.nas.rows import (
+    LOCAL,
     MIB,
     SMALL_FILE_BYTES,
     UNAUDITED,
@@ -39,6 +42,9 @@ from harness.workload import fsync
 
 PAGE = 4096
 PROCESSES = 8
+STREAMS = 4
+PHOTOS = 400
+PHOTO_BYTES = 300_000
 # Between two listings of a directory that another mount writes below.
 LISTING_SECONDS = 0.1
 SYSTEMS = {
@@ -47,13 +53,14 @@ SYSTEMS = {
     UNAUDITED: partial(systems.holdfast, file_audit=False),
     "glusterfs": systems.glusterfs,
     "cephfs": systems.cephfs,
+    LOCAL: None,
 }
 DEFAULT_SYSTEMS = ["holdfast", "glusterfs", "cephfs"]
 GIT = "env GIT_CONFIG_GLOBAL=/dev/null git -c user.name=bench -c user.email=bench@example.com -c gc.auto=0".split()
 
 ROWS = {
-    "write": Row("sequential write", "MiB"),
-    "read": Row("sequential read, cold", "MiB", "write"),
+    "write": Row("sequential write", "MiB", target=1),
+    "read": Row("sequential read, cold", "MiB", "write", target=1),
     "random-read": Row("random 4 KiB reads, cold", "reads", "write"),
     "synced-write": Row("random 4 KiB writes, each synced", "writes", "random-read"),
     "random-write": Row("random 4 KiB writes, one sync", "writes", "synced-write"),
@@ -76,20 +83,41 @@ SHARED_ROWS = {
     "listed-create": Row("create files while another mount lists the parent", "files", target=1),
 }
 ROWS |= SHARED_ROWS
+DEFAULT_ROWS = list(ROWS)
+ROWS |= {
+    "four-writers": Row(f"{STREAMS} sequential writers", "MiB"),
+    "four-readers": Row(f"{STREAMS} sequential readers, cold", "MiB", "four-writers"),
+    "photos-in": Row(f"copy {PHOTOS} photos in", "files"),
+    "photos-out": Row("copy them out, cold", "files", "photos-in"),
+}
+HARD_DISK_ROWS = "write read random-read synced-write create untar ls grep four-writers four-readers photos-in photos-out".split()
+HARD_DISK_TARGET = 0.9
+HARD_DISK_MEAN_TARGET = 2.5
 DEFAULT_TARGET = 0.7
 MEAN_TARGET = 2.3
 MEMORY_TARGET_MIB = 512
 
+# Of one system in one round. `rates` and `seeks` are by row; `peak_mib` is the client's resident memory.
+Result = namedtuple("Result", "rates seeks peak_mib")
+
 
 class MountWorkloads(Workloads):
-    def __init__(self, mount, source, arguments):
+    def __init__(self, mount, disks, source, arguments):
         super().__init__(ROWS, arguments)
+        self.disks = disks
         self.mount = mount
         self.source = source
         self.large = mount.path / "large"
         self.tree = mount.path / "tree"
         self.entries = [path.relative_to(source) for path in walk(source)]
         self.rng = random.Random(1)
+
+    @contextmanager
+    def timed(self):
+        with super().timed():
+            before = total(self.disks)
+            yield
+        self.seeks = (total(self.disks) - before)["seeks"]
 
     def sync(self, paths):
         started = time.monotonic()
@@ -105,9 +133,8 @@ class MountWorkloads(Workloads):
 
     def write(self):
         self.content = bytearray(os.urandom(self.size))
-        with self.timed(), open(self.large, "wb") as file, memoryview(self.content) as content:
-            for offset in range(0, self.size, MIB):
-                file.write(content[offset : offset + MIB])
+        with self.timed():
+            write_stream(self.large, self.content)
             self.sync([self.large, self.mount.path])
         return self.size / MIB
 
@@ -119,6 +146,35 @@ class MountWorkloads(Workloads):
         return self.size / MIB
 
     reread = read
+
+    def copy_in(self, name, count, size, threads):
+        directory = self.mount.path / name
+        directory.mkdir()
+        self.copied = {directory / str(number): os.urandom(size) for number in range(count)}
+        with ThreadPoolExecutor(threads) as pool, self.timed():
+            list(pool.map(write_stream, self.copied, self.copied.values()))
+            self.sync([*self.copied, directory, self.mount.path])
+
+    def copy_out(self, threads):
+        self.mount.drop_caches()
+        with ThreadPoolExecutor(threads) as pool, self.timed():
+            check(all(pool.map(has_content, self.copied, self.copied.values())), "a copied file")
+
+    def four_writers(self):
+        self.copy_in("streams", STREAMS, self.size // STREAMS, STREAMS)
+        return self.size / MIB
+
+    def four_readers(self):
+        self.copy_out(STREAMS)
+        return self.size / MIB
+
+    def photos_in(self):
+        self.copy_in("photos", PHOTOS, PHOTO_BYTES, 1)
+        return PHOTOS
+
+    def photos_out(self):
+        self.copy_out(1)
+        return PHOTOS
 
     def random_read(self):
         offsets = self.random_pages(self.size // PAGE // 32)
@@ -288,6 +344,18 @@ class MountWorkloads(Workloads):
         return len(names)
 
 
+def write_stream(path, content):
+    with open(path, "wb") as file, memoryview(content) as view:
+        for offset in range(0, len(content), MIB):
+            file.write(view[offset : offset + MIB])
+
+
+def has_content(path, content):
+    with open(path, "rb", buffering=0) as file:
+        is_equal = all(content.startswith(data, file.tell() - len(data)) for data in iter(partial(file.read, MIB), b""))
+        return is_equal and file.tell() == len(content)
+
+
 def create_files(directory, count):
     """Returns the paths of the new files and their new directory."""
     directory.mkdir()
@@ -332,51 +400,68 @@ def process_pool(size):
     return multiprocessing.get_context("fork").Pool(size, signal.signal, (signal.SIGTERM, signal.SIG_DFL))
 
 
+@contextmanager
+def mounted(system, work, disks, arguments):
+    if system == LOCAL:
+        yield systems.LocalDisk(disks[0].format() if disks else work)
+        return
+    options = ["--sync"] if arguments.sync and not is_peer(system) else []
+    with SYSTEMS[system](work, disks) as command, systems.Mount([*command, *options], work / "mnt") as mount:
+        yield mount
+
+
 def benchmark(system, source, arguments):
-    """Returns the rate of each row, and the client's peak resident memory in MiB."""
     print(system, file=sys.stderr)
-    with tempfile.TemporaryDirectory(dir=source.parent) as work, SYSTEMS[system](Path(work)) as command:
-        options = ["--sync"] if arguments.sync and not is_peer(system) else []
-        with systems.Mount([*command, *options], Path(work) / "mnt") as mount:
-            # Waits until the system accepts writes.
-            for path in create_files(mount.path / "first", 8):
-                fsync(path)
-            workloads = MountWorkloads(mount, source, arguments)
-            rates = {name: workloads.measure(name) for name in with_prerequisites(ROWS, arguments.rows)}
-            if arguments.keep:
-                print(f"process {mount.client.pid} serves {mount.path} until {os.getpid()} is terminated", file=sys.stderr)
-                signal.pause()
-        return rates, mount.peak_mib
+    with (
+        tempfile.TemporaryDirectory(dir=source.parent) as work,
+        hard_disks(Path(work), 3 * arguments.disks_per_node if arguments.hard_disks else 0, arguments.slowdown) as disks,
+        mounted(system, Path(work), disks, arguments) as mount,
+    ):
+        # Waits until the system accepts writes.
+        for path in create_files(mount.path / "first", 8):
+            fsync(path)
+        workloads, rates, seeks = MountWorkloads(mount, disks, source, arguments), {}, {}
+        for name in with_prerequisites(ROWS, arguments.rows):
+            rates[name] = workloads.measure(name)
+            seeks[name] = workloads.seeks
+        if arguments.keep:
+            print(f"process {mount.client.pid} serves {mount.path} until {os.getpid()} is terminated", file=sys.stderr)
+            signal.pause()
+    return Result(rates, seeks, mount.peak_mib)
 
 
-def report(rounds, rows):
+def report(rounds, rows, has_hard_disks):
     peers = [system for system in rounds if is_peer(system)]
     is_comparison = "holdfast" in rounds and peers
     roles = ["client / admin"] if {"holdfast", "holdfast-client"} <= rounds.keys() else []
-    columns = ["workload", "per second", *rounds, *roles, *(["Holdfast / better peer", "target"] if is_comparison else [])]
+    columns = ["workload", "per second (seeks)" if has_hard_disks else "per second", *rounds, *roles, *(["Holdfast / better peer", "target"] if is_comparison else [])]
     table_header(*columns)
 
     def report_row(name):
         """Returns the ratio to the better peer, if there is one."""
         row, ratio = ROWS[name], None
-        medians = {system: statistics.median(rates[name] for rates, _ in results) for system, results in rounds.items()}
+        medians = {system: statistics.median(result.rates[name] for result in results) for system, results in rounds.items()}
         cells = [f"{rate:,.0f}" for rate in medians.values()]
+        if has_hard_disks:
+            seeks = [statistics.median(result.seeks[name] for result in results) for results in rounds.values()]
+            cells = [f"{cell} ({count:,.0f})" for cell, count in zip(cells, seeks)]
         if roles:
             cells.append(f"{medians['holdfast-client'] / medians['holdfast']:.2f}")
         if is_comparison:
             ratio = medians["holdfast"] / max(medians[peer] for peer in peers)
-            cells += ratio_cells(ratio, row.target or DEFAULT_TARGET)
+            cells += ratio_cells(ratio, HARD_DISK_TARGET if has_hard_disks else row.target or DEFAULT_TARGET)
         table_row(row.title, row.unit, *cells)
         return ratio
 
     ratios = [report_row(name) for name in rows if name not in SHARED_ROWS]
     if is_comparison and ratios:
         mean = statistics.geometric_mean(ratios)
-        table_row("geometric mean", "", *[""] * (len(rounds) + len(roles)), *ratio_cells(mean, MEAN_TARGET))
+        target = HARD_DISK_MEAN_TARGET if has_hard_disks else MEAN_TARGET
+        table_row("geometric mean", "", *[""] * (len(rounds) + len(roles)), *ratio_cells(mean, target))
     for name in rows:
         if name in SHARED_ROWS:
             report_row(name)
-    peaks = {system: max(peak for _, peak in results) for system, results in rounds.items()}
+    peaks = {system: max(result.peak_mib for result in results) for system, results in rounds.items()}
     target = ["", f"under {MEMORY_TARGET_MIB}: {verdict(peaks['holdfast'] < MEMORY_TARGET_MIB)}"] if is_comparison else []
     table_row("client's peak RSS, MiB", "", *(f"{peak:.0f}" for peak in peaks.values()), *[""] * len(roles), *target)
 
@@ -387,5 +472,5 @@ def compare(arguments):
         shutil.copytree(arguments.tree, source, symlinks=True)
         run(["tar", "-cf", source.with_suffix(".tar"), "-C", root, source.name])
         rounds = run_rounds(arguments, lambda system: benchmark(system, source, arguments))
-    report({system: [results[system] for results in rounds] for system in arguments.systems}, arguments.rows)
-    report_audit_cost([{system: rates for system, (rates, _) in results.items()} for results in rounds], arguments.rows)
+    report({system: [results[system] for results in rounds] for system in arguments.systems}, arguments.rows, arguments.hard_disks)
+    report_audit_cost([{system: result.rates for system, result in results.items()} for results in rounds], arguments.rows)

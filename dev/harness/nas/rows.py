@@ -11,6 +11,7 @@ from pathlib import Path
 
 MIB = 1 << 20
 SMALL_FILE_BYTES = 1000
+LOCAL = "local-disk"
 UNAUDITED = "holdfast-unaudited"
 AUDIT_TARGET = 0.95
 
@@ -76,7 +77,7 @@ def with_prerequisites(rows, names):
 
 
 def is_peer(system):
-    return not system.startswith("holdfast")
+    return not system.startswith("holdfast") and system != LOCAL
 
 
 def run_rounds(arguments, benchmark):
