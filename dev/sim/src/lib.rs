@@ -29,6 +29,6 @@ pub use disk::{Drive, Image, Trouble};
 pub use interpose::{cpu_time, end_on_closed_pipe};
 pub use net::DEFAULT_LATENCY;
 pub use nodes::Nodes;
-pub use run::{Bug, FAULT_NAMES, Fault, Length, Run, Workload, disks, images, random};
+pub use run::{Bug, FAULT_NAMES, Fault, Length, Run, Workload, backups, disks, images, random};
 pub use trace::Trace;
 pub use world::{Failure, Machine, Options, Process, World};

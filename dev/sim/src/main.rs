@@ -72,6 +72,8 @@ enum Scenario {
     Images,
     /// Random runs on timed disks of mixed kinds, which become slow, fail and are rebuilt
     Disks,
+    /// Edit trees beside backups, journals, prunes, holds, tiering and archiving, and restore every retained backup
+    Backups,
     /// Change permissions at random, and compare what users can read and write with a model
     Access,
     /// Store and read 200 small files
@@ -89,6 +91,7 @@ impl Scenario {
             Self::Brief => sim::random(world, Length::Brief, bug),
             Self::Disks => sim::disks(world),
             Self::Images => sim::images(world, bug),
+            Self::Backups => sim::backups(world, bug),
             Self::Access => sim::access(world),
             Self::Store => scenarios::store(world),
             Self::Idle => scenarios::idle(world),
@@ -128,9 +131,10 @@ struct Totals {
 fn main() -> ExitCode {
     sim::end_on_closed_pipe();
     let arguments = Arguments::parse();
-    if arguments.plant.is_some() && !matches!(arguments.scenario, Scenario::Random | Scenario::Brief | Scenario::Images)
+    if arguments.plant.is_some()
+        && !matches!(arguments.scenario, Scenario::Random | Scenario::Brief | Scenario::Images | Scenario::Backups)
     {
-        eprintln!("error: --plant needs the scenario random, brief or images");
+        eprintln!("error: --plant needs the scenario random, brief, images or backups");
         return ExitCode::from(EXIT_USAGE);
     }
     let seed = arguments.seed.unwrap_or_else(|| runtime::Seed::from_os().below(1_000_000_000_000));

@@ -1,5 +1,6 @@
 //! Random runs: a seed picks a cluster, workloads and faults. After the faults are healed, the workloads check their results.
 
+mod backups;
 mod disks;
 mod images;
 mod lost_quorum;
@@ -19,6 +20,7 @@ use client::Client;
 use runtime::{Clock, Seed};
 use wire::{Authority, ClientTls, Endpoint, Identity, v1};
 
+pub use self::backups::backups;
 pub use self::disks::disks;
 pub use self::images::images;
 pub use self::plan::FAULT_NAMES;

@@ -124,7 +124,7 @@ fn workloads() -> Vec<NewWorkload> {
     all.into()
 }
 
-fn site_faults(sites: &Sites) -> Vec<Box<dyn Fault>> {
+pub(super) fn site_faults(sites: &Sites) -> Vec<Box<dyn Fault>> {
     vec![Box::new(SiteFault::new(sites, SiteProblem::Error)), Box::new(SiteFault::new(sites, SiteProblem::LostReply))]
 }
 

@@ -4,7 +4,7 @@ use clap::ValueEnum;
 
 use crate::{Nodes, Run};
 
-/// A bug to plant. All but the first four need a build with `dev/sim/planted/bugs.patch`.
+/// A bug to plant. The last four need a build with `dev/sim/planted/bugs.patch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Bug {
     /// Nodes acknowledge writes before they make them
@@ -15,6 +15,14 @@ pub enum Bug {
     UnnoticedRevert,
     /// Nodes take a clone, or a process that was resumed from a snapshot, for the original
     UnnoticedClone,
+    /// The backup planner does not walk a directory that has moved
+    UnwalkedDirectory,
+    /// A prune does not mark the backups that were committed while it ran
+    UnmarkedBackup,
+    /// A prune does not notice the blocks that were tiered while it ran
+    StaleTieredBlocks,
+    /// The sweep deletes the objects of an unfinished backup
+    SweptOpenJob,
     /// A mount that has lost its leases discards its change log
     DiscardedLog,
     /// A cluster that has lost the end of its history issues the same IDs again
@@ -48,6 +56,10 @@ impl Bug {
             Self::EarlyAck | Self::UnsyncedLog => None,
             Self::UnnoticedRevert => Some("planted-unnoticed-revert"),
             Self::UnnoticedClone => Some("planted-unnoticed-clone"),
+            Self::UnwalkedDirectory => Some("planted-unwalked-directory"),
+            Self::UnmarkedBackup => Some("planted-unmarked-backup"),
+            Self::StaleTieredBlocks => Some("planted-stale-tiered-blocks"),
+            Self::SweptOpenJob => Some("planted-swept-open-job"),
             Self::DiscardedLog => Some("planted-discarded-log"),
             Self::RepeatedIds => Some("planted-repeated-ids"),
             Self::RotationRace => Some("planted-rotation-race"),

@@ -1,7 +1,7 @@
 //! The clients of random runs.
 
 mod admin;
-mod backups;
+pub(crate) mod backups;
 mod files;
 pub(crate) mod nfs;
 pub(crate) mod operator;

@@ -101,13 +101,19 @@ impl Operator {
         }
     }
 
-    fn start(&self, line: &str, input: &[u8]) -> Command {
+    /// Returns a random node, if possible one that is up.
+    pub(crate) fn any_node(&self) -> usize {
         let nodes = &self.run.nodes;
         let first = self.seed.below(nodes.count() as u64) as usize;
         let is_up = |index: &usize| nodes.is_running(*index) && nodes.machine(*index).is_powered();
         // A node may be paused for as long as its twin runs, and nothing would be written meanwhile.
         let has_no_twin = |index: &usize| self.run.twin_of(*index).is_none();
-        let index = (first..nodes.count()).chain(0..first).filter(has_no_twin).find(is_up).unwrap_or(first);
+        (first..nodes.count()).chain(0..first).filter(has_no_twin).find(is_up).unwrap_or(first)
+    }
+
+    fn start(&self, line: &str, input: &[u8]) -> Command {
+        let nodes = &self.run.nodes;
+        let index = self.any_node();
         let cli = Cli::new(&self.run.world, nodes.machine(index), nodes.socket(index));
         cli.with_input(input).start(&format!("--json {line}"))
     }

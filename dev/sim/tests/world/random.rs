@@ -36,6 +36,14 @@ fn status_overstates_the_survival_after_an_unnoticed_clone() {
 }
 
 #[test]
+fn backups_restore_unless_a_prune_overlooks_one() {
+    let (has_passed, report) = simulate("--scenario backups --seed 4");
+    assert!(has_passed && report.contains("restored-backup"), "{report}");
+    let (has_passed, report) = simulate("--scenario backups --seed 4 --plant unmarked-backup");
+    assert!(!has_passed && report.contains("failed: restorable"), "{report}");
+}
+
+#[test]
 fn access_agrees_with_its_model() {
     let (has_passed, report) = simulate("--scenario access --seed 8 --seeds 2 --jobs 1");
     assert!(has_passed, "{report}");

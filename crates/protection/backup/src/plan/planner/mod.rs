@@ -25,6 +25,8 @@ const PAGE: usize = 4096;
 const SPARSE_EXTENTS_MAX: usize = 1024;
 /// Nominations sorted per batch: about 32 MiB.
 const BATCH: usize = 1 << 18;
+/// With this fault point, rescoped directories are not walked. The simulator enables it only to test its checkers.
+const PLANTED_BUG: &str = "planted-unwalked-directory";
 
 /// Statistics of a plan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -197,7 +199,8 @@ impl<'a> Planner<'a> {
             let attributes = optional(view.attributes(lin))?;
             Ok::<_, Failure>(attributes.is_some_and(|found| found.kind == FileKind::Directory && found.nlink > 0))
         };
-        if is_directory(base.view())? && is_directory(self.now.view())? && self.is_rescoped(base, lin)? {
+        let needs_walk = is_directory(base.view())? && is_directory(self.now.view())? && self.is_rescoped(base, lin)?;
+        if needs_walk && !runtime::host::fault_point(PLANTED_BUG) {
             walk(&self.now.view().clone(), lin, |_, found| self.nominate_affected(base, found))?;
         }
         Ok(())

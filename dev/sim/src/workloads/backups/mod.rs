@@ -1,0 +1,214 @@
+//! One user edits trees, a second backs them up to a bucket, and a third prunes, verifies, holds, deletes and tiers, all at once.
+
+mod editor;
+pub(crate) mod tree;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runtime::Seed;
+use site::Memory;
+
+use self::editor::Editor;
+use self::tree::{EXCLUDES, INSIDE, OUTSIDE};
+use super::operator::{Operator, number};
+use crate::checkers::exclusive;
+use crate::checkers::restorable::{History, Rescue};
+use crate::cluster::{Output, PASSPHRASE};
+use crate::run::pick;
+use crate::services::Sites;
+use crate::{Failure, Run, Workload};
+
+const URL: &str = "s3://bucket/nas";
+const BACKUP_THINK_TIME: Duration = Duration::from_secs(3);
+const MAINTENANCE_THINK_TIME: Duration = Duration::from_secs(1);
+const BACKUP: &str = "backup run nightly --accept-shrunk";
+const PRUNE: &str = "repo prune cloud --grace 0s";
+const LIMIT: &str = "site update cloud --bandwidth-limit";
+/// A low limit makes jobs long enough to overlap.
+const LIMITS: [&str; 4] = ["off", "off", "256KiB/s", "64KiB/s"];
+const DATA_OBJECTS: &str = "objects/";
+const CREDENTIALS: &str = "[default]\naws_access_key_id = simulated\naws_secret_access_key = simulated\n";
+
+/// The workload. It needs [`Sites`], and can continue after a check.
+pub struct Backups {
+    seed: Seed,
+    history: Rc<RefCell<History>>,
+    editor: Option<Editor>,
+    backups: Operator,
+    maintenance: Operator,
+    rescue: Rescue,
+    /// For `--keep-last`.
+    kept: usize,
+    cold_data: ColdData,
+    /// The backup that the running command holds.
+    holding: Option<u64>,
+}
+
+/// What happens to data after its backup. Tiered data must not be archived, so a run does at most one of the two.
+enum ColdData {
+    Stays,
+    Tiered,
+    Archived(Arc<Memory>),
+}
+
+impl Backups {
+    /// Creates the workload.
+    pub fn new(run: &Run) -> Self {
+        let seed = run.world.seed("backups");
+        Self {
+            history: Rc::default(),
+            editor: None,
+            backups: Operator::new(run, "backups", BACKUP_THINK_TIME),
+            maintenance: Operator::new(run, "maintenance", MAINTENANCE_THINK_TIME),
+            rescue: Rescue::new(run),
+            kept: pick(&seed, &[1, 1, 3]),
+            cold_data: ColdData::Stays,
+            holding: None,
+            seed,
+        }
+    }
+
+    /// Also tiers and recalls files.
+    pub(crate) fn with_tiering(self) -> Self {
+        Self { cold_data: ColdData::Tiered, ..self }
+    }
+
+    /// Also archives data objects, as a lifecycle rule does.
+    pub(crate) fn with_archiving(self, sites: &Sites) -> Self {
+        Self { cold_data: ColdData::Archived(sites.objects(URL)), ..self }
+    }
+
+    fn begin_backup(&mut self) {
+        self.history.borrow_mut().begin_backup();
+        let full = if self.seed.below(8) == 0 { " --full" } else { "" };
+        self.backups.begin(&format!("{BACKUP}{full}"), &[]);
+    }
+
+    fn acknowledge_backup(&self, run: &Run, output: &Output) -> u64 {
+        let backup = number(&output.last_row(), "backup");
+        self.history.borrow_mut().acknowledge_backup(backup);
+        run.world.count("backup");
+        backup
+    }
+
+    /// Returns the next command of the third user, if the drawn step needs one.
+    fn draw_maintenance(&mut self, run: &Run) -> Option<String> {
+        let mut history = self.history.borrow_mut();
+        let backup = history.newest(self.kept + 1).get(self.seed.below(self.kept as u64 + 1) as usize).copied();
+        self.holding = None;
+        Some(match self.seed.below(20) {
+            0..6 => format!("{PRUNE} --detach"),
+            6 => "repo verify cloud --read-data 100% --detach".to_owned(),
+            7 => format!("backup hold {}", self.holding.insert(backup?)),
+            8..10 => {
+                let held = *history.held.difference(&history.released).next()?;
+                history.released.insert(held);
+                format!("backup release {held}")
+            }
+            10 => {
+                history.deleted.insert(backup?);
+                format!("backup delete {}", backup?)
+            }
+            11 => format!("backup undelete {}", backup?),
+            12..14 => format!("{LIMIT} {}", pick(&self.seed, &LIMITS)),
+            _ => return self.draw_cooling(run),
+        })
+    }
+
+    fn draw_cooling(&self, run: &Run) -> Option<String> {
+        let path = pick(&self.seed, &[INSIDE, OUTSIDE]);
+        let is_rare = self.seed.below(3) == 0;
+        match &self.cold_data {
+            ColdData::Tiered if is_rare => Some(format!("fs tier {path} --kit DIR/kit --detach")),
+            ColdData::Tiered => Some(format!("fs recall {path}")),
+            ColdData::Archived(objects) if is_rare => {
+                objects.archive(DATA_OBJECTS);
+                run.world.count("archiving");
+                None
+            }
+            ColdData::Archived(_) | ColdData::Stays => None,
+        }
+    }
+}
+
+impl Workload for Backups {
+    fn start(&mut self, run: &Run) -> Result<(), Failure> {
+        for (name, content) in [("passphrase", PASSPHRASE), ("credentials", CREDENTIALS)] {
+            std::fs::write(run.world.dir().join(name), content).expect("the world's directory is writable");
+        }
+        let access = "--region us-east-1 --credentials-file DIR/credentials --passphrase-file DIR/passphrase";
+        let soft_delete = pick(&self.seed, &["0s", "0s", "10s"]);
+        let journal = pick(&self.seed, &["", "", " --continuous 2s --keep-journal 10s"]);
+        let lines = [
+            format!("site add cloud {URL} --soft-delete {soft_delete} {access}"),
+            "repo kit cloud --passphrase-file DIR/passphrase --output DIR/kit".to_owned(),
+            format!("fs mkdir -p {INSIDE} {OUTSIDE}"),
+            format!("policy create nightly {INSIDE} --site cloud --keep-last {} {EXCLUDES}{journal}", self.kept),
+            // It never runs, but lets `fs tier` take files that have moved out, and that only expiring backups have.
+            format!("policy create idle {OUTSIDE} --site cloud"),
+        ];
+        lines.iter().try_for_each(|line| self.backups.require(line).map(drop))
+    }
+
+    fn tick(&mut self, run: &Run) -> Result<(), Failure> {
+        if !self.editor.as_ref().is_some_and(Editor::is_running) {
+            self.editor =
+                Some(Editor::start(run, self.backups.any_node(), self.seed.clone(), Rc::clone(&self.history)));
+        }
+        if let Some(Ok(output)) = self.backups.poll() {
+            self.acknowledge_backup(run, &output);
+        }
+        if self.backups.is_ready() {
+            self.begin_backup();
+        }
+        if let Some(Ok(output)) = self.maintenance.poll() {
+            self.history.borrow_mut().held.extend(self.holding);
+            // Most prunes end within a second, so chance alone would rarely tier anything during one.
+            if output.line.contains(PRUNE) && matches!(self.cold_data, ColdData::Tiered) && self.seed.below(2) == 0 {
+                self.maintenance.begin(&format!("fs tier {OUTSIDE} --kit DIR/kit --detach"), &[]);
+            }
+            let verbs = ["prune", "hold", "undelete", "tier", "recall"].into_iter();
+            verbs.filter(|verb| output.line.contains(&format!(" {verb} "))).for_each(|verb| run.world.count(verb));
+        }
+        if self.maintenance.is_ready()
+            && let Some(line) = self.draw_maintenance(run)
+        {
+            self.maintenance.begin(&line, &[]);
+        }
+        Ok(())
+    }
+
+    fn check(&mut self, run: &Run) -> Result<(), Failure> {
+        self.maintenance.interrupt();
+        if let Some(Ok(output)) = self.backups.interrupt() {
+            self.acknowledge_backup(run, &output);
+        }
+        if let Some(editor) = self.editor.take() {
+            editor.stop(run);
+        }
+        self.maintenance.insist(&format!("{LIMIT} off"), &[])?;
+        exclusive::jobs_end(&self.maintenance)?;
+        self.history.borrow_mut().begin_backup();
+        let last = self.acknowledge_backup(run, &self.backups.insist(BACKUP, &[])?);
+        self.maintenance.insist(PRUNE, &[])?;
+        let history = self.history.borrow();
+        match &self.cold_data {
+            ColdData::Stays => {}
+            ColdData::Tiered => history.check_live(&self.rescue, &self.maintenance)?,
+            ColdData::Archived(objects) => {
+                history.check_backup(&self.rescue, last, " --thaw")?;
+                objects.unarchive(DATA_OBJECTS);
+            }
+        }
+        history.check(&self.rescue, self.kept)
+    }
+
+    fn remove_data(&mut self, _: &Run) -> Result<bool, Failure> {
+        // This releases the snapshot of the last backup.
+        self.backups.delete("policy delete nightly")?;
+        [INSIDE, OUTSIDE].iter().try_for_each(|path| self.backups.delete(&format!("fs rm -r {path}"))).map(|()| true)
+    }
+}
