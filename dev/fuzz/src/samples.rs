@@ -283,6 +283,7 @@ fn replica_operations(operations: &mut Vec<Operation>) {
     let change = types::GroupChange { pg: PgId(2), version: PgVersion(1), change };
     operations.push(Operation::Pool(types::PoolOperation::Change(change)));
     operations.push(Operation::Replicas(ReplicaOperation::Backfill { groups: vec![PgId(2)], blocks_max: 1 }));
+    operations.push(Operation::Replicas(ReplicaOperation::CopyDigests { extents_max: 1 }));
 }
 
 fn author(request: u64) -> Author {
@@ -545,6 +546,7 @@ mod tests {
         Operation::Replicas(ReplicaOperation::Repaired { .. }),
         Operation::Replicas(ReplicaOperation::Lost { .. }),
         Operation::Replicas(ReplicaOperation::Backfill { .. }),
+        Operation::Replicas(ReplicaOperation::CopyDigests { .. }),
         Operation::CheckConsistency(_),
         Operation::Schedule(_),
         Operation::Records(_),

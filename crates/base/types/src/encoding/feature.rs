@@ -9,6 +9,8 @@ pub enum Feature {
     VolumeVersion,
     /// Records of the class, device and slowness of each disk; rules that name a class; jobs that replace a disk.
     DiskRecords,
+    /// The digest of a block in its row.
+    BlockDigests,
     /// A change of the mode also updates the file's ACL, in the same operation.
     AtomicChmod,
     /// Every node converts blocks to shards, and not only the leader.

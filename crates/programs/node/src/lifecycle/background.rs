@@ -9,7 +9,9 @@ use cluster::erasure::{Converter, ConverterContext};
 use cluster::gc::{FreedCollector, HoldMeter, OnceChecked, OrphanCollector, RemovalLocks};
 use cluster::health::HealthMonitor;
 use cluster::leases::{DelayLimiter, RecallWatcher, Revoker};
-use cluster::maintenance::{BaseReleaser, Compactor, ConsistencyChecker, Housekeeper, Reopener, Scrubber};
+use cluster::maintenance::{
+    BaseReleaser, Compactor, ConsistencyChecker, DigestCopier, Housekeeper, Reopener, Scrubber,
+};
 use cluster::membership::{DiskMonitor, FailureDetector, MembershipController, SessionCloser, VolumeMonitor};
 use cluster::net::{DistancePublisher, Heartbeat};
 use cluster::repair::{DamageReporter, Reconciler, RepairContext, Repairer};
@@ -92,6 +94,7 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     runner.spawn("lease revoker", Revoker::new(state.clone()));
     runner.spawn("lease delay limiter", DelayLimiter::new(state.clone()));
     runner.spawn("housekeeping", Housekeeper { state: state.clone() });
+    runner.spawn("block digests", DigestCopier { state: state.clone(), space: member.metadata_space.clone() });
     let samples = Arc::clone(&member.reporter.samples);
     runner.spawn("consistency", ConsistencyChecker::new(state.clone(), peers.clone(), survey.clone(), samples));
     runner.spawn("metadata space", member.metadata_space.clone());

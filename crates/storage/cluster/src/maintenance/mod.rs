@@ -4,6 +4,7 @@
 mod base_release;
 mod compact;
 mod consistency;
+mod digests;
 mod housekeeping;
 mod metadata_space;
 mod reopen;
@@ -14,6 +15,7 @@ mod space_meter;
 pub use base_release::BaseReleaser;
 pub use compact::Compactor;
 pub use consistency::{ConsistencyChecker, StateSamples};
+pub use digests::DigestCopier;
 pub use housekeeping::Housekeeper;
 pub use metadata_space::MetadataSpace;
 pub use reopen::Reopener;

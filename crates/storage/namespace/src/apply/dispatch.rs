@@ -214,6 +214,7 @@ fn perform_replica_operation(tx: &mut Transaction<'_>, operation: &ReplicaOperat
             tx.mark_losses(*node)?;
         }
         ReplicaOperation::Backfill { groups, blocks_max } => return backfill::backfill_step(tx, groups, *blocks_max),
+        ReplicaOperation::CopyDigests { extents_max } => return Ok(tx.copy_digests(*extents_max)?),
     }
     Ok(Outcome::Done)
 }

@@ -7,15 +7,16 @@
 //! reused, so no pending deletion can hit the new replicas.
 
 use types::{
-    BlockId, BlockLocation, CloudCopy, FreedReplica, NewLocation, NewReplicas, OperationError, Outcome, Relocation,
-    TieredUsage,
+    BlockId, BlockLocation, CloudCopy, Digest, FreedReplica, NewLocation, NewReplicas, OperationError, Outcome,
+    Relocation, TieredUsage,
 };
 
+use super::digests::stores_digests;
 use super::publish::Form;
 use super::replicas::check_count;
 use crate::backup::site;
 use crate::error::{Failure, StoreError};
-use crate::schema::rows::SessionRow;
+use crate::schema::rows::{BlockRow, DigestPass, SessionRow};
 use crate::schema::tables::{Blocks, Locations, Sessions, Sites, Tiered};
 use crate::storage::database::Rows;
 use crate::storage::read::Read as _;
@@ -31,7 +32,7 @@ pub enum Imported {
 /// Returns the location of a block, or `None` if it is dead or unpublished.
 pub fn location_of(rows: &dyn Rows, block: BlockId) -> Result<Option<BlockLocation>, StoreError> {
     match rows.row::<Blocks>(&block)? {
-        Some(pg) => Ok(Some(BlockLocation::Replicas { pg, id: block })),
+        Some(BlockRow { pg, .. }) => Ok(Some(BlockLocation::Replicas { pg, id: block })),
         None => rows.row::<Locations>(&block),
     }
 }
@@ -49,8 +50,9 @@ pub fn relocate(tx: &mut Transaction<'_>, relocations: &[Relocation]) -> Result<
         match to {
             NewLocation::Replicas(new) | NewLocation::Shards(new) => {
                 let form = if matches!(to, NewLocation::Shards(_)) { Form::Shards } else { Form::Replicas };
+                let digest = tx.inherit_digest(from)?;
                 tx.release_location(*block, from, tx.quarantine_start())?;
-                tx.publish_replicas(new, form)?;
+                tx.publish_replicas(new, form, digest)?;
                 tx.put::<Locations>(block, &BlockLocation::Replicas { pg: new.pg, id: new.id });
             }
             NewLocation::Cloud { copy, .. } => {
@@ -84,7 +86,13 @@ impl Transaction<'_> {
     }
 
     /// Records that a new block of `session` is stored as shards, as if it had been converted.
-    pub fn add_coded(&mut self, block: BlockId, shards: &NewReplicas, session: &mut SessionRow) -> Result<(), Failure> {
+    pub fn add_coded(
+        &mut self,
+        block: BlockId,
+        shards: &NewReplicas,
+        digest: Option<Digest>,
+        session: &mut SessionRow,
+    ) -> Result<(), Failure> {
         let id = shards.id;
         if id.session != block.session || !id.sequence.is_multiple_of(BlockId::CODED_STRIDE) {
             return Err(OperationError::StaleBlock { block: id }.into());
@@ -93,7 +101,7 @@ impl Transaction<'_> {
         for offset in 0..BlockId::CODED_STRIDE - 1 {
             session.claim(BlockId { sequence: id.sequence + offset, ..id })?;
         }
-        self.add_replicas(shards, Form::Shards)?;
+        self.add_replicas(shards, Form::Shards, digest)?;
         self.put::<Locations>(&block, &BlockLocation::Replicas { pg: shards.pg, id });
         Ok(())
     }
@@ -110,21 +118,34 @@ impl Transaction<'_> {
         }
     }
 
-    fn publish_replicas(&mut self, new: &NewReplicas, form: Form) -> Result<(), Failure> {
+    /// Returns the digest for the new row of a block that leaves `from`. If there is none, the pass will supply it.
+    fn inherit_digest(&mut self, from: &BlockLocation) -> Result<Option<Digest>, StoreError> {
+        Ok(match from {
+            BlockLocation::Replicas { id, .. } => self.row::<Blocks>(id)?.and_then(|row| row.digest),
+            BlockLocation::Cloud(copy) => stores_digests(self)?.then_some(copy.digest),
+            BlockLocation::Lost => {
+                // Only its extents have the digest of a block that was given up.
+                self.progress.digest_pass = DigestPass::NotStarted;
+                None
+            }
+        })
+    }
+
+    fn publish_replicas(&mut self, new: &NewReplicas, form: Form, digest: Option<Digest>) -> Result<(), Failure> {
         if form == Form::Shards && !new.id.sequence.is_multiple_of(BlockId::CODED_STRIDE) {
             return Err(OperationError::StaleBlock { block: new.id }.into());
         }
         let mut session = self.session(new.id.session)?;
         session.claim(new.id)?;
         self.put::<Sessions>(&new.id.session, &session);
-        self.add_replicas(new, form)
+        self.add_replicas(new, form, digest)
     }
 
-    fn add_replicas(&mut self, new: &NewReplicas, form: Form) -> Result<(), Failure> {
+    fn add_replicas(&mut self, new: &NewReplicas, form: Form, digest: Option<Digest>) -> Result<(), Failure> {
         let group = self.check_quorum(new, form)?;
         // The planner and repair count what each member holds.
         let share = new.length.div_ceil(group.scheme.map_or(1, |scheme| scheme.data.into()));
-        self.add_block(new.id, new.pg, share)?;
+        self.add_block(new.id, BlockRow { pg: new.pg, digest }, share)?;
         // Nothing leads from a block to its files.
         self.convert_if_wanted(None, &group, new.length)?;
         self.queue_missing_replicas(new, &group)?;

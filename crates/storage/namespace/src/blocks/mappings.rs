@@ -81,6 +81,7 @@ impl Transaction<'_> {
         let to = MappingKey::of(key, &row);
         self.add_mapping(from, to);
         self.end_search(&to)?;
+        self.copy_digest(&row)?;
         self.put_extent(key, ExtentRow::Block(row))
     }
 

@@ -3,6 +3,7 @@
 //! The state holds only block metadata. Nodes act on it by polling their repair and deletion queues, which are rows
 //! rather than events, so a node that was offline misses nothing.
 
+pub mod digests;
 pub mod gc;
 pub mod location;
 pub mod mappings;

@@ -5,13 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::{
-    BLOCK_LENGTH_MAX, BlockId, Extent, ExtentFault, NewExtent, NewReplicas, OperationError, PgId, PlacementGroup,
-    Quantity, RecordKind, SessionId,
+    BLOCK_LENGTH_MAX, BlockId, Extent, ExtentFault, NewExtent, NewReplicas, OperationError, PlacementGroup, Quantity,
+    RecordKind, SessionId,
 };
 
+use super::digests::stores_digests;
 use super::location::Imported;
 use crate::error::{Failure, StoreError, no_record, out_of_range};
-use crate::schema::rows::SessionRow;
+use crate::schema::rows::{BlockRow, SessionRow};
 use crate::schema::tables::{Blocks, Pgs, Pools, Sessions};
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
@@ -36,6 +37,7 @@ impl Transaction<'_> {
         let mut sessions: BTreeMap<SessionId, SessionRow> = BTreeMap::new();
         let mut before = None::<&Extent>;
         let mut imported = BTreeMap::new();
+        let has_digests = !extents.is_empty() && stores_digests(self)?;
         for NewExtent { extent, .. } in extents {
             let mut earlier = before.replace(extent).filter(|before| before.block == extent.block);
             if self.imported.contains_key(&extent.block) {
@@ -52,10 +54,11 @@ impl Transaction<'_> {
             };
             let mut session = session.ok_or(stale)?;
             session.claim(extent.block)?;
+            let digest = has_digests.then_some(extent.digest);
             match self.imported.get(&extent.block).cloned() {
                 Some(Imported::Tiered(copy)) => self.add_tiered(extent.block, &copy)?,
-                Some(Imported::Coded(shards)) => self.add_coded(extent.block, &shards, &mut session)?,
-                None => self.add_block(extent.block, extent.pg, extent.block_length)?,
+                Some(Imported::Coded(shards)) => self.add_coded(extent.block, &shards, digest, &mut session)?,
+                None => self.add_block(extent.block, BlockRow { pg: extent.pg, digest }, extent.block_length)?,
             }
             sessions.insert(id, session);
         }
@@ -65,10 +68,10 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Registers a block of `_length` uncompressed bytes as live in a placement group.
-    pub fn add_block(&mut self, block: BlockId, pg: PgId, length: u32) -> Result<(), StoreError> {
-        self.put::<Blocks>(&block, &pg);
-        self.join_group(block, pg, length)
+    /// Registers a block of `length` uncompressed bytes as live in a placement group.
+    pub fn add_block(&mut self, block: BlockId, row: BlockRow, length: u32) -> Result<(), StoreError> {
+        self.put::<Blocks>(&block, &row);
+        self.join_group(block, row.pg, length)
     }
 
     /// Checks that a majority of active replicas acknowledged the block under the current group version. A group
@@ -153,7 +156,7 @@ pub const fn end_of(extent: &Extent) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use types::{Digest, PgVersion, ReplicaSet};
+    use types::{Digest, PgId, PgVersion, ReplicaSet};
 
     use super::*;
 

@@ -15,7 +15,7 @@ use crate::error::{StoreError, out_of_range};
 use crate::schema::keys::{
     GroupBlockKey, KeyRange, RepairKey, UnderReplicatedKey, repair_prefix, under_replicated_prefix,
 };
-use crate::schema::rows::{BacklogRow, MissingRow, Present};
+use crate::schema::rows::{BacklogRow, BlockRow, MissingRow, Present};
 use crate::schema::tables::{Backlogs, Blocks, GroupBlocks, GroupUsages, Pgs, Repairs, UnderReplicated};
 use crate::storage::database::Rows;
 use crate::storage::read::Read as _;
@@ -96,7 +96,7 @@ impl Transaction<'_> {
 
     /// Records whether a node has its replica of a block. Ignores dead blocks.
     pub fn record_replica(&mut self, block: BlockId, node: NodeId, state: ReplicaPresence) -> Result<(), StoreError> {
-        let Some(pg) = self.row::<Blocks>(&block)? else { return Ok(()) };
+        let Some(BlockRow { pg, .. }) = self.row::<Blocks>(&block)? else { return Ok(()) };
         let Some(group) = self.row::<Pgs>(&pg)? else { return Ok(()) };
         let mut missing: BTreeSet<NodeId> = self.missing_rows(pg, block)?.into_keys().collect();
         match state {

@@ -8,7 +8,7 @@ use types::{BlockId, ErasureCheck, ErasurePolicy, Lin, PgId, PlacementGroup, Rec
 
 use crate::error::StoreError;
 use crate::schema::keys::RecordKey;
-use crate::schema::rows::RecordRow;
+use crate::schema::rows::{BlockRow, RecordRow};
 use crate::schema::tables::{Blocks, Pgs, Pools, Records};
 use crate::storage::database::Rows;
 use crate::storage::read::Read as _;
@@ -24,11 +24,11 @@ pub struct LiveBlock {
 
 /// Resolves an ID on a volume. Returns `None` if no live block needs it.
 pub fn live_block(rows: &dyn Rows, stored: BlockId) -> Result<Option<LiveBlock>, StoreError> {
-    if let Some(pg) = rows.row::<Blocks>(&stored)? {
+    if let Some(BlockRow { pg, .. }) = rows.row::<Blocks>(&stored)? {
         return Ok(Some(LiveBlock { block: stored, pg }));
     }
     let Some((block, index)) = stored.as_shard() else { return Ok(None) };
-    let Some(pg) = rows.row::<Blocks>(&block)? else { return Ok(None) };
+    let Some(BlockRow { pg, .. }) = rows.row::<Blocks>(&block)? else { return Ok(None) };
     let scheme = rows.row::<Pgs>(&pg)?.and_then(|group| group.scheme);
     Ok(scheme.filter(|scheme| index < scheme.shards()).map(|_| LiveBlock { block, pg }))
 }

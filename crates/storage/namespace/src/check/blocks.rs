@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use types::{BLOCK_LENGTH_MAX, BlockId};
+use types::{BLOCK_LENGTH_MAX, BlockId, BlockLocation};
 
 use super::Checker;
 use super::set_checksum::{SetChecksum, bucket_of};
@@ -14,7 +14,7 @@ use crate::blocks::mappings::{Use, first_use, uses};
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, MappingKey};
-use crate::schema::rows::{BlockExtentRow, SearchRow, SearchTable};
+use crate::schema::rows::{BlockExtentRow, BlockRow, DigestPass, SearchRow, SearchTable};
 use crate::schema::tables::{Blocks, Extents, Locations, Pgs, References, Searches, Versioned as _};
 use crate::storage::read::Read as _;
 
@@ -26,10 +26,16 @@ impl Checker<'_> {
         for found in uses(rows, KeyRange::all()) {
             let found = found?;
             let block = found.row.block;
-            let in_use = match rows.row::<Blocks>(&block)? {
-                Some(pg) => pg == found.row.pg,
-                None => rows.row::<Locations>(&block)?.is_some(),
-            };
+            let mut live = rows.row::<Blocks>(&block)?;
+            let moved = if live.is_none() { rows.row::<Locations>(&block)? } else { None };
+            let in_use = moved.is_some() || live.is_some_and(|live| live.pg == found.row.pg);
+            if let Some(BlockLocation::Replicas { id, .. }) = moved {
+                live = rows.row::<Blocks>(&id)?;
+            }
+            let may_lack_digest = self.progress.digest_pass != DigestPass::Complete;
+            let agrees =
+                live.is_none_or(|live| live.digest.map_or(may_lack_digest, |digest| digest == found.row.digest));
+            self.expect(agrees, found.family, &found.key, "the block's row does not have this digest");
             self.expect(in_use, found.family, &found.key, "block is not registered as live in this placement group");
             self.block_metadata(&found)?;
             if self.has_references(block)? {
@@ -41,7 +47,7 @@ impl Checker<'_> {
         }
         self.searches(&mut checksum)?;
         for row in rows.rows::<Blocks>(KeyRange::all()) {
-            let (block, pg) = row?;
+            let (block, BlockRow { pg, .. }) = row?;
             let key = block.encode();
             let exists = rows.row::<Pgs>(&pg)?.is_some();
             self.expect(exists, Family::Block, &key, "placement group does not exist");

@@ -27,7 +27,7 @@ impl Checker<'_> {
             let exists = match location {
                 BlockLocation::Replicas { pg, id } => {
                     checksum.add(&id.encode());
-                    self.rows.row::<Blocks>(&id)? == Some(pg)
+                    self.rows.row::<Blocks>(&id)?.is_some_and(|live| live.pg == pg)
                 }
                 BlockLocation::Cloud(copy) => {
                     let usage = usage.entry(copy.site).or_default();

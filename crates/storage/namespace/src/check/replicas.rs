@@ -40,7 +40,7 @@ impl Checker<'_> {
         for row in self.rows.rows::<UnderReplicated>(KeyRange::all()) {
             let (key, MissingRow { replicas_left }) = row?;
             let UnderReplicatedKey { pg, block, node } = key;
-            let in_use = self.rows.row::<Blocks>(&block)? == Some(pg);
+            let in_use = self.rows.row::<Blocks>(&block)?.is_some_and(|live| live.pg == pg);
             self.expect(in_use, Family::UnderReplicated, &key.encode(), "missing replica belongs to a dead block");
             let is_queued = self.rows.row::<Repairs>(&RepairKey { node, replicas_left, pg, block })?.is_some();
             let reason = "missing replica is not in the node's repair queue";
@@ -69,14 +69,14 @@ impl Checker<'_> {
     /// Checks that the index of the placement groups holds exactly the live blocks, and recounts their usage.
     fn count_groups(&mut self) -> Result<BTreeMap<PgId, GroupUsage>, StoreError> {
         for row in self.rows.rows::<Blocks>(KeyRange::all()) {
-            let (block, pg) = row?;
-            let is_indexed = self.rows.row::<GroupBlocks>(&GroupBlockKey { pg, block })?.is_some();
+            let (block, live) = row?;
+            let is_indexed = self.rows.row::<GroupBlocks>(&GroupBlockKey { pg: live.pg, block })?.is_some();
             self.expect(is_indexed, Family::Block, &block.encode(), "block is not in its placement group's index");
         }
         let mut counted: BTreeMap<PgId, GroupUsage> = BTreeMap::new();
         for row in self.rows.rows::<GroupBlocks>(KeyRange::all()) {
             let (key, length) = row?;
-            let is_live = self.rows.row::<Blocks>(&key.block)? == Some(key.pg);
+            let is_live = self.rows.row::<Blocks>(&key.block)?.is_some_and(|live| live.pg == key.pg);
             self.expect(is_live, Family::GroupBlock, &key.encode(), "block is dead or in another placement group");
             counted.entry(key.pg).or_default().live.insert(length);
         }

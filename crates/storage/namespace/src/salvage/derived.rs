@@ -9,6 +9,7 @@ use types::{Account, BlockId, BlockLocation, GroupUsage, Lin, PgId, Revision, Sn
 use super::affected::{Stores, Unreadable};
 use super::clear;
 use crate::audit::{Class, length};
+use crate::blocks::digests::{completed_row, stores_digests};
 use crate::blocks::mappings::uses;
 use crate::error::StoreError;
 use crate::schema::change_flags::ChangeFlags;
@@ -16,7 +17,9 @@ use crate::schema::family::Family;
 use crate::schema::keys::{
     ChangedKey, DeadKey, EntryKey, GroupBlockKey, Key as _, KeyRange, LinkKey, MappingKey, Named, UnderReplicatedKey,
 };
-use crate::schema::rows::{AuditCounts, ChangedRow, EntryRow, ExtentRow, Present, Stamped, Usage, encode};
+use crate::schema::rows::{
+    AuditCounts, BlockRow, ChangedRow, DigestPass, EntryRow, ExtentRow, Present, Stamped, Usage, encode,
+};
 use crate::schema::tables::{
     AuditClasses, AuditLog, Blocks, Changes, Deadlist, Entries, Extents, GroupBlocks, GroupUsages, Inodes, Links,
     Locations, Names, Pgs, Quotas, References, Scopes, Searches, Snapshots, Table, TailLengths, Tiered,
@@ -59,6 +62,9 @@ pub fn rebuild(store: &Database, unreadable: &Unreadable) -> Result<Vec<String>,
     if lacks(Family::Block) || lacks(Family::GroupBlock) {
         complete_blocks(store)?;
         recount_groups(store)?;
+    }
+    if lacks(Family::Block) && stores_digests(store)? && !complete_digests(store)? {
+        losses.push("The index of the digests of blocks. It was rebuilt.".to_owned());
     }
     if lacks(Family::Location) {
         recount_tiered(store)?;
@@ -112,13 +118,24 @@ fn complete_blocks(store: &Database) -> Result<(), StoreError> {
     }
     for row in store.rows::<GroupBlocks>(KeyRange::all()) {
         let (key, _) = row?;
-        put_row::<Blocks>(store, &key.block, &key.pg)?;
+        put_missing(store, Family::Block, &key.block.encode(), &encode(&BlockRow { pg: key.pg, digest: None }))?;
     }
     for row in store.rows::<UnderReplicated>(KeyRange::all()) {
         let (key, _) = row?;
-        put_row::<Blocks>(store, &key.block, &key.pg)?;
+        put_missing(store, Family::Block, &key.block.encode(), &encode(&BlockRow { pg: key.pg, digest: None }))?;
     }
     Ok(())
+}
+
+/// Gives each block the digest in its extents, and returns whether its row is then certain to be as it was.
+fn complete_digests(store: &Database) -> Result<bool, StoreError> {
+    for found in uses(store, KeyRange::all()) {
+        if let Some((id, row)) = completed_row(store, &found?.row)? {
+            put_row::<Blocks>(store, &id, &row)?;
+        }
+    }
+    let progress = meta::progress(store)?;
+    Ok(progress.digest_pass == DigestPass::Complete && progress.searches == 0)
 }
 
 /// Adds what the volumes have of a block that was published in `pg` to `group_block`.

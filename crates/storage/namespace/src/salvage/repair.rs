@@ -264,9 +264,9 @@ fn forget_unused_blocks(store: &Database) -> Result<(), StoreError> {
         }
     }
     for row in store.rows::<Blocks>(KeyRange::all()) {
-        let (block, pg) = row?;
+        let (block, live) = row?;
         if !is_used(block)?
-            && let Some(group) = store.row::<Pgs>(&pg)?
+            && let Some(group) = store.row::<Pgs>(&live.pg)?
         {
             transact(store, |tx| tx.leave_group(block, &group).map(drop).map_err(Failure::Store))?;
             store.delete(Family::Block, &block.encode())?;

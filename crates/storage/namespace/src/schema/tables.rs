@@ -15,9 +15,9 @@ use crate::schema::keys::{
     SummaryKey, UnderReplicatedKey, XattrKey,
 };
 use crate::schema::rows::{
-    AccountUsage, BacklogRow, CachedResultRow, ChangedRow, CooldownRow, EntryRow, EventBlockRow, ExtentRow, FreedRow,
-    HandleRow, InodeRow, LeaseRow, LockRow, MissingRow, OrphanRow, PinRow, Present, QuotaRow, RecallRow, RecordRow,
-    RecountRow, SearchRow, SessionRow, ShareRow, SnapshotRow, SummaryRow,
+    AccountUsage, BacklogRow, BlockRow, CachedResultRow, ChangedRow, CooldownRow, EntryRow, EventBlockRow, ExtentRow,
+    FreedRow, HandleRow, InodeRow, LeaseRow, LockRow, MissingRow, OrphanRow, PinRow, Present, QuotaRow, RecallRow,
+    RecordRow, RecountRow, SearchRow, SessionRow, ShareRow, SnapshotRow, SummaryRow,
 };
 
 /// A column family with typed keys and rows.
@@ -92,7 +92,7 @@ tables! {
     PolicyJobs: PolicyJob, PolicyJobKey => Present;
     Names: Name, NameKey => u64;
     Orphans: Orphan, OrphanKey => OrphanRow;
-    Blocks: Block, BlockId => PgId;
+    Blocks: Block, BlockId => BlockRow;
     References: Reference, MappingKey => Present;
     Searches: Search, MappingKey => SearchRow;
     Opens: Open, OpenKey => Option<Lin>;

@@ -1,6 +1,6 @@
 //! A cache of block digests.
 //!
-//! Only extents record a block's digest, and no index leads from a block to its extents. The cache saves most searches. It is
+//! Below format level 3, only extents record a block's digest, and no index leads to them. The cache saves most searches. It is
 //! not part of the replicated state. An entry never becomes wrong, because a block ID is published only once.
 
 use std::collections::HashMap;

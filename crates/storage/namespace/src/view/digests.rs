@@ -11,14 +11,20 @@ use super::View;
 use crate::blocks::mappings::uses;
 use crate::error::StoreError;
 use crate::schema::keys::KeyRange;
-use crate::schema::tables::Locations;
+use crate::schema::rows::DigestPass;
+use crate::schema::tables::{Blocks, Locations};
 use crate::storage::read::Read as _;
 
 impl View {
-    /// Returns a block's digest if it is cached. Does not block. A block is cached when it is published with a missing
-    /// replica, and by the two methods below.
-    pub fn cached_digest(&self, block: BlockId) -> Option<Digest> {
-        self.rows.digests().get(block)
+    /// Returns a block's digest if its row has it, or else if it is cached. A block is cached when it is published with a
+    /// missing replica, and by [`Self::cache_digest`] and [`Self::search_digests`].
+    pub fn block_digest(&self, block: BlockId) -> Result<Option<Digest>, StoreError> {
+        Ok(self.rows.row::<Blocks>(&block)?.and_then(|row| row.digest).or_else(|| self.rows.digests().get(block)))
+    }
+
+    /// Returns whether the row of every block that an extent uses has the digest.
+    pub fn has_all_digests(&self) -> bool {
+        self.progress.digest_pass == DigestPass::Complete
     }
 
     /// Caches the digest of an extent that was read from this view.
@@ -31,12 +37,16 @@ impl View {
         Ok(())
     }
 
-    /// Caches the digests of those blocks that an extent of the head or of a snapshot uses. Unless all are cached already,
+    /// Caches the digests of those blocks that an extent of the head or of a snapshot uses. Unless all are known already,
     /// this may read every extent, so ask for many blocks at once. Stops early once `is_cancelled` returns true.
     pub fn search_digests(&self, blocks: Vec<BlockId>, is_cancelled: impl Fn() -> bool) -> Result<(), StoreError> {
-        let unknown = blocks.into_iter().filter(|block| self.cached_digest(*block).is_none());
         // The keys are the IDs that extents use.
-        let mut wanted: HashMap<_, _> = unknown.map(|block| (block, block)).collect();
+        let mut wanted = HashMap::new();
+        for block in blocks {
+            if self.block_digest(block)?.is_none() {
+                wanted.insert(block, block);
+            }
+        }
         if wanted.is_empty() {
             return Ok(());
         }

@@ -1,12 +1,14 @@
 //! Provides repair with the digests of the blocks in its queue.
 //!
+//! From format level 3 they are in the rows of the blocks. The rest of this module serves the older rows, until they are converted.
+//!
 //! The digest of a block that was published with a missing replica is cached. Others take a search of the extents, so one
 //! search serves the whole queue. A queue that is refilled in small steps would cause a search for each, so searches are
 //! spaced, and repair skips the blocks whose digests are unknown meanwhile.
 
 use std::collections::BTreeMap;
 
-use namespace::{Repair, StoreError};
+use namespace::{Repair, StoreError, View};
 use runtime::Clock;
 use tokio::time::Instant;
 use types::{BlockId, Digest};
@@ -36,9 +38,10 @@ impl DigestSearch {
         clock: &Clock,
     ) -> Result<BTreeMap<BlockId, Digest>, ClusterError> {
         let view = state.view()?;
-        let cached = |repair: &Repair| Some((repair.block, view.cached_digest(repair.block)?));
+        let digests = known_digests(view.clone(), repairs.to_vec()).await?;
         let started = clock.now();
-        if repairs.iter().any(|repair| cached(repair).is_none()) && self.due.is_none_or(|due| started >= due) {
+        // Once all rows have a digest, a block without one has been freed.
+        if digests.len() < repairs.len() && !view.has_all_digests() && self.due.is_none_or(|due| started >= due) {
             let node = state.node;
             let queue = view.clone();
             let read = move || {
@@ -53,7 +56,13 @@ impl DigestSearch {
             search_digests(view.clone(), queued.into_iter().map(|repair| repair.block).collect()).await?;
             let ended = clock.now();
             self.due = Some(ended + (ended - started) * PAUSE_FACTOR);
+            return Ok(known_digests(view, repairs.to_vec()).await?);
         }
-        Ok(repairs.iter().filter_map(cached).collect())
+        Ok(digests)
     }
+}
+
+async fn known_digests(view: View, repairs: Vec<Repair>) -> Result<BTreeMap<BlockId, Digest>, StoreError> {
+    let known = move |Repair { block, .. }| Some(view.block_digest(block).transpose()?.map(|digest| (block, digest)));
+    runtime::blocking(move || repairs.into_iter().filter_map(known).collect()).await
 }

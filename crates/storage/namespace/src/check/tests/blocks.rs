@@ -5,7 +5,7 @@ use types::{BlockId, Digest, PgId, Revision, SessionId};
 use super::fixture::{Fixture, Rows};
 use crate::schema::family::Family;
 use crate::schema::keys::{ContentKey, MappingKey};
-use crate::schema::rows::{Present, SearchRow, SearchTable};
+use crate::schema::rows::{BlockRow, Present, SearchRow, SearchTable};
 use crate::schema::tables::{Blocks, References, Searches, TailLengths};
 use crate::session::GAPS_MAX;
 
@@ -15,9 +15,15 @@ fn detects_wrong_block_liveness() {
     let reason = "block is not registered as live";
     fixture.assert_detects(|rows| rows.delete::<Blocks>(&fixture.block(1)), Family::Extent, reason);
     fixture.assert_detects(|rows| rows.delete::<Blocks>(&fixture.block(2)), Family::ExtentHistory, reason);
-    let more = |rows: &mut Rows<'_>| rows.put::<Blocks>(&fixture.block(77), &PgId(1));
+    let more = |rows: &mut Rows<'_>| rows.put::<Blocks>(&fixture.block(77), &BlockRow { pg: PgId(1), digest: None });
     fixture.assert_detects(more, Family::Block, "no extent uses it");
-    let nowhere = |rows: &mut Rows<'_>| rows.put::<Blocks>(&fixture.block(1), &PgId(99));
+    let other = BlockRow { pg: PgId(1), digest: Some(Digest([0xab; 32])) };
+    fixture.assert_detects(
+        |rows| rows.put::<Blocks>(&fixture.block(1), &other),
+        Family::Extent,
+        "does not have this digest",
+    );
+    let nowhere = |rows: &mut Rows<'_>| rows.put::<Blocks>(&fixture.block(1), &BlockRow { pg: PgId(99), digest: None });
     fixture.assert_detects(nowhere, Family::Block, "placement group does not exist");
 }
 
@@ -101,7 +107,7 @@ fn detects_invalid_block_id() {
     let fixture = Fixture::new();
     let put = |session, sequence| {
         let block = BlockId { session, sequence };
-        move |rows: &mut Rows<'_>| rows.put::<Blocks>(&block, &PgId(1))
+        move |rows: &mut Rows<'_>| rows.put::<Blocks>(&block, &BlockRow { pg: PgId(1), digest: None })
     };
     fixture.assert_detects(put(SessionId(999), 1), Family::Block, "session id is in the future");
     fixture.assert_detects(put(SessionId(2), u64::MAX), Family::Block, "block sequence number is out of range");

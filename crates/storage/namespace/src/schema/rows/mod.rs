@@ -2,10 +2,12 @@
 //!
 //! Field and variant order are part of the on-disk format.
 
+mod block;
 mod file_audit;
 mod lease;
 mod quota;
 
+pub use block::{BlockRow, DigestPass};
 pub use file_audit::{
     EventBlockRow, FileAuditRow, GapEnd, HandleRow, PackedEvent, PackedPlace, ShareRow, StreamCounts, SummaryRow,
 };
@@ -470,6 +472,9 @@ pub struct ProgressRow {
     /// `None` until the file audit starts, which needs format level 2. A rollback does not restore it.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub file_audit: Option<FileAuditRow>,
+    /// Starts at format level 3. A rollback does not restore it.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub digest_pass: DigestPass,
 }
 
 /// The last ids allocated from the sequences that users see. Each sequence starts at 1 and never reuses an id.

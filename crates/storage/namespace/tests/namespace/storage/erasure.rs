@@ -158,9 +158,9 @@ fn search_finds_the_digest_of_a_moved_block_that_only_a_snapshot_uses() {
     fixture.remove(Lin::ROOT, "file").unwrap();
     let view = fixture.view();
     view.search_digests(vec![block], || true).unwrap();
-    assert_eq!(view.cached_digest(block), None, "the search was cancelled");
+    assert_eq!(view.block_digest(block).unwrap(), None, "the search was cancelled");
     view.search_digests(vec![block], || false).unwrap();
-    assert_eq!(view.cached_digest(block), Some(extent(block.session, 0, 0, LENGTH).extent.digest));
+    assert_eq!(view.block_digest(block).unwrap(), Some(extent(block.session, 0, 0, LENGTH).extent.digest));
     assert!(view.is_id_in_use(block.shard(2)).unwrap());
 }
 

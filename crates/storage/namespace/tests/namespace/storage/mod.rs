@@ -2,6 +2,7 @@
 
 mod backfill;
 mod blocks;
+mod digests;
 mod erasure;
 mod orphans;
 mod replica_histories;

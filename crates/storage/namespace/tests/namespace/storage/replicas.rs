@@ -62,8 +62,8 @@ fn digest_is_cached_only_if_its_block_is_published_with_a_missing_replica() {
     fixture.write(file, Content::Extents(extents)).expect_err("the second block has no quorum");
     let (_, complete) = write(&mut fixture, session, 1, 0b111);
     let (_, incomplete) = write(&mut fixture, session, 2, 0b011);
-    assert_eq!(fixture.view().cached_digest(complete), None);
-    assert_eq!(fixture.view().cached_digest(incomplete), Some(extent(session, 2, 0, 10).extent.digest));
+    assert_eq!(fixture.view().block_digest(complete).unwrap(), None);
+    assert_eq!(fixture.view().block_digest(incomplete).unwrap(), Some(extent(session, 2, 0, 10).extent.digest));
 }
 
 #[test]

@@ -130,7 +130,7 @@ impl Verification for AdminService {
         let encode = move || {
             let message = format!("the data is not block {block}");
             let invalid = || Failure::new(ErrorKind::InvalidRequest, ErrorCode::WrongDigest, message.clone());
-            let digest = view.cached_digest(id).filter(|digest| *digest == extent.digest).ok_or_else(invalid)?;
+            let digest = view.block_digest(id)?.filter(|digest| *digest == extent.digest).ok_or_else(invalid)?;
             let stored = verify::encode_block(&extent, &data).ok_or_else(invalid)?;
             Ok::<_, ClusterError>((view.placement_group(pg)?, StoredBlock { id: block, digest, stored }))
         };
