@@ -83,6 +83,9 @@ pub struct Retention {
     /// How long the log is retained for a member that stops making progress during or after a snapshot transfer, to
     /// allow for a restart or a network outage.
     pub catch_up_timeout: Duration,
+    /// Whether the log is also retained for members that lag further or do not answer: up to the larger of `log_bytes` and
+    /// the size of the state, within a quarter of the free space.
+    pub keeps_for_absent: bool,
     /// The interval between purge checks.
     pub period: Duration,
 }
@@ -147,6 +150,7 @@ impl Retention {
             log_bytes: 2 << 30,
             keep_entries_min: keep_entries.min(2_000),
             catch_up_timeout: Duration::from_secs(120),
+            keeps_for_absent: false,
             period: Duration::from_secs(10),
         }
     }

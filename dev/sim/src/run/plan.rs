@@ -148,9 +148,12 @@ fn faults() -> Vec<Box<dyn Fault>> {
 /// Small segments and logs make a short run reach compaction and Raft snapshots. The lease also sets the length of a quarantine.
 pub(super) fn tables(seed: &Seed) -> String {
     format!(
-        "[blocks]\nsegment_mib = {}\n[metadata]\nlog_entries = {}\n[sessions]\nlease_seconds = {}\n",
+        "[blocks]\nsegment_mib = {}\n[metadata]\n{}\n[sessions]\nlease_seconds = {}\n",
         pick(seed, &[1, 1, 4]),
-        pick(seed, &[1000, 1000, 50_000]),
+        pick(
+            seed,
+            &["log_entries = 1000\nkeep_log_for_absent_nodes = false", "log_entries = 1000", "log_entries = 50000"]
+        ),
         pick(seed, &[120, 180]),
     )
 }

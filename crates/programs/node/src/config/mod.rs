@@ -206,8 +206,10 @@ pub struct BlocksConfig {
 pub struct MetadataConfig {
     /// Free space on the data directory's disk, in MiB, below which this node rejects changes that add metadata.
     pub reserve_mib: u32,
-    /// Applied Raft log entries to retain. A node that lags further is sent a Raft snapshot.
+    /// Applied Raft log entries to retain.
     pub log_entries: u32,
+    /// Whether more are retained for a node that lags further, as far as space allows. Otherwise it is sent a Raft snapshot.
+    pub keep_log_for_absent_nodes: bool,
     /// The size of the metadata cache, in MiB. By default it follows the memory of the machine or control group.
     pub cache_mib: Option<u32>,
     /// Whether up to two threads stay awake between requests that follow each other closely.
@@ -295,7 +297,13 @@ impl Default for MetadataConfig {
     /// The reserve holds four Raft log segments and leaves space for compactions. 50,000 entries are minutes of full
     /// load, so a restart does not need a Raft snapshot.
     fn default() -> Self {
-        Self { reserve_mib: 256, log_entries: 50_000, cache_mib: None, busy_poll: true }
+        Self {
+            reserve_mib: 256,
+            log_entries: 50_000,
+            keep_log_for_absent_nodes: true,
+            cache_mib: None,
+            busy_poll: true,
+        }
     }
 }
 

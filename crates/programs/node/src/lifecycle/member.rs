@@ -331,7 +331,8 @@ pub fn raft_options(config: &Config, dir: &DataDir, node: NodeId) -> Options {
     /// The typical size of an entry that batches a few clients' operations.
     const ENTRY_BYTES: u64 = 2 << 10;
     let metadata = &config.metadata;
-    let retention = Retention::of_entries(metadata.log_entries.into());
+    let keeps_for_absent = metadata.keep_log_for_absent_nodes;
+    let retention = Retention { keeps_for_absent, ..Retention::of_entries(metadata.log_entries.into()) };
     let defaults = Options::new(node, config.network.advertise.clone(), dir.raft(), dir.raft_marker());
     // Space is freed a segment at a time, so a short log needs small segments.
     let segment_bytes = defaults.segment_bytes.min(retention.keep_entries * ENTRY_BYTES);

@@ -1,5 +1,6 @@
 //! The running member, which connects all other parts of the crate.
 
+mod absent;
 mod divergence;
 mod erased;
 mod flush;

@@ -6,7 +6,7 @@
 //! entry applied before.
 //!
 //! The purge stays far behind the applied index (see [`crate::Retention`]) and spares entries that lagging members need
-//! (see [`LaggingMembers`]).
+//! (see [`LaggingMembers`] and [`AbsentMembers`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +19,8 @@ use types::NodeId;
 use crate::Retention;
 use crate::apply::Raft;
 use crate::log::LogStore;
+use crate::member::absent::AbsentMembers;
+use crate::raft::status_of;
 use crate::snapshot::{LaggingMembers, SnapshotCache, SnapshotReceiver};
 use crate::state::StateError;
 
@@ -37,6 +39,7 @@ pub(crate) struct LogPurger {
     /// The checkpoints to drop when they are idle.
     pub caches: [SnapshotCache; 2],
     pub lagging: LaggingMembers,
+    pub absent: AbsentMembers,
     pub receiver: Arc<SnapshotReceiver>,
     pub clock: Clock,
     /// The last purge index requested from openraft.
@@ -66,6 +69,11 @@ impl LogPurger {
         .await;
         self.abandon_slow_members();
         let Some(wanted) = self.wanted_bound() else { return Ok(()) };
+        let status = status_of(self.absent.options.node, &self.raft.metrics().borrow_watched());
+        let wanted = self.absent.purge_limit(&status, &self.log).await.map_or(wanted, |limit| limit.min(wanted));
+        if wanted <= status.purged.unwrap_or(0) {
+            return Ok(());
+        }
         let flush = Arc::clone(&self.flush);
         let Some(flushed) = blocking(move || flush()).await? else { return Ok(()) };
         let bound = wanted.min(flushed);

@@ -1,5 +1,6 @@
 //! Creation and startup of a member.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use crate::error::stopped;
 use crate::leader::{LeaderTransfer, MembershipChanger, StallDetector, Timers};
 use crate::log::{LogDir, LogOptions, LogStore};
 use crate::member::LocalMember;
+use crate::member::absent::AbsentMembers;
 use crate::member::monitor::monitor_core;
 use crate::member::purge::{Flush, LogPurger};
 use crate::member::rollback::{Marks, Rollback};
@@ -209,6 +211,12 @@ impl Core {
             flush,
             caches: [self.cache.clone(), verified.clone()],
             lagging: self.network.lagging.clone(),
+            absent: AbsentMembers {
+                options: self.options.clone(),
+                context: self.context.clone(),
+                store: self.store.clone(),
+                positions: BTreeMap::new(),
+            },
             receiver: Arc::clone(receiver),
             clock: self.context.clock.clone(),
             requested: None,

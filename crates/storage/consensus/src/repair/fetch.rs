@@ -50,6 +50,12 @@ impl StateSource<'_> {
         response.last_log.map(|last| last.index) >= index
     }
 
+    /// Returns the last index of the member's log, or `None` if it does not answer, is new, or is still starting.
+    pub(crate) async fn last_index(&self) -> Option<u64> {
+        let Ok(Some(Response::Mark(response))) = self.ping().await else { return None };
+        response.last_log.map(|last| last.index)
+    }
+
     /// Makes the member verify its state now, and returns whether that is intact. A member of release 0.3.0 cannot do so,
     /// and passes if it responds.
     #[runtime::boxed]
@@ -79,6 +85,10 @@ impl StateSource<'_> {
 
     async fn ping_after_pause(&self) -> Result<Option<Response>, TransportError> {
         self.clock.sleep(PING_INTERVAL).await;
+        self.ping().await
+    }
+
+    async fn ping(&self) -> Result<Option<Response>, TransportError> {
         self.send(Message::Mark { node: self.from.get(), mark: 0 }, MessageKind::Heartbeat, PING_DEADLINE).await
     }
 

@@ -109,6 +109,13 @@ impl StateStore {
         self.checkpoint()?.verify()
     }
 
+    /// Returns the size of the store's files, except those that a compaction deletes meanwhile. Blocks.
+    pub fn bytes(&self) -> Result<u64, StateError> {
+        let Shared { files, dir, .. } = &*self.shared;
+        let entries = files.list(&store_dir(dir, self.numbered().0))?;
+        Ok(entries.iter().filter_map(|entry| files.open_read(&entry.path).ok()?.len().ok()).sum())
+    }
+
     /// Removes a partially received snapshot if less than `reserve` is free, because startup must write to the log.
     /// Blocks.
     pub fn free_space_for_log(files: &Files, dir: &Path, reserve: u64) -> Result<(), StateError> {

@@ -194,3 +194,66 @@ async fn slow_member_cannot_grow_log_without_bound() {
     assert_converged(&nodes.iter().collect::<Vec<_>>()).await;
     assert!(nodes[2].metric("raft_snapshots_installed_total") > 0, "the member must need a snapshot");
 }
+
+/// Retains almost no log, except for absent members.
+fn patient_retention() -> Setup {
+    let retention = Retention { keeps_for_absent: true, keep_entries_min: 5, ..short_retention().retention };
+    Setup { retention, ..short_retention() }
+}
+
+async fn create_files(node: &Node, prefix: &str) {
+    for number in 0..60 {
+        create_file(node, &format!("{prefix} {number}")).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_keeps_the_log_for_an_absent_member_across_a_restart() {
+    let net = Net::default();
+    let setup = patient_retention();
+    let mut nodes = start_three(&net, &setup).await;
+    create_files(&nodes[0], "before").await;
+    nodes[1].wait_for_purge(30).await;
+    let third = nodes.pop().unwrap().stop().await;
+    create_files(&nodes[0], "absent").await;
+    let second = nodes.pop().unwrap().restart(&setup).await;
+    create_files(&second, "restarted").await;
+    let _first = nodes.pop().unwrap().stop().await;
+
+    let third = Node::start_in(&net, 3, third, &setup).await.unwrap();
+    third.wait_for_file("restarted 59").await;
+    assert_eq!(third.metric("raft_snapshots_installed_total"), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_for_an_absent_member_gives_way_to_the_reserve() {
+    let net = Net::default();
+    let setup = Setup { reserve_bytes: u64::MAX, ..patient_retention() };
+    let first = purged_group(&net, &setup).await;
+    first.handle.add_learner(NodeId(2), "node-2:1").await.unwrap();
+    create_files(&first, "absent").await;
+    first.wait_for_purge(100).await;
+}
+
+/// Twenty minutes at 1,000 changes a second, with the default retention. Twenty changes share an entry.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes minutes"]
+async fn member_that_misses_over_a_million_changes_needs_no_snapshot() {
+    let net = Net::default();
+    let retention = Retention { keeps_for_absent: true, purge_entries: 1000, ..Retention::default() };
+    let elections = (Duration::from_secs(5), Duration::from_secs(10));
+    let setup = Setup { retention, segment_bytes: 64 << 20, elections, ..Setup::default() };
+    let mut nodes = start_three(&net, &setup).await;
+    let third = nodes.pop().unwrap().stop().await;
+    for entry in 0..60_000 {
+        let requests = (0..20).map(|number| create(&format!("{entry:05} {number}"))).collect();
+        assert!(nodes[0].handle.propose(requests).await.unwrap().iter().all(Result::is_ok));
+    }
+    Clock::real().sleep(retention.period * 2).await;
+    let third = Node::start_in(&net, 3, third, &setup).await.unwrap();
+    for entry in (999..60_000).step_by(1000) {
+        third.wait_for_file(&format!("{entry:05} 19")).await;
+    }
+    assert_eq!(third.metric("raft_snapshots_installed_total"), 0);
+    nodes[1].wait_for_purge(5000).await;
+}
