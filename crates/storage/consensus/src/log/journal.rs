@@ -17,7 +17,7 @@ use types::NodeId;
 use super::LogError;
 use super::record::{BODY_LENGTH_MAX, Record};
 use super::segment::{Origin, Segment, SegmentState, number_of, path_of};
-use super::table::SegmentTable;
+use super::table::{RECENT_BYTES, SegmentTable};
 use crate::raft::position::Position;
 
 /// A small write that extends a segment is followed by zeros up to a multiple of this length. The syncs of the next writes
@@ -53,10 +53,14 @@ impl Journal {
         let newest = numbers.pop_back().ok_or(LogError::Foreign { path: dir.into(), what: "directory" })?;
         let open = |number, state| Segment::open(files, &path_of(dir, number), number, node, state);
         let mut segments = VecDeque::from([open(newest, SegmentState::Active)?]);
+        let mut following = 0;
         while segments.front().is_some_and(|oldest| oldest.origin == Origin::Continues) {
             let Some(number) = numbers.pop_back() else { break };
-            let older = open(number, SegmentState::Sealed)?;
             let newer = segments.front().expect("starts with the newest segment");
+            following += newer.end;
+            let old = (following >= RECENT_BYTES)
+                .then(|| Segment::open_unindexed(files, &path_of(dir, number), number, newer));
+            let older = old.flatten().map_or_else(|| open(number, SegmentState::Sealed), Ok)?;
             check_contiguous(&older, newer)?;
             segments.push_front(older);
         }
@@ -70,7 +74,8 @@ impl Journal {
 
     fn new(files: &Files, dir: &Path, node: NodeId, segment_bytes: u64, segments: VecDeque<Segment>) -> Self {
         let purged = segments.front().and_then(|first| first.previous);
-        let table = Arc::new(RwLock::new(SegmentTable { segments, purged, truncations: 0 }));
+        let table =
+            Arc::new(RwLock::new(SegmentTable { segments, purged, truncations: 0, reindexed: VecDeque::new() }));
         Self { files: files.clone(), dir: dir.to_owned(), node, segment_bytes, table, buffer: Vec::new() }
     }
 
@@ -155,6 +160,7 @@ impl Journal {
     /// Seals the active segment and creates the next.
     fn roll(&mut self) -> Result<(), LogError> {
         self.sync()?;
+        self.table.write().drop_old_indexes();
         let previous = self.table.read().last();
         self.add_segment((previous, Origin::Continues))
     }

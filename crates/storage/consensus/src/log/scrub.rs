@@ -35,7 +35,7 @@ impl LogScrubber {
     /// Heals the vote, verifies every synced record, and returns the bytes checked. Blocks.
     pub fn scrub(&self) -> Result<u64, LogError> {
         // Truncation and purging replace or unlink files, so the synced bytes of an open one never change.
-        let spans: Vec<_> = self.table.read().segments.iter().map(synced_records).collect();
+        let spans: Vec<_> = self.table.read().segments.iter().map(Segment::synced_records).collect();
         let mut bytes = self.vote.heal(None)?;
         for span in &spans {
             verify(span).inspect_err(|error| self.observe(error))?;
@@ -43,11 +43,6 @@ impl LogScrubber {
         }
         Ok(bytes)
     }
-}
-
-fn synced_records(segment: &Segment) -> Span {
-    let start = segment.location(SEGMENT_HEADER_LENGTH as u64);
-    Span { file: segment.file.clone(), start, length: segment.synced.saturating_sub(start.offset) as usize }
 }
 
 fn verify(span: &Span) -> Result<(), LogError> {

@@ -36,8 +36,8 @@ pub(super) struct Segment {
     pub filled: u64,
     /// The index of the first entry; meaningless while the segment is empty.
     first: u64,
-    /// The byte offset of each record.
-    offsets: Vec<u32>,
+    /// The byte offset of each record. Empty in an old segment that nobody is reading.
+    pub offsets: Vec<u32>,
 }
 
 /// A byte range of a segment that holds complete records.
@@ -118,6 +118,27 @@ impl Segment {
         Ok(segment)
     }
 
+    /// Opens the sealed segment before `newer` by its header alone. Returns `None` if the two headers do not show which entries it has.
+    pub fn open_unindexed(files: &Files, path: &Path, number: u64, newer: &Self) -> Option<Self> {
+        let file = files.open_write(path).ok()?;
+        let (previous, origin) = decode_header(&file.read_exact_at(0, SEGMENT_HEADER_LENGTH).ok()?, newer.node)?;
+        let first = previous?.index.checked_add(1)?;
+        let last = newer.previous.filter(|last| last.index >= first && number + 1 == newer.number)?;
+        let end = file.len().ok()?;
+        let empty = Self::empty(number, newer.node, file, previous, origin);
+        Some(Self { first, last: Some(last), end, synced: end, filled: end, ..empty })
+    }
+
+    /// Returns whether the segment has the entry at `index`, but not its offset.
+    pub fn lacks_offset_of(&self, index: u64) -> bool {
+        self.offsets.is_empty() && self.last.is_some_and(|last| (self.first..=last.index).contains(&index))
+    }
+
+    pub fn synced_records(&self) -> Span {
+        let start = self.location(SEGMENT_HEADER_LENGTH as u64);
+        Span { file: self.file.clone(), start, length: self.synced.saturating_sub(start.offset) as usize }
+    }
+
     /// Indexes the records up to the first invalid one.
     fn scan(&mut self, bytes: &Bytes) -> Result<(), LogError> {
         let start = self.location(0);
@@ -187,6 +208,9 @@ impl Segment {
     /// length, so a power loss could leave zeros followed by old records, which would look like corruption of synced
     /// data.
     pub fn truncate_after(&mut self, files: &Files, index: Option<u64>) -> Result<(), LogError> {
+        if self.lacks_offset_of(self.first) {
+            self.offsets = self.synced_records().offsets(self.last)?;
+        }
         let keep = index.map_or(0, |index| (index + 1).saturating_sub(self.first) as usize);
         let Some(&length) = self.offsets.get(keep) else { return Ok(()) };
         let last = match keep.checked_sub(1).and_then(|kept| self.offsets.get(kept)) {
@@ -215,7 +239,7 @@ impl Segment {
     }
 
     pub fn first_index(&self) -> Option<u64> {
-        (!self.offsets.is_empty()).then_some(self.first)
+        self.last.map(|_| self.first)
     }
 
     /// Returns the span of this segment's entries in `from..until` and the index after it. The span is limited to about
@@ -238,6 +262,19 @@ impl Segment {
 }
 
 impl Span {
+    /// Verifies that the records end with `last`, and returns their offsets.
+    pub fn offsets(&self, last: Option<Position>) -> Result<Vec<u32>, LogError> {
+        let records = self.read()?;
+        let mut offsets = Vec::with_capacity(records.len());
+        let mut offset = self.start.offset;
+        for record in &records {
+            offsets.push(u32::try_from(offset).expect("segments are shorter than 4 GiB"));
+            offset += record.length() as u64;
+        }
+        let is_complete = records.last().map(|record| record.position) == last;
+        if is_complete { Ok(offsets) } else { Err(LogError::Damaged { path: self.file.path().into(), offset }) }
+    }
+
     /// Reads and verifies the records.
     pub fn read(&self) -> Result<Vec<Record>, LogError> {
         let bytes = Bytes::from(self.file.read_exact_at(self.start.offset, self.length)?);

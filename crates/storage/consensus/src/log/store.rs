@@ -23,6 +23,7 @@ use super::entry::{from_record, to_record};
 use super::journal::{Journal, SharedTable, numbers_in};
 use super::scrub::LogScrubber;
 use super::segment::{SEGMENT_HEADER_LENGTH, decode_header, path_of};
+use super::table::SegmentTable;
 use super::tail::TailCache;
 use super::vote_file::{VoteFile, VoteRecord};
 use super::writer::{Command, QUEUE, Writer};
@@ -125,7 +126,7 @@ impl LogDir {
 }
 
 impl LogStore {
-    /// Opens an existing log, verifies every record and starts the writer thread. Blocks.
+    /// Opens an existing log, verifies its recent records and starts the writer thread. Blocks.
     pub fn open(dir: &LogDir, options: LogOptions) -> Result<Self, LogError> {
         let LogOptions { node, segment_bytes, files, clock, tasks, metrics } = options;
         let journal = Journal::open(&files, &dir.segments, node, segment_bytes)?;
@@ -271,7 +272,11 @@ impl LogStore {
     }
 
     async fn read_disk(&self, from: u64, until: u64) -> Result<Vec<Entry>, LogError> {
-        let found = self.shared.table.read().span(from, until, CHUNK_BYTES);
+        let mut found = self.shared.table.read().span(from, until, CHUNK_BYTES);
+        if found.is_none() {
+            let table = Arc::clone(&self.shared.table);
+            found = blocking(move || SegmentTable::load_span(&table, from, until, CHUNK_BYTES)).await?;
+        }
         let Some((span, _)) = found else { return Err(LogError::Missing { index: from }) };
         let path = span.file.path().to_owned();
         let records = blocking(move || span.read()).await?;

@@ -178,8 +178,8 @@ impl Core {
         // A log that is being replayed may name this member as the only voter, which could then elect itself.
         let config = Arc::new(Config { enable_elect: incomplete.is_none(), ..config });
         let raft = Raft::new(node.get(), config, network.clone(), log.clone(), machine).await;
-        // openraft takes a snapshot here, and keeps only the text of an error. A compaction may just have met damage.
-        let raft = raft.map_err(|fatal| match store.damage() {
+        // openraft takes a snapshot and searches the log here. Either may meet damage, of which it keeps only the text.
+        let raft = raft.map_err(|fatal| match store.damage().or_else(|| log.scrubber().damage()) {
             Some(reason) => ConsensusError::State(StateError::Damaged { reason }),
             None => stopped(&fatal),
         })?;

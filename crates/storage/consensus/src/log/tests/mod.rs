@@ -18,6 +18,7 @@ use super::LogError;
 use super::journal::Journal;
 use super::record::{HEADER_LENGTH, Kind, Record};
 use super::segment::{SEGMENT_HEADER_LENGTH, path_of};
+use super::table::{RECENT_BYTES, SegmentTable};
 use crate::raft::position::Position;
 
 const NODE: NodeId = NodeId(1);
@@ -84,7 +85,7 @@ pub(super) fn contents(journal: &Journal) -> Vec<Record> {
     let mut from = table.read().first();
     let end = table.read().end();
     while from < end {
-        let (span, next) = table.read().span(from, end, 1 << 20).unwrap();
+        let (span, next) = SegmentTable::load_span(&table, from, end, 1 << 20).unwrap().unwrap();
         found.extend(span.read().unwrap());
         from = next;
     }
@@ -391,4 +392,31 @@ fn open_rewrites_and_syncs_unsynced_tail() {
     assert!(writes.0.lock().ends_with(&[FileOperation::Write, FileOperation::Sync]));
     assert_eq!(contents(&journal), records(0..5));
     assert_eq!(log.bytes(1), before, "contents must not change");
+}
+
+#[test]
+fn old_segments_are_indexed_and_verified_on_demand() {
+    const PER_SEGMENT: u64 = RECENT_BYTES / RECORD / 4;
+    let indexed =
+        |journal: &Journal| journal.table().read().segments.iter().filter(|one| !one.offsets.is_empty()).count();
+    let log = Log::new(PER_SEGMENT);
+    let all = records(0..16 * PER_SEGMENT);
+    let mut journal = log.create();
+    journal.append(&all).unwrap();
+    journal.sync().unwrap();
+    assert_eq!(indexed(&journal), 5);
+    let mut journal = log.open().unwrap();
+    assert_eq!(indexed(&journal), 5, "the recent ones, and the first, whose header names no entry");
+    assert!(contents(&journal) == all);
+    assert_eq!(indexed(&journal), 12);
+
+    let intact = log.bytes(2);
+    log.replace(2, &intact[..intact.len() - RECORD as usize]);
+    let read = SegmentTable::load_span(&log.open().unwrap().table(), PER_SEGMENT, u64::MAX, 1);
+    assert!(matches!(read, Err(LogError::Damaged { .. })), "{read:?}");
+    log.replace(2, &intact);
+
+    journal.truncate_after(Some(PER_SEGMENT)).unwrap();
+    journal.append(&[record(PER_SEGMENT + 1)]).unwrap();
+    assert!(contents(&journal) == records(0..PER_SEGMENT + 2));
 }
