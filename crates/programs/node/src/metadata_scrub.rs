@@ -3,6 +3,7 @@
 //! The Raft member remembers any damage that a scrub, read, apply or snapshot transfer meets, which raises the alert. The node
 //! restarts for a repair only if that can succeed. Otherwise it goes on serving what is readable.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,6 +18,8 @@ use wire::{Failure, v1};
 use crate::daemon::{Daemon, DataDir, Member};
 
 const SECONDS_PER_DAY: u64 = 86_400;
+/// Metadata up to this size takes about a second to scrub, which every restart can afford.
+const SMALL_BYTES: u64 = 64 << 20;
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -51,11 +54,25 @@ pub fn spawn(runner: &TaskRunner, daemon: &Daemon, member: &Arc<Member>) {
     runner.spawn("metadata repair", Restarter { member: Arc::clone(member), restart, delay });
 }
 
-/// Scrubs after each restart, and then twice in `blocks.scrub_days`.
+/// Returns the file with the Unix time at which metadata of more than [`SMALL_BYTES`] was last found intact.
+fn time_file(member: &Member) -> PathBuf {
+    member.config.data_dir.join("scrub.time")
+}
+
+/// Scrubs twice in `blocks.scrub_days`, and after each restart unless the [`time_file`] shows a recent scrub.
 struct Scrubber {
     member: Arc<Member>,
     /// Whether the node has only just written its log and state.
     is_new: bool,
+}
+
+impl Scrubber {
+    /// Returns `None` if the time is unknown, or in the future.
+    async fn seconds_since_scrub(&self, clock: &Clock) -> Option<u64> {
+        let (files, path) = (self.member.platform.files.clone(), time_file(&self.member));
+        let time = String::from_utf8(blocking(move || files.read(&path)).await.ok()?).ok()?;
+        clock.wall().seconds.checked_sub(time.trim().parse().ok()?)?.try_into().ok()
+    }
 }
 
 impl Task for Scrubber {
@@ -64,18 +81,25 @@ impl Task for Scrubber {
     async fn step(&mut self, clock: &Clock) -> Result<Duration, Failure> {
         // At startup the monitor may not have measured the space yet.
         self.member.metadata_space.clone().step(clock).await?;
-        if std::mem::take(&mut self.is_new) {
+        let period = u64::from(self.member.config.blocks.scrub_days) * SECONDS_PER_DAY / 2;
+        let age = if std::mem::take(&mut self.is_new) { Some(0) } else { self.seconds_since_scrub(clock).await };
+        if let Some(age) = age.filter(|age| *age < period) {
             heal_identity_files(&self.member).await?;
+            return Ok(Duration::from_secs(period - age));
         } else if self.member.metadata_space.check_growth().is_err() {
             // `data_dir_full` reports the cause.
             heal_identity_files(&self.member).await?;
             tracing::info!("postponed the scrub of the metadata until the data directory has space");
             return Ok(RETRY_DELAY);
-        } else {
-            let bytes = scrub_metadata(&self.member).await?;
-            tracing::info!(bytes, "scrubbed the metadata");
         }
-        Ok(Duration::from_secs(u64::from(self.member.config.blocks.scrub_days) * SECONDS_PER_DAY / 2))
+        let bytes = scrub_metadata(&self.member).await?;
+        if bytes > SMALL_BYTES {
+            let (files, path) = (self.member.platform.files.clone(), time_file(&self.member));
+            let time = format!("{}\n", clock.wall().seconds);
+            blocking(move || files.write_atomic(&path, time.as_bytes(), 0o600)).await.map_err(ClusterError::from)?;
+        }
+        tracing::info!(bytes, "scrubbed the metadata");
+        Ok(Duration::from_secs(period))
     }
 
     fn on_error(&self, error: &Failure) -> Duration {
@@ -99,9 +123,13 @@ impl Task for Restarter {
         if !self.delay.is_zero() {
             return Ok(std::mem::take(&mut self.delay));
         }
-        if let Some(damage) = self.member.state.consensus.damage()
-            && has_source(&self.member, &damage).await
-        {
+        let Some(damage) = self.member.state.consensus.damage() else { return Ok(WATCH_INTERVAL) };
+        // A restart forgets the damage, so it must scrub.
+        let (files, path) = (self.member.platform.files.clone(), time_file(&self.member));
+        if let Err(error) = blocking(move || files.remove_if_exists(&path)).await {
+            tracing::debug!(%error, "cannot remove the time of the last scrub");
+        }
+        if has_source(&self.member, &damage).await {
             tracing::error!(%damage, "found damaged metadata; shutting down to repair it");
             self.restart.cancel();
         }
