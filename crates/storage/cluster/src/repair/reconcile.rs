@@ -6,9 +6,9 @@
 //! garbage collection on other nodes does not rely on the volume's replicas. The cluster is degraded meanwhile only if
 //! there is evidence of a loss.
 //!
-//! Reconciliation also runs daily, because a disk can lose files silently and a block can be lost between its write and
-//! its publication. The volume stores the time of the last pass, so frequent restarts do not postpone it. After a crash
-//! the pass starts over.
+//! Reconciliation also runs routinely, because a disk can lose files silently and a block can be lost between its write and
+//! its publication. Segment files are checked daily, and the blocks of a large volume less often. The volume stores the time of
+//! the last pass. After a crash the pass starts over.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +26,10 @@ use crate::{ClusterError, ReplicatedState};
 
 /// How often to check whether a pass is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The interval between routine passes.
-const PERIOD_SECONDS: i64 = 86_400;
+const SECONDS_PER_DAY: i64 = 86_400;
+/// Routine passes are spaced so that they check this many blocks a day on average, but by at most [`PERIOD_DAYS_MAX`].
+const BLOCKS_PER_DAY: u64 = 500_000;
+const PERIOD_DAYS_MAX: i64 = 30;
 /// A pass that follows a loss is repeated after this time, for the lost blocks that had been written but not yet published.
 const REPEAT_DELAY: Duration = Duration::from_secs(30);
 /// Blocks per page; one operation can report all of them.
@@ -47,6 +49,8 @@ pub struct Reconciler {
     has_recorded_rollback: bool,
     /// When the last pass is to be repeated; see [`REPEAT_DELAY`].
     repeat_at: Option<Instant>,
+    /// The Unix time at which the segment files were last checked without a pass.
+    checked_seconds: Option<i64>,
 }
 
 /// The progress of a running pass.
@@ -65,19 +69,42 @@ impl Reconciler {
         volume: VolumeId,
         cluster: ClusterId,
     ) -> Self {
-        Self { state, volumes, losses, volume, cluster, pass: None, has_recorded_rollback: false, repeat_at: None }
+        Self {
+            state,
+            volumes,
+            losses,
+            volume,
+            cluster,
+            pass: None,
+            has_recorded_rollback: false,
+            repeat_at: None,
+            checked_seconds: None,
+        }
     }
 
-    async fn start_pass_if_due(&self, now_seconds: i64) -> Result<Option<Pass>, ClusterError> {
-        let volumes = &self.volumes;
+    /// Returns whether a routine pass is due. On the days between two passes, checks the segment files instead.
+    async fn check_daily(&mut self, now_seconds: i64) -> Result<bool, ClusterError> {
+        let volume = self.volume;
+        let last = self.volumes.reconciled_seconds(volume).await?;
+        if !is_due(last, now_seconds, 0) || !is_due(self.checked_seconds, now_seconds, 0) {
+            return Ok(false);
+        }
+        if is_due(last, now_seconds, self.state.read_local(move |view| blocks_on(&view, volume)).await?) {
+            return Ok(true);
+        }
+        // A loss marks the volume as unreconciled.
+        self.volumes.detect_lost_segments(volume).await?;
+        self.checked_seconds = Some(now_seconds);
+        Ok(false)
+    }
+
+    async fn start_pass_if_due(&mut self, now_seconds: i64) -> Result<Option<Pass>, ClusterError> {
         let volume = self.volume;
         let is_repeat_due = self.repeat_at.is_some_and(|time| time <= self.state.clock.now());
-        if !is_repeat_due
-            && volumes.is_reconciled(volume).await?
-            && !is_due(volumes.reconciled_seconds(volume).await?, now_seconds)
-        {
+        if !is_repeat_due && self.volumes.is_reconciled(volume).await? && !self.check_daily(now_seconds).await? {
             return Ok(None);
         }
+        let volumes = &self.volumes;
         // A disk that cannot be written must still be checked.
         if let Err(error) = volumes.set_owner(volume, self.cluster).await {
             tracing::warn!(%volume, %error, "failed to record the volume's cluster");
@@ -140,9 +167,17 @@ impl Task for Reconciler {
     }
 }
 
-/// A last pass in the future means that the clock was set back, and also makes the next one due.
-fn is_due(last_seconds: Option<i64>, now_seconds: i64) -> bool {
-    last_seconds.is_none_or(|last| !(last..last.saturating_add(PERIOD_SECONDS)).contains(&now_seconds))
+fn blocks_on(view: &View, volume: VolumeId) -> Result<u64, ClusterError> {
+    let usage = view.group_usage()?;
+    let mut groups = view.placement_groups()?;
+    groups.retain(|group| group.replicas.iter().any(|replica| replica.volume == volume));
+    Ok(groups.iter().filter_map(|group| usage.get(&group.id)).map(|usage| usage.live.blocks).sum())
+}
+
+/// Returns whether a check of so many blocks is due. A last one in the future means that the clock was set back, and makes it due.
+fn is_due(last_seconds: Option<i64>, now_seconds: i64, blocks: u64) -> bool {
+    let days = i64::try_from(blocks.div_ceil(BLOCKS_PER_DAY)).unwrap_or(i64::MAX).clamp(1, PERIOD_DAYS_MAX);
+    last_seconds.is_none_or(|last| !(last..last.saturating_add(days * SECONDS_PER_DAY)).contains(&now_seconds))
 }
 
 #[cfg(test)]
@@ -150,10 +185,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pass_is_due_a_day_after_the_last() {
+    fn period_grows_with_the_blocks() {
         let last = 1_700_000_000;
-        let due = [last - 1, last, last + PERIOD_SECONDS - 1, last + PERIOD_SECONDS].map(|now| is_due(Some(last), now));
-        assert_eq!(due, [true, false, false, true]);
-        assert!(is_due(None, last));
+        for (blocks, days) in [(0, 1), (3 * BLOCKS_PER_DAY, 3), (u64::MAX, PERIOD_DAYS_MAX)] {
+            let next = last + days * SECONDS_PER_DAY;
+            let due = [last - 1, last, next - 1, next].map(|now| is_due(Some(last), now, blocks));
+            assert_eq!(due, [true, false, false, true]);
+            assert!(is_due(None, last, blocks));
+        }
     }
 }

@@ -140,7 +140,9 @@ impl View {
             // A block that the backfill scan has not reached will be queued for repair regardless.
             let backfill = usage.as_ref().and_then(|usage| usage.backfills.get(&node));
             let is_scanned = backfill.is_none_or(|backfill| backfill.has_scanned(block));
-            if is_scanned && self.rows.row::<UnderReplicated>(&UnderReplicatedKey { pg, block, node })?.is_none() {
+            let is_queued = usage.as_ref().is_some_and(|usage| usage.missing.contains_key(&node))
+                && self.rows.has_row::<UnderReplicated>(&UnderReplicatedKey { pg, block, node })?;
+            if is_scanned && !is_queued {
                 expected.push(group.stored_id(member, block));
             }
         }
