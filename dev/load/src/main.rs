@@ -4,12 +4,13 @@
 //! `put` is the closest equivalent of a metadata change: both return once a majority has synced the operation.
 //! `benches/durable` compares the two.
 //!
-//! `store` benchmarks a large state store without a cluster, `walk` compares a snapshot across nodes, and
-//! `registers` checks linearizability for `scripts/chaos`.
+//! `store` benchmarks a large state store without a cluster, `fill` gives a stopped node millions of extents, `walk` compares
+//! a snapshot across nodes, and `registers` checks linearizability for `scripts/chaos`.
 
 #![allow(clippy::print_stdout, reason = "command-line tool")]
 
 mod etcd;
+mod fill;
 mod holdfast;
 mod load;
 mod registers;
@@ -106,6 +107,8 @@ enum Command {
     },
     /// Build and benchmark a large state store, without a cluster
     Store(store::Plan),
+    /// Add synthetic extents to the only node of a test cluster, which must have been stopped cleanly
+    Fill(fill::Plan),
 }
 
 fn main() -> Result<()> {
@@ -145,6 +148,7 @@ async fn run(command: Command) -> Result<()> {
             println!("{}", serde_json::to_string(&verdict)?);
             return Ok(());
         }
+        Command::Fill(plan) => return fill::run(plan, seed, tasks).await,
         Command::Store(plan) => return runtime::blocking(move || store::measure(&plan, &clock)).await,
     };
     println!("{}", serde_json::to_string(&report)?);

@@ -38,8 +38,9 @@ impl BareState {
 
     /// Applies a batch as the next log entry.
     pub fn apply(&self, batch: Batch) -> Result<Results, StateError> {
-        let index = self.store.applied()?.end();
-        let position = position::encode(&Position { term: 1, leader: 1, index }).into();
+        let first = Position { term: 1, leader: 1, index: 0 };
+        let next = self.store.applied()?.position.map_or(first, |last| Position { index: last.index + 1, ..last });
+        let (index, position) = (next.index, position::encode(&next).into());
         let entry = Entry { index, position, membership: None, batch: Some(batch) };
         Ok(self.store.apply(&[entry])?.pop().unwrap_or_default())
     }
