@@ -36,7 +36,7 @@ fn counters(cluster: &Cluster, prefix: &str) -> Vec<u64> {
     cluster.nodes().iter().map(|node| node.metrics().unwrap().lines().filter_map(value).sum()).collect()
 }
 
-fn rows_read(cluster: &Cluster, table: &str) -> Vec<u64> {
+pub(super) fn rows_read(cluster: &Cluster, table: &str) -> Vec<u64> {
     counters(cluster, &format!("holdfast_state_rows_read_total{{table=\"{table}\"}}"))
 }
 

@@ -2,6 +2,7 @@
 
 mod alert_codes;
 mod alerts;
+mod block_digests;
 mod clocks;
 mod clones;
 mod damaged_metadata;
