@@ -44,6 +44,7 @@ mod reconciliation;
 mod recovery;
 mod scrub;
 mod segments;
+mod sequential;
 mod store;
 mod unchecked;
 pub mod volumes;

@@ -13,7 +13,7 @@ pub use self::progress::ScrubProgress;
 use crate::BlockStoreError;
 use crate::format::segment::{SEGMENT_HEADER_LENGTH, SegmentNumber};
 use crate::read::{Reader, verify};
-use crate::segments::ScanItem;
+use crate::sequential::{SEQUENTIAL_BYTES, Window};
 use crate::store::BlockStore;
 
 /// The position at which a pass continues.
@@ -38,6 +38,12 @@ pub struct ScrubReport {
     pub next: Option<ScrubCursor>,
 }
 
+impl ScrubReport {
+    const fn checked(&self) -> usize {
+        self.blocks as usize + self.bad.len()
+    }
+}
+
 /// A block that must be repaired from another replica.
 #[derive(Debug)]
 pub struct BadBlock {
@@ -50,7 +56,7 @@ pub struct BadBlock {
 }
 
 impl BlockStore {
-    /// Verifies the next `limit` blocks on the disk, or all the rest of a damaged segment. Damaged blocks are quarantined and
+    /// Verifies the next `limit` blocks or about 8 MiB, or all the rest of a damaged segment. Damaged blocks are quarantined and
     /// unreadable ones become suspect; both are reported. Quarantined blocks that turn out to be intact are released.
     pub async fn scrub(&self, after: Option<ScrubCursor>, limit: usize) -> Result<ScrubReport, BlockStoreError> {
         let scrubbed = self.read(move |reader| reader.scrub(after, limit)).await?;
@@ -62,61 +68,59 @@ impl BlockStore {
 
 impl Reader {
     fn scrub(&self, after: Option<ScrubCursor>, limit: usize) -> Result<ScrubReport, BlockStoreError> {
-        let (ids, next) = self.blocks_on_disk(after.unwrap_or_default(), limit)?;
-        let mut scrubbed = ScrubReport { blocks: 0, bytes: 0, bad: Vec::new(), next };
-        for id in ids {
-            self.scrub_block(id, &mut scrubbed)?;
+        let from = after.unwrap_or_default();
+        let mut scrubbed = ScrubReport { blocks: 0, bytes: 0, bad: Vec::new(), next: None };
+        let mut passed = 0;
+        for segment in self.index.segments_after(from.segment.checked_sub(1).map(SegmentNumber)) {
+            let (number, used) = segment?;
+            let begin = if number.0 == from.segment { from.offset } else { SEGMENT_HEADER_LENGTH };
+            if used.live_blocks + used.quarantined == 0 || begin >= used.length {
+                continue;
+            }
+            let end = used.length.min(begin + SEQUENTIAL_BYTES);
+            let mut offset = self.follow_records(number, begin..end, limit, &mut scrubbed)?;
+            // Only the end of the window may cut a record off, and never the first.
+            if scrubbed.checked() < limit && offset < end && (offset == begin || end == used.length) {
+                for id in self.index.blocks_past(number, offset)? {
+                    self.scrub_block(id, &mut scrubbed)?;
+                }
+                offset = used.length;
+            }
+            passed += end - begin;
+            if scrubbed.checked() >= limit || passed >= SEQUENTIAL_BYTES {
+                return Ok(ScrubReport { next: Some(ScrubCursor { segment: number.0, offset }), ..scrubbed });
+            }
         }
         Ok(scrubbed)
     }
 
-    /// Lists about `limit` blocks in disk order, and returns the position after them unless the log ends first.
-    fn blocks_on_disk(
-        &self,
-        from: ScrubCursor,
-        limit: usize,
-    ) -> Result<(Vec<BlockId>, Option<ScrubCursor>), BlockStoreError> {
-        let mut ids = Vec::new();
-        for segment in self.index.segments_after(from.segment.checked_sub(1).map(SegmentNumber)) {
-            let (number, used) = segment?;
-            if used.live_blocks + used.quarantined == 0 {
-                continue;
-            }
-            let begin = if number.0 == from.segment { from.offset } else { SEGMENT_HEADER_LENGTH };
-            let mut offset = self.follow_records(number, begin..used.length, limit, &mut ids)?;
-            if ids.len() < limit && offset < used.length {
-                ids.extend(self.index.blocks_past(number, offset)?);
-                offset = used.length;
-            }
-            if ids.len() >= limit {
-                return Ok((ids, Some(ScrubCursor { segment: number.0, offset })));
-            }
-        }
-        Ok((ids, None))
-    }
-
-    /// Adds the blocks in a range of a segment until there are `limit`. Returns the offset reached, which is before the end
-    /// also if the segment is damaged there.
+    /// Reads a range of a segment at once, and checks its blocks until the step has `limit`. Returns the offset reached, which is
+    /// before the end also if the segment is damaged there.
     fn follow_records(
         &self,
         number: SegmentNumber,
         range: Range<u64>,
         limit: usize,
-        ids: &mut Vec<BlockId>,
+        scrubbed: &mut ScrubReport,
     ) -> Result<u64, BlockStoreError> {
-        let mut reached = range.start;
-        let Ok(segment) = self.segments.get(number) else { return Ok(reached) };
-        let Ok(mut records) = segment.scan(reached) else { return Ok(reached) };
-        while reached < range.end
-            && ids.len() < limit
-            && let Some(Ok(ScanItem::Record { offset, header })) = records.next()
+        let mut offset = range.start;
+        let window = self.segments.get(number).ok().and_then(|segment| Window::read(segment, range));
+        let Some(window) = window else { return Ok(offset) };
+        while scrubbed.checked() < limit
+            && let Some((header, _)) = window.record(offset)
         {
-            if self.index.row(header.id)?.is_some_and(|row| row.location() == (number, offset)) {
-                ids.push(header.id);
+            if let Some(row) = self.index.row(header.id)?.filter(|row| row.location() == (number, offset)) {
+                if window.block(header.id, &row).is_some_and(|block| verify(&row, &block.stored).is_ok()) {
+                    self.suspects.remove(&row);
+                    scrubbed.blocks += 1;
+                    scrubbed.bytes += u64::from(row.payload_length);
+                } else {
+                    self.scrub_block(header.id, scrubbed)?;
+                }
             }
-            reached = offset + header.record_length();
+            offset += header.record_length();
         }
-        Ok(reached)
+        Ok(offset)
     }
 
     fn scrub_block(&self, id: BlockId, scrubbed: &mut ScrubReport) -> Result<(), BlockStoreError> {

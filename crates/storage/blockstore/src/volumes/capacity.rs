@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use types::{BlockId, VolumeId, WritePriority};
 
-use super::{STATUS_TIMEOUT, VolumeError, Volumes, WRITE_TIMEOUT};
+use super::{Requester, STATUS_TIMEOUT, VolumeError, Volumes, WRITE_TIMEOUT};
 use crate::{NewBlock, Usage};
 
 /// The storage capacity of a node, in bytes.
@@ -29,15 +29,31 @@ impl Capacity {
 
 impl Volumes {
     /// Like [`Volumes::put`], but leaves the reserve of `priority` free. The volume's writer checks that, so concurrent puts
-    /// cannot overfill it.
+    /// cannot overfill it. Every priority but a client's yields to clients.
     pub async fn put_with(
         &self,
         volume: VolumeId,
         blocks: Vec<NewBlock>,
         priority: WritePriority,
     ) -> Result<(), VolumeError> {
+        let requester = if priority == WritePriority::Client { Requester::Client } else { Requester::Background };
+        self.put_for(volume, blocks, priority, requester).await
+    }
+
+    /// Like [`Volumes::put_with`], within the share of the disk's time that `requester` has.
+    pub async fn put_for(
+        &self,
+        volume: VolumeId,
+        blocks: Vec<NewBlock>,
+        priority: WritePriority,
+        requester: Requester,
+    ) -> Result<(), VolumeError> {
         let found = &self.volume(volume)?;
-        self.with_timeout(WRITE_TIMEOUT, found, found.store()?.put_with(blocks, priority)).await
+        let bytes = blocks.iter().map(|block| block.stored.len() as u64).sum();
+        let request = found.load.admit_write(&self.opener.clock, requester, bytes).await;
+        self.with_timeout(WRITE_TIMEOUT, found, found.store()?.put_with(blocks, priority)).await?;
+        request.served();
+        Ok(())
     }
 
     /// Fails if a put of `bytes` would not fit now. Reserves nothing.

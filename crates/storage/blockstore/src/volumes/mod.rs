@@ -12,6 +12,7 @@ mod claim;
 mod error;
 #[cfg(any(test, feature = "test-fixtures"))]
 pub mod fixture;
+mod load;
 mod open;
 mod previous;
 mod reconcile;
@@ -25,15 +26,17 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::RwLock;
-use types::{BlockId, BlockPart, Revision, VolumeId};
+use types::{BlockId, BlockPart, Revision, VolumeId, WritePriority};
 
 pub use self::capacity::Capacity;
 pub use self::claim::{Claim, Claimed};
 pub use self::error::VolumeError;
+pub use self::load::Requester;
 pub use self::open::Opener;
 use self::previous::PreviousVolumes;
 pub use self::remove::Removal;
 use self::volume::Volume;
+use crate::sequential::SEQUENTIAL_BYTES;
 use crate::{
     BlockRanges, BlockStoreError, CompactionCursor, CompactionStep, NewBlock, ScrubCursor, ScrubProgress, ScrubReport,
     Selection, StoredBlock, Usage, VolumeVersion,
@@ -149,8 +152,7 @@ impl Volumes {
 
     /// Writes blocks to a volume and returns once they are durable.
     pub async fn put(&self, volume: VolumeId, blocks: Vec<NewBlock>) -> Result<(), VolumeError> {
-        let found = &self.volume(volume)?;
-        self.with_timeout(WRITE_TIMEOUT, found, found.store()?.put(blocks)).await
+        self.put_with(volume, blocks, WritePriority::Client).await
     }
 
     /// Reads a block, or part of it, from any volume. Queries all volumes concurrently, so a slow disk delays only the
@@ -173,7 +175,7 @@ impl Volumes {
         failure.map_or(Ok(None), Err)
     }
 
-    /// Reads a block from one volume. Returns `None` also if the block is quarantined, unreadable or slow to read, in
+    /// Reads a block from one volume, as background work. Returns `None` also if the block is quarantined, unreadable or slow to read, in
     /// which case the next put rewrites it.
     ///
     /// # Errors
@@ -181,6 +183,10 @@ impl Volumes {
     pub async fn get_from_volume(&self, volume: VolumeId, id: BlockId) -> Result<Option<StoredBlock>, VolumeError> {
         let found = &self.volume(volume)?;
         found.check_responsive()?;
+        if self.remaining_on(found, &[id]).await?.is_empty() {
+            return Ok(None);
+        }
+        let _request = found.load.admit_read(&self.opener.clock, Requester::Background, 0).await;
         match self.read_and_track(found, id.into()).await {
             Err(VolumeError::Store(BlockStoreError::Quarantined { .. })) => Ok(None),
             Err(error @ (VolumeError::Store(BlockStoreError::Unreadable { .. }) | VolumeError::Timeout { .. })) => {
@@ -193,7 +199,8 @@ impl Volumes {
 
     async fn get_from(&self, volume: &Volume, part: BlockPart) -> Result<Option<StoredBlock>, VolumeError> {
         volume.check_responsive()?;
-        self.read_and_track(volume, part).await
+        let request = volume.load.begin(&self.opener.clock, Requester::Client, 1);
+        Ok(self.read_and_track(volume, part).await?.inspect(|_| request.served()))
     }
 
     async fn read_and_track(&self, volume: &Volume, part: BlockPart) -> Result<Option<StoredBlock>, VolumeError> {
@@ -312,14 +319,16 @@ impl Volumes {
         self.usage_of(found, READ_TIMEOUT).await
     }
 
-    /// Verifies the digests of about `limit` blocks that follow `after` on the disk. Has no timeout.
+    /// Verifies the digests of about `limit` blocks that follow `after` on the disk. Yields to clients, and has no timeout.
     pub async fn scrub(
         &self,
         volume: VolumeId,
         after: Option<ScrubCursor>,
         limit: usize,
     ) -> Result<ScrubReport, VolumeError> {
-        Ok(self.volume(volume)?.store()?.scrub(after, limit).await?)
+        let found = &self.volume(volume)?;
+        let _request = found.load.admit_read(&self.opener.clock, Requester::Background, SEQUENTIAL_BYTES).await;
+        Ok(found.store()?.scrub(after, limit).await?)
     }
 
     /// Returns the last saved scrub position.

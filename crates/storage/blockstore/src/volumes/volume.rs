@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use types::{BlockId, VolumeId};
 
+use super::load::Load;
 use super::open::PendingOpen;
 use super::{READ_TIMEOUT, VolumeError};
 use crate::BlockStore;
@@ -14,6 +15,7 @@ use crate::BlockStore;
 pub(super) struct Volume {
     pub(super) id: VolumeId,
     pub(super) dir: PathBuf,
+    pub(super) load: Load,
     store: OnceLock<BlockStore>,
     /// The error of the last attempt to open; `None` until the first attempt finishes.
     open_error: Mutex<Option<String>>,
@@ -45,7 +47,7 @@ impl Volume {
     fn unopened(id: VolumeId, dir: PathBuf, opening: Option<PendingOpen>) -> Self {
         let open_error = Mutex::default();
         let opening = Mutex::new(opening);
-        Self { id, dir, store: OnceLock::new(), open_error, opening, hang: Mutex::default() }
+        Self { id, dir, load: Load::new(), store: OnceLock::new(), open_error, opening, hang: Mutex::default() }
     }
 
     pub(super) fn set_opened(&self, opened: Result<BlockStore, String>) {
