@@ -33,7 +33,6 @@ impl Blocks for BlocksService {
         let context = self.0.context()?;
         let started = context.clock.now();
         let admission = admit_holder(context, &request, wire::reading_session(request.metadata())).await?;
-        context.activity.record_client_io();
         let writer = principal(&request)?;
         let allowance = budget::allowance(request.extensions().get());
         let v1::ReplicateRequest { pg, pg_version, blocks } = request.into_inner();
@@ -73,7 +72,6 @@ impl Blocks for BlocksService {
         let context = self.0.context()?;
         let started = context.clock.now();
         let admission = admit(context, &request).await?;
-        context.activity.record_client_io();
         let allowance = budget::allowance(request.extensions().get());
         let v1::FetchRequest { ids, pg, ranges, used_by } = request.into_inner();
         let parts = block_parts(ids, ranges)?;

@@ -7,7 +7,6 @@ use blockstore::volumes::Volumes;
 use cluster::data::{Acknowledgements, BlockReader, BlockWriter, Uploads};
 use cluster::maintenance::MetadataSpace;
 use cluster::net::{Peers, Survey};
-use cluster::repair::Activity;
 use cluster::{ClusterError, ReplicatedState};
 use gateway::Gateway;
 use runtime::{Clock, Tasks};
@@ -43,8 +42,6 @@ pub struct FileContext {
     pub acknowledgements: Acknowledgements,
     /// Limits the bytes that a client has uploaded without making them part of a file.
     pub uploads: Uploads,
-    /// Is told of client I/O, so that background work can yield to it.
-    pub activity: Activity,
     /// The statistics of recent client I/O.
     pub io_history: IoHistory,
     /// The node's own file system client, through which the `Files` service works.

@@ -23,7 +23,7 @@ use wire::v1::{self, ClusterHealth, Severity};
 
 use crate::balance::{read_topology, with_space};
 use crate::net::Survey;
-use crate::repair::{Activity, losses_in};
+use crate::repair::losses_in;
 use crate::rules::strict_pools;
 use crate::status::{Scope, cluster_status};
 use crate::{ClusterError, ReplicatedState};
@@ -150,14 +150,12 @@ fn progress(nodes: &[v1::NodeStatus], redundancy: Redundancy, plan: &Plan) -> v1
     }
 }
 
-/// The task that exports the cluster's health, and tells repair whether other nodes are serving clients. Clones share
-/// their metrics and their schedule.
+/// The task that exports the cluster's health. Clones share their metrics and their schedule.
 #[derive(Clone)]
 pub struct HealthMonitor {
     state: ReplicatedState,
     survey: Survey,
     identity: Identity,
-    activity: Activity,
     gauges: [Gauge; 5],
     /// Until when the exported status needs no refresh.
     fresh_until: Arc<Mutex<Option<Instant>>>,
@@ -165,13 +163,7 @@ pub struct HealthMonitor {
 
 impl HealthMonitor {
     /// Creates the task and registers its metrics.
-    pub fn new(
-        state: ReplicatedState,
-        survey: Survey,
-        identity: Identity,
-        activity: Activity,
-        metrics: &Metrics,
-    ) -> Self {
+    pub fn new(state: ReplicatedState, survey: Survey, identity: Identity, metrics: &Metrics) -> Self {
         let gauges = [
             metrics.gauge("cluster_health", "0 if the cluster is healthy, 1 if degraded, 2 if unavailable"),
             metrics.gauge("cluster_under_replicated_bytes", "Bytes to copy until every block has all its replicas"),
@@ -180,13 +172,12 @@ impl HealthMonitor {
             metrics
                 .gauge("cluster_recovery_seconds_left", "Estimated time until recovery ends, or -1 if it is stalled"),
         ];
-        Self { state, survey, identity, activity, gauges, fresh_until: Arc::default() }
+        Self { state, survey, identity, gauges, fresh_until: Arc::default() }
     }
 
     /// Exports a new status of all nodes, which postpones the task's own survey. Ignores one that was not assessed.
     pub fn export(&self, status: &v1::ClusterStatus) {
         let Some(recovery) = status.recovery else { return };
-        self.activity.set_peers_serve_clients(status.nodes.iter().any(|node| node.serves_clients));
         let health = match status.health() {
             ClusterHealth::Healthy => 0,
             ClusterHealth::Degraded => 1,

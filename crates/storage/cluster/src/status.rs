@@ -39,7 +39,7 @@ pub struct NodeReporter {
     pub devices: DeviceCache,
     /// Reports the space of the data directory.
     pub metadata_space: MetadataSpace,
-    /// Reports client I/O, the rate of repair, and the scrubs.
+    /// Reports the rate of repair and the scrubs.
     pub activity: Activity,
     /// Reports missing secrets.
     pub keyring: Keyring,
@@ -98,7 +98,7 @@ impl LocalStatus for NodeReporter {
                 data_dir: Some(self.metadata_space.report()),
                 data_dir_luks,
                 damaged_blocks,
-                serves_clients: self.activity.serves_clients(),
+                serves_clients: self.volumes.serves_clients(),
                 repair_bytes_per_second: self.activity.repair_rate(),
                 unreconciled_volumes: unreconciled.iter().map(ToString::to_string).collect(),
                 suspect_volumes: suspect.iter().map(ToString::to_string).collect(),

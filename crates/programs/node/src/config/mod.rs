@@ -192,11 +192,11 @@ pub struct BlocksConfig {
     pub segment_mib: u32,
     /// The rate limit of segment compaction, in MiB/s.
     pub compaction_mib_per_second: u32,
-    /// The rate limit of replica repair for the whole node, in MiB/s.
+    /// The rate limit of replica repair for the whole node, in MiB/s; 0 for none.
     pub repair_mib_per_second: u32,
     /// Every block is verified at least once in this many days.
     pub scrub_days: u32,
-    /// The rate limit of scrubbing, in MiB/s.
+    /// The rate limit of scrubbing, in MiB/s; 0 for none.
     pub scrub_mib_per_second: u32,
 }
 
@@ -286,9 +286,9 @@ impl Default for BlocksConfig {
             capacity_mib: None,
             segment_mib: 256,
             compaction_mib_per_second: 32,
-            repair_mib_per_second: 64,
+            repair_mib_per_second: 0,
             scrub_days: 30,
-            scrub_mib_per_second: 32,
+            scrub_mib_per_second: 0,
         }
     }
 }

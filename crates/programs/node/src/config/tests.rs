@@ -121,7 +121,7 @@ fn invalid_values_are_reported_by_key() {
         ("[blocks]\nsegment_mib = 0", "blocks.segment_mib"),
         ("[blocks]\ncompaction_mib_per_second = 0", "blocks.compaction_mib_per_second"),
         ("[blocks]\nscrub_days = 0", "blocks.scrub_days"),
-        ("[blocks]\nscrub_mib_per_second = 0", "blocks.scrub_mib_per_second"),
+        ("[blocks]\nscrub_mib_per_second = 20000", "blocks.scrub_mib_per_second"),
         ("[limits]\nactions_per_hour = 0", "limits.actions_per_hour"),
         ("[limits]\nsessions = { per_user = 2, per_address = 1, total = 3 }", "limits.sessions"),
         ("[confinement]\ndirectories = ['']", "confinement.directories"),

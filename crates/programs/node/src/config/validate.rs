@@ -147,8 +147,8 @@ fn check_blocks(blocks: &BlocksConfig) -> Result<(), InvalidValue> {
     require_in(SEGMENT_MIB, "blocks.segment_mib", blocks.segment_mib)?;
     require_in(SCRUB_DAYS, "blocks.scrub_days", blocks.scrub_days)?;
     require_in(MIB_PER_SECOND, "blocks.compaction_mib_per_second", blocks.compaction_mib_per_second)?;
-    require_in(MIB_PER_SECOND, "blocks.repair_mib_per_second", blocks.repair_mib_per_second)?;
-    require_in(MIB_PER_SECOND, "blocks.scrub_mib_per_second", blocks.scrub_mib_per_second)
+    require_in(0..=*MIB_PER_SECOND.end(), "blocks.repair_mib_per_second", blocks.repair_mib_per_second)?;
+    require_in(0..=*MIB_PER_SECOND.end(), "blocks.scrub_mib_per_second", blocks.scrub_mib_per_second)
 }
 
 /// `if_same` says what is wrong with `volume` if it is the same directory as `other`.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use backup::scheduler::Scheduler;
 use cluster::balance::{Backfiller, Balancer};
 use cluster::erasure::{Converter, ConverterContext};
-use cluster::gc::{FreedCollector, HoldMeter, OnceChecked, OrphanCollector, RemovalLocks};
+use cluster::gc::{FreedCollector, HoldMeter, OnceChecked, OrphanCollector};
 use cluster::health::HealthMonitor;
 use cluster::leases::{DelayLimiter, RecallWatcher, Revoker};
 use cluster::maintenance::{
@@ -144,9 +144,9 @@ fn spawn_audit(runner: &TaskRunner, member: &Member, dir: &DataDir) {
 }
 
 fn spawn_alerts(runner: &TaskRunner, member: &Member, dir: &DataDir) {
-    let Member { state, survey, identity, activity, .. } = member;
+    let Member { state, survey, identity, .. } = member;
     let metrics = &member.platform.metrics;
-    let health = HealthMonitor::new(state.clone(), survey.clone(), identity.clone(), activity.clone(), metrics);
+    let health = HealthMonitor::new(state.clone(), survey.clone(), identity.clone(), metrics);
     runner.spawn("health", health.clone());
     let notifier = notify::Notifier::new(member.notifications(), runner, member.platform.files.clone(), dir.notified());
     let interval = Duration::from_secs(member.config.alerts.interval_seconds.into());
@@ -160,11 +160,10 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     let metrics = &member.platform.metrics;
     let tick = tick_period(member.config.sessions.lease_seconds);
     let guard = || member.revert_guard.clone();
-    let locks = Arc::new(RemovalLocks::default());
+    let locks = Arc::clone(&member.repair.removal_locks);
 
     let passes = runner.tasks.reporter("gc orphan scan", runner.clock.clone());
-    let orphans =
-        OrphanCollector::new(state(), member.survey.clone(), volumes(), Arc::clone(&locks), tick, metrics, passes);
+    let orphans = OrphanCollector::new(state(), member.survey.clone(), volumes(), locks, tick, metrics, passes);
     runner.spawn("ticks", Ticker::new(state(), tick, orphans.quarantined()));
     runner.spawn("lock lease", LockLeaseMonitor::new(state()));
     runner.spawn("volume stamps", guard());
@@ -174,17 +173,6 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     let freed = FreedCollector::new(state(), volumes(), deletions);
     runner.spawn("gc freed", OnceChecked { guard: guard(), task: freed });
 
-    let repair = RepairContext {
-        state: state(),
-        peers: member.peers.clone(),
-        reader: member.reader.clone(),
-        volumes: volumes(),
-        removal_locks: locks,
-        activity: member.activity.clone(),
-        losses: member.losses.clone(),
-        bytes_per_second: mebibytes(blocks.repair_mib_per_second),
-    };
-    runner.spawn("repair", Repairer::new(repair, &runner.clock, metrics));
     let enforcer = RuleEnforcer::new(state(), member.mover(), mebibytes(blocks.repair_mib_per_second));
     runner.spawn("placement rules", enforcer);
     runner.spawn("best-effort rules", RuleSuspender::new(state(), member.survey.clone()));
@@ -192,7 +180,8 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
         state: state(),
         survey: member.survey.clone(),
         mover: member.mover(),
-        activity: member.activity.clone(),
+        peers: member.peers.clone(),
+        volumes: volumes(),
         backed_up: Arc::new(VerifiedBackups::default()),
         bytes_per_second: mebibytes(blocks.repair_mib_per_second),
     };
@@ -220,6 +209,17 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
         &name("reconcile"),
         Reconciler::new(state(), volumes(), losses.clone(), volume, member.identity.cluster),
     );
+    let repair = RepairContext {
+        state: state(),
+        peers: member.peers.clone(),
+        reader: member.reader.clone(),
+        volumes: volumes(),
+        volume,
+        lanes: Arc::clone(&member.repair),
+        activity: member.activity.clone(),
+        losses: losses.clone(),
+    };
+    runner.spawn(&name("repair"), Repairer::new(repair, &runner.clock));
     runner.spawn(&name("reopen"), Reopener::new(volumes(), volume));
     runner.spawn(&name("scrub"), Scrubber::new(volumes(), volume, crate::scrub::pace(member), member.activity.clone()));
     member.volume_tasks.lock().insert(volume, runner.tasks);

@@ -4,6 +4,7 @@ mod acknowledgements;
 mod background;
 mod in_flight;
 mod mover;
+mod prefetch;
 mod previous;
 mod read;
 mod shards;

@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use block::Encoded;
+use blockstore::volumes::Requester;
+use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
 use namespace::View;
 use types::{
@@ -23,7 +25,7 @@ use crate::{ClusterError, ReplicatedState};
 
 /// Concurrent reads, enough to hide the latency of a site.
 const READS_MAX: usize = 16;
-/// A batch is closed at this many stored bytes or blocks.
+/// A batch is closed at this many stored bytes for each member, or blocks.
 const BATCH_BYTES: usize = 4 << 20;
 const BATCH_BLOCKS: usize = 256;
 
@@ -165,13 +167,17 @@ impl BlockMover {
         &self,
         session: SessionId,
         to: MoveTarget,
-        blocks: Vec<(BlockId, Option<Digest>, BlockLocation)>,
+        mut blocks: Vec<(BlockId, Option<Digest>, BlockLocation)>,
     ) -> Result<u64, ClusterError> {
         let pg = to.pg;
         let scheme = self.state.read_local(move |view| view.placement_group(pg)).await?.scheme;
+        let bytes_max = BATCH_BYTES * scheme.map_or(1, |scheme| usize::from(scheme.data));
+        blocks.sort_by_key(|(.., from)| from.pg());
+        let groups = blocks.chunk_by(|(.., from), (.., next)| from.pg() == next.pg());
         let loads: Vec<_> =
-            blocks.into_iter().map(|(block, digest, from)| self.load(pg, scheme, block, digest, from)).collect();
-        let mut loads = stream::iter(loads).buffered(READS_MAX);
+            groups.flat_map(|group| group.chunks(READS_MAX)).map(|run| self.load_run(pg, scheme, run)).collect();
+        // No read is suspended during a write, which could be waiting for the same disk.
+        let mut loads = stream::iter(loads).buffered(1).flat_map(stream::iter).boxed();
         let mut next = BlockId { session, sequence: 0 };
         let mut moved = 0;
         let mut unreadable = None;
@@ -189,7 +195,7 @@ impl BlockMover {
                 Err(error) if error.kind() == ErrorKind::Corrupt => unreadable = unreadable.or(Some(error)),
                 Err(error) => unreadable = Some(error),
             }
-            if bytes >= BATCH_BYTES || batch.len() >= BATCH_BLOCKS {
+            if bytes >= bytes_max || batch.len() >= BATCH_BLOCKS {
                 moved += self.store(to, std::mem::take(&mut batch), &mut next).await?;
                 bytes = 0;
             }
@@ -198,15 +204,36 @@ impl BlockMover {
         unreadable.map_or(Ok(moved), Err)
     }
 
-    async fn load(
+    /// Reads blocks that are all in one group, or all tiered.
+    async fn load_run(
         &self,
+        pg: PgId,
+        scheme: Option<ErasureScheme>,
+        run: &[(BlockId, Option<Digest>, BlockLocation)],
+    ) -> Vec<Result<Loaded, ClusterError>> {
+        let mut reader = self.reader.clone();
+        if let Some(source) = run.first().and_then(|(.., from)| from.pg())
+            && let Ok(group) = self.state.read_local(move |view| view.placement_group(source)).await
+        {
+            let stored_id =
+                |from: &BlockLocation| if let BlockLocation::Replicas { id, .. } = from { Some(*id) } else { None };
+            let ids: Vec<_> = run.iter().filter_map(|(.., from)| stored_id(from)).collect();
+            reader = reader.prefetch(&group, &ids, None, Requester::Background).await;
+        }
+        let loads: Vec<_> =
+            run.iter().map(|(id, digest, from)| Self::load(&reader, pg, scheme, *id, *digest, from.clone())).collect();
+        join_all(loads).await
+    }
+
+    async fn load(
+        reader: &BlockReader,
         pg: PgId,
         scheme: Option<ErasureScheme>,
         id: BlockId,
         digest: Option<Digest>,
         from: BlockLocation,
     ) -> Result<Loaded, ClusterError> {
-        let reader = digest.map_or_else(|| self.reader.clone(), |digest| self.reader.expecting(digest));
+        let reader = digest.map_or_else(|| reader.clone(), |digest| reader.expecting(digest));
         // Without a digest, what an untrusted client left under the original ID could not be told from the block.
         let source = match from {
             BlockLocation::Replicas { id: current, .. } if digest.is_none() => current,

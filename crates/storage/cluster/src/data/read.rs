@@ -35,6 +35,7 @@ use types::{
 use wire::{ErrorCode, Failure, peer, v1};
 
 use super::VerifiedBlock;
+use super::prefetch::Prefetched;
 use crate::net::{Peers, Traffic, timed_out};
 use crate::{ClusterError, ReplicatedState};
 
@@ -71,7 +72,8 @@ pub enum SearchScope {
 pub struct BlockReader {
     pub(super) state: ReplicatedState,
     pub(super) peers: Peers,
-    volumes: Arc<Volumes>,
+    pub(super) volumes: Arc<Volumes>,
+    pub(super) prefetched: Option<Arc<Prefetched>>,
     cloud: Option<Arc<dyn CloudSource>>,
     /// Replicas with another digest count as absent.
     pub(super) digest: Option<Digest>,
@@ -80,7 +82,7 @@ pub struct BlockReader {
 impl BlockReader {
     /// Creates a reader.
     pub const fn new(state: ReplicatedState, peers: Peers, volumes: Arc<Volumes>) -> Self {
-        Self { state, peers, volumes, cloud: None, digest: None }
+        Self { state, peers, volumes, prefetched: None, cloud: None, digest: None }
     }
 
     /// Returns a reader that also reads tiered blocks.
@@ -98,6 +100,10 @@ impl BlockReader {
 
     fn is_expected(&self, block: &v1::StoredBlock) -> bool {
         self.digest.is_none_or(|digest| block.digest[..] == digest.0)
+    }
+
+    fn find_prefetched(&self, part: BlockPart) -> Option<v1::StoredBlock> {
+        self.prefetched.as_ref()?.get(&part.id).filter(|block| part.range.is_none() && self.is_expected(block)).cloned()
     }
 
     /// Reads a block or part of it from wherever it is now, preferring the local volumes. `pg` is needed only for a block
@@ -184,6 +190,9 @@ impl BlockReader {
         part: BlockPart,
         failure: &mut Option<ClusterError>,
     ) -> Result<Option<v1::StoredBlock>, ClusterError> {
+        if let Some(block) = self.find_prefetched(part) {
+            return Ok(Some(block));
+        }
         match self.volumes.get(part).await {
             Ok(found) => Ok(found.map(|block| to_message(part.id, block)).filter(|block| self.is_expected(block))),
             Err(error) if error.kind() == ErrorKind::InvalidRequest => Err(error.into()),
@@ -256,6 +265,9 @@ impl BlockReader {
         part: BlockPart,
         scope: SearchScope,
     ) -> Result<Option<v1::StoredBlock>, ClusterError> {
+        if let Some(block) = self.find_prefetched(part) {
+            return Ok(Some(block));
+        }
         let nodes: Vec<_> = self.peers.others().into_iter().map(|node| node.id).collect();
         let mut sources = Sources::new(group, &nodes, self.state.node, |node| self.peers.is_online(node));
         self.peers.links.sort(&mut sources.replicas);
@@ -274,7 +286,7 @@ impl BlockReader {
         sources.within(scope).search(&self.state.clock, read).await
     }
 
-    async fn goes_offline(&self, node: NodeId) {
+    pub(super) async fn goes_offline(&self, node: NodeId) {
         while self.peers.is_online(node) {
             self.state.clock.sleep(ONLINE_CHECK_INTERVAL).await;
         }
@@ -287,12 +299,22 @@ impl BlockReader {
         timeout: Duration,
     ) -> Result<Option<v1::StoredBlock>, ClusterError> {
         let BlockPart { id, range } = part;
-        let connection = self.peers.connect(node, Traffic::Bulk)?;
         let request = peer::GetRequest { ids: vec![id.into()], ranges: vec![range.into()], ..Default::default() };
+        let found = self.request(node, request, timeout).await?;
+        Ok(found.into_iter().next().filter(|block| block.id == Some(id.into()) && self.is_expected(block)))
+    }
+
+    pub(super) async fn request(
+        &self,
+        node: NodeId,
+        request: peer::GetRequest,
+        timeout: Duration,
+    ) -> Result<Vec<v1::StoredBlock>, ClusterError> {
+        let connection = self.peers.connect(node, Traffic::Bulk)?;
         let transfer = self.peers.links.start_read(node);
         let response = self.peers.call(node, timeout, connection.call(request)).await;
         transfer.finish(response.as_ref().ok().map(|found| found.blocks.iter().map(|block| block.stored.len()).sum()));
-        Ok(response?.blocks.into_iter().next().filter(|block| block.id == Some(id.into()) && self.is_expected(block)))
+        Ok(response?.blocks)
     }
 }
 

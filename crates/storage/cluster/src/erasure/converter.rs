@@ -1,16 +1,19 @@
-//! The leader's task that converts blocks to shards, and back.
+//! The task that converts blocks to shards, and back. Each node converts its part of them, and only the leader changes
+//! requests and pools.
 //!
 //! A pass empties the shard pools that are no longer wanted, searches all files if that was requested, and then takes the
-//! [`ErasureCheck`] records of files in turn. A record is deleted once its file has no block left to convert. No position
-//! is replicated: each batch is one atomic relocation, and a new leader's pass skips what has moved. Files that wait are
+//! [`ErasureCheck`] records of files in turn. A record is deleted once its file has no block left for any node. No position
+//! is replicated: each batch is one atomic relocation, and a later pass skips what has moved. Files that wait are
 //! not read again until one of them is due, or something has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use blockstore::volumes::Volumes;
 use control::hold::Hold;
 use control::{Task, optional};
+use futures::future::join_all;
 use namespace::{ExtentSearch, UncodedBlock, View};
 use runtime::Clock;
 use types::{
@@ -18,14 +21,14 @@ use types::{
     RecordUpdate, Revision, Timestamp, WritePriority,
 };
 
+use super::assignment::Assignment;
 use super::batch::{BATCH_BYTES, Batch, Candidate};
 use super::choose_group;
 use super::waiting::{self, Waiting};
-use crate::balance::{observe, recovery_settings};
+use crate::balance::observe;
 use crate::data::{BlockMover, MoveTarget};
-use crate::net::Survey;
+use crate::net::{Peers, Survey};
 use crate::pacing::transfer_time;
-use crate::repair::Activity;
 use crate::{ClusterError, ReplicatedState};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -60,8 +63,10 @@ pub struct ConverterContext {
     pub survey: Survey,
     /// Moves the blocks.
     pub mover: BlockMover,
-    /// Makes the conversion yield to clients.
-    pub activity: Activity,
+    /// Reports which nodes are online.
+    pub peers: Peers,
+    /// The node moves as many batches at once as it has volumes.
+    pub volumes: Arc<Volumes>,
     /// Decides what may have a single parity shard.
     pub backed_up: Arc<dyn BackedUp>,
     /// The rate limit.
@@ -101,6 +106,7 @@ struct Pass {
 #[derive(PartialEq)]
 struct Inputs {
     term: u64,
+    is_leader: bool,
     last_change: Revision,
     pools: Vec<Pool>,
     /// When a search of all files was requested.
@@ -114,24 +120,40 @@ struct Inputs {
 impl Converter {
     /// Creates the task.
     pub fn new(context: ConverterContext) -> Self {
-        Self { context, pass: Pass::default(), turn: 0, waiting: BTreeMap::new(), examined: None, due: None }
+        // Nodes that started with the same group would keep writing to the same disks.
+        let turn = context.state.node.0 * 11;
+        Self { context, pass: Pass::default(), turn, waiting: BTreeMap::new(), examined: None, due: None }
     }
 
     fn is_leader(&self) -> bool {
         self.context.state.consensus.is_leader()
     }
 
+    /// Reads the local state, together with this node's current part of the work.
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&View, &Assignment) -> Result<T, ClusterError> + Send + 'static,
+    ) -> Result<T, ClusterError> {
+        let state = self.context.state.clone();
+        let peers = self.context.peers.clone();
+        self.context.state.read_local(move |view| read(&view, &Assignment::read(&view, &state, peers)?)).await
+    }
+
     /// Moves the blocks out of the shard pools that nothing converts to, and deletes those that are empty.
     async fn retire(&mut self, clock: &Clock) -> Result<(), ClusterError> {
         let mut after = None;
-        while self.is_leader() {
-            let read = move |view: View| {
-                let (groups, empty) = retired(&view)?;
+        loop {
+            let read = move |view: &View, assignment: &Assignment| {
+                let (groups, empty) = retired(view)?;
                 let page = (!groups.is_empty()).then(|| view.moved_blocks(after, |pg| groups.contains_key(&pg)));
-                Ok::<_, ClusterError>((page.transpose()?.unwrap_or_default(), groups, empty))
+                let mut page = page.transpose()?.unwrap_or_default();
+                for (block, pg, share) in std::mem::take(&mut page.blocks) {
+                    page.blocks.extend(assignment.includes(view, pg, block)?.then_some((block, pg, share)));
+                }
+                Ok((page, groups, empty))
             };
-            let (page, groups, empty) = self.context.state.read_local(read).await?;
-            for pool in empty {
+            let (page, groups, empty) = self.read(read).await?;
+            for pool in if self.is_leader() { empty } else { BTreeSet::new() } {
                 self.context.state.propose(Operation::Pool(PoolOperation::Delete { pool })).await?;
             }
             for (block, pg, share) in page.blocks {
@@ -179,7 +201,7 @@ impl Converter {
     /// Converts the due blocks of the files that have a request.
     async fn convert(&mut self, clock: &Clock) -> Result<(), ClusterError> {
         let mut after = String::new();
-        while self.is_leader() {
+        loop {
             let read = move |view: View| view.records_after::<ErasureCheck>(&after, PAGE);
             let checks = self.context.state.read_local(read).await?;
             let Some(last) = checks.last() else { break };
@@ -188,6 +210,7 @@ impl Converter {
             for check in checks {
                 if let Ok(lin) = check.name.parse()
                     && self.convert_file(lin, clock).await?
+                    && self.is_leader()
                 {
                     finished = finished.delete::<ErasureCheck>(&check.name, Condition::Unchanged(check.modified));
                 }
@@ -203,14 +226,14 @@ impl Converter {
         let mut rest = Some(ExtentSearch::new(Some(lin)));
         while let Some(search) = rest {
             let backed_up = Arc::clone(&self.context.backed_up);
-            let read = move |view: View| FilePage::read(&view, lin, search, &*backed_up);
-            let page = self.context.state.read_local(read).await?;
+            let page =
+                self.read(move |view, assignment| FilePage::read(view, assignment, lin, search, &*backed_up)).await?;
             is_finished &= !page.has_uncoded;
             self.due = self.due.into_iter().chain(page.revisit).min();
-            if !self.is_leader() || (page.has_uncoded && page.due.is_empty()) {
+            if page.has_uncoded && !page.has_due {
                 return Ok(false);
             }
-            for UncodedBlock { block, digest, length, pool, policy, .. } in page.due {
+            for UncodedBlock { block, digest, length, pool, policy, .. } in page.assigned {
                 let candidate = Candidate { digest: Some(digest), bytes: length.into() };
                 self.add(pool, block, candidate, policy.needs_backup(), clock).await;
             }
@@ -230,7 +253,7 @@ impl Converter {
     async fn add(&mut self, pool: PoolId, block: BlockId, candidate: Candidate, is_backed_up: bool, clock: &Clock) {
         let batch = self.pass.batches.entry(pool).or_default();
         batch.add(block, candidate, is_backed_up);
-        if batch.bytes >= BATCH_BYTES {
+        if batch.bytes >= BATCH_BYTES * self.context.volumes.ids().len() as u64 {
             self.flush(pool, clock).await;
         }
     }
@@ -238,7 +261,7 @@ impl Converter {
     /// Moves the batch of a pool. A failure leaves its blocks for the next pass, and does not hold back the others.
     async fn flush(&mut self, pool: PoolId, clock: &Clock) {
         let Some(batch) = self.pass.batches.remove(&pool) else { return };
-        if self.pass.stalled.contains(&pool) || !self.is_leader() {
+        if self.pass.stalled.contains(&pool) {
             return;
         }
         let started = clock.now();
@@ -249,9 +272,7 @@ impl Converter {
             Duration::ZERO
         });
         let worked = clock.now() - started;
-        let settings = self.context.state.read_local(|view| recovery_settings(&view)).await.unwrap_or_default();
-        let pause = self.context.activity.pause(worked, settings.share_percent).min(INTERVAL_MAX);
-        clock.sleep(pause.max(reclaim).max(least.saturating_sub(worked))).await;
+        clock.sleep(reclaim.max(least.saturating_sub(worked))).await;
         self.pass.moving += clock.now() - started;
     }
 
@@ -261,19 +282,31 @@ impl Converter {
         let topology = observe(&self.context.state, &self.context.survey).await?;
         let Some(source) = topology.pool(pool) else { return Ok(Duration::ZERO) };
         let Some(target) = destination(&topology.pools, source, batch.is_backed_up) else { return Ok(Duration::ZERO) };
-        self.turn += 1;
-        // The pool is new or nodes are down, which other alerts report.
-        let Ok(group) = choose_group(&topology, target, self.turn) else {
+        let first = self.turn;
+        self.turn += (batch.bytes / BATCH_BYTES).max(1);
+        let groups: Result<Vec<_>, _> = (first..self.turn).map(|turn| choose_group(&topology, target, turn)).collect();
+        // The pool is new or nodes are down, which other alerts report, or a hold has begun during the pass.
+        let Some(groups) = groups.ok().filter(|_| !topology.is_held || source.shards.is_some()) else {
             self.pass.stalled.insert(pool);
             return Ok(Duration::ZERO);
         };
         let is_saving = saves_space(source, target);
         let priority = if is_saving { WritePriority::Repair } else { WritePriority::Background };
-        // A shard has at most half of a block, so a step leaves clients at least half of the free space.
-        let bytes_max = if is_saving { topology.room_in(group, WritePriority::Client) } else { u64::MAX };
-        let from = topology.groups_of(source).map(|group| group.id).collect();
-        let to = MoveTarget { pg: group.id, priority };
-        let moved = self.context.mover.convert(from, to, batch.step(self.turn, bytes_max)).await;
+        let room = groups.iter().map(|group| topology.room_in(group, WritePriority::Client)).min();
+        let room = room.filter(|_| is_saving).unwrap_or(u64::MAX);
+        // A shard has at most half of a block, so the steps of all nodes leave clients at least half of the free space.
+        let bytes_max = room / (self.context.peers.online_others().len() as u64 + 1);
+        let blocks = Vec::from_iter(batch.step(self.turn, bytes_max));
+        let mut moves = Vec::new();
+        for (blocks, group) in blocks.chunks(blocks.len().div_ceil(groups.len())).zip(groups) {
+            let from = topology.groups_of(source).map(|group| group.id).collect();
+            moves.push(self.context.mover.convert(
+                from,
+                MoveTarget { pg: group.id, priority },
+                blocks.iter().copied().collect(),
+            ));
+        }
+        let moved: Result<u64, ClusterError> = join_all(moves).await.into_iter().sum();
         if let Err(error) = &moved
             && error.kind() == ErrorKind::NoSpace
         {
@@ -284,7 +317,7 @@ impl Converter {
         self.pass.refusals.remove(&source.name());
         self.waiting.remove(&source.name());
         self.report_waiting().await?;
-        Ok(if bytes_max < LOW_SPACE_BYTES { RECLAIM_PAUSE } else { Duration::ZERO })
+        Ok(if room < LOW_SPACE_BYTES { RECLAIM_PAUSE } else { Duration::ZERO })
     }
 
     fn record_refusal(&mut self, source: &Pool, error: &ClusterError, refusals_max: u32) {
@@ -298,15 +331,13 @@ impl Converter {
 
     async fn report_waiting(&self) -> Result<(), ClusterError> {
         let reasons = self.waiting.clone();
-        self.update(self.context.state.read_local(move |view| waiting::update(&view, reasons)).await?).await
+        self.update(self.read(move |view, assignment| waiting::update(view, assignment, reasons)).await?).await
     }
 
     /// Reports what waits for space, and returns the pause until the next pass or, after that pause, the pass's failure.
     async fn end_pass(&mut self, reading: Duration, clock: &Clock) -> Result<Duration, ClusterError> {
-        if self.is_leader() {
-            self.waiting.retain(|pool, _| self.pass.refusals.contains_key(pool));
-            self.report_waiting().await?;
-        }
+        self.waiting.retain(|pool, _| self.pass.refusals.contains_key(pool));
+        self.report_waiting().await?;
         let is_blocked = self.pass.failure.is_some() || !self.pass.stalled.is_empty() || !self.pass.refusals.is_empty();
         let pause = (reading * IDLE_FACTOR).clamp(if is_blocked { RETRY_INTERVAL } else { INTERVAL }, INTERVAL_MAX);
         let Some(failure) = self.pass.failure.take() else { return Ok(pause) };
@@ -322,27 +353,29 @@ impl Task for Converter {
         let backed_up = Arc::clone(&self.context.backed_up);
         let is_leader = self.is_leader();
         let term = self.context.state.consensus.status().term;
-        let work = move |view: View| {
+        let work = move |view: &View, assignment: &Assignment| {
             let pools = view.pools()?;
             let needs_backup = pools.iter().any(|pool| pool.erasure.is_some_and(|policy| policy.needs_backup()));
-            let backups = if needs_backup { backed_up.observe(&view)? } else { Vec::new() };
+            let backups = if needs_backup { backed_up.observe(view)? } else { Vec::new() };
             let has_shards = pools.iter().any(|pool| pool.shards.is_some());
             let has_work = has_shards || !view.records_after::<ErasureCheck>("", 1)?.is_empty();
-            if !is_leader || (!has_work && view.records::<Waiting>()?.is_empty()) {
+            if !(is_leader || assignment.is_distributed) || (!has_work && view.records::<Waiting>()?.is_empty()) {
                 return Ok::<_, ClusterError>(None);
             }
-            let is_held = Hold::widest(&view)?.is_some();
+            let is_held = Hold::widest(view)?.is_some();
             let search = view.record::<ErasureCheck>(ErasureCheck::ALL)?.map(|request| request.modified);
-            let inputs = Inputs { term, last_change: view.last_change(), pools, search, backups, is_held };
+            let inputs = Inputs { term, is_leader, last_change: view.last_change(), pools, search, backups, is_held };
             Ok(Some((inputs, view.state_time())))
         };
-        let Some((inputs, now)) = self.context.state.read_local(work).await? else { return Ok(INTERVAL) };
+        let Some((inputs, now)) = self.read(work).await? else { return Ok(INTERVAL) };
         let started = clock.now();
         self.pass = Pass::default();
         self.retire(clock).await?;
         let has_changed = self.examined.take().is_none_or(|before| before != inputs);
         if !inputs.is_held && (has_changed || self.due.is_some_and(|due| due <= now)) {
             self.due = None;
+            // A follower that is catching up could take a deleted backup for a present one.
+            self.context.state.latest().await?;
             self.search().await?;
             self.convert(clock).await?;
         }
@@ -359,15 +392,23 @@ impl Task for Converter {
 #[derive(Default)]
 struct FilePage {
     has_uncoded: bool,
-    /// The uncoded blocks that may be converted now.
-    due: Vec<UncodedBlock>,
+    /// Whether any node has blocks to convert now.
+    has_due: bool,
+    /// Those of this node.
+    assigned: Vec<UncodedBlock>,
     /// When to read the page again even if nothing changes.
     revisit: Option<Timestamp>,
     rest: Option<ExtentSearch>,
 }
 
 impl FilePage {
-    fn read(view: &View, lin: Lin, search: ExtentSearch, backed_up: &dyn BackedUp) -> Result<Self, ClusterError> {
+    fn read(
+        view: &View,
+        assignment: &Assignment,
+        lin: Lin,
+        search: ExtentSearch,
+        backed_up: &dyn BackedUp,
+    ) -> Result<Self, ClusterError> {
         let Some(attributes) = optional(view.attributes(lin))? else { return Ok(Self::default()) };
         let (mut due, rest) = view.uncoded_blocks(search)?;
         let has_uncoded = !due.is_empty();
@@ -383,7 +424,11 @@ impl FilePage {
             due.retain(|block| !block.policy.needs_backup());
         }
         let revisit = if due.is_empty() { next_due } else { Some(now) };
-        Ok(Self { has_uncoded, due, revisit, rest })
+        let mut assigned = Vec::new();
+        for block in &due {
+            assigned.extend(assignment.includes(view, block.pg, block.block)?.then_some(*block));
+        }
+        Ok(Self { has_uncoded, has_due: !due.is_empty(), assigned, revisit, rest })
     }
 }
 

@@ -7,6 +7,7 @@
 //!
 //! Reads and repair of shards are in [`crate::data`]. Everything else treats a coded group like any other.
 
+mod assignment;
 mod batch;
 mod converter;
 mod settings;

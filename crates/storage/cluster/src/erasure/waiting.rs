@@ -4,32 +4,43 @@ use std::collections::BTreeMap;
 
 use namespace::View;
 use serde::{Deserialize, Serialize};
-use types::{Condition, Record, RecordUpdate};
+use types::{Condition, NodeId, Record, RecordUpdate};
 use wire::{AlertCode, v1};
 
+use super::assignment::Assignment;
 use crate::ClusterError;
 
 /// Exists while the blocks of a pool cannot be converted for lack of space. The record's name is the pool's.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Waiting {
     reason: String,
+    /// The node that waits, unless only the leader converts.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    node: Option<NodeId>,
 }
 
 impl Record for Waiting {
     const KIND: &'static str = "waiting conversion";
 }
 
-/// Returns the update after which the records have exactly these reasons, by the name of the pool.
-pub(super) fn update(view: &View, mut reasons: BTreeMap<String, String>) -> Result<RecordUpdate, ClusterError> {
+/// Returns the update after which this node's records have exactly these reasons, by the name of the pool. A pool
+/// keeps the record of the first node that waits.
+pub(super) fn update(
+    view: &View,
+    assignment: &Assignment,
+    mut reasons: BTreeMap<String, String>,
+) -> Result<RecordUpdate, ClusterError> {
     let mut update = RecordUpdate::default();
     for stored in view.records::<Waiting>()? {
-        if !reasons.contains_key(&stored.name) {
+        let is_own = assignment.is_first_of(stored.value.node);
+        if is_own && !reasons.contains_key(&stored.name) {
             update = update.delete::<Waiting>(&stored.name, Condition::Any);
         }
-        reasons.retain(|pool, reason| *pool != stored.name || *reason != stored.value.reason);
+        reasons.retain(|pool, reason| *pool != stored.name || (is_own && *reason != stored.value.reason));
     }
+    let node = assignment.is_distributed.then_some(assignment.node);
     for (pool, reason) in reasons {
-        update = update.put(&pool, &Waiting { reason }, Condition::Any);
+        update = update.put(&pool, &Waiting { reason, node }, Condition::Any);
     }
     Ok(update)
 }

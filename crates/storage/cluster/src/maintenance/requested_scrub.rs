@@ -14,12 +14,11 @@ use parking_lot::Mutex;
 use types::{BlockId, ErrorKind, VolumeId};
 use wire::{ErrorCode, Failure, v1};
 
-use super::ScrubPace;
+use super::scrub::{STEP_BLOCKS, ScrubPace};
 use crate::pacing::transfer_time;
 use crate::repair::{Activity, LossReporter};
 use crate::{ClusterError, ReplicatedState};
 
-const STEP_BLOCKS: usize = 16;
 /// A disk that takes longer for one step counts as hung.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Blocks per lookup; one operation can report all of them.

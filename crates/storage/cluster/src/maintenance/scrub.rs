@@ -4,7 +4,7 @@
 //! computed. The block store quarantines corrupt blocks, and `recovery` reports them.
 //!
 //! A pass visits blocks in disk order at an even rate and takes slightly less than half the period, since a block may be
-//! read early in one pass and late in the next. A node that was offline catches up at the configured rate limit. The
+//! read early in one pass and late in the next. A node that was offline catches up as fast as clients allow. The
 //! position is saved about once a minute. The wall clock only sets the pace, and decides when a scrub is overdue.
 //!
 //! A [requested scrub](super::requested_scrub) counts as a completed pass, but does not move the position.
@@ -22,7 +22,8 @@ use crate::ClusterError;
 use crate::pacing::transfer_time;
 use crate::repair::{Activity, ScrubState};
 
-const STEP_BLOCKS: usize = 16;
+/// The volume also limits the bytes of a step.
+pub(super) const STEP_BLOCKS: usize = 2048;
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The longest sleep, so that new blocks and clock changes are noticed.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
@@ -165,7 +166,7 @@ fn wait(progress: &ScrubProgress, live_bytes: u64, now: i64, pace: ScrubPace) ->
 #[cfg(test)]
 mod tests {
     use blockstore::ScrubCursor;
-    use blockstore::volumes::fixture::Fixture;
+    use blockstore::volumes::fixture::{Fixture, block};
 
     use super::*;
 
@@ -228,9 +229,7 @@ mod tests {
         const TWO_STEPS: u64 = 2 * STEP_BLOCKS as u64;
         let mut fixture = Fixture::new(testkit::tasks()).await;
         let clock = Clock::simulated(Clock::real().wall());
-        for sequence in 1..=TWO_STEPS + 1 {
-            fixture.put(fixture.first, sequence).await.unwrap();
-        }
+        fixture.volumes.put(fixture.first, (1..=TWO_STEPS + 1).map(block).collect()).await.unwrap();
         let mut pass = None;
         for _ in 0..2 {
             step(&fixture.volumes, fixture.first, &mut pass, PACE, &clock).await.unwrap();

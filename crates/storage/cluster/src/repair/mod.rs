@@ -9,7 +9,7 @@
 //! - `losses` throttles those reports;
 //! - `repairer` fetches the missing replicas and removes the rows;
 //! - `lost` gives up the blocks that cannot be repaired;
-//! - `activity` makes it yield to clients.
+//! - `activity` measures its rate.
 
 mod activity;
 mod damage;
@@ -27,4 +27,4 @@ pub(crate) use losses::MISSING_MAX;
 pub(crate) use lost::losses_in;
 pub use lost::{AcceptedLoss, LossAcceptor, find_blocks, losses};
 pub use reconcile::Reconciler;
-pub use repairer::{RepairContext, Repairer};
+pub use repairer::{Lanes, RepairContext, Repairer};

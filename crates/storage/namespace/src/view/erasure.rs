@@ -28,6 +28,8 @@ pub struct UncodedBlock {
     pub digest: Digest,
     /// Its uncompressed length, in bytes.
     pub length: u32,
+    /// Its placement group.
+    pub pg: PgId,
     /// Its pool.
     pub pool: PoolId,
     /// That pool's setting.
@@ -77,7 +79,15 @@ impl View {
                 && let Some(&policy) = policies.get(&group.pool)
             {
                 let BlockExtentRow { block, digest, block_length: length, .. } = row;
-                found.push(UncodedBlock { lin: mapping.content.lin, block, digest, length, pool: group.pool, policy });
+                found.push(UncodedBlock {
+                    lin: mapping.content.lin,
+                    block,
+                    digest,
+                    length,
+                    pg,
+                    pool: group.pool,
+                    policy,
+                });
             }
         }
         Ok((found, rest))

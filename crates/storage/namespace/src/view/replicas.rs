@@ -251,6 +251,8 @@ impl View {
 
     /// Returns placement groups whose backfill can advance: a scan can continue because its node has fewer than
     /// `backlog_max` repairs queued, a replica can be activated, or a former member has rows left.
+    ///
+    /// Those with the fewest queued repairs come first. One large group would otherwise fill a queue, and keep only one disk busy.
     pub fn next_backfills(&self, backlog_max: u64) -> Result<Vec<PgId>, StoreError> {
         let mut ready = Vec::new();
         for (pg, usage) in self.group_usage()? {
@@ -258,11 +260,13 @@ impl View {
                 && let Some(group) = self.rows.row::<Pgs>(&pg)?
                 && self.can_advance(&group, &usage, backlog_max)?
             {
-                ready.push(pg);
+                let queued =
+                    usage.backfills.keys().filter_map(|node| usage.missing.get(node)).map(|missing| missing.blocks);
+                ready.push((queued.sum::<u64>(), std::cmp::Reverse(usage.backfills.len()), pg));
             }
         }
-        ready.truncate(GROUPS_PER_OPERATION_MAX);
-        Ok(ready)
+        ready.sort_unstable();
+        Ok(ready.into_iter().map(|(.., pg)| pg).take(GROUPS_PER_OPERATION_MAX).collect())
     }
 
     fn can_advance(&self, group: &PlacementGroup, usage: &GroupUsage, backlog_max: u64) -> Result<bool, StoreError> {

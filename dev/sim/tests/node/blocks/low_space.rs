@@ -19,7 +19,7 @@ fn full_volume_defers_repair_without_wasted_fetches() {
 
         let has_tried = || async {
             let missing = node(&daemons, 2, 2).await?.missing_replicas;
-            let rejected = daemons.log(2).matches("failed to repair replica").count() as u64;
+            let rejected = daemons.log(2).matches("no space for replica").count() as u64;
             if missing > 0 && rejected > 2 * missing {
                 Ok(())
             } else {

@@ -64,7 +64,7 @@ pub struct Settings {
     /// Rebuild the replicas of a node or disk elsewhere once it has been down this long; applies to all pools
     #[arg(long, value_name = "DURATION", value_parser = text::parse_duration)]
     down_timeout: Option<Duration>,
-    /// Let a node copy replicas for this percentage of the time while clients are active; applies to all pools
+    /// Give background work this percentage of the time of a disk that clients keep busy; applies to all pools
     #[arg(long, value_name = "PERCENT")]
     recovery_share: Option<u32>,
     /// Convert cold, large blocks to data and parity shards on distinct nodes, such as 4+2; `off` converts them back

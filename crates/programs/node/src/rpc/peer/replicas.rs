@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use blockstore::volumes::Requester;
 use cluster::ClusterError;
 use cluster::data::{priority_of, to_message};
 use service::blocks::{Page, block_parts, placement_group, read_until_full, stored_blocks};
@@ -31,10 +32,6 @@ impl Replicas for ReplicasService {
             member.volumes.check_room(replica, probe_bytes, priority).await.map_err(ClusterError::from)?;
             return Ok(Response::new(peer::PutResponse {}));
         }
-        // Shards come from the conversion, which would otherwise yield to itself.
-        if group.scheme.is_none() {
-            member.activity.record_client_io();
-        }
         let blocks = stored_blocks(blocks)?;
         let blocks = blocks.into_iter().map(|block| block.into_new(group.id)).collect();
         member.volumes.put_with(replica, blocks, priority).await.map_err(ClusterError::from)?;
@@ -44,7 +41,14 @@ impl Replicas for ReplicasService {
     async fn get(&self, request: Request<peer::GetRequest>) -> RpcResult<peer::GetResponse> {
         calling_node(&request)?;
         let member = self.daemon.member()?;
-        let peer::GetRequest { ids, ranges, .. } = request.into_inner();
+        let peer::GetRequest { ids, ranges, background, urgent } = request.into_inner();
+        if background {
+            let ids: Vec<_> = block_parts(ids, ranges)?.iter().map(|part| part.id).collect();
+            let requester = if urgent { Requester::Urgent } else { Requester::Background };
+            let found = Box::pin(member.volumes.read_background(&ids, requester)).await;
+            let blocks = found.into_iter().map(|(id, block)| to_message(id, block)).collect();
+            return Ok(Response::new(peer::GetResponse { blocks, remaining: 0 }));
+        }
         let read_local = |part: BlockPart| async move {
             Ok(member.volumes.get(part).await?.map(|block| to_message(part.id, block)))
         };

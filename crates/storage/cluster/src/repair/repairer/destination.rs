@@ -1,58 +1,76 @@
 //! Writes repaired replicas to a volume.
 //!
 //! A block is fetched only if it will fit; otherwise a full volume would download and discard the same blocks forever.
-//! Its size is unknown before the fetch, so each block reserves the maximum.
+//! Its stored size is unknown before the fetch, so each block reserves its length before compression.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use block::BlockError;
 use block::erasure::Shard;
-use blockstore::volumes::{VolumeError, Volumes};
-use blockstore::{BlockStoreError, NewBlock};
-use types::{BLOCK_LENGTH_MAX, BlockId, Digest, ErasureScheme, ErrorKind, PgId, VolumeId, WritePriority};
-use wire::{ErrorCode, Failure};
+use blockstore::BlockStoreError;
+use blockstore::volumes::{Requester, VolumeError, Volumes};
+use futures::stream::{self, StreamExt as _};
+use types::{BLOCK_LENGTH_MAX, BlockId, Digest, ErasureScheme, PgId, VolumeId, WritePriority};
 
+use super::CONCURRENCY;
 use crate::ClusterError;
 use crate::data::{StoredBlock, invalid_block};
 
 /// A missing replica or shard, as the replicated state describes it.
 #[derive(Clone, Copy)]
 pub struct Expected {
+    pub block: BlockId,
     /// The ID under which the volume stores it.
     pub id: BlockId,
     pub pg: PgId,
     /// The digest of the whole block.
     pub digest: Digest,
+    /// In bytes, before compression.
+    pub length: u32,
     /// The scheme and the index, if it is a shard.
     pub shard: Option<(ErasureScheme, u8)>,
 }
 
+/// A copy that matches the digest in the replicated state.
+pub struct Verified {
+    expected: Expected,
+    copy: StoredBlock,
+}
+
 impl Expected {
-    async fn verify(&self, copy: &StoredBlock) -> Result<(), ClusterError> {
-        let Some((scheme, index)) = self.shard else { return copy.verify(self.digest).await };
-        let invalid = |error| invalid_block(self.id, &error);
-        let found = Shard::parse_stored(&copy.stored, scheme, index).map_err(invalid)?.stripe.digest;
-        if found != self.digest {
-            return Err(invalid(BlockError::WrongDigest { expected: self.digest, found }).into());
+    pub async fn verify(self, copy: StoredBlock) -> Result<Verified, ClusterError> {
+        if let Some((scheme, index)) = self.shard {
+            let invalid = |error| invalid_block(self.id, &error);
+            let found = Shard::parse_stored(&copy.stored, scheme, index).map_err(invalid)?.stripe.digest;
+            if found != self.digest {
+                return Err(invalid(BlockError::WrongDigest { expected: self.digest, found }).into());
+            }
         }
-        copy.verify(copy.digest).await
+        copy.verify(self.shard.map_or(self.digest, |_| copy.digest)).await?;
+        Ok(Verified { expected: self, copy })
     }
 }
 
-/// The volume that receives a batch.
+/// What the volume has under the ID of a replica that counts as missing.
+enum Existing {
+    Nothing,
+    Intact(Verified),
+    OtherContent,
+}
+
+/// The volume that receives the batches of a step.
 pub struct Destination<'a> {
     volumes: &'a Volumes,
-    pub volume: VolumeId,
+    volume: VolumeId,
     /// Free space at the start, minus what is left to clients and minus reservations.
     free_bytes: AtomicI64,
 }
 
-/// The outcome of repairing one replica.
-#[derive(Debug)]
+/// The outcome of repairing a batch.
 pub struct Attempt {
     /// Bytes fetched, even if the write then failed.
     pub fetched_bytes: u64,
-    pub result: Result<(), ClusterError>,
+    pub repaired: Vec<Expected>,
 }
 
 impl<'a> Destination<'a> {
@@ -64,69 +82,83 @@ impl<'a> Destination<'a> {
         Ok(Self { volumes, volume, free_bytes })
     }
 
-    /// Makes a verified replica durable on the volume. Awaits `fetch` only if the volume lacks it and it fits.
-    pub async fn repair(
+    /// Makes verified replicas durable on the volume, with one sync. Passes to `fetch` only those that it lacks and that fit.
+    pub async fn repair<F: Future<Output = Vec<Verified>>>(
         &self,
-        expected: Expected,
-        fetch: impl Future<Output = Result<StoredBlock, ClusterError>>,
+        batch: Vec<Expected>,
+        requester: Requester,
+        fetch: impl FnOnce(Vec<Expected>) -> F,
     ) -> Attempt {
-        let mut fetched_bytes = 0;
-        let repairing = async {
-            let existing = self.existing(expected.id).await?;
-            if let Some(existing) = &existing
-                && expected.verify(existing).await.is_ok()
-            {
-                // A no-op, unless its removal was in flight.
-                return Ok(self.put(existing.clone().into_new(expected.pg)).await?);
+        let check = |expected: Expected| async move { (expected, self.existing(expected).await) };
+        let checked: Vec<_> = stream::iter(batch).map(check).buffered(CONCURRENCY).collect().await;
+        let mut copies = Vec::new();
+        let mut wanted = Vec::new();
+        let mut wrong = Vec::new();
+        for (expected, existing) in checked {
+            match existing {
+                // Its put is a no-op, unless its removal was in flight.
+                Ok(Existing::Intact(copy)) => copies.push(copy),
+                Ok(_) if !self.reserve_space(expected.length) => {
+                    tracing::debug!(block = %expected.id, "no space for replica")
+                }
+                Ok(existing) => {
+                    wrong.extend(matches!(existing, Existing::OtherContent).then_some(expected.id));
+                    wanted.push(expected);
+                }
+                Err(error) => tracing::debug!(block = %expected.id, %error, "failed to check replica"),
             }
-            self.reserve_space()?;
-            let fetched = fetch.await?;
-            fetched_bytes = fetched.stored.len() as u64;
-            expected.verify(&fetched).await?;
-            let replica = fetched.into_new(expected.pg);
-            if existing.is_some() {
-                return self.replace(replica).await;
-            }
-            match self.put(replica.clone()).await {
-                // The other block is quarantined or unreadable.
-                Err(VolumeError::Store(BlockStoreError::DigestMismatch { .. })) => self.replace(replica).await,
-                result => Ok(result?),
-            }
-        };
-        let result = repairing.await;
-        Attempt { fetched_bytes, result }
+        }
+        let fetched = fetch(wanted).await;
+        let fetched_bytes = fetched.iter().map(|found| found.copy.stored.len() as u64).sum();
+        copies.extend(fetched);
+        if let Err(error) = Box::pin(self.store(&copies, &wrong, requester)).await {
+            tracing::debug!(volume = %self.volume, %error, "failed to store replicas");
+            copies.clear();
+        }
+        Attempt { fetched_bytes, repaired: copies.iter().map(|found| found.expected).collect() }
     }
 
     /// Reads an existing replica, which may have arrived late, to verify it. One whose CRC fails now also fails this attempt,
     /// and is fetched in the next pass.
-    async fn existing(&self, id: BlockId) -> Result<Option<StoredBlock>, ClusterError> {
-        let found = self.volumes.get_from_volume(self.volume, id).await?;
-        Ok(found.map(|found| StoredBlock { id, digest: found.digest, stored: found.stored }))
+    async fn existing(&self, expected: Expected) -> Result<Existing, VolumeError> {
+        let Some(found) = self.volumes.get_from_volume(self.volume, expected.id).await? else {
+            return Ok(Existing::Nothing);
+        };
+        let copy = StoredBlock { id: expected.id, digest: found.digest, stored: found.stored };
+        Ok(expected.verify(copy).await.map_or(Existing::OtherContent, Existing::Intact))
     }
 
-    async fn put(&self, replica: NewBlock) -> Result<(), VolumeError> {
-        self.volumes.put_with(self.volume, vec![replica], WritePriority::Repair).await
-    }
-
-    /// Replaces other content under the replica's ID.
-    async fn replace(&self, replica: NewBlock) -> Result<(), ClusterError> {
-        tracing::warn!(volume = %self.volume, block = %replica.id, "replacing a replica that has the wrong content");
-        self.volumes.remove_from_volume(self.volume, &[replica.id]).await?;
-        Ok(self.put(replica).await?)
-    }
-
-    fn reserve_space(&self) -> Result<(), ClusterError> {
-        let longest = i64::from(BLOCK_LENGTH_MAX);
-        if self.free_bytes.fetch_sub(longest, Ordering::Relaxed) >= longest {
+    /// Replaces the blocks in `wrong`, but only those of which there is a copy.
+    async fn store(&self, copies: &[Verified], wrong: &[BlockId], requester: Requester) -> Result<(), VolumeError> {
+        let blocks: Vec<_> = copies.iter().map(|found| found.copy.clone().into_new(found.expected.pg)).collect();
+        let mut replaced: Vec<_> = blocks.iter().map(|block| block.id).filter(|id| wrong.contains(id)).collect();
+        if blocks.is_empty() {
             return Ok(());
         }
-        let text = format!("volume {} has no free space for another block", self.volume);
-        Err(Failure::new(ErrorKind::NoSpace, ErrorCode::NoSpace, text).into())
+        loop {
+            if !replaced.is_empty() {
+                tracing::warn!(volume = %self.volume, blocks = ?replaced, "replacing replicas that have the wrong content");
+                self.volumes.remove_from_volume(self.volume, &replaced).await?;
+            }
+            match self.volumes.put_for(self.volume, blocks.clone(), WritePriority::Repair, requester).await {
+                // The other block is quarantined or unreadable.
+                Err(VolumeError::Store(BlockStoreError::DigestMismatch { id, .. })) if !replaced.contains(&id) => {
+                    replaced.push(id)
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Requires room for the longest block, which also covers the headers of the records.
+    fn reserve_space(&self, length: u32) -> bool {
+        self.free_bytes.fetch_sub(length.into(), Ordering::Relaxed) >= i64::from(BLOCK_LENGTH_MAX)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use blockstore::NewBlock;
     use blockstore::volumes::WRITE_TIMEOUT;
     use blockstore::volumes::fixture::{DiskMode, Fixture, block, id};
     use runtime::Clock;
@@ -136,7 +168,14 @@ mod tests {
     const PG: PgId = PgId(1);
 
     fn expected(sequence: u64) -> Expected {
-        Expected { id: id(sequence), pg: PG, digest: block(sequence).digest, shard: None }
+        Expected {
+            block: id(sequence),
+            length: BLOCK_LENGTH_MAX,
+            id: id(sequence),
+            pg: PG,
+            digest: block(sequence).digest,
+            shard: None,
+        }
     }
 
     fn copy(sequence: u64) -> StoredBlock {
@@ -144,7 +183,15 @@ mod tests {
         StoredBlock { id, digest, stored }
     }
 
-    async fn never() -> Result<StoredBlock, ClusterError> {
+    async fn repair(destination: &Destination<'_>, sequence: u64, copy: impl Future<Output = StoredBlock>) -> Attempt {
+        let fetch = |wanted: Vec<Expected>| async move {
+            let Some(expected) = wanted.first() else { return Vec::new() };
+            Vec::from_iter(expected.verify(copy.await).await)
+        };
+        destination.repair(vec![expected(sequence)], Requester::Background, fetch).await
+    }
+
+    async fn never() -> StoredBlock {
         panic!("must not be fetched")
     }
 
@@ -155,11 +202,11 @@ mod tests {
         for (sequence, digest) in [(1, block(9).digest), (2, block(2).digest)] {
             let other = StoredBlock { id: id(sequence), digest, ..copy(9) };
             let destination = Destination::new(&fixture.volumes, fixture.first).await.unwrap();
-            destination.repair(expected(sequence), async { Ok(other.clone()) }).await.result.unwrap_err();
+            assert!(repair(&destination, sequence, async { other.clone() }).await.repaired.is_empty());
             assert_eq!(fixture.stored(sequence).await, None);
 
             fixture.volumes.put(fixture.first, vec![other.into_new(PG)]).await.unwrap();
-            destination.repair(expected(sequence), async { Ok(copy(sequence)) }).await.result.unwrap();
+            assert_eq!(repair(&destination, sequence, async { copy(sequence) }).await.repaired.len(), 1);
             assert_eq!(fixture.stored(sequence).await, Some(block(sequence).stored));
         }
         fixture.close().await;
@@ -174,8 +221,8 @@ mod tests {
             StoredBlock { id: id(1), digest: shard.digest, stored: shard.stored }
         };
         let expected = Expected { shard: Some((scheme, 0)), ..expected(1) };
-        expected.verify(&shard_of(1)).await.unwrap();
-        expected.verify(&shard_of(2)).await.unwrap_err();
+        expected.verify(shard_of(1)).await.unwrap();
+        assert!(expected.verify(shard_of(2)).await.is_err());
     }
 
     #[tokio::test]
@@ -185,8 +232,8 @@ mod tests {
         fixture.disks.set(DiskMode::Broken);
         let fetched = copy(1);
         let length = fetched.stored.len() as u64;
-        let attempt = destination.repair(expected(1), async { Ok(fetched) }).await;
-        assert!(attempt.result.is_err());
+        let attempt = repair(&destination, 1, async { fetched }).await;
+        assert!(attempt.repaired.is_empty());
         assert_eq!(attempt.fetched_bytes, length);
         fixture.close().await;
     }
@@ -196,10 +243,10 @@ mod tests {
         let fixture = Fixture::with(testkit::tasks(), |opener| opener.capacity_bytes = Some(7 << 20)).await;
         fixture.put(fixture.first, 1).await.unwrap();
         let destination = Destination::new(&fixture.volumes, fixture.first).await.unwrap();
-        destination.repair(expected(2), async { Ok(copy(2)) }).await.result.unwrap();
-        let rejected = destination.repair(expected(3), never()).await;
-        assert_eq!((rejected.fetched_bytes, rejected.result.unwrap_err().kind()), (0, ErrorKind::NoSpace));
-        destination.repair(expected(1), never()).await.result.expect("an existing block needs no space");
+        assert_eq!(repair(&destination, 2, async { copy(2) }).await.repaired.len(), 1);
+        let rejected = repair(&destination, 3, never()).await;
+        assert_eq!((rejected.fetched_bytes, rejected.repaired.len()), (0, 0));
+        assert_eq!(repair(&destination, 1, never()).await.repaired.len(), 1, "an existing block needs no space");
         fixture.close().await;
     }
 
@@ -209,11 +256,11 @@ mod tests {
         fixture.put(fixture.first, 1).await.unwrap();
         fixture.damage_last_block();
         let destination = Destination::new(&fixture.volumes, fixture.first).await.unwrap();
-        destination.repair(expected(1), never()).await.result.expect_err("the replica is corrupt");
+        assert!(repair(&destination, 1, never()).await.repaired.is_empty(), "the replica is corrupt");
         // This put queues behind the quarantine request of the read.
         fixture.put(fixture.first, 2).await.unwrap();
-        let fetched = destination.repair(expected(1), async { Ok(copy(1)) }).await;
-        assert!(fetched.result.is_ok() && fetched.fetched_bytes > 0, "{fetched:?}");
+        let fetched = repair(&destination, 1, async { copy(1) }).await;
+        assert!(fetched.repaired.len() == 1 && fetched.fetched_bytes > 0);
         assert_eq!(fixture.stored(1).await, Some(block(1).stored));
         fixture.close().await;
     }
@@ -222,8 +269,8 @@ mod tests {
     async fn slow_replica_is_fetched_and_rewritten() {
         let fixture = Fixture::with_bad_sector(testkit::tasks()).await;
         let destination = Destination::new(&fixture.volumes, fixture.first).await.unwrap();
-        let fetched = destination.repair(expected(1), async { Ok(copy(1)) }).await;
-        assert!(fetched.result.is_ok() && fetched.fetched_bytes > 0, "{fetched:?}");
+        let fetched = repair(&destination, 1, async { copy(1) }).await;
+        assert!(fetched.repaired.len() == 1 && fetched.fetched_bytes > 0);
         fixture.volumes.probe(fixture.first).await;
         assert_eq!(fixture.stored(1).await, Some(block(1).stored));
         fixture.close().await;
@@ -237,12 +284,12 @@ mod tests {
             fixture.disks.set(DiskMode::Hanging);
             // Paused time skips ahead to the timeout.
             tokio::time::pause();
-            Ok::<_, ClusterError>(copy(1))
+            copy(1)
         };
-        let repairing = destination.repair(expected(1), fetch);
+        let repairing = repair(&destination, 1, fetch);
         let attempt = Clock::real().timeout(WRITE_TIMEOUT * 2, repairing).await.expect("must time out");
         tokio::time::resume();
-        assert!(matches!(attempt.result, Err(ClusterError::Volume(VolumeError::Timeout { .. }))), "{attempt:?}");
+        assert!(attempt.repaired.is_empty());
         fixture.close().await;
     }
 }

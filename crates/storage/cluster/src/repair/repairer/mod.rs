@@ -1,38 +1,40 @@
 //! Replica repair: fetches the blocks that this node should have but lacks.
 //!
 //! The replicated state holds a repair queue for each node, ordered so that blocks with the fewest remaining replicas
-//! come first (docs/protocols/storage-data.md#write-quorum). Each node works through its own queue. It copies the
+//! come first (docs/protocols/storage-data.md#write-quorum). Each volume has a *lane*: a task that works through its part of that queue,
+//! with several batches in progress so that the sources, the network and the disk all stay busy. It copies the
 //! encoded bytes from another node and verifies them against the digest in the state. The volume syncs them, and only
 //! then an operation removes the entries. After a crash the entries remain and the next pass finds the blocks already on
 //! disk.
 //!
 //! A member of a coded group copies its shard in the same way, or computes it from the other shards.
 //!
-//! Transfers are rate-limited, and while clients are active they get only a share of the time. Each block comes from the
+//! Reads and writes yield to clients on each disk. Each block comes from the
 //! nearest replica that has it. Blocks that are unavailable or do not fit are skipped until the next pass, and passes
 //! that make no progress back off exponentially.
 
 mod destination;
 mod digests;
+mod queue;
 mod search;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blockstore::volumes::Volumes;
+use blockstore::volumes::{Requester, Volumes};
 use control::Task;
 use futures::stream::{self, StreamExt as _};
 use namespace::{Repair, View};
 use runtime::Clock;
 use runtime::metrics::{Counter, Metrics};
+use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
-use types::{
-    BlockId, Digest, NodeId, Operation, PgId, PlacementGroup, ReplicaOperation, ReplicaState, SessionId, VolumeId,
-};
+use types::{BlockId, Digest, ErrorKind, Operation, PlacementGroup, ReplicaOperation, VolumeId};
 
-use self::destination::{Attempt, Destination, Expected};
+use self::destination::{Attempt, Destination, Expected, Verified};
 use self::digests::DigestSearch;
+use self::queue::{Batch, Position, read_batches};
 use self::search::StraySearch;
 use super::{Activity, LossReporter};
 use crate::balance::recovery_settings;
@@ -40,12 +42,16 @@ use crate::data::{BlockReader, SearchScope, StoredBlock};
 use crate::gc::RemovalLocks;
 use crate::net::Peers;
 use crate::pacing::transfer_time;
-use crate::{ClusterError, ReplicatedState, rules};
+use crate::{ClusterError, ReplicatedState};
 
-/// Queue entries per operation.
-const BATCH_SIZE: usize = 64;
-/// Concurrent transfers of up to 4 MiB each; enough to hide disk and network latency.
-const CONCURRENCY: usize = 8;
+/// The batches of a lane that are in progress at once: one each being read, transferred, written and committed.
+const BATCHES_IN_FLIGHT: usize = 4;
+/// The most batches of one step, at whose end the disk is briefly idle.
+const STEP_BATCHES: usize = 64;
+/// A step starts no batch after this time, so that it delays neither more urgent blocks nor orphan collection for long.
+const STEP_LIMIT: Duration = Duration::from_secs(10);
+/// The blocks of a batch that are verified, or searched for, at once.
+const CONCURRENCY: usize = 4;
 /// Limits failed lookups to 1,000 per second: a negligible load for peers, yet 100,000 unavailable blocks are skipped
 /// within minutes.
 const DELAY_PER_FAILURE: Duration = Duration::from_millis(1);
@@ -53,10 +59,35 @@ const DELAY_PER_FAILURE: Duration = Duration::from_millis(1);
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Bounds the delay between a node's return and repair from it.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// Bounds the pause for clients after a batch that was slow because of timeouts.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A pass restarts from the front after this long, to pick up newly endangered blocks.
 const PASS_LIMIT: Duration = Duration::from_secs(60);
+
+/// What the lanes of a node share.
+pub struct Lanes {
+    /// Excludes orphan collection during a repair.
+    pub removal_locks: Arc<RemovalLocks>,
+    digest_search: Mutex<DigestSearch>,
+    /// The rate limit. A batch holds it for the time that its bytes take at that rate.
+    bytes_per_second: Mutex<u64>,
+    /// Has a receiver for each batch in progress that cannot wait.
+    urgent: watch::Sender<()>,
+    repaired_replicas: Counter,
+    repaired_bytes: Counter,
+}
+
+impl Lanes {
+    /// Registers the metrics. `bytes_per_second` limits all lanes together, unless it is 0.
+    pub fn new(bytes_per_second: u64, metrics: &Metrics) -> Self {
+        Self {
+            removal_locks: Arc::default(),
+            digest_search: Mutex::default(),
+            bytes_per_second: Mutex::new(bytes_per_second),
+            urgent: watch::Sender::new(()),
+            repaired_replicas: metrics.counter("node_repaired_replicas", "Block replicas repaired on this node"),
+            repaired_bytes: metrics.counter("node_repaired_bytes", "Bytes fetched for replica repair"),
+        }
+    }
+}
 
 /// The dependencies of [`Repairer`].
 pub struct RepairContext {
@@ -66,37 +97,28 @@ pub struct RepairContext {
     pub peers: Peers,
     /// Fetches blocks from other nodes.
     pub reader: BlockReader,
-    /// Receives the repaired replicas.
+    /// The volumes of this node.
     pub volumes: Arc<Volumes>,
-    /// Excludes orphan collection during a repair.
-    pub removal_locks: Arc<RemovalLocks>,
+    /// Receives the repaired replicas.
+    pub volume: VolumeId,
+    /// Is shared with the other volumes.
+    pub lanes: Arc<Lanes>,
     /// Is credited with repaired replicas.
     pub losses: LossReporter,
-    /// Makes repair yield to clients.
+    /// Measures the rate.
     pub activity: Activity,
-    /// The rate limit.
-    pub bytes_per_second: u64,
 }
 
-/// The task that works through this node's repair queue.
+/// The lane of one volume. It also passes the recovery share on to that volume.
 pub struct Repairer {
     context: RepairContext,
     pass: Pass,
-    digest_search: DigestSearch,
-    repaired_replicas: Counter,
-    repaired_bytes: Counter,
 }
 
 impl Repairer {
-    /// Creates the task and registers its metrics.
-    pub fn new(context: RepairContext, clock: &Clock, metrics: &Metrics) -> Self {
-        Self {
-            context,
-            pass: Pass::new(clock.now()),
-            digest_search: DigestSearch::default(),
-            repaired_replicas: metrics.counter("node_repaired_replicas", "Block replicas repaired on this node"),
-            repaired_bytes: metrics.counter("node_repaired_bytes", "Bytes fetched for replica repair"),
-        }
+    /// Creates the task.
+    pub fn new(context: RepairContext, clock: &Clock) -> Self {
+        Self { context, pass: Pass::new(clock.now()) }
     }
 }
 
@@ -104,180 +126,169 @@ impl Task for Repairer {
     type Error = ClusterError;
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
-        let Self { context, pass, digest_search, .. } = self;
-        let state = &context.state;
+        let Self { context, pass } = self;
         let now = clock.now();
-        let node = state.node;
         let after = pass.position(now);
         if after.is_none() {
             pass.search.begin_pass(context.peers.online_others(), now);
         }
-        if state.read_local(move |view| view.repairs(node, after, 1)).await?.is_empty() {
+        let batches = context.next_batches(after).await?;
+        if batches.is_empty() {
             return Ok(pass.end(now));
         }
-        // Linearizable, because the local state may not include the previous step's result yet.
-        let Some(batch) = state.read(move |view| Batch::read(&view, node, after)).await? else {
-            return Ok(pass.end(now));
-        };
-        let Some(destination) = context.destination(batch.volume).await else {
-            pass.skip_past(batch.end_of_group());
-            return Ok(Duration::ZERO);
-        };
-        let digests = digest_search.digests(state, &batch.repairs, after, clock).await?;
+        let Ok(destination) = Destination::new(&context.volumes, context.volume).await else { return Ok(INTERVAL) };
+        let repairs: Vec<Repair> = batches.iter().flat_map(|batch| &batch.repairs).map(|(repair, _)| *repair).collect();
+        let after = after.map(|after| after.repair);
+        let digests = context.lanes.digest_search.lock().await.digests(&context.state, &repairs, after, clock).await?;
         // A stray replica that is being deleted must not be counted as repaired.
-        let volume = destination.volume;
-        let _lock = context.removal_locks.lock(volume).await;
-        let started = clock.now();
-        let (blocks, fetched_bytes) = context.repair(&batch, &digests, &destination, pass.search.scope()).await;
-        let pause = context.activity.pause(clock.now().duration_since(started), batch.share_percent).min(PAUSE_MAX);
-        let failed = batch.repairs.len().saturating_sub(blocks.len());
-        if failed > 0 {
-            pass.skip_past(batch.last);
-        }
-        self.repaired_bytes.inc_by(fetched_bytes);
-        if !blocks.is_empty() {
-            pass.reset_backoff();
-            let replicas = blocks.len() as u64;
-            tracing::debug!(replicas, fetched_bytes, "repaired replicas");
-            self.repaired_replicas.inc_by(replicas);
-            context.activity.record_repair(started, batch.length_of(&blocks));
-            state.propose(Operation::Replicas(ReplicaOperation::Repaired { node, volume, blocks })).await?;
-            context.losses.throttle.add_repaired(replicas);
-        }
-        let delay = transfer_time(fetched_bytes, context.bytes_per_second).max(pause);
-        Ok(delay.max(DELAY_PER_FAILURE * u32::try_from(failed).unwrap_or(u32::MAX)))
+        let _lock = context.lanes.removal_locks.lock(context.volume).await;
+        let step = Step { context, destination, digests, scope: pass.search.scope() };
+        Box::pin(step.run(batches, pass, clock)).await
     }
 }
 
 impl RepairContext {
-    /// Returns `None` if the volume is not writable.
-    async fn destination(&self, volume: Option<VolumeId>) -> Option<Destination<'_>> {
-        let volume = volume.filter(|volume| self.volumes.is_writable(*volume))?;
-        let destination = Destination::new(&self.volumes, volume).await;
-        destination.inspect_err(|error| tracing::debug!(%volume, %error, "volume is unavailable for repair")).ok()
+    async fn next_batches(&self, after: Option<Position>) -> Result<Vec<Batch>, ClusterError> {
+        let (node, volume) = (self.state.node, self.volume);
+        let volumes = Arc::clone(&self.volumes);
+        let is_idle = move |view: View| {
+            volumes.set_background_share(volume, recovery_settings(&view)?.share_percent);
+            let is_idle = view.missing_replicas(node)? == 0 || !volumes.is_writable(volume);
+            Ok::<_, ClusterError>(is_idle || read_batches(&view, node, volume, after, 1)?.is_empty())
+        };
+        if self.state.read_local(is_idle).await? {
+            return Ok(Vec::new());
+        }
+        // Linearizable, because the local state may not include the previous step's result yet.
+        self.state.read(move |view| read_batches(&view, node, volume, after, STEP_BATCHES)).await
     }
+}
 
-    /// Returns the stored IDs of what was repaired and the bytes fetched, including those of failed attempts. Skips the
-    /// blocks that are not in `digests`.
-    async fn repair(
-        &self,
-        batch: &Batch,
-        digests: &BTreeMap<BlockId, Digest>,
-        destination: &Destination<'_>,
-        scope: SearchScope,
-    ) -> (Vec<BlockId>, u64) {
-        let known: Vec<_> =
-            batch.repairs.iter().filter_map(|repair| Some((*repair, *digests.get(&repair.block)?))).collect();
-        let attempts = stream::iter(known).map(|(Repair { pg, block, .. }, digest)| async move {
-            let group = batch.groups.get(&pg).expect("a batch has the groups of its repairs");
-            let id = batch.stored_id(self.state.node, pg, block);
-            let shard = group.scheme.zip(group.replica_of(self.state.node).map(|own| own.shard));
-            let expected = Expected { id, pg, digest, shard };
-            (id, destination.repair(expected, Box::pin(self.fetch(group, block, expected, scope))).await)
-        });
-        let attempts: Vec<_> = attempts.buffer_unordered(CONCURRENCY).collect().await;
-        let mut repaired = Vec::new();
-        let mut bytes = 0;
-        for (block, Attempt { fetched_bytes, result }) in attempts {
-            bytes += fetched_bytes;
-            match result {
-                Ok(()) => repaired.push(block),
-                Err(error) => tracing::debug!(%block, %error, "failed to repair replica"),
+/// What the batches of one step share.
+struct Step<'a> {
+    context: &'a RepairContext,
+    destination: Destination<'a>,
+    /// Blocks whose digest is not known yet are skipped.
+    digests: BTreeMap<BlockId, Digest>,
+    scope: SearchScope,
+}
+
+impl Step<'_> {
+    /// Returns the delay until the next step. Every batch that starts also ends here, under the removal lock.
+    async fn run(&self, batches: Vec<Batch>, pass: &mut Pass, clock: &Clock) -> Result<Duration, ClusterError> {
+        let deadline = clock.now() + STEP_LIMIT;
+        let attempt = |batch: Batch| async move {
+            if clock.now() < deadline { Some((Box::pin(self.repair(&batch, clock)).await, batch)) } else { None }
+        };
+        let results: Vec<_> = stream::iter(batches).map(attempt).buffer_unordered(BATCHES_IN_FLIGHT).collect().await;
+        let mut failed = 0;
+        for (repaired, batch) in results.into_iter().flatten() {
+            let repaired = repaired?;
+            if repaired > 0 {
+                pass.reset_backoff();
+            }
+            if repaired < batch.repairs.len() {
+                failed += batch.repairs.len() - repaired;
+                pass.skip_past(batch.last);
             }
         }
-        (repaired, bytes)
+        Ok(DELAY_PER_FAILURE * u32::try_from(failed).unwrap_or(u32::MAX))
     }
 
-    /// Also tries the other local volumes, one of which may have held this replica before: first if it is being rebuilt.
+    /// Returns how many replicas of a batch were repaired.
+    async fn repair(&self, batch: &Batch, clock: &Clock) -> Result<usize, ClusterError> {
+        let RepairContext { state, lanes, activity, losses, volume, .. } = self.context;
+        let started = clock.now();
+        let (requester, _urgent) = if batch.last.can_wait {
+            // The lanes share the network and their sources. The limit keeps one that is stuck from stopping the others.
+            let _overdue = clock.timeout(STEP_LIMIT, lanes.urgent.closed()).await;
+            (Requester::Background, None)
+        } else {
+            (Requester::Urgent, Some(lanes.urgent.subscribe()))
+        };
+        let fetch = |wanted| Box::pin(self.fetch_all(&batch.group, wanted, requester));
+        let Attempt { fetched_bytes, repaired } = self.destination.repair(self.expected(batch), requester, fetch).await;
+        lanes.repaired_bytes.inc_by(fetched_bytes);
+        if !repaired.is_empty() {
+            let replicas = repaired.len() as u64;
+            tracing::debug!(replicas, fetched_bytes, "repaired replicas");
+            lanes.repaired_replicas.inc_by(replicas);
+            activity.record_repair(started, repaired.iter().map(|replica| u64::from(replica.length)).sum());
+            let blocks = repaired.iter().map(|replica| replica.id).collect();
+            state
+                .propose(Operation::Replicas(ReplicaOperation::Repaired { node: state.node, volume: *volume, blocks }))
+                .await?;
+            losses.throttle.add_repaired(replicas);
+        }
+        let rate = lanes.bytes_per_second.lock().await;
+        if *rate > 0 {
+            clock.sleep(transfer_time(fetched_bytes, *rate)).await;
+        }
+        Ok(repaired.len())
+    }
+
+    fn expected(&self, Batch { group, repairs, .. }: &Batch) -> Vec<Expected> {
+        let describe = |&(Repair { pg, block, .. }, length): &(Repair, u32)| {
+            let own = group.replica_of(self.context.state.node)?;
+            let shard = group.scheme.map(|scheme| (scheme, own.shard));
+            Some(Expected {
+                block,
+                id: group.stored_id(own, block),
+                pg,
+                digest: *self.digests.get(&block)?,
+                length,
+                shard,
+            })
+        };
+        repairs.iter().filter_map(describe).collect()
+    }
+
+    /// Returns a verified copy of each replica that is available.
+    async fn fetch_all(&self, group: &PlacementGroup, wanted: Vec<Expected>, requester: Requester) -> Vec<Verified> {
+        let blocks: Vec<_> = wanted.iter().map(|expected| expected.block).collect();
+        let index = group.replica_of(self.context.state.node).map(|own| own.shard);
+        let prefetched = &self.context.reader.prefetch(group, &blocks, index, requester).await;
+        let fetch = |expected: Expected| async move {
+            let copy = match Box::pin(self.fetch(prefetched, group, expected)).await {
+                // The prefetched copy may be the very one that must be replaced.
+                Err(error) if error.kind() == ErrorKind::Corrupt => {
+                    Box::pin(self.fetch(&self.context.reader, group, expected)).await
+                }
+                copy => copy,
+            };
+            copy.inspect_err(|error| tracing::debug!(block = %expected.id, %error, "failed to fetch replica")).ok()
+        };
+        let copies: Vec<_> = stream::iter(wanted).map(fetch).buffered(CONCURRENCY).collect().await;
+        copies.into_iter().flatten().collect()
+    }
+
+    /// Also tries the other local volumes, one of which may have held this replica before.
     async fn fetch(
         &self,
+        reader: &BlockReader,
         group: &PlacementGroup,
-        block: BlockId,
         expected: Expected,
-        scope: SearchScope,
-    ) -> Result<StoredBlock, ClusterError> {
-        let reader = self.reader.expecting(expected.digest);
-        if let Some((scheme, index)) = expected.shard {
-            return reader.recover_shard(group, scheme, block, index, scope).await;
-        }
-        let local = || async {
-            let found = self.volumes.get(block).await.ok()?.filter(|found| found.digest == expected.digest)?;
-            Some(StoredBlock { id: block, digest: found.digest, stored: found.stored })
+    ) -> Result<Verified, ClusterError> {
+        let Expected { block, digest, .. } = expected;
+        let reader = reader.expecting(digest);
+        let copy = match expected.shard {
+            Some((scheme, index)) => reader.recover_shard(group, scheme, block, index, self.scope).await?,
+            None => match reader.read_remote(group, block, self.scope).await {
+                Ok(fetched) => fetched.try_into()?,
+                Err(error) => {
+                    let local = self.context.volumes.get(block).await.ok().flatten().ok_or(error)?;
+                    StoredBlock { id: block, digest: local.digest, stored: local.stored }
+                }
+            },
         };
-        let is_rebuilding = group.replica_of(self.state.node).is_some_and(|own| own.state == ReplicaState::Rebuilding);
-        if is_rebuilding && let Some(found) = local().await {
-            return Ok(found);
-        }
-        match reader.read_remote(group, block, scope).await {
-            Ok(fetched) => Ok(fetched.try_into()?),
-            Err(error) => local().await.ok_or(error),
-        }
-    }
-}
-
-/// Consecutive queue entries for the same volume.
-struct Batch {
-    /// `None` if this node has left their placement groups, or a placement rule excludes it.
-    volume: Option<VolumeId>,
-    groups: BTreeMap<PgId, PlacementGroup>,
-    repairs: Vec<Repair>,
-    /// The length of each block or shard before compression, by its stored ID.
-    lengths: BTreeMap<BlockId, u32>,
-    last: Repair,
-    /// See [`types::RecoverySettings`].
-    share_percent: u32,
-}
-
-impl Batch {
-    fn read(view: &View, node: NodeId, after: Option<Repair>) -> Result<Option<Self>, ClusterError> {
-        let queued = view.repairs(node, after, BATCH_SIZE)?;
-        let Some(&first) = queued.first() else { return Ok(None) };
-        let volume_in = |group: &PlacementGroup| {
-            let is_allowed = !rules::excluded_members(view, &view.pool(group.pool)?, group)?.contains(&node);
-            Ok::<_, ClusterError>(group.replica_of(node).filter(|_| is_allowed).map(|replica| replica.volume))
-        };
-        let mut batch = Self {
-            volume: volume_in(&view.placement_group(first.pg)?)?,
-            groups: BTreeMap::new(),
-            repairs: Vec::new(),
-            lengths: BTreeMap::new(),
-            last: first,
-            share_percent: recovery_settings(view)?.share_percent,
-        };
-        for repair in queued {
-            let group = view.placement_group(repair.pg)?;
-            if volume_in(&group)? != batch.volume {
-                break;
-            }
-            batch.groups.insert(repair.pg, group);
-            let stored = batch.stored_id(node, repair.pg, repair.block);
-            batch.lengths.insert(stored, view.block_length(repair.pg, repair.block)?.unwrap_or_default());
-            batch.repairs.push(repair);
-            batch.last = repair;
-        }
-        Ok(Some(batch))
-    }
-
-    /// Returns the ID under which `node` stores its part of a block.
-    fn stored_id(&self, node: NodeId, pg: PgId, block: BlockId) -> BlockId {
-        let stored = |group: &PlacementGroup| Some(group.stored_id(group.replica_of(node)?, block));
-        self.groups.get(&pg).and_then(stored).unwrap_or(block)
-    }
-
-    fn length_of(&self, blocks: &[BlockId]) -> u64 {
-        blocks.iter().filter_map(|block| self.lengths.get(block)).copied().map(u64::from).sum()
-    }
-
-    /// Returns a cursor past all entries of the last group with the same urgency.
-    fn end_of_group(&self) -> Repair {
-        Repair { block: BlockId { session: SessionId(u64::MAX), sequence: u64::MAX }, ..self.last }
+        expected.verify(copy).await
     }
 }
 
 /// A pass over the queue. Repaired entries leave the queue, so a cursor is needed only to skip failed ones.
 #[derive(Debug)]
 struct Pass {
-    cursor: Option<Repair>,
+    cursor: Option<Position>,
     started: Instant,
     limit: Duration,
     backoff: Duration,
@@ -291,7 +302,7 @@ impl Pass {
 
     /// Returns the cursor. A long pass restarts from the front with a doubled time limit, so that it eventually gets
     /// past any number of unavailable blocks.
-    fn position(&mut self, now: Instant) -> Option<Repair> {
+    fn position(&mut self, now: Instant) -> Option<Position> {
         if self.cursor.is_none() {
             self.started = now;
         } else if now.duration_since(self.started) > self.limit {
@@ -300,8 +311,8 @@ impl Pass {
         self.cursor
     }
 
-    const fn skip_past(&mut self, last: Repair) {
-        self.cursor = Some(last);
+    fn skip_past(&mut self, last: Position) {
+        self.cursor = self.cursor.max(Some(last));
     }
 
     const fn reset_backoff(&mut self) {
@@ -325,12 +336,13 @@ impl Pass {
 
 #[cfg(test)]
 mod tests {
-    use runtime::Clock;
+    use types::{PgId, SessionId};
 
     use super::*;
 
-    fn repair(sequence: u64) -> Repair {
-        Repair { replicas_left: 2, pg: PgId(1), block: BlockId { session: SessionId(1), sequence } }
+    fn repair(sequence: u64) -> Position {
+        let block = BlockId { session: SessionId(1), sequence };
+        Position { can_wait: true, repair: Repair { replicas_left: 2, pg: PgId(1), block } }
     }
 
     #[test]
