@@ -222,6 +222,7 @@ fn jobs(operations: &mut Vec<Operation>) {
     operations.push(Operation::Job(JobOperation::Fail { job, fence: Fence(4), reason }));
     operations.push(Operation::Job(JobOperation::Abandon { job, fence: Fence(4), reason: "fenced".to_owned() }));
     let job = start_job(operations, policy);
+    operations.push(Operation::Job(JobOperation::Renew { job, fence: Fence(5), takes_snapshot: true }));
     operations.push(Operation::Job(JobOperation::Cancel { job }));
 }
 
@@ -531,6 +532,7 @@ mod tests {
         Operation::Job(JobOperation::Cancel { .. }),
         Operation::Job(JobOperation::ForgetObjects { .. }),
         Operation::Job(JobOperation::Maintain { .. }),
+        Operation::Job(JobOperation::Renew { .. }),
         Operation::Tick { .. },
         Operation::CountTime { .. },
         Operation::AcceptTime { .. },

@@ -342,6 +342,14 @@ pub enum JobOperation {
     },
     /// Changes a site's maintenance lock. Returns [`Outcome::Site`], which shows whether the step took effect.
     Maintain { site: SiteId, step: crate::MaintenanceStep },
+    /// Starts a packing job over under the next epoch and fencing token. It keeps its uploads. Returns [`Outcome::Job`].
+    Renew {
+        job: JobId,
+        /// The coordinator's fencing token.
+        fence: Fence,
+        /// Whether the job also moves to a snapshot that is taken now.
+        takes_snapshot: bool,
+    },
 }
 
 /// The result of a successful operation.

@@ -51,9 +51,17 @@ pub struct Job {
     pub started: Timestamp,
     /// When it finished, in state time.
     pub finished: Option<Timestamp>,
+    /// The snapshot with which its run began, if it has moved to a fresh one (docs/protocols/protection-backups.md#fresh-snapshots).
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub first_snapshot: Option<SnapshotId>,
 }
 
 impl Job {
+    /// Identifies the run of its policy that it belongs to, by that run's first snapshot.
+    pub fn run(&self) -> SnapshotId {
+        self.first_snapshot.unwrap_or(self.snapshot)
+    }
+
     /// Returns the target of its policy that it writes to.
     pub const fn target(&self) -> crate::TargetId {
         crate::TargetId { policy: self.policy, site: self.site }

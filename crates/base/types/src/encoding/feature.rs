@@ -13,6 +13,8 @@ pub enum Feature {
     BlockDigests,
     /// A change of the mode also updates the file's ACL, in the same operation.
     AtomicChmod,
+    /// Backup jobs that move to a fresh snapshot, and intervals of journals that record their progress.
+    LongBackups,
     /// Every node converts blocks to shards, and not only the leader.
     DistributedCoding,
     /// Jobs that fetch what an earlier recovery has left out.

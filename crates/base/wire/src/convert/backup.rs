@@ -22,7 +22,7 @@ message!(
 );
 message!(
     Job as BackupJob: id, policy, site, set, definition, epoch, fence, coordinator, takeovers, snapshot, base,
-    base_snapshot, shrinkage as accept_shrunk, phase, totals, started, finished
+    base_snapshot, shrinkage as accept_shrunk, phase, totals, started, finished, first_snapshot
 );
 
 field!((NodeId, u64) as v1::NodeBytes, |(node, bytes)| v1::NodeBytes { node: node.0, bytes }, |_, entry| {

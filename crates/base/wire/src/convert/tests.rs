@@ -272,6 +272,7 @@ fn job(phase: JobPhase) -> Job {
         fence: Fence(6),
         coordinator: NodeId(7),
         takeovers: 2,
+        first_snapshot: None,
         snapshot: SnapshotId(8),
         base: None,
         base_snapshot: Some(SnapshotId(0)),

@@ -116,7 +116,7 @@ impl Scheduler {
         let mut due: Vec<_> = view.schedules()?.into_iter().filter_map(with_due_time).collect();
         due.sort_by_key(|(time, schedule)| (*time, schedule.state.cursor));
         // The copies of one snapshot count once.
-        let mut runs_open = view.open_jobs()?.iter().map(|job| job.snapshot).collect::<BTreeSet<_>>().len();
+        let mut runs_open = view.open_jobs()?.iter().map(types::Job::run).collect::<BTreeSet<_>>().len();
         let mut runs = Vec::new();
         for (_, schedule) in due {
             let run = match schedule.task {

@@ -60,5 +60,5 @@ pub fn result_of(
 /// Finds the first job of a run by its snapshot, whose id is the revision that started the run.
 fn job_with_snapshot(tx: &Transaction<'_>, policy: PolicyId, snapshot: SnapshotId) -> Result<Option<Job>, StoreError> {
     let Some(policy) = tx.row::<Policies>(&policy)? else { return Ok(None) };
-    Ok(jobs_since(tx, &policy, snapshot)?.into_iter().find(|job| job.snapshot == snapshot))
+    Ok(jobs_since(tx, &policy, snapshot)?.into_iter().find(|job| job.run() == snapshot))
 }

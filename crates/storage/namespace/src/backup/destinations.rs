@@ -142,7 +142,7 @@ pub fn jobs_since(rows: &impl Read, policy: &Policy, snapshot: SnapshotId) -> Re
     for &site in &policy.spec.sites {
         let keys = rows.rows::<PolicyJobs>(PolicyJobKey::of(TargetId { policy: policy.id, site }));
         for (key, _) in keys.collect::<Result<Vec<_>, _>>()?.into_iter().rev() {
-            let Some(job) = rows.row::<Jobs>(&key.job)?.filter(|job| job.snapshot >= snapshot) else { break };
+            let Some(job) = rows.row::<Jobs>(&key.job)?.filter(|job| job.run() >= snapshot) else { break };
             jobs.push(job);
         }
     }

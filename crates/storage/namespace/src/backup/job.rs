@@ -2,7 +2,7 @@
 
 use types::{
     Fence, Job, JobId, JobOperation, JobPhase, JobStep, NodeId, ObjectReport, OperationError, Outcome, PhaseFault,
-    Policy, PolicyId, PolicyTarget, RecordKind, Shrinkage, SiteId, Snapshot, Target,
+    Policy, PolicyId, PolicyTarget, RecordKind, Shrinkage, SiteId, Snapshot, SnapshotId, Target,
 };
 
 use super::destinations::{Destination, Destinations, jobs_since};
@@ -53,6 +53,10 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &JobOperation) -> Result<Out
         }
         JobOperation::ForgetObjects { job, rows_max } => cleanup_step(tx, *job, *rows_max),
         JobOperation::Maintain { site, step } => maintenance::perform(tx, *site, step),
+        JobOperation::Renew { job, fence, takes_snapshot } => {
+            let fresh = takes_snapshot.then(|| fresh_snapshot(tx, *job)).transpose()?;
+            fenced_step(tx, *job, *fence, &Step::Renew(fresh)).map(Outcome::Job)
+        }
     }
 }
 
@@ -84,8 +88,8 @@ fn start(
     let name =
         job_state::snapshot_name(JobId(tx.progress.last_ids.job + 1), &destinations.policy.spec.name, &first.site);
     let name = snapshot::unused_name(tx, &name)?;
-    let run =
-        Run { policy: &destinations.policy, snapshot: snapshot::take(tx, &name, None)?, coordinator, shrinkage, full };
+    let snapshot = snapshot::take(tx, &name, None)?;
+    let run = Run { policy: &destinations.policy, snapshot, first_snapshot: None, coordinator, shrinkage, full };
     // Invalidates a scheduled run that was planned before this one started.
     schedule::modify(tx, destinations.policy.id.into(), |_, _| {})?;
     let job = run.start_job(tx, first)?;
@@ -93,10 +97,26 @@ fn start(
     Ok(Outcome::Job(job))
 }
 
+/// Takes the snapshot that replaces a job's. For retention, it counts as started by whoever started the job.
+fn fresh_snapshot(tx: &mut Transaction<'_>, id: JobId) -> Result<SnapshotId, Failure> {
+    let job = existing(tx, id)?;
+    let name =
+        job_state::snapshot_name(id, &policy::existing(&*tx, job.policy)?.spec.name, &site::existing(tx, job.site)?);
+    let name = snapshot::unused_name(tx, &name)?;
+    let fresh = snapshot::take(tx, &name, None)?.id;
+    if let Some((old, mut row)) = tx.row::<Snapshots>(&job.snapshot)?.zip(tx.row::<Snapshots>(&fresh)?) {
+        row.circumstances.is_manual = old.circumstances.is_manual;
+        row.circumstances.is_by_operator = old.circumstances.is_by_operator;
+        tx.put::<Snapshots>(&fresh, &row);
+    }
+    Ok(fresh)
+}
+
 /// What the jobs that copy one snapshot have in common.
 struct Run<'a> {
     policy: &'a Policy,
     snapshot: Snapshot,
+    first_snapshot: Option<SnapshotId>,
     coordinator: NodeId,
     shrinkage: Shrinkage,
     full: bool,
@@ -116,8 +136,9 @@ impl Run<'_> {
         };
         tx.put::<PolicyJobs>(&PolicyJobKey { target: policy.target_id(), job }, &Present);
         policy::prune_old_jobs(tx, policy.target_id())?;
-        let transition =
+        let mut transition =
             job_state::start(job, self.coordinator, self.shrinkage, self.full, &self.snapshot, site, policy);
+        transition.records.job.first_snapshot = self.first_snapshot;
         store_transition(tx, transition)
     }
 }
@@ -126,16 +147,21 @@ impl Run<'_> {
 /// (docs/protocols/protection-backups.md#independent-copies).
 fn try_next_sites(tx: &mut Transaction<'_>, failed: &Job, full: bool) -> Result<(), Failure> {
     let destinations = Destinations::load(&*tx, failed.policy)?;
-    let jobs = jobs_since(&*tx, &destinations.policy, failed.snapshot)?;
+    let jobs = jobs_since(&*tx, &destinations.policy, failed.run())?;
     let Some(row) = tx.row::<Snapshots>(&failed.snapshot)? else { return Ok(()) };
-    let is_copy = |job: &&Job| job.snapshot == failed.snapshot && !matches!(job.phase, JobPhase::Failed(_));
+    let is_copy = |job: &&Job| job.run() == failed.run() && !matches!(job.phase, JobPhase::Failed(_));
     let has_copy = |to: &&Destination| jobs.iter().filter(is_copy).any(|job| job.site == to.site.id);
     let taken: Vec<_> = destinations.all.iter().filter(has_copy).collect();
     // A site's backups must follow the order of their snapshots.
-    let is_untried = |to: &Destination| to.target.open_job.is_none() && jobs.iter().all(|job| job.site != to.site.id);
+    let is_untried = |to: &Destination| {
+        to.target.open_job.is_none()
+            && to.target.last_snapshot() < Some(failed.snapshot)
+            && jobs.iter().all(|job| job.site != to.site.id)
+    };
     let run = Run {
         policy: &destinations.policy,
         snapshot: row.snapshot,
+        first_snapshot: failed.first_snapshot,
         coordinator: failed.coordinator,
         shrinkage: failed.shrinkage,
         full,

@@ -82,13 +82,17 @@ pub fn configure(
 /// Records the outcome of a run, scheduled or manual, in the state of its policy's schedule once its last job has ended.
 pub fn job_ended(tx: &mut Transaction<'_>, job: &Job) -> Result<(), Failure> {
     let destinations = Destinations::load(&*tx, job.policy)?;
-    let mut jobs = jobs_since(&*tx, &destinations.policy, job.snapshot)?;
-    jobs.retain(|other| other.snapshot == job.snapshot);
+    let mut jobs = jobs_since(&*tx, &destinations.policy, job.run())?;
+    jobs.retain(|other| other.run() == job.run());
     if !jobs.iter().all(Job::is_finished) {
         return Ok(());
     }
     let copies = jobs.iter().filter(|job| matches!(job.phase, JobPhase::Succeeded(_))).count();
     let is_superseded = destinations.all.iter().any(|to| to.target.last_snapshot() > Some(job.snapshot));
+    // The next job continues where one that was interrupted in mid-upload has stopped.
+    let was_advancing = job.totals.bytes_plain > 0
+        && job.totals.units_done < job.totals.units
+        && tx.format_level()? >= types::encoding::Feature::LongBackups.level();
     modify(tx, destinations.policy.id.into(), |state, now| {
         if copies >= destinations.policy.spec.required_copies() {
             if jobs.iter().any(Job::is_partial) {
@@ -104,7 +108,7 @@ pub fn job_ended(tx: &mut Transaction<'_>, job: &Job) -> Result<(), Failure> {
             let retries_max = match copies {
                 // Nothing has failed, so a retry would find the same sites busy or ineligible.
                 _ if copies == jobs.len() => 0,
-                0 if jobs.iter().all(|job| job.totals.objects == 0) => u32::MAX,
+                0 if was_advancing || jobs.iter().all(|job| job.totals.objects == 0) => u32::MAX,
                 _ => UPLOADING_RETRIES_MAX,
             };
             fail(state, now, &destinations.explain_missing_copies(&jobs), retries_max);

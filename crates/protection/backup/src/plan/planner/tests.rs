@@ -22,6 +22,7 @@ fn job(base: Option<SnapshotId>, snapshot: SnapshotId) -> Job {
         fence: Fence(1),
         coordinator: NodeId(1),
         takeovers: 0,
+        first_snapshot: None,
         snapshot,
         base: base.map(|_| Epoch(0)),
         base_snapshot: base,

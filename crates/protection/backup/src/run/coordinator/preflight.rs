@@ -20,7 +20,7 @@ impl Coordinator {
         let read = runtime::blocking(move || {
             let mut holders = Vec::new();
             for to in view.destinations(own.policy)?.all.into_iter().filter(|to| to.site.id != own.site) {
-                let is_earlier = |other: &Job| other.snapshot == own.snapshot && other.id < own.id;
+                let is_earlier = |other: &Job| other.run() == own.run() && other.id < own.id;
                 let earlier = view.last_job(TargetId { site: to.site.id, ..own.target() }, is_earlier)?;
                 if earlier.is_some_and(|job| !matches!(job.phase, JobPhase::Failed(_) | JobPhase::Cancelled)) {
                     holders.push(to.site);

@@ -39,6 +39,8 @@ pub struct Transition {
 pub enum Step<'a> {
     /// Another node takes over as coordinator.
     TakeOver(NodeId),
+    /// Packing starts over under the next epoch, on this fresh snapshot if there is one.
+    Renew(Option<SnapshotId>),
     Progress(&'a JobTotals),
     /// All upload objects have been reported.
     Seal,
@@ -57,7 +59,7 @@ pub enum Step<'a> {
 impl Step<'_> {
     const fn name(&self) -> JobStep {
         match self {
-            Self::TakeOver(_) => JobStep::TakeOver,
+            Self::TakeOver(_) | Self::Renew(_) => JobStep::TakeOver,
             Self::Progress(_) => JobStep::Progress,
             Self::Seal => JobStep::Seal,
             Self::PrepareCommit(..) => JobStep::PrepareCommit,
@@ -99,6 +101,7 @@ pub fn start(
         epoch: site.state.epoch,
         fence: site.state.fence,
         takeovers: 0,
+        first_snapshot: None,
         coordinator,
         snapshot: snapshot.id,
         base: policy.target.base.filter(|_| !full && policy.target.released.is_none()),
@@ -143,6 +146,7 @@ pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Tra
             records.job.totals = (*totals).clone();
             unchanged(records)
         }
+        (JobPhase::Packing, Step::Renew(fresh)) => Ok(renew(records, *fresh)),
         (JobPhase::Packing, Step::Seal) => {
             records.job.phase = JobPhase::Coalescing;
             unchanged(records)
@@ -157,13 +161,28 @@ pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Tra
             Ok(end(records, JobPhase::Failed((*reason).to_owned()), now))
         }
         // A late progress report would overwrite the final totals.
-        (_, Step::Progress(_)) => wrong(PhaseFault::Packed),
+        (_, Step::Progress(_) | Step::Renew(_)) => wrong(PhaseFault::Packed),
         (JobPhase::Committing(_), _) => wrong(PhaseFault::CommitPrepared),
         (_, Step::Fail(reason)) => Ok(end(records, JobPhase::Failed((*reason).to_owned()), now)),
         (_, Step::Cancel) => Ok(end(records, JobPhase::Cancelled, now)),
         (JobPhase::Packing, Step::PrepareCommit(..)) => wrong(PhaseFault::Packing),
         (JobPhase::Packing | JobPhase::Coalescing, Step::Confirm) => wrong(PhaseFault::NoCommit),
     }
+}
+
+/// Gives a job the next epoch, so that only the blocks of its earlier objects count
+/// (docs/protocols/protection-backups.md#fresh-snapshots).
+fn renew(mut records: Records, fresh: Option<SnapshotId>) -> Transition {
+    let Records { job, site, .. } = &mut records;
+    (job.epoch, job.fence) = (site.state.epoch.next(), site.state.fence.next());
+    (site.state.epoch, site.state.fence) = (job.epoch, job.fence);
+    (job.takeovers, job.totals.lins_changed) = (0, 0);
+    let mut snapshots = Vec::new();
+    if let Some(fresh) = fresh {
+        snapshots = vec![SnapshotStep::Pin(fresh), SnapshotStep::Release(job.snapshot)];
+        (job.first_snapshot, job.snapshot) = (Some(job.run()), fresh);
+    }
+    Transition { records, snapshots }
 }
 
 /// Fixes the commit, provided that it builds on the set's last backup

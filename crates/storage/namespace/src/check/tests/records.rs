@@ -71,6 +71,7 @@ fn put_backup(rows: &mut Rows<'_>, fixture: &Fixture) {
         fence: Fence(1),
         coordinator: NodeId(1),
         takeovers: 0,
+        first_snapshot: None,
         snapshot: fixture.second,
         base,
         base_snapshot,

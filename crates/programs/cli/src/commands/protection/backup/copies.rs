@@ -27,7 +27,7 @@ pub async fn follow(
     let mut printed = BTreeSet::new();
     loop {
         let mut jobs = client.backup_jobs(Some(policy.id)).await?;
-        jobs.retain(|job| job.snapshot == first.snapshot);
+        jobs.retain(|job| job.run() == first.run());
         jobs.reverse();
         for job in jobs.iter().filter(|job| (job.is_finished() || !wait) && printed.insert(job.id)) {
             let site = site_name(job.site, &sites);
