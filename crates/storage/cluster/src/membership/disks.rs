@@ -131,3 +131,21 @@ impl Task for DiskMonitor {
 fn latency(status: &v1::VolumeStatus) -> Option<(VolumeId, Duration)> {
     Some((status.volume.parse().ok()?, status.latency?.try_into().ok()?))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn verdict_needs_a_run_of_new_measurements() {
+        let after = |is_slow, milliseconds: &[u64]| {
+            let disk = Disk { is_slow, ..Disk::default() };
+            let mut trend = Trend::default();
+            let run = milliseconds.iter().copied().map(Duration::from_millis).cycle().take(MEASUREMENTS as usize);
+            run.fold(is_slow, |_, latency| trend.judge(&disk, latency, vec![LATENCY_MIN]))
+        };
+        assert!(after(false, &[50, 51]) && !after(false, &[50, 49]));
+        assert!(!after(false, &[900]), "an idle disk repeats one measurement");
+        assert!(after(true, &[30]) && !after(true, &[29]));
+    }
+}

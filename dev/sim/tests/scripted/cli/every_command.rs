@@ -195,7 +195,8 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "node resume n2", &["name", "state"]),
     (2, "disk add DIR/disk", &["directory", "volume"]),
     (1, "disk list", &["directory", "state", "volume"]),
-    (2, "disk remove n2 DIR/disk", &["state", "volume"]),
+    (2, "disk replace n2 DIR/disk DIR/new-disk", &["job", "state"]),
+    (2, "disk remove n2 DIR/new-disk", &["state", "volume"]),
     (1, "node drain n2", &["name", "state"]),
     (1, "node remove n2", &["name", "state"]),
     (1, "cluster rotate-ca", &["job", "state"]),
@@ -251,6 +252,7 @@ fn every_command_succeeds_and_prints_json() {
         fs::create_dir(cluster.path("tree")).unwrap();
         fs::create_dir(cluster.path("bucket")).unwrap();
         fs::create_dir(cluster.path("disk")).unwrap();
+        fs::create_dir(cluster.path("new-disk")).unwrap();
         fs::write(cluster.path("passphrase"), "correct horse battery staple\n").unwrap();
         fs::write(cluster.path("tree/file"), b"content").unwrap();
         // With the bandwidth limit, this makes the first backup slow enough to be cancelled.

@@ -6,6 +6,7 @@ mod block_digests;
 mod clocks;
 mod clones;
 mod damaged_metadata;
+mod disk_commands;
 mod diverged;
 mod erasure;
 mod failing_disk;

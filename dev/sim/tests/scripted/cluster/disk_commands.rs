@@ -1,0 +1,173 @@
+//! Classes of disks, slow disks, and `disk replace`.
+
+use std::fs;
+use std::time::Duration;
+
+use serde_json::Value;
+use sim::cluster::patient::eventually;
+use sim::cluster::{Cli, Cluster, simulate, sleep};
+use sim::disk::{Device, Timing};
+
+use crate::support::{PROMPT_ALERTS, Webhook, write_random};
+
+const MIB: usize = 1 << 20;
+
+/// Stores random bytes as `/NAME/file`, and keeps them as the local file `NAME`.
+fn put(cli: &Cli, name: &str, length: usize) {
+    write_random(&cli.dir().join(name), length);
+    cli.all_ok(&[&format!("fs mkdir /{name}"), &format!("fs put DIR/{name} /{name}/file")]);
+}
+
+#[track_caller]
+fn assert_reads(cli: &Cli, name: &str) {
+    assert!(cli.bytes(&format!("fs cat /{name}/file")) == fs::read(cli.dir().join(name)).unwrap(), "{name}");
+}
+
+/// Returns the row of the disk whose directory ends with `dir`, or null.
+fn disk(cli: &Cli, dir: &str) -> Value {
+    let is_wanted = |disk: &Value| disk["directory"].as_str().unwrap().ends_with(dir);
+    cli.rows("disk list").into_iter().find(is_wanted).unwrap_or_default()
+}
+
+fn stored(cli: &Cli, dir: &str) -> usize {
+    disk(cli, dir)["block_bytes"].as_u64().unwrap() as usize
+}
+
+fn device(cluster: &mut Cluster, node: usize, dir: &str) -> Device {
+    let dir = cluster.path(&format!("n{node}/{dir}"));
+    cluster.node(node).machine().device(dir)
+}
+
+#[test]
+fn rules_and_small_files_use_ssds_and_a_wrong_class_stops_no_write() {
+    simulate(|| {
+        let cluster = Cluster::formed(3).unwrap();
+        let cli = cluster.cli(1);
+        put(&cli, "vms", MIB);
+        cli.fails("placement set /vms --class ssd --best-effort", "no disk has the class ssd");
+        for node in 1..=3 {
+            cli.fails("placement set /vms --class ssd", "`holdfast disk list`");
+            fs::create_dir(cluster.path(&format!("n{node}/fast"))).unwrap();
+            cluster.cli(node).ok(&format!("disk add DIR/n{node}/volume --class hdd"));
+            cluster.cli(node).ok(&format!("disk add DIR/n{node}/fast --class ssd"));
+        }
+        assert_eq!((cli.rows("placement list").len(), cli.rows("pool list").len()), (0, 1));
+        assert_eq!(cli.json("placement set /vms --class ssd --wait")["class"], "ssd");
+        fs::write(cluster.path("rules.toml"), "[placement.\"/vms\"]\nclass = \"ssd\"\n").unwrap();
+        cli.ok("apply DIR/rules.toml");
+        assert_eq!(cli.json("placement list")["class"], "ssd");
+        eventually("the end of the moves", || cli.json("cluster status")["recovery"]["moving_groups"] == 0);
+        assert!(stored(&cli, "n2/fast") >= MIB);
+
+        let before = stored(&cli, "n2/volume");
+        (0..8).for_each(|number| put(&cli, &format!("small{number}"), 20_000));
+        cli.ok("fs put DIR/vms /vms/second");
+        assert!(stored(&cli, "n2/volume") <= before, "{}", cli.ok("disk list"));
+
+        (1..=3).for_each(|node| drop(cluster.cli(node).ok(&format!("disk add DIR/n{node}/fast --class hdd"))));
+        cli.ok("fs put DIR/vms /vms/third");
+        assert_eq!(disk(&cli, "n3/fast")["class"], "hdd");
+        assert_eq!(cli.json("placement list")["state"], "not met");
+        assert_reads(&cli, "vms");
+    });
+}
+
+#[test]
+fn dead_disk_is_replaced_by_a_directory_that_its_node_accepts() {
+    simulate(|| {
+        let cluster = Cluster::formed(3).unwrap();
+        let cli = cluster.cli(1);
+        put(&cli, "data", MIB);
+        fs::remove_file(cluster.path("n2/volume/volume")).unwrap();
+        eventually("the disk to fail", || disk(&cli, "n2/volume")["state"] == "failed");
+        fs::create_dir(cluster.path("n2/new")).unwrap();
+        let replace = "disk replace n2 DIR/n2/volume DIR/n2/new";
+        cli.fails(replace, "must be an empty mount point");
+        cli.fails("disk replace n2 DIR/n2/volume /dev/shm", "must be an empty mount point");
+        cli.fails("disk replace n2 DIR/n2/volume DIR/n2/volume", "mount the new disk on another");
+        assert_eq!(fs::read_dir(cluster.path("n2/new")).unwrap().count(), 0);
+
+        assert_eq!(cluster.cli(2).json(replace)["state"], "succeeded");
+        assert!(disk(&cli, "n2/volume").is_null() && stored(&cli, "n2/new") >= MIB, "{}", cli.ok("disk list"));
+        eventually("health", || cli.run_json("cluster status").last_row()["health"] == "healthy");
+    });
+}
+
+#[test]
+fn replacement_survives_a_cancellation_and_a_restart() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        let names: Vec<_> = (0..12).map(|number| format!("data{number}")).collect();
+        names.iter().for_each(|name| put(&cli, name, MIB));
+        fs::create_dir(cluster.path("n1/new")).unwrap();
+        let new = device(&mut cluster, 1, "new");
+        new.set_timing(Timing::HDD.with_rate(400 << 10));
+        let replace = "disk replace n1 DIR/n1/volume DIR/n1/new --detach";
+        cli.all_ok(&[replace, "job cancel disk-replace-1"]);
+        eventually("the old disk's return", || disk(&cli, "n1/volume")["state"] == "ok");
+
+        cli.all_ok(&[replace, "node resume n1"]);
+        sim::cluster::eventually("the time left", || cli.ok("job show disk-replace-2").contains(" left"));
+        cluster.node(1).kill().unwrap();
+        new.set_timing(Timing::SSD);
+        cluster.node(1).start().unwrap();
+        cli.ok("job wait disk-replace-2");
+        assert_eq!(cli.rows("disk list").len(), 1);
+        names.iter().for_each(|name| assert_reads(&cli, name));
+    });
+}
+
+#[test]
+fn replacement_that_is_too_small_changes_nothing() {
+    simulate(|| {
+        let cluster = Cluster::formed_with(1, "[blocks]\ncapacity_mib = 8\n").unwrap();
+        let cli = cluster.cli(1);
+        put(&cli, "data", 5 * MIB);
+        fs::create_dir(cluster.path("n1/new")).unwrap();
+        cli.fails("disk replace n1 DIR/n1/volume DIR/n1/new", "it is too small");
+        assert_eq!(fs::read_dir(cluster.path("n1/new")).unwrap().count(), 0);
+        assert_eq!(cli.json("disk list")["state"], "ok");
+        assert!(cli.rows("job list").is_empty());
+    });
+}
+
+#[test]
+fn classes_and_replacements_wait_for_the_format_level() {
+    simulate(|| {
+        let cluster = Cluster::start_prepared(1, |node| node.set_variable("HOLDFAST_TEST_FORMAT_LEVEL", "2")).unwrap();
+        cluster.form().unwrap();
+        let cli = cluster.cli(1);
+        fs::create_dir(cluster.path("new")).unwrap();
+        for line in
+            ["disk add DIR/new --class ssd", "disk replace n1 DIR/n1/volume DIR/new", "placement set / --class ssd"]
+        {
+            cli.fails(line, "needs format level 3");
+        }
+        cli.ok("disk add DIR/new");
+    });
+}
+
+#[test]
+fn slow_disk_is_reported_and_read_last_but_not_drained() {
+    simulate(|| {
+        let mut cluster = Cluster::formed_with(3, PROMPT_ALERTS).unwrap();
+        let cli = cluster.cli(1);
+        let webhook = Webhook::subscribe(&cli, "hook");
+        let devices = [1, 2, 3].map(|node| device(&mut cluster, node, "volume"));
+        devices.iter().for_each(|device| device.set_timing(Timing::HDD));
+        devices[0].set_timing(Timing::SLOW);
+        put(&cli, "data", MIB);
+        let is_slow = (0..40).any(|round| {
+            put(&cli, &format!("small{round}"), 10_000);
+            sleep(Duration::from_secs(4));
+            disk(&cli, "n1/volume")["state"] == "slow"
+        });
+        assert!(is_slow, "{}", cli.ok("disk list"));
+        webhook.wait_for("firing", &format!("disk_slow n1:{}", disk(&cli, "n1/volume")["directory"].as_str().unwrap()));
+        devices[0].take_counts();
+        assert_reads(&cli, "data");
+        assert!(devices[0].counts().read_bytes < 100_000, "{:?}", devices[0].counts());
+        assert_eq!(disk(&cli, "n1/volume")["placement_groups"], 64);
+    });
+}
