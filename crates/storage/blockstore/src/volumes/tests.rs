@@ -403,3 +403,21 @@ async fn volume_with_a_revision_of_another_process_accepts_no_change() {
     assert!(fixture.volumes.is_superseded());
     assert_eq!(other().recorded(), Revision(8));
 }
+
+#[tokio::test(start_paused = true)]
+async fn background_work_gets_its_share_of_a_busy_disk() {
+    let clock = runtime::Clock::real();
+    for (requester, expected) in [(Requester::Background, 28..34), (Requester::Urgent, 70..80)] {
+        let load = load::Load::new();
+        let _client = load.begin(&clock, Requester::Client, 1);
+        let end = clock.now() + Duration::from_secs(10);
+        let mut percent = 0;
+        while clock.now() < end {
+            // A tenth of this time is the client's.
+            let _request = load.admit_read(&clock, requester, 9 << 20).await;
+            clock.sleep(Duration::from_millis(111)).await;
+            percent += 1;
+        }
+        assert!(expected.contains(&percent), "{requester:?} had {percent} %");
+    }
+}

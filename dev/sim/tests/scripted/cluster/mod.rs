@@ -18,6 +18,7 @@ mod idle;
 mod membership;
 mod placement;
 mod power;
+mod rebuild;
 mod rollbacks;
 mod runbooks;
 mod scrub;
