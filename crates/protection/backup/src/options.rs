@@ -24,6 +24,10 @@ pub struct Options {
     pub poll_min: Duration,
     /// Interval between progress updates, each of which is a Raft entry.
     pub progress: Duration,
+    /// Longest time between two checkpoints of a job (docs/protocols/protection-repository.md#checkpoints).
+    pub checkpoint_interval: Duration,
+    /// Age of its snapshot at which a job moves to a fresh one (docs/protocols/protection-backups.md#fresh-snapshots).
+    pub snapshot_interval: Duration,
     /// Percentage of its inodes that a set may lose between backups before the job requires confirmation
     /// (docs/protocols/protection-backups.md#set-membership). The default exceeds a routine cleanup but catches
     /// accidental or malicious mass deletion.
@@ -60,6 +64,12 @@ pub struct Options {
 }
 
 impl Options {
+    /// Returns the time until work that has run for `elapsed` next saves its progress. At most a fifth of it is unsaved,
+    /// and short work saves nothing.
+    pub(crate) fn checkpoint_pause(&self, elapsed: Duration) -> Duration {
+        (elapsed / 4).max(Duration::from_secs(20)).min(self.checkpoint_interval)
+    }
+
     /// Returns the pause before a worker repeats a request that yielded no work.
     pub(crate) fn poll_for_work(&self) -> Duration {
         self.poll / 8
@@ -101,6 +111,8 @@ impl Default for Options {
             poll: Duration::from_millis(200),
             poll_min: Duration::from_millis(10),
             progress: Duration::from_secs(2),
+            checkpoint_interval: Duration::from_hours(1),
+            snapshot_interval: Duration::from_hours(24),
             shrunk_percent_max: 50,
             shrunk_lins_min: 100,
             retries_max: 10,

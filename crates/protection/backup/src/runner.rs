@@ -14,7 +14,7 @@ use namespace::View;
 use runtime::{Clock, Tasks};
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
-use types::{Fence, Job, JobId, JobOperation, JobPhase, NodeId};
+use types::{Epoch, Fence, Job, JobId, JobOperation, JobPhase, NodeId};
 
 use crate::jobs::{Prune, Rebuilder, Verify};
 use crate::ransomware::{Incidents, ProfileCache};
@@ -50,7 +50,7 @@ struct BackupTask {
     is_idle: bool,
     worker_starts: u64,
     coordinators: Supervisor<(JobId, Fence)>,
-    workers: Supervisor<JobId>,
+    workers: Supervisor<(JobId, Epoch)>,
     /// When this node first saw each job's coordinator offline.
     offline: BTreeMap<(JobId, NodeId), Instant>,
 }
@@ -135,7 +135,7 @@ impl Runner {
     async fn pack(self, job: Job, start: u64) -> Result<(), WorkerError> {
         let Self { context, options, dispatchers, index, maintainer, .. } = self;
         let worker = WorkerId { node: context.node, incarnation: context.incarnation, start };
-        let client = CoordinatorClient { context, options, dispatchers, job: job.id, worker };
+        let client = CoordinatorClient { context, options, dispatchers, job: job.id, epoch: job.epoch, worker };
         let site = job.site;
         let result = match Worker::open(client.clone(), job, maintainer.sequence, index).await {
             Ok(worker) => worker.run().await,
@@ -174,8 +174,8 @@ impl Task for BackupTask {
         self.coordinators.reconcile(own.collect(), |(id, _), job| {
             (format!("coordinator-{id}"), runner.clone().coordinate(job.clone()))
         });
-        let packing = jobs.iter().filter(|job| job.phase == JobPhase::Packing).map(|job| (job.id, job));
-        self.workers.reconcile(packing.collect(), |id, job| {
+        let packing = jobs.iter().filter(|job| job.phase == JobPhase::Packing).map(|job| ((job.id, job.epoch), job));
+        self.workers.reconcile(packing.collect(), |(id, _), job| {
             self.worker_starts += 1;
             (format!("worker-{id}"), runner.clone().pack(job.clone(), self.worker_starts))
         });

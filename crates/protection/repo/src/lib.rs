@@ -71,6 +71,7 @@ pub use tables::rows::{
 };
 pub use tables::run::{RunOptions, RunReference};
 pub use tables::sort;
+pub use write::checkpoint::{CheckpointWriter, Checkpoints, Frontier};
 pub use write::coalesce::{CoalesceContext, CoalesceOptions, Coalesced, coalesce};
 pub use write::compaction::compact;
 pub use write::copy::BackupCopier;

@@ -227,6 +227,9 @@ impl Maintainer {
         progress: &Progress,
     ) -> Result<Pruned, MaintenanceError> {
         progress.begin("waiting for backups");
+        if purpose == Purpose::Healing {
+            lock.interrupt_jobs().await?;
+        }
         lock.wait_for_jobs().await?;
         progress.begin("marking");
         let (head, policies) = lock.session.head().await?;
@@ -274,7 +277,11 @@ impl Maintainer {
             Ok(())
         };
         progress.begin("committing");
-        lock.forget_failed_jobs().await?;
+        if purpose != Purpose::Healing
+            && !crate::run::awaits_resumption(&lock.session.view().await?, record.id).map_err(StateError::from)?
+        {
+            lock.forget_failed_jobs().await?;
+        }
         let expiring =
             if matches!(purpose, Purpose::ManualPrune | Purpose::AutomaticPrune) { &policies[..] } else { &[] };
         SiteHistory::note(&self.context, record, Change { before: before.as_ref(), after: &pruned, expiring }).await?;

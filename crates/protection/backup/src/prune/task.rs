@@ -12,14 +12,12 @@ use tracing::{debug, warn};
 use types::{Fence, Maintenance, MaintenanceStep, NodeId, Policy, Site, SiteId};
 
 use super::Prune;
-use crate::sites::SiteSpace;
+use crate::run::awaits_resumption;
 use crate::sites::maintenance::session::Claim;
 use crate::sites::maintenance::{Maintainer, MaintenanceError};
 
 /// Time before an automatic prune follows one that has failed or been cancelled.
 const RETRY_INTERVAL: Duration = Duration::from_hours(1);
-/// The longest time for which an automatic prune waits for a failed backup to be resumed.
-const RESUMPTION_WAIT: Duration = Duration::from_hours(14 * 24);
 
 struct MaintenanceTask {
     maintainer: Maintainer,
@@ -127,12 +125,4 @@ fn sites(view: &View, interval: Duration) -> Result<(Vec<Site>, Vec<SiteId>), St
         }
     }
     Ok((sites, ready))
-}
-
-/// Returns whether a prune would discard uploads that the next backup is likely to need, from a site that is not full
-/// (docs/protocols/protection-repository.md#resumed-backups).
-fn awaits_resumption(view: &View, site: SiteId) -> Result<bool, StoreError> {
-    let first_failure = view.resumable_jobs(site)?.first().and_then(|job| job.finished);
-    let is_recent = first_failure.is_some_and(|time| view.state_time() < time.plus(RESUMPTION_WAIT));
-    Ok(is_recent && !SiteSpace::of(view, site)?.has_refused())
 }

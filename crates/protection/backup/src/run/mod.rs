@@ -15,16 +15,21 @@ pub(crate) mod coordinator;
 pub(crate) mod dedup;
 pub(crate) mod worker;
 
+use std::time::Duration;
+
 use control::StateError;
 use namespace::{StoreError, View};
+use repo::names::Name;
 use repo::{RepoError, Resumable, WriterKeys};
-use types::{Job, JobId, ObjectReport, PolicyTarget, Site};
+use types::{Epoch, Job, JobId, ObjectReport, PolicyTarget, Site, SiteId};
 
 use crate::BackupContext;
-use crate::sites::SiteHead;
+use crate::sites::{SiteHead, SiteSpace};
 
 /// Object reports read per page.
 const PAGE: usize = 1000;
+/// How long after its last attempt the uploads of an unfinished backup are kept from prunes.
+const RESUMPTION_WAIT: Duration = Duration::from_hours(14 * 24);
 
 /// Reads the records that a job refers to.
 pub(crate) async fn policy_and_site(context: &BackupContext, job: &Job) -> Result<(PolicyTarget, Site), StateError> {
@@ -33,11 +38,14 @@ pub(crate) async fn policy_and_site(context: &BackupContext, job: &Job) -> Resul
     context.state.read_local(move |view| Ok::<_, StateError>((view.policy_target(target)?, view.site(site)?))).await
 }
 
-/// Reads all object reports recorded for a job. Blocks.
-fn reported(view: &View, job: JobId) -> Result<Vec<ObjectReport>, StoreError> {
+/// Reads all object reports recorded for a job. Those of its earlier epochs complete no unit. Blocks.
+fn reported(view: &View, job: JobId, epoch: Epoch) -> Result<Vec<ObjectReport>, StoreError> {
     let mut objects: Vec<ObjectReport> = Vec::new();
     loop {
-        let page = view.job_objects(job, objects.last().map(|object| object.name.as_str()), PAGE)?;
+        let mut page = view.job_objects(job, objects.last().map(|object| object.name.as_str()), PAGE)?;
+        for earlier in page.iter_mut().filter(|object| !is_of_epoch(object, epoch)) {
+            (earlier.units, earlier.unreadable) = Default::default();
+        }
         let is_last = page.len() < PAGE;
         objects.extend(page);
         if is_last {
@@ -46,7 +54,51 @@ fn reported(view: &View, job: JobId) -> Result<Vec<ObjectReport>, StoreError> {
     }
 }
 
-/// Returns what the target's failed and cancelled jobs have uploaded since its last backup, if anything
+fn is_of_epoch(object: &ObjectReport, epoch: Epoch) -> bool {
+    matches!(object.name.parse(), Ok(Name::Object(writer)) if writer.epoch == epoch)
+}
+
+/// Returns the jobs whose uploads a backup to a site may yet need: the resumable ones, then the open ones. Blocks.
+pub(crate) fn unfinished_jobs(view: &View, site: SiteId) -> Result<Vec<Job>, StoreError> {
+    let mut jobs = view.resumable_jobs(site)?;
+    jobs.extend(view.open_jobs()?.into_iter().filter(|job| job.site == site));
+    Ok(jobs)
+}
+
+/// Returns whether the [unfinished jobs](unfinished_jobs) of a site have uploaded anything. Blocks.
+pub(crate) fn has_unfinished_uploads(view: &View, site: SiteId) -> Result<bool, StoreError> {
+    unfinished_jobs(view, site)?
+        .iter()
+        .try_fold(false, |has, job| Ok(has || !view.job_objects(job.id, None, 1)?.is_empty()))
+}
+
+/// Returns whether the next backups are likely to need what the failed jobs have uploaded, at a site that is not full
+/// (docs/protocols/protection-repository.md#resumed-backups). Blocks.
+pub(crate) fn awaits_resumption(view: &View, site: SiteId) -> Result<bool, StoreError> {
+    let mut is_needed = false;
+    for job in view.resumable_jobs(site)? {
+        // However long an outage lasts, the attempts that fail during it show that the backup is still wanted.
+        let ended = view.last_job(job.target(), |_| true)?.unwrap_or(job).finished;
+        is_needed |= ended.is_none_or(|time| view.state_time() < time.plus(RESUMPTION_WAIT));
+    }
+    Ok(is_needed && !SiteSpace::of(view, site)?.has_refused())
+}
+
+/// Reads the reports of what a job's target has uploaded since its last backup, before the job's present epoch.
+async fn earlier_uploads(context: &BackupContext, job: &Job) -> Result<Vec<ObjectReport>, StateError> {
+    let (target, epoch) = (job.target(), job.epoch);
+    let read = context.state.read(move |view| {
+        let mut reports = Vec::new();
+        for earlier in unfinished_jobs(&view, target.site)?.iter().filter(|earlier| earlier.target() == target) {
+            reports
+                .extend(reported(&view, earlier.id, epoch)?.into_iter().filter(|object| !is_of_epoch(object, epoch)));
+        }
+        Ok::<_, StateError>(reports)
+    });
+    read.await
+}
+
+/// Returns those [earlier uploads](earlier_uploads) that a job can reuse, unless there were none
 /// (docs/protocols/protection-repository.md#resumed-backups).
 async fn resumable<E: From<StateError> + From<RepoError>>(
     context: &BackupContext,
@@ -54,19 +106,12 @@ async fn resumable<E: From<StateError> + From<RepoError>>(
     site: &site::Site,
     keys: &WriterKeys,
 ) -> Result<Option<Resumable>, E> {
-    let target = job.target();
-    let read = context.state.read(move |view| {
-        let mut reports = Vec::new();
-        for earlier in view.resumable_jobs(target.site)?.iter().filter(|earlier| earlier.target() == target) {
-            let objects = reported(&view, earlier.id)?.into_iter();
-            reports.extend(objects.map(|object| ObjectReport { units: Vec::new(), unreadable: Vec::new(), ..object }));
-        }
-        Ok::<_, StateError>((view.site(target.site)?, reports))
-    });
-    let (record, reports) = read.await?;
+    let reports = earlier_uploads(context, job).await?;
     if reports.is_empty() {
         return Ok(None);
     }
+    let id = job.site;
+    let record = context.state.read(move |view| view.site(id)).await?;
     let head = SiteHead::new(&*context.state, &record, site, keys).read::<E>(record.state.head.as_ref()).await?;
-    Ok(Some(Resumable::new(reports, record.generation, head.as_ref())))
+    Ok(Some(Resumable::new(site, &reports, head.as_ref()).await?))
 }

@@ -11,7 +11,7 @@ mod tail;
 
 pub use entry::JournalEntry;
 pub(crate) use entry::VERSION;
-pub(crate) use replay::Overlay;
+pub(crate) use replay::{OVERLAY_EPOCH, Overlay};
 pub use tail::JournalCursor;
 
 use std::collections::BTreeSet;

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The epoch in the numbers of an overlay's objects. No backup has it, and its rows win over those of the anchor.
-const OVERLAY_EPOCH: Epoch = Epoch((1 << 39) - 1);
+pub(crate) const OVERLAY_EPOCH: Epoch = Epoch((1 << 39) - 1);
 
 impl crate::ObjectNumber {
     /// Returns whether the number is that of a journal's object during a replay. No committed table lists such an object.
@@ -28,14 +28,27 @@ impl crate::ObjectNumber {
     }
 }
 
-/// The runs of a replayed journal, in a local directory that is removed on drop.
+/// The runs of a replayed journal or of a checkpoint, in a local directory that is removed on drop.
 #[derive(Debug)]
 pub(crate) struct Overlay {
-    pub(crate) interval: Interval,
+    pub(crate) interval: Option<Interval>,
     pub(crate) runs: Vec<RunReference>,
     pub(crate) site: Site,
     files: Files,
     dir: PathBuf,
+}
+
+impl Overlay {
+    /// Creates the directory of an overlay that has no runs yet.
+    pub(crate) async fn create(interval: Option<Interval>, options: &RebuildOptions) -> Result<Self, RepoError> {
+        let RebuildOptions { files, dir, .. } = options.clone();
+        blocking(move || {
+            files.create_dirs(&dir)?;
+            let site = Site::open(&format!("file://{}", dir.display()))?;
+            Ok(Self { interval, runs: Vec::new(), site, files, dir })
+        })
+        .await
+    }
 }
 
 impl Drop for Overlay {
@@ -72,14 +85,7 @@ impl Journals {
         earlier: &[ObjectSummary],
         options: &RebuildOptions,
     ) -> Result<Overlay, RepoError> {
-        let files = options.files.clone();
-        let dir = options.dir.clone();
-        let mut overlay = blocking(move || {
-            files.create_dirs(&dir)?;
-            let site = Site::open(&format!("file://{}", dir.display()))?;
-            Ok::<_, RepoError>(Overlay { interval, runs: Vec::new(), site, files, dir })
-        })
-        .await?;
+        let mut overlay = Overlay::create(Some(interval), options).await?;
         let dir = options.dir.join("merge");
         let context = options.context(repository, &dir);
         // Row groups are cached by the name of their run.

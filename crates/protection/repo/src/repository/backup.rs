@@ -176,7 +176,7 @@ impl Backup {
 
     /// Returns the interval up to which a journal has been replayed over the backup, if any.
     pub fn interval(&self) -> Option<Interval> {
-        self.runs.overlay.as_ref().map(|overlay| overlay.interval)
+        self.runs.overlay.as_ref().and_then(|overlay| overlay.interval)
     }
 
     pub(crate) fn site(&self) -> &site::Site {

@@ -187,11 +187,17 @@ impl Repository<Listed> {
 
     /// Shows the anchor of a replayed journal with the journal's rows, and with `info` as its summary.
     pub(crate) fn with_overlay(mut self, overlay: Arc<Overlay>, info: BackupInfo) -> Self {
-        let anchor = overlay.interval.journal.anchor;
+        let anchor = info.epoch;
         if let Some(backup) = Arc::make_mut(&mut self.state.backups).iter_mut().find(|backup| backup.epoch == anchor) {
             *backup = info;
         }
         self.state.overlays.insert(anchor, overlay);
+        self
+    }
+
+    /// Shows these backups instead of the retained ones.
+    pub(crate) fn with_backups(mut self, backups: Vec<BackupInfo>) -> Self {
+        self.state.backups = Arc::new(backups);
         self
     }
 

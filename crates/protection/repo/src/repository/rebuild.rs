@@ -24,8 +24,8 @@ use crate::format::object::ObjectReader;
 use crate::names::{Name, OBJECTS_PREFIX, Writer};
 use crate::tables::rows::{ObjectRow, Table};
 use crate::tables::run::RunReference;
+use crate::write::checkpoint::Footers;
 use crate::write::coalesce::{ObjectList, coalesce_list};
-use crate::write::resume;
 use crate::{CoalesceContext, CoalesceOptions, Head, ObjectSummary, RepoError, requests};
 
 /// Options for [`Repository::rebuild`] and [`Journals::replay`](crate::Journals::replay).
@@ -194,7 +194,7 @@ impl Repository<Listed> {
             let reader = ObjectReader::open_sized(&self.shared.site, writer, self.shared.id, object.size, 0).await?;
             objects.push(summary(writer, object.size, reader.check().await?));
         }
-        for writer in Box::pin(resume::references(context, &objects)).await? {
+        for writer in Box::pin(Footers::default().references(context, &objects)).await? {
             let reader = ObjectReader::open(&self.shared.site, writer, self.shared.id).await?;
             objects.push(summary(writer, reader.trailer().length, reader.check().await?));
         }

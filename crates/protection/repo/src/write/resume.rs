@@ -1,99 +1,126 @@
-//! Reuse of the objects that failed jobs have uploaded (docs/protocols/protection-repository.md#resumed-backups).
+//! Reuse of the objects that were uploaded in earlier epochs (docs/protocols/protection-repository.md#resumed-backups).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use futures::{StreamExt, stream};
-use types::{ErrorKind, Generation, ObjectReport};
+use futures::TryStreamExt;
+use site::Site;
+use types::ObjectReport;
 
-use crate::format::object::{Directory, FooterCursor, ObjectReader};
-use crate::names::Writer;
-use crate::requests::{REQUESTS_MAX, try_all};
+use super::checkpoint::{Footer, Footers, Index, READS_MAX, StoredObject, read_all};
+use super::coalesce::{ObjectList, coalesce_list, summaries};
+use crate::names::{Name, OBJECTS_PREFIX, Writer};
+use crate::requests::{list_all, try_all};
 use crate::sort::{Sorted, Sorter, SpillDir};
-use crate::{BlockRow, CoalesceContext, Head, KeyedDigest, Location, ObjectNumber, ObjectSummary, RepoError};
+use crate::{
+    BlockRow, CoalesceContext, CoalesceOptions, Coalesced, Head, KeyedDigest, Location, ObjectNumber, ObjectSummary,
+    RepoError, Repository,
+};
 
-/// Bytes fetched along with a trailer; enough for the footer of an object of large files.
-const FOOTER_READ_AHEAD: u64 = 32 << 10;
-/// Bytes per read of a larger footer.
-const PAGES_READ_AHEAD: u64 = 1 << 20;
 /// Memory limit of the sort, in bytes.
 const MEMORY: usize = 16 << 20;
 
 /// Objects that no commit references, and that no sweep may delete before the next prune commit.
-#[derive(Debug)]
-pub struct Resumable(Vec<(Writer, ObjectReport)>);
+#[derive(Debug, Default)]
+pub struct Resumable(pub(super) Vec<ObjectSummary>);
 
 impl Resumable {
-    /// Selects those objects of failed jobs that the owner `generation` wrote after the last prune commit of `head`.
-    pub fn new(reports: Vec<ObjectReport>, generation: Generation, head: Option<&Head>) -> Self {
+    /// Selects those objects that were written after the last prune commit of `head`, and that the site still lists.
+    pub async fn new(site: &Site, reports: &[ObjectReport], head: Option<&Head>) -> Result<Self, RepoError> {
         let pruned = head.and_then(Head::last_prune).map(|prune| prune.writer);
-        let select = |report: ObjectReport| {
-            let writer = ObjectSummary::of(&report)?.writer;
-            (writer.generation == generation && Some(writer) > pruned).then_some((writer, report))
-        };
-        Self(reports.into_iter().filter_map(select).collect())
+        let mut objects = summaries(reports)?;
+        objects.retain(|object| Some(object.writer) > pruned);
+        let lost = unlisted(site, &objects).await?;
+        objects.retain(|object| !lost.contains_key(&object.writer));
+        Ok(Self(objects))
+    }
+
+    pub(super) fn oldest(&self) -> Option<Writer> {
+        self.0.iter().map(|object| object.writer).min()
     }
 
     /// Returns the object that a location from [`Resumable::blocks`] is in.
     pub fn object(&self, location: &Location) -> Option<Writer> {
-        self.0.get(usize::try_from(location.object.0).ok()?).map(|(writer, _)| *writer)
+        self.0.get(usize::try_from(location.object.0).ok()?).map(|object| object.writer)
     }
 
-    /// Reads the blocks of all objects from their footers. Skips objects that are missing, damaged or archived.
+    /// Reads the blocks of all objects from the checkpoints, or else from their footers unless those are damaged or archived.
     pub async fn blocks(&self, context: CoalesceContext<'_>) -> Result<Sorted<(KeyedDigest, Location)>, RepoError> {
         let mut blocks = Sorter::new(&SpillDir::cleared(context.files, context.dir).await?, MEMORY);
-        let objects: Vec<_> = self.0.iter().map(|(writer, report)| (*writer, report.size)).collect();
-        let opened = stream::iter(objects).map(|(writer, size)| footer(context, writer, size));
-        let mut opened = opened.buffered(REQUESTS_MAX).enumerate().boxed();
-        while let Some((position, footer)) = opened.next().await {
-            let read = async {
-                let (reader, directory) = footer?;
-                let mut rows = FooterCursor::<BlockRow>::new(reader, context.keys, &directory, PAGES_READ_AHEAD);
-                while let Some(BlockRow { digest, location }) = rows.next().await? {
-                    blocks.push((digest, Location { object: ObjectNumber(position as u64), ..location })).await?;
-                }
-                Ok::<_, RepoError>(())
-            };
-            match read.await {
-                Err(error) if error.is_damage() || error.kind() == ErrorKind::Conflict => {}
-                result => result?,
-            }
+        let mut unread: BTreeMap<_, _> = self.0.iter().map(|object| object.writer).zip(0..).collect();
+        let repository = Repository::with_keys(context.site, context.repository, context.keys);
+        let mut checkpoints = read_all(&repository, self.oldest(), |_| !self.0.is_empty()).await?;
+        while let Some((_, checkpoint)) = checkpoints.try_next().await? {
+            add_blocks(&mut blocks, &mut unread, checkpoint.objects).await?;
+        }
+        let rest: Vec<_> = self.0.iter().filter(|object| unread.contains_key(&object.writer)).copied().collect();
+        let copies = Footers::default();
+        for batch in rest.chunks(READS_MAX) {
+            let footers = try_all(batch.iter().map(|object| Footer::read(context, &copies, *object)).collect()).await?;
+            let objects = footers.into_iter().flatten().map(|footer| footer.object).collect();
+            add_blocks(&mut blocks, &mut unread, objects).await?;
         }
         Ok(blocks.finish())
     }
 
-    /// Returns the objects that the footers of a backup's `own` objects reference.
-    pub async fn used_by(
+    /// Like [`coalesce`](crate::coalesce()), for a backup's `own` objects and those of these that they reference. It reads
+    /// the footers that checkpoints have copied from there.
+    ///
+    /// # Errors
+    /// [`RepoError::Missing`] if the site does not list one of those objects with its size, or as for `coalesce`.
+    pub async fn coalesce(
         self,
         context: CoalesceContext<'_>,
+        writer: Writer,
         own: &[ObjectReport],
-    ) -> Result<Vec<ObjectReport>, RepoError> {
-        let own: Vec<_> = own.iter().filter_map(ObjectSummary::of).collect();
-        let used = references(context, &own).await?;
-        Ok(self.0.into_iter().filter(|(writer, _)| used.contains(writer)).map(|(_, report)| report).collect())
-    }
-}
-
-/// Returns the objects of earlier epochs that the footers of `objects` reference.
-pub(crate) async fn references(
-    context: CoalesceContext<'_>,
-    objects: &[ObjectSummary],
-) -> Result<BTreeSet<Writer>, RepoError> {
-    let mut references = BTreeSet::new();
-    for batch in objects.chunks(REQUESTS_MAX) {
-        let footers = try_all(batch.iter().map(|object| footer(context, object.writer, object.size)).collect()).await?;
-        for (object, (_, directory)) in batch.iter().zip(footers) {
-            references.extend(directory.references.into_iter().filter(|other| other.epoch < object.writer.epoch));
+    ) -> Result<Coalesced, RepoError> {
+        let footers = Box::pin(Index::since(context, self.oldest().unwrap_or(writer))).await?.footers;
+        let mut objects = summaries(own)?;
+        if !self.0.is_empty() {
+            let used = Box::pin(footers.references(context, &objects)).await?;
+            objects.extend(self.0.into_iter().filter(|object| used.contains(&object.writer)));
+        }
+        let mut listed = ObjectList::new(writer.epoch, objects.clone())?;
+        listed.footers = footers;
+        let merged =
+            Box::pin(coalesce_list(context, context.site, writer, 0, listed, CoalesceOptions::default())).await?;
+        match unlisted(context.site, &objects).await?.into_keys().next() {
+            Some(lost) => {
+                Err(RepoError::Missing { name: Name::Object(lost).to_string(), needed_by: "the new backup".into() })
+            }
+            None => Ok(merged),
         }
     }
-    Ok(references)
 }
 
-async fn footer(
-    context: CoalesceContext<'_>,
-    writer: Writer,
-    size: u64,
-) -> Result<(ObjectReader, Directory), RepoError> {
-    let reader = ObjectReader::open_sized(context.site, writer, context.repository, size, FOOTER_READ_AHEAD).await?;
-    let directory = reader.directory(context.keys).await?;
-    Ok((reader, directory))
+/// Adds the blocks of those `objects` that are still `unread`, under the numbers that they have there.
+async fn add_blocks(
+    blocks: &mut Sorter<(KeyedDigest, Location)>,
+    unread: &mut BTreeMap<Writer, u64>,
+    objects: Vec<StoredObject>,
+) -> Result<(), RepoError> {
+    for object in objects {
+        let Some(number) = unread.remove(&object.summary.writer) else { continue };
+        for BlockRow { digest, location } in object.blocks {
+            blocks.push((digest, Location { object: ObjectNumber(number), ..location })).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Lists the epochs of `objects`. Returns those that are missing or have another size, with the size that they should have.
+async fn unlisted(site: &Site, objects: &[ObjectSummary]) -> Result<BTreeMap<Writer, u64>, RepoError> {
+    let mut sizes: BTreeMap<_, _> = objects.iter().map(|object| (object.writer, object.size)).collect();
+    let backups: BTreeSet<_> = sizes.keys().map(Writer::backup).collect();
+    for (generation, epoch) in backups {
+        let mut listed =
+            list_all(site, format!("{OBJECTS_PREFIX}{:016x}-{:016x}-", generation.0, epoch.0), site.page_max());
+        while let Some(object) = listed.try_next().await? {
+            if let Ok(Name::Object(writer)) = object.name.parse()
+                && sizes.get(&writer) == Some(&object.size)
+            {
+                sizes.remove(&writer);
+            }
+        }
+    }
+    Ok(sizes)
 }

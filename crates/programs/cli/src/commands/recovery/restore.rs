@@ -46,6 +46,9 @@ pub struct Arguments {
     /// Allow a non-empty target: keep identical files and replace those that differ
     #[arg(long)]
     overwrite: bool,
+    /// Restore the files that an unfinished backup has uploaded completely
+    #[arg(long, conflicts_with_all = ["to_cluster", "rebuild_tables"])]
+    partial: bool,
     /// Rebuild tables that have no intact copy from the data objects
     #[arg(long)]
     rebuild_tables: bool,
@@ -70,7 +73,8 @@ pub struct Arguments {
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
-    let wanted = arguments.source.for_path(arguments.path.as_deref().map(OsStrExt::as_bytes));
+    let wanted =
+        arguments.source.for_path(arguments.path.as_deref().map(OsStrExt::as_bytes)).partial(arguments.partial);
     let Copies { sources, opened } = Box::pin(find_copies(&wanted, &invocation.output)).await?;
     if let Some(source) = sources.first().filter(|_| arguments.to_cluster) {
         let wanted = wire::v1::RestorePath {
@@ -140,6 +144,14 @@ async fn restore(
     let counter = Arc::new(Recording::new(site.backend()));
     let site = Site::over(site.url(), Arc::<Recording>::clone(&counter));
     let (mut repository, backup) = arguments.source.open_at(&site, &invocation.output).await?;
+    if arguments.partial {
+        let rest =
+            backup.info().base.map_or_else(|| "are missing".to_owned(), |base| format!("are as in backup {base}"));
+        warn(
+            invocation.output.format(),
+            &format!("this backup is unfinished: the files that it had not reached {rest}"),
+        );
+    }
     // The files matter more than this warning, so a failure to read it is ignored.
     for omission in repository.omissions(backup.info()).await.unwrap_or_default() {
         warn(invocation.output.format(), &omission.warning());
@@ -191,7 +203,10 @@ async fn restore(
         return Err(CliError::NoMatch { what: "path in the backup matches --include".to_owned() });
     }
     show_report(&report, &backup, names_time, &counter.take(), &mut invocation.output)?;
-    outcome(&report, "choose another backup with --backup")
+    match outcome(&report, "choose another backup with --backup") {
+        Err(CliError::PartialBackup { .. }) if arguments.partial => Ok(()),
+        result => result,
+    }
 }
 
 /// Rebuilds damaged tables and reports the result for each backup.

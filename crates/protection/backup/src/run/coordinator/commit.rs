@@ -74,25 +74,23 @@ impl Coordinator {
         Ok(retry.run("check the site", OpenError::kind, check).await?)
     }
 
-    /// Merges the objects' footer tables into the epoch's sorted runs.
-    pub(super) async fn merge(&self, job: &Job, objects: &[ObjectReport]) -> Result<Coalesced, CoordinatorError> {
+    /// Merges the footers of the epoch's `own` objects, and of the resumed ones that they reference, into sorted runs. Fails
+    /// if one is missing at the site or no longer resumable (docs/protocols/protection-repository.md#resumed-backups).
+    pub(super) async fn merge(&self, job: &Job, own: &[ObjectReport]) -> Result<Coalesced, CoordinatorError> {
         let dir = self.scratch_dir(job);
-        Ok(repo::coalesce(self.resources(&dir), self.reserve_names(job), objects, CoalesceOptions::default()).await?)
+        let (resources, writer) = (self.resources(&dir), self.reserve_names(job));
+        let resumable = Box::pin(resumable::<CoordinatorError>(&self.context, job, &self.site, &self.keys)).await?;
+        if resumable.is_none() && self.is_short.load(Ordering::Relaxed) {
+            return Ok(repo::coalesce(resources, writer, own, CoalesceOptions::default()).await?);
+        }
+        Ok(Box::pin(resumable.unwrap_or_default().coalesce(resources, writer, own)).await?)
     }
 
-    /// Returns the objects of failed jobs that the job's `own` objects reference. The merge fails if one of those is no
-    /// longer resumable, or is missing at the site (docs/protocols/protection-repository.md#resumed-backups).
-    pub(super) async fn resumed(&self, job: &Job, own: &[ObjectReport]) -> Result<Vec<ObjectReport>, CoordinatorError> {
-        let resumable = resumable::<CoordinatorError>(&self.context, job, &self.site, &self.keys).await?;
-        let Some(resumable) = resumable else { return Ok(Vec::new()) };
-        Ok(resumable.used_by(self.resources(&self.scratch_dir(job)), own).await?)
-    }
-
-    fn scratch_dir(&self, job: &Job) -> PathBuf {
+    pub(super) fn scratch_dir(&self, job: &Job) -> PathBuf {
         self.context.dir.join(format!("job-{}.merge", job.id))
     }
 
-    fn resources<'a>(&'a self, dir: &'a Path) -> CoalesceContext<'a> {
+    pub(super) fn resources<'a>(&'a self, dir: &'a Path) -> CoalesceContext<'a> {
         let Self { context, record, site, keys, .. } = self;
         CoalesceContext { site, repository: record.repository, keys, seed: &context.seed, files: &context.files, dir }
     }
@@ -208,6 +206,12 @@ impl Coordinator {
 
     /// Describes the job's backup, and saves the cluster's configuration for it.
     async fn describe(&self, job: &Job, coalesced: &Coalesced) -> Result<BackupInfo, CoordinatorError> {
+        let backup = self.outline(job).await?;
+        Ok(BackupInfo { totals: coalesced.totals, state: Some(self.put_configuration(job).await?), ..backup })
+    }
+
+    /// Returns what is known of the job's backup before its objects are merged.
+    pub(super) async fn outline(&self, job: &Job) -> Result<BackupInfo, CoordinatorError> {
         let view = self.context.state.latest().await?;
         let created = view.snapshot(job.snapshot)?.created;
         let (snapshot_time, mut circumstances) =
@@ -226,8 +230,7 @@ impl Coordinator {
             circumstances,
             base: job.base,
             origin: Some(repo::Origin::new(self.context.cluster, job.snapshot)),
-            totals: coalesced.totals,
-            state: Some(self.put_configuration(job).await?),
+            epoch: job.epoch,
             ..BackupInfo::default()
         })
     }

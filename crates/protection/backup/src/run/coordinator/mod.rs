@@ -2,7 +2,8 @@
 //!
 //! The durable steps, in order:
 //!
-//! 1. Workers upload objects, which the [`dispatcher`] records in Raft one by one.
+//! 1. Workers upload objects, which the [`dispatcher`] records in Raft one by one. A long job writes a
+//!    [`checkpoint`] from time to time.
 //! 2. `Seal` in Raft closes the list of objects.
 //! 3. The objects' footers are merged into sorted runs and uploaded.
 //! 4. [`commit`] prepares the commit in Raft, uploads it, and confirms it.
@@ -13,7 +14,7 @@
 //! the job moves between nodes until one succeeds.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use control::CancelOnDrop;
@@ -27,6 +28,7 @@ use crate::sites::{OpenRepository, Repositories, SiteSpace};
 use crate::{BackupContext, Options};
 use failover::check_rejections;
 
+mod checkpoint;
 mod commit;
 mod dispatcher;
 mod error;
@@ -57,6 +59,8 @@ pub struct Coordinator {
     site: Site,
     keys: WriterKeys,
     sequence: Arc<AtomicU64>,
+    /// Whether the job is known to have no checkpoint.
+    is_short: AtomicBool,
 }
 
 impl Coordinator {
@@ -81,7 +85,7 @@ impl Coordinator {
         };
         let repositories = Repositories { opening: (patience.check_deadline, retry), ..context.repositories(&options) };
         let OpenRepository { record, site, bare, keys } = repositories.open(&record).await?;
-        Ok(Self { context, options, dispatchers, policy, record, bare, site, keys, sequence })
+        Ok(Self { context, options, dispatchers, policy, record, bare, site, keys, sequence, is_short: false.into() })
     }
 
     fn repositories(&self) -> Repositories {
@@ -143,6 +147,7 @@ impl Coordinator {
         let warnings = unlocked.into_iter().chain(warnings?);
         let checked = self.context.clock.now();
         let reported = self.reported(job).await?;
+        self.is_short.store(reported.is_empty(), Ordering::Relaxed);
         let files = self.context.files.clone();
         let dir = self.context.dir.clone();
         let name = format!("job-{}.units", job.id);
@@ -155,7 +160,8 @@ impl Coordinator {
         warnings.for_each(|warning| dispatcher.warn(warning));
         let _registration = self.dispatchers.register(Arc::clone(&dispatcher));
         let plan = self.plan(job, Arc::clone(&dispatcher), spool);
-        let (_spool, ()) = futures::try_join!(plan, self.supervise(job, &dispatcher))?;
+        let packing = async { futures::try_join!(plan, self.supervise(job, &dispatcher)) };
+        let (_spool, ()) = Box::pin(self.with_checkpoints(job, &dispatcher, packing)).await?;
         let totals = self.with_omissions(job, dispatcher.totals()).await?;
         if job.base.is_some() && self.context.clock.now().duration_since(checked) > PREFLIGHT_VALIDITY {
             // Uploading can take days, in which the base may have lost objects.
@@ -236,7 +242,7 @@ impl Coordinator {
 
     async fn coalesce(&self, job: &Job) -> Result<Job, CoordinatorError> {
         let mut reported = self.reported(job).await?;
-        reported.extend(Box::pin(self.resumed(job, &reported)).await?);
+        reported.retain(|object| super::is_of_epoch(object, job.epoch));
         let coalesced = self.merge(job, &reported).await?;
         info!(job = %job.id, objects = reported.len(), runs = coalesced.runs.len(), "merged");
         if self.options.ransomware_interval.is_some() {
@@ -248,8 +254,8 @@ impl Coordinator {
     /// Reads all object reports recorded for the job.
     async fn reported(&self, job: &Job) -> Result<Vec<ObjectReport>, CoordinatorError> {
         let view = self.context.state.latest().await?;
-        let id = job.id;
-        Ok(runtime::blocking(move || super::reported(&view, id)).await?)
+        let (id, epoch) = (job.id, job.epoch);
+        Ok(runtime::blocking(move || super::reported(&view, id, epoch)).await?)
     }
 
     /// Proposes a job operation with retries, which is safe because all of them are idempotent.

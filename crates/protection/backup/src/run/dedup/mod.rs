@@ -8,7 +8,7 @@
 //! - no prune commits while a job is packing, so every object in the table outlives the job;
 //! - objects known to be lost are skipped, and each other object is confirmed at the site before its first use.
 //!
-//! Deduplication is only an optimization: after any failure, the data is uploaded again.
+//! Deduplication is only an optimization: after any failure other than an outage, the data is uploaded again.
 
 mod cache;
 mod file;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use control::StateError;
 use repo::{BlockRow, Inventory, ObjectNumber, RepoError, Repository, WriterKeys};
 use site::Site;
-use types::{Job, SiteId};
+use types::{ErrorKind, Job, SiteId};
 
 pub use self::cache::IndexCache;
 pub use self::file::IndexFile;
@@ -68,14 +68,22 @@ impl Deduplicator {
     }
 
     /// Returns, for each piece, a block in the repository that holds its data.
-    pub async fn find(&mut self, pieces: Vec<Option<Piece>>) -> Vec<Option<BlockRow>> {
-        let count = pieces.len();
-        let found = self.try_find(pieces).await.unwrap_or_else(|error| {
-            tracing::warn!(site = %self.site_id, %error, "continuing without deduplication");
-            self.index = IndexState::Unavailable;
-            None
-        });
-        found.unwrap_or_else(|| vec![None; count])
+    ///
+    /// # Errors
+    /// The site is unreachable.
+    pub async fn find(&mut self, pieces: Vec<Option<Piece>>) -> Result<Vec<Option<BlockRow>>, WorkerError> {
+        let nothing = vec![None; pieces.len()];
+        match self.try_find(pieces).await {
+            Ok(found) => Ok(found.unwrap_or(nothing)),
+            Err(WorkerError::Pack(RepoError::Site(error))) if error.kind() == ErrorKind::Unavailable => {
+                Err(error.into())
+            }
+            Err(error) => {
+                tracing::warn!(site = %self.site_id, %error, "continuing without deduplication");
+                self.index = IndexState::Unavailable;
+                Ok(nothing)
+            }
+        }
     }
 
     async fn try_find(&mut self, pieces: Vec<Option<Piece>>) -> Result<Option<Vec<Option<BlockRow>>>, WorkerError> {

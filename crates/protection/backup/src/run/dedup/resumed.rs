@@ -1,7 +1,7 @@
-//! Finds data in the objects that failed and cancelled jobs have uploaded
+//! Finds data in the objects of failed and cancelled jobs, and of the earlier epochs of a job
 //! (docs/protocols/protection-repository.md#resumed-backups).
 //!
-//! No table lists their blocks, so each worker reads their footers into an index file of its own. Unlike deduplication,
+//! No table lists their blocks, so each worker reads their checkpoints into an index file of its own. Unlike deduplication,
 //! this is not given up after an error: days of uploads may depend on it.
 
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::num::NonZeroU64;
 
 use control::{StateError, optional};
-use types::{ErrorKind, Fence, JobId, JobPhase, NodeId};
+use types::{Epoch, ErrorKind, Fence, JobId, JobPhase, NodeId};
 
 use super::WorkerError;
 use crate::rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkerId};
@@ -22,6 +22,8 @@ pub struct CoordinatorClient {
     /// Requests go directly to these while this node is the coordinator.
     pub dispatchers: Dispatchers,
     pub job: JobId,
+    /// The epoch that the worker packs. Its units and rows mean nothing to the coordinator of another.
+    pub epoch: Epoch,
     pub worker: WorkerId,
 }
 
@@ -128,7 +130,9 @@ impl CoordinatorClient {
         let id = self.job;
         // A deleted job is finished, but a read error must propagate, or a report would be dropped.
         let job = self.context.state.read_local(move |view| optional(view.job(id))).await?;
-        Ok(job.filter(|job| job.phase == JobPhase::Packing).map(|job| (job.coordinator, job.fence)))
+        Ok(job
+            .filter(|job| job.phase == JobPhase::Packing && job.epoch == self.epoch)
+            .map(|job| (job.coordinator, job.fence)))
     }
 
     /// Pauses before a retry if the error is transient, and returns it otherwise.

@@ -61,7 +61,7 @@ impl Worker {
         sender: mpsc::Sender<Vec<Loaded>>,
     ) -> Result<(), WorkerError> {
         while let Some(batch) = found.recv().await {
-            let duplicates = self.find_duplicates(&batch).await;
+            let duplicates = self.find_duplicates(&batch).await?;
             let mut batch: Vec<_> = batch.into_iter().zip(duplicates).collect();
             let load_resumed = || Box::pin(ResumedBlocks::load(&self.context, &self.job, &self.repository));
             if let Some(resumed) = self.resumed.get_or_try_init(load_resumed).await?.clone() {
@@ -75,8 +75,8 @@ impl Worker {
     }
 
     /// Returns, for each difference, the block in the repository that already holds its data.
-    async fn find_duplicates(&self, batch: &[Difference]) -> Vec<Option<Content>> {
-        let Some(deduplicator) = &self.deduplicator else { return vec![None; batch.len()] };
+    async fn find_duplicates(&self, batch: &[Difference]) -> Result<Vec<Option<Content>>, WorkerError> {
+        let Some(deduplicator) = &self.deduplicator else { return Ok(vec![None; batch.len()]) };
         let pieces = batch.iter().map(|difference| match difference {
             Difference::Piece { piece, .. } => Some(piece.clone()),
             _ => None,
@@ -87,8 +87,8 @@ impl Worker {
             let site = self.job.site;
             pieces = runtime::blocking(move || only_tiered(&*state, site, pieces)).await;
         }
-        let found = Box::pin(deduplicator.lock().await.find(pieces)).await;
-        found.into_iter().map(|block| block.map(Content::Duplicate)).collect()
+        let found = Box::pin(deduplicator.lock().await.find(pieces)).await?;
+        Ok(found.into_iter().map(|block| block.map(Content::Duplicate)).collect())
     }
 
     async fn load_one(&self, difference: Difference, duplicate: Option<Content>) -> Result<Loaded, WorkerError> {

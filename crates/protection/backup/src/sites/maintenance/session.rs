@@ -236,6 +236,23 @@ impl Lock<'_> {
         }
     }
 
+    /// Gives the running jobs a moment to finish, and then makes those that are still packing wait for the lock. They keep
+    /// their snapshots and their uploads.
+    pub async fn interrupt_jobs(&self) -> Result<(), MaintenanceError> {
+        let Maintainer { context, options, .. } = self.session.maintainer();
+        if !context.state.read(|view| view.has_feature(types::encoding::Feature::LongBackups)).await? {
+            return Ok(());
+        }
+        let _finished = context.clock.timeout(options.checkpoint_pause(Duration::ZERO), self.wait_for_jobs()).await;
+        while let Some(job) = self.state().await?.1.into_iter().find(|job| job.phase == types::JobPhase::Packing) {
+            let renew = JobOperation::Renew { job: job.id, fence: job.fence, takes_snapshot: false };
+            if context.state.propose(renew).await.is_err() {
+                self.session.maintainer().pause().await;
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until the jobs that started before the lock was taken have finished.
     ///
     /// # Errors
@@ -313,10 +330,17 @@ impl Lock<'_> {
             let (head, policies) = self.session.head().await?;
             let view = self.session.view().await?;
             let time = view.state_time();
-            let mut commit = NewCommit::after(head.as_ref(), record.repository, self.writer(), kind, time);
+            // After a prune commit, a sweep of any release deletes the earlier uploads that no backup has.
+            let keeps_uploads = kind == CommitKind::Prune
+                && crate::run::has_unfinished_uploads(&view, record.id).map_err(StateError::from)?;
+            let written = if keeps_uploads { CommitKind::Catalog } else { kind };
+            let mut commit = NewCommit::after(head.as_ref(), record.repository, self.writer(), written, time);
             apply_soft_delete(&mut commit.manifest, &view, record.id)?;
             drop(view);
             change(&mut commit, &policies)?;
+            if keeps_uploads {
+                commit.manifest.pruned = Some(commit.number());
+            }
             if kind == CommitKind::Catalog {
                 let before = head.as_ref().map(|head| &head.manifest);
                 let change = Change { before, after: &commit.manifest, expiring: &[] };

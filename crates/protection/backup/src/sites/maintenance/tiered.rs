@@ -51,7 +51,9 @@ pub async fn second_recipient(session: &ClaimedSite) -> Result<Option<SecondReci
 /// until the next one, because the addresses of tiered blocks still name them. No backup may be running.
 pub async fn unused_keys(session: &ClaimedSite) -> Result<Vec<String>, MaintenanceError> {
     let mut keys = second_recipient(session).await?.map(|second| second.keys).unwrap_or_default();
-    if keys.is_empty() {
+    let site = session.record.id;
+    // No table lists the objects of an unfinished backup.
+    if keys.is_empty() || session.state().read(move |view| crate::run::has_unfinished_uploads(&view, site)).await? {
         return Ok(Vec::new());
     }
     let Some((inventory, _)) = head(session).await? else { return Ok(Vec::new()) };

@@ -109,6 +109,11 @@ impl Origin {
 }
 
 impl BackupInfo {
+    /// Returns whether this describes a [checkpoint](crate::Checkpoints) rather than a backup that was committed.
+    pub fn is_unfinished(&self) -> bool {
+        self.commit.starts_with(crate::names::CHECKPOINTS_PREFIX)
+    }
+
     /// Returns whether both are copies of one snapshot.
     pub fn has_same_origin(&self, other: &Self) -> bool {
         self.origin.is_some() && self.origin == other.origin

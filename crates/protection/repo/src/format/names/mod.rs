@@ -38,6 +38,8 @@ pub const MANIFESTS_PREFIX: &str = "manifests/";
 pub const STATE_PREFIX: &str = "state/";
 /// Prefix of journal entries.
 pub const JOURNAL_PREFIX: &str = "journal/";
+/// Prefix of the checkpoints of unfinished backups.
+pub const CHECKPOINTS_PREFIX: &str = "checkpoints/";
 /// Prefix of the second copy of every object that is not an upload object.
 pub const MIRROR_PREFIX: &str = "mirror/";
 
@@ -59,6 +61,11 @@ pub struct Writer {
 }
 
 impl Writer {
+    /// Identifies the backup that is being written. A later owner may use the epoch of an unfinished one again.
+    pub(crate) const fn backup(&self) -> (Generation, Epoch) {
+        (self.generation, self.epoch)
+    }
+
     /// Returns the same writer with another sequence number.
     #[must_use]
     pub const fn with_sequence(self, sequence: u64) -> Self {
@@ -151,6 +158,10 @@ pub enum Name {
     Manifest(Writer),
     /// `journal/<generation>-<anchor>-<revision>-<number>-<seconds>-<nanoseconds>`
     Journal(Interval),
+    /// `checkpoints/<writer>`
+    Checkpoint(Writer),
+    /// `checkpoints/<writer>.footers`
+    Footers(Writer),
 }
 
 impl Name {
@@ -162,6 +173,8 @@ impl Name {
             | Self::Run { writer, .. }
             | Self::Commit { writer, .. }
             | Self::State(writer)
+            | Self::Checkpoint(writer)
+            | Self::Footers(writer)
             | Self::Manifest(writer) => Some(writer),
             Self::Journal(interval) => Some(interval.journal.writer(NodeId(0), Incarnation(0))),
         }
@@ -170,7 +183,7 @@ impl Name {
     /// Parses the name of a primary or mirror copy; `None` for a foreign name.
     pub(crate) fn of_copy(text: &str) -> Option<Self> {
         match text.strip_prefix(MIRROR_PREFIX) {
-            Some(primary) => parse(primary).filter(|name| !matches!(name, Self::Object(_))),
+            Some(primary) => parse(primary).filter(|name| !matches!(name, Self::Object(_) | Self::Footers(_))),
             None => parse(text),
         }
     }
@@ -194,6 +207,8 @@ impl fmt::Display for Name {
             Self::State(writer) => write!(f, "{STATE_PREFIX}{writer}"),
             Self::Manifest(writer) => write!(f, "{MANIFESTS_PREFIX}{writer}"),
             Self::Journal(interval) => write!(f, "{JOURNAL_PREFIX}{interval}"),
+            Self::Checkpoint(writer) => write!(f, "{CHECKPOINTS_PREFIX}{writer}"),
+            Self::Footers(writer) => write!(f, "{CHECKPOINTS_PREFIX}{writer}.footers"),
         }
     }
 }
@@ -231,6 +246,10 @@ fn parse(text: &str) -> Option<Name> {
         "state" => rest.parse().ok().map(Name::State),
         "manifests" => rest.parse().ok().map(Name::Manifest),
         "journal" => Interval::parse(rest).map(Name::Journal),
+        "checkpoints" => match rest.strip_suffix(".footers") {
+            Some(writer) => writer.parse().ok().map(Name::Footers),
+            None => rest.parse().ok().map(Name::Checkpoint),
+        },
         _ => None,
     }
 }
@@ -282,6 +301,8 @@ mod tests {
             Name::Object(WRITER),
             Name::Commit { number: 9, writer: WRITER },
             Name::State(WRITER),
+            Name::Checkpoint(WRITER),
+            Name::Footers(WRITER),
         ]
         .into_iter()
         .chain(tables)

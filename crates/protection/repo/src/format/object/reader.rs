@@ -26,6 +26,30 @@ pub struct ObjectReader {
     trailer: Trailer,
     /// The last bytes of the object, fetched together with the trailer.
     tail: Bytes,
+    /// Where the footer is read, if not in the object.
+    copy: Option<FooterCopy>,
+}
+
+/// A checkpoint's copy of an object's footer and trailer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FooterCopy {
+    pub(crate) checkpoint: Writer,
+    /// The offset of the copy among that checkpoint's footers, in bytes.
+    pub(crate) offset: u64,
+    /// The offset of the original in its object, in bytes.
+    pub(crate) original: u64,
+}
+
+/// Reads a range of the object `name`, from `copy` if that has it.
+async fn fetch(site: &Site, name: &str, copy: Option<FooterCopy>, range: Range<u64>) -> Result<Bytes, RepoError> {
+    let bytes = match copy.filter(|copy| range.start >= copy.original) {
+        Some(FooterCopy { checkpoint, offset, original }) => {
+            let [start, end] = [range.start, range.end].map(|at| at.saturating_sub(original).saturating_add(offset));
+            site.get_range(&Name::Footers(checkpoint).to_string(), start..end).await
+        }
+        None => site.get_range(name, range).await,
+    };
+    bytes.map_err(|error| RepoError::missing(error, "a commit"))
 }
 
 impl ObjectReader {
@@ -34,7 +58,7 @@ impl ObjectReader {
         let open = || async move {
             let size = site.size(&Name::Object(writer).to_string()).await;
             let size = size.map_err(|error| RepoError::missing(error, "a commit"))?;
-            Self::open_once(site, writer, repository, size, 0).await
+            Self::open_once(site, writer, repository, size, 0, None).await
         };
         Box::pin(confirming_damage(site, open)).await
     }
@@ -47,27 +71,29 @@ impl ObjectReader {
         size: u64,
         read_ahead: u64,
     ) -> Result<Self, RepoError> {
-        Box::pin(confirming_damage(site, || Self::open_once(site, writer, repository, size, read_ahead))).await
+        Box::pin(confirming_damage(site, || Self::open_once(site, writer, repository, size, read_ahead, None))).await
     }
 
-    async fn open_once(
+    /// Like [`Self::open_sized`], without a second read. Reads the footer from `copy`, if one is given.
+    pub(crate) async fn open_once(
         site: &Site,
         writer: Writer,
         repository: RepositoryId,
         size: u64,
         read_ahead: u64,
+        copy: Option<FooterCopy>,
     ) -> Result<Self, RepoError> {
         let name = Name::Object(writer).to_string();
         let short = || RepoError::damaged(&name, "too short to hold a trailer");
         let trailer_start = size.checked_sub(Trailer::length_for(size)).ok_or_else(short)?;
-        let tail = site.get_range(&name, trailer_start.saturating_sub(read_ahead)..size).await;
-        let tail = tail.map_err(|error| RepoError::missing(error, "a commit"))?;
+        let start = trailer_start.saturating_sub(read_ahead).max(copy.map_or(0, |copy| copy.original));
+        let tail = fetch(site, &name, copy, start.min(trailer_start)..size).await?;
         let trailer =
             Trailer::parse(&name, size, &slice_of_tail(&tail, size, &(trailer_start..size)).ok_or_else(short)?)?;
         if trailer.repository != repository {
             return Err(RepoError::Foreign { name, found: trailer.repository, expected: repository });
         }
-        Ok(Self { site: site.clone(), writer, name, trailer, tail })
+        Ok(Self { site: site.clone(), writer, name, trailer, tail, copy })
     }
 
     /// Returns the object's name.
@@ -154,10 +180,10 @@ impl ObjectReader {
         self.reconnected().read(range).await.and_then(verify)
     }
 
-    /// Returns a reader that has nothing cached, and uses a new connection.
+    /// Returns a reader that has nothing cached, and reads the object itself on a new connection.
     pub(super) fn reconnected(&self) -> Self {
         self.site.reconnect();
-        Self { tail: Bytes::new(), ..self.clone() }
+        Self { tail: Bytes::new(), copy: None, ..self.clone() }
     }
 
     /// Reads a range of the object.
@@ -165,7 +191,12 @@ impl ObjectReader {
         if let Some(bytes) = slice_of_tail(&self.tail, self.trailer.length, &range) {
             return Ok(bytes);
         }
-        let bytes = self.site.get_range(&self.name, range).await;
-        bytes.map_err(|error| RepoError::missing(error, "a commit"))
+        fetch(&self.site, &self.name, self.copy, range).await
+    }
+
+    /// Returns the footer and the trailer as they are stored, and keeps them for later reads.
+    pub(crate) async fn load_footer(&mut self) -> Result<Bytes, RepoError> {
+        self.tail = self.read(self.trailer.footer_offset..self.trailer.length).await?;
+        Ok(self.tail.clone())
     }
 }

@@ -22,6 +22,7 @@ use site::Site;
 use types::{Epoch, ObjectReport, RepositoryId};
 
 use self::spool::Spool;
+use super::checkpoint::{Footers, Frontier};
 use crate::format::object::{Directory, FooterCursor, ObjectReader};
 use crate::names::{Name, Writer};
 use crate::requests::try_all;
@@ -115,6 +116,7 @@ struct EpochMerge<'a> {
 }
 
 /// The objects to merge, in the order that determines their numbers. Rows of later objects win.
+#[derive(Default)]
 pub(crate) struct ObjectList {
     objects: Vec<ObjectSummary>,
     numbers: BTreeMap<Writer, ObjectNumber>,
@@ -122,6 +124,10 @@ pub(crate) struct ObjectList {
     resumed_before: Option<Epoch>,
     /// Further objects that contribute only their blocks.
     pub(crate) referenced: BTreeSet<Writer>,
+    /// The footers that need not be read from the objects.
+    pub(crate) footers: Footers,
+    /// The rows that a checkpoint has besides those of its objects.
+    pub(crate) frontier: Frontier,
 }
 
 struct OpenObject {
@@ -151,12 +157,12 @@ pub async fn coalesce<'a>(
     objects: &'a [ObjectReport],
     options: CoalesceOptions,
 ) -> Result<Coalesced, RepoError> {
-    let mut summaries = Vec::new();
-    for report in objects {
-        let misnamed = || RepoError::damaged(&report.name, "not an upload object name");
-        summaries.push(ObjectSummary::of(report).ok_or_else(misnamed)?);
-    }
-    coalesce_list(context, context.site, writer, 0, ObjectList::new(writer.epoch, summaries)?, options).await
+    coalesce_list(context, context.site, writer, 0, ObjectList::new(writer.epoch, summaries(objects)?)?, options).await
+}
+
+pub(super) fn summaries(reports: &[ObjectReport]) -> Result<Vec<ObjectSummary>, RepoError> {
+    let misnamed = |report: &ObjectReport| RepoError::damaged(&report.name, "not an upload object name");
+    reports.iter().map(|report| ObjectSummary::of(report).ok_or_else(|| misnamed(report))).collect()
 }
 
 /// Merges the footers of `listed` into runs of `level` at the site `to`.
@@ -184,7 +190,7 @@ pub(crate) async fn coalesce_list(
             epoch.record_fan_in(opened.len());
             let sources = epoch.footers(&opened);
             if opened.len() == listed.objects.len() {
-                return epoch.write(sources).await;
+                return epoch.write(sources, &listed.frontier).await;
             }
             spool.add(sources).await?;
             opened = rest;
@@ -194,7 +200,7 @@ pub(crate) async fn coalesce_list(
         let fan_in = options.fan_in(spool.largest_rows.iter().copied()).min(spool.batches());
         epoch.record_fan_in(fan_in);
         if fan_in == spool.batches() {
-            return epoch.write(spool.sources(0..fan_in, options.read_ahead)).await;
+            return epoch.write(spool.sources(0..fan_in, options.read_ahead), &listed.frontier).await;
         }
         spool = spool.reduce(&options, |open| epoch.record_fan_in(open)).await?;
     }
@@ -214,7 +220,7 @@ impl ObjectList {
                 || RepoError::Limit { name: object.name().to_string(), limit: "at most 2^23 objects per backup" };
             numbers.insert(object.writer, ObjectNumber::new(epoch, ordinal).ok_or_else(limit)?);
         }
-        Ok(Self { objects, numbers, resumed_before: None, referenced: BTreeSet::new() })
+        Ok(Self { objects, numbers, ..Self::default() })
     }
 
     fn number_of(&self, object: Writer, needed_by: Writer) -> Result<ObjectNumber, RepoError> {
@@ -231,9 +237,9 @@ async fn open(
     part: &[ObjectSummary],
     read_ahead: u64,
 ) -> Result<Vec<OpenObject>, RepoError> {
-    let opened = part.iter().map(|&ObjectSummary { writer, size, hash, .. }| async move {
-        let reader = ObjectReader::open_sized(context.site, writer, context.repository, size, read_ahead).await?;
-        let mut directory = reader.directory(context.keys).await?;
+    let opened = part.iter().map(|&object| async move {
+        let ObjectSummary { writer, hash, .. } = object;
+        let (reader, mut directory) = listed.footers.open(*context, object, read_ahead).await?;
         if Some(writer.epoch) < listed.resumed_before || listed.referenced.contains(&writer) {
             directory.keep_only_blocks();
         }
@@ -295,7 +301,9 @@ impl EpochMerge<'_> {
     }
 
     /// Merges all tables into runs.
-    async fn write(mut self, sources: Sources) -> Result<Coalesced, RepoError> {
+    async fn write(mut self, mut sources: Sources, frontier: &Frontier) -> Result<Coalesced, RepoError> {
+        sources.inodes.push(RowSource::Memory(frontier.inodes.clone().into_iter()));
+        sources.entries.push(RowSource::Memory(frontier.entries.clone().into_iter()));
         self.write_table(sources.inodes).await?;
         self.write_table(sources.entries).await?;
         self.write_table(sources.extents).await?;

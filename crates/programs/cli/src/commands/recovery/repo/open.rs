@@ -125,6 +125,9 @@ pub struct BackupSelector {
     /// The path that is wanted. If only one of several policies covers it, that one is used.
     #[arg(skip)]
     wanted_path: Option<Vec<u8>>,
+    /// Whether to choose among the unfinished backups instead of the retained ones.
+    #[arg(skip)]
+    is_partial: bool,
 }
 
 impl RepositoryOptions {
@@ -270,6 +273,12 @@ impl BackupOptions {
         Self { repository: self.repository.clone(), backup }
     }
 
+    /// Selects an unfinished backup if `is_partial`.
+    pub const fn partial(mut self, is_partial: bool) -> Self {
+        self.backup.is_partial = is_partial;
+        self
+    }
+
     /// Returns whether the backup is selected by its number, which is specific to one repository.
     pub const fn is_numbered(&self) -> bool {
         self.backup.epoch.is_some()
@@ -289,7 +298,13 @@ impl BackupOptions {
     /// journal is replayed over it.
     pub async fn open_at(&self, site: &Site, output: &Output) -> Result<(Repository<Listed>, Backup), CliError> {
         let mut repository = self.backup.reveal(self.repository.open_head_at(site, output).await?);
-        let mut found = self.backup.find(&repository)?;
+        if self.backup.is_partial {
+            return Box::pin(self.backup.open_unfinished(&repository)).await;
+        }
+        let mut found = match self.backup.find(&repository) {
+            Err(error @ CliError::NoMatch { .. }) => return Err(self.backup.suggest_partial(&repository, error).await),
+            found => found?,
+        };
         if self.backup.epoch.is_none() && (self.repository.at_commit.is_none() || self.has_time()) {
             let journals = Box::pin(repository.journals()).await?;
             if let Some(interval) = journals.newest(&found, self.backup.at)? {
@@ -308,7 +323,7 @@ impl BackupsOptions {
     pub async fn open(&self, output: &Output) -> Result<(Repository<Listed>, Vec<BackupInfo>), CliError> {
         let BackupOptions { repository, backup: selector } = &self.options;
         let repository = selector.reveal(repository.open_head(output).await?);
-        let matching: Vec<_> = selector.matching(&repository).into_iter().cloned().collect();
+        let matching: Vec<_> = selector.matching(repository.backups()).into_iter().cloned().collect();
         if matching.is_empty() && (selector.epoch.is_some() || selector.policy.is_some() || selector.at.is_some()) {
             return Err(selector.not_found(deleted_backups_hint(&repository)));
         }
@@ -331,8 +346,8 @@ impl BackupSelector {
 
     /// Returns the matching backups, oldest first. Policies are matched by name, because a recreated policy has a new
     /// set ID.
-    fn matching<'a>(&self, repository: &'a Repository<Listed>) -> Vec<&'a BackupInfo> {
-        let matching = repository.backups().iter().rev().filter(|backup| {
+    fn matching<'a>(&self, backups: &'a [BackupInfo]) -> Vec<&'a BackupInfo> {
+        let matching = backups.iter().rev().filter(|backup| {
             self.epoch.is_none_or(|epoch| backup.epoch == Epoch(epoch))
                 && self.policy.as_ref().is_none_or(|policy| backup.policy == *policy)
                 && self.at.is_none_or(|at| is_before(backup.snapshot_time, at))
@@ -342,19 +357,42 @@ impl BackupSelector {
 
     /// Finds the newest matching backup.
     pub fn find(&self, repository: &Repository<Listed>) -> Result<BackupInfo, CliError> {
-        let mut matching = self.matching(repository);
-        self.check_not_lost(repository, matching.last().copied())?;
+        self.check_not_lost(repository, self.matching(repository.backups()).last().copied())?;
+        self.choose(repository.backups())?.ok_or_else(|| self.not_found(deleted_backups_hint(repository)))
+    }
+
+    /// Opens the newest matching checkpoint.
+    async fn open_unfinished(&self, repository: &Repository<Listed>) -> Result<(Repository<Listed>, Backup), CliError> {
+        let checkpoints = repository.checkpoints().await?;
+        let what =
+            "unfinished backup with a checkpoint matches: leave out --partial to restore a finished one".to_owned();
+        let found = self.choose(&checkpoints.backups())?.ok_or(CliError::NoMatch { what })?;
+        let repository = checkpoints.open(repository, found.epoch, &Spool::for_replay()).await?;
+        let backup = repository.at(found.set, found.epoch)?;
+        Ok((repository, backup))
+    }
+
+    /// Replaces the error that no backup matches, if an unfinished one does.
+    async fn suggest_partial(&self, repository: &Repository<Listed>, error: CliError) -> CliError {
+        let unfinished = repository.checkpoints().await.map(|found| found.backups()).unwrap_or_default();
+        let hint = "one is unfinished, and `holdfast restore --partial` restores the files that it has uploaded";
+        if self.matching(&unfinished).is_empty() { error } else { self.not_found(Some(hint.to_owned())) }
+    }
+
+    /// Returns the first of `backups` that matches. Fails if that would be a choice among several policies.
+    fn choose(&self, backups: &[BackupInfo]) -> Result<Option<BackupInfo>, CliError> {
+        let mut matching = self.matching(backups);
         let policies: BTreeSet<_> = matching.iter().map(|backup| backup.policy.as_str()).collect();
         if policies.len() > 1 {
             if let Some(policy) = self.only_covering_policy(&matching) {
-                return Self { policy: Some(policy.to_owned()), ..self.clone() }.find(repository);
+                return Self { policy: Some(policy.to_owned()), ..self.clone() }.choose(backups);
             }
             let policies = Vec::from_iter(policies).join(", ");
             let message =
                 format!("the repository has backups of several policies: choose one with --policy ({policies})");
             return Err(CliError::usage(message));
         }
-        matching.pop().cloned().ok_or_else(|| self.not_found(deleted_backups_hint(repository)))
+        Ok(matching.pop().cloned())
     }
 
     /// Returns the policy that has a root at, above or below the wanted path, if there is exactly one.

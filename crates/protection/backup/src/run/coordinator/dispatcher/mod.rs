@@ -40,6 +40,7 @@ pub struct Dispatcher {
 struct DispatcherState {
     queues: Queues,
     recorded: HashSet<String>,
+    plan: PlanTotals,
     totals: JobTotals,
     /// Time of each worker's latest request.
     last_seen: BTreeMap<WorkerId, Instant>,
@@ -50,6 +51,21 @@ struct DispatcherState {
     pacer: Pacer,
     /// Nodes whose latest upload the site rejected, with the reason.
     rejections: BTreeMap<NodeId, String>,
+}
+
+/// The work that was left at one moment.
+pub struct Remaining {
+    spool: SpoolReader,
+    units: Vec<QueuedUnit>,
+    pub bytes_done: u64,
+    pub bytes_left: u64,
+}
+
+impl Remaining {
+    /// Reads the units. Blocks.
+    pub fn units(&self) -> impl Iterator<Item = Result<Unit, PlanError>> {
+        self.units.iter().map(|unit| self.spool.read(unit.position))
+    }
 }
 
 impl Dispatcher {
@@ -81,6 +97,7 @@ impl Dispatcher {
     pub fn complete_plan(&self, totals: PlanTotals, lins_in_set: u64) {
         let mut state = self.state.lock();
         state.queues.complete_plan();
+        state.plan = totals;
         state.totals.lins_nominated = totals.lins;
         state.totals.lins_in_set = lins_in_set;
         drop(state);
@@ -181,6 +198,19 @@ impl Dispatcher {
         let state = self.state.lock();
         let unit = state.queues.failing_unit(UNIT_FAILURES_MAX)?.clone();
         Some((unit, state.failure.clone().unwrap_or_else(|| "see the worker logs".to_owned())))
+    }
+
+    /// Returns the work that is left, once the plan is complete.
+    pub fn remaining(&self) -> Option<Remaining> {
+        let state = self.state.lock();
+        let units = state.queues.remaining()?;
+        let bytes_left = units.iter().map(|unit| unit.bytes).fold(0, u64::saturating_add);
+        Some(Remaining {
+            spool: self.spool.clone(),
+            units,
+            bytes_done: state.plan.bytes.saturating_sub(bytes_left),
+            bytes_left,
+        })
     }
 
     /// Returns the number of failure reports.

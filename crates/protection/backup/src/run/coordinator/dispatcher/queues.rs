@@ -193,6 +193,12 @@ impl Queues {
         self.plan_complete && self.done == self.planned
     }
 
+    /// Returns the units that are not done, once the plan is complete.
+    pub fn remaining(&self) -> Option<Vec<QueuedUnit>> {
+        let waiting = self.waiting.values().flat_map(|queue| &queue.units);
+        self.plan_complete.then(|| waiting.chain(self.assigned.values().map(|(_, unit)| unit)).cloned().collect())
+    }
+
     /// Returns the number of finished and of planned units.
     pub const fn progress(&self) -> (u64, u64) {
         (self.done, self.planned)
