@@ -8,9 +8,11 @@
 //! 3. It records an entry that lists them in Raft ([`record`]), uploads it, and confirms it.
 //! 4. It deletes the previous snapshot.
 //!
-//! After a crash, the next leader uploads a recorded entry byte for byte, or else starts again at step 1. That leaves
-//! unreferenced objects, which are deleted with the journal. Nothing is queued: after an outage of any length, one
-//! interval covers all changes. A writer takes no lock, because it references only its own objects.
+//! After a crash, the next leader uploads a recorded entry byte for byte, continues an interval whose progress is
+//! recorded, or else starts again at step 1. Unreferenced objects are deleted with the journal. Nothing is queued: after an
+//! outage of any length, one new interval covers all changes.
+//!
+//! A writer takes no lock, because it references only its own objects.
 
 mod pack;
 mod record;
@@ -71,7 +73,7 @@ async fn wanted_writers(context: &BackupContext) -> Result<Vec<TargetId>, StateE
     for record in records {
         let Some(id) = record.name.parse::<TargetId>().ok().filter(|id| !wanted.contains(id)) else { continue };
         // The record goes last: it exists for as long as any snapshot of the journal does.
-        delete_snapshots(context, id, None).await?;
+        delete_snapshots(context, id, &[]).await?;
         let delete = RecordUpdate::default().delete::<Journal>(&record.name, Condition::Unchanged(record.modified));
         context.state.propose(delete).await?;
     }
@@ -111,14 +113,10 @@ fn snapshot_prefix(target: TargetId) -> String {
 }
 
 /// Deletes the snapshots of a journal, except `kept`. A writer whose snapshot is gone starts a new journal.
-async fn delete_snapshots(
-    context: &BackupContext,
-    target: TargetId,
-    kept: Option<SnapshotId>,
-) -> Result<(), StateError> {
+async fn delete_snapshots(context: &BackupContext, target: TargetId, kept: &[SnapshotId]) -> Result<(), StateError> {
     let prefix = snapshot_prefix(target);
     for snapshot in context.state.read(|view| view.snapshots()).await? {
-        if snapshot.state == SnapshotState::Live && snapshot.name.starts_with(&prefix) && Some(snapshot.id) != kept {
+        if snapshot.state == SnapshotState::Live && snapshot.name.starts_with(&prefix) && !kept.contains(&snapshot.id) {
             match context.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot: snapshot.id })).await {
                 // It is gone already, or an administrator is reading it.
                 Ok(_) | Err(StateError::Rejected(_)) => {}

@@ -7,13 +7,14 @@ use std::sync::atomic::AtomicU64;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use namespace::View;
 use parking_lot::Mutex;
-use repo::{JournalId, MemberCodec, ObjectSummary, RootRecord};
+use repo::{JournalId, MemberCodec, ObjectSummary, RootRecord, SealedObject};
 use site::Retry;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use types::{Lin, PolicyTarget, SetDefinition, SnapshotId};
+use types::encoding::{self, Feature};
+use types::{ErrorKind, Lin, PolicyTarget, SetDefinition, SnapshotId};
 
-use super::record::Point;
+use super::record::{Journal, Point, Prefix, Unfinished};
 use super::writer::JournalError;
 use crate::plan::{Membership, Piece, PlanError, Planner, Unit, UnitOptions, resolve_roots};
 use crate::run::bandwidth::{Pacer, object_length};
@@ -28,6 +29,8 @@ use crate::{BackupContext, BlockReadError, Options};
 const OBJECT_LENGTH_MAX: usize = 16 << 20;
 /// Default uploads in flight.
 const UPLOADS_DEFAULT: u32 = 4;
+/// Further attempts at one object of a large interval: about a minute and a half. Giving up wastes the other uploads in flight.
+const UPLOAD_RETRIES: u32 = 20;
 /// Retries of a block read. What remains unreadable is tried again in the next interval.
 const READ_RETRIES: u32 = 2;
 /// Maximum unreadable extents, all of which the replicated record lists.
@@ -42,6 +45,8 @@ pub(super) struct Packing<'a> {
     pub connection: &'a OpenRepository,
     pub policy: &'a PolicyTarget,
     pub journal: JournalId,
+    /// Begins with what earlier attempts have uploaded.
+    pub progress: &'a Mutex<Unfinished>,
 }
 
 /// An uploaded difference.
@@ -53,16 +58,77 @@ pub(super) struct Uploaded {
     pub objects: Vec<ObjectSummary>,
 }
 
+/// An object that is ready to upload.
+struct Sealed {
+    packed: Packed,
+    /// The differences that it and the earlier objects hold.
+    prefix: Prefix,
+    /// Whether its interval has no other object.
+    is_alone: bool,
+}
+
+impl Prefix {
+    fn push(&mut self, difference: &Difference) {
+        let key = match difference {
+            Difference::Inode { lin, .. } => (*lin, None, None),
+            Difference::Entry { parent, name, .. } => (*parent, None, Some(name)),
+            Difference::Piece { lin, piece, .. } => (*lin, Some(piece.offset()), None),
+            Difference::PieceRemoved { lin, offset } => (*lin, Some(*offset), None),
+        };
+        self.length += 1;
+        self.hash = blake3::keyed_hash(&self.hash, &encoding::encode(&key)).into();
+    }
+}
+
 impl Packing<'_> {
     pub fn new_packer(&self, sequence: Arc<AtomicU64>) -> SharedPacker {
-        let Self { context, options, connection, policy, journal } = *self;
+        let Self { context, options, connection, policy, journal, .. } = *self;
         let seed = context.seed.clone();
         let packer = Packer::new(connection, policy.target.set, journal.anchor, options.objects, seed, sequence);
         Arc::new(Mutex::new(packer))
     }
 
-    /// Uploads what has changed between `from` and the snapshot `to`. After an error, the packer must be discarded.
-    pub async fn run(&self, packer: &SharedPacker, from: &Point, to: SnapshotId) -> Result<Uploaded, JournalError> {
+    /// Uploads what has changed since `from`, and records its progress for later attempts. After an error, the packer must be
+    /// discarded.
+    pub async fn run(&self, packer: &SharedPacker, from: &Point) -> Result<Uploaded, JournalError> {
+        let clock = &self.context.clock;
+        let started = clock.now();
+        let keep_saving = async {
+            loop {
+                clock.sleep(self.options.checkpoint_pause(clock.now() - started)).await;
+                self.save(None).await;
+            }
+        };
+        let result = tokio::select! {
+            biased;
+            result = Box::pin(self.pack(packer, from)) => result,
+            never = keep_saving => never,
+        };
+        if matches!(result, Err(JournalError::Diverged | JournalError::Unreadable)) {
+            self.progress.lock().objects.clear();
+        }
+        if let Err(error) = &result {
+            self.save(Some(error.to_string())).await;
+        }
+        result
+    }
+
+    /// Records the progress, and the `failure` that holds it up. If that fails, the next attempt merely uploads more.
+    async fn save(&self, failure: Option<String>) {
+        let is_enabled = self.context.state.peek(|view| view.has_feature(Feature::LongBackups)).unwrap_or(false);
+        let progress = Some(self.progress.lock().clone()).filter(|progress| is_enabled && !progress.objects.is_empty());
+        let save = |record: &mut Journal| {
+            if failure.is_some() || record.unfinished != progress {
+                (record.unfinished, record.failure) = (progress.clone(), failure.clone());
+            }
+        };
+        if self.context.state.is_leader() {
+            let _ = Journal::update(self.context, self.policy.target_id(), save).await;
+        }
+    }
+
+    async fn pack(&self, packer: &SharedPacker, from: &Point) -> Result<Uploaded, JournalError> {
+        let to = self.progress.lock().to;
         let (found_sender, found) = runtime::producer_channel(1);
         let (packed_sender, packed) = mpsc::channel(1);
         let view = self.context.state.latest().await?;
@@ -73,9 +139,9 @@ impl Packing<'_> {
         // A stage stops when the next one fails, so report the error of the last failed stage.
         let (found, sealed, uploaded) =
             futures::join!(find, Box::pin(self.seal(packer, found, packed_sender)), Box::pin(self.upload(packed)));
-        let objects = uploaded?;
-        let unreadable = sealed?;
+        uploaded.and(sealed)?;
         let (point, roots) = found?;
+        let Unfinished { objects, unreadable, .. } = self.progress.lock().clone();
         if !unreadable.is_empty() {
             // The blocks are lost only if this node is still in touch, and the snapshot still holds them.
             self.context.state.read(move |view| view.at(to).map(drop)).await?;
@@ -83,38 +149,62 @@ impl Packing<'_> {
         Ok(Uploaded { point: Point { unreadable, ..point }, roots, objects })
     }
 
-    /// Reads the blocks of the differences and fills objects. Returns the extents that could not be read.
+    /// Reads the blocks of the differences that are not uploaded yet, and fills objects.
     async fn seal(
         &self,
         packer: &SharedPacker,
         mut found: mpsc::Receiver<Vec<Difference>>,
-        sender: mpsc::Sender<Packed>,
-    ) -> Result<Vec<(Lin, u64)>, JournalError> {
+        sender: mpsc::Sender<Sealed>,
+    ) -> Result<(), JournalError> {
         let writer = self.journal.writer(self.context.node, self.context.incarnation);
         let length_max = object_length(self.bandwidth_limit()).min(OBJECT_LENGTH_MAX);
         let shared_blocks = SharedBlocks::new(MemberCodec::Frames);
-        let mut unreadable = Vec::new();
+        let uploaded = self.progress.lock().packed;
+        let mut prefix = Prefix { length: 0, hash: repo::definition_hash(&self.policy.spec.definition) };
+        let mut is_first = uploaded.length == 0;
+        let mut is_caught_up = is_first;
         let mut is_last = false;
         while !is_last {
             let batch = found.recv().await;
             is_last = batch.is_none();
-            let reads = stream::iter(batch.unwrap_or_default()).map(|difference| self.load(&shared_blocks, difference));
+            let mut batch = batch.unwrap_or_default().into_iter();
+            while prefix.length < uploaded.length {
+                let Some(difference) = batch.next() else { break };
+                prefix.push(&difference);
+            }
+            // The order of very many differences can vary, because the change index moves its rows.
+            is_caught_up |= prefix == uploaded;
+            if !is_caught_up && (is_last || prefix.length == uploaded.length) {
+                return Err(JournalError::Diverged);
+            }
+            let reads = stream::iter(batch).map(|difference| self.load(&shared_blocks, difference));
             let loaded: Vec<Loaded> = reads.buffered(self.options.reads_max).collect().await;
             let packer = Arc::clone(packer);
-            let sealed = runtime::blocking(move || {
-                let mut sealed = pipeline::seal(&packer, loaded, writer, length_max)?;
-                sealed.extend(if is_last { packer.lock().take()? } else { None });
-                Ok::<_, JournalError>(sealed)
+            let sealing = runtime::blocking(move || {
+                let mut packer = packer.lock();
+                let mut sealed = Vec::new();
+                for loaded in loaded {
+                    prefix.push(&loaded.difference);
+                    packer.add(loaded, writer)?;
+                    sealed.extend(packer.take_full(length_max)?.map(|packed| Sealed {
+                        packed,
+                        prefix,
+                        is_alone: false,
+                    }));
+                }
+                if is_last {
+                    sealed.extend(packer.take()?.map(|packed| Sealed { packed, prefix, is_alone: is_first }));
+                }
+                Ok::<_, JournalError>((sealed, prefix))
             });
-            for packed in sealed.await? {
-                unreadable.extend_from_slice(&packed.unreadable);
-                sender.send(packed).await.map_err(|_| WorkerError::Stopped)?;
-            }
-            if unreadable.len() > UNREADABLE_MAX {
-                return Err(JournalError::Unreadable);
+            let sealed;
+            (sealed, prefix) = sealing.await?;
+            for object in sealed {
+                is_first = false;
+                sender.send(object).await.map_err(|_| WorkerError::Stopped)?;
             }
         }
-        Ok(unreadable)
+        Ok(())
     }
 
     async fn load(&self, shared_blocks: &SharedBlocks, difference: Difference) -> Loaded {
@@ -130,24 +220,44 @@ impl Packing<'_> {
         Loaded { difference, content }
     }
 
-    async fn upload(&self, packed: mpsc::Receiver<Packed>) -> Result<Vec<ObjectSummary>, WorkerError> {
-        let OpenRepository { record, site, .. } = self.connection;
+    /// Uploads the objects, and adds them to the progress in packing order.
+    async fn upload(&self, sealed: mpsc::Receiver<Sealed>) -> Result<(), JournalError> {
         let pacer = &Mutex::new(Pacer::default());
-        let put = |packed: Packed| async move {
-            let Some(object) = packed.object else { return Ok::<_, WorkerError>(None) };
-            let size = object.bytes.len() as u64;
-            if let Some(limit) = self.bandwidth_limit() {
-                let delay = pacer.lock().reserve(size, limit, self.context.clock.now());
-                self.context.clock.sleep(delay).await;
+        let put = |sealed: Sealed| async move {
+            if let Some(object) = &sealed.packed.object {
+                if let Some(limit) = self.bandwidth_limit() {
+                    let delay = pacer.lock().reserve(object.bytes.len() as u64, limit, self.context.clock.now());
+                    self.context.clock.sleep(delay).await;
+                }
+                self.put(object, if sealed.is_alone { 0 } else { UPLOAD_RETRIES }).await?;
             }
-            site.put_same(&object.name, object.bytes.clone()).await?;
-            self.context.metrics.journal_bytes.inc_by(size);
-            Ok(Some(object.summary()))
+            Ok::<_, WorkerError>(sealed)
         };
-        let uploads = record.settings.upload_concurrency.unwrap_or(UPLOADS_DEFAULT) as usize;
-        let objects: Vec<Option<ObjectSummary>> =
-            ReceiverStream::new(packed).map(put).buffered(uploads).try_collect().await?;
-        Ok(objects.into_iter().flatten().collect())
+        let uploads = self.connection.record.settings.upload_concurrency.unwrap_or(UPLOADS_DEFAULT) as usize;
+        let mut uploaded = ReceiverStream::new(sealed).map(put).buffered(uploads);
+        while let Some(Sealed { packed, prefix, .. }) = uploaded.try_next().await? {
+            let mut progress = self.progress.lock();
+            progress.objects.extend(packed.object.as_ref().map(SealedObject::summary));
+            progress.unreadable.extend(packed.unreadable);
+            progress.packed = prefix;
+            if progress.unreadable.len() > UNREADABLE_MAX {
+                return Err(JournalError::Unreadable);
+            }
+        }
+        Ok(())
+    }
+
+    async fn put(&self, object: &SealedObject, mut retries: u32) -> Result<(), WorkerError> {
+        while let Err(error) = self.connection.site.put_same(&object.name, object.bytes.clone()).await {
+            if retries == 0 || error.kind() != ErrorKind::Unavailable {
+                return Err(error.into());
+            }
+            retries -= 1;
+            self.save(Some(error.to_string())).await;
+            self.context.clock.sleep(self.options.restart_pause).await;
+        }
+        self.context.metrics.journal_bytes.inc_by(object.bytes.len() as u64);
+        Ok(())
     }
 
     fn bandwidth_limit(&self) -> Option<NonZeroU64> {

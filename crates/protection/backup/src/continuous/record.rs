@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use control::{By, StateError};
 use namespace::{StoreError, View};
-use repo::{Interval, JournalId};
+use repo::{Interval, JournalId, ObjectSummary};
 use serde::{Deserialize, Serialize};
 use types::{Lin, PolicyTarget, Record, SetDefinition, SnapshotId, TargetId, Timestamp};
 
@@ -21,6 +21,33 @@ pub struct Journal {
     pub unprotected_since: Option<Timestamp>,
     /// Why the last attempt failed.
     pub failure: Option<String>,
+    /// The next interval, if an attempt has uploaded a part of it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unfinished: Option<Unfinished>,
+}
+
+/// What has been uploaded of an interval.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unfinished {
+    pub journal: JournalId,
+    /// The snapshot at the start of the interval.
+    pub from: SnapshotId,
+    /// The snapshot at its end.
+    pub to: SnapshotId,
+    /// In packing order.
+    pub objects: Vec<ObjectSummary>,
+    /// The differences that those objects hold.
+    pub packed: Prefix,
+    /// The extents among them that could not be read, by file and offset.
+    pub unreadable: Vec<(Lin, u64)>,
+}
+
+/// Identifies the first differences between two snapshots, in the order in which they were found.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Prefix {
+    pub length: u64,
+    /// A hash chain over the set's definition and the keys of the differences.
+    pub hash: [u8; 32],
 }
 
 /// The end of a journal.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use control::StateError;
 use namespace::{Failure, View};
+use parking_lot::Mutex;
 use repo::names::Name;
 use repo::{Interval, JournalEntry, JournalId, RepoError, Repository};
 use site::Retry;
@@ -14,7 +15,7 @@ use thiserror::Error;
 use types::{Change, ErrorKind, Operation, Outcome, PolicyTarget, Snapshot, SnapshotId, TargetId, Timestamp};
 
 use super::pack::{Packing, SharedPacker, Uploaded};
-use super::record::{Journal, Point, Position, Prepared};
+use super::record::{Journal, Point, Position, Prefix, Prepared, Unfinished};
 use super::{delete_snapshots, snapshot_prefix};
 use crate::run::worker::WorkerError;
 use crate::sites::{OpenError, OpenRepository, Repositories, SiteHead, SiteSpace, promotion};
@@ -40,6 +41,8 @@ pub(super) enum JournalError {
     Pack(#[from] WorkerError),
     #[error("too many blocks cannot be read: see `holdfast cluster status`")]
     Unreadable,
+    #[error("the interval cannot continue where it was interrupted, and starts again")]
+    Diverged,
     #[error("another node has taken over the journal")]
     Superseded,
     #[error(
@@ -64,7 +67,7 @@ impl JournalError {
             Self::Open(error) => error.kind(),
             Self::Repository(error) => error.kind(),
             Self::Pack(WorkerError::Site(error)) => error.kind(),
-            Self::Pack(_) | Self::Superseded => return true,
+            Self::Pack(_) | Self::Superseded | Self::Diverged => return true,
             Self::Unreadable | Self::Ahead { .. } => return false,
         };
         kind == ErrorKind::Unavailable
@@ -96,6 +99,8 @@ struct Observed {
     position: Option<Position>,
     /// What the next interval is compared with; `None` before the first backup.
     from: Option<Point>,
+    /// The interval that an earlier attempt has begun at `from`, with its snapshot.
+    unfinished: Option<(Unfinished, Snapshot)>,
     has_changes: bool,
     time: Timestamp,
 }
@@ -163,7 +168,8 @@ impl Writer {
         if record.prepared.is_some() {
             return Ok(());
         }
-        delete_snapshots(&self.context, id, record.position.map(|position| position.point.snapshot)).await
+        let ends = [record.position.map(|position| position.point.snapshot), record.unfinished.map(|next| next.to)];
+        delete_snapshots(&self.context, id, &Vec::from_iter(ends.into_iter().flatten())).await
     }
 
     /// Writes an interval, if there is one. Returns how long after its start the next may begin, or `None` if idle.
@@ -187,13 +193,15 @@ impl Writer {
             return Ok(Some(Duration::ZERO));
         };
         let unprotected_since = seen.record.unprotected_since.or(Some(self.unchanged_at));
-        let record = Journal { prepared: None, unprotected_since, ..seen.record.clone() };
+        let unfinished = seen.unfinished.clone().map(|(unfinished, _)| unfinished);
+        let record = Journal { prepared: None, unfinished, unprotected_since, ..seen.record.clone() };
         self.replace(&seen.record, record.clone()).await?;
         match Box::pin(self.pack(&seen, from, period)).await? {
             (position, None) => self.replace(&record, Journal::at(Some(position))).await?,
             (position, Some((name, bytes))) => {
                 let prepared = Prepared { name, bytes, position };
-                self.replace(&record, Journal { prepared: Some(prepared.clone()), ..record.clone() }).await?;
+                self.replace(&record, Journal { prepared: Some(prepared.clone()), unfinished: None, ..record.clone() })
+                    .await?;
                 Box::pin(self.complete(&seen.site, &prepared)).await?;
             }
         }
@@ -208,17 +216,32 @@ impl Writer {
         period: Duration,
     ) -> Result<(Position, Option<(String, Bytes)>), JournalError> {
         let connection = Box::pin(self.connect(&seen.site)).await?;
-        let snapshot = self.take_snapshot().await?;
+        let snapshot = match &seen.unfinished {
+            Some((_, snapshot)) => snapshot.clone(),
+            None => self.take_snapshot().await?,
+        };
         let generation = seen.site.generation;
         let anchor = seen.policy.target.base.unwrap_or_default();
         let new = JournalId { generation, anchor, revision: snapshot.revision.0 };
         let (journal, last) = seen.position.as_ref().map_or((new, None), |position| (position.journal, position.last));
+        let progress = Mutex::new(match &seen.unfinished {
+            Some((unfinished, _)) if unfinished.journal == journal => unfinished.clone(),
+            _ => Unfinished {
+                journal,
+                from: from.snapshot,
+                to: snapshot.id,
+                objects: Vec::new(),
+                packed: Prefix::default(),
+                unreadable: Vec::new(),
+            },
+        });
         let packing = Packing {
             context: &self.context,
             options: &self.options,
             connection: &connection,
             policy: &seen.policy,
             journal,
+            progress: &progress,
         };
         let packer = match self.packer.take() {
             Some((id, packer)) if id == journal => packer,
@@ -228,7 +251,7 @@ impl Writer {
                 packing.new_packer(Arc::clone(&self.sequence))
             }
         };
-        let Uploaded { point, roots, objects } = Box::pin(packing.run(&packer, from, snapshot.id)).await?;
+        let Uploaded { point, roots, objects } = Box::pin(packing.run(&packer, from)).await?;
         let anchor = seen.policy.target.last_snapshot().unwrap_or_default();
         self.packer = Some((journal, packer));
         if objects.is_empty() {
@@ -331,13 +354,18 @@ fn observe(view: &View, id: TargetId) -> Result<Observed, Failure> {
     let ahead = record.ahead_of_base(view, &policy).cloned();
     let position = record.resumable(view, &policy).cloned();
     let from = position.as_ref().map(|position| position.point.clone()).or_else(|| Point::of_base(&policy));
+    let unfinished = record
+        .unfinished
+        .clone()
+        .filter(|next| from.as_ref().is_some_and(|from| from.snapshot == next.from) && view.at(next.to).is_ok());
+    let unfinished = unfinished.map(|next| view.snapshot(next.to).map(|snapshot| (next, snapshot))).transpose()?;
     let has_changes = match &from {
         Some(from) => from.definition != policy.spec.definition || has_changed(view, from.snapshot)?,
         None => false,
     };
     let site = view.site(policy.target.site)?;
     let time = view.state_time();
-    Ok(Observed { policy, site, record, ahead, position, from, has_changes, time })
+    Ok(Observed { policy, site, record, ahead, position, from, unfinished, has_changes, time })
 }
 
 /// Returns whether any inode has changed since a snapshot.

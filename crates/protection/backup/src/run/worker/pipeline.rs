@@ -199,7 +199,7 @@ pub(crate) fn find(
 }
 
 /// Packs a batch, and returns the objects that it filled.
-pub(crate) fn seal(
+fn seal(
     packer: &Mutex<Packer>,
     batch: Vec<Loaded>,
     writer: Writer,
