@@ -1,6 +1,7 @@
 //! An open file with positional reads and writes.
 
 use std::io::{self, ErrorKind, IoSliceMut};
+use std::num::NonZeroU64;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -152,6 +153,8 @@ impl File {
         self.change(FileChange::Wrote { path: self.path(), offset, bytes }, |file| {
             let pages_offset = offset + head.len() as u64;
             file.write_all_at(head, offset)?;
+            // This starts the write of the first page. A hard disk would otherwise seek back to it at the next sync.
+            let _advice_only = fadvise(file, offset, Some(NonZeroU64::MIN), Advice::DontNeed);
             match self.direct().map(|direct| direct.write_all_at(pages, pages_offset)) {
                 Some(Err(error)) if error.kind() != ErrorKind::InvalidInput => return Err(error),
                 Some(Ok(())) => {}

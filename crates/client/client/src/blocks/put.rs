@@ -82,8 +82,10 @@ impl Session {
         for (block, group) in blocks.into_iter().enumerate().zip(chosen) {
             groups.entry(group.id).or_default().push(block);
         }
-        let requests = groups.into_values().flat_map(requests);
-        let put = try_join_all(requests.map(|request| self.put_request(request, first))).await;
+        let mut requests: Vec<_> = groups.into_values().flat_map(requests).collect();
+        // Volumes append in the order of the IDs, which should thus follow the file.
+        requests.sort_by_key(|request| request.first().map(|(index, _)| *index));
+        let put = try_join_all(requests.into_iter().map(|request| self.put_request(request, first))).await;
         let mut put: Vec<_> = put.inspect_err(|_| self.release_abandoned())?.into_iter().flatten().collect();
         put.sort_by_key(|(index, _)| *index);
         Ok(put.into_iter().map(|(_, unpublished)| unpublished).collect())

@@ -57,6 +57,43 @@ impl<'a> Batch<'a> {
     }
 }
 
+/// Selects the puts of one batch.
+///
+/// A block never appears twice in a batch. The second record would supersede the first, whose payload is then
+/// punched out. After a crash that hole would look like a torn write, and recovery would truncate the acknowledged
+/// records after it.
+#[derive(Default)]
+struct Intake {
+    /// Admitted puts that have not been appended.
+    puts: Vec<Put>,
+    ids: BTreeSet<BlockId>,
+    bytes: u64,
+    /// The command that ended the batch.
+    refused: Option<Command>,
+}
+
+impl Intake {
+    fn admit(&mut self, put: Put) {
+        self.bytes += put.bytes();
+        self.ids.extend(put.ids());
+        self.puts.push(put);
+    }
+
+    /// Admits queued puts up to about `bytes_max` in all, and takes the one with the lowest ID. That restores the order of a
+    /// file whose requests have overtaken each other.
+    fn next_put(&mut self, queue: &mut mpsc::Receiver<Command>, bytes_max: u64) -> Option<Put> {
+        while self.bytes < bytes_max && self.refused.is_none() {
+            match queue.try_recv() {
+                Ok(Command::Put(put)) if put.ids().all(|id| !self.ids.contains(&id)) => self.admit(put),
+                Ok(other) => self.refused = Some(other),
+                Err(_) => break,
+            }
+        }
+        let (lowest, _) = self.puts.iter().enumerate().min_by_key(|(_, put)| put.ids().next())?;
+        Some(self.puts.swap_remove(lowest))
+    }
+}
+
 impl Worker for Writer {
     type Command = Command;
     type Output = Result<(), BlockStoreError>;
@@ -68,10 +105,7 @@ impl Worker for Writer {
         }
         let mut next = None;
         match first {
-            Command::Put(first) => {
-                let puts = self.gather(first, queue, &mut next);
-                self.put(puts);
-            }
+            Command::Put(first) => next = self.put(first, queue),
             Command::Run(work, reply) => reply.send(work(self)),
             Command::SetState { id, row, state } => self.set_state(id, &row, state),
             Command::Close => return ControlFlow::Break(()),
@@ -90,12 +124,15 @@ impl Worker for Writer {
 }
 
 impl Writer {
-    fn put(&mut self, puts: Vec<Put>) {
+    /// Stores `first` under one sync with the puts that are queued or arrive while it writes. Returns a dequeued command that
+    /// did not fit.
+    fn put(&mut self, first: Put, queue: &mut mpsc::Receiver<Command>) -> Option<Command> {
         let index = Arc::clone(&self.index);
         let mut batch = Batch::new(&index);
         let mut waiting = Vec::new();
-        let written: Vec<BlockId> = puts.iter().flat_map(Put::ids).collect();
-        for put in puts {
+        let mut intake = Intake::default();
+        intake.admit(first);
+        while let Some(put) = intake.next_put(queue, self.options.batch_bytes) {
             match self.append_put(put.records, put.priority, &mut batch) {
                 Ok(()) => waiting.push((put.reply, put.permit)),
                 Err(error) => put.reply.send(Err(error)),
@@ -107,32 +144,8 @@ impl Writer {
             reply.send(failed.as_ref().map_or(Ok(()), |failure| Err(self.error(failure))));
         }
         // Any earlier, a listing could miss the blocks.
-        self.unchecked.lock().extend(written);
-    }
-
-    /// Collects queued puts into a batch of about `batch_bytes`. Leaves in `next` a dequeued command that does not fit.
-    ///
-    /// A block never appears twice in a batch. The second record would supersede the first, whose payload is then
-    /// punched out. After a crash that hole would look like a torn write, and recovery would truncate the acknowledged
-    /// records after it.
-    fn gather(&self, first: Put, queue: &mut mpsc::Receiver<Command>, next: &mut Option<Command>) -> Vec<Put> {
-        let mut bytes = first.bytes();
-        let mut ids: BTreeSet<BlockId> = first.ids().collect();
-        let mut batch = vec![first];
-        while bytes < self.options.batch_bytes {
-            match queue.try_recv() {
-                Ok(Command::Put(put)) if put.ids().all(|id| !ids.contains(&id)) => {
-                    bytes += put.bytes();
-                    ids.extend(put.ids());
-                    batch.push(put);
-                }
-                other => {
-                    *next = other.ok();
-                    break;
-                }
-            }
-        }
-        batch
+        self.unchecked.lock().extend(intake.ids);
+        intake.refused
     }
 
     /// Appends the new blocks of a put. Appends nothing if the digest or space check fails.

@@ -34,7 +34,7 @@ use super::invalid_block;
 use crate::net::{Peers, Traffic, timed_out};
 use crate::{ClusterError, ReplicatedState, rules};
 
-/// How long to wait for slow replicas after the quorum is reached.
+/// How long to wait for slow replicas after the quorum is reached, unless that took longer.
 const GRACE: Duration = Duration::from_millis(500);
 /// A response is late if it follows the quorum by more than this, and by more than the quorum itself took.
 const LATE: Duration = Duration::from_millis(100);
@@ -249,7 +249,9 @@ impl QuorumWrite<'_> {
                 tally.count(index, &replica, response);
             }
         };
-        let _late = self.clock.timeout(GRACE, stragglers).await;
+        // A busy hard disk that is one sync behind the others should not have to be repaired.
+        let grace = (self.clock.now() - started).clamp(GRACE, 4 * GRACE);
+        let _late = self.clock.timeout(grace, stragglers).await;
         // A replica that never responds must become lagging too.
         awaited.values().for_each(|writes| writes.record(true));
         tally.result(put.blocks.first().map(|block| block.id).unwrap_or_default())
