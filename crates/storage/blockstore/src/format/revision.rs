@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use runtime::{FileError, Files};
+use runtime::{File, FileError, Files};
 use types::{Revision, VolumeId};
 
 use crate::format::envelope::FileType;
@@ -14,6 +14,9 @@ pub(crate) const VERSION: u8 = 1;
 const FILE_TYPE: FileType = FileType { magic: *b"HFRV", version: VERSION };
 const FILE_MODE: u32 = 0o600;
 const FILE_NAME: &str = "revision";
+/// The file has two slots, in different pages. A write replaces the older one, so a torn write leaves the newer.
+const SLOT_OFFSETS: [usize; 2] = [0, File::PAGE_LENGTH];
+const SLOT_LENGTH: usize = 36;
 
 /// The revision file of an open volume.
 pub(crate) struct RevisionFile {
@@ -65,7 +68,17 @@ impl RevisionFile {
         }
         self.known.fetch_max(revision.0, Ordering::SeqCst);
         let bytes = FILE_TYPE.encode([0; 3], self.volume, &revision.0.to_le_bytes());
-        self.files.write_atomic(&self.dir.join(FILE_NAME), &bytes, FILE_MODE)?;
+        let path = self.dir.join(FILE_NAME);
+        if let [Some(first), Some(_)] = read_slots(&self.files, &self.dir, self.volume) {
+            // Overwriting spares the two commits of the file system's journal that a rename needs.
+            let offset = if first == self.recorded().0 { SLOT_OFFSETS[1] } else { SLOT_OFFSETS[0] };
+            let file = self.files.open_update(&path)?;
+            file.write_all_at(offset as u64, &bytes)?;
+            file.sync_data()?;
+        } else {
+            let both = [&bytes[..], &[0; SLOT_OFFSETS[1] - SLOT_LENGTH], &bytes].concat();
+            self.files.write_atomic(&path, &both, FILE_MODE)?;
+        }
         self.recorded.store(revision.0, Ordering::SeqCst);
         Ok(())
     }
@@ -73,6 +86,10 @@ impl RevisionFile {
 
 /// Returns `None` if the file is missing, unreadable or damaged.
 fn read(files: &Files, dir: &Path, volume: VolumeId) -> Option<u64> {
-    let bytes = files.read(&dir.join(FILE_NAME)).ok()?;
-    FILE_TYPE.decode_for(&bytes, volume)?.body.u64()
+    read_slots(files, dir, volume).into_iter().flatten().max()
+}
+
+fn read_slots(files: &Files, dir: &Path, volume: VolumeId) -> [Option<u64>; 2] {
+    let bytes = files.read(&dir.join(FILE_NAME)).unwrap_or_default();
+    SLOT_OFFSETS.map(|offset| FILE_TYPE.decode_for(bytes.get(offset..offset + SLOT_LENGTH)?, volume)?.body.u64())
 }

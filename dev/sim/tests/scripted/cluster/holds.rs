@@ -86,6 +86,7 @@ fn stamp_that_could_not_be_written_is_retried() {
         sleep(STAMP_TIME);
         let obstacle = cluster.path("n1/volume/revision.new");
         fs::create_dir(&obstacle).unwrap();
+        fs::remove_file(cluster.path("n1/volume/revision")).unwrap();
         write_after_copy_in_open_session(&mut cluster);
         sleep(STAMP_TIME);
         fs::remove_dir(&obstacle).unwrap();
