@@ -104,6 +104,8 @@ struct Inner {
     reads: Arc<Semaphore>,
     /// Serializes compaction steps.
     compactions: Arc<Semaphore>,
+    /// Held by a removal until its holes are punched, and by recovery, after which new records may reuse truncated offsets.
+    removals: Arc<Semaphore>,
     unchecked: Arc<Mutex<BlockRanges>>,
     metrics: VolumeMetrics,
     recovery: Recovery,
@@ -157,6 +159,7 @@ impl BlockStore {
     /// The disk is still failing or has lost synced data. The volume stays read-only.
     pub async fn reopen(&self) -> Result<(), BlockStoreError> {
         self.check_not_deleted()?;
+        let _no_holes = self.inner.removals.acquire().await;
         self.write(Writer::reopen).await
     }
 
@@ -272,7 +275,27 @@ impl BlockStore {
     /// # Errors
     /// I/O failed. Some blocks may have been removed.
     pub async fn remove(&self, ids: Vec<BlockId>) -> Result<(), BlockStoreError> {
-        self.write(move |writer| writer.remove(&ids)).await
+        let permit = Arc::clone(&self.inner.removals).acquire_owned().await;
+        let (reply, response) = oneshot::channel();
+        let store = self.clone();
+        // The task reclaims the space even if the caller times out.
+        self.inner.tasks.spawn("remove", OnError::Log, async move {
+            Reply(reply).send(store.remove_and_punch(ids).await);
+            drop(permit);
+        });
+        response.await.map_err(|_| BlockStoreError::Closed { volume: self.volume() })?
+    }
+
+    /// Punches the holes outside the writer, so that puts do not wait for them. Compaction copies no dead record, and the number
+    /// of a segment is never reused, so a late hole is harmless.
+    async fn remove_and_punch(self, ids: Vec<BlockId>) -> Result<(), BlockStoreError> {
+        let holes = Arc::new(Mutex::new(Vec::new()));
+        let found = Arc::clone(&holes);
+        let removed = self.write(move |writer| writer.remove(&ids, &mut found.lock())).await;
+        let holes = std::mem::take(&mut *holes.lock());
+        let segments = Arc::clone(&self.inner.reader.segments);
+        runtime::blocking_unless(holes.is_empty(), move || holes.iter().for_each(|row| segments.punch_hole(row))).await;
+        removed
     }
 
     /// Returns the space usage, and updates the usage gauges. Fails the volume if its identity file is gone, because
@@ -449,6 +472,7 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
         in_flight,
         reads,
         compactions,
+        removals: Arc::new(Semaphore::new(1)),
         unchecked,
         metrics,
         recovery,

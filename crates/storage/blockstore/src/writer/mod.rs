@@ -193,8 +193,8 @@ impl Writer {
         Ok(fresh)
     }
 
-    /// Writes tombstones for existing blocks, then punches out their records.
-    pub(crate) fn remove(&mut self, ids: &[BlockId]) -> Result<(), BlockStoreError> {
+    /// Writes tombstones for existing blocks. Once they are durable, adds to `holes` the records that the caller is to punch out.
+    pub(crate) fn remove(&mut self, ids: &[BlockId], holes: &mut Vec<Row>) -> Result<(), BlockStoreError> {
         let index = Arc::clone(&self.index);
         let mut batch = Batch::new(&index);
         let appended = ids.iter().try_for_each(|id| self.append_tombstone(*id, &mut batch));
@@ -203,7 +203,10 @@ impl Writer {
             return Ok(());
         }
         // Commit even after an error, so that no appended tombstone leaks into the next batch.
+        let dead = std::mem::take(&mut batch.dead);
         self.make_durable(batch).map_err(|failure| self.error(&failure))?;
+        dead.iter().for_each(|row| self.suspects.remove(row));
+        holes.extend(dead);
         appended
     }
 
