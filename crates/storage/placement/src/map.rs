@@ -1,14 +1,15 @@
 //! The choice of placement group for new blocks.
 //!
-//! Small files are placed by directory, and larger ones by file and 256 MiB stripe, so that related data shares disks
+//! Small files are placed by directory, and larger ones by file and 16 MiB stripe, so that related data shares disks
 //! and a backup worker can read it locally.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::{Lin, Name, PgId, PgVersion, PlacementGroup, Pool, PoolId, VolumeId};
 
-/// The stripe size: small enough to spread a large file over all disks, large enough for long local reads.
-const STRIPE_LENGTH: u64 = 256 << 20;
+/// The stripe size: small enough for the read-ahead of one stream to span several disks, and ten times what a hard disk
+/// could read during a seek.
+const STRIPE_LENGTH: u64 = 16 << 20;
 
 /// Selects a placement group. Equal keys select the same group while the set of writable groups is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,12 +28,17 @@ impl PlacementKey {
 
     /// Returns the key for an offset in a new large file, which has no LIN yet.
     pub fn of_range(directory: Lin, name: &Name, offset: u64) -> Self {
-        Self::hashed(directory, &[&(offset / STRIPE_LENGTH).to_be_bytes(), name.as_bytes()])
+        Self::hashed(directory, &[name.as_bytes()]).at(offset)
     }
 
     /// Returns the key for an offset in an existing file.
     pub fn of_file(file: Lin, offset: u64) -> Self {
-        Self::hashed(file, &[&(offset / STRIPE_LENGTH).to_be_bytes(), b"/"])
+        Self::hashed(file, &[b"/"]).at(offset)
+    }
+
+    /// Consecutive stripes take consecutive groups, which were given different disks. Random ones would often share a disk.
+    const fn at(self, offset: u64) -> Self {
+        Self { hash: self.hash.wrapping_add(offset / STRIPE_LENGTH), ..self }
     }
 
     /// Returns the same key under another inode's placement rule.

@@ -32,18 +32,18 @@ async fn block_gets_new_id_in_each_group() {
 async fn extents_stay_sorted_across_retries() {
     let cluster = Cluster::start();
     let session = cluster.session().await;
-    // Each 256 MiB stripe has its own group, and two of the writes fail.
+    // Each 16 MiB stripe has its own group, and two of the writes fail.
     let ranges = 4_u64;
     cluster.state().puts_without_quorum = 2;
     let mut writer = session.write_file(target("file"));
     for range in 0..ranges {
-        writer.write(range << 28, &content(range, 5000)).await.unwrap();
+        writer.write(range << 24, &content(range, 5000)).await.unwrap();
     }
     writer.finish().await.unwrap();
 
     let extents = cluster.state().extents("file");
     let offsets: Vec<_> = extents.iter().map(|new| new.extent.offset).collect();
-    assert_eq!(offsets, (0..ranges).map(|range| range << 28).collect::<Vec<_>>());
+    assert_eq!(offsets, (0..ranges).map(|range| range << 24).collect::<Vec<_>>());
     for (range, new) in (0..).zip(&extents) {
         let plain = content(range, 5000);
         assert_eq!(new.extent.digest.0, block::digest(&plain).0, "wrong data at offset {}", new.extent.offset);
