@@ -290,7 +290,7 @@ impl Attack {
         let fetch = async |extent: &Extent, through: Option<Lin>| {
             let used_by = through.map(|lin| v1::BlockUse { lin: lin.0, snapshot: None, offsets: vec![0] });
             let request =
-                v1::FetchRequest { ids: vec![extent.block.into()], pg: extent.pg.0, ranges: Vec::new(), used_by };
+                v1::FetchRequest { ids: vec![extent.block.into()], pg: extent.pg.0, used_by, ..Default::default() };
             code(self.to.blocks().fetch(request).await)
         };
         assert_eq!(fetch(&readable, Some(data)).await, "ok");
@@ -299,6 +299,8 @@ impl Attack {
         assert_eq!(fetch(&stolen, None).await, "no_session");
         let unpublished = Extent { block: BlockId { session: victim.id(), sequence: 1 }, ..stolen };
         assert_eq!(fetch(&unpublished, None).await, "denied");
+        let announcement = v1::FetchRequest { read_ahead: vec![unpublished.block.into()], ..Default::default() };
+        assert_eq!(code(self.to.blocks().fetch(announcement).await), "denied");
 
         let own = self.create_own("blocks").await;
         let stored = self.replicate(BlockId { session: self.session, sequence: 1 }).await.unwrap();

@@ -19,6 +19,8 @@ use crate::{FileContext, IoKind, Provider, budget, principal, too_many};
 
 /// The most blocks in one request. The limit on the size of a message bounds their bytes.
 const BLOCKS_MAX: usize = 4096;
+/// The most blocks that one request may announce.
+const READ_AHEAD_MAX: usize = 128;
 /// The size in bytes at which a read response is full. The client requests the remaining blocks again.
 const RESPONSE_BYTES: usize = 8 << 20;
 /// Concurrent reads per request, to hide disk and network latency.
@@ -73,16 +75,28 @@ impl Blocks for BlocksService {
         let started = context.clock.now();
         let admission = admit(context, &request).await?;
         let allowance = budget::allowance(request.extensions().get());
-        let v1::FetchRequest { ids, pg, ranges, used_by } = request.into_inner();
+        let v1::FetchRequest { ids, pg, ranges, used_by, read_ahead } = request.into_inner();
         let parts = block_parts(ids, ranges)?;
-        let file = used_by.clone();
+        if read_ahead.len() > READ_AHEAD_MAX {
+            return Err(too_many("read_ahead", read_ahead.len()).into());
+        }
+        let mut read_ahead: Vec<BlockId> = read_ahead.into_iter().map(Into::into).collect();
+        let file = used_by.clone().filter(|_| read_ahead.is_empty());
         if admission.client.is_some() {
-            let ids: Arc<[BlockId]> = parts.iter().map(|part| part.id).collect();
+            let ids: Arc<[BlockId]> = parts.iter().map(|part| part.id).chain(read_ahead.iter().copied()).collect();
+            let is_single = ids.len() == 1;
             let test = move |view: &View| match &used_by {
                 Some(file) => check_used_by(view, &admission, file, &ids),
                 None => check_unpublished(view, &admission, &ids),
             };
-            if parts.len() == 1 { check_cached(context, test).await? } else { check(context, test).await? }
+            if is_single { check_cached(context, test).await? } else { check(context, test).await? }
+        }
+        if parts.len() > 1 {
+            read_ahead
+                .extend(parts.iter().filter(|part| part.range.is_none()).map(|part| part.id).take(READ_AHEAD_MAX));
+        }
+        if !read_ahead.is_empty() {
+            let _hint_only = context.reader.read_ahead(read_ahead).await;
         }
         if let Some(file) = file {
             context.reads.observe(Lin(file.lin), file.snapshot.map(SnapshotId), &file.offsets);

@@ -28,8 +28,8 @@ pub use budget::{ByteBudget, BytePermit};
 pub use clock::{Clock, TimedOut, WallTime};
 pub use error_chain::error_chain;
 pub use files::{
-    DirHandle, DirectoryEntry, File, FileChange, FileError, FileHook, FileOperation, Files, LockError, LockGuard,
-    Space, raise_open_files_limit, read_up_to,
+    DirHandle, DirectoryEntry, File, FileChange, FileError, FileHook, FileOperation, Files, LastPage, LockError,
+    LockGuard, Space, raise_open_files_limit, read_up_to,
 };
 pub use metrics::Metrics;
 pub use seed::Seed;

@@ -41,6 +41,7 @@ impl Volume {
             tasks: Tasks::new("bench"),
             seed: seed.clone(),
             metrics: BlockStoreMetrics::new(&Metrics::new()),
+            cache: blockstore::Cache::default(),
         };
         let options = Options { reserve_bytes: 0, ..Options::new(dir.path()) };
         let store = runtime.block_on(BlockStore::open(options, context)).unwrap();

@@ -30,6 +30,7 @@
 //! Queued bytes, batch size, concurrent reads, open segment files and replay memory are bounded. Puts leave a reserve
 //! of free space for the rest of the node.
 
+mod cache;
 mod compaction;
 mod error;
 mod fault;
@@ -50,6 +51,7 @@ mod unchecked;
 pub mod volumes;
 mod writer;
 
+pub use cache::Cache;
 pub use compaction::{CompactionCursor, CompactionStep};
 pub use error::{BlockStoreError, Damage, FoundVolume};
 pub use format::identity::VolumeVersion;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use runtime::{Files, Seed, Tasks};
 use types::VolumeId;
 
-use crate::BlockStoreMetrics;
+use crate::{BlockStoreMetrics, Cache};
 
 /// Volume configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,4 +56,6 @@ pub struct Context {
     pub seed: Seed,
     /// Metric families.
     pub metrics: BlockStoreMetrics,
+    /// The caches that it shares with the other volumes.
+    pub cache: Cache,
 }

@@ -13,15 +13,13 @@ use runtime::FileError;
 use tokio::sync::mpsc;
 use types::{BlockId, BlockRange, ErrorKind, PgId};
 
+use crate::cache::Key;
 use crate::format::record::{RECORD_HEADER_LENGTH, RecordHeader, RecordKind};
 use crate::index::{Index, Row, RowState};
 use crate::segments::{Segment, SegmentFiles, SuspectRecords};
 use crate::writer::Command;
-use crate::{BlockStoreError, Damage};
+use crate::{BlockStoreError, Cache, Damage};
 
-/// Reads of at least this size bypass the page cache. Clients cache such blocks themselves, and a backup or a scrub would
-/// only evict the small ones.
-const DIRECT_BYTES_MIN: usize = 256 << 10;
 /// Longer reads take too long to be polled.
 const POLLED_BYTES_MAX: u32 = 32 << 10;
 
@@ -46,6 +44,30 @@ impl Reader {
     /// Like [`Self::payload`], but never reads from the page cache, which would hide damage on the disk.
     pub(crate) fn payload_on_disk(&self, id: BlockId) -> Result<Option<(Row, Bytes)>, BlockStoreError> {
         self.payload_by(id, |segment, row| read_record(segment, id, row, true))
+    }
+
+    /// Like [`Self::payload`], through the cache of long records.
+    pub(crate) fn cached_payload(&self, id: BlockId) -> Result<Option<(Row, Bytes)>, BlockStoreError> {
+        if let Some(cached) = self.cached(id) {
+            return Ok(Some(cached));
+        }
+        Ok(self.payload(id)?.inspect(|(row, payload)| self.keep(id, *row, payload)))
+    }
+
+    pub(crate) fn cached(&self, id: BlockId) -> Option<(Row, Bytes)> {
+        let row = self.index.row(id).ok()?.filter(|row| row.is_live() && !self.suspects.contains(row))?;
+        Some((row, self.segments.cache.records.get(&Key::Payload(self.segments.volume(), id, row))?))
+    }
+
+    /// Caches a long record at its second read, so that a single pass over a file costs no memory.
+    pub(crate) fn keep(&self, id: BlockId, row: Row, payload: &[u8]) {
+        let volume = self.segments.volume();
+        self.segments.cache.keep_head(volume, id, row, payload);
+        if row.is_long() && self.index.recent_row(id).is_some() {
+            self.segments.cache.records.insert(Key::Payload(volume, id, row), Bytes::copy_from_slice(payload));
+        } else if row.is_long() {
+            let _now_recent = self.index.cached_row(id);
+        }
     }
 
     fn payload_by(
@@ -106,7 +128,9 @@ impl Reader {
     /// Reads only the frames that cover `range`, and verifies their CRC-32s.
     pub(crate) fn excerpt(&self, id: BlockId, range: BlockRange) -> Result<Option<(Row, Bytes)>, BlockStoreError> {
         self.read_with_retry(id, self.index.cached_row(id)?, |segment, row| {
-            excerpt(segment, id, row, range, |offset, length| Ok(segment.file.read_exact_at(offset, length)?))
+            excerpt(&self.segments.cache, segment, id, row, range, |offset, length| {
+                Ok(segment.file.read_exact_at(offset, length)?)
+            })
         })
     }
 
@@ -116,7 +140,7 @@ impl Reader {
         let row = self.index.recent_row(id).filter(|row| row.is_live() && range.length <= POLLED_BYTES_MAX)?;
         let segment = self.segments.get_if_open(row.segment)?;
         let poll = |offset, length| segment.file.poll_exact_at(offset, length).ok_or(None);
-        let excerpt = excerpt(&segment, id, &row, range, poll).ok()?;
+        let excerpt = excerpt(&self.segments.cache, &segment, id, &row, range, poll).ok()?;
         self.completed_reads.fetch_add(1, Ordering::Relaxed);
         Some((row, excerpt))
     }
@@ -243,7 +267,7 @@ pub(crate) fn read_payload(segment: &Segment, id: BlockId, row: &Row) -> Result<
 /// Like [`read_payload`]. With `bypass_cache`, a short record is read from the disk too.
 fn read_record(segment: &Segment, id: BlockId, row: &Row, bypass_cache: bool) -> Result<Bytes, ReadFailure> {
     let record = match RECORD_HEADER_LENGTH + row.payload_length as usize {
-        length @ ..DIRECT_BYTES_MIN if !bypass_cache => segment.file.read_exact_at(row.offset, length)?.into(),
+        length if !row.is_long() && !bypass_cache => segment.file.read_exact_at(row.offset, length)?.into(),
         length => segment.file.read_direct_at(row.offset, length)?,
     };
     let (header, payload) = parse_record(segment, id, row, &record)?;
@@ -254,6 +278,7 @@ fn read_record(segment: &Segment, id: BlockId, row: &Row, bypass_cache: bool) ->
 
 /// `read` returns the bytes of the segment at an offset, with a length.
 fn excerpt<E: From<ReadFailure>>(
+    cache: &Cache,
     segment: &Segment,
     id: BlockId,
     row: &Row,
@@ -262,7 +287,10 @@ fn excerpt<E: From<ReadFailure>>(
 ) -> Result<Bytes, E> {
     let BlockRange { offset, length } = range;
     let head_length = FrameTable::head_length_max(row.plain_length).min(row.payload_length as usize);
-    let (_, head) = parse_record(segment, id, row, &read(row.offset, RECORD_HEADER_LENGTH + head_length)?.into())?;
+    let head = match cache.records.get(&Key::Head(segment.id.volume, id, *row)) {
+        Some(head) => head,
+        None => parse_record(segment, id, row, &read(row.offset, RECORD_HEADER_LENGTH + head_length)?.into())?.1,
+    };
     let table = FrameTable::parse(&head).map_err(ReadFailure::from)?;
     let stored = table.stored_range(offset, length).map_err(|error| match error.kind() {
         ErrorKind::InvalidRequest => ReadFailure::InvalidRange(error),
@@ -305,7 +333,13 @@ mod tests {
     async fn removed_record_is_neither_cached_nor_suspect() {
         let dir = tempfile::tempdir().unwrap();
         let metrics = BlockStoreMetrics::new(&Metrics::new());
-        let context = Context { files: Files::real(), tasks: testkit::tasks(), seed: Seed::from_os(), metrics };
+        let context = Context {
+            files: Files::real(),
+            tasks: testkit::tasks(),
+            seed: Seed::from_os(),
+            metrics,
+            cache: Cache::default(),
+        };
         let options = Options { reserve_bytes: 0, ..Options::new(dir.path()) };
         let store = BlockStore::open(options, context).await.unwrap();
         let id = BlockId { session: SessionId(1), sequence: 1 };

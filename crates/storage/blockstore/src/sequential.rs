@@ -1,10 +1,11 @@
-//! Reads many records with one request, for background work. It bypasses the page cache, and reports no damage: the caller reads
+//! Reads many records with one request, for background work and read-ahead. It bypasses the page cache, and reports no damage: the caller reads
 //! each block that is left out by itself.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use runtime::LastPage;
 use types::BlockId;
 
 use crate::format::record::{RECORD_HEADER_LENGTH, RecordHeader};
@@ -28,8 +29,9 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    pub(crate) fn read(segment: Segment, range: Range<u64>) -> Option<Self> {
-        let bytes = segment.file.read_direct_at(range.start, range.end.checked_sub(range.start)? as usize).ok()?;
+    pub(crate) fn read(segment: Segment, range: Range<u64>, page: &mut LastPage) -> Option<Self> {
+        let bytes =
+            segment.file.read_direct_after(page, range.start, range.end.checked_sub(range.start)? as usize).ok()?;
         Some(Self { segment, offset: range.start, bytes })
     }
 
@@ -51,7 +53,11 @@ impl Window {
 
 impl Reader {
     /// Stops after the block with which it reaches [`SEQUENTIAL_BYTES`], or earlier if the blocks are scattered.
-    pub(crate) fn read_in_disk_order(&self, ids: Vec<BlockId>) -> Result<Vec<(BlockId, StoredBlock)>, BlockStoreError> {
+    pub(crate) fn read_in_disk_order(
+        &self,
+        ids: Vec<BlockId>,
+        page: &mut LastPage,
+    ) -> Result<Vec<(BlockId, StoredBlock)>, BlockStoreError> {
         let mut rows = Vec::new();
         let mut bytes = 0;
         for id in ids {
@@ -70,7 +76,7 @@ impl Reader {
         for run in runs.take(RUNS_MAX) {
             if let Some(((_, first), (_, last))) = run.first().zip(run.last())
                 && let Ok(segment) = self.segments.get(first.segment)
-                && let Some(window) = Window::read(segment, first.offset..end(last))
+                && let Some(window) = Window::read(segment, first.offset..end(last), page)
             {
                 found.extend(run.iter().filter_map(|(id, row)| Some((*id, window.block(*id, row)?))));
             }

@@ -194,7 +194,8 @@ impl BlockStore {
     /// The range is outside the block, the block is damaged, or I/O failed.
     pub async fn get(&self, part: impl Into<BlockPart>) -> Result<Option<StoredBlock>, BlockStoreError> {
         let BlockPart { id, range } = part.into();
-        let read = move |reader: &Reader| range.map_or_else(|| reader.payload(id), |range| reader.excerpt(id, range));
+        let read =
+            move |reader: &Reader| range.map_or_else(|| reader.cached_payload(id), |range| reader.excerpt(id, range));
         // A busy or hung disk would not answer in time, and its full queue could block even a poll.
         let is_idle = self.inner.reads.available_permits() == self.inner.options.reads_max;
         let found = match range.filter(|_| is_idle).and_then(|range| self.inner.reader.poll_excerpt(id, range)) {
@@ -419,7 +420,7 @@ impl Inner {
 }
 
 fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreError> {
-    let Context { files, tasks, seed, metrics } = context;
+    let Context { files, tasks, seed, metrics, cache } = context;
     if options.expected.is_some() {
         // Check first, so that nothing is created under the mount point of an unmounted disk.
         identify_volume(&files, &options, &seed)?;
@@ -429,7 +430,8 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
     let is_new = !identity::exists(&files, &options.dir)?;
     let volume = identify_volume(&files, &options, &seed)?;
     let tasks = tasks.child("volume");
-    let Recovered { index, segments, active, recovery } = recover(&files, &options.dir, volume, &tasks.shutdown())?;
+    let Recovered { index, segments, active, recovery } =
+        recover(&files, &options.dir, volume, cache, &tasks.shutdown())?;
     if is_new {
         index.mark_new_volume_reconciled()?;
     }

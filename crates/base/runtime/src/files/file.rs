@@ -33,6 +33,13 @@ struct Open {
     hook: OptionalHook,
 }
 
+/// The page in which a direct read ended. Reading it again would cost a hard disk a rotation.
+#[derive(Debug, Default)]
+pub struct LastPage {
+    offset: u64,
+    bytes: Vec<u8>,
+}
+
 impl File {
     /// The alignment of direct I/O in the file and in memory, in bytes.
     pub const PAGE_LENGTH: usize = 4096;
@@ -101,6 +108,12 @@ impl File {
     /// Like [`File::read_exact_at`], but bypasses the page cache if the file system has direct I/O. That takes a third of the
     /// CPU time of a read that misses the cache.
     pub fn read_direct_at(&self, offset: u64, length: usize) -> Result<Bytes, FileError> {
+        self.read_direct_after(&mut LastPage::default(), offset, length)
+    }
+
+    /// Like [`File::read_direct_at`], but takes the first page from `last` if that has its offset, and then replaces `last`. The
+    /// caller must verify the bytes, because the page may be outdated or from another file.
+    pub fn read_direct_after(&self, last: &mut LastPage, offset: u64, length: usize) -> Result<Bytes, FileError> {
         self.open.hook.read(self.path(), offset, length);
         let skipped = (offset % Self::PAGE_LENGTH as u64) as usize;
         let pages_length = (skipped + length).next_multiple_of(Self::PAGE_LENGTH);
@@ -110,10 +123,13 @@ impl File {
         buffer.resize(padding, 0);
         buffer.shrink_to(padding + pages_length);
         let start = padding + skipped;
+        let first_page = offset - skipped as u64;
+        let known: &[u8] = if last.offset == first_page { &last.bytes } else { &[] };
+        buffer.extend_from_slice(known);
         self.run(FileOperation::Read, |file| {
-            let read = |direct| rustix::io::pread(direct, spare_capacity(&mut buffer), offset - skipped as u64);
+            let read = |direct| rustix::io::pread(direct, spare_capacity(&mut buffer), first_page + known.len() as u64);
             match self.direct().map(read) {
-                Some(Ok(read)) if read >= skipped + length => Ok(()),
+                Some(Ok(read)) if known.len() + read >= skipped + length => Ok(()),
                 Some(Err(error)) if !matches!(error, Errno::INVAL | Errno::INTR) => Err(error.into()),
                 _ => {
                     buffer.resize(start + length, 0);
@@ -121,6 +137,9 @@ impl File {
                 }
             }
         })?;
+        let before = pages_length.saturating_sub(Self::PAGE_LENGTH);
+        let page = buffer.get(padding + before..padding + pages_length).unwrap_or_default();
+        *last = LastPage { offset: first_page + before as u64, bytes: page.to_vec() };
         Ok(Bytes::from(buffer).slice(start..start + length))
     }
 

@@ -25,7 +25,7 @@ use rustix::fs::statvfs;
 pub use self::dir_handle::DirHandle;
 use self::error::ErrorContext;
 pub use self::error::{FileError, FileOperation, LockError};
-pub use self::file::{File, read_up_to};
+pub use self::file::{File, LastPage, read_up_to};
 use self::hook::OptionalHook;
 pub use self::hook::{FileChange, FileHook};
 pub use self::limit::raise_open_files_limit;

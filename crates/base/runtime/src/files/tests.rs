@@ -165,5 +165,9 @@ fn direct_read_takes_any_range_and_sees_unsynced_writes() {
     for range in [0..4096, 1..2, 4095..12_289, 9000..20_000, 0..0] {
         assert_eq!(file.read_direct_at(range.start as u64, range.len()).unwrap(), bytes[range]);
     }
+    let mut page = LastPage::default();
+    for range in [10..5000, 5000..5001, 5008..12_288, 12_288..17_000, 17_000..20_000] {
+        assert_eq!(file.read_direct_after(&mut page, range.start as u64, range.len()).unwrap(), bytes[range]);
+    }
     assert!(file.read_direct_at(9000, 11_001).unwrap_err().is_unexpected_eof());
 }

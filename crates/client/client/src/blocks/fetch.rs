@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use placement::Group;
-use runtime::blocking;
-use types::{BlockId, BlockPart, Digest, Extent, Lin, PgId, SnapshotId};
-use wire::{Failure, InvalidMessage, v1};
+use runtime::{OnError, blocking};
+use types::{BlockId, BlockPart, Digest, Extent, FileExtent, Lin, PgId, SnapshotId};
+use wire::{Failure, InvalidMessage, Requester, v1};
 
 use crate::blocks::publish::Unpublished;
 use crate::blocks::put::EncodedBlock;
@@ -18,6 +18,9 @@ use crate::{Client, ClientError, PlacementKey, Session};
 const REQUEST_IDS: usize = 1024;
 /// The uncompressed bytes moved per batch.
 const STEP_LENGTH: u64 = 8 << 20;
+
+/// The most blocks in one announcement.
+const ANNOUNCED_IDS: usize = 128;
 
 const FETCH: &str = "fetch blocks";
 
@@ -45,6 +48,39 @@ impl BlockUse {
 }
 
 impl Client {
+    /// How many bytes of a file a sequential reader announces at a time: one stripe.
+    pub const ANNOUNCE_STEP: u64 = 16 << 20;
+    /// How far ahead it announces them, in bytes. That keeps up to eight disks busy.
+    pub const ANNOUNCE_WINDOW: u64 = 8 * Self::ANNOUNCE_STEP;
+
+    /// Tells the nodes in the background that the long blocks which begin in these extents will be fetched soon. They read them in
+    /// the order of their disks, and hold them. Errors are left to the fetch.
+    pub fn announce_reads<'a>(&self, lin: Lin, at: Option<SnapshotId>, extents: impl Iterator<Item = &'a FileExtent>) {
+        let is_wanted =
+            |extent: &&Extent| extent.block_offset == 0 && extent.block_length as usize >= block::CHUNK_LENGTH_MIN;
+        let extents: Vec<_> = block_extents(extents).filter(is_wanted).cloned().collect();
+        if extents.len() < 2 {
+            return;
+        }
+        let client = self.clone();
+        let announce = async move {
+            let runs: Vec<_> =
+                extents.chunk_by(|a, b| a.pg == b.pg).flat_map(|run| run.chunks(ANNOUNCED_IDS)).collect();
+            for run in runs {
+                let [Extent { pg, .. }, ..] = run else { continue };
+                let offsets = run.iter().map(|extent| extent.offset).collect();
+                let used_by = Some(v1::BlockUse { lin: lin.0, snapshot: at.map(SnapshotId::get), offsets });
+                let read_ahead = run.iter().map(|extent| extent.block.into()).collect();
+                let request = v1::FetchRequest { pg: pg.0, used_by, read_ahead, ..Default::default() };
+                let send = send_data!(request);
+                if client.transfer_directly(*pg, FETCH, &send).await.is_none() {
+                    let _ = client.router().attempt_within(TimeoutClass::Transfer, FETCH, send).await;
+                }
+            }
+        };
+        self.shared.tasks.spawn("announce reads", OnError::Log, Requester::propagate(announce));
+    }
+
     /// Fetches blocks, or ranges of blocks, from one placement group. `used_by` is needed for published blocks.
     #[runtime::boxed]
     pub(crate) async fn fetch_blocks(
@@ -59,7 +95,8 @@ impl Client {
             let parts = pending.get(..REQUEST_IDS).unwrap_or(pending);
             let ids = parts.iter().map(|part| part.id.into()).collect();
             let ranges = parts.iter().map(|part| part.range.into()).collect();
-            let request = v1::FetchRequest { ids, ranges, pg: pg.0, used_by: used_by.map(|file| file.message(parts)) };
+            let used_by = used_by.map(|file| file.message(parts));
+            let request = v1::FetchRequest { ids, ranges, pg: pg.0, used_by, read_ahead: Vec::new() };
             let send = send_data!(request);
             let response = match self.transfer_directly(pg, FETCH, &send).await {
                 Some(response) => response?,
@@ -74,6 +111,10 @@ impl Client {
         }
         Ok(blocks)
     }
+}
+
+pub(crate) fn block_extents<'a>(extents: impl IntoIterator<Item = &'a FileExtent>) -> impl Iterator<Item = &'a Extent> {
+    extents.into_iter().filter_map(|extent| if let FileExtent::Block(extent) = extent { Some(extent) } else { None })
 }
 
 fn fetched(expected: BlockId, block: v1::StoredBlock) -> Result<Fetched, ClientError> {

@@ -14,7 +14,7 @@ use runtime::blocking_unless;
 use types::{BlockId, BlockPart, BlockRange, Extent, FileExtent, FileKind, Lin, Revision, SnapshotId, Tail};
 use wire::{ErrorCode, InvalidMessage};
 
-use crate::blocks::fetch::{BlockUse, Fetched};
+use crate::blocks::fetch::{BlockUse, Fetched, block_extents};
 use crate::connection::background::Pending;
 use crate::namespace::Parts;
 use crate::namespace::inode::StoredContent;
@@ -79,6 +79,8 @@ pub struct FileReader {
     fetches: VecDeque<Fetch>,
     extents: VecDeque<FileExtent>,
     next_offset: Option<u64>,
+    /// The offset up to which the nodes know what will be fetched.
+    announced: u64,
     /// The remaining attempts to list extents again at the current offset.
     relists_left: u32,
     /// The attempts allowed per offset; 0 for snapshots, which never change.
@@ -164,6 +166,7 @@ impl FileReader {
             fetches: VecDeque::new(),
             extents: extents.into(),
             next_offset: None,
+            announced: 0,
             relists_left: 0,
             relists_max: 0,
         }
@@ -237,7 +240,21 @@ impl FileReader {
             let pieces = Pending::start(&self.client.shared.tasks, "fetch blocks", fetch);
             self.fetches.push_back(Fetch { from, pieces });
         }
+        self.announce();
         Ok(())
+    }
+
+    /// Announces the extents that follow the fetches in flight.
+    fn announce(&mut self) {
+        let (Some(first), Some(last)) = (self.extents.front(), self.extents.back()) else { return };
+        let stripe = first.offset() - first.offset() % Client::ANNOUNCE_STEP;
+        let range = self.announced..stripe.saturating_add(Client::ANNOUNCE_WINDOW).min(last.end());
+        self.announced = self.announced.max(range.end);
+        self.client.announce_reads(
+            self.lin,
+            self.snapshot,
+            self.extents.iter().filter(|extent| range.contains(&extent.offset())),
+        );
     }
 
     /// Takes the next extents whose blocks share a placement group, along with any tails between them.
@@ -286,10 +303,6 @@ impl Client {
         // Decoding a frame or two takes less time than a round trip to the blocking pool.
         blocking_unless(is_small, move || decode(lin, extents, &blocks)).await
     }
-}
-
-fn block_extents(extents: &[FileExtent]) -> impl Iterator<Item = &Extent> {
-    extents.iter().filter_map(|extent| if let FileExtent::Block(extent) = extent { Some(extent) } else { None })
 }
 
 /// Chooses what to fetch of each block: the span of its extents if that is at most half of it, otherwise the whole

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::{ClientError, Parts, Piece};
+use client::{Client, ClientError, Parts, Piece};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::future::try_join_all;
@@ -29,6 +29,8 @@ const BLOCK_CACHE_BYTES: u64 = 96 << 20;
 const READ_AHEAD_MAX: u64 = 16 << 20;
 /// The most bytes by which one read advances the read-ahead, which bounds the extents that it examines.
 const READ_AHEAD_STEP: u64 = 4 << 20;
+/// The nodes do not read ahead for a sequential run of up to this many bytes, which may be one random read.
+const UNANNOUNCED_BYTES: u64 = 1 << 20;
 const PREFETCHES_MAX: usize = 16;
 /// The kernel reorders its own read-ahead requests, so a read within this many of its own lengths of the previous one counts as
 /// sequential.
@@ -86,6 +88,10 @@ pub(super) struct ReadHistory {
     position: u64,
     /// The offset up to which blocks have been prefetched.
     prefetched: u64,
+    /// The offset up to which the nodes have been told to read ahead.
+    announced: u64,
+    /// The offset of the last random read, from which the reads have been sequential.
+    origin: u64,
     /// The last blocks that were read to their end, oldest first.
     finished: VecDeque<BlockId>,
 }
@@ -98,6 +104,8 @@ impl ReadHistory {
             return Pattern::Sequential;
         }
         self.prefetched = 0;
+        self.announced = 0;
+        self.origin = range.start;
         Pattern::Random
     }
 
@@ -289,6 +297,7 @@ impl Vfs {
         if start < end {
             reads.prefetched = self.read_ahead(stat, start..end.min(start.saturating_add(READ_AHEAD_STEP)));
         }
+        self.announce_reads(stat, &mut reads);
         // A file that does not fit would only displace other files, and new memory costs a fault for each page.
         if stat.attributes.size > BLOCK_CACHE_BYTES {
             for block in reads.pass(parts) {
@@ -297,8 +306,24 @@ impl Vfs {
         }
     }
 
-    /// Starts to load the blocks of a range, and returns the offset up to which it has.
-    fn read_ahead(self: &Arc<Self>, stat: &Stat, range: Range<u64>) -> u64 {
+    /// Tells the nodes to read the next stripe beyond the prefetched blocks. The window grows with the sequential run.
+    fn announce_reads(self: &Arc<Self>, stat: &Stat, reads: &mut ReadHistory) {
+        let run = reads.position.saturating_sub(reads.origin);
+        let window = run.saturating_sub(UNANNOUNCED_BYTES).saturating_mul(16).min(Client::ANNOUNCE_WINDOW);
+        let start = reads.announced.max(reads.prefetched).max(reads.position);
+        if start < reads.position.saturating_add(window).min(stat.attributes.size) {
+            let end = (start + 1).next_multiple_of(Client::ANNOUNCE_STEP);
+            let (mut parts, known) = self.extents_ahead(stat, start..end);
+            parts.retain(
+                |part| matches!(part, FileExtent::Block(extent) if !self.blocks.blocks.contains_key(&extent.block)),
+            );
+            self.client.announce_reads(stat.node.lin, stat.node.snapshot(), parts.iter());
+            reads.announced = known;
+        }
+    }
+
+    /// Returns the cached extents at the start of a range, and the offset at which they end. Starts to list the rest.
+    fn extents_ahead(self: &Arc<Self>, stat: &Stat, range: Range<u64>) -> (Vec<FileExtent>, u64) {
         let node = stat.node;
         let end = range.end.min(stat.attributes.size);
         let mut parts = Vec::new();
@@ -313,6 +338,13 @@ impl Vfs {
             };
             self.tasks.spawn("read-ahead", OnError::Log, Requester::propagate(list));
         }
+        (parts, known)
+    }
+
+    /// Starts to load the blocks of a range, and returns the offset up to which it has.
+    fn read_ahead(self: &Arc<Self>, stat: &Stat, range: Range<u64>) -> u64 {
+        let node = stat.node;
+        let (parts, known) = self.extents_ahead(stat, range);
         let uncached = self.uncached_blocks(parts);
         let mut prefetching = self.blocks.prefetching.lock();
         for extent in uncached {

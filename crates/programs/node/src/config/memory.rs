@@ -1,4 +1,4 @@
-//! Sizes the metadata cache from the memory that the process may use.
+//! Sizes the caches from the memory that the process may use.
 
 use std::path::Path;
 
@@ -6,15 +6,13 @@ use runtime::Files;
 
 use super::{MetadataConfig, mebibytes};
 
-/// The cache gets one part in this many. The rest is for requests, backups, Samba and the page cache.
+/// The metadata cache gets one part in this many. The rest is for blocks, requests, backups, Samba and the page cache.
 const MEMORY_PARTS: u64 = 8;
 
 impl MetadataConfig {
     /// Returns the size of the metadata cache. It reads only from `/proc` and `/sys`, so it waits for no disk.
     pub fn cache_bytes(&self, files: &Files) -> usize {
-        // A simulation must not depend on the machine that runs it.
-        let is_simulated = runtime::host::current().is_some();
-        self.cache_bytes_with(|path| if is_simulated { None } else { String::from_utf8(files.read(path).ok()?).ok() })
+        self.cache_bytes_with(|path| read_kernel_file(files, path))
     }
 
     fn cache_bytes_with(&self, read: impl Fn(&Path) -> Option<String>) -> usize {
@@ -23,6 +21,16 @@ impl MetadataConfig {
             None => namespace::CACHE_BYTES.max((usable_memory(read).unwrap_or(0) / MEMORY_PARTS) as usize),
         }
     }
+}
+
+/// Creates the caches that the node's volumes share.
+pub(crate) fn volume_cache(files: &Files) -> blockstore::Cache {
+    usable_memory(|path| read_kernel_file(files, path)).map(blockstore::Cache::new).unwrap_or_default()
+}
+
+fn read_kernel_file(files: &Files, path: &Path) -> Option<String> {
+    // A simulation must not depend on the machine that runs it.
+    if runtime::host::current().is_some() { None } else { String::from_utf8(files.read(path).ok()?).ok() }
 }
 
 /// Returns the least of the machine's memory and the limits of this process's control groups and their ancestors, in bytes.

@@ -6,7 +6,7 @@
 mod error;
 mod instance;
 mod limits;
-mod memory;
+pub(crate) mod memory;
 mod overrides;
 mod validate;
 

@@ -67,6 +67,7 @@ pub struct Daemon {
     pub repair: RepairState,
     /// Registered once, because volumes are opened again if a join is retried.
     block_metrics: BlockStoreMetrics,
+    volume_cache: blockstore::Cache,
     stage: Stage,
 }
 
@@ -112,6 +113,7 @@ impl Daemon {
         dir: DataDir,
         commands: mpsc::Sender<Command>,
     ) -> Self {
+        let volume_cache = crate::config::memory::volume_cache(&platform.files);
         let block_metrics = BlockStoreMetrics::new(&platform.metrics);
         let requests = Arc::new(RequestTracker::new(&platform.metrics, &platform.seed));
         let listeners = platform.tasks.child("listeners");
@@ -133,6 +135,7 @@ impl Daemon {
             console: console::Console::default(),
             repair: RepairState::default(),
             block_metrics,
+            volume_cache,
             stage: Stage::default(),
         }
     }
@@ -146,7 +149,13 @@ impl Daemon {
             segment_bytes: mebibytes(blocks.segment_mib),
             reserve_bytes: mebibytes(blocks.reserve_mib),
             capacity_bytes: blocks.capacity_mib.map(mebibytes),
-            context: Context { files, tasks, seed, metrics: self.block_metrics.clone() },
+            context: Context {
+                files,
+                tasks,
+                seed,
+                metrics: self.block_metrics.clone(),
+                cache: self.volume_cache.clone(),
+            },
         }
     }
 

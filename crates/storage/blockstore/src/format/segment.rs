@@ -15,7 +15,7 @@ const MAGIC: [u8; 8] = *b"HFSEGMNT";
 pub(crate) const VERSION: u8 = 1;
 
 /// A segment's number within its volume, starting at 1.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SegmentNumber(pub(crate) u64);
 
 /// A globally unique segment identifier.

@@ -28,7 +28,7 @@ impl DigestIndex {
     /// Creates an empty index in place of any earlier one.
     pub(crate) fn create(files: &Files, path: &Path) -> Result<Self, BlockStoreError> {
         files.remove_dir_all(path)?;
-        Index::open(path).map(Self)
+        Index::open(path, &rocksdb::Cache::new_lru_cache(32 << 20)).map(Self)
     }
 
     pub(crate) fn insert(&self, entries: &[DigestEntry]) -> Result<(), BlockStoreError> {

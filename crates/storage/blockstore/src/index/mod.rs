@@ -48,8 +48,6 @@ use crate::format::segment::SegmentNumber;
 
 const OPEN_FILES_MAX: i32 = 128;
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
-/// The block cache of one volume, including indexes and filters. It holds the filters of 8 million blocks.
-const CACHE_BYTES: usize = 32 << 20;
 /// About 1% false positives.
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 
@@ -77,8 +75,8 @@ struct RecentRows {
 
 impl Index {
     /// Opens the index, creating an empty one if necessary.
-    pub(crate) fn open(path: &Path) -> Result<Self, BlockStoreError> {
-        let db = DB::open(&options(), path).map_err(|source| index_error(path, "open", source))?;
+    pub(crate) fn open(path: &Path, cache: &Cache) -> Result<Self, BlockStoreError> {
+        let db = DB::open(&options(cache), path).map_err(|source| index_error(path, "open", source))?;
         Ok(Self {
             db: RwLock::new(Some(db)),
             path: path.to_owned(),
@@ -88,11 +86,11 @@ impl Index {
     }
 
     /// Deletes the index and returns an empty one.
-    pub(crate) fn reset(self, files: &Files) -> Result<Self, BlockStoreError> {
+    pub(crate) fn reset(self, files: &Files, cache: &Cache) -> Result<Self, BlockStoreError> {
         let path = self.path.clone();
         drop(self);
         files.remove_dir_all(&path)?;
-        Self::open(&path)
+        Self::open(&path, cache)
     }
 
     /// Fails if RocksDB has reported corruption since the index was opened. Tables are read lazily, so that can happen
@@ -351,9 +349,9 @@ impl Index {
     }
 }
 
-fn options() -> rocksdb::Options {
+fn options(cache: &Cache) -> rocksdb::Options {
     let mut table = BlockBasedOptions::default();
-    table.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES));
+    table.set_block_cache(cache);
     table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
     // Whole indexes and filters would stay in memory, and grow with the data. Their partitions are cached like other
     // blocks, except for what every lookup needs.
@@ -391,7 +389,7 @@ mod tests {
     fn indexes_and_filters_are_in_the_cache() {
         const KEYS: u64 = 100_000;
         let dir = tempfile::tempdir().unwrap();
-        let index = Index::open(dir.path()).unwrap();
+        let index = Index::open(dir.path(), &crate::Cache::default().index).unwrap();
         let mut batch = WriteBatch::default();
         (0..KEYS).for_each(|sequence| batch.put(keys::quarantined(BlockId { session: SessionId(1), sequence }), []));
         index.write(batch).unwrap();

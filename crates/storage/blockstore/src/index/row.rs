@@ -10,7 +10,7 @@ use crate::format::segment::SegmentNumber;
 pub(crate) const VERSION: u8 = 2;
 
 /// A block's location and metadata.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Row {
     pub(crate) state: RowState,
     pub(crate) segment: SegmentNumber,
@@ -22,7 +22,7 @@ pub(crate) struct Row {
     pub(crate) digest: Digest,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum RowState {
     Live,
     /// The block failed verification.
@@ -66,6 +66,11 @@ pub(crate) struct LogPosition {
 }
 
 impl Row {
+    /// Returns whether reads of the whole record bypass the page cache, where a stream would only evict the short ones.
+    pub(crate) const fn is_long(&self) -> bool {
+        self.payload_length >= 256 << 10
+    }
+
     pub(crate) const fn of(header: &RecordHeader, segment: SegmentNumber, offset: u64) -> Self {
         Self {
             state: RowState::Live,

@@ -22,11 +22,11 @@ use runtime::{FileError, Files, Shutdown};
 use types::VolumeId;
 
 use self::lost::{detect_lost_segments, detect_lost_tail};
-use crate::BlockStoreError;
 use crate::format::record::{RecordHeader, RecordKind};
 use crate::format::segment::{SEGMENT_HEADER_LENGTH, SegmentHeader, SegmentNumber};
 use crate::index::{Changes, Index, LogPosition, Reconciled, Row};
 use crate::segments::{ActiveSegment, ScanItem, Segment, SegmentFiles};
+use crate::{BlockStoreError, Cache};
 
 /// Further damaged ranges are only counted in `damaged_bytes`.
 const DAMAGED_RANGES_MAX: usize = 1024;
@@ -72,9 +72,10 @@ pub(crate) fn recover(
     files: &Files,
     dir: &Path,
     volume: VolumeId,
+    cache: Cache,
     stop: &Shutdown,
 ) -> Result<Recovered, BlockStoreError> {
-    let segments = Arc::new(SegmentFiles::open(files.clone(), dir, volume)?);
+    let segments = Arc::new(SegmentFiles::open(files.clone(), dir, volume, cache)?);
     recover_or_rebuild(files, dir, &segments, stop)
 }
 
@@ -108,7 +109,7 @@ fn recover_index(
     let (retired, mut numbers): (Vec<_>, Vec<_>) = found.into_iter().partition(|number| segments.is_retired(*number));
     remove_incomplete_segment(segments, &mut numbers)?;
     let mut recovery = Recovery::default();
-    let index = Index::open(&dir.join("index"))?;
+    let index = Index::open(&dir.join("index"), &segments.cache.index)?;
     let (index, begin) = validate_index(index, files, segments, &retired)?;
     if !numbers.is_empty() {
         let mut changes = index.changes();
@@ -216,14 +217,14 @@ fn validate_index(
     retired: &[SegmentNumber],
 ) -> Result<(Index, Option<LogPosition>), BlockStoreError> {
     if index.has_other_version()? {
-        return Ok((index.reset(files)?, None));
+        return Ok((index.reset(files, &segments.cache.index)?, None));
     }
     let Some(covered) = index.covered()? else { return Ok((index, None)) };
     let is_stale = segments.is_retired(covered.segment) || references_deleted_segment(&index, segments, retired)?;
     if covered.volume == segments.volume() && !is_stale {
         return Ok((index, Some(covered)));
     }
-    Ok((index.reset(files)?, None))
+    Ok((index.reset(files, &segments.cache.index)?, None))
 }
 
 /// Returns whether the index predates a segment's deletion, as when an old copy was restored. Replay cannot fix it,
@@ -417,7 +418,13 @@ mod tests {
     async fn many_segments() -> (tempfile::TempDir, VolumeId) {
         let dir = tempfile::tempdir().unwrap();
         let metrics = BlockStoreMetrics::new(&Metrics::new());
-        let context = Context { files: Files::real(), tasks: testkit::tasks(), seed: Seed::from_os(), metrics };
+        let context = Context {
+            files: Files::real(),
+            tasks: testkit::tasks(),
+            seed: Seed::from_os(),
+            metrics,
+            cache: Cache::default(),
+        };
         let options = Options { segment_bytes: 0, reserve_bytes: 0, ..Options::new(dir.path()) };
         let store = BlockStore::open(options, context).await.unwrap();
         let encoded = block::encode(&[7; 1000]).unwrap();
@@ -440,7 +447,7 @@ mod tests {
         set_perf_stats(PerfStatsLevel::EnableCount);
         let mut counts = PerfContext::default();
         counts.reset();
-        let recovered = recover(&Files::real(), dir.path(), volume, &Shutdown::new()).unwrap();
+        let recovered = recover(&Files::real(), dir.path(), volume, Cache::default(), &Shutdown::new()).unwrap();
         let steps = counts.metric(PerfMetric::InternalKeySkippedCount);
         assert_eq!((segments.len() as u64, recovered.recovery.damaged.len()), (BLOCKS, lost.len()));
         assert_eq!(recovered.index.quarantined(None, usize::MAX).unwrap().len(), lost.len());

@@ -7,6 +7,7 @@ pub(crate) mod progress;
 
 use std::ops::Range;
 
+use runtime::LastPage;
 use types::{BlockId, PgId};
 
 pub use self::progress::ScrubProgress;
@@ -104,7 +105,8 @@ impl Reader {
         scrubbed: &mut ScrubReport,
     ) -> Result<u64, BlockStoreError> {
         let mut offset = range.start;
-        let window = self.segments.get(number).ok().and_then(|segment| Window::read(segment, range));
+        let window =
+            self.segments.get(number).ok().and_then(|segment| Window::read(segment, range, &mut LastPage::default()));
         let Some(window) = window else { return Ok(offset) };
         while scrubbed.checked() < limit
             && let Some((header, _)) = window.record(offset)

@@ -19,11 +19,11 @@ use types::{BlockId, VolumeId};
 pub(crate) use self::active::ActiveSegment;
 pub(crate) use self::scan::{ScanItem, Segment};
 pub(crate) use self::suspect::SuspectRecords;
-use crate::BlockStoreError;
 use crate::format::record::RecordKind;
 use crate::format::retired::RetiredSegments;
 use crate::format::segment::{SegmentHeader, SegmentId, SegmentNumber};
 use crate::index::{Index, Row};
+use crate::{BlockStoreError, Cache};
 
 /// Leaves file descriptors for other volumes, RocksDB and sockets.
 const OPEN_MAX: usize = 256;
@@ -33,6 +33,7 @@ pub(crate) const STEP_RECORDS: usize = 4096;
 
 #[derive(Debug)]
 pub(crate) struct SegmentFiles {
+    pub(crate) cache: Cache,
     files: Files,
     dir: PathBuf,
     /// Path of the retired segment list.
@@ -53,10 +54,11 @@ struct OpenFiles {
 }
 
 impl SegmentFiles {
-    pub(crate) fn open(files: Files, dir: &Path, volume: VolumeId) -> Result<Self, BlockStoreError> {
+    pub(crate) fn open(files: Files, dir: &Path, volume: VolumeId, cache: Cache) -> Result<Self, BlockStoreError> {
         let retired_path = dir.join("gone");
         Ok(Self {
             retired: Mutex::new(RetiredSegments::read(&files, &retired_path, volume)?),
+            cache,
             files,
             dir: dir.join("segments"),
             retired_path,

@@ -90,6 +90,7 @@ impl Fixture {
             tasks,
             seed: Seed::from_os(),
             metrics: BlockStoreMetrics::new(&Metrics::new()),
+            cache: crate::Cache::default(),
         };
         let mut opener =
             Opener { clock: Clock::real(), segment_bytes: 256 << 20, reserve_bytes: 0, capacity_bytes: None, context };

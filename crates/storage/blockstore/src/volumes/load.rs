@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use runtime::{ByteBudget, BytePermit, Clock};
+use runtime::{ByteBudget, BytePermit, Clock, LastPage};
 use tokio::time::Instant;
 use types::{BlockId, RecoverySettings, VolumeId};
 
@@ -190,7 +190,12 @@ impl Volumes {
         };
         let completed = store.completed_reads();
         let ids = ids.to_vec();
-        let found = self.with_read_timeout(volume, store.read(move |reader| reader.read_in_disk_order(ids))).await;
+        let found = self
+            .with_read_timeout(
+                volume,
+                store.read(move |reader| reader.read_in_disk_order(ids, &mut LastPage::default())),
+            )
+            .await;
         drop(request);
         if matches!(found, Err(VolumeError::Timeout { .. })) {
             volume.record_timeout(first, completed);

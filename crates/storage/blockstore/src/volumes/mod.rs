@@ -15,17 +15,19 @@ pub mod fixture;
 mod load;
 mod open;
 mod previous;
+mod read_ahead;
 mod reconcile;
 mod remove;
 mod volume;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use types::{BlockId, BlockPart, Revision, VolumeId, WritePriority};
 
 pub use self::capacity::Capacity;
@@ -63,6 +65,7 @@ pub struct Volumes {
     /// In the order in which they were added.
     volumes: RwLock<Vec<Arc<Volume>>>,
     previous: RwLock<PreviousVolumes>,
+    announced: Mutex<BTreeMap<BlockId, read_ahead::Announced>>,
 }
 
 /// Capacity and health of all volumes.
@@ -117,7 +120,7 @@ pub struct BadBlocks {
 
 impl Volumes {
     fn empty(opener: Opener) -> Self {
-        Self { opener, volumes: RwLock::default(), previous: RwLock::default() }
+        Self { opener, volumes: RwLock::default(), previous: RwLock::default(), announced: Mutex::default() }
     }
 
     fn add(&self, volume: Volume) {
@@ -162,6 +165,9 @@ impl Volumes {
     /// No volume returned the block and at least one failed.
     pub async fn get(&self, part: impl Into<BlockPart>) -> Result<Option<StoredBlock>, VolumeError> {
         let part = part.into();
+        if let Some(block) = self.take_announced(part).await {
+            return Ok(Some(block));
+        }
         let volumes = self.all();
         let mut results: FuturesUnordered<_> = volumes.iter().map(|volume| self.get_from(volume, part)).collect();
         let mut failure = None;
@@ -200,7 +206,13 @@ impl Volumes {
     async fn get_from(&self, volume: &Volume, part: BlockPart) -> Result<Option<StoredBlock>, VolumeError> {
         volume.check_responsive()?;
         let request = volume.load.begin(&self.opener.clock, Requester::Client, 1);
-        Ok(self.read_and_track(volume, part).await?.inspect(|_| request.served()))
+        let completed = volume.store()?.completed_reads();
+        let found = self.read_and_track(volume, part).await?;
+        // A cached block says nothing about the disk.
+        if found.is_some() && volume.store()?.completed_reads() != completed {
+            request.served();
+        }
+        Ok(found)
     }
 
     async fn read_and_track(&self, volume: &Volume, part: BlockPart) -> Result<Option<StoredBlock>, VolumeError> {

@@ -1,7 +1,7 @@
 //! The state of one volume: opening, open, failed or hung.
 
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -22,6 +22,8 @@ pub(super) struct Volume {
     /// The first attempt, if startup did not wait for it.
     opening: Mutex<Option<PendingOpen>>,
     hang: Mutex<Option<Hang>>,
+    /// Where the last read-ahead ended. The lock admits one at a time, in order.
+    pub(super) read_ahead: Arc<tokio::sync::Mutex<runtime::LastPage>>,
 }
 
 /// A read timed out and no other read completed in the meantime.
@@ -47,7 +49,16 @@ impl Volume {
     fn unopened(id: VolumeId, dir: PathBuf, opening: Option<PendingOpen>) -> Self {
         let open_error = Mutex::default();
         let opening = Mutex::new(opening);
-        Self { id, dir, load: Load::new(), store: OnceLock::new(), open_error, opening, hang: Mutex::default() }
+        Self {
+            id,
+            dir,
+            load: Load::new(),
+            store: OnceLock::new(),
+            open_error,
+            opening,
+            hang: Mutex::default(),
+            read_ahead: Arc::default(),
+        }
     }
 
     pub(super) fn set_opened(&self, opened: Result<BlockStore, String>) {

@@ -159,6 +159,7 @@ impl Writer {
         self.check_space(fresh.iter().map(|record| record.header.record_length()).sum(), priority)?;
         for NewRecord { header, payload } in fresh {
             let row = self.append(header, &payload, batch)?;
+            self.segments.cache.keep_head(self.volume, header.id, row, &payload);
             self.uncounted += header.record_length();
             batch.dead.extend(batch.changes.row(header.id)?);
             batch.changes.set(header.id, row)?;

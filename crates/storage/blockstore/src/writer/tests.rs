@@ -27,7 +27,8 @@ fn writer(dir: &Path, files: &Files) -> Writer {
     let volume = VolumeId(Uuid::from_u128(1));
     files.create_dirs(&dir.join("segments")).unwrap();
     let lock = Arc::new(files.lock(&dir.join("lock")).unwrap());
-    let Recovered { index, segments, active, .. } = recover(files, dir, volume, &Shutdown::new()).unwrap();
+    let Recovered { index, segments, active, .. } =
+        recover(files, dir, volume, crate::Cache::default(), &Shutdown::new()).unwrap();
     let options = Options { reserve_bytes: 0, batch_bytes: 1 << 20, ..Options::new(dir) };
     Writer {
         volume,
@@ -146,7 +147,8 @@ async fn duplicate_put_does_not_truncate_later_records() {
     // Simulate a power loss before the index was flushed.
     let files = Files::real();
     files.remove_dir_all(&dir.path().join("index")).unwrap();
-    let Recovered { index, .. } = recover(&files, dir.path(), VolumeId(Uuid::from_u128(1)), &Shutdown::new()).unwrap();
+    let Recovered { index, .. } =
+        recover(&files, dir.path(), VolumeId(Uuid::from_u128(1)), crate::Cache::default(), &Shutdown::new()).unwrap();
     for (sequence, pg) in [(1, PgId(2)), (2, PgId(1))] {
         let row = index.changes().row(BlockId { session: SessionId(1), sequence }).unwrap();
         assert_eq!(row.map(|row| (row.pg, row.is_live())), Some((pg, true)), "block {sequence}");

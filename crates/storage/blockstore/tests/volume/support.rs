@@ -113,7 +113,13 @@ impl Dir {
 }
 
 pub fn context(files: Files, tasks: Tasks) -> Context {
-    Context { files, tasks, seed: Seed::from_os(), metrics: BlockStoreMetrics::new(&Metrics::new()) }
+    Context {
+        files,
+        tasks,
+        seed: Seed::from_os(),
+        metrics: BlockStoreMetrics::new(&Metrics::new()),
+        cache: blockstore::Cache::default(),
+    }
 }
 
 pub async fn close(store: BlockStore) {

@@ -17,6 +17,7 @@
 //! - In use or awaiting publication, and some node failed or is offline: unavailable.
 //! - In use, and every node reported it absent, or it was given up: lost.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -158,6 +159,33 @@ impl BlockReader {
     /// Returns whether a node's member of a group is on a slow disk.
     pub(super) fn is_slow(&self, group: &PlacementGroup, node: NodeId) -> bool {
         group.replica_of(node).is_some_and(|member| self.peers.registry.is_slow(member.volume))
+    }
+
+    /// Starts to read this node's replicas of blocks that a client has announced.
+    ///
+    /// # Errors
+    /// The metadata cannot be read.
+    pub async fn read_ahead(&self, ids: Vec<BlockId>) -> Result<(), ClusterError> {
+        let node = self.state.node;
+        let locate = move |view: View| {
+            let mut local = BTreeMap::<_, Vec<_>>::new();
+            for id in ids {
+                let Some(BlockLocation::Replicas { pg, id }) = view.block_location(id)? else { continue };
+                let group = view.placement_group(pg)?;
+                if let Some(replica) =
+                    group.replicas.iter().find(|member| member.node == node && group.scheme.is_none())
+                {
+                    local.entry(replica.volume).or_default().push(id);
+                }
+            }
+            Ok::<_, ClusterError>(local)
+        };
+        for (volume, ids) in self.state.read_local(locate).await? {
+            if !self.peers.registry.is_slow(volume) {
+                self.volumes.read_ahead(volume, &ids);
+            }
+        }
+        Ok(())
     }
 
     /// Reads from one location. If that has no intact copy, returns `None` and records why, unless it is simply absent.

@@ -68,6 +68,7 @@ impl Cluster {
             tasks: tasks.child("volume"),
             seed: seed.clone(),
             metrics: BlockStoreMetrics::new(&metrics),
+            cache: blockstore::Cache::default(),
         };
         let blocks = BlockStore::open(options, context).await.unwrap();
         let shared = Shared {

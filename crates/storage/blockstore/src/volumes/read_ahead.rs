@@ -1,0 +1,105 @@
+//! Reads the blocks that a client has announced, and holds each until it is requested.
+//!
+//! A disk serves one announcement at a time, in the order of its records. The requests themselves arrive in any order, and would
+//! cost a seek each. Whatever fails here is left to an ordinary read, which reports it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runtime::{Clock, LastPage, OnError};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use types::{BlockId, BlockPart, VolumeId};
+
+use super::{Requester, Volume, VolumeError, Volumes};
+use crate::read::Reader;
+use crate::{BlockStoreError, StoredBlock};
+
+/// How long a block waits for its request.
+const LIFETIME: Duration = Duration::from_secs(30);
+/// How long a request waits for its block. It can then still try the disk within the timeout of a remote read.
+const WAIT_MAX: Duration = Duration::from_secs(4);
+
+type Senders = BTreeMap<BlockId, oneshot::Sender<StoredBlock>>;
+
+/// A block that is being read, or has been.
+pub(super) struct Announced {
+    expires: Instant,
+    block: oneshot::Receiver<StoredBlock>,
+}
+
+impl Volumes {
+    /// Starts to read blocks of a volume for which [`Self::get`] will soon be called, as far as there is memory for them.
+    pub fn read_ahead(&self, volume: VolumeId, ids: &[BlockId]) {
+        let Ok(volume) = self.volume(volume) else { return };
+        let clock = self.opener.clock.clone();
+        let now = clock.now();
+        let mut announced = self.announced.lock();
+        announced.retain(|_, block| now < block.expires);
+        let mut senders = BTreeMap::new();
+        for id in ids.iter().take(self.opener.context.cache.read_ahead_blocks.saturating_sub(announced.len())) {
+            announced.entry(*id).or_insert_with(|| {
+                let (sender, block) = oneshot::channel();
+                senders.insert(*id, sender);
+                Announced { expires: now + LIFETIME, block }
+            });
+        }
+        if !senders.is_empty() {
+            let read = async move { drop(clock.timeout(LIFETIME, volume.read_announced(&clock, senders)).await) };
+            self.opener.context.tasks.spawn("read-ahead", OnError::Log, read);
+        }
+    }
+
+    /// Waits for a whole block, if it has been announced.
+    pub(super) async fn take_announced(&self, part: BlockPart) -> Option<StoredBlock> {
+        let clock = &self.opener.clock;
+        let announced = if part.range.is_none() { self.announced.lock().remove(&part.id) } else { None };
+        let block = announced.filter(|block| clock.now() < block.expires)?.block;
+        clock.timeout(WAIT_MAX, block).await.ok()?.ok()
+    }
+}
+
+impl Volume {
+    async fn read_announced(&self, clock: &Clock, mut senders: Senders) -> Result<(), VolumeError> {
+        self.check_responsive()?;
+        let store = self.store()?;
+        let mut page = Arc::clone(&self.read_ahead).lock_owned().await;
+        senders.retain(|_, sender| !sender.is_closed());
+        let ids: Vec<_> = senders.keys().copied().collect();
+        let request = self.load.begin(clock, Requester::Client, ids.len() as u32);
+        let blocks = store.read(move |reader| reader.read_uncached(ids, &mut page)).await?;
+        if !blocks.is_empty() {
+            request.served();
+        }
+        for (id, block) in blocks {
+            store.metrics().get_bytes.inc_by(block.stored.len() as u64);
+            let _maybe_expired = senders.remove(&id).map(|sender| sender.send(block));
+        }
+        Ok(())
+    }
+}
+
+impl Reader {
+    /// Reads the blocks that the cache lacks in the order of the disk, up to the first request that yields none.
+    fn read_uncached(
+        &self,
+        ids: Vec<BlockId>,
+        page: &mut LastPage,
+    ) -> Result<BTreeMap<BlockId, StoredBlock>, BlockStoreError> {
+        let mut rows = Vec::new();
+        for id in ids.into_iter().filter(|id| self.cached(*id).is_none()) {
+            rows.extend(self.index.row(id)?.map(|row| (id, row)));
+        }
+        rows.sort_by_key(|(_, row)| row.location());
+        let mut blocks = BTreeMap::new();
+        loop {
+            let found = self.read_in_disk_order(rows.iter().map(|(id, _)| *id).collect(), page)?;
+            if found.is_empty() {
+                return Ok(blocks);
+            }
+            blocks.extend(found);
+            rows.retain(|(id, row)| blocks.get(id).inspect(|block| self.keep(*id, *row, &block.stored)).is_none());
+        }
+    }
+}
