@@ -12,4 +12,5 @@ mod index;
 mod model;
 mod power;
 mod reconciliation;
+mod streams;
 mod support;

@@ -24,4 +24,5 @@ mod runbooks;
 mod scrub;
 mod space;
 mod status;
+mod streams;
 mod take_back;

@@ -1,0 +1,34 @@
+//! One stream on several hard disks.
+
+use std::fs;
+
+use sim::cluster::{Cluster, simulate};
+use sim::disk::{Device, Timing};
+
+use crate::support::write_random;
+
+#[test]
+fn reader_uses_several_disks_with_few_seeks() {
+    simulate(|| {
+        let dirs = ["disk1", "disk2", "disk3"];
+        let mut devices = Vec::new();
+        let cluster = Cluster::start_prepared(1, |node| {
+            node.reconfigure(r#"["volume"]"#, &format!("{dirs:?}")).unwrap();
+            devices.extend(dirs.map(|dir| node.machine().device(dir)));
+        })
+        .unwrap();
+        write_random(&cluster.path("file"), 48 << 20);
+        let cli = cluster.cli(1);
+        cli.all_ok(&["cluster init --bootstrap-expect 1", "cluster status --wait", "fs put DIR/file /file"]);
+        for device in &devices {
+            device.set_timing(Timing::HDD);
+            device.take_counts();
+        }
+        cli.ok("fs get /file DIR/copy");
+        let counts: Vec<_> = devices.iter().map(Device::counts).collect();
+        assert!(counts.iter().filter(|disk| disk.read_bytes >= 8 << 20).count() >= 2, "{counts:?}");
+        assert!(counts.iter().map(|disk| disk.read_bytes).sum::<u64>() < 50 << 20, "{counts:?}");
+        assert!(counts.iter().map(|disk| disk.seeks).sum::<u64>() <= 16, "{counts:?}");
+        assert!(fs::read(cluster.path("copy")).unwrap() == fs::read(cluster.path("file")).unwrap());
+    });
+}
