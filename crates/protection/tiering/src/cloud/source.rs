@@ -98,7 +98,7 @@ impl CloudTier {
             let site_head = SiteHead::new(&*self.context.state, &source.record, source.site(), keys);
             let read = Box::pin(site_head.read::<TierError>(Some(head))).await?;
             let inventory = Inventory::at(Repository::with_keys(source.site(), id, keys), read);
-            let files = Box::pin(self.index.update(id, &inventory)).await?.into();
+            let files = Box::pin(self.index.update(id, &inventory, usize::MAX)).await?.unwrap_or_default().into();
             *index = Some(Arc::new(BlockIndex { commit: head.number, inventory, files }));
         }
         Ok(index.clone())

@@ -18,9 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use control::StateError;
-use repo::{BlockRow, Inventory, ObjectNumber, RepoError, Repository, WriterKeys};
+use repo::{BlockRow, Inventory, KeyedDigest, ObjectNumber, RepoError, Repository, WriterKeys};
 use site::Site;
-use types::{ErrorKind, Job, SiteId};
+use types::{ErrorKind, Job, RepositoryId, SiteId};
 
 pub use self::cache::IndexCache;
 pub use self::file::IndexFile;
@@ -53,9 +53,10 @@ enum IndexState {
 }
 
 struct Index {
+    repository: RepositoryId,
     inventory: Inventory,
-    /// Newest first, so that a block which was uploaded again hides its lost copy.
-    files: Arc<[IndexFile]>,
+    /// Newest first, so that a block which was uploaded again hides its lost copy. `None` while lookups go to the site.
+    files: Option<Arc<[IndexFile]>>,
     lost: BTreeSet<ObjectNumber>,
     /// Whether each object that was asked for exists at the site.
     confirmed: BTreeMap<ObjectNumber, bool>,
@@ -96,10 +97,11 @@ impl Deduplicator {
             }
         }
         let IndexState::Open(index) = &mut self.index else { return Ok(None) };
-        let files = Arc::clone(&index.files);
-        let keys = self.keys.clone();
-        let find = move |piece: Option<Piece>| piece.map_or(Ok(None), |piece| look_up(&files, &keys, &piece));
-        let mut rows = runtime::blocking(move || pieces.into_iter().map(find).collect::<Result<Vec<_>, _>>()).await?;
+        if index.files.is_none() {
+            let wanted = pieces.iter().flatten().count();
+            index.files = self.cache.update(index.repository, &index.inventory, wanted).await?.map(Into::into);
+        }
+        let mut rows = index.look_up(self.keys.clone(), pieces).await?;
         for row in &mut rows {
             if let Some(object) = row.map(|row| row.location.object)
                 && !index.is_usable(object).await?
@@ -122,12 +124,26 @@ impl Deduplicator {
             return Ok(IndexState::Unavailable);
         };
         let inventory = Inventory::at(Repository::with_keys(&self.site, record.repository, &self.keys), Some(head));
-        let files = self.cache.update(record.repository, &inventory).await?.into();
-        Ok(IndexState::Open(Box::new(Index { inventory, files, lost, confirmed: BTreeMap::new() })))
+        let repository = record.repository;
+        Ok(IndexState::Open(Box::new(Index { repository, inventory, files: None, lost, confirmed: BTreeMap::new() })))
     }
 }
 
 impl Index {
+    async fn look_up(&self, keys: WriterKeys, pieces: Vec<Option<Piece>>) -> Result<Vec<Option<BlockRow>>, RepoError> {
+        if let Some(files) = self.files.clone() {
+            let find = move |piece: Option<Piece>| piece.map_or(Ok(None), |piece| look_up(&files, &keys, &piece));
+            return runtime::blocking(move || pieces.into_iter().map(find).collect()).await;
+        }
+        let wanted: Vec<_> = pieces.iter().map(|piece| Some(identify(&keys, piece.as_ref()?))).collect();
+        let digests = wanted.iter().flatten().map(|(digest, _)| *digest).collect();
+        let found = Box::pin(self.inventory.find_blocks(&digests)).await?;
+        let newest = |(digest, length): (KeyedDigest, usize)| {
+            found.get(&digest)?.last().copied().filter(|row| row.location.plain_length as usize == length)
+        };
+        Ok(wanted.into_iter().map(|piece| piece.and_then(newest)).collect())
+    }
+
     async fn is_usable(&mut self, object: ObjectNumber) -> Result<bool, RepoError> {
         if let Some(exists) = self.confirmed.get(&object) {
             return Ok(*exists);
@@ -141,12 +157,16 @@ impl Index {
     }
 }
 
+/// Returns the digest and the length in bytes of the block that would hold a piece.
+fn identify(keys: &WriterKeys, piece: &Piece) -> (KeyedDigest, usize) {
+    match piece {
+        Piece::Tail(tail) => (keys.keyed(&block::digest(&tail.bytes)), tail.bytes.len()),
+        Piece::Block(extent) => (keys.keyed(&extent.digest), extent.block_length as usize),
+    }
+}
+
 fn look_up(files: &[IndexFile], keys: &WriterKeys, piece: &Piece) -> Result<Option<BlockRow>, RepoError> {
-    let (digest, length) = match piece {
-        Piece::Tail(tail) => (block::digest(&tail.bytes), tail.bytes.len()),
-        Piece::Block(extent) => (extent.digest, extent.block_length as usize),
-    };
-    let digest = keys.keyed(&digest);
+    let (digest, length) = identify(keys, piece);
     let found = files.iter().find_map(|file| file.find(&digest).transpose()).transpose()?;
     Ok(found.filter(|row| row.location.plain_length as usize == length))
 }
