@@ -1,10 +1,10 @@
 //! Verification that a backup job runs before it builds on a repository.
 //!
-//! Bootstrap, keys, owners, the head commit and its manifests are read in full. All upload objects are listed, at one request
-//! per thousand. Of the runs and commits only a bounded number is checked, which in a small repository is all of them, and in a
-//! large one still reveals a mass deletion. The rest is left to verification.
+//! Bootstrap, keys, owners, the head commit and its manifests are read in full. Of the upload objects, runs and commits only a
+//! bounded number is checked, which in a small repository is all of them, and in a large one still reveals a mass deletion. The
+//! rest is left to verification.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use types::SetId;
@@ -17,7 +17,7 @@ use crate::names::{COMMITS_PREFIX, Name};
 use crate::requests::try_all;
 use crate::{Commit, Head, Inventory, Manifest, ManifestReference, ObjectNumber, RepoError, RunReference, Table};
 
-/// Maximum number of runs in the sample.
+/// Maximum size of the sample of runs. Large runs that one listing covers count as one.
 const SAMPLE_RUNS: usize = 32;
 /// Runs of up to this many bytes are hashed. Of larger ones, only the size is checked.
 const HASHED_LENGTH_MAX: u64 = 64 << 10;
@@ -30,7 +30,7 @@ pub struct Preflight {
     pub damage: Vec<Damage>,
     /// Runs that a restore of the new backup would need and that have no intact copy.
     pub lost_runs: Vec<String>,
-    /// Missing or truncated upload objects, of any set.
+    /// The missing or truncated upload objects of the sample, of any set.
     pub lost_objects: BTreeSet<ObjectNumber>,
     /// The contents of the repository as of the head.
     pub inventory: Inventory,
@@ -64,8 +64,10 @@ impl Preflight {
             unless_damaged(verifier.hashed(manifest.name().to_string(), manifest.hash).await)
         };
         let manifests = head.manifests().into_iter().map(verify).collect();
-        let runs = sample(&head.manifest, set).into_iter().map(|run| lost_run(shared, run)).collect();
-        let objects = async { unless_damaged(inventory.list_objects().await) };
+        let runs = sample(&head.manifest, set).into_iter().map(|runs| lost_runs(shared, runs)).collect();
+        // Other commits may alternate with backups, so plain commit numbers would skip some turns for ever.
+        let turn = head.commit.number + head.commit.number.isqrt();
+        let objects = inventory.sample_objects(turn);
         let (_, _, (), runs, objects) = futures::try_join!(
             Box::pin(commit),
             try_all(manifests),
@@ -73,7 +75,7 @@ impl Preflight {
             try_all(runs),
             Box::pin(objects)
         )?;
-        let lost_objects = objects.into_iter().flat_map(|listing| listing.lost.into_keys()).collect();
+        let lost_objects = objects.into_iter().collect();
         Ok(Self { lost_runs: runs.into_iter().flatten().collect(), lost_objects, ..Self::new(inventory) })
     }
 }
@@ -95,24 +97,34 @@ async fn recent_commits(shared: &Shared, head: &Head) -> Result<(), RepoError> {
     Ok(())
 }
 
-/// Returns the name of a run if a restore would need it and it has no intact copy.
-async fn lost_run(shared: &Shared, run: RunReference) -> Result<Option<String>, RepoError> {
-    let name = run.name().to_string();
-    if run.size > HASHED_LENGTH_MAX {
-        let [primary, mirror] = mirror::names(&name);
-        let (primary, mirror) = futures::join!(shared.site.size(&primary), shared.site.size(&mirror));
-        if [primary.ok(), mirror.ok()] == [Some(run.size); 2] {
-            return Ok(None);
+/// Returns the names of the runs that a restore would need and that have no intact copy, given a small run or the large ones
+/// that one writer has made for a table.
+async fn lost_runs(shared: &Shared, runs: Vec<RunReference>) -> Result<Vec<String>, RepoError> {
+    let sizes = match runs.first().filter(|run| run.size > HASHED_LENGTH_MAX) {
+        Some(run) => mirror::list(&shared.site, &sample_key(run)).await?,
+        None => BTreeMap::new(),
+    };
+    let mut lost = Vec::new();
+    for run in runs {
+        let name = run.name().to_string();
+        if sizes.get(&name) != Some(&[Some(run.size); 2]) {
+            let intact = unless_damaged(Verifier::repairing(shared).hashed(name.clone(), run.hash).await)?;
+            // Restores find blocks through the extents.
+            lost.extend((intact.is_none() && run.table != Table::Blocks).then_some(name));
         }
     }
-    let intact = unless_damaged(Verifier::repairing(shared).hashed(name.clone(), run.hash).await)?;
-    // Restores find blocks through the extents.
-    Ok((intact.is_none() && run.table != Table::Blocks).then_some(name))
+    Ok(lost)
+}
+
+/// Returns a run's name; for a large run, without the sequence number at its end.
+fn sample_key(run: &RunReference) -> String {
+    let name = run.name().to_string();
+    if run.size > HASHED_LENGTH_MAX { name.trim_end_matches(|digit| digit != '-').to_owned() } else { name }
 }
 
 /// Picks a pseudorandom sample of a set's runs. It changes only when the set gains a run, so a retry finds the same
 /// damage as the job that failed.
-fn sample(manifest: &Manifest, set: SetId) -> Vec<RunReference> {
+fn sample(manifest: &Manifest, set: SetId) -> Vec<Vec<RunReference>> {
     let epochs: BTreeSet<_> =
         manifest.backups.iter().filter(|backup| backup.set == set).map(|backup| backup.epoch).collect();
     let is_in_set = |run: &RunReference| match run.table {
@@ -123,6 +135,12 @@ fn sample(manifest: &Manifest, set: SetId) -> Vec<RunReference> {
     let mut runs: Vec<_> = manifest.runs.iter().copied().filter(is_in_set).collect();
     let key = runs.iter().max_by_key(|run| run.writer).map(|newest| newest.hash).unwrap_or_default();
     runs.sort_by_cached_key(|run| *blake3::keyed_hash(&key, &run.hash).as_bytes());
-    runs.truncate(SAMPLE_RUNS);
-    runs
+    let mut sample = BTreeMap::<String, Vec<RunReference>>::new();
+    for run in runs {
+        let key = sample_key(&run);
+        if sample.len() < SAMPLE_RUNS || sample.contains_key(&key) {
+            sample.entry(key).or_default().push(run);
+        }
+    }
+    sample.into_values().collect()
 }

@@ -1,15 +1,25 @@
 //! Compares the `objects` table with the upload objects at the site.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use futures::TryStreamExt;
+use site::LIST_LIMIT_MAX;
 
 use super::Inventory;
 use crate::error::unless_damaged;
 use crate::mirror::Damage;
 use crate::names::{Name, OBJECTS_PREFIX};
-use crate::requests::{REQUESTS_MAX, confirming_damage, list_all, try_all};
-use crate::{ObjectNumber, ObjectReader, ObjectRow, RepoError};
+use crate::requests::{REQUESTS_MAX, confirming_damage, try_all};
+use crate::{ObjectNumber, ObjectReader, ObjectRow, RepoError, Table};
+
+/// Rows that are compared with listings at a time: about 50 MiB.
+const COMPARED_MAX: usize = 250_000;
+/// Pages that one of the concurrent listings covers. Its last page is partly wasted.
+const PAGES_PER_LISTING: usize = 16;
+/// The number of newest objects in a sample.
+const SAMPLE_NEWEST: u64 = 1000;
+/// The number of older objects in a sample.
+const SAMPLE_OLDER: u64 = 2048;
 
 /// The result of [`Inventory::list_objects`].
 #[derive(Debug, Default)]
@@ -18,6 +28,8 @@ pub struct ObjectListing {
     pub objects: u64,
     /// Their total size in bytes.
     pub bytes: u64,
+    /// The number of those in an offline storage class.
+    pub archived: u64,
     /// The largest of their numbers.
     pub last: ObjectNumber,
     /// Those that are missing or have the wrong size.
@@ -27,30 +39,95 @@ pub struct ObjectListing {
 impl Inventory {
     /// Compares all objects with a listing, at one request per thousand.
     pub async fn list_objects(&self) -> Result<ObjectListing, RepoError> {
-        let site = &self.shared.site;
-        let mut names = list_all(site, OBJECTS_PREFIX.into(), site.page_max());
-        let first = async { Ok(names.try_next().await?) };
-        let (mut rows, mut listed) = futures::try_join!(self.scan::<ObjectRow>(), first)?;
+        let mut scan = self.scan::<ObjectRow>().await?;
         let mut listing = ObjectListing::default();
-        let mut unlisted = Vec::new();
-        while let Some(row) = rows.next().await? {
+        let mut rows = Vec::new();
+        while let Some(row) = scan.next().await? {
             listing.objects += 1;
             listing.bytes += row.size;
             listing.last = row.number;
-            let name = Name::Object(row.writer).to_string();
-            while listed.as_ref().is_some_and(|listed| listed.name < name) {
-                listed = names.try_next().await?;
-            }
-            // Numbers are nearly always in name order. An object that is not gets its own request.
-            if listed.as_ref().is_none_or(|listed| (&listed.name, listed.size) != (&name, row.size)) {
-                unlisted.push(row);
-            }
-            if unlisted.len() == REQUESTS_MAX {
-                listing.lost.extend(self.lost_among(std::mem::take(&mut unlisted)).await?);
+            rows.push(row);
+            if rows.len() == COMPARED_MAX {
+                self.compare(std::mem::take(&mut rows), &mut listing).await?;
             }
         }
-        listing.lost.extend(self.lost_among(unlisted).await?);
+        self.compare(rows, &mut listing).await?;
         Ok(listing)
+    }
+
+    /// Returns the lost objects among the newest ones and a range of the others. Consecutive `turn`s cover all ranges.
+    pub(crate) async fn sample_objects(&self, turn: u64) -> Result<Vec<ObjectNumber>, RepoError> {
+        let total: u64 = self.runs().iter().filter(|run| run.table == Table::Objects).map(|run| run.rows).sum();
+        let older = total.saturating_sub(SAMPLE_NEWEST);
+        let start = turn % older.div_ceil(SAMPLE_OLDER).max(1) * SAMPLE_OLDER;
+        let mut rows = self.objects_at(start..older.min(start + SAMPLE_OLDER)).await?;
+        rows.extend(self.objects_at(older..total).await?);
+        let mut listing = ObjectListing::default();
+        let page = self.shared.site.page_max();
+        if page > LIST_LIMIT_MAX && total > 8 * SAMPLE_OLDER {
+            // A directory or an unordered store reads all names for any listing.
+            let step = rows.len().div_ceil(REQUESTS_MAX).max(1);
+            listing.lost.extend(self.lost_among(rows.into_iter().rev().step_by(step).collect()).await?);
+        } else {
+            self.compare(rows, &mut listing).await?;
+        }
+        Ok(listing.lost.into_keys().collect())
+    }
+
+    /// Reads rows of `objects` by their positions, counted through the runs from the oldest. Skips damaged runs.
+    async fn objects_at(&self, positions: Range<u64>) -> Result<Vec<ObjectRow>, RepoError> {
+        let mut runs: Vec<_> = self.runs().iter().filter(|run| run.table == Table::Objects).copied().collect();
+        runs.sort_by_key(|run| run.keys.1);
+        let mut reads = Vec::new();
+        let mut first = 0;
+        for run in runs {
+            let within = positions.start.saturating_sub(first)..positions.end.saturating_sub(first).min(run.rows);
+            first += run.rows;
+            if !within.is_empty() {
+                let read =
+                    async move { self.runs.reader(&self.shared, &run).await?.rows_at::<ObjectRow>(within).await };
+                reads.push(async move { unless_damaged(Box::pin(read).await) });
+            }
+        }
+        Ok(try_all(reads).await?.into_iter().flatten().flatten().collect())
+    }
+
+    /// Adds the lost and archived objects among `rows` to `listing`.
+    async fn compare(&self, mut rows: Vec<ObjectRow>, listing: &mut ObjectListing) -> Result<(), RepoError> {
+        rows.sort_unstable_by_key(|row| row.writer);
+        let parts = rows.chunks(self.shared.site.page_max().saturating_mul(PAGES_PER_LISTING));
+        let listings: Vec<_> = parts.map(|part| self.unlisted(part)).collect();
+        for (unlisted, archived) in try_all(listings).await? {
+            listing.archived += archived;
+            listing.lost.extend(self.lost_among(unlisted).await?);
+        }
+        Ok(())
+    }
+
+    /// Returns the rows that a listing does not show with their size, and the number of archived ones. `rows` are in name
+    /// order. Each page begins at the next of them, so other objects between them are mostly skipped.
+    async fn unlisted(&self, rows: &[ObjectRow]) -> Result<(Vec<ObjectRow>, u64), RepoError> {
+        let site = &self.shared.site;
+        let mut unlisted = Vec::new();
+        let mut archived = 0;
+        let mut page: Vec<site::Listed> = Vec::new();
+        let mut is_last_page = false;
+        for row in rows {
+            let name = Name::Object(row.writer).to_string();
+            if !is_last_page && page.last().is_none_or(|last| last.name < name) {
+                let limit = site.page_max();
+                // A listing starts after a given name. At most 15 objects sort between this one and the wanted one.
+                page = site.list(OBJECTS_PREFIX, name.get(..name.len() - 1), limit).await?;
+                is_last_page = page.len() < limit;
+            }
+            match page.get(page.partition_point(|listed| listed.name < name)) {
+                Some(listed) if listed.name == name && listed.size == row.size => {
+                    archived += u64::from(listed.archived)
+                }
+                _ => unlisted.push(row.clone()),
+            }
+        }
+        Ok((unlisted, archived))
     }
 
     /// Returns whether an object is in the table and exists with its recorded size.

@@ -173,6 +173,21 @@ impl RunReader {
         Ok(*rows.downcast::<Vec<R>>().expect("the columns were converted to this type"))
     }
 
+    /// Reads the rows at a range of positions.
+    pub(crate) async fn rows_at<R: Row>(self: Arc<Self>, positions: Range<u64>) -> Result<Vec<R>, RepoError> {
+        let mut found = Vec::new();
+        let mut first = 0_u64;
+        for (group, metadata) in self.metadata.row_groups().iter().enumerate() {
+            let end = first.saturating_add(metadata.num_rows().unsigned_abs());
+            if first < positions.end && positions.start < end {
+                let rows = Arc::clone(&self).group::<R>(group, group).await?;
+                found.extend((first..end).zip(rows).filter(|(at, _)| positions.contains(at)).map(|(_, row)| row));
+            }
+            first = end;
+        }
+        Ok(found)
+    }
+
     async fn rows(self: Arc<Self>, group: usize, last: usize, convert: Convert) -> Result<AnyRows, RepoError> {
         let read = |copy| Arc::clone(&self).rows_of_copy(copy, group, last, convert);
         mirror::read_either(&self.site, &self.name, &self.log, read).await
