@@ -217,6 +217,12 @@ alert_codes! {
     JobPartial = "job_partial", Warning,
         "Part of the job's work is not done.",
         "See `holdfast job show SUBJECT`.";
+    LocksNotExtended = "locks_not_extended", Warning,
+        "Once the locks expire, whoever has the site's credentials can destroy its backups.",
+        "Check the site with `holdfast site test SUBJECT`, and that its credentials may get and put the retention of objects.";
+    PruneOverdue = "prune_overdue", Warning,
+        "Expired backups keep their space.",
+        "Let the backups to the site finish, and leave a gap between them; `holdfast job list` shows them.";
     ClockSkewed = "clock_skewed", Warning,
         "Schedules, time stamps and certificate checks may be wrong.",
         "Synchronize the clocks of all nodes with NTP.";
@@ -257,6 +263,10 @@ alert_codes! {
         "Whoever has the site's credentials or controls a node can destroy its backups at once, despite soft delete.",
         "Use an S3 bucket with Object Lock and a default retention, or credentials that cannot delete or overwrite: \
          see docs/sites.md.";
+    SpaceNotFreed = "space_not_freed", Info,
+        "The store still charges for data that no backup needs.",
+        "Give a versioned bucket a lifecycle rule that expires noncurrent versions. If the credentials may not delete, run \
+         `holdfast repo sweep` with others. Locked objects are deleted when their locks end.";
     DisksNotMirrored = "disks_not_mirrored", Info,
         "The loss of any one disk destroys data, because replicas are kept only on different nodes.",
         "Join more nodes, or put a single volume on a RAID mirror.";

@@ -27,6 +27,23 @@ impl v1::ScheduleStatus {
 }
 
 impl v1::SiteVerification {
+    /// Describes what reading does not cover, or not soon.
+    pub fn notes(&self) -> Vec<String> {
+        /// As long as the scrub of local disks takes by default.
+        const PASS_DAYS: u64 = 30;
+        let Self { site, archived_objects, .. } = self;
+        let days = self.pass_duration.map_or(0, crate::whole_seconds).div_ceil(24 * 60 * 60);
+        let slow = (days > PASS_DAYS).then(|| {
+            format!("Reading all data at {site} takes {days} days. For under {PASS_DAYS}: `holdfast repo verify {site} --every 1d --read-data 4%`")
+        });
+        let archived = (*archived_objects > 0).then(|| {
+            format!("Archived objects at {site}: {archived_objects}. They are not read, so the site does not allow 2+1 coding.")
+        });
+        let presence = (self.accepts_presence && archived.is_none())
+            .then(|| format!("The presence of the objects at {site} is accepted for 2+1 coding."));
+        [slow, archived, presence].into_iter().flatten().collect()
+    }
+
     /// Returns `new`, `ok`, `failed` or `damaged`.
     pub fn health(&self) -> &'static str {
         match (self.problems.is_empty(), self.lost_objects, self.verified) {

@@ -12,6 +12,7 @@ use wire::{AlertCode, v1};
 use crate::exposure::{Detail, ExposureCache};
 use crate::ransomware::Findings;
 use crate::scheduler::ScheduleStatus;
+use crate::sites::upkeep::SiteUpkeep;
 use crate::sites::{SiteHistory, SiteSpace, Verification};
 
 /// Directory entries that the search for files in no policy reads. Beyond them, the counts are lower bounds.
@@ -83,7 +84,10 @@ fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
         alerts.extend(history.lowering_alert(view));
         let space = SiteSpace::of(view, site.id)?;
         alerts.extend(space.alerts(&site.name, history.held_space()));
-        let mut problems = Verification::of(view, &site)?.problems();
+        alerts.extend(SiteUpkeep::of(view, site.id)?.alerts(&site.name, view.state_time()));
+        let verification = Verification::of(view, &site)?;
+        alerts.extend(verification.lock_alert(&site.name));
+        let mut problems = verification.problems();
         problems.extend(space.damage(&site.name));
         if !problems.is_empty() {
             let summary = format!("Site {}: {}.", site.name, problems.join("; "));

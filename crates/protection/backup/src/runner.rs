@@ -24,6 +24,7 @@ use crate::run::coordinator::{
 };
 use crate::run::dedup::IndexCache;
 use crate::run::worker::{CoordinatorClient, Worker, WorkerError};
+use crate::sites::maintenance::object_lock::ObjectLockTask;
 use crate::sites::maintenance::{Maintainer, runnable_jobs};
 use crate::sites::space::SpaceMonitor;
 use crate::sites::{OpenError, SiteSpace};
@@ -110,6 +111,7 @@ impl Runner {
         tasks.spawn("withdrawals", UploadTask { context: self.context.clone(), options: self.options, uploaders });
         tasks.spawn("exposure", exposure::Exporter { context: self.context.clone(), cache: Arc::default() });
         tasks.spawn("site-space", SpaceMonitor { context: self.context.clone(), sites: tasks.supervisor(pause) });
+        tasks.spawn("object-lock", ObjectLockTask { maintainer: self.maintainer(), sites: tasks.supervisor(pause) });
         let backups = BackupTask {
             runner: self,
             seen: 0,

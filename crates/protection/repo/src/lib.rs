@@ -57,13 +57,13 @@ pub use maintenance::check::{
 };
 pub use maintenance::inventory::{DamagedFile, DamagedFiles, Inventory, JournalFindings, ObjectListing, TableScan};
 pub use maintenance::prune::{
-    Amount, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, Roots, SecondRecipient, SweepOptions,
-    SweepReport,
+    Amount, Batch, Batches, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, Replacement, Rewritten, Roots,
+    SecondRecipient, SweepOptions, SweepReport,
 };
 pub use read::{Block, BlockReader, Fallback, ReadOptions, ReadOutcome};
 pub use repository::{
-    Backup, FileRows, Listed, LostBackup, NewPassphrase, NewRepository, NewSite, Opened, Preflight, RebuildOptions,
-    Rebuilt, Repository, RowStream, StoredKey, Unlock, adopt, check_owner, extend_locks, newest_commit,
+    Backup, FileRows, Listed, LockCursor, LockExtension, LostBackup, NewPassphrase, NewRepository, NewSite, Opened,
+    Preflight, RebuildOptions, Rebuilt, Repository, RowStream, StoredKey, Unlock, adopt, check_owner, newest_commit,
 };
 pub use tables::rows::{
     BlockRow, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location,

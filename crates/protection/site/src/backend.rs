@@ -70,6 +70,11 @@ pub trait Backend: fmt::Debug + Send + Sync {
         Box::pin(async { Err(SiteError::config("only S3 and Azure sites can thaw objects")) })
     }
 
+    /// Returns whether the store would keep this object as a noncurrent version if it were deleted.
+    fn is_versioned<'a>(&'a self, _name: &'a str) -> Reply<'a, bool> {
+        Box::pin(async { Ok(false) })
+    }
+
     /// Makes later requests use new connections, if the backend has any.
     fn reconnect(&self) {}
 

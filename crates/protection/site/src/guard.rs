@@ -123,6 +123,10 @@ impl Backend for Guard {
         self.send(Operation::Size, name, || self.inner.size(name))
     }
 
+    fn is_versioned<'a>(&'a self, name: &'a str) -> Reply<'a, bool> {
+        self.send(Operation::Size, name, || self.inner.is_versioned(name))
+    }
+
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
         self.send(Operation::List, prefix, || self.inner.list(prefix, after, limit))
     }

@@ -97,6 +97,11 @@ impl Backend for Recording {
         self.inner.size(name)
     }
 
+    fn is_versioned<'a>(&'a self, name: &'a str) -> Reply<'a, bool> {
+        self.count(Operation::Size, 0, 0);
+        self.inner.is_versioned(name)
+    }
+
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
         self.count(Operation::List, 0, 0);
         self.inner.list(prefix, after, limit)

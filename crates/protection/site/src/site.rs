@@ -223,6 +223,11 @@ impl Site {
         self.backend.delete(name).await
     }
 
+    /// Returns whether the store would keep this object as a noncurrent version if it were deleted.
+    pub async fn is_versioned(&self, name: &str) -> Result<bool, SiteError> {
+        self.backend.is_versioned(name).await
+    }
+
     /// Tests the [`Backend`] guarantees and the credentials' permissions, using the object `probe/<token>`. The object
     /// remains if deletion is not permitted.
     ///

@@ -15,6 +15,8 @@ pub enum Feature {
     AtomicChmod,
     /// Backup jobs that move to a fresh snapshot, and intervals of journals that record their progress.
     LongBackups,
+    /// Records of the progress of prunes and lock extensions, and verification by presence.
+    SiteUpkeep,
     /// Every node converts blocks to shards, and not only the leader.
     DistributedCoding,
     /// Jobs that fetch what an earlier recovery has left out.

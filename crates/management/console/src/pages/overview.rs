@@ -210,12 +210,17 @@ fn sites(sites: &[v1::SiteVerification], now: i64) -> Markup {
                 td { a href="/sites" { (site.site) } }
                 td { (ui::state(site.health())) }
                 td { (ui::ago_or(now, site.verified, "never")) }
+                td { (ui::ago_or(now, site.data_read, "never")) }
                 td { (ui::ago_or(now, site.drill.as_ref().and_then(|drill| drill.time), "never")) }
             }
         }
     };
     let hint = html! { "Add a bucket or directory under " a href="/sites" { "Sites" } "." };
-    ui::table_or(&["Site", "Status", "Last verified", "Last drill"], rows, ui::empty("No sites", hint))
+    ui::table_or(
+        &["Site", "Status", "Presence checked", "All data read", "Last drill"],
+        rows,
+        ui::empty("No sites", hint),
+    )
 }
 
 fn snapshot_schedules(schedules: &[v1::ScheduleStatus], now: i64) -> Markup {

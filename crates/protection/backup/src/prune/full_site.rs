@@ -2,7 +2,7 @@
 //!
 //! The usual order is reversed: objects are deleted first, and the commit follows. The durable steps:
 //!
-//! 1. Raft records that no later job may use the objects: failed jobs are forgotten, and unused objects count as lost.
+//! 1. Raft records that no later job may use the objects: failed jobs and repacked objects are forgotten, and unused objects count as lost.
 //!    It also records the backups that are being removed.
 //! 2. The lock is confirmed. Every job that can start from now on sees step 1, even if this node then loses the lock.
 //! 3. The objects are deleted.
@@ -15,12 +15,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use control::job::Progress;
-use repo::{Amount, Head, Manifest, ObjectNumber, PruneOptions, Writer};
+use repo::{Amount, Head, Manifest, ObjectNumber, PruneOptions, SweepOptions, Writer};
 use types::{Epoch, JobPhase};
 
 use super::{Pruned, Purpose, sweep};
 use crate::sites::maintenance::session::{ClaimedSite, Lock};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
+use crate::sites::upkeep::SavedReplacement;
 use crate::sites::{SiteSpace, Verification, space};
 
 /// Unused objects that are deleted ahead of the commit. Raft lists them in about 200 KiB.
@@ -63,7 +64,7 @@ impl Maintainer {
                 PruneOptions { repack_bytes_max: if repacks { room / 2 } else { 0 }, ..PruneOptions::default() };
             let rewrite = async {
                 lock.complete_commit().await?;
-                self.rewrite(lock, options, purpose, progress).await
+                self.rewrite(lock, options, purpose, None, progress).await
             };
             match Box::pin(rewrite).await {
                 Ok(rewritten) => {
@@ -140,10 +141,14 @@ impl Maintainer {
             SiteSpace::update(&self.context, record.id, |space| space.half_deleted.extend(&removed)).await;
         }
         lock.forget_failed_jobs().await?;
+        SavedReplacement::discard(lock.session.state(), record.id, lock.writer()).await?;
         lock.session.check_owner().await?;
         lock.state().await?;
         let unused = unused.into_keys().collect();
-        deleted += Box::pin(lock.session.repository().sweep_without_commit(&heads, lock.writer(), &unused)).await?;
+        let options =
+            SweepOptions { grace, now: lock.session.view().await?.time_excluding_jumps(grace), dry_run: false };
+        deleted +=
+            Box::pin(lock.session.repository().sweep_without_commit(&heads, lock.writer(), &unused, options)).await?;
         Ok(deleted)
     }
 
@@ -153,7 +158,7 @@ impl Maintainer {
         session: &ClaimedSite,
         manifest: &Manifest,
     ) -> Result<BTreeMap<Writer, ObjectNumber>, MaintenanceError> {
-        let roots = Box::pin(tiered::roots(session)).await?;
+        let roots = Box::pin(tiered::roots(session, session.view().await?)).await?;
         let prune = Box::pin(repo::Prune::plan(session.resources(), manifest, roots, PruneOptions::default())).await?;
         // The journal that an adopted backup came from may still be retained.
         let unused = prune.unused().iter().filter(|(writer, _)| !writer.is_journal());

@@ -1,4 +1,4 @@
-//! The job that prunes a repository. The site's maintenance lock keeps its attempts apart.
+//! The job that prunes a repository. The site's maintenance lock keeps the commits of its attempts apart.
 
 use std::time::Duration;
 
@@ -50,6 +50,7 @@ impl Prune {
             waiting: amount(sweep.waiting),
             deferred: amount(sweep.deferred),
             deferral: sweep.deferral,
+            versioned: sweep.is_versioned,
             dry_run: self.mode == Mode::DryRun,
             grace: self.grace.try_into().ok(),
             soft_deleted: soft_delete.backups.len() as u64,

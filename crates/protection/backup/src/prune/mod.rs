@@ -1,12 +1,14 @@
 //! Expires backups and reclaims their space (docs/protocols/protection-repository.md#mark-and-sweep). Healing is the
 //! same repacking.
 //!
-//! Each operation holds the site's maintenance lock, and ends in one commit. After an interruption, the supervisor
-//! completes a commit that was already prepared, and releases the lock. A prune's job then runs it again from the start.
+//! Each operation first [repacks without the lock](prepare). It then takes the site's maintenance lock, marks again, and ends in one
+//! commit. After an interruption, the supervisor completes a commit that was already prepared, and releases the lock. A prune's job
+//! then runs again, with the objects that it has repacked.
 
 mod full_site;
 mod job;
 mod local;
+mod prepare;
 mod task;
 
 use std::collections::BTreeSet;
@@ -16,21 +18,24 @@ use control::StateError;
 use control::job::Progress;
 use namespace::View;
 use repo::{
-    Amount, CommitKind, Manifest, NewCommit, ObjectNumber, PruneOptions, PruneReport, SoftDelete, SweepOptions,
+    Amount, CommitKind, Head, Manifest, NewCommit, ObjectNumber, PruneOptions, PruneReport, SoftDelete, SweepOptions,
     SweepReport,
 };
+use runtime::host::fault_point;
 use site::Operation;
 use types::{Epoch, PolicyId, PolicySpec, PolicyTarget, Site, SiteId, Timestamp};
 
 pub use self::job::Prune;
-use self::local::ClusterBlocks;
+use self::prepare::{Prepared, Repacker};
+use crate::Options;
 use crate::retention::{self, Decision, Reason, Suspension};
 use crate::sites::history::{Change, apply_soft_delete};
 use crate::sites::maintenance::session::{ClaimedSite, Lock};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
+use crate::sites::upkeep::{MarkSummary, SavedReplacement, SiteUpkeep};
 use crate::sites::{GrantedKey, SiteHead, SiteHistory, SiteSpace};
 
-/// An automatic prune rewrites the tables only to free at least this percentage of the live data.
+/// An automatic prune rewrites the tables only to free at least this percentage of the live data, or of the objects.
 const AUTOMATIC_GAIN_PERCENT_MIN: u64 = 5;
 
 /// A change to one backup.
@@ -97,7 +102,7 @@ pub struct Pruned {
 }
 
 impl Maintainer {
-    /// Applies retention, repacks, and deletes what has been unused for `grace`. Waits for running backups first.
+    /// Applies retention, repacks, and deletes what has been unused for `grace`. Gives way to backups.
     ///
     /// Dropping the future is safe at any point.
     pub async fn prune(&self, site: SiteId, grace: Duration) -> Result<Pruned, MaintenanceError> {
@@ -111,11 +116,13 @@ impl Maintainer {
         grace: Duration,
         progress: &Progress,
     ) -> Result<Pruned, MaintenanceError> {
+        let prepared = Box::pin(self.prepare(site, PruneOptions::default(), purpose, progress)).await?;
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let session = session.stopping_at_hold(&[Operation::Put, Operation::Delete]);
-        let lock = session.lock().await?;
+        let lock = Box::pin(self.lock_when_idle(&session, progress)).await?;
         let mut deleted = Amount::default();
-        let mut result = Box::pin(self.rewrite(&lock, PruneOptions::default(), purpose, progress)).await;
+        let mut result =
+            Box::pin(self.rewrite(&lock, PruneOptions::default(), purpose, prepared.as_ref(), progress)).await;
         if result.as_ref().is_err_and(MaintenanceError::is_site_full) {
             result = Box::pin(self.rewrite_full_site(&lock, purpose, grace, progress, &mut deleted)).await;
         }
@@ -129,21 +136,28 @@ impl Maintainer {
         if sweep.deleted.objects > 0 {
             SiteSpace::clear_refusal(&self.context, site).await;
         }
+        // The prune's own commit is no reason for another mark.
+        let marked = prepared
+            .map(|Prepared { summary, .. }| MarkSummary { surplus_commits: summary.surplus_commits + 1, ..summary });
+        let note = |record: &mut SiteUpkeep| {
+            record.marked = marked;
+            record.add_sweep(&sweep);
+        };
+        SiteUpkeep::update(session.state(), site, note).await?;
         Ok(Pruned { sweep, ..pruned })
     }
 
     /// Returns what [`Maintainer::prune`] would do, without changing anything.
     pub(crate) async fn prune_dry_run(&self, site: SiteId, grace: Duration) -> Result<Pruned, MaintenanceError> {
-        let session = Box::pin(ClaimedSite::open(self, site)).await?;
+        let session = Box::pin(ClaimedSite::open(self, site)).await?.with_scratch("dry-run");
         let (head, policies) = session.head().await?;
+        let options = self.prune_options(&session, head.as_ref(), &policies, PruneOptions::default()).await?;
         let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
         let decisions =
             Purpose::ManualPrune.expire(&mut manifest, &policies, &session.record, &session.view().await?)?;
-        let roots = Box::pin(tiered::roots(&session)).await?;
-        let objects = Box::pin(repo::Prune::plan(session.resources(), &manifest, roots, PruneOptions::default()))
-            .await?
-            .report()
-            .clone();
+        let roots = Box::pin(tiered::roots(&session, session.view().await?)).await?;
+        let objects =
+            Box::pin(repo::Prune::plan(session.resources(), &manifest, roots, options)).await?.report().clone();
         let sweep = Box::pin(sweep(&session, grace, true)).await?;
         Ok(Pruned { decisions, objects, sweep, soft_delete: manifest.soft_delete })
     }
@@ -165,16 +179,22 @@ impl Maintainer {
         Ok(runtime::blocking(move || retention::decide(&backups, &[policy])).await)
     }
 
-    /// Uploads the blocks of lost or corrupt objects again, so that all retained backups use the new copies. Waits for
-    /// running backups first. Expires and deletes nothing.
+    /// Uploads the blocks of lost or corrupt objects again, so that all retained backups use the new copies. Its commit
+    /// interrupts running backups. Expires and deletes nothing.
     pub async fn evacuate(&self, site: SiteId, damaged: BTreeSet<ObjectNumber>) -> Result<(), MaintenanceError> {
-        let session = Box::pin(ClaimedSite::open(self, site)).await?;
-        let lock = session.lock().await?;
         let options = PruneOptions { damaged, unused_percent_max: None, ..PruneOptions::default() };
-        let result = Box::pin(self.rewrite(&lock, options, Purpose::Healing, &Progress::default())).await;
-        lock.release(false).await?;
+        let prepared = Box::pin(self.prepare(site, options.clone(), Purpose::Healing, &Progress::default())).await?;
+        let session = Box::pin(ClaimedSite::open(self, site)).await?;
+        let mut result = Ok(());
+        if prepared.as_ref().is_none_or(|prepared| prepared.needs_rewrite) {
+            let lock = session.lock().await?;
+            let progress = Progress::default();
+            result =
+                Box::pin(self.rewrite(&lock, options, Purpose::Healing, prepared.as_ref(), &progress)).await.map(drop);
+            lock.release(false).await?;
+        }
         Box::pin(tiered::update_addresses(&session)).await;
-        result.map(drop)
+        result
     }
 
     /// Changes a backup. Does not wait for running backups, except to delete from a full site.
@@ -218,77 +238,132 @@ impl Maintainer {
         Ok(())
     }
 
-    /// Marks, repacks and commits. Sweeps nothing.
+    /// Adds to `options` what the cluster knows about the site.
+    async fn prune_options(
+        &self,
+        session: &ClaimedSite,
+        head: Option<&Head>,
+        policies: &[PolicyTarget],
+        options: PruneOptions,
+    ) -> Result<PruneOptions, StateError> {
+        let site = session.record.id;
+        let pruned = head.and_then(Head::last_prune).map(|prune| prune.writer);
+        let replacements = session.state().read(move |view| SavedReplacement::usable(&view, site, pruned)).await?;
+        let second = tiered::second_recipient(session).await?;
+        Ok(PruneOptions { replacements, second, objects: self.object_options(policies), ..options })
+    }
+
+    /// Marks, repacks unless that has been `prepared`, and commits. Sweeps nothing.
     async fn rewrite(
         &self,
         lock: &Lock<'_>,
         options: PruneOptions,
         purpose: Purpose,
+        prepared: Option<&Prepared>,
         progress: &Progress,
     ) -> Result<Pruned, MaintenanceError> {
+        let session @ ClaimedSite { record, .. } = lock.session;
         progress.begin("waiting for backups");
         if purpose == Purpose::Healing {
             lock.interrupt_jobs().await?;
         }
         lock.wait_for_jobs().await?;
         progress.begin("marking");
-        let (head, policies) = lock.session.head().await?;
+        let (head, policies) = session.head().await?;
+        let options = self.prune_options(session, head.as_ref(), &policies, options).await?;
         let is_pruned = head.as_ref().is_some_and(|head| head.commit.kind == CommitKind::Prune);
-        let record = &lock.session.record;
         let before = head.map(|head| head.manifest);
         let mut manifest = before.clone().unwrap_or_default();
-        let decisions = purpose.expire(&mut manifest, &policies, record, &lock.session.view().await?)?;
-        let unused_keys = Box::pin(tiered::unused_keys(lock.session)).await?;
-        let roots = Box::pin(tiered::roots(lock.session)).await?;
-        let options = PruneOptions { objects: self.object_options(&policies), ..options };
-        let prune = Box::pin(repo::Prune::plan(lock.session.resources(), &manifest, roots, options)).await?;
+        let decisions = purpose.expire(&mut manifest, &policies, record, &session.view().await?)?;
+        let unused_keys = Box::pin(tiered::unused_keys(session)).await?;
+        // Without new tables the commit is still needed, to release superseded runs and the leftovers of failed jobs.
+        let objects = match prepared.filter(|prepared| !prepared.needs_rewrite && options.replacements.is_empty()) {
+            Some(prepared) => PruneReport { bytes_live: prepared.summary.bytes_live, ..PruneReport::default() },
+            None => {
+                let has_changed = !is_pruned || !decisions.iter().all(Decision::is_kept);
+                let tables = TableRewrite { lock, purpose, prepared, policies: &policies, has_changed, progress };
+                Box::pin(tables.run(self, &mut manifest, options)).await?
+            }
+        };
+        if purpose != Purpose::Healing || before.as_ref().is_some_and(|before| *before != manifest) {
+            progress.begin("committing");
+            if purpose != Purpose::Healing && !crate::run::awaits_resumption(&session.view().await?, record.id)? {
+                lock.forget_failed_jobs().await?;
+            }
+            let expiring =
+                if matches!(purpose, Purpose::ManualPrune | Purpose::AutomaticPrune) { &policies[..] } else { &[] };
+            SiteHistory::note(&self.context, record, Change { before: before.as_ref(), after: &manifest, expiring })
+                .await?;
+            let replace = |commit: &mut NewCommit<'_>, _: &[PolicyTarget]| {
+                commit.manifest.clone_from(&manifest);
+                Ok(())
+            };
+            Box::pin(lock.commit(CommitKind::Prune, &replace)).await?;
+            tiered::delete_keys(session, &unused_keys).await;
+        }
+        SavedReplacement::discard(session.state(), record.id, lock.writer()).await?;
+        Ok(Pruned { decisions, objects, sweep: SweepReport::default(), soft_delete: manifest.soft_delete })
+    }
+}
+
+/// The mark that a commit relies on, and the tables that follow from it.
+struct TableRewrite<'a> {
+    lock: &'a Lock<'a>,
+    purpose: Purpose,
+    prepared: Option<&'a Prepared>,
+    policies: &'a [PolicyTarget],
+    /// Whether anything has been committed or has expired since the last prune.
+    has_changed: bool,
+    progress: &'a Progress,
+}
+
+impl TableRewrite<'_> {
+    /// Gives `manifest` new tables, if they are worth writing.
+    async fn run(
+        self,
+        maintainer: &Maintainer,
+        manifest: &mut Manifest,
+        mut options: PruneOptions,
+    ) -> Result<PruneReport, MaintenanceError> {
+        let Self { lock, purpose, prepared, progress, .. } = self;
+        let session = lock.session;
+        // Since the first mark, a backup, a hold or tiering may have revived any block. So everything is marked again.
+        let mut marked = manifest.clone();
+        let mut view = session.view().await?;
+        if let Some(first) = prepared {
+            options.repack_bytes_max = 0;
+            marked.backups.retain(|backup| backup.number <= first.commit || !fault_point("planted-unmarked-backup"));
+            view = first.stale_view.clone().unwrap_or(view);
+        }
+        let roots = Box::pin(tiered::roots(session, view)).await?;
+        let prune = Box::pin(repo::Prune::plan(session.resources(), &marked, roots, options)).await?;
         let planned = prune.report();
-        let rewrites = match purpose {
-            Purpose::ManualPrune => !is_pruned || planned.bytes_freed() > 0 || !decisions.iter().all(Decision::is_kept),
-            Purpose::AutomaticPrune => planned.bytes_freed() > planned.bytes_live / 100 * AUTOMATIC_GAIN_PERCENT_MIN,
+        let is_needed = match purpose {
+            Purpose::ManualPrune => self.has_changed || planned.unused.objects + planned.repacked.objects > 0,
+            Purpose::AutomaticPrune => !prune.replacements().is_empty() || is_worthwhile(planned, &maintainer.options),
             Purpose::Healing => true,
             Purpose::Deletion(backup) => manifest.deletion(backup).is_none(),
         };
-        let (pruned, objects) = if rewrites {
-            // A prune can download a block that it does not find. For healing, any snapshot may have the last copy.
-            let state = &self.context.state;
-            let further =
-                if purpose == Purpose::Healing { state.read(|view| view.snapshots()).await? } else { Vec::new() };
-            let local = ClusterBlocks::new(self.context.clone(), lock.session.keys.clone(), &policies, &further);
-            progress.begin_transfer("repacking", planned.bytes_uploaded);
-            let mut second = tiered::second_recipient(lock.session).await?;
-            let on_upload = |bytes| progress.set_bytes(bytes);
-            let applied = Box::pin(prune.apply(lock.writer(), &local, second.as_mut(), &on_upload)).await?;
-            // Before the commit, after which tiered blocks depend on them.
-            let added = second.map(|second| second.added).unwrap_or_default();
-            GrantedKey::store(&**state, lock.session.record.repository, &added).await?;
-            applied
-        } else {
-            // The commit is still needed, to release superseded runs and the leftovers of failed jobs.
-            (manifest.clone(), PruneReport { bytes_live: planned.bytes_live, ..PruneReport::default() })
-        };
-        let result =
-            Pruned { decisions, objects, sweep: SweepReport::default(), soft_delete: pruned.soft_delete.clone() };
-        if purpose == Purpose::Healing && pruned == manifest {
-            return Ok(result);
+        if !is_needed {
+            return Ok(PruneReport { bytes_live: planned.bytes_live, ..PruneReport::default() });
         }
-        let replace = |commit: &mut NewCommit<'_>, _: &[PolicyTarget]| {
-            commit.manifest.clone_from(&pruned);
-            Ok(())
-        };
-        progress.begin("committing");
-        if purpose != Purpose::Healing
-            && !crate::run::awaits_resumption(&lock.session.view().await?, record.id).map_err(StateError::from)?
-        {
-            lock.forget_failed_jobs().await?;
-        }
-        let expiring =
-            if matches!(purpose, Purpose::ManualPrune | Purpose::AutomaticPrune) { &policies[..] } else { &[] };
-        SiteHistory::note(&self.context, record, Change { before: before.as_ref(), after: &pruned, expiring }).await?;
-        Box::pin(lock.commit(CommitKind::Prune, &replace)).await?;
-        tiered::delete_keys(lock.session, &unused_keys).await;
-        Ok(result)
+        let writer = lock.writer();
+        let repacker = Repacker { maintainer, session, prune: &prune, purpose, progress, writer, has_lock: true };
+        let added = Box::pin(repacker.run(self.policies)).await?;
+        progress.begin("writing tables");
+        let rewritten = Box::pin(prune.apply(writer, added)).await?;
+        // Before the commit, after which tiered blocks depend on them.
+        GrantedKey::store(session.state(), session.record.repository, &rewritten.keys).await?;
+        (manifest.runs, manifest.last_repacked) = (rewritten.runs, rewritten.last_repacked);
+        Ok(rewritten.report)
     }
+}
+
+/// Returns whether an automatic prune would save enough bytes or objects.
+fn is_worthwhile(planned: &PruneReport, options: &Options) -> bool {
+    let objects_uploaded = planned.bytes_uploaded.div_ceil(options.objects.capacity as u64);
+    planned.bytes_freed() > planned.bytes_live / 100 * AUTOMATIC_GAIN_PERCENT_MIN
+        || planned.repacked.objects > objects_uploaded + planned.objects_live * AUTOMATIC_GAIN_PERCENT_MIN / 100
 }
 
 async fn sweep(session: &ClaimedSite, grace: Duration, dry_run: bool) -> Result<SweepReport, MaintenanceError> {

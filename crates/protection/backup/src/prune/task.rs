@@ -9,12 +9,13 @@ use namespace::{StoreError, View};
 use runtime::{Clock, OnError, Tasks};
 use tokio::time::Instant;
 use tracing::{debug, warn};
-use types::{Fence, Maintenance, MaintenanceStep, NodeId, Policy, Site, SiteId};
+use types::{Fence, Maintenance, MaintenanceStep, NodeId, Policy, Site, SiteId, Timestamp};
 
 use super::Prune;
 use crate::run::awaits_resumption;
 use crate::sites::maintenance::session::Claim;
-use crate::sites::maintenance::{Maintainer, MaintenanceError};
+use crate::sites::maintenance::{Maintainer, MaintenanceError, open_jobs_at};
+use crate::sites::upkeep::SiteUpkeep;
 
 /// Time before an automatic prune follows one that has failed or been cancelled.
 const RETRY_INTERVAL: Duration = Duration::from_hours(1);
@@ -33,12 +34,15 @@ impl Task for MaintenanceTask {
         let maintainer = &self.maintainer;
         let Maintainer { context, options, .. } = maintainer;
         let interval = options.prune_interval;
-        let (sites, due) = context.state.read_local(move |view| sites(&view, interval)).await?;
+        let sites = context.state.read_local(move |view| sites(&view, interval)).await?;
         let node = context.node;
         let now = context.clock.now();
         let is_leader = context.state.is_leader();
         let was_offline = std::mem::take(&mut self.offline);
-        for site in sites {
+        for SiteStatus { site, is_ready, kept_out, is_recorded } in sites {
+            if is_leader && !is_recorded {
+                SiteUpkeep::update(&*context.state, site.id, |record| record.kept_out = kept_out).await?;
+            }
             match site.state.maintenance.as_deref() {
                 Some(lock) if lock.node == node => {
                     if let Some(claim) = maintainer.claim(site.id) {
@@ -55,7 +59,7 @@ impl Task for MaintenanceTask {
                         maintainer.step(site.id, MaintenanceStep::TakeOver { fence: lock.fence, node }).await?;
                     }
                 }
-                None if is_leader && due.contains(&site.id) => {
+                None if is_leader && is_ready => {
                     let job = Prune::automatic(&site, options.prune_grace);
                     if let Err(error) = context.jobs().start_scheduled(&job, RETRY_INTERVAL.min(interval)).await {
                         debug!(site = %site.name, %error, "cannot start the automatic prune");
@@ -98,31 +102,31 @@ impl Maintainer {
     }
 }
 
-/// Returns all sites, and those that are due for a prune: idle, with something that expires, and not pruned for `interval`.
-fn sites(view: &View, interval: Duration) -> Result<(Vec<Site>, Vec<SiteId>), StoreError> {
-    let sites = view.sites()?;
-    if Hold::widest(view)?.is_some() {
-        return Ok((sites, Vec::new()));
-    }
-    // A prune in the future was before state time was set back.
-    let is_old = |site: &&Site| {
-        site.state.pruned.is_some_and(|pruned| !(pruned..pruned.plus(interval)).contains(&view.state_time()))
+struct SiteStatus {
+    site: Site,
+    /// Whether a prune is due, and no backup is unfinished.
+    is_ready: bool,
+    /// Since when a prune has been due, and some backup unfinished.
+    kept_out: Option<Timestamp>,
+    /// Whether the site's record has that time.
+    is_recorded: bool,
+}
+
+/// Returns all sites. One is due for a prune if it has something that expires, and has not been pruned for `interval`.
+fn sites(view: &View, interval: Duration) -> Result<Vec<SiteStatus>, StoreError> {
+    let now = view.state_time();
+    let is_held = Hold::widest(view)?.is_some();
+    let status = |site: Site| {
+        // A prune in the future was before state time was set back.
+        let is_old = site.state.pruned.is_some_and(|pruned| !(pruned..pruned.plus(interval)).contains(&now));
+        let expires = |Policy { spec, .. }: &Policy| {
+            spec.sites.contains(&site.id) && (spec.has_retention_rules() || spec.continuous.is_some())
+        };
+        let is_due = is_old && !is_held && !site.is_read_only() && view.policies()?.iter().any(expires);
+        let is_ready = is_due && open_jobs_at(view, site.id)?.is_empty() && !awaits_resumption(view, site.id)?;
+        let recorded = SiteUpkeep::of(view, site.id)?.kept_out;
+        let kept_out = (is_due && !is_ready).then(|| recorded.unwrap_or(now));
+        Ok(SiteStatus { site, is_ready, kept_out, is_recorded: kept_out == recorded })
     };
-    let mut due: Vec<_> = sites.iter().filter(is_old).filter(|site| !site.is_read_only()).map(|site| site.id).collect();
-    if !due.is_empty() {
-        let policies = view.policies()?;
-        let jobs = view.open_jobs()?;
-        let expires = |policy: &Policy| policy.spec.has_retention_rules() || policy.spec.continuous.is_some();
-        due.retain(|site| {
-            policies.iter().any(|policy| policy.spec.sites.contains(site) && expires(policy))
-                && jobs.iter().all(|job| job.site != *site)
-        });
-    }
-    let mut ready = Vec::new();
-    for site in due {
-        if !awaits_resumption(view, site)? {
-            ready.push(site);
-        }
-    }
-    Ok((sites, ready))
+    view.sites()?.into_iter().map(status).collect()
 }

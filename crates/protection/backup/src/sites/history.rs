@@ -49,7 +49,7 @@ fn is_over(deletion: Deletion, view: &View) -> bool {
 pub(crate) struct SiteHistory {
     /// The site's name.
     site: String,
-    has_object_lock: bool,
+    pub has_object_lock: bool,
     /// The end of the first soft-delete period that is running.
     next_purge: Option<Timestamp>,
     /// The wait for a lower soft-delete period.

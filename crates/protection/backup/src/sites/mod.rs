@@ -13,6 +13,7 @@ mod secrets;
 pub(crate) mod space;
 mod storage_system;
 mod tiering_keys;
+pub(crate) mod upkeep;
 pub(crate) mod verification;
 
 pub use admin::{SiteAdmin, SiteUpdate};

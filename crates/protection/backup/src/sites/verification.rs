@@ -8,13 +8,16 @@ use futures::future::BoxFuture;
 use namespace::{StoreError, View};
 use repo::{DamagedFile, ObjectNumber};
 use serde::{Deserialize, Serialize};
+use types::encoding::is_default;
 use types::{Epoch, Lin, Record, SetId, Timestamp};
-use wire::{InvalidMessage, v1};
+use wire::{AlertCode, InvalidMessage, v1};
 
 use crate::BackupContext;
 
 /// Delay between a sign of damage and the verification that follows it up.
 const SUSPICION_DELAY: Duration = Duration::from_mins(1);
+/// Longest time between two listings of all objects, whatever the schedule.
+pub(crate) const LISTING_INTERVAL: Duration = Duration::from_hours(24);
 /// Longest delay before a failed verification is repeated.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_hours(1);
 
@@ -28,6 +31,9 @@ pub enum ReadData {
 }
 
 impl ReadData {
+    /// Only listings. Unlike `Bytes(0)`, this leaves no allowance for metadata and journal entries either.
+    pub(crate) const NOTHING: Self = Self::Percent(0.0);
+
     /// Returns the budget in bytes, given the total size of the objects.
     #[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss, clippy::cast_sign_loss)]
     pub(crate) fn of(self, total: u64) -> u64 {
@@ -57,6 +63,9 @@ pub struct Pass {
     pub next: ObjectNumber,
     /// The last object that it will read. Without this limit, a pass over a fast-growing repository would never end.
     pub last: ObjectNumber,
+    /// The objects that it could not read, because they were archived.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub archived: u64,
 }
 
 /// The result of a restore drill, as reported by the client that has the kit.
@@ -76,7 +85,7 @@ pub struct Drill {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Verification {
-    /// Time between scheduled verifications; zero turns them off.
+    /// Time between the scheduled verifications that read data; zero turns those off.
     pub interval: Duration,
     /// How much each of them reads.
     pub read_data: ReadData,
@@ -125,6 +134,18 @@ pub struct Verification {
     pub drills_passed: u64,
     /// The number of those that have failed.
     pub drills_failed: u64,
+    /// Whether a backup counts as verified once a listing has shown its objects.
+    #[serde(skip_serializing_if = "is_default")]
+    pub accepts_presence: bool,
+    /// The data objects that are known to be archived.
+    #[serde(skip_serializing_if = "is_default")]
+    pub archived_objects: u64,
+    /// The earliest expiry of Object Lock on what the retained backups need.
+    #[serde(skip_serializing_if = "is_default")]
+    pub locked_until: Option<Timestamp>,
+    /// Why the last attempt to extend it failed, if it did.
+    #[serde(skip_serializing_if = "is_default")]
+    pub lock_failure: Option<String>,
 }
 
 impl Record for Verification {
@@ -159,6 +180,10 @@ impl Default for Verification {
             drill: None,
             drills_passed: 0,
             drills_failed: 0,
+            accepts_presence: false,
+            archived_objects: 0,
+            locked_until: None,
+            lock_failure: None,
         }
     }
 }
@@ -166,7 +191,16 @@ impl Default for Verification {
 impl Verification {
     /// Reads a site's record, or returns the defaults.
     pub fn of(view: &View, site: &types::Site) -> Result<Self, StoreError> {
-        Ok(view.record(&site.repository.to_string())?.map(|stored| stored.value).unwrap_or_default())
+        let mut record: Self =
+            view.record(&site.repository.to_string())?.map(|stored| stored.value).unwrap_or_default();
+        // The site may have been moved or changed since.
+        record.accepts_presence &= Self::checks_uploads(site);
+        Ok(record)
+    }
+
+    /// Returns whether a site's store verifies a checksum of each upload, so that an object which is present arrived intact.
+    pub fn checks_uploads(site: &types::Site) -> bool {
+        site.url.starts_with("s3://") && site.settings.checksum.as_deref() != Some("none")
     }
 
     /// Changes a site's record on this node's own behalf, and returns the result.
@@ -199,18 +233,40 @@ impl Verification {
         self.drill = Some(drill);
     }
 
+    /// Returns the time between scheduled verifications, including those that only list.
+    pub(crate) fn period(&self) -> Duration {
+        if self.interval.is_zero() { LISTING_INTERVAL } else { self.interval.min(LISTING_INTERVAL) }
+    }
+
+    /// Returns when a schedule that is slower than the listings next reads data: a whole number of intervals after its start.
+    fn next_reading(&self) -> Option<Timestamp> {
+        let start = self.first_seen.filter(|_| self.interval > LISTING_INTERVAL)?;
+        let last = self.verified.as_ref().map_or(start, |checkpoint| checkpoint.time.max(start));
+        let intervals = last.seconds.abs_diff(start.seconds) / self.interval.as_secs() + 1;
+        Some(Timestamp { nanoseconds: 0, ..start }.plus(Duration::from_secs(intervals * self.interval.as_secs())))
+    }
+
+    /// Returns how much a scheduled verification reads if it starts `now`.
+    pub(crate) fn scheduled_read(&self, now: Timestamp) -> ReadData {
+        if !self.interval.is_zero() && self.next_reading().is_none_or(|due| due <= now || self.failed_read.is_some()) {
+            return self.read_data;
+        }
+        // A listing would not find corrupt metadata again, and so would end its alert.
+        if self.damaged_metadata.is_empty() { ReadData::NOTHING } else { ReadData::Bytes(0) }
+    }
+
     /// Returns when the next verification is due.
     pub(crate) fn next_run(&self) -> Option<Timestamp> {
-        let interval = Some(self.interval).filter(|interval| !interval.is_zero())?;
+        let interval = self.period();
         if let Some((failed, _)) = &self.failure {
             return Some(failed.plus(interval.min(RETRY_DELAY)));
         }
         let last = self.verified.as_ref().map(|checkpoint| checkpoint.time).or(self.first_seen);
-        let regular = last.map(|last| last.plus(interval));
+        let regular = last.map(|last| last.plus(interval)).into_iter().chain(self.next_reading());
         // Reads that keep failing must not cause a verification every minute.
         let earliest = self.verified.as_ref().map(|checkpoint| checkpoint.time.plus(RETRY_DELAY));
         let after_read = self.failed_read.as_ref().and_then(|(time, _)| earliest.max(Some(time.plus(SUSPICION_DELAY))));
-        regular.into_iter().chain(after_read).chain(self.suspected.map(|found| found.plus(SUSPICION_DELAY))).min()
+        regular.chain(after_read).chain(self.suspected.map(|found| found.plus(SUSPICION_DELAY))).min()
     }
 
     /// Returns how long the schedule takes to read all data, if it ever does and the size is known.
@@ -225,10 +281,18 @@ impl Verification {
         self.suspected.is_some() || self.failure.is_some() || !self.damaged_metadata.is_empty()
     }
 
-    /// Returns the newest backup of a policy whose objects have all been read, unless the site is not known to be intact.
+    /// Returns the newest backup of a policy whose objects have all been read, or listed if that is accepted. Returns `None`
+    /// if the site is not known to be intact, or has archived objects.
     pub(crate) fn read_backup(&self, policy: &str) -> Option<Epoch> {
         let is_intact = self.lost.is_empty() && !self.is_suspect() && !self.lost_policies.contains(policy);
-        self.data_read.as_ref().filter(|_| is_intact)?.backups.get(policy).copied()
+        let checked = if self.accepts_presence { &self.verified } else { &self.data_read };
+        checked.as_ref().filter(|_| is_intact && self.archived_objects == 0)?.backups.get(policy).copied()
+    }
+
+    pub(crate) fn lock_alert(&self, site: &str) -> Option<v1::Alert> {
+        let summary =
+            format!("The locks on the objects at site {site} were not extended: {}.", self.lock_failure.as_ref()?);
+        Some(AlertCode::LocksNotExtended.alert(site, summary))
     }
 
     /// Describes what needs attention.
@@ -290,6 +354,9 @@ impl Verification {
             }),
             drills_passed: self.drills_passed,
             drills_failed: self.drills_failed,
+            accepts_presence: self.accepts_presence,
+            archived_objects: self.archived_objects,
+            locked_until: self.locked_until.map(Into::into),
             pass_duration: self.pass_duration().map(wire::duration_message),
         }
     }

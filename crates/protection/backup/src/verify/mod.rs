@@ -109,6 +109,7 @@ impl Maintainer {
             record.sampled = None;
             record.metadata_cursor.clone_from(&found.metadata_cursor);
             record.object_bytes = found.counts.bytes;
+            record.archived_objects = found.archived;
             record.pass.clone_from(&found.pass);
             record.data_read = found.completed.clone().or(record.data_read.take());
         });

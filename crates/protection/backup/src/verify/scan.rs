@@ -18,7 +18,7 @@ use crate::sites::verification::{Checkpoint, Pass, ReadData, Verification};
 
 /// Objects read concurrently, each 8 MiB at a time.
 const READS_MAX: usize = 4;
-/// Metadata has its own budget: as much as was asked for data, plus this many bytes.
+/// Metadata and journal entries each have their own budget: as much as was asked for data, plus this many bytes.
 const METADATA_BUDGET: u64 = 256 << 20;
 /// Findings that a report names.
 const FINDINGS_MAX: usize = 1000;
@@ -37,6 +37,8 @@ pub(super) struct Findings {
     pub pass: Option<Pass>,
     /// The start of the pass, if this scan completed it.
     pub completed: Option<Checkpoint>,
+    /// The data objects that are known to be archived.
+    pub archived: u64,
 }
 
 impl Findings {
@@ -75,14 +77,15 @@ impl Scan<'_> {
         self.progress.begin("checking metadata");
         let record = &self.target.record;
         let budget = read.of(2 * self.inventory.runs().iter().map(|run| run.size).sum::<u64>());
-        let repair = self.inventory.repair_metadata(&record.metadata_cursor, budget.saturating_add(METADATA_BUDGET));
+        let allowance = if read == ReadData::NOTHING { 0 } else { METADATA_BUDGET };
+        let repair = self.inventory.repair_metadata(&record.metadata_cursor, budget.saturating_add(allowance));
         let (metadata, metadata_cursor) = Box::pin(repair).await?;
         let mut found = Findings { metadata, metadata_cursor, pass: record.pass.clone(), ..Findings::default() };
         Box::pin(self.objects(read, &mut found)).await?;
         self.progress.begin("checking journals");
         // Journals have a budget of their own, because they expire long before a pass would reach them.
         let budget = if read == ReadData::Percent(100.0) { u64::MAX } else { read.of(found.counts.bytes) };
-        found.journals = Box::pin(self.inventory.verify_journals(budget)).await?;
+        found.journals = Box::pin(self.inventory.verify_journals(budget.saturating_add(allowance), budget)).await?;
         found.metadata.append(&mut found.journals.damage);
         Ok(found)
     }
@@ -93,14 +96,19 @@ impl Scan<'_> {
         (found.counts.objects, found.counts.bytes, found.lost) = (listing.objects, listing.bytes, listing.lost);
         let budget = read.of(listing.bytes);
         self.progress.begin_transfer("reading", budget.min(listing.bytes));
-        let new = || Pass { started: self.target.checkpoint.clone(), next: ObjectNumber(0), last: listing.last };
+        let new =
+            || Pass { started: self.target.checkpoint.clone(), next: ObjectNumber(0), last: listing.last, archived: 0 };
         let pass = found.pass.take().filter(|_| budget < listing.bytes).unwrap_or_else(new);
-        match Box::pin(self.read_objects(&pass, budget, found)).await? {
+        let next = Box::pin(self.read_objects(&pass, budget, found)).await?;
+        let archived = pass.archived + found.counts.objects_archived;
+        // Listings do not show all archive tiers, so only the end of a pass proves that fewer objects are archived.
+        let earlier = next.map_or(0, |_| self.target.record.archived_objects);
+        found.archived = listing.archived.max(archived).max(earlier);
+        match next {
             // The pass has ended, but it must not be reported as having read data that it could not reach.
-            None if found.counts.objects_archived > 0 || (found.counts.objects_read == 0 && !found.lost.is_empty()) => {
-            }
+            None if archived > 0 || (found.counts.objects_read == 0 && !found.lost.is_empty()) => {}
             None => found.completed = Some(pass.started),
-            Some(next) => found.pass = Some(Pass { next, ..pass }),
+            Some(next) => found.pass = Some(Pass { next, archived, ..pass }),
         }
         Ok(())
     }
@@ -120,6 +128,9 @@ impl Scan<'_> {
             let is_due = (pass.next..=pass.last).contains(&row.number);
             if is_due && budget == 0 {
                 next.get_or_insert(row.number);
+                if self.target.record.lost.last() < Some(&row.number) {
+                    break;
+                }
             }
             let is_wanted = (is_due && budget > 0) || self.target.record.lost.contains(&row.number);
             if is_wanted && !found.lost.contains_key(&row.number) {

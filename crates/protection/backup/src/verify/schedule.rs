@@ -66,12 +66,12 @@ impl Maintainer {
                 continue;
             }
             // A later time comes from a clock that was ahead.
-            let latest_due = now.plus(record.interval).plus(namespace::TIME_SLACK);
+            let latest_due = now.plus(record.period()).plus(namespace::TIME_SLACK);
             if record.first_seen.is_none() {
                 Verification::update(&self.context, &site, |record| record.first_seen = Some(now)).await?;
             } else if record.next_run().is_some_and(|due| due <= now || due > latest_due) {
-                let job = Verify::new(&site, record.read_data);
-                self.context.jobs().start_scheduled(&job, record.interval.min(RETRY_DELAY)).await?;
+                let job = Verify::new(&site, record.scheduled_read(now));
+                self.context.jobs().start_scheduled(&job, record.period().min(RETRY_DELAY)).await?;
             }
         }
         Ok(())

@@ -39,6 +39,8 @@ pub struct Journals {
     intervals: Vec<Interval>,
     /// The last entries of journals, if they have only one copy. The other may be in flight.
     incomplete: Vec<Interval>,
+    /// The entries that lack a copy, or whose copies differ in size.
+    uneven: Vec<Interval>,
 }
 
 /// The entries of a journal from the first up to some interval, verified and without a gap.
@@ -77,7 +79,10 @@ impl Journals {
             _ => None,
         };
         let intervals = names.keys().filter_map(retained).collect();
-        let mut journals = Self { shared, backups: manifest.backups.clone(), intervals, incomplete: Vec::new() };
+        let uneven = names.iter().filter(|(_, [primary, mirror])| primary != mirror);
+        let uneven = uneven.filter_map(|(name, _)| retained(name)).collect();
+        let mut journals =
+            Self { shared, backups: manifest.backups.clone(), intervals, incomplete: Vec::new(), uneven };
         journals.incomplete = journals.tails();
         journals
             .incomplete
@@ -98,6 +103,16 @@ impl Journals {
     /// Returns the last interval of each journal.
     pub fn tails(&self) -> Vec<Interval> {
         self.chains().filter_map(<[_]>::last).copied().collect()
+    }
+
+    /// Returns the last interval that a verification reads of a journal: the one with the number `limit`, or `tail` if the
+    /// listing shows damage.
+    pub(crate) fn last_to_verify(&self, tail: Interval, limit: u64) -> Option<Interval> {
+        let chain = self.chains().find(|chain| chain.last() == Some(&tail))?;
+        let is_uneven = |entry: &Interval| entry.journal == tail.journal && !self.incomplete.contains(entry);
+        let is_suspect =
+            !chain.iter().map(|entry| entry.number).eq(1..=tail.number) || self.uneven.iter().any(is_uneven);
+        chain.iter().rfind(|entry| is_suspect || entry.number <= limit).copied()
     }
 
     /// Returns the newest interval of a backup's policy that is later than the backup, but not later than `until`. It may

@@ -2,42 +2,92 @@
 //!
 //! The bucket's default retention locks each object when it is written, but backups go on needing it for longer. So
 //! once a tenth of the period has passed, all of them are locked for a whole period again. The bootstrap object comes
-//! last. Its lock therefore says when the previous extension completed, and no other state is needed: after a crash the
-//! next backup simply repeats the work.
+//! last. Its lock therefore says when the previous extension began, and a lost [`LockCursor`] only repeats some work.
 
-use futures::{StreamExt, TryStreamExt, stream};
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
 use site::{Lock, Site, SiteError};
-use types::{RepositoryId, Timestamp};
+use types::{Epoch, Timestamp};
 
 use super::{Listed, Repository};
-use crate::names::{BOOTSTRAP_NAME, KEYS_PREFIX, Name, OWNER_PREFIX};
-use crate::requests::REQUESTS_MAX;
-use crate::{RepoError, WriterKeys, mirror};
+use crate::names::{BOOTSTRAP_NAME, Name};
+use crate::requests::try_all;
+use crate::{Head, RepoError, Writer};
 
-/// Extends the locks if that is due. Returns whether the bucket has a default retention, and if not, takes one request.
-///
-/// A wrong `now` cannot lock objects for too long, because S3 rejects requests signed with a wrong time.
-pub async fn extend_locks(site: &Site, id: RepositoryId, keys: &WriterKeys, now: Timestamp) -> Result<bool, RepoError> {
-    let Some(default) = site.default_lock().await? else { return Ok(false) };
-    let is_recent = |lock: Lock| lock.until >= now.plus(default.period / 10 * 9);
-    if site.lock_of(BOOTSTRAP_NAME).await?.is_some_and(is_recent) {
-        return Ok(true);
+/// How far an extension has come.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockCursor {
+    /// The time until which it locks objects.
+    until: Timestamp,
+    /// The last name that it has dealt with.
+    after: Option<String>,
+}
+
+/// An extension of the locks, which follows a listing of the whole site.
+pub struct LockExtension {
+    site: Site,
+    lock: Lock,
+    after: Option<String>,
+    referenced: BTreeSet<Name>,
+    /// The backups whose journals are retained.
+    anchors: BTreeSet<Epoch>,
+    /// The writer of the last prune commit. A later backup or prune may commit the objects that sort after it.
+    pruned: Option<Writer>,
+}
+
+impl LockExtension {
+    /// Begins an extension, or continues it at `cursor`. Returns `None` if none is due, or the bucket has no default retention.
+    ///
+    /// A wrong `now` cannot lock objects for too long, because S3 rejects requests signed with a wrong time.
+    pub async fn begin(
+        repository: Repository,
+        cursor: Option<LockCursor>,
+        now: Timestamp,
+    ) -> Result<Option<Self>, RepoError> {
+        let site = repository.site().clone();
+        let Some(default) = site.default_lock().await? else { return Ok(None) };
+        let in_tenths = |tenths: u32| now.plus(default.period / 10 * tenths);
+        if site.lock_of(BOOTSTRAP_NAME).await?.is_some_and(|lock| lock.until >= in_tenths(9)) {
+            return Ok(None);
+        }
+        let until = Timestamp { nanoseconds: 0, ..now.plus(default.period) };
+        let cursor = cursor.filter(|cursor| (in_tenths(5)..=until).contains(&cursor.until));
+        let LockCursor { until, after } = cursor.unwrap_or(LockCursor { until, after: None });
+        let repository = Box::pin(repository.list()).await?;
+        let referenced = Box::pin(repository.referenced()).await?;
+        let anchors = repository.manifest().anchors();
+        let pruned = repository.head_state().and_then(Head::last_prune).map(|prune| prune.writer);
+        Ok(Some(Self { site, lock: Lock { mode: default.mode, until }, after, referenced, anchors, pruned }))
     }
-    let lock = Lock { mode: default.mode, until: Timestamp { nanoseconds: 0, ..now.plus(default.period) } };
-    let repository = Box::pin(Repository::with_keys(site, id, keys).list()).await?;
-    let mut names = Vec::new();
-    for name in Box::pin(repository.referenced()).await? {
-        let copies = if matches!(name, Name::Object(_)) { 1 } else { 2 };
-        names.extend(mirror::names(&name.to_string()).into_iter().take(copies));
+
+    /// Extends the locks of one page of objects, at two requests each. Returns `None` when the extension is complete.
+    pub async fn advance(&mut self) -> Result<Option<LockCursor>, RepoError> {
+        let limit = self.site.page_max();
+        let page = self.site.list("", self.after.as_deref(), limit).await?;
+        self.after = page.get(limit - 1).map(|last| last.name.clone());
+        let mut extensions = Vec::new();
+        for object in page {
+            if object.name != BOOTSTRAP_NAME && Name::of_copy(&object.name).is_some_and(|name| self.is_needed(name)) {
+                extensions.push(extend(&self.site, object.name, self.lock));
+            }
+        }
+        try_all(extensions).await?;
+        if self.after.is_none() {
+            extend(&self.site, BOOTSTRAP_NAME.to_owned(), self.lock).await?;
+        }
+        Ok(self.after.is_some().then(|| LockCursor { until: self.lock.until, after: self.after.clone() }))
     }
-    for prefix in [KEYS_PREFIX, OWNER_PREFIX] {
-        names.extend(mirror::list(site, prefix).await?.keys().flat_map(|name| mirror::names(name)));
+
+    fn is_needed(&self, name: Name) -> bool {
+        let Some(writer) = name.writer().filter(|_| !self.referenced.contains(&name)) else { return true };
+        match name {
+            _ if writer.is_journal() => self.anchors.contains(&writer.epoch),
+            Name::Run { .. } | Name::Commit { .. } | Name::Manifest(_) | Name::State(_) => false,
+            // The uploads and checkpoints of unfinished backups and prunes.
+            _ => Some(writer) > self.pruned,
+        }
     }
-    let [bootstrap, mirror] = mirror::names(BOOTSTRAP_NAME);
-    let extensions = stream::iter(names).chain(stream::iter([mirror])).map(|name| extend(site, name, lock));
-    extensions.buffer_unordered(REQUESTS_MAX).try_collect::<()>().await?;
-    extend(site, bootstrap, lock).await?;
-    Ok(true)
 }
 
 /// Skips a missing object, which verification reports.

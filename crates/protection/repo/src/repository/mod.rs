@@ -19,7 +19,7 @@ pub(crate) mod verify;
 
 pub use backup::Backup;
 pub use list::{Listed, LostBackup};
-pub use locks::extend_locks;
+pub use locks::{LockCursor, LockExtension};
 pub use new_site::NewSite;
 pub use newest::newest_commit;
 pub use open::{NewRepository, Opened, Unlock};

@@ -87,7 +87,8 @@ async fn sweep_with_other_keys_deletes_nothing() {
     mirror::put(&fixture.site, &ticket.commit.name, ticket.bytes).await.unwrap();
 
     let repository = Repository::with_keys(&fixture.site, REPOSITORY, &keys);
-    repository.sweep_without_commit(&[], writer, &std::collections::BTreeSet::new()).await.unwrap();
+    let options = SweepOptions { grace: Duration::ZERO, now: Default::default(), dry_run: false };
+    repository.sweep_without_commit(&[], writer, &std::collections::BTreeSet::new(), options).await.unwrap();
     let report = sweep(repository, Duration::ZERO, 1000).await;
     assert!(report.deferral.unwrap().contains("does not authenticate"));
     assert_eq!(data_objects(&fixture).await, objects);

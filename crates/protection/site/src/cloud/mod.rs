@@ -256,6 +256,14 @@ impl Backend for Cloud {
         }))
     }
 
+    fn is_versioned<'a>(&'a self, name: &'a str) -> Reply<'a, bool> {
+        // Google gives every object a generation, with or without versioning.
+        let has_version_ids = self.bucket.provider != crate::Provider::Google;
+        Box::pin(self.on_object(Operation::Size, name, move |client, path| async move {
+            Ok(has_version_ids && client.store.head(&path).await?.version.is_some_and(|version| version != "null"))
+        }))
+    }
+
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
         Box::pin(self.request(Operation::List, prefix, move |client| async move {
             listing::list(&*client.store, &self.order, &self.bucket.prefix, prefix, after, limit).await

@@ -78,6 +78,10 @@ impl Backend for Retrying {
         Box::pin(self.request(Operation::Size, name, || self.inner.size(name)))
     }
 
+    fn is_versioned<'a>(&'a self, name: &'a str) -> Reply<'a, bool> {
+        Box::pin(self.request(Operation::Size, name, || self.inner.is_versioned(name)))
+    }
+
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
         Box::pin(self.request(Operation::List, prefix, move || self.inner.list(prefix, after, limit)))
     }

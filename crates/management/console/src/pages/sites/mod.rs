@@ -36,7 +36,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let statuses = page.api().verification().status(v1::VerificationStatusRequest {}).await?.into_inner();
     let status = |site: &Site| statuses.sites.iter().find(|status| status.site == site.name).cloned();
     let sites: Vec<_> = inventory.sites.iter().map(|site| (site, status(site).unwrap_or_default())).collect();
-    let headings = ["Site", "State", "URL", "Policies", "Latest job", "Last verified", "Last drill", ""];
+    let headings = ["Site", "State", "URL", "Policies", "Latest job", "Presence checked", "Last drill", ""];
     let rows = html! { @for (site, status) in &sites { (row(page, &inventory, site, status, &jobs)) } };
     let body = html! {
         @for (site, status) in &sites {
@@ -45,6 +45,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
             }
         }
         (ui::table_or(&headings, rows, ui::empty("No sites yet", "A site is a bucket or directory that stores backups.")))
+        @for note in sites.iter().flat_map(|(_, status)| status.notes()) { p.muted { (ui::message(&note)) } }
     };
     Ok(fields.respond(page.render("Sites", html! { (ui::live("sites", body)) (add::card(page, fields)) })))
 }
@@ -68,7 +69,11 @@ fn row(page: &Page, inventory: &Inventory, site: &Site, status: &v1::SiteVerific
             td.nowrap {
                 @if let Some(job) = latest { a href={ "/jobs/" (job.id.0) } { (ui::state(job.phase_name())) } }
             }
-            td.nowrap { (ui::ago_or(page.now(), status.verified, "never")) }
+            td.nowrap {
+                (ui::ago_or(page.now(), status.verified, "never"))
+                div.muted { "all data read: " (ui::ago_or(page.now(), status.data_read, "never")) }
+                @if let Some(end) = status.locked_until { div.muted { "locked until " (ui::time(end.seconds)) } }
+            }
             td.nowrap {
                 (ui::ago_or(page.now(), status.drill.as_ref().and_then(|drill| drill.time), "never"))
                 @if status.drill.as_ref().is_some_and(|drill| drill.failure.is_some()) { " " (ui::state("failed")) }

@@ -143,7 +143,7 @@ impl Coordinator {
 
     async fn pack(&self, job: &Job) -> Result<Job, CoordinatorError> {
         Box::pin(self.check_independence(job)).await?;
-        let (warnings, unlocked) = futures::join!(Box::pin(self.preflight(job)), Box::pin(self.extend_locks()));
+        let (warnings, unlocked) = futures::join!(Box::pin(self.preflight(job)), Box::pin(self.detect_object_lock()));
         let warnings = unlocked.into_iter().chain(warnings?);
         let checked = self.context.clock.now();
         let reported = self.reported(job).await?;

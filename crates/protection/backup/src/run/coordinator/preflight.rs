@@ -103,15 +103,15 @@ impl Coordinator {
         }
     }
 
-    /// Keeps what earlier backups wrote under Object Lock. Returns a warning on failure: a backup is still worth having.
-    pub(super) async fn extend_locks(&self) -> Option<String> {
-        let now = self.context.now();
-        match repo::extend_locks(&self.site, self.record.repository, &self.keys, now).await {
+    /// Records whether the site has Object Lock, which the leader then extends. Returns a warning on failure: a backup is still
+    /// worth having.
+    pub(super) async fn detect_object_lock(&self) -> Option<String> {
+        match self.site.default_lock().await.map(|default| default.is_some()) {
             Ok(has_object_lock) => {
                 SiteHistory::note_object_lock(&self.context, self.record.id, has_object_lock).await;
                 None
             }
-            Err(error) => Some(format!("the locks on older objects were not extended: {error}")),
+            Err(error) => Some(format!("cannot tell whether the site has Object Lock: {error}")),
         }
     }
 }

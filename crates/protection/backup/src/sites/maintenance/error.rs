@@ -44,6 +44,9 @@ pub enum MaintenanceError {
     /// Another node took over the lock.
     #[error("this node seemed offline and lost its lock on site {site:?}: try again")]
     LockLost { site: String },
+    /// What the operation was preparing without the lock can no longer be committed.
+    #[error("site {site:?} was pruned, healed or moved meanwhile: try again")]
+    Superseded { site: String },
     /// The newest commit at the site differs from the one recorded in Raft
     /// (docs/protocols/protection-repository.md#repository-owner).
     #[error(
@@ -129,7 +132,7 @@ impl From<MaintenanceError> for JobError {
 impl MaintenanceError {
     /// Returns whether the cause is a disturbance of the cluster, which does not concern the site.
     pub(crate) const fn is_interruption(&self) -> bool {
-        matches!(self, Self::State(StateError::Unavailable { .. }) | Self::LockLost { .. })
+        matches!(self, Self::State(StateError::Unavailable { .. }) | Self::LockLost { .. } | Self::Superseded { .. })
     }
 
     /// Returns the site's error, if it refused a write for lack of space.
@@ -149,7 +152,7 @@ impl MaintenanceError {
             Self::Repository(error) => error.kind(),
             Self::Open(error) => error.kind(),
             Self::Heal(error) | Self::SpaceHeld { source: error, .. } => error.kind(),
-            Self::LockLost { .. } => ErrorKind::Unavailable,
+            Self::LockLost { .. } | Self::Superseded { .. } => ErrorKind::Unavailable,
             Self::CommitDoesNotFit { .. } => ErrorKind::NoSpace,
             Self::TieredBlocksLost { .. } => ErrorKind::Corrupt,
             Self::NoBackup { .. } => ErrorKind::NotFound,

@@ -1,9 +1,10 @@
 //! Changes to a repository other than backups: prunes, healing, rebuilds and adoption.
 //!
-//! Each operation runs on one node under the site's [lock](session). Jobs that start meanwhile wait; restores are not
+//! Each operation runs on one node, and commits under the site's [lock](session). Jobs that start meanwhile wait; restores are not
 //! affected.
 
 mod error;
+pub(crate) mod object_lock;
 pub(crate) mod session;
 pub(crate) mod tiered;
 
@@ -42,6 +43,13 @@ impl Maintainer {
         let level = policies.iter().filter_map(|policy| policy.spec.compression_level).max();
         self.options.objects.with_compression_level(level)
     }
+}
+
+/// Returns a site's open jobs. No prune may commit while one of them runs.
+pub(crate) fn open_jobs_at(view: &View, site: SiteId) -> Result<Vec<Job>, StoreError> {
+    let mut jobs = view.open_jobs()?;
+    jobs.retain(|job| job.site == site && !runtime::host::fault_point("planted-swept-open-job"));
+    Ok(jobs)
 }
 
 /// Returns the open jobs that are not waiting for the maintenance of their site.

@@ -17,7 +17,7 @@ use types::{
     Epoch, ErrorKind, Fence, Job, JobOperation, Maintenance, MaintenanceStep, Outcome, PolicyTarget, SiteId, SiteState,
 };
 
-use super::{Maintainer, MaintenanceError};
+use super::{Maintainer, MaintenanceError, open_jobs_at};
 use crate::BackupContext;
 use crate::sites::history::{Change, apply_soft_delete};
 use crate::sites::{OpenRepository, SiteHead, SiteHistory, SiteSpace, revert};
@@ -32,15 +32,15 @@ const NAMES_MAX: u64 = 1 << 24;
 /// Changes the manifest of a new commit, given the site's policies.
 pub type ManifestChange<'a> = dyn Fn(&mut NewCommit<'_>, &[PolicyTarget]) -> Result<(), MaintenanceError> + Sync + 'a;
 
-/// Marks a site as in use by this process. A lock that this node holds without a claim has been abandoned.
+/// Marks the lock of a site as in use by this process. A lock that this node holds without a claim has been abandoned.
 pub struct Claim {
     maintainer: Maintainer,
     site: SiteId,
 }
 
-/// An open site, claimed by one operation.
+/// A site that one operation has opened.
 pub struct ClaimedSite {
-    claim: Claim,
+    maintainer: Maintainer,
     pub record: types::Site,
     pub site: Site,
     pub keys: WriterKeys,
@@ -52,6 +52,7 @@ pub struct Lock<'a> {
     pub session: &'a ClaimedSite,
     fence: Fence,
     epoch: Epoch,
+    _claim: Claim,
 }
 
 impl Drop for Claim {
@@ -106,27 +107,29 @@ impl Maintainer {
         result
     }
 
-    async fn pause(&self) {
+    pub(crate) async fn pause(&self) {
         self.context.clock.sleep(self.options.poll).await;
     }
 }
 
 impl ClaimedSite {
-    /// Waits for this node's other operations on the site, and opens it.
+    /// Opens a site. Its scratch directory is for the holder of the lock.
     pub async fn open(maintainer: &Maintainer, id: SiteId) -> Result<Self, MaintenanceError> {
         let Maintainer { context, options, .. } = maintainer;
-        let node = context.node;
-        let started = context.clock.now();
         let record = context.state.read(move |view| view.site(id)).await?;
-        let claim = loop {
-            match maintainer.claim(id) {
-                Some(claim) => break claim,
-                None if context.clock.now() - started < LOCK_TIMEOUT => maintainer.pause().await,
-                None => return Err(MaintenanceError::Busy { site: record.name, node }),
-            }
-        };
         let OpenRepository { site, keys, .. } = context.repositories(options).open(&record).await?;
-        Ok(Self { claim, record, site, keys, dir: context.dir.join(format!("site-{id}.prune")) })
+        Ok(Self {
+            maintainer: maintainer.clone(),
+            record,
+            site,
+            keys,
+            dir: context.dir.join(format!("site-{id}.prune")),
+        })
+    }
+
+    /// Switches to a scratch directory for work without the lock. One operation at a time may use each `name`.
+    pub fn with_scratch(self, name: &str) -> Self {
+        Self { dir: self.dir.with_file_name(format!("site-{}-{name}.prune", self.record.id)), ..self }
     }
 
     /// Makes these requests fail from the moment at which the cluster has a hold (docs/protocols/storage-deletion.md#holds).
@@ -144,7 +147,7 @@ impl ClaimedSite {
     }
 
     const fn maintainer(&self) -> &Maintainer {
-        &self.claim.maintainer
+        &self.maintainer
     }
 
     pub fn state(&self) -> &dyn State {
@@ -207,10 +210,17 @@ impl ClaimedSite {
         let maintainer = self.maintainer();
         let node = maintainer.context.node;
         let started = maintainer.context.clock.now();
+        let claim = loop {
+            match maintainer.claim(self.record.id) {
+                Some(claim) => break claim,
+                None if maintainer.context.clock.now() - started < LOCK_TIMEOUT => maintainer.pause().await,
+                None => return Err(MaintenanceError::Busy { site: self.record.name.clone(), node }),
+            }
+        };
         loop {
             match maintainer.step(self.record.id, MaintenanceStep::Lock { node }).await?.maintenance {
                 Some(lock) if lock.node == node && lock.ticket.is_none() => {
-                    return Ok(Lock { session: self, fence: lock.fence, epoch: lock.epoch });
+                    return Ok(Lock { session: self, fence: lock.fence, epoch: lock.epoch, _claim: claim });
                 }
                 Some(lock) if lock.node == node => maintainer.complete_commit(&self.record, &lock).await?,
                 Some(lock) if maintainer.context.clock.now() - started >= LOCK_TIMEOUT => {
@@ -285,12 +295,12 @@ impl Lock<'_> {
     /// [`MaintenanceError::LockLost`], or the state cannot be read.
     pub async fn state(&self) -> Result<(SiteState, Vec<Job>), MaintenanceError> {
         let id = self.session.record.id;
-        let read = move |view: View| Ok::<_, StateError>((view.site(id)?.state, view.open_jobs()?));
+        let read = move |view: View| Ok::<_, StateError>((view.site(id)?.state, open_jobs_at(&view, id)?));
         let (state, mut jobs) = self.session.state().read(read).await?;
         if state.maintenance.as_ref().is_none_or(|lock| lock.fence != self.fence) {
             return Err(MaintenanceError::LockLost { site: self.session.record.name.clone() });
         }
-        jobs.retain(|job| job.site == id && job.epoch <= self.epoch);
+        jobs.retain(|job| job.epoch <= self.epoch);
         Ok((state, jobs))
     }
 

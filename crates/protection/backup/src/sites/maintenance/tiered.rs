@@ -17,11 +17,11 @@ const PAGE: usize = 1024;
 /// Moved blocks that are looked up in one pass over the table `blocks`: about 30 MiB.
 const LOOKUPS_MAX: usize = 1 << 16;
 
-/// Returns all tiered blocks. Those of other sites count, because this one may have their only other copy. While its
+/// Returns the tiered blocks. Those of other sites count, because this one may have their only other copy. While its
 /// lock is held, no block can be tiered to this site.
-pub async fn roots(session: &ClaimedSite) -> Result<Roots, MaintenanceError> {
+pub async fn roots(session: &ClaimedSite, view: View) -> Result<Roots, MaintenanceError> {
     let mut roots = Roots::new(session.resources()).await?;
-    let mut blocks = TieredBlocks::of(session.view().await?, None).await?;
+    let mut blocks = TieredBlocks::of(view, None).await?;
     while let Some(page) = blocks.next().await? {
         for (_, copy) in page {
             let known = BlockAddress::decode(&copy.address).filter(|_| copy.site == session.record.id);
@@ -42,7 +42,7 @@ pub async fn second_recipient(session: &ClaimedSite) -> Result<Option<SecondReci
         for record in view.records_with_prefix::<GrantedKey>(&GrantedKey::prefix(repository))? {
             keys.entry(record.value.0.holder).or_default().push(record.value.0);
         }
-        Ok::<_, StateError>(Some(SecondRecipient { public, keys, added: Vec::new() }))
+        Ok::<_, StateError>(Some(SecondRecipient { public, keys }))
     };
     session.state().read(read).await
 }

@@ -12,6 +12,9 @@ use crate::repository::verify::Verifier;
 use crate::requests::list_all;
 use crate::{Chain, Journals, ObjectReader, RepoError};
 
+/// What the two copies of an entry count against the budget, in bytes. Their requests cost about as much as such a download.
+const ENTRY_COST: u64 = 8 << 10;
+
 /// The result of [`Inventory::verify_journals`].
 #[derive(Debug, Default)]
 pub struct JournalFindings {
@@ -24,15 +27,17 @@ pub struct JournalFindings {
 }
 
 impl Inventory {
-    /// Reads all journal entries, and compares their objects with a listing. Also reads about `budget` bytes of those
-    /// objects, newest journal first.
-    pub async fn verify_journals(&self, mut budget: u64) -> Result<JournalFindings, RepoError> {
+    /// Lists all journal entries. Reads about `entry_budget` bytes of them, newest journal first, and the journals in which the
+    /// listing shows damage. Compares the objects of those entries with a listing, and reads about `budget` bytes of them.
+    pub async fn verify_journals(&self, mut entry_budget: u64, mut budget: u64) -> Result<JournalFindings, RepoError> {
         let Some(head) = &self.head else { return Ok(JournalFindings::default()) };
         let journals = Journals::list(Arc::clone(&self.shared), &head.manifest).await?;
         let mut found = JournalFindings { tails: journals.tails(), ..JournalFindings::default() };
         for tail in journals.tails().into_iter().rev() {
+            let Some(last) = journals.last_to_verify(tail, entry_budget / ENTRY_COST) else { continue };
+            entry_budget = entry_budget.saturating_sub(last.number.saturating_mul(ENTRY_COST));
             let verify = async {
-                let chain = Box::pin(journals.read_with(tail, Some(Verifier::replacing(&self.shared)))).await?;
+                let chain = Box::pin(journals.read_with(last, Some(Verifier::replacing(&self.shared)))).await?;
                 Box::pin(self.verify_objects(tail.journal, &chain, &mut budget)).await
             };
             let Err(error) = verify.await else { continue };

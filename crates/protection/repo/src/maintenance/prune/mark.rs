@@ -3,12 +3,15 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 use types::{Epoch, Lin, SetId};
 
-use super::{Input, PruneReport, Roots};
+use super::{Input, PruneOptions, PruneReport, Roots};
 use crate::error::unless_damaged;
+use crate::names::{Name, OBJECTS_PREFIX};
 use crate::repository::backup::Access;
+use crate::requests::list_all;
 use crate::sort::{Sortable, Sorted, SortedReader, Sorter};
 use crate::tables::history::{Span, Visible};
 use crate::tables::merge::RowMerge;
@@ -21,6 +24,9 @@ const BLOCK_OVERHEAD: u64 = 100;
 const OBJECT_OVERHEAD: u64 = 1024;
 /// Extents through which a block is looked for in the cluster. Deduplication can give it millions.
 const REFERENCES_MAX: usize = 8;
+/// One prune merges this many small objects, or a tenth of all objects if that is more. Merging all could take weeks, in which
+/// no space would be freed.
+const MERGED_MAX: usize = 10_000;
 
 /// A version of an extent that a retained backup contains, or another root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -42,8 +48,8 @@ impl Sortable for Reference {}
 pub(super) struct Marked {
     /// Sorted by location.
     pub(super) references: Sorted<Reference>,
-    /// The objects to repack.
-    pub(super) selected: BTreeSet<ObjectNumber>,
+    /// The objects that remain to be repacked, with their live bytes.
+    pub(super) selected: BTreeMap<ObjectNumber, u64>,
     /// The objects that nothing uses.
     pub(super) unused: BTreeMap<Writer, ObjectNumber>,
     /// The runs of `objects`, without damaged ones that nothing needs.
@@ -80,7 +86,7 @@ pub(super) async fn mark(input: &Input<'_>, roots: Roots) -> Result<Marked, Repo
     let object_runs = object_runs(input, &live).await?;
     let mut marked = Marked {
         references,
-        selected: BTreeSet::new(),
+        selected: BTreeMap::new(),
         unused: BTreeMap::new(),
         object_runs,
         report: PruneReport::default(),
@@ -105,8 +111,21 @@ pub(super) async fn mark(input: &Input<'_>, roots: Roots) -> Result<Marked, Repo
     if let Some((number, _)) = live.pop_first() {
         return Err(RepoError::UnknownObject { name: Table::Extents.to_string(), number });
     }
-    marked.select(used, input);
+    marked.select(used, &archived(input).await?, &input.options);
     Ok(marked)
+}
+
+/// Lists the objects in an offline storage class, unless no intact object is repacked anyway.
+async fn archived(input: &Input<'_>) -> Result<BTreeSet<Name>, RepoError> {
+    let mut archived = BTreeSet::new();
+    if input.options.unused_percent_max.is_some() && input.options.repack_bytes_max > 0 {
+        let site = input.context.site;
+        let mut objects = list_all(site, OBJECTS_PREFIX.into(), site.page_max());
+        while let Some(object) = objects.try_next().await? {
+            archived.extend(Name::of_copy(&object.name).filter(|_| object.archived));
+        }
+    }
+    Ok(archived)
 }
 
 /// Joins extents with inodes, because deleting a file leaves no tombstones for its extents.
@@ -188,21 +207,41 @@ impl Marked {
         input.runs.merge_filtered(&input.repository.shared, &[], Access::Scan, &is_included).await
     }
 
-    /// Selects the damaged objects, and the emptiest others until little enough space is unused.
-    fn select(&mut self, mut used: Vec<Usage>, input: &Input<'_>) {
+    /// Selects the damaged objects, the emptiest others until little enough space is unused, and the small ones. Archived
+    /// objects cannot be read, and their data would cost more in a new object.
+    fn select(&mut self, mut used: Vec<Usage>, archived: &BTreeSet<Name>, options: &PruneOptions) {
         self.report.bytes_live = used.iter().map(|object| object.live).sum();
+        self.report.objects_live = used.len() as u64;
+        let merged_max = MERGED_MAX.max(used.len() / 10);
+        let replaced: BTreeSet<_> = options.replacements.iter().flat_map(|new| &new.sources).collect();
+        used.retain(|object| {
+            let is_selected = replaced.contains(&object.number) || options.damaged.contains(&object.number);
+            if is_selected {
+                self.add(object);
+            }
+            !is_selected && !archived.contains(&Name::Object(object.writer))
+        });
+        self.selected.retain(|number, _| !replaced.contains(number));
+        let Some(percent) = options.unused_percent_max else { return };
+        let allowed = self.report.bytes_live / 100 * percent;
         let mut unused: u64 = used.iter().map(|object| object.size - object.live).sum();
-        let allowed =
-            input.options.unused_percent_max.map_or(u64::MAX, |percent| self.report.bytes_live / 100 * percent);
+        let small = used.iter().filter(|object| options.is_small(object.size)).count();
+        let mut merges = if small < PruneOptions::MERGED_MIN { 0 } else { merged_max.saturating_sub(replaced.len()) };
         used.sort_by_key(|object| Reverse((object.size - object.live).saturating_mul(1000) / object.size.max(1)));
-        for Usage { number, size, live, .. } in used {
-            let fits = self.report.bytes_uploaded + live <= input.options.repack_bytes_max;
-            if (unused > allowed && live < size && fits) || input.options.damaged.contains(&number) {
-                unused -= size - live;
-                self.selected.insert(number);
-                self.report.repacked.add(size);
-                self.report.bytes_uploaded += live;
+        for object in used {
+            let is_merged = merges > 0 && options.is_small(object.size);
+            let fits = self.report.bytes_uploaded + object.live <= options.repack_bytes_max;
+            if fits && (is_merged || (unused > allowed && object.live < object.size)) {
+                unused -= object.size - object.live;
+                merges -= usize::from(is_merged);
+                self.add(&object);
             }
         }
+    }
+
+    fn add(&mut self, object: &Usage) {
+        self.selected.insert(object.number, object.live);
+        self.report.repacked.add(object.size);
+        self.report.bytes_uploaded += object.live;
     }
 }

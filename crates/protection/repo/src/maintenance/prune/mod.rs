@@ -1,13 +1,14 @@
 //! Prune: mark and sweep (docs/protocols/protection-repository.md#mark-and-sweep).
 //!
 //! 1. [`mark`] finds the blocks that retained backups use, adds other [`roots`], and sees how much of each object they fill.
-//! 2. [`repack`] uploads the live blocks of mostly dead objects again. Healing is the same step for damaged objects.
+//! 2. [`repack`] uploads the live blocks of mostly dead and of small objects again. Healing is the same step for damaged objects.
 //! 3. [`rewrite`] writes tables with only the rows of retained backups, and the blocks' new locations.
 //! 4. The caller commits the new manifest as a prune commit.
 //! 5. After a grace period, [`sweep`] deletes what neither that commit nor any of the later [`commits`] references.
 //!
-//! No backup may run during steps 1 to 4. A crash before step 4 leaves only unreferenced objects, which the next prune
-//! deletes. Sorts spill to disk; memory grows only by about 150 bytes per object.
+//! Backups may run during steps 1 and 2, which only add copies of blocks. The caller then stops them, and repeats step 1 with the
+//! [`Replacement`]s that it has. A crash before step 4 leaves only unreferenced objects, which the next prune uses or deletes.
+//! Sorts spill to disk; memory grows only by about 150 bytes per object.
 
 mod commits;
 mod mark;
@@ -16,7 +17,7 @@ mod rewrite;
 mod roots;
 mod sweep;
 
-pub use repack::{LocalBlock, LocalBlocks, SecondRecipient};
+pub use repack::{Batch, Batches, LocalBlock, LocalBlocks, Replacement, SecondRecipient};
 pub use roots::Roots;
 pub use sweep::{SweepOptions, SweepReport};
 
@@ -28,7 +29,10 @@ use crate::repository::backup::{Access, RunSet};
 use crate::sort::{Sortable, Sorter, SpillDir};
 use crate::tables::history::{Timeline, Versions};
 use crate::tables::rows::Version;
-use crate::{CoalesceContext, Manifest, ObjectNumber, ObjectOptions, RepoError, Repository, RunOptions, Table, Writer};
+use crate::{
+    CoalesceContext, Manifest, ObjectNumber, ObjectOptions, RepoError, Repository, RunOptions, RunReference, SlotKey,
+    Table, Writer,
+};
 
 /// Options for [`Prune`].
 #[derive(Clone, Debug)]
@@ -39,6 +43,10 @@ pub struct PruneOptions {
     pub repack_bytes_max: u64,
     /// Lost or corrupt objects, whose blocks are uploaded again in any case.
     pub damaged: BTreeSet<ObjectNumber>,
+    /// What has been repacked already. Each must have been written after the last prune commit, or a sweep may delete it.
+    pub replacements: Vec<Replacement>,
+    /// Who else can decrypt some of the objects.
+    pub second: Option<SecondRecipient>,
     /// Sizes of the new objects.
     pub objects: ObjectOptions,
     /// Sizes of the new runs.
@@ -53,10 +61,22 @@ impl Default for PruneOptions {
             unused_percent_max: Some(10),
             repack_bytes_max: u64::MAX,
             damaged: BTreeSet::new(),
+            replacements: Vec::new(),
+            second: None,
             objects: ObjectOptions::default(),
             runs: RunOptions::default(),
             memory: 32 << 20,
         }
+    }
+}
+
+impl PruneOptions {
+    /// The fewest small objects that are merged.
+    pub const MERGED_MIN: usize = 8;
+
+    /// Returns whether an object of `size` bytes should be merged with others: by default, if it has less than 4 MiB.
+    pub const fn is_small(&self, size: u64) -> bool {
+        size < self.objects.capacity as u64 / 16
     }
 }
 
@@ -88,9 +108,11 @@ impl Amount {
 pub struct PruneReport {
     /// Stored bytes that retained backups use.
     pub bytes_live: u64,
+    /// The number of objects that hold them.
+    pub objects_live: u64,
     /// Objects that no retained backup uses.
     pub unused: Amount,
-    /// Objects selected for repacking or healing.
+    /// Objects that repacking, merging or healing releases.
     pub repacked: Amount,
     /// Bytes uploaded to replace them; before [`Prune::apply`], an estimate.
     pub bytes_uploaded: u64,
@@ -111,6 +133,18 @@ pub struct Prune<'a> {
     marked: Marked,
 }
 
+/// The result of [`Prune::apply`].
+pub struct Rewritten {
+    /// The runs of the new tables.
+    pub runs: Vec<RunReference>,
+    /// The new value of [`Manifest::last_repacked`].
+    pub last_repacked: ObjectNumber,
+    /// The second recipient's keys of the new objects. It needs them as soon as the tables are committed.
+    pub keys: Vec<SlotKey>,
+    /// What the commit does to the upload objects.
+    pub report: PruneReport,
+}
+
 /// What all phases share.
 struct Input<'a> {
     context: CoalesceContext<'a>,
@@ -128,8 +162,9 @@ impl<'a> Prune<'a> {
         context: CoalesceContext<'a>,
         manifest: &'a Manifest,
         roots: Roots,
-        options: PruneOptions,
+        mut options: PruneOptions,
     ) -> Result<Self, RepoError> {
+        options.replacements.retain(|replacement| replacement.has_current_keys(options.second.as_ref()));
         // `blocks` is derived from the extents again, so losing one of its runs does not prevent a prune.
         let runs = manifest.runs.iter().filter(|run| match run.table {
             Table::Blocks => false,
@@ -155,23 +190,18 @@ impl<'a> Prune<'a> {
         &self.marked.unused
     }
 
-    /// Repacks and writes the new tables. Returns the manifest to commit, and adds the keys of new objects to `second`.
+    /// Returns what has been repacked already, and is still usable.
+    pub fn replacements(&self) -> &[Replacement] {
+        &self.input.options.replacements
+    }
+
+    /// Writes the new tables, in which blocks move to the earlier replacements and to the `added` ones.
     ///
-    /// Objects and runs are numbered from `writer.sequence`. `writer.epoch` must be the last that the site has assigned.
-    /// `on_upload` receives the bytes uploaded so far, after each repacked object.
-    pub async fn apply(
-        self,
-        writer: Writer,
-        local: &dyn LocalBlocks,
-        second: Option<&mut SecondRecipient>,
-        on_upload: &(dyn Fn(u64) + Sync),
-    ) -> Result<(Manifest, PruneReport), RepoError> {
-        let Self { input, marked } = self;
-        let mut report = PruneReport { bytes_uploaded: 0, ..marked.report.clone() };
-        let repacked = Box::pin(repack::repack(&input, &marked, writer, local, second, on_upload, &mut report)).await?;
-        let last_repacked = repacked.objects.last().map_or(input.manifest.last_repacked, |row| row.number);
-        let runs = Box::pin(rewrite::rewrite(&input, marked, repacked, writer)).await?;
-        Ok((Manifest { runs, last_repacked, ..input.manifest.clone() }, report))
+    /// Runs are numbered from `writer.sequence`. `writer.epoch` must be the last that the site has assigned.
+    pub async fn apply(self, writer: Writer, mut added: Vec<Replacement>) -> Result<Rewritten, RepoError> {
+        let Self { mut input, marked } = self;
+        added.append(&mut input.options.replacements);
+        Box::pin(rewrite::rewrite(&input, marked, added, writer)).await
     }
 }
 

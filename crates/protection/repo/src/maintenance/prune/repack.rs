@@ -1,5 +1,8 @@
 //! Repacking: uploads the live blocks of the selected objects into new ones.
 //!
+//! Each [`Batch`] of whole objects becomes one [`Replacement`], independently of the others. Its footer says where the blocks
+//! have gone, so a small record is enough to keep it across an interruption.
+//!
 //! A block is read from the cluster if a file still has it. Otherwise its ciphertext is downloaded and copied as an
 //! [`CopiedSlot`]. A block that is available neither way stays where it is, and keeps its object alive.
 
@@ -7,17 +10,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use runtime::blocking;
 use serde::{Deserialize, Serialize};
 use types::{ErrorKind, Lin};
 
-use super::mark::{LiveBlock, Marked, next_slot};
-use super::{Input, PruneReport};
+use super::mark::{LiveBlock, Reference, next_slot};
+use super::{Input, Prune};
 use crate::format::object::CopiedSlot;
 use crate::requests::try_all;
-use crate::sort::{Sortable, Sorted, Sorter};
+use crate::sort::SortedReader;
 use crate::tables::rows::{BUNDLED_LENGTH_MAX, KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow};
 use crate::{ObjectReader, ObjectWriter, RepoError, SlotKey, StoredBlock, Writer, WriterKeys};
+
+/// The most objects in a batch, which bounds the size of its record.
+const SOURCES_MAX: usize = 1000;
+/// Slots of a batch that are read concurrently.
+const READS_MAX: usize = 8;
 
 /// Reads file data from the cluster.
 pub trait LocalBlocks: Sync {
@@ -43,24 +52,59 @@ pub struct SecondRecipient {
     pub public: [u8; 32],
     /// The keys that are wrapped to it, by [`SlotKey::holder`].
     pub keys: BTreeMap<[u8; 16], Vec<SlotKey>>,
-    /// Its keys of the new objects.
-    pub added: Vec<SlotKey>,
 }
 
-/// A block's old and new location.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Relocation {
-    pub(super) old: (Location, KeyedDigest),
-    pub(super) new: Location,
+impl SecondRecipient {
+    /// Returns a hash of the keys that it has for some objects, given by their salts; `None` if it has none.
+    fn fingerprint(&self, holders: &[[u8; 16]]) -> Option<[u8; 32]> {
+        let keys: Vec<_> = holders.iter().filter_map(|holder| self.keys.get(holder)).collect();
+        (!keys.is_empty()).then(|| *blake3::keyed_hash(&self.public, &types::encoding::encode(&keys)).as_bytes())
+    }
 }
 
-impl Sortable for Relocation {}
+/// An uploaded object that no commit references yet, with copies of the blocks that were live in some others.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Replacement {
+    /// The object. It gets its number when the tables are written.
+    pub object: ObjectRow,
+    /// The objects that it replaces, in order.
+    pub(super) sources: Vec<ObjectNumber>,
+    source_salts: Vec<[u8; 16]>,
+    /// The [`SecondRecipient::fingerprint`] of the sources when they were repacked.
+    fingerprint: Option<[u8; 32]>,
+    /// The second recipient's keys of this object.
+    pub(super) keys: Vec<SlotKey>,
+    /// The copied slots that none of those keys opens, if there are keys.
+    pub(super) keyless_slots: BTreeSet<u32>,
+    pub(super) bytes_downloaded: u64,
+}
 
-/// The result of repacking.
-pub(super) struct Repacked {
-    pub(super) relocations: Sorted<Relocation>,
-    /// The new objects, in order.
-    pub(super) objects: Vec<ObjectRow>,
+impl Replacement {
+    /// Returns whether the second recipient has the same access to it as to its sources.
+    pub(super) fn has_current_keys(&self, second: Option<&SecondRecipient>) -> bool {
+        self.fingerprint == second.and_then(|second| second.fingerprint(&self.source_salts))
+    }
+}
+
+/// Objects whose live blocks fit into one.
+#[derive(Default)]
+pub struct Batch {
+    sources: Vec<Source>,
+    live_bytes: u64,
+}
+
+/// An object to repack, and the live blocks of each of its slots.
+struct Source {
+    row: ObjectRow,
+    slots: Vec<(Location, Vec<LiveBlock>)>,
+}
+
+/// Divides the selected objects into batches.
+pub struct Batches<'a> {
+    prune: &'a Prune<'a>,
+    references: SortedReader<Reference>,
+    /// The batches being filled, by whether the second recipient has keys of their objects.
+    open: BTreeMap<bool, Batch>,
 }
 
 /// A local block whose content matches its digest.
@@ -81,180 +125,191 @@ impl Verified {
     }
 }
 
-struct Repacker<'a> {
-    input: &'a Input<'a>,
-    local: &'a dyn LocalBlocks,
-    on_upload: &'a (dyn Fn(u64) + Sync),
-    report: &'a mut PruneReport,
-    /// Set while the objects of a second recipient are repacked.
-    second: Option<&'a mut SecondRecipient>,
-    /// Its keys of the copied slots in `open`, by salt.
-    copied_keys: BTreeMap<[u8; 16], SlotKey>,
-    /// The name of the next object.
-    writer: Writer,
-    open: Option<ObjectWriter>,
-    /// The blocks in `open`, whose new locations are still incomplete.
-    pending: Vec<Relocation>,
-    relocations: Sorter<Relocation>,
-    objects: Vec<ObjectRow>,
-    /// The object last downloaded from; without a reader if it is unreadable.
-    source: Option<(ObjectRow, Option<ObjectReader>)>,
+/// The live blocks of one slot, as far as they could be read.
+#[derive(Default)]
+struct SlotContents {
+    /// The blocks that the cluster has, each with its uncompressed length.
+    local: Vec<(Verified, u32)>,
+    /// The ciphertext of `copied_members`.
+    copied: Option<CopiedSlot>,
+    copied_members: Vec<(Location, KeyedDigest)>,
+    /// The second recipient's key of `copied`.
+    key: Option<SlotKey>,
+    bytes_downloaded: u64,
 }
 
-pub(super) async fn repack(
-    input: &Input<'_>,
-    marked: &Marked,
-    writer: Writer,
-    local: &dyn LocalBlocks,
-    second: Option<&mut SecondRecipient>,
-    on_upload: &(dyn Fn(u64) + Sync),
-    report: &mut PruneReport,
-) -> Result<Repacked, RepoError> {
-    let mut shared = BTreeSet::new();
-    if let Some(second) = &second {
-        for &number in &marked.selected {
-            let row = input.runs.object(&input.repository.shared, number).await?;
-            shared.extend(row.filter(|row| second.keys.contains_key(&row.salt)).map(|_| number));
-        }
-    }
-    let mut repacker = Repacker {
-        input,
-        local,
-        on_upload,
-        report,
-        second: None,
-        copied_keys: BTreeMap::new(),
-        writer,
-        open: None,
-        pending: Vec::new(),
-        relocations: input.sorter(),
-        objects: Vec::new(),
-        source: None,
-    };
-    Box::pin(repacker.move_objects(marked, &(&marked.selected - &shared))).await?;
-    repacker.second = second;
-    Box::pin(repacker.move_objects(marked, &shared)).await?;
-    Ok(Repacked { relocations: repacker.relocations.finish(), objects: repacker.objects })
+/// A replacement under construction.
+struct Output {
+    object: ObjectWriter,
+    is_empty: bool,
+    /// The second recipient's keys of the copied slots, by salt.
+    keys: BTreeMap<[u8; 16], SlotKey>,
+    keyless_slots: BTreeSet<u32>,
+    bytes_downloaded: u64,
 }
 
-impl Repacker<'_> {
-    async fn move_objects(&mut self, marked: &Marked, objects: &BTreeSet<ObjectNumber>) -> Result<(), RepoError> {
-        if objects.is_empty() {
-            return Ok(());
-        }
-        let mut references = marked.references.read().await?;
-        while let Some((slot, blocks)) = next_slot(&mut references).await? {
-            if objects.contains(&slot.object) {
-                self.move_slot(&slot, &blocks).await?;
+impl Batches<'_> {
+    /// Returns the next batch.
+    pub async fn next(&mut self) -> Result<Option<Batch>, RepoError> {
+        let Prune { input, marked } = self.prune;
+        while let Some(number) = self.next_object().filter(|next| marked.selected.range(*next..).next().is_some()) {
+            let mut slots = Vec::new();
+            while self.next_object() == Some(number) {
+                slots.extend(next_slot(&mut self.references).await?);
+            }
+            let Some(&live) = marked.selected.get(&number) else { continue };
+            let Some(row) = Box::pin(input.runs.object(&input.repository.shared, number)).await? else { continue };
+            let is_shared = input.options.second.as_ref().is_some_and(|second| second.keys.contains_key(&row.salt));
+            let batch = self.open.entry(is_shared).or_default();
+            let is_full =
+                batch.sources.len() == SOURCES_MAX || batch.live_bytes + live > input.options.objects.capacity as u64;
+            let full = (is_full && !batch.sources.is_empty()).then(|| std::mem::take(batch));
+            batch.sources.push(Source { row, slots });
+            batch.live_bytes += live;
+            if full.is_some() {
+                return Ok(full);
             }
         }
-        self.flush().await
+        Ok(self.open.pop_first().map(|(_, batch)| batch))
     }
 
-    async fn move_slot(&mut self, slot: &Location, blocks: &[LiveBlock]) -> Result<(), RepoError> {
-        let local = self.local;
-        let keys = self.input.context.keys;
-        let found = try_all(blocks.iter().map(|block| read_local(local, keys, block)).collect()).await?;
+    fn next_object(&self) -> Option<ObjectNumber> {
+        self.references.peek().map(|reference| reference.location.object)
+    }
+}
+
+impl Prune<'_> {
+    /// Returns what remains to be repacked.
+    pub async fn batches(&self) -> Result<Batches<'_>, RepoError> {
+        Ok(Batches { prune: self, references: self.marked.references.read().await?, open: BTreeMap::new() })
+    }
+
+    /// Uploads the blocks of a batch as the object `writer`. Returns `None` if none of them can be read.
+    pub async fn repack(
+        &self,
+        batch: &Batch,
+        writer: Writer,
+        local: &dyn LocalBlocks,
+    ) -> Result<Option<Replacement>, RepoError> {
+        let input @ Input { context, options, .. } = &self.input;
+        let opened = try_all(batch.sources.iter().map(|source| source.open(input).boxed()).collect()).await?;
+        let sources: Vec<OpenSource<'_>> = opened.into_iter().flatten().collect();
+        let mut reads = Vec::new();
+        for open in &sources {
+            reads.extend(open.source.slots.iter().map(|(slot, blocks)| open.read(input, local, slot, blocks).boxed()));
+        }
+        let mut reads = stream::iter(reads).buffered(READS_MAX);
+        let mut output = Output {
+            object: ObjectWriter::new(writer, context.repository, context.keys, context.seed, options.objects)?,
+            is_empty: true,
+            keys: BTreeMap::new(),
+            keyless_slots: BTreeSet::new(),
+            bytes_downloaded: 0,
+        };
+        while let Some(contents) = reads.try_next().await? {
+            // Compression can take seconds.
+            output = blocking(move || output.with(contents)).await?;
+        }
+        if output.is_empty { Ok(None) } else { Box::pin(output.upload(input, &sources)).await.map(Some) }
+    }
+}
+
+/// A source, with a reader unless it is unreadable.
+struct OpenSource<'a> {
+    source: &'a Source,
+    reader: Option<ObjectReader>,
+}
+
+impl Source {
+    /// Returns `None` for an archived object that needs no healing. Listings do not show all archive tiers.
+    async fn open(&self, input: &Input<'_>) -> Result<Option<OpenSource<'_>>, RepoError> {
+        let ObjectRow { number, writer, size, .. } = self.row;
+        match ObjectReader::open_sized(input.context.site, writer, input.context.repository, size, 0).await {
+            Err(error) if error.archived_object().is_some() && !input.options.damaged.contains(&number) => Ok(None),
+            reader => Ok(Some(OpenSource { source: self, reader: unless_unreadable(reader)? })),
+        }
+    }
+}
+
+impl OpenSource<'_> {
+    async fn read(
+        &self,
+        input: &Input<'_>,
+        local: &dyn LocalBlocks,
+        slot: &Location,
+        blocks: &[LiveBlock],
+    ) -> Result<SlotContents, RepoError> {
+        let found = try_all(blocks.iter().map(|block| read_local(local, input.context.keys, block)).collect()).await?;
         // Members that are compressed together can only be copied together.
         let copies_all = slot.codec == MemberCodec::Plain && found.iter().any(Option::is_none);
         let to_copy = blocks.iter().zip(&found).filter(|(_, found)| copies_all || found.is_none());
         let to_copy: Vec<_> = to_copy.map(|(block, _)| (block.location, block.digest)).collect();
-        let is_copied = !to_copy.is_empty() && self.copy(slot, &to_copy).await?;
-        if !(is_copied && copies_all) {
-            let mut verified = Vec::new();
+        let mut contents = self.copy(input, slot, to_copy).await?.unwrap_or_default();
+        if !(contents.copied.is_some() && copies_all) {
             for (block, found) in blocks.iter().zip(found) {
-                verified.extend(found.map(|found| (block.location, block.digest, found)));
+                contents.local.extend(found.map(|found| (found, block.location.plain_length)));
             }
-            self.add(verified).await?;
         }
-        if self.open.as_ref().is_some_and(ObjectWriter::is_full) {
-            self.flush().await?;
-        }
-        Ok(())
+        Ok(contents)
     }
 
-    /// Adds blocks, given with their old rows. Compressing them can take seconds, so that runs on a blocking thread.
-    async fn add(&mut self, blocks: Vec<(Location, KeyedDigest, Verified)>) -> Result<(), RepoError> {
-        if blocks.is_empty() {
-            return Ok(());
-        }
-        let mut object = self.take_open()?;
-        let added = blocking(move || {
-            let mut moved = Vec::new();
-            for (old, digest, block) in blocks {
-                moved.push(Relocation { old: (old, digest), new: block.add_to(&mut object, old.plain_length)? });
+    /// Downloads members of a slot without decrypting them. Returns `None` if there are none, or the slot cannot be read.
+    async fn copy(
+        &self,
+        input: &Input<'_>,
+        slot: &Location,
+        copied_members: Vec<(Location, KeyedDigest)>,
+    ) -> Result<Option<SlotContents>, RepoError> {
+        let Some(reader) = self.reader.as_ref().filter(|_| !copied_members.is_empty()) else { return Ok(None) };
+        let read = unless_unreadable(reader.read_checked(slot.slot_range()).await)?;
+        let Some((sealed, bytes_downloaded)) = read else { return Ok(None) };
+        let locations: Vec<_> = copied_members.iter().map(|(location, _)| *location).collect();
+        let Some(copied) = CopiedSlot::of(&self.source.row, &sealed, &locations) else { return Ok(None) };
+        let held = input.options.second.as_ref().and_then(|second| second.keys.get(&self.source.row.salt));
+        let key = held.into_iter().flatten().find(|key| key.salt == copied.salt()).cloned();
+        Ok(Some(SlotContents { local: Vec::new(), copied: Some(copied), copied_members, key, bytes_downloaded }))
+    }
+}
+
+impl Output {
+    fn with(mut self, contents: SlotContents) -> Result<Self, RepoError> {
+        self.is_empty &= contents.copied.is_none() && contents.local.is_empty();
+        self.bytes_downloaded += contents.bytes_downloaded;
+        if let Some(copied) = &contents.copied {
+            let moved = self.object.add_copied_slot(copied, &contents.copied_members);
+            match contents.key {
+                Some(key) => self.keys.extend([(key.salt, key)]),
+                None => self.keyless_slots.extend(moved.first().map(|location| location.slot)),
             }
-            Ok::<_, RepoError>((object, moved))
-        });
-        let (object, moved) = added.await?;
-        self.open = Some(object);
-        self.pending.extend(moved);
-        Ok(())
+        }
+        for (block, plain_length) in contents.local {
+            block.add_to(&mut self.object, plain_length)?;
+        }
+        Ok(self)
     }
 
-    /// Copies members of a slot without decrypting them. Returns `false` if the slot cannot be read.
-    async fn copy(&mut self, slot: &Location, members: &[(Location, KeyedDigest)]) -> Result<bool, RepoError> {
-        let Some((object, Some(reader))) = self.source(slot.object).await? else { return Ok(false) };
-        let range = slot.slot_range();
-        let Some((sealed, downloaded)) = unless_unreadable(reader.read_checked(range).await)? else { return Ok(false) };
-        self.report.bytes_downloaded += downloaded;
-        let locations: Vec<_> = members.iter().map(|(location, _)| *location).collect();
-        let Some(copied) = CopiedSlot::of(&object, &sealed, &locations) else { return Ok(false) };
-        let held = self.second.as_ref().and_then(|second| second.keys.get(&object.salt));
-        if let Some(key) = held.into_iter().flatten().find(|key| key.salt == copied.salt()) {
-            self.copied_keys.insert(key.salt, key.clone());
+    async fn upload(self, input: &Input<'_>, sources: &[OpenSource<'_>]) -> Result<Replacement, RepoError> {
+        let object = blocking(move || self.object.finish()).await?;
+        input.context.site.put_same(&object.name, object.bytes.clone()).await?;
+        let second = input.options.second.as_ref();
+        let source_salts: Vec<_> = sources.iter().map(|open| open.source.row.salt).collect();
+        let mut replacement = Replacement {
+            object: object.row(ObjectNumber::OWN),
+            sources: sources.iter().map(|open| open.source.row.number).collect(),
+            fingerprint: second.and_then(|second| second.fingerprint(&source_salts)),
+            source_salts,
+            keys: Vec::new(),
+            keyless_slots: BTreeSet::new(),
+            bytes_downloaded: self.bytes_downloaded,
+        };
+        if let Some(second) = second.filter(|_| replacement.fingerprint.is_some()) {
+            let own = object.wrap_key(&second.public, input.context.seed)?;
+            replacement.keys.extend(self.keys.into_values());
+            replacement.keys.iter_mut().for_each(|key| key.holder = own.holder);
+            replacement.keys.push(own);
+            replacement.keyless_slots = self.keyless_slots;
         }
-        let object = self.take_open()?;
-        let moved = self.open.insert(object).add_copied_slot(&copied, members);
-        self.pending.extend(members.iter().zip(moved).map(|(old, new)| Relocation { old: *old, new }));
-        Ok(true)
-    }
-
-    async fn source(&mut self, number: ObjectNumber) -> Result<Option<(ObjectRow, Option<ObjectReader>)>, RepoError> {
-        if self.source.as_ref().is_none_or(|(row, _)| row.number != number) {
-            let shared = &self.input.repository.shared;
-            let Some(row) = self.input.runs.object(shared, number).await? else { return Ok(None) };
-            let reader = ObjectReader::open_sized(&shared.site, row.writer, shared.id, row.size, 0).await;
-            self.source = Some((row, unless_unreadable(reader)?));
-        }
-        Ok(self.source.clone())
-    }
-
-    /// Takes the open object, or starts one. The caller puts it back.
-    fn take_open(&mut self) -> Result<ObjectWriter, RepoError> {
-        let context = &self.input.context;
-        let options = self.input.options.objects;
-        match self.open.take() {
-            Some(object) => Ok(object),
-            None => ObjectWriter::new(self.writer, context.repository, context.keys, context.seed, options),
-        }
-    }
-
-    /// Uploads the open object, if any, and records where its blocks are.
-    async fn flush(&mut self) -> Result<(), RepoError> {
-        let Some(open) = self.open.take() else { return Ok(()) };
-        let object = blocking(move || open.finish()).await?;
-        self.writer.sequence += 1;
-        let previous = self.objects.last().map_or(self.input.manifest.last_repacked, |row| row.number);
-        let limit =
-            || RepoError::Limit { name: object.name.clone(), limit: "at most 2^23 objects repacked per backup" };
-        let number = previous.next_repacked(self.writer.epoch).ok_or_else(limit)?;
-        self.input.context.site.put_same(&object.name, object.bytes.clone()).await?;
-        self.report.bytes_uploaded += object.bytes.len() as u64;
-        (self.on_upload)(self.report.bytes_uploaded);
-        if let Some(second) = &mut self.second {
-            let own = object.wrap_key(&second.public, self.input.context.seed)?;
-            for mut key in std::mem::take(&mut self.copied_keys).into_values() {
-                key.holder = own.holder;
-                second.added.push(key);
-            }
-            second.added.push(own);
-        }
-        self.objects.push(object.row(number));
-        for Relocation { old, new } in std::mem::take(&mut self.pending) {
-            self.relocations.push(Relocation { old, new: object.locate(new, number) }).await?;
-        }
-        Ok(())
+        Ok(replacement)
     }
 }
 

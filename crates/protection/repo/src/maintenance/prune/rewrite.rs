@@ -1,19 +1,26 @@
 //! Writes the tables again, with only the rows of retained backups and with the blocks' new locations.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 
-use super::Input;
 use super::mark::{ExtentVersion, Marked, Reference};
-use super::repack::Repacked;
+use super::{Amount, Input, PruneReport, Replacement, Rewritten};
+use crate::format::object::FooterCursor;
 use crate::sort::{Sortable, Sorted};
 use crate::tables::history::Visible;
 use crate::tables::rows::{
     BlockRow, EntryRow, ExtentRecord, ExtentRow, InodeRow, KeyedDigest, Location, ObjectNumber, Row, Version,
 };
 use crate::tables::run::TableWriter;
-use crate::{RepoError, RunReference, Writer};
+use crate::{ObjectReader, RepoError, RunReference, Writer};
+
+/// Footers of replacements that are read concurrently.
+const FOOTERS_MAX: usize = 16;
+/// Bytes per read of a footer; enough for that of an object of large files.
+const FOOTER_READ_AHEAD: u64 = 64 << 10;
 
 /// Where the block of a live extent is after repacking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -30,6 +37,8 @@ struct Live {
     extents: Sorted<Placement>,
     blocks: Sorted<(KeyedDigest, Location)>,
     objects: BTreeSet<ObjectNumber>,
+    /// The objects that some block has left.
+    left: BTreeSet<ObjectNumber>,
 }
 
 /// Writes versions, without the tombstones that have nothing left to hide.
@@ -42,26 +51,39 @@ struct VersionWriter<'a, R: Row> {
 pub(super) async fn rewrite(
     input: &Input<'_>,
     marked: Marked,
-    repacked: Repacked,
+    mut replacements: Vec<Replacement>,
     writer: Writer,
-) -> Result<Vec<RunReference>, RepoError> {
-    let live = relocate(input, &marked, &repacked).await?;
-    let options = &input.options;
-    if options.unused_percent_max.is_none() && repacked.objects.is_empty() && options.damaged.is_subset(&live.objects) {
+) -> Result<Rewritten, RepoError> {
+    let Input { manifest, options, .. } = input;
+    number(&mut replacements, manifest.last_repacked, writer)?;
+    let live = Box::pin(relocate(input, &marked, &replacements)).await?;
+    replacements.retain(|replacement| live.objects.contains(&replacement.object.number));
+    let mut result = Rewritten {
+        runs: manifest.runs.clone(),
+        last_repacked: replacements.last().map_or(manifest.last_repacked, |last| last.object.number),
+        keys: Vec::new(),
+        report: PruneReport { repacked: Amount::default(), bytes_uploaded: 0, ..marked.report },
+    };
+    if options.unused_percent_max.is_none() && replacements.is_empty() && options.damaged.is_subset(&live.objects) {
         // Nothing could be healed. The next verification tries again, and must not cost new tables each time.
-        return Ok(input.manifest.runs.clone());
+        return Ok(result);
     }
-    let mut objects = TableWriter::new(&input.context, writer, input.options.runs);
+    let mut objects = TableWriter::new(&input.context, writer, options.runs);
     let mut rows = marked.objects(input).await?;
     while let Some(row) = rows.next().await? {
         if live.objects.contains(&row.number) {
             objects.push(row).await?;
+        } else if live.left.contains(&row.number) {
+            result.report.repacked.add(row.size);
         }
     }
-    for row in repacked.objects {
-        objects.push(row).await?;
+    for replacement in replacements {
+        result.report.bytes_uploaded += replacement.object.size;
+        result.report.bytes_downloaded += replacement.bytes_downloaded;
+        result.keys.extend(replacement.keys);
+        objects.push(replacement.object).await?;
     }
-    drop((marked, repacked.relocations));
+    drop(marked);
     let tables = [
         objects.finish().await?,
         Box::pin(copy::<InodeRow>(input, writer)).await?,
@@ -69,19 +91,66 @@ pub(super) async fn rewrite(
         Box::pin(extents(input, &live.extents, writer)).await?,
         Box::pin(blocks(input, &live.blocks, writer)).await?,
     ];
-    Ok(tables.concat())
+    Ok(Rewritten { runs: tables.concat(), ..result })
 }
 
-/// Joins the references with the relocations. Both are sorted by old location.
-async fn relocate(input: &Input<'_>, marked: &Marked, repacked: &Repacked) -> Result<Live, RepoError> {
+/// Sorts the replacements by their first source, and gives them the numbers after `last`.
+fn number(replacements: &mut [Replacement], mut last: ObjectNumber, writer: Writer) -> Result<(), RepoError> {
+    replacements.sort_by_key(|replacement| replacement.sources.first().copied());
+    for replacement in replacements {
+        let limit = || RepoError::Limit { name: writer.to_string(), limit: "at most 2^23 objects repacked per backup" };
+        last = last.next_repacked(writer.epoch).ok_or_else(limit)?;
+        replacement.object.number = last;
+    }
+    Ok(())
+}
+
+/// Reads the blocks of a replacement from its footer. Returns none if it has been lost or archived since its upload.
+async fn blocks_of(input: &Input<'_>, new: &Replacement) -> Result<BTreeMap<KeyedDigest, Location>, RepoError> {
+    let (context, row) = (input.context, &new.object);
+    let read = async {
+        let open = ObjectReader::open_sized(context.site, row.writer, context.repository, row.size, FOOTER_READ_AHEAD);
+        let reader = open.await?;
+        let directory = reader.directory(context.keys).await?;
+        let mut rows = FooterCursor::<BlockRow>::new(reader, context.keys, &directory, FOOTER_READ_AHEAD);
+        let mut blocks = BTreeMap::new();
+        while let Some(BlockRow { digest, location }) = rows.next().await? {
+            // Of two copies, a tiered block needs the one that the cluster can decrypt.
+            if !(new.keyless_slots.contains(&location.slot) && blocks.contains_key(&digest)) {
+                blocks.insert(digest, Location { object: row.number, ..location });
+            }
+        }
+        Ok::<_, RepoError>(blocks)
+    };
+    match read.await {
+        Err(error) if error.is_damage() || error.archived_object().is_some() => Ok(BTreeMap::new()),
+        result => result,
+    }
+}
+
+/// Moves each referenced block to its object's replacement, if that has it. A block that was dead when its object was repacked
+/// therefore stays, and keeps that object.
+async fn relocate(input: &Input<'_>, marked: &Marked, replacements: &[Replacement]) -> Result<Live, RepoError> {
     let mut references = marked.references.read().await?;
-    let mut relocations = repacked.relocations.read().await?;
+    let footers: Vec<_> = replacements.iter().map(|new| blocks_of(input, new).boxed()).collect();
+    let mut footers = stream::iter(footers).buffered(FOOTERS_MAX);
+    let mut replacements = replacements.iter().peekable();
+    // The blocks of the replacements that the join has reached, for each source that it has not passed.
+    let mut moved = BTreeMap::<ObjectNumber, Arc<BTreeMap<KeyedDigest, Location>>>::new();
     let mut extents = input.sorter();
     let mut blocks = input.sorter();
     let mut objects = BTreeSet::new();
+    let mut left = BTreeSet::new();
     while let Some(old) = references.peek().map(|reference| (reference.location, reference.digest)) {
-        let relocation = relocations.next_if(|relocation| relocation.old == old).await?;
-        let location = relocation.map_or(old.0, |relocation| relocation.new);
+        let source = old.0.object;
+        while let Some(new) = replacements.next_if(|new| new.sources.first() <= Some(&source)) {
+            let footer = Arc::new(footers.try_next().await?.unwrap_or_default());
+            moved = moved.split_off(&source);
+            moved.extend(new.sources.iter().map(|source| (*source, Arc::clone(&footer))));
+        }
+        let new = moved.get(&source).and_then(|footer| footer.get(&old.1)).copied();
+        left.extend(new.map(|_| source));
+        let location = new.unwrap_or(old.0);
         objects.insert(location.object);
         blocks.push((old.1, location)).await?;
         while let Some(Reference { extent, .. }) =
@@ -91,7 +160,7 @@ async fn relocate(input: &Input<'_>, marked: &Marked, repacked: &Repacked) -> Re
             extents.push(Placement { extent, location }).await?;
         }
     }
-    Ok(Live { extents: extents.finish(), blocks: blocks.finish(), objects })
+    Ok(Live { extents: extents.finish(), blocks: blocks.finish(), objects, left })
 }
 
 async fn copy<R: Version>(input: &Input<'_>, writer: Writer) -> Result<Vec<RunReference>, RepoError> {

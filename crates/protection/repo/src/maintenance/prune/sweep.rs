@@ -52,6 +52,8 @@ pub struct SweepReport {
     pub deferred: Amount,
     /// Why the first of these could not be deleted.
     pub deferral: Option<String>,
+    /// Whether the bucket keeps what was deleted, as noncurrent versions.
+    pub is_versioned: bool,
 }
 
 /// Everything that a commit makes deletable.
@@ -86,21 +88,33 @@ impl Garbage {
     ) -> Result<Option<Self>, RepoError> {
         let Some(prune) = commits.due_prune(shared, head, options).await? else { return Ok(None) };
         let mut garbage = Self::of(shared, &prune).await?;
+        garbage.except_protected(shared, commits, head, options).await?;
+        Ok(Some(garbage))
+    }
+
+    /// Excepts what the protected commits reference.
+    async fn except_protected(
+        &mut self,
+        shared: &Shared,
+        commits: &Commits,
+        head: &Head,
+        options: SweepOptions,
+    ) -> Result<(), RepoError> {
         // Most commits share most of their runs, so each is read once.
         let mut runs = BTreeMap::new();
         let keep = |older: &Head, successor: Option<Name>| {
-            garbage.except.extend(successor);
-            garbage.except.extend(metadata(older));
-            garbage.anchors.extend(older.manifest.anchors());
+            self.except.extend(successor);
+            self.except.extend(metadata(older));
+            self.anchors.extend(older.manifest.anchors());
             let objects = older.manifest.runs.iter().filter(|run| run.table == Table::Objects);
             runs.extend(objects.map(|run| ((run.name(), run.hash), *run)));
         };
         commits.visit_protected(shared, head, options, keep).await?;
         for run in runs.into_values() {
             // An interrupted sweep with a shorter grace period may have deleted it.
-            unless_damaged(add_objects(shared, vec![run], &mut garbage.except).await)?;
+            unless_damaged(add_objects(shared, vec![run], &mut self.except).await)?;
         }
-        Ok(Some(garbage))
+        Ok(())
     }
 
     fn contains(&self, name: &Name) -> bool {
@@ -156,6 +170,9 @@ impl Repository<Listed> {
                 outcome.into_iter().for_each(|(outcome, size)| report.add(outcome, size));
             }
         }
+        // The deletions have succeeded, whatever becomes of this request.
+        report.is_versioned =
+            report.deleted.objects > 0 && site.is_versioned(&head.commit.name().to_string()).await.unwrap_or(false);
         Ok(report)
     }
 }
@@ -172,8 +189,10 @@ impl Repository {
         heads: &[Head],
         writer: Writer,
         unused: &BTreeSet<Writer>,
+        options: SweepOptions,
     ) -> Result<Amount, RepoError> {
-        if Box::pin(Commits::read(&self.shared)).await?.foreign.is_some() {
+        let commits = Box::pin(Commits::read(&self.shared)).await?;
+        if commits.foreign.is_some() {
             return Ok(Amount::default());
         }
         let mut kept = BTreeSet::new();
@@ -182,11 +201,16 @@ impl Repository {
         }
         // Readers of older commits may need what that prune released.
         let pruned = heads.first().and_then(Head::last_prune).map(|prune| prune.writer);
+        // The same goes for what was repacked while a backup was unfinished, which no prune commit has released yet.
+        let mut garbage = Garbage { before: writer, except: BTreeSet::new(), anchors: BTreeSet::new() };
+        if let Some(head) = heads.first() {
+            Box::pin(garbage.except_protected(&self.shared, &commits, head, options)).await?;
+        }
         let is_own = |other: Writer| (other.generation, other.fence) == (writer.generation, writer.fence);
         let is_deletable = |name: Name| match name {
             Name::Object(other) if unused.contains(&other) => true,
             _ if kept.contains(&name) => false,
-            Name::Object(other) => Some(other) > pruned && other < writer && !other.is_journal(),
+            Name::Object(other) => Some(other) > pruned && garbage.contains(&name) && !other.is_journal(),
             Name::Run { writer: other, .. } | Name::Manifest(other) => is_own(other),
             _ => false,
         };

@@ -12,32 +12,21 @@ use crate::error::CliError;
 use crate::ui::output::Output;
 use crate::ui::text;
 
-/// As long as the scrub of local disks takes by default.
-const PASS_DAYS: u64 = 30;
-
 pub fn print(sites: &[v1::SiteVerification], output: &mut Output) -> Result<(), CliError> {
-    let headings = ["SITE", "STATUS", "VERIFICATION", "LAST VERIFIED", "ALL DATA READ SINCE", "LAST DRILL"];
+    let headings = ["SITE", "STATUS", "VERIFICATION", "PRESENCE CHECKED", "ALL DATA READ SINCE", "LAST DRILL"];
     output.section(&headings, sites.iter().map(cells).collect())?;
     for site in sites {
-        if let Some(note) = slow_pass(site) {
+        for note in site.notes() {
             output.line(note)?;
+        }
+        if let Some(time) = site.locked_until {
+            output.line(format!("Object Lock protects all backups at {} until {}.", site.site, utc(time)))?;
         }
         for message in site.damaged_files.iter().map(file_line) {
             output.line(format!("! {}: {message}", site.site))?;
         }
     }
     Ok(())
-}
-
-/// Says how long reading all data takes, if that is long.
-fn slow_pass(site: &v1::SiteVerification) -> Option<String> {
-    let days = wire::whole_seconds(site.pass_duration?).div_ceil(Duration::from_hours(24).as_secs());
-    (days > PASS_DAYS).then(|| {
-        format!(
-            "Reading all data at {0} takes {days} days. For under {PASS_DAYS}: `holdfast repo verify {0} --every 1d --read-data 4%`",
-            site.site
-        )
-    })
 }
 
 fn cells(site: &v1::SiteVerification) -> Vec<String> {
@@ -53,7 +42,7 @@ fn cells(site: &v1::SiteVerification) -> Vec<String> {
 pub fn schedule(site: &v1::SiteVerification) -> String {
     match jiff::SignedDuration::try_from(Duration::from_secs(site.interval.map_or(0, wire::whole_seconds))) {
         Ok(interval) if !interval.is_zero() => format!("{} every {interval:#}", amount(site)),
-        _ => "manual".to_owned(),
+        _ => "daily listing".to_owned(),
     }
 }
 
@@ -75,6 +64,9 @@ pub fn value(site: &v1::SiteVerification) -> Value {
         "last_verified": time(site.verified),
         "all_data_read_since": time(site.data_read),
         "pass_seconds": site.pass_duration.map(wire::whole_seconds),
+        "accepts_presence": site.accepts_presence,
+        "archived_objects": site.archived_objects,
+        "locked_until": time(site.locked_until),
         "next_run": time(site.next_run),
         "last_drill": site.drill.as_ref().map(|drill| json!({
             "time": time(drill.time), "passed": drill.failure.is_none(), "paths": drill.paths, "bytes": drill.bytes,

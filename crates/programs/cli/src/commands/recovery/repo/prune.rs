@@ -143,7 +143,7 @@ pub fn print(job: &str, pruned: &v1::PruneReport, output: &mut Output) -> Result
     show_sweep(
         lines,
         fields,
-        &SweepReport { deleted, waiting, deferred, deferral: pruned.deferral.clone() },
+        &SweepReport { deleted, waiting, deferred, deferral: pruned.deferral.clone(), is_versioned: pruned.versioned },
         dry_run,
         output,
     )
@@ -157,9 +157,15 @@ fn show_sweep(
     dry_run: bool,
     output: &mut Output,
 ) -> Result<(), CliError> {
-    let SweepReport { deleted, waiting, deferred, deferral } = report;
+    let SweepReport { deleted, waiting, deferred, deferral, is_versioned } = report;
     let caveat = if dry_run && deleted.objects > 0 { ", unless Object Lock or the credentials forbid it" } else { "" };
     lines.push(format!("deleted:  {}{caveat}", describe(*deleted)));
+    if *is_versioned {
+        lines.push(
+            "The bucket is versioned: this frees nothing until a lifecycle rule expires noncurrent versions."
+                .to_owned(),
+        );
+    }
     if waiting.objects > 0 {
         lines.push(format!("waiting:  {}, for a prune after the grace period", describe(*waiting)));
     }
@@ -171,6 +177,7 @@ fn show_sweep(
         ("dry_run", json!(dry_run)),
         ("objects_deleted", json!(deleted.objects)),
         ("bytes_deleted", json!(deleted.bytes)),
+        ("versioned", json!(is_versioned)),
         ("objects_waiting", json!(waiting.objects)),
         ("bytes_waiting", json!(waiting.bytes)),
         ("objects_deferred", json!(deferred.objects)),

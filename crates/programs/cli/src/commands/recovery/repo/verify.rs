@@ -20,9 +20,12 @@ pub struct Arguments {
     /// Also read this much of the data (5%, 10GiB), continuing where the last verification stopped
     #[arg(long, value_name = "AMOUNT", num_args = 0..=1, default_missing_value = "100%", value_parser = parse_amount)]
     read_data: Option<Amount>,
-    /// Instead of verifying now, change the schedule: an interval (12h, 7d), or never
+    /// Instead of verifying now, change how often data is read: an interval (12h, 7d), or never. Objects are listed daily in any case
     #[arg(long, value_name = "INTERVAL", value_parser = parse_interval)]
     every: Option<u64>,
+    /// With --every: allow 2+1 coding once a listing has shown the objects, without reading them
+    #[arg(long, requires = "every", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    accept_presence: Option<bool>,
     /// Return as soon as the job has started
     #[arg(long, conflicts_with = "every")]
     detach: bool,
@@ -39,6 +42,7 @@ impl Arguments {
                 site,
                 interval: Some(wire::seconds_message(interval_seconds)),
                 read_data,
+                accept_presence: self.accept_presence,
             };
             let status = client.schedule_verification(request).await?;
             let line = format!("verification of site {}: {}", status.site, repositories::schedule(&status));

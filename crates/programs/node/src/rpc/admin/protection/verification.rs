@@ -41,12 +41,21 @@ impl Verification for AdminService {
     }
 
     async fn schedule(&self, request: Request<v1::ScheduleVerificationRequest>) -> RpcResult<v1::SiteVerification> {
-        let (member, principal, v1::ScheduleVerificationRequest { site, interval, read_data }) =
+        let (member, principal, v1::ScheduleVerificationRequest { site, interval, read_data, accept_presence }) =
             self.unpack(request)?;
         let interval = wire::duration("interval", interval)?.unwrap_or_default();
         let read = read_data.map(ReadData::try_from).transpose()?;
         let site = member.site(SiteId(site)).await?;
+        if accept_presence == Some(true) {
+            if !verify::Verification::checks_uploads(&site) {
+                let message = "--accept-presence needs a store that checks each upload: s3://, without --checksum none";
+                return Err(failed(ErrorKind::InvalidRequest, &message).into());
+            }
+            let feature = types::encoding::Feature::SiteUpkeep;
+            cluster::format_level::require(&member.state.latest().await?, feature, "--accept-presence")?;
+        }
         let change = move |record: &mut verify::Verification| {
+            record.accepts_presence = accept_presence.unwrap_or(record.accepts_presence);
             record.interval = Duration::from_secs(interval.as_secs().min(u32::MAX.into()));
             record.read_data = read.unwrap_or(record.read_data);
         };

@@ -1,0 +1,253 @@
+//! The part of a prune or healing that needs no lock: a first mark, and repacking.
+//!
+//! It only adds copies of blocks, and nothing relies on its mark. Each new object is uploaded and then recorded in Raft, so an
+//! interruption loses only the uploads in flight. A prune pauses while a backup runs, since they share the link.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use control::StateError;
+use control::job::Progress;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use namespace::View;
+use repo::{Amount, Batch, Manifest, PruneOptions, PruneReport, Replacement, Writer};
+use site::Operation;
+use types::encoding::Feature;
+use types::{PolicyTarget, SiteId};
+
+use super::local::ClusterBlocks;
+use super::{AUTOMATIC_GAIN_PERCENT_MIN, Purpose, is_worthwhile};
+use crate::sites::SiteSpace;
+use crate::sites::maintenance::session::{ClaimedSite, Lock};
+use crate::sites::maintenance::{Maintainer, MaintenanceError, open_jobs_at, tiered};
+use crate::sites::upkeep::{MarkSummary, SavedReplacement, SiteUpkeep};
+
+/// Objects that are repacked at once, unless the site has a setting. One is filled while two are uploaded.
+const BATCHES_DEFAULT: u32 = 3;
+/// The uploads of a prune are dropped when they have shared the link with a backup for once to twice this long.
+const SHARING_INTERVAL: Duration = Duration::from_mins(1);
+
+/// What has been done without the lock.
+pub(super) struct Prepared {
+    /// Whether new tables would free or heal enough.
+    pub needs_rewrite: bool,
+    pub summary: MarkSummary,
+    /// The number of the commit that was marked.
+    pub commit: u64,
+    /// The state at that time, only for the simulator's planted bug.
+    pub stale_view: Option<View>,
+}
+
+/// Uploads the batches of a prune.
+pub(super) struct Repacker<'a> {
+    pub maintainer: &'a Maintainer,
+    pub session: &'a ClaimedSite,
+    pub prune: &'a repo::Prune<'a>,
+    pub purpose: Purpose,
+    pub progress: &'a Progress,
+    /// The first of the reserved names.
+    pub writer: Writer,
+    pub has_lock: bool,
+}
+
+/// What the concurrent batches of a [`Repacker`] share.
+struct Shared {
+    local: ClusterBlocks,
+    sequence: AtomicU64,
+    bytes_uploaded: AtomicU64,
+}
+
+impl Maintainer {
+    /// Marks and repacks. Returns `None` if that must be done under the lock, because the site is full or the progress cannot be
+    /// recorded.
+    pub(super) async fn prepare(
+        &self,
+        site: SiteId,
+        options: PruneOptions,
+        purpose: Purpose,
+        progress: &Progress,
+    ) -> Result<Option<Prepared>, MaintenanceError> {
+        if !self.context.state.read(|view| view.has_feature(Feature::SiteUpkeep)).await? {
+            return Ok(None);
+        }
+        let session = Box::pin(ClaimedSite::open(self, site)).await?;
+        let session = match purpose {
+            Purpose::Healing => session.with_scratch("heal"),
+            _ => session.with_scratch("repack").stopping_at_hold(&[Operation::Put]),
+        };
+        match Box::pin(self.mark_and_repack(&session, options, purpose, progress)).await {
+            Err(error) if error.is_site_full() => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    async fn mark_and_repack(
+        &self,
+        session: &ClaimedSite,
+        options: PruneOptions,
+        purpose: Purpose,
+        progress: &Progress,
+    ) -> Result<Prepared, MaintenanceError> {
+        // A new fencing token makes the names sort after every prune commit so far, and before the next.
+        let lock = session.lock().await?;
+        let writer = lock.writer();
+        lock.release(false).await?;
+        progress.begin("marking");
+        let (head, policies) = session.head().await?;
+        let options = self.prune_options(session, head.as_ref(), &policies, options).await?;
+        let (commit, mut manifest) = head.map(|head| (head.commit.number, head.manifest)).unwrap_or_default();
+        let view = session.view().await?;
+        purpose.expire(&mut manifest, &policies, &session.record, &view)?;
+        let summary = summarize(&manifest, commit, &view, &options)?;
+        let stale_view = runtime::host::fault_point("planted-stale-tiered-blocks").then(|| view.clone());
+        let mut prepared = Prepared { needs_rewrite: false, summary, commit, stale_view };
+        let is_optional = purpose == Purpose::AutomaticPrune && options.replacements.is_empty();
+        let last = SiteUpkeep::of(&view, session.record.id)?.marked;
+        if let Some(last) = last.filter(|last| is_optional && !may_have_garbage(last, &summary)) {
+            return Ok(Prepared { summary: last, ..prepared });
+        }
+        let damaged = options.damaged.clone();
+        let roots = Box::pin(tiered::roots(session, view)).await?;
+        let prune = &Box::pin(repo::Prune::plan(session.resources(), &manifest, roots, options)).await?;
+        let planned = prune.report();
+        prepared.summary =
+            MarkSummary { bytes_live: planned.bytes_live, objects_live: planned.objects_live, ..summary };
+        if is_optional && !is_worthwhile(planned, &self.options) {
+            return Ok(prepared);
+        }
+        let repacker = Repacker { maintainer: self, session, prune, purpose, progress, writer, has_lock: false };
+        let has_repacked = Box::pin(repacker.run(&policies)).await?.len() + prune.replacements().len() > 0;
+        let unused_only = PruneReport { repacked: Amount::default(), bytes_uploaded: 0, ..*planned };
+        prepared.needs_rewrite = match purpose {
+            Purpose::Healing => has_repacked || prune.unused().values().any(|object| damaged.contains(object)),
+            _ => has_repacked || !is_optional || is_worthwhile(&unused_only, &self.options),
+        };
+        Ok(prepared)
+    }
+
+    /// Takes the lock at a moment when no backup runs. Waiting with the lock would hold up all later backups.
+    pub(super) async fn lock_when_idle<'a>(
+        &self,
+        session: &'a ClaimedSite,
+        progress: &Progress,
+    ) -> Result<Lock<'a>, MaintenanceError> {
+        let site = session.record.id;
+        loop {
+            self.wait_until_idle(site, progress).await?;
+            let lock = session.lock().await?;
+            if !session.state().read(move |view| is_busy(&view, site)).await? {
+                return Ok(lock);
+            }
+            lock.release(false).await?;
+            self.pause().await;
+        }
+    }
+
+    async fn wait_until_idle(&self, site: SiteId, progress: &Progress) -> Result<(), StateError> {
+        while self.context.state.read_local(move |view| is_busy(&view, site)).await? {
+            progress.begin("waiting for backups");
+            self.pause().await;
+        }
+        Ok(())
+    }
+
+    /// Returns when a backup has been running for at least [`SHARING_INTERVAL`].
+    async fn wait_for_slow_backup(&self, site: SiteId) -> Result<(), StateError> {
+        let mut earlier = Vec::new();
+        loop {
+            self.context.clock.sleep(SHARING_INTERVAL).await;
+            let jobs = self.context.state.read_local(move |view| open_jobs_at(&view, site)).await?;
+            if jobs.iter().any(|job| earlier.contains(&job.id)) {
+                return Ok(());
+            }
+            earlier = jobs.iter().map(|job| job.id).collect();
+        }
+    }
+}
+
+impl Repacker<'_> {
+    /// Returns the new objects.
+    pub async fn run(&self, policies: &[PolicyTarget]) -> Result<Vec<Replacement>, MaintenanceError> {
+        let context = &self.maintainer.context;
+        // A prune can download a block that it does not find. For healing, any snapshot may have the last copy.
+        let further = if self.purpose == Purpose::Healing {
+            context.state.read(|view| view.snapshots()).await?
+        } else {
+            Vec::new()
+        };
+        let shared = &Shared {
+            local: ClusterBlocks::new(context.clone(), self.session.keys.clone(), policies, &further),
+            sequence: AtomicU64::new(self.writer.sequence),
+            bytes_uploaded: AtomicU64::new(self.prune.replacements().iter().map(|new| new.object.size).sum()),
+        };
+        let batches = stream::try_unfold(self.prune.batches().await?, |mut batches| async move {
+            let batch = batches.next().await?;
+            Ok::<_, MaintenanceError>(batch.map(|batch| (batch, batches)))
+        });
+        let concurrency = self.session.record.settings.upload_concurrency.unwrap_or(BATCHES_DEFAULT) as usize;
+        let uploads =
+            batches.map_ok(|batch| self.repack(batch, shared).boxed()).try_buffer_unordered(concurrency).boxed();
+        Ok(uploads.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
+    }
+
+    async fn repack(&self, batch: Batch, shared: &Shared) -> Result<Option<Replacement>, MaintenanceError> {
+        let site = self.session.record.id;
+        let gives_way = !self.has_lock && self.purpose != Purpose::Healing;
+        let replacement = loop {
+            if gives_way {
+                self.maintainer.wait_until_idle(site, self.progress).await?;
+            }
+            self.check_names().await?;
+            self.progress.begin_transfer("repacking", self.prune.report().bytes_uploaded);
+            self.progress.set_bytes(shared.bytes_uploaded.load(Ordering::Relaxed));
+            let writer = self.writer.with_sequence(shared.sequence.fetch_add(1, Ordering::Relaxed));
+            tokio::select! {
+                biased;
+                repacked = self.prune.repack(&batch, writer, &shared.local).boxed() => break repacked?,
+                waited = self.maintainer.wait_for_slow_backup(site), if gives_way => waited?,
+            }
+        };
+        let Some(replacement) = replacement else { return Ok(None) };
+        shared.bytes_uploaded.fetch_add(replacement.object.size, Ordering::Relaxed);
+        if !self.has_lock {
+            SavedReplacement::save(self.session.state(), site, &replacement).await?;
+        }
+        Ok(Some(replacement))
+    }
+
+    /// Fails if no commit would accept objects with the reserved names any more.
+    async fn check_names(&self) -> Result<(), MaintenanceError> {
+        let (site, writer) = (self.session.record.id, self.writer);
+        let are_valid = move |view: View| {
+            let is_discarded = SiteUpkeep::of(&view, site)?.discarded_before > Some(writer);
+            Ok::<_, StateError>(!is_discarded && view.site(site)?.generation == writer.generation)
+        };
+        let superseded = || MaintenanceError::Superseded { site: self.session.record.name.clone() };
+        self.session.state().read(are_valid).await?.then_some(()).ok_or_else(superseded)
+    }
+}
+
+/// Returns whether a prune must wait for a backup. One whose commit does not fit is itself waiting for a prune.
+fn is_busy(view: &View, site: SiteId) -> Result<bool, StateError> {
+    let is_stuck = view.site(site)?.state.pending.is_some() && SiteSpace::of(view, site)?.has_refused();
+    Ok(!is_stuck && !open_jobs_at(view, site)?.is_empty())
+}
+
+/// Returns the figures that are known without a mark.
+fn summarize(manifest: &Manifest, commit: u64, view: &View, options: &PruneOptions) -> Result<MarkSummary, StateError> {
+    let totals = manifest.backups.iter().map(|backup| backup.totals);
+    let small = totals.filter(|totals| options.is_small(totals.bytes_uploaded / totals.objects.max(1)));
+    Ok(MarkSummary {
+        surplus_commits: commit.saturating_sub(manifest.backups.len() as u64),
+        bytes_tiered: view.tiered_usage()?.values().map(|usage| usage.bytes).sum(),
+        objects_small: small.map(|totals| totals.objects).sum(),
+        ..MarkSummary::default()
+    })
+}
+
+fn may_have_garbage(last: &MarkSummary, now: &MarkSummary) -> bool {
+    let many = (last.objects_live * AUTOMATIC_GAIN_PERCENT_MIN / 100).max(PruneOptions::MERGED_MIN as u64);
+    now.surplus_commits != last.surplus_commits
+        || now.bytes_tiered != last.bytes_tiered
+        || now.objects_small >= last.objects_small + many
+}

@@ -1,0 +1,132 @@
+//! The progress and the results of a site's prunes and lock extensions. Nothing is recorded below [`Feature::SiteUpkeep`].
+
+use std::time::Duration;
+
+use control::{By, State, StateError};
+use namespace::{StoreError, View};
+use repo::{LockCursor, Replacement, SweepReport, Writer};
+use serde::{Deserialize, Serialize};
+use types::encoding::Feature;
+use types::{Condition, Record, RecordUpdate, SiteId, Timestamp, rounded_bytes};
+use wire::{AlertCode, v1};
+
+/// For how long backups may keep a due prune from running before that raises an alert.
+const KEPT_OUT_MAX: Duration = Duration::from_hours(7 * 24);
+/// Records deleted per operation.
+const PAGE: usize = 1000;
+
+/// The record's name is the site ID.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct SiteUpkeep {
+    /// Replacements with earlier names may be deleted at any time.
+    pub discarded_before: Option<Writer>,
+    /// The repository as the last completed mark saw it.
+    pub marked: Option<MarkSummary>,
+    /// Since when a prune has been due, with a backup unfinished all the time.
+    pub kept_out: Option<Timestamp>,
+    /// The extension of Object Lock that is in progress.
+    pub lock_cursor: Option<LockCursor>,
+    /// What the last sweep was not allowed to delete, and why.
+    deferred: Option<String>,
+    /// The bytes that the last sweep with any deletions has merely turned into noncurrent versions.
+    bytes_noncurrent: u64,
+}
+
+/// The figures by which an automatic prune tells whether another mark could find anything.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MarkSummary {
+    /// The number of commits less that of the listed backups. Only a backup that purges none leaves it unchanged.
+    pub surplus_commits: u64,
+    /// The bytes that are tiered to any site.
+    pub bytes_tiered: u64,
+    /// The objects of the listed backups that have written small ones.
+    pub objects_small: u64,
+    pub bytes_live: u64,
+    pub objects_live: u64,
+}
+
+impl Record for SiteUpkeep {
+    const KIND: &'static str = "site upkeep";
+}
+
+impl SiteUpkeep {
+    pub fn of(view: &View, site: SiteId) -> Result<Self, StoreError> {
+        Ok(view.record(&site.to_string())?.map(|stored| stored.value).unwrap_or_default())
+    }
+
+    pub async fn update(
+        state: &dyn State,
+        site: SiteId,
+        change: impl Fn(&mut Self) + Send + Sync,
+    ) -> Result<(), StateError> {
+        if state.read_local(|view| view.has_feature(Feature::SiteUpkeep)).await? {
+            Box::pin(state.update(&site.to_string(), By::NODE, change)).await?;
+        }
+        Ok(())
+    }
+
+    /// Notes the space that a sweep has failed to free.
+    pub fn add_sweep(&mut self, sweep: &SweepReport) {
+        let bytes = rounded_bytes(sweep.deferred.bytes);
+        self.deferred =
+            sweep.deferral.as_ref().map(|reason| format!("the last prune could not delete {bytes}: {reason}"));
+        if sweep.deleted.objects > 0 {
+            self.bytes_noncurrent = if sweep.is_versioned { sweep.deleted.bytes } else { 0 };
+        }
+    }
+
+    /// Returns the alerts at the state time `now`.
+    pub fn alerts(&self, site: &str, now: Timestamp) -> Vec<v1::Alert> {
+        let noncurrent = (self.bytes_noncurrent > 0).then(|| {
+            let bytes = rounded_bytes(self.bytes_noncurrent);
+            format!(
+                "the bucket is versioned, so the {bytes} deleted last are stored until a lifecycle rule expires them"
+            )
+        });
+        let causes = Vec::from_iter(self.deferred.iter().cloned().chain(noncurrent)).join("; ");
+        let not_freed =
+            (!causes.is_empty()).then(|| AlertCode::SpaceNotFreed.alert(site, format!("Site {site}: {causes}.")));
+        let overdue = self.kept_out.filter(|since| since.plus(KEPT_OUT_MAX) <= now).map(|since| {
+            let summary = format!("Unfinished backups have kept prunes from site {site} for over a week.");
+            AlertCode::PruneOverdue.alert(site, summary).since(Some(since.into()))
+        });
+        not_freed.into_iter().chain(overdue).collect()
+    }
+}
+
+/// An object that a prune or healing has uploaded without the lock. The record's name is the site ID and the object's writer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SavedReplacement(Replacement);
+
+impl Record for SavedReplacement {
+    const KIND: &'static str = "repacked object";
+}
+
+impl SavedReplacement {
+    pub async fn save(state: &dyn State, site: SiteId, replacement: &Replacement) -> Result<(), StateError> {
+        let name = format!("{site}/{}", replacement.object.writer);
+        state.propose(RecordUpdate::default().put(&name, &Self(replacement.clone()), Condition::Any)).await.map(drop)
+    }
+
+    /// Returns those that no sweep may delete, given the writer of the last prune commit.
+    pub fn usable(view: &View, site: SiteId, pruned: Option<Writer>) -> Result<Vec<Replacement>, StoreError> {
+        let floor = pruned.max(SiteUpkeep::of(view, site)?.discarded_before);
+        let saved = view.records_with_prefix::<Self>(&format!("{site}/"))?.into_iter().map(|stored| stored.value.0);
+        Ok(saved.filter(|replacement| Some(replacement.object.writer) > floor).collect())
+    }
+
+    /// Forgets all of them, and voids those before `before` that are still being uploaded. The caller must hold the lock.
+    pub async fn discard(state: &dyn State, site: SiteId, before: Writer) -> Result<(), StateError> {
+        let saved = state.read(move |view| view.records_with_prefix::<Self>(&format!("{site}/"))).await?;
+        let raise = |record: &mut SiteUpkeep| record.discarded_before = record.discarded_before.max(Some(before));
+        SiteUpkeep::update(state, site, raise).await?;
+        for page in saved.chunks(PAGE) {
+            let update = page
+                .iter()
+                .fold(RecordUpdate::default(), |update, old| update.delete::<Self>(&old.name, Condition::Any));
+            state.propose(update).await?;
+        }
+        Ok(())
+    }
+}
