@@ -234,6 +234,10 @@ pub struct BackupConfig {
     pub object_mib: u32,
     /// Scheduled backups wait while this many jobs are running in the cluster. The leader's value applies.
     pub max_concurrent_jobs: usize,
+    /// The longest time between two checkpoints of a backup, in seconds.
+    pub checkpoint_seconds: u32,
+    /// The age of its snapshot at which a long backup moves to a fresh one, in seconds.
+    pub fresh_snapshot_seconds: u32,
 }
 
 /// Tiering settings.
@@ -316,7 +320,7 @@ impl Default for SessionsConfig {
 impl Default for BackupConfig {
     /// 64 MiB amortizes per-request costs and is still cheap to retry.
     fn default() -> Self {
-        Self { object_mib: 64, max_concurrent_jobs: 4 }
+        Self { object_mib: 64, max_concurrent_jobs: 4, checkpoint_seconds: 3600, fresh_snapshot_seconds: 86_400 }
     }
 }
 

@@ -63,6 +63,10 @@ pub fn check(config: &Config) -> Result<(), InvalidValue> {
     require_in(LEASE_SECONDS, "sessions.lease_seconds", config.sessions.lease_seconds)?;
     require(config.sessions.unpublished_mib > 0, "sessions.unpublished_mib", || "must be at least 1".to_owned())?;
     require(config.backup.max_concurrent_jobs > 0, "backup.max_concurrent_jobs", || "must be at least 1".to_owned())?;
+    require(config.backup.checkpoint_seconds > 0, "backup.checkpoint_seconds", || "must be at least 1".to_owned())?;
+    require(config.backup.fresh_snapshot_seconds > 0, "backup.fresh_snapshot_seconds", || {
+        "must be at least 1".to_owned()
+    })?;
     require_in(OBJECT_MIB, "backup.object_mib", config.backup.object_mib)
 }
 

@@ -10,7 +10,6 @@ use backup::{BackupContext, BackupMetrics, Options, Runner, WorkService};
 use control::TaskRunner;
 use control::job::{self, JobKind};
 use import::Restorer;
-use repo::ObjectOptions;
 use rollback::{Rollback, SnapshotRestore};
 use tiering::jobs::{Recall, Tier};
 use types::{Incarnation, Operation, Outcome, Registration};
@@ -104,9 +103,7 @@ fn start(member: &Arc<Member>, incarnation: Incarnation, restorer: Restorer, dir
         metrics: BackupMetrics::new(&platform.metrics),
         dir,
     };
-    let objects = ObjectOptions { capacity: (config.backup.object_mib as usize) << 20, ..ObjectOptions::default() };
-    let ransomware_interval = Some(RANSOMWARE_INTERVAL);
-    let runner = Runner::new(context, Options { objects, ransomware_interval, ..Options::default() });
+    let runner = Runner::new(context, backup_options(&config.backup));
     let rebuilder = runner.rebuilder();
     service.start(runner.work());
     let tasks = TaskRunner { tasks: background.clone(), clock: platform.clock.clone() };
@@ -130,4 +127,17 @@ fn start(member: &Arc<Member>, incarnation: Incarnation, restorer: Restorer, dir
     });
     jobs.runner.spawn(background);
     runner.spawn(background.child("backup"));
+}
+
+fn backup_options(config: &crate::config::BackupConfig) -> Options {
+    let mut options = Options {
+        ransomware_interval: Some(RANSOMWARE_INTERVAL),
+        checkpoint_interval: Duration::from_secs(config.checkpoint_seconds.into()),
+        snapshot_interval: Duration::from_secs(config.fresh_snapshot_seconds.into()),
+        ..Options::default()
+    };
+    options.objects.capacity = (config.object_mib as usize) << 20;
+    options.units.bytes_target = u64::from(config.object_mib) << 20;
+    options.units.range_length = options.units.range_length.min(4 * options.units.bytes_target);
+    options
 }
