@@ -9,6 +9,7 @@
 
 mod cancelling;
 mod changed_ranges;
+mod checkpoints;
 mod cluster;
 mod configuration;
 mod failover;

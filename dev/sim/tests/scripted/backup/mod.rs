@@ -4,6 +4,7 @@ mod apply;
 pub mod bucket;
 mod continuous;
 mod copies;
+mod long;
 mod outages;
 mod restores;
 mod schedules;

@@ -126,13 +126,13 @@ fn backup_resumes_from_failed_and_cancelled_jobs_unless_their_objects_are_gone()
         fixture.bucket.refuse(|request| request.name.contains("tables/").then_some(Refusal::NotFound));
         fixture.assert_restores(" --rebuild-tables");
 
-        // A prune keeps the resumed objects. It releases those of a cancelled job, which a sweep may then delete at any time.
+        // A prune keeps the resumed objects, and those of a cancelled job.
         (16..20).for_each(|number| fixture.put(&format!("f{number}")));
         fixture.cli.ok("policy update daily --bandwidth-limit 512KiB");
         fixture.cancel_after_an_object("backup-4");
         fixture.accept(u32::MAX, Refusal::Unavailable);
-        fixture.cli.all_ok(&["repo prune cloud", "policy update daily --bandwidth-limit 1GiB"]);
-        assert!(fixture.back_up() > 4 * FILE_LENGTH);
+        fixture.cli.all_ok(&["repo prune cloud --grace 0s", "policy update daily --bandwidth-limit 1GiB"]);
+        assert!(fixture.back_up() < 3 * FILE_LENGTH);
         fixture.cli.ok("repo sweep --kit DIR/kit --grace 0s");
         fixture.assert_restores("");
 

@@ -1,0 +1,287 @@
+//! Backups that take days: checkpoints (docs/protocols/protection-repository.md#checkpoints) and fresh snapshots
+//! (docs/protocols/protection-backups.md#fresh-snapshots).
+//!
+//! The link carries a few objects and is then down. The rest of a day passes while the nodes are off, which costs no CPU.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use sim::cluster::patient::eventually;
+use sim::cluster::{Cli, Cluster, simulate, sleep};
+use site::Operation;
+
+use super::bucket::{Bucket, Refusal};
+use crate::support::{WallClock, files_under, nodes_with_clocks, snapshots, write_random};
+
+const SETTINGS: &str = "[backup]\nobject_mib = 1\ncheckpoint_seconds = 2\n";
+/// Three files fill an object.
+const FILE_LENGTH: u64 = 350 << 10;
+
+/// The uplink to the bucket.
+#[derive(Default)]
+struct Link {
+    /// The data objects that it still carries.
+    allowance: u64,
+    /// Whether the others are refused in a way that fails a job at once.
+    is_fatal: bool,
+    /// The bytes of all uploads, including checkpoints and tables.
+    sent: u64,
+    objects: Vec<String>,
+}
+
+/// A cluster with a policy for `/tree`, of which `DIR/tree` is a copy.
+struct Fixture {
+    cluster: Cluster,
+    clocks: Vec<WallClock>,
+    cli: Cli,
+    bucket: Bucket,
+    link: Arc<Mutex<Link>>,
+}
+
+impl Fixture {
+    fn new(nodes: usize) -> Self {
+        let (cluster, clocks) = nodes_with_clocks(nodes, SETTINGS);
+        let cli = cluster.cli(1);
+        fs::create_dir(cluster.path("tree")).unwrap();
+        let bucket = Bucket::add(&cli, "--upload-concurrency 1");
+        cli.all_ok(&["fs mkdir /tree", "policy create p --site cloud /tree --keep-last 3"]);
+        let link = Arc::new(Mutex::new(Link::default()));
+        let shared = Arc::clone(&link);
+        bucket.refuse(move |request| {
+            let mut link = shared.lock();
+            if request.operation == Operation::Put && request.name.starts_with("objects/") {
+                if link.allowance == 0 {
+                    return Some(if link.is_fatal { Refusal::Denied } else { Refusal::Unavailable });
+                }
+                link.allowance -= 1;
+                link.objects.push(request.name.clone());
+            }
+            link.sent += if request.operation == Operation::Put { request.length } else { 0 };
+            None
+        });
+        Self { cluster, clocks, cli, bucket, link }
+    }
+
+    /// Adds a directory of files, all at once.
+    fn put(&self, directory: &str, files: u64, length: u64) {
+        let path = self.cluster.path("tree").join(directory);
+        fs::create_dir(&path).unwrap();
+        (0..files).for_each(|number| write_random(&path.join(format!("{directory}{number:03}")), length as usize));
+        self.cli.ok(&format!("fs put -r DIR/tree/{directory} /new"));
+        self.cli.ok(&format!("fs mv /new /tree/{directory}"));
+    }
+
+    fn allow(&self, objects: u64) {
+        let mut link = self.link.lock();
+        (link.allowance, link.is_fatal) = (objects, false);
+    }
+
+    /// Lets so many objects through, unless the backup ends first, and waits for their checkpoint.
+    fn upload(&self, objects: u64) {
+        self.allow(objects);
+        // It is refused if a job is open.
+        self.cli.run("backup run p --detach");
+        eventually("the uploads", || self.link.lock().allowance == 0 || !self.is_running());
+        sleep(Duration::from_secs(3));
+    }
+
+    fn is_running(&self) -> bool {
+        self.cli.rows("job list").iter().any(|job| job["kind"] == "backup" && job["finished"].is_null())
+    }
+
+    fn fail_job(&self) {
+        self.link.lock().is_fatal = true;
+        eventually("the job to fail", || !self.is_running());
+    }
+
+    /// Kills all nodes, and starts them on a later day.
+    fn restart_on(&mut self, day: i32) {
+        let nodes = 1..=self.clocks.len();
+        let is_recorded = |node| self.cluster.path(&format!("n{node}/data/clock.toml")).exists();
+        eventually("the nodes to record their clocks", || nodes.clone().all(is_recorded));
+        nodes.clone().for_each(|node| self.cluster.node(node).kill().unwrap());
+        self.clocks.iter().for_each(|clock| clock.set_offset(24 * day));
+        nodes.for_each(|node| self.cluster.node(node).start().unwrap());
+        self.cluster.wait_until_ready().unwrap();
+        eventually("cluster time to catch up", || self.cli.json("cluster status")["time_jump"].is_null());
+    }
+
+    /// Returns the bytes that a restore brings back. Each of its files must be whole.
+    #[track_caller]
+    fn restored(&self, options: &str) -> u64 {
+        self.bucket.objects().unarchive("objects/");
+        let target = self.cli.download(&format!("restore --kit DIR/kit{options}"));
+        let compare = |path: std::path::PathBuf| {
+            let original = fs::read(self.cli.dir().join(path.strip_prefix(&target).unwrap())).unwrap();
+            assert!(fs::read(&path).unwrap() == original, "{} differs", path.display());
+            original.len() as u64
+        };
+        files_under(&target).into_iter().map(compare).sum()
+    }
+
+    /// Checks that the newest recovery point has all files, and that no more than `again` bytes were sent twice.
+    #[track_caller]
+    fn assert_complete(&self, again: u64) {
+        let data: u64 = files_under(&self.cluster.path("tree")).iter().map(|path| path.metadata().unwrap().len()).sum();
+        assert_eq!(self.restored(""), data);
+        let sent = self.link.lock().sent;
+        println!("sent {sent} bytes for {data} of data");
+        assert!(sent <= data * 105 / 100 + again, "sent {sent} bytes for {data}");
+        self.cli.ok("repo check --kit DIR/kit");
+    }
+}
+
+/// Each day ends with an outage and a restart, every third with a failed job, and a lifecycle rule archives all objects.
+fn first_backup(nodes: usize, days: i32, objects_per_day: u64) {
+    let mut fixture = Fixture::new(nodes);
+    fixture.cli.ok("policy update p --bandwidth-limit 2MiB");
+    // The image is larger than a day's upload.
+    fixture.put("b", 1, 4 * objects_per_day * FILE_LENGTH);
+    (1..days).for_each(|day| fixture.put(&format!("c{day:02}"), 3 * objects_per_day - 1, FILE_LENGTH));
+    let mut pinned = BTreeSet::new();
+    let mut day = 0;
+    while fixture.cli.rows("backup list").is_empty() {
+        day += 1;
+        assert!(day <= days + 3, "the backup does not end");
+        let sent_before = fixture.link.lock().sent;
+        fixture.restart_on(day);
+        // An open job moves to a fresh snapshot now. That drops the objects in flight, each of which would be a large part
+        // of a day here, but is 0.03 % of one at 20 Mbit/s.
+        sleep(Duration::from_secs(3));
+        fixture.upload(objects_per_day);
+        let live = snapshots(&fixture.cli, "backup-");
+        assert_eq!(live.len(), 1, "day {day}: {live:?}");
+        assert!(pinned.insert(live) || day >= days - 1, "no fresh snapshot on day {day}");
+        if day == days * 2 / 3 {
+            fixture.cli.fails("restore --kit DIR/kit DIR/nothing", "restore --partial");
+            let restored = fixture.restored(" --partial");
+            println!("day {day}: restored {restored} bytes; {sent_before} were sent by the day before");
+            assert!(restored >= sent_before, "restored {restored} of {sent_before} bytes");
+        }
+        if day < days - 2 {
+            fixture.put(&format!("a{day:02}"), 1, FILE_LENGTH);
+        }
+        if day % 3 == 0 {
+            fixture.fail_job();
+        }
+        fixture.bucket.objects().archive("objects/");
+    }
+    println!("the backup took {day} days");
+    fixture.assert_complete(0);
+    fixture.cli.fails("restore --kit DIR/kit --partial DIR/nothing", "no unfinished backup");
+    fixture.bucket.take_requests();
+    fixture.cli.ok("repo prune cloud --grace 0s");
+    let mut requests = fixture.bucket.take_requests().into_iter();
+    assert!(requests.any(|request| request.operation == Operation::Delete && request.name.starts_with("checkpoints/")));
+}
+
+#[test]
+fn first_backup_of_five_days_uploads_its_data_once() {
+    simulate(|| first_backup(1, 5, 6));
+}
+
+#[test]
+#[ignore = "takes minutes; scripts/nightly runs it"]
+fn first_backup_of_thirty_days_uploads_its_data_once() {
+    simulate(|| first_backup(3, 30, 9));
+}
+
+#[test]
+fn prunes_keep_the_uploads_of_a_backup_that_is_interrupted_for_weeks() {
+    simulate(|| {
+        let mut fixture = Fixture::new(1);
+        fixture.upload(1);
+        fixture.put("a", 15, FILE_LENGTH);
+        for day in [0, 5, 10, 15] {
+            fixture.restart_on(day);
+            fixture.upload(1);
+            fixture.fail_job();
+        }
+        // Time for the automatic prune.
+        sleep(Duration::from_secs(5));
+        fixture.cli.all_ok(&["repo prune cloud --grace 0s", "repo sweep --kit DIR/kit --grace 0s"]);
+        assert_eq!(fixture.restored(""), 0, "a checkpoint is not the newest backup");
+        assert_eq!(fixture.restored(" --partial"), 12 * FILE_LENGTH);
+        fixture.upload(u64::MAX);
+        fixture.assert_complete(0);
+    });
+}
+
+#[test]
+fn healing_interrupts_a_job_and_keeps_its_uploads() {
+    simulate(|| {
+        let fixture = Fixture::new(1);
+        fixture.put("a", 1, FILE_LENGTH);
+        fixture.upload(u64::MAX);
+        fixture.put("b", 24, FILE_LENGTH);
+        fixture.cli.all_ok(&["policy update p --bandwidth-limit 256KiB", "backup run p --detach"]);
+        eventually("two more objects", || fixture.link.lock().objects.len() >= 3);
+        let lost = fixture.link.lock().objects[0].clone();
+        fixture.bucket.lose(&lost);
+        fixture.cli.run("repo verify cloud");
+        assert!(fixture.is_running(), "healing has waited for the job");
+        fixture.cli.all_ok(&["repo sweep --kit DIR/kit --grace 0s", "policy update p --bandwidth-limit 1GiB"]);
+        eventually("the job to end", || !fixture.is_running());
+        fixture.assert_complete(FILE_LENGTH);
+    });
+}
+
+#[test]
+fn job_does_not_commit_an_object_that_was_lost_after_its_checkpoint() {
+    simulate(|| {
+        let fixture = Fixture::new(1);
+        fixture.put("a", 9, FILE_LENGTH);
+        fixture.upload(2);
+        let lost = fixture.link.lock().objects[0].clone();
+        fixture.bucket.lose(&lost);
+        fixture.upload(u64::MAX);
+        assert_eq!(fixture.cli.rows("backup list").len(), 0);
+        fixture.upload(u64::MAX);
+        fixture.assert_complete(3 * FILE_LENGTH);
+    });
+}
+
+#[test]
+fn job_keeps_its_snapshot_if_the_files_change_as_fast_as_they_are_uploaded() {
+    simulate(|| {
+        let mut fixture = Fixture::new(1);
+        fixture.put("b", 12, FILE_LENGTH);
+        for day in 1..=6 {
+            fixture.put(&format!("a{day}"), 6, FILE_LENGTH);
+            fixture.restart_on(day);
+            // Time to move to a fresh snapshot.
+            sleep(Duration::from_secs(3));
+            fixture.upload(2);
+            if !fixture.cli.rows("backup list").is_empty() {
+                return;
+            }
+            fixture.cli.ok(&format!("fs rm -r /tree/a{day}"));
+        }
+        panic!("the backup does not end");
+    });
+}
+
+#[test]
+fn interval_of_a_journal_continues_after_outages_and_restarts() {
+    simulate(|| {
+        let mut fixture = Fixture::new(1);
+        fixture.cli.ok("policy update p --continuous 1s");
+        fixture.upload(1);
+        fixture.put("a", 18, FILE_LENGTH);
+        for round in 0..5 {
+            fixture.allow(1);
+            eventually("an object", || fixture.link.lock().allowance == 0);
+            sleep(Duration::from_secs(4));
+            if round == 2 {
+                fixture.put("b", 1, FILE_LENGTH);
+                fixture.restart_on(0);
+            }
+        }
+        fixture.allow(u64::MAX);
+        eventually("the journal", || fixture.cli.run_json("status").last_row()["exposure"][0]["changed"] == false);
+        fixture.assert_complete(0);
+    });
+}
