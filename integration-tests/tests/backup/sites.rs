@@ -117,6 +117,36 @@ fn gcs_round_trip() {
 }
 
 #[test]
+fn endpoint_of_another_store_takes_a_move_and_no_weaker_lock() {
+    let (Some(old), Some(new)) = (ObjectStore::minio(), ObjectStore::minio()) else { return };
+    let fixture = Fixture::new(1, &old);
+    let cli = &fixture.cli;
+    let lock = |store: &ObjectStore, retention| store.mc(&format!("retention set --default {retention} store/locked"));
+    for store in [&old, &new] {
+        store.mc("mb --with-lock store/locked");
+    }
+    lock(&old, "compliance 2d");
+    fixture.protect(&format!("s3://locked/nas --endpoint {} --allow-http", old.endpoint));
+    cli.ok("backup run daily");
+    let copy = fixture.cluster.path("copy").display().to_string();
+    old.mc(&format!("mirror store/locked/nas {copy}"));
+    new.mc(&format!("mirror {copy} store/locked/nas"));
+
+    let relay = FaultProxy::start(&old.endpoint);
+    cli.ok(&format!("site update cloud --endpoint {}", relay.endpoint()));
+    cli.run_json("status").assert_stdout("kit_outdated").assert_stdout("site_moved");
+    cli.fails(&format!("site update cloud --endpoint {}", new.endpoint), "holdfast site move cloud s3://locked/nas");
+    let command = format!("site move cloud s3://locked/nas --kit DIR/kit --endpoint {} --allow-http", new.endpoint);
+    for next in ["compliance 1d", "governance 2d", "compliance 2d"] {
+        cli.fails(&command, "weaker Object Lock");
+        lock(&new, next);
+    }
+    cli.all_ok(&[&command, "backup run daily"]);
+    cli.fails("restore --kit DIR/kit DIR/stale", &format!("has moved to s3://locked/nas?endpoint={}", new.endpoint));
+    fixture.restores(&format!("--kit DIR/kit --endpoint {}", new.endpoint));
+}
+
+#[test]
 fn s3_backup_and_restore_survive_a_bad_network() {
     let Some(store) = ObjectStore::s3() else { return };
     let fixture = Fixture::new(3, &store);

@@ -290,6 +290,8 @@ named_enum! {
         PromoteCluster = "cluster.promote",
         /// The primary became read-only.
         DemoteCluster = "cluster.demote",
+        /// A job was started that moves a site.
+        MoveSite = "site.move",
     }
 }
 

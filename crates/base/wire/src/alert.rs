@@ -259,6 +259,13 @@ alert_codes! {
     ProtectionLowered = "protection_lowered", Warning,
         "From then on, an administrator can destroy backups sooner.",
         "If that was not intended, set the former value again, and find who did it with `holdfast audit`.";
+    SiteMoved = "site_moved", Warning,
+        "The former place gets no more backups, and its locks are no longer extended.",
+        "If that was not intended, keep the former place, and find who did it with `holdfast audit`. This alert ends by \
+         itself.";
+    KitOutdated = "kit_outdated", Warning,
+        "After a disaster, the kit would not lead to the newest backups.",
+        "Run `holdfast repo kit SUBJECT --output FILE`, replace every copy of the old kit, and repoint any standby.";
     NoObjectLock = "no_object_lock", Info,
         "Whoever has the site's credentials or controls a node can destroy its backups at once, despite soft delete.",
         "Use an S3 bucket with Object Lock and a default retention, or credentials that cannot delete or overwrite: \

@@ -106,7 +106,17 @@ macro_rules! job_details {
     )+};
 }
 
-job_details!(BackupJob, MoveReport, PruneReport, RebuildReport, RestoreJob, RollbackJob, ScrubReport, VerifyReport);
+job_details!(
+    BackupJob,
+    MoveReport,
+    PruneReport,
+    RebuildReport,
+    RestoreJob,
+    RollbackJob,
+    ScrubReport,
+    SiteMoveReport,
+    VerifyReport
+);
 
 impl v1::Job {
     /// Returns the details, if they are an `M`.

@@ -95,6 +95,10 @@ impl Peers for BackupHost {
 }
 
 impl Sites for BackupHost {
+    fn meter(&self) -> backup::Meter {
+        self.secrets.meter()
+    }
+
     /// The site is unusable while the metadata is reverted. The right metadata would take a commit made now for another
     /// cluster's.
     fn open(&self, record: &types::Site) -> Result<Site, SiteError> {

@@ -82,6 +82,10 @@ fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
         let history = SiteHistory::of(view, site.id)?;
         alerts.extend(history.object_lock_alert(&site));
         alerts.extend(history.lowering_alert(view));
+        if site.state.kit_outdated {
+            let summary = format!("The recovery kit of site {} has its former address.", site.name);
+            alerts.push(AlertCode::KitOutdated.alert(&site.name, summary));
+        }
         let space = SiteSpace::of(view, site.id)?;
         alerts.extend(space.alerts(&site.name, history.held_space()));
         alerts.extend(SiteUpkeep::of(view, site.id)?.alerts(&site.name, view.state_time()));

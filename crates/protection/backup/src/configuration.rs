@@ -120,6 +120,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (SiteHistory::KIND, Recovery::Dropped),
     (SiteSpace::KIND, Recovery::Dropped),
     ("site upkeep", Recovery::Dropped),
+    ("site usage", Recovery::Dropped),
     (TieringKey::KIND, Recovery::Dropped),
     (GrantedKey::KIND, Recovery::Dropped),
     ("tiering status", Recovery::Dropped),

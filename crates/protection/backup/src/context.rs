@@ -14,8 +14,8 @@ use site::{Site, SiteError};
 use thiserror::Error;
 use types::{ErrorKind, Extent, Incarnation, NodeId, RepositoryId, Timestamp};
 
-use crate::BackupMetrics;
 use crate::rpc::{PeerError, Work};
+use crate::{Activity, BackupMetrics, Meter, Traffic};
 
 /// Requests to other nodes.
 pub trait Peers: Send + Sync + 'static {
@@ -84,6 +84,11 @@ pub trait Keys: Send + Sync + 'static {
 pub trait Sites: Send + Sync + 'static {
     /// Opens a site from its record.
     fn open(&self, site: &types::Site) -> Result<Site, SiteError>;
+
+    /// Returns the counters of the node's requests. The provided method discards the counts.
+    fn meter(&self) -> Meter {
+        Meter::default()
+    }
 }
 
 /// Everything that backup jobs need from their node.
@@ -105,6 +110,8 @@ pub struct BackupContext {
     pub keys: Arc<dyn Keys>,
     /// Site access.
     pub sites: Arc<dyn Sites>,
+    /// How requests to sites are counted and limited.
+    pub traffic: Traffic,
     /// The time source.
     pub clock: Clock,
     /// The randomness source.
@@ -118,6 +125,12 @@ pub struct BackupContext {
 }
 
 impl BackupContext {
+    /// Makes the requests to sites count, and be limited, as this kind of work.
+    pub(crate) fn doing(mut self, activity: Activity) -> Self {
+        self.traffic.activity = activity;
+        self
+    }
+
     /// Returns the handle that starts jobs on this node.
     pub(crate) fn jobs(&self) -> Jobs {
         Jobs { node: self.node, state: Arc::clone(&self.state), clock: self.clock.clone() }

@@ -18,6 +18,7 @@ use crate::continuous::{Journal, Point, active_policies};
 use crate::plan::{Item, Membership, is_within};
 use crate::run::worker::diff::{Differ, Difference};
 use crate::sites::Verification;
+use crate::sites::bandwidth::timetable;
 use crate::{BackupContext, PlanError};
 
 /// Changed inodes that are examined. Beyond them, the counts are lower bounds.
@@ -112,8 +113,13 @@ fn describe(
         (_, Some(point)) if position.is_some() && !point.unreadable.is_empty() => {
             Some(format!("the journal lacks extents that the cluster cannot read: {}", point.unreadable.len()))
         }
-        _ => (seconds > period.as_secs().saturating_add(LAG_MAX_SECONDS))
-            .then(|| format!("the journal is {seconds} s behind")),
+        _ => {
+            // Time in which the site is paused does not count, unless it never resumes.
+            let allowed = period.as_secs().saturating_add(LAG_MAX_SECONDS);
+            let with_pauses = timetable(&site.settings).map(|limit| limit.min(1)).seconds_for(allowed, since?);
+            let cause = if site.settings.bandwidth_limit.is_some() { ", under the site's bandwidth limit" } else { "" };
+            (seconds > with_pauses.unwrap_or(allowed)).then(|| format!("the journal is {seconds} s behind{cause}"))
+        }
     });
     let is_lost = taken.is_none() && Verification::of(view, &site)?.lost_policies.contains(&policy.spec.name);
     let lost =

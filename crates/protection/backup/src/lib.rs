@@ -40,6 +40,7 @@ mod run;
 mod runner;
 pub mod scheduler;
 pub mod sites;
+mod traffic;
 pub mod verify;
 mod withdrawals;
 
@@ -62,8 +63,11 @@ pub use plan::{
 pub use prune::{Edit, Pruned};
 pub use ransomware::{Incidents, incident as ransomware_incident};
 pub use retention::{Decision, Reason};
-pub use rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkClient, WorkService, WorkerId};
+pub use rpc::{
+    Budget, PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkClient, WorkService, WorkerId,
+};
 pub use run::coordinator::{Dispatcher, Dispatchers};
 pub use run::dedup::{IndexCache, IndexFile};
 pub use runner::Runner;
 pub use sites::maintenance::{Maintainer, MaintenanceError};
+pub use traffic::{Activity, Meter, Traffic};

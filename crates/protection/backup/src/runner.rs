@@ -27,9 +27,10 @@ use crate::run::worker::{CoordinatorClient, Worker, WorkerError};
 use crate::sites::maintenance::object_lock::ObjectLockTask;
 use crate::sites::maintenance::{Maintainer, runnable_jobs};
 use crate::sites::space::SpaceMonitor;
+use crate::sites::usage::UsageTask;
 use crate::sites::{OpenError, SiteSpace};
 use crate::withdrawals::UploadTask;
-use crate::{BackupContext, Options, continuous, exposure};
+use crate::{Activity, BackupContext, Options, continuous, exposure};
 
 /// Runs one node's share of all backup jobs.
 #[derive(Clone)]
@@ -59,7 +60,7 @@ struct BackupTask {
 impl Runner {
     /// Creates a node's runner.
     pub fn new(context: BackupContext, options: Options) -> Self {
-        let dispatchers = Dispatchers::new(context.node, context.clock.clone());
+        let dispatchers = Dispatchers::new(context.node, context.clock.clone(), context.traffic.clone());
         let index = IndexCache::new(context.files.clone(), context.dir.join("index"));
         let maintainer = Maintainer::new(context.clone(), options);
         Self { context, options, dispatchers, index, maintainer, profiles: ProfileCache::default() }
@@ -82,7 +83,7 @@ impl Runner {
 
     /// Creates the context of the node's rebuilds.
     pub fn rebuilder(&self) -> Rebuilder {
-        Rebuilder::new(self.maintainer())
+        Rebuilder::new(self.maintainer().doing(Activity::Rebuild))
     }
 
     /// Returns the runner for the node's other jobs, with the kinds that this crate schedules registered.
@@ -95,8 +96,8 @@ impl Runner {
         };
         let peers = Arc::clone(&self.context.peers);
         job::Runner::new(self.context.jobs(), options, move |node| peers.is_alive(node))
-            .register::<Prune>(self.maintainer())
-            .register::<Verify>(self.maintainer())
+            .register::<Prune>(self.maintainer().doing(Activity::Prune))
+            .register::<Verify>(self.maintainer().doing(Activity::Verify))
     }
 
     /// Runs in `tasks` until they are shut down. Open jobs resume after a restart or on another node.
@@ -111,7 +112,11 @@ impl Runner {
         tasks.spawn("withdrawals", UploadTask { context: self.context.clone(), options: self.options, uploaders });
         tasks.spawn("exposure", exposure::Exporter { context: self.context.clone(), cache: Arc::default() });
         tasks.spawn("site-space", SpaceMonitor { context: self.context.clone(), sites: tasks.supervisor(pause) });
-        tasks.spawn("object-lock", ObjectLockTask { maintainer: self.maintainer(), sites: tasks.supervisor(pause) });
+        tasks.spawn(
+            "object-lock",
+            ObjectLockTask { maintainer: self.maintainer().doing(Activity::Locks), sites: tasks.supervisor(pause) },
+        );
+        tasks.spawn("site-usage", UsageTask(self.context.clone()));
         let backups = BackupTask {
             runner: self,
             seen: 0,
@@ -126,6 +131,7 @@ impl Runner {
 
     async fn coordinate(self, job: Job) -> Result<(), CoordinatorError> {
         let Self { context, options, dispatchers, maintainer, .. } = self;
+        let context = context.doing(Activity::Backup(job.id));
         info!(job = %job.id, fence = %job.fence, phase = job.phase_name(), "coordinating backup job");
         match Coordinator::new(context.clone(), options, dispatchers, &job, maintainer.sequence).await {
             Ok(coordinator) => coordinator.run(job).await,
@@ -136,6 +142,7 @@ impl Runner {
 
     async fn pack(self, job: Job, start: u64) -> Result<(), WorkerError> {
         let Self { context, options, dispatchers, index, maintainer, .. } = self;
+        let context = context.doing(Activity::Backup(job.id));
         let worker = WorkerId { node: context.node, incarnation: context.incarnation, start };
         let client = CoordinatorClient { context, options, dispatchers, job: job.id, epoch: job.epoch, worker };
         let site = job.site;

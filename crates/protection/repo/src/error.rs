@@ -107,6 +107,18 @@ pub enum RepoError {
         /// The site's name.
         site: String,
     },
+    /// The repository continues at another place (docs/protocols/protection-repository.md#moves).
+    #[error(
+        "the repository at {site} has moved to {to}, and this copy is out of date: use a newer recovery kit, or add \
+         --url '{to}' (on a standby, to `holdfast cluster follow`); to read this copy anyway, without adopting it, add \
+         --old-location"
+    )]
+    Moved {
+        /// The site URL.
+        site: String,
+        /// The new URL, as in a recovery kit.
+        to: String,
+    },
     /// The cluster was recovered without adopting the repository.
     #[error(
         "the repository at {site} is read-only, because this cluster was recovered with --no-adopt: move its policies \
@@ -272,7 +284,7 @@ impl RepoError {
             Self::Spool(error) if error.is_no_space() => ErrorKind::NoSpace,
             Self::Spool(_) => ErrorKind::Unavailable,
             Self::Fenced { .. } | Self::Ahead { .. } | Self::NotAdopted { .. } => ErrorKind::Conflict,
-            Self::TwoOwners { .. } | Self::Fork { .. } => ErrorKind::Conflict,
+            Self::Moved { .. } | Self::TwoOwners { .. } | Self::Fork { .. } => ErrorKind::Conflict,
         }
     }
 }

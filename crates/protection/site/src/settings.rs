@@ -26,14 +26,13 @@ const SOFT_DELETE_MAX: Duration = Duration::from_hours(365 * 24);
 /// [`SiteError::Config`] names the option.
 pub fn validate(location: &Location, settings: &SiteSettings) -> Result<(), SiteError> {
     let require = |holds: bool, message: &str| if holds { Ok(()) } else { Err(SiteError::config(message)) };
-    let SiteSettings { upload_concurrency, soft_delete_seconds, .. } = *settings;
     require(settings.soft_delete() <= SOFT_DELETE_MAX, "--soft-delete must be at most 365d")?;
     require(
-        upload_concurrency.is_none_or(|uploads| (1..=UPLOAD_CONCURRENCY_MAX).contains(&uploads)),
+        settings.upload_concurrency.is_none_or(|uploads| (1..=UPLOAD_CONCURRENCY_MAX).contains(&uploads)),
         &format!("--upload-concurrency must be between 1 and {UPLOAD_CONCURRENCY_MAX}"),
     )?;
     let Some(provider) = location.provider() else {
-        let plain = SiteSettings { upload_concurrency, soft_delete_seconds, ..SiteSettings::default() };
+        let plain = settings.portable();
         return require(*settings == plain, "object store options such as --endpoint do not apply to a file:// site");
     };
     for (option, value, applies) in [

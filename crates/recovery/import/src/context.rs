@@ -70,6 +70,8 @@ pub struct ImportContext {
     pub tiering: tiering::Tiering,
     /// This node's secrets.
     pub keystore: Keystore,
+    /// Counts requests to sites.
+    pub meter: backup::Meter,
     /// The time source.
     pub clock: Clock,
     /// The randomness source.

@@ -86,12 +86,13 @@ impl Grant {
 
     /// Opens a job's repository at its newest commit, unless that lacks a source. It is
     /// read-only unless the job adopts it.
-    pub async fn open(&self, job: &Job, clock: &Clock) -> Result<Repository<Listed>, ImportError> {
+    pub async fn open(&self, job: &Job, context: &ImportContext) -> Result<Repository<Listed>, ImportError> {
         let url = job.site.url.clone();
         let repository = job.site.repository;
         let config = Config { settings: (*job.site.settings).clone(), credentials: self.credentials.clone() };
         let opening = async {
-            let site = connect(&url, config, clock).await?;
+            let site = connect(&url, config, &context.clock).await?;
+            let site = context.meter.count(&site, repository, backup::Activity::Restore);
             let site = if job.scope.adopts() { site } else { site.read_only() };
             let kit = RecoveryKit { url, repository, private: self.private.clone() };
             let head = Repository::open_head(&site, Unlock::Kit(kit.clone())).await?;

@@ -45,10 +45,10 @@ pub async fn run(
         // A kit that was exported before the checksum was chosen lacks it, and so does a plain URL.
         if let Some(checksum) = saved_checksum(&repository).await? {
             inherit_checksum(&mut job.site, Some(checksum));
-            repository = grant.open(job, &context.clock).await?;
+            repository = grant.open(job, context).await?;
         }
         job.site.generation = adopt(context, &repository).await.map_err(adoption_error)?;
-        repository = grant.open(job, &context.clock).await?;
+        repository = grant.open(job, context).await?;
         job.sources = choose_sources(&repository, job.scope.until())?;
     }
     let mut configuration = read_configuration(&repository, &job.sources).await?;
@@ -149,6 +149,7 @@ pub async fn promote(
 
 /// Writes this cluster's owner object, which fences the former owner. Returns the new generation.
 pub async fn adopt(context: &ImportContext, repository: &Repository<Listed>) -> Result<Generation, RepoError> {
+    repository.check_not_moved().await?;
     let newest = repository.head().map_or(Generation::default(), |head| head.writer.generation);
     repo::adopt(repository.site(), repository.id(), context.cluster, newest).await
 }

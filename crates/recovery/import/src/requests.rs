@@ -52,7 +52,14 @@ impl ImportContext {
             Scope::Cluster { adopt: false, instant: false, at: None, new_authority: false, deleted: false },
             site.clone(),
         );
-        let repository = grant.open(&rehearsal, &self.clock).await?;
+        let repository = grant.open(&rehearsal, self).await?;
+        let only_reads = matches!(
+            request.scope,
+            Some(Requested::Path(_) | Requested::Cluster(v1::RecoverCluster { adopt: false, .. }))
+        );
+        if !(only_reads && request.old_location) {
+            repository.check_not_moved().await?;
+        }
         let mut job = match request.scope.ok_or(InvalidMessage::Missing { field: "scope" })? {
             Requested::Cluster(v1::RecoverCluster { adopt, instant, at, has_kit, new_authority, deleted }) => {
                 let repository = if deleted { repository.clone().with_deleted() } else { repository.clone() };

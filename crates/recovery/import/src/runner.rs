@@ -147,7 +147,7 @@ impl Runner {
     async fn run_stage(&mut self, job: &Job) -> Result<(), ImportError> {
         match job.stage {
             Stage::Copy(index) => {
-                let repository = self.grant(job).await?.open(job, &self.context.clock).await?;
+                let repository = self.grant(job).await?.open(job, &self.context).await?;
                 let result = Box::pin(self.copy(job, index, &repository)).await;
                 if result.as_ref().is_err_and(ImportError::is_damage) {
                     self.check_not_pruned(job, repository.manifest().pruned).await?;
@@ -192,7 +192,7 @@ impl Runner {
             _ => {}
         }
         let grant = self.grant(job).await?;
-        let repository = grant.open(job, &context.clock).await?;
+        let repository = grant.open(job, context).await?;
         match job.stage {
             Stage::Prepare if job.standby.is_some() => Box::pin(prepare::follow(context, job, &repository)).await,
             Stage::Promote => Box::pin(prepare::promote(context, job, &repository)).await,
@@ -376,7 +376,7 @@ impl Runner {
 
     /// Rules out that objects are missing only because a prune has replaced them.
     async fn check_not_pruned(&self, job: &Job, pruned: Option<u64>) -> Result<(), ImportError> {
-        let repository = self.grant(job).await?.open(job, &self.context.clock).await?;
+        let repository = self.grant(job).await?.open(job, &self.context).await?;
         if repository.manifest().pruned == pruned { Ok(()) } else { Err(ImportError::Pruned) }
     }
 

@@ -139,6 +139,7 @@ impl Fixture {
             cache_bytes: 0,
         });
         let context = ImportContext {
+            meter: backup::Meter::default(),
             cluster: ClusterId(seed.uuid()),
             tiering: Tiering { state: state.clone(), cloud: Arc::new(cloud), mover: node.clone() },
             state,

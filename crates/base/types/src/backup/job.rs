@@ -163,6 +163,9 @@ pub struct JobTotals {
     pub warnings: Vec<String>,
     /// The backups that expired when the job committed, oldest first.
     pub expired: Vec<Epoch>,
+    /// When the uploads should end under the bandwidth limits, in wall clock time. Not sent to clients.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub expected_end: Option<Timestamp>,
 }
 
 impl JobTotals {

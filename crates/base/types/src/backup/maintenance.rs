@@ -88,4 +88,11 @@ pub enum MaintenanceStep {
         /// If the other cluster has changed the backups, their largest set ID. The policies then start sets above it.
         last_set: Option<crate::SetId>,
     },
+    /// Continues the repository at another place (docs/protocols/protection-repository.md#moves). Keeps the lock.
+    Move {
+        /// The holder's fencing token.
+        fence: Fence,
+        /// The site with its new URL, settings, credentials, labels and generation. Its state is ignored.
+        to: Box<crate::Site>,
+    },
 }

@@ -88,9 +88,15 @@ pub struct SiteState {
     /// The revision of the last update of the site's settings. An update must quote it.
     #[serde(default)]
     pub modified: crate::Revision,
-    /// The revision that last changed the endpoint, account or proxy, and so perhaps the store. Not sent to clients.
+    /// The revision that last changed the URL, endpoint, account or proxy, and so perhaps the store. Not sent to clients.
     #[serde(default)]
     pub rerouted: crate::Revision,
+    /// The generation that began with the last move of the site. Earlier ones wrote to another place. Not sent to clients.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub arrival: Generation,
+    /// Whether the address has changed since the recovery kit was last exported.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub kit_outdated: bool,
 }
 
 impl SiteState {
@@ -130,9 +136,27 @@ pub struct SiteSettings {
     /// For how long deleted backups stay restorable.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub soft_delete_seconds: Option<u64>,
+    /// The bandwidth limit of the whole cluster: a rate or a timetable.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub bandwidth_limit: Option<String>,
+    /// The IANA time zone of that timetable; UTC by default.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub bandwidth_timezone: Option<String>,
 }
 
 impl SiteSettings {
+    /// Returns only the settings that apply to every kind of store.
+    #[must_use]
+    pub fn portable(&self) -> Self {
+        let Self { upload_concurrency, soft_delete_seconds, bandwidth_limit, bandwidth_timezone, .. } = self.clone();
+        Self { upload_concurrency, soft_delete_seconds, bandwidth_limit, bandwidth_timezone, ..Self::default() }
+    }
+
+    /// Returns whether requests with these settings may reach another store than with `former`.
+    pub fn reroutes(&self, former: &Self) -> bool {
+        self.endpoint != former.endpoint || self.account != former.account || self.proxy != former.proxy
+    }
+
     /// Returns the configured soft-delete period. The repository keeps to a longer one until that has passed.
     pub fn soft_delete(&self) -> Duration {
         self.soft_delete_seconds.map_or(Duration::from_hours(7 * 24), Duration::from_secs)

@@ -27,6 +27,10 @@ pub enum Feature {
     AccountHistory,
     /// A share of the file audit for each export.
     FileAuditShares,
+    /// Bandwidth limits of sites, and counts of their requests.
+    SiteTraffic,
+    /// Moves of sites, and the record that a recovery kit is outdated.
+    SiteMoves,
 }
 
 impl Feature {

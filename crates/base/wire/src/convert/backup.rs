@@ -9,16 +9,17 @@ use crate::{InvalidMessage, v1};
 same_fields!(CommitReference: number, name);
 same_fields!(
     SiteSettings: endpoint, region, account, allow_http, ca_certificates, proxy, storage_class, checksum,
-    upload_concurrency, soft_delete_seconds
+    upload_concurrency, soft_delete_seconds, bandwidth_limit, bandwidth_timezone
 );
 message!(
-    SiteState: epoch, fence, head, pending as pending_job, kit_exported; unsent: maintenance, pruned, modified, rerouted
+    SiteState: epoch, fence, head, pending as pending_job, kit_exported, kit_outdated;
+    unsent: maintenance, pruned, modified, rerouted, arrival
 );
 message!(CommitTicket: commit, bytes; unsent: expired);
 oneof!(JobPhase in phase as job_phase::Phase: Committing, Succeeded, Failed; empty: Packing, Coalescing, Cancelled);
 message!(
     JobTotals: lins_nominated, lins_changed, lins_in_set, bytes_plain, bytes_uploaded, objects, units_done, units,
-    bytes_by_node, files_unreadable, warnings, expired; unsent: unreadable
+    bytes_by_node, files_unreadable, warnings, expired; unsent: unreadable, expected_end
 );
 message!(
     Job as BackupJob: id, policy, site, set, definition, epoch, fence, coordinator, takeovers, snapshot, base,

@@ -14,6 +14,10 @@ impl Client {
     }
 
     rpcs! {
+        /// Starts a job that moves a site to a copy of its repository.
+        move_site(RelocateSiteRequest) -> Job = sites.relocate, "start the move";
+        /// Returns what a site stores, and the requests of the last 30 days.
+        site_usage(GetSiteUsageRequest) -> SiteUsage = sites.get_usage, "get the site's usage", Long;
         /// Starts a job that rebuilds a site from others.
         rebuild_site(RebuildRequest) -> Job = repositories.rebuild, "start the rebuild";
         /// Starts a job that prunes a site's repository.

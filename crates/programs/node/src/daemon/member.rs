@@ -222,6 +222,7 @@ impl Member {
     /// Returns the handles that restore jobs use.
     pub fn imports(&self) -> import::ImportContext {
         import::ImportContext {
+            meter: backup::Sites::meter(&*self.secrets),
             cluster: self.identity.cluster,
             state: self.shared_state(),
             node: self.node(),

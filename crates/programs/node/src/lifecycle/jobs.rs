@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backup::jobs::{Prune, Rebuild, Verify};
+use backup::sites::{Move, Mover};
 use backup::{BackupContext, BackupMetrics, Options, Runner, WorkService};
 use control::TaskRunner;
 use control::job::{self, JobKind};
@@ -97,6 +98,7 @@ fn start(member: &Arc<Member>, incarnation: Incarnation, restorer: Restorer, dir
         blocks: host.clone(),
         keys: host.secrets.clone(),
         sites: host.clone(),
+        traffic: backup::Traffic::default(),
         clock: platform.clock.clone(),
         seed: platform.seed.clone(),
         files: platform.files.clone(),
@@ -111,6 +113,7 @@ fn start(member: &Arc<Member>, incarnation: Incarnation, restorer: Restorer, dir
     let tiering = member.tiering();
     let jobs = JobKinds::new(&runner, restorer)
         .register::<Rebuild>(rebuilder.clone())
+        .register::<Move>(Mover { maintainer: runner.maintainer(), keystore: member.keystore.clone() })
         .register::<Tier>(tiering.clone())
         .register::<Recall>(tiering)
         .register::<crate::rotation::Rotation>(Arc::clone(member))

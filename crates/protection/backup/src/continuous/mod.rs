@@ -35,7 +35,7 @@ use types::{
 };
 
 use self::writer::Writer;
-use crate::{BackupContext, Maintainer};
+use crate::{Activity, BackupContext, Maintainer};
 
 /// Runs the writers while this node is the leader, and removes the state of journals that have been turned off.
 pub(crate) struct WriterTask {
@@ -50,7 +50,8 @@ impl Task for WriterTask {
         let Maintainer { context, options, sequence, .. } = &self.maintainer;
         let wanted = wanted_writers(context).await?.into_iter().map(|id| (id, ())).collect();
         self.writers.reconcile(wanted, |&id, ()| {
-            let writer = Writer::new(context.clone(), *options, Arc::clone(sequence), id);
+            let writer =
+                Writer::new(context.clone().doing(Activity::Journal(id.policy)), *options, Arc::clone(sequence), id);
             (format!("journal-{id}"), writer.run().map(Ok::<_, Infallible>))
         });
         Ok(options.poll)

@@ -1,6 +1,5 @@
 //! Uploads the difference between two snapshots, with the planner, differ and packer of backup jobs.
 
-use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -17,7 +16,6 @@ use types::{ErrorKind, Lin, PolicyTarget, SetDefinition, SnapshotId};
 use super::record::{Journal, Point, Prefix, Unfinished};
 use super::writer::JournalError;
 use crate::plan::{Membership, Piece, PlanError, Planner, Unit, UnitOptions, resolve_roots};
-use crate::run::bandwidth::{Pacer, object_length};
 use crate::run::worker::diff::{Differ, Difference};
 use crate::run::worker::packer::{Loaded, Packed, Packer};
 use crate::run::worker::shared_blocks::SharedBlocks;
@@ -157,7 +155,6 @@ impl Packing<'_> {
         sender: mpsc::Sender<Sealed>,
     ) -> Result<(), JournalError> {
         let writer = self.journal.writer(self.context.node, self.context.incarnation);
-        let length_max = object_length(self.bandwidth_limit()).min(OBJECT_LENGTH_MAX);
         let shared_blocks = SharedBlocks::new(MemberCodec::Frames);
         let uploaded = self.progress.lock().packed;
         let mut prefix = Prefix { length: 0, hash: repo::definition_hash(&self.policy.spec.definition) };
@@ -180,6 +177,7 @@ impl Packing<'_> {
             let reads = stream::iter(batch).map(|difference| self.load(&shared_blocks, difference));
             let loaded: Vec<Loaded> = reads.buffered(self.options.reads_max).collect().await;
             let packer = Arc::clone(packer);
+            let length_max = self.context.object_length(self.policy.target.site).min(OBJECT_LENGTH_MAX);
             let sealing = runtime::blocking(move || {
                 let mut packer = packer.lock();
                 let mut sealed = Vec::new();
@@ -222,13 +220,8 @@ impl Packing<'_> {
 
     /// Uploads the objects, and adds them to the progress in packing order.
     async fn upload(&self, sealed: mpsc::Receiver<Sealed>) -> Result<(), JournalError> {
-        let pacer = &Mutex::new(Pacer::default());
         let put = |sealed: Sealed| async move {
             if let Some(object) = &sealed.packed.object {
-                if let Some(limit) = self.bandwidth_limit() {
-                    let delay = pacer.lock().reserve(object.bytes.len() as u64, limit, self.context.clock.now());
-                    self.context.clock.sleep(delay).await;
-                }
                 self.put(object, if sealed.is_alone { 0 } else { UPLOAD_RETRIES }).await?;
             }
             Ok::<_, WorkerError>(sealed)
@@ -258,10 +251,6 @@ impl Packing<'_> {
         }
         self.context.metrics.journal_bytes.inc_by(object.bytes.len() as u64);
         Ok(())
-    }
-
-    fn bandwidth_limit(&self) -> Option<NonZeroU64> {
-        self.policy.spec.bandwidth_limit.and_then(NonZeroU64::new)
     }
 }
 

@@ -128,6 +128,9 @@ impl Journal {
 
     /// Returns the position that the next interval continues. Without one, a new journal starts at the newest backup.
     pub fn resumable(&self, view: &View, policy: &PolicyTarget) -> Option<&Position> {
-        self.ahead_of_base(view, policy).filter(|position| Some(position.anchor) == policy.target.last_snapshot())
+        let arrival = view.site(policy.target.site).ok()?.state.arrival;
+        self.ahead_of_base(view, policy)
+            .filter(|position| Some(position.anchor) == policy.target.last_snapshot())
+            .filter(|position| position.journal.generation >= arrival)
     }
 }

@@ -178,6 +178,7 @@ impl Writer {
         let seen = self.context.state.read_local(move |view| observe(&view, id)).await?;
         if let Some(prepared) = &seen.record.prepared
             && Some(prepared.position.anchor) == seen.policy.target.last_snapshot()
+            && prepared.position.journal.generation >= seen.site.state.arrival
         {
             return Box::pin(self.complete(&seen.site, prepared)).await.map(|()| Some(Duration::ZERO));
         }
@@ -322,7 +323,9 @@ impl Writer {
     }
 
     async fn connect(&mut self, record: &types::Site) -> Result<OpenRepository, JournalError> {
-        let is_same = |open: &OpenRepository| (open.record.id, &open.record.settings) == (record.id, &record.settings);
+        let is_same = |open: &OpenRepository| {
+            (open.record.generation, &open.record.settings) == (record.generation, &record.settings)
+        };
         if let Some(open) = self.connection.clone().filter(is_same) {
             return Ok(open);
         }

@@ -1,6 +1,8 @@
 //! The kinds of job that work on a repository, and how backups appear among them.
 
+use control::job::JobKind as _;
 use namespace::{StoreError, View};
+use policy::Timetable;
 use types::{ErrorKind, Job, JobPhase, Policy, Timestamp};
 use wire::v1::JobState;
 use wire::v1::job_progress::Unit;
@@ -8,12 +10,30 @@ use wire::{ErrorCode, Failure, JobDetails as _, JobName, v1};
 
 pub use crate::prune::Prune;
 pub use crate::rebuild::{Rebuild, RebuildKeys, Rebuilder};
+use crate::sites::bandwidth::timetable;
 pub use crate::verify::Verify;
 
 /// Returns backup jobs as the API presents all jobs. `now` is the wall clock time.
 pub fn describe_backups(view: &View, jobs: Vec<Job>, now: Timestamp) -> Result<Vec<v1::Job>, StoreError> {
     let policies = view.policies()?;
     Ok(jobs.into_iter().map(|job| describe(job, &policies, now)).collect())
+}
+
+/// Makes the progress of a job show that its site's bandwidth timetable has paused it.
+pub fn describe_pause(view: &View, job: &mut v1::Job, now: Timestamp) {
+    let site = match (&job.progress, job.kind.as_str()) {
+        (Some(_), JobName::BACKUP) => {
+            job.unpack::<v1::BackupJob>().and_then(|job| view.site(types::SiteId(job.site)).ok())
+        }
+        (Some(_), Prune::NAME | Verify::NAME | Rebuild::NAME) => view.site_by_name(&job.subject).ok(),
+        _ => None,
+    };
+    let paused = site.map(|site| timetable(&site.settings)).filter(|limits| limits.limit_at(now) == Timetable::PAUSE);
+    if let Some((limits, progress)) = paused.zip(job.progress.as_mut()) {
+        progress.phase.push_str(" (paused by the bandwidth limit)");
+        let pause = limits.seconds_for(1, now);
+        progress.time_left.take_if(|left| pause.is_none_or(|pause| left.seconds.unsigned_abs() + 1 < pause));
+    }
 }
 
 fn describe(job: Job, policies: &[Policy], now: Timestamp) -> v1::Job {
@@ -31,14 +51,12 @@ fn describe(job: Job, policies: &[Policy], now: Timestamp) -> v1::Job {
     let state = match &job.phase {
         JobPhase::Packing => {
             let totals = &job.totals;
-            described.progress = Some(v1::JobProgress::counted(
-                phase,
-                totals.units_done,
-                totals.units,
-                Unit::WorkUnits,
-                job.started,
-                now,
-            ));
+            let mut progress =
+                v1::JobProgress::counted(phase, totals.units_done, totals.units, Unit::WorkUnits, job.started, now);
+            if let Some(end) = totals.expected_end.filter(|end| *end > now) {
+                progress.time_left = Some(wire::seconds_message(end.seconds_after(now)));
+            }
+            described.progress = Some(progress);
             JobState::Running
         }
         JobPhase::Coalescing | JobPhase::Committing(_) => {

@@ -8,7 +8,7 @@ use types::{Fence, Incarnation, JobId, Lin, NodeId, ObjectReport};
 use wire::InvalidMessage;
 
 use super::proto::pull_response::{Assignment, Idle};
-use super::{PullRequest, PullResponse, Report, Reservation, WorkerId, proto};
+use super::{Budget, PullRequest, PullResponse, Report, Reservation, WorkerId, proto};
 use crate::plan::{Item, Unit, UnitName};
 
 impl From<WorkerId> for proto::WorkerId {
@@ -129,8 +129,12 @@ fn check_unit_names(names: &[String]) -> Result<(), InvalidMessage> {
 }
 
 impl From<Reservation> for proto::ReserveRequest {
-    fn from(Reservation { job, bytes, limit }: Reservation) -> Self {
-        Self { job: job.0, bytes, bytes_per_second: limit.get() }
+    fn from(Reservation { budget, bytes, limit }: Reservation) -> Self {
+        let (job, site) = match budget {
+            Budget::Job(job) => (job.0, None),
+            Budget::Site(site) => (0, Some(site.0)),
+        };
+        Self { job, site, bytes, bytes_per_second: limit.get() }
     }
 }
 
@@ -140,7 +144,8 @@ impl TryFrom<proto::ReserveRequest> for Reservation {
     fn try_from(message: proto::ReserveRequest) -> Result<Self, InvalidMessage> {
         let zero = InvalidMessage::Range { field: "bytes_per_second", value: 0 };
         let limit = NonZeroU64::new(message.bytes_per_second).ok_or(zero)?;
-        Ok(Self { job: JobId(message.job), bytes: message.bytes, limit })
+        let budget = message.site.map_or(Budget::Job(JobId(message.job)), |site| Budget::Site(types::SiteId(site)));
+        Ok(Self { budget, bytes: message.bytes, limit })
     }
 }
 
@@ -193,7 +198,7 @@ pub mod examples {
     }
 
     pub const fn reservation() -> Reservation {
-        Reservation { job: JobId(7), bytes: 1 << 26, limit: NonZeroU64::MAX }
+        Reservation { budget: super::Budget::Job(JobId(7)), bytes: 1 << 26, limit: NonZeroU64::MAX }
     }
 }
 

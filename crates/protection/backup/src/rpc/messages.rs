@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU64;
 
-use types::{Fence, Incarnation, JobId, NodeId, ObjectReport};
+use types::{Fence, Incarnation, JobId, NodeId, ObjectReport, SiteId};
 
 use crate::plan::{Unit, UnitName};
 
@@ -72,13 +72,22 @@ pub struct Report {
     pub rejected: bool,
 }
 
-/// A worker's request for a share of the bandwidth limit. The reply is how long to wait before uploading.
+/// A bandwidth limit that several nodes share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Budget {
+    /// That of a job's policy.
+    Job(JobId),
+    /// That of a site.
+    Site(SiteId),
+}
+
+/// A request for a share of a bandwidth limit. The reply is how long to wait before the transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reservation {
-    /// The job.
-    pub job: JobId,
-    /// The object's length in bytes.
+    /// Whose limit it is.
+    pub budget: Budget,
+    /// The transfer's length in bytes.
     pub bytes: u64,
-    /// The policy's limit as the worker sees it, in bytes per second.
+    /// The limit as the caller sees it, in bytes per second.
     pub limit: NonZeroU64,
 }

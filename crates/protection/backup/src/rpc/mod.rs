@@ -16,12 +16,12 @@ use types::{ErrorKind, NodeId};
 pub(crate) use wire::peer as proto;
 
 pub use client::WorkClient;
-pub use messages::{PullRequest, PullResponse, Report, Reservation, WorkerId};
+pub use messages::{Budget, PullRequest, PullResponse, Report, Reservation, WorkerId};
 pub use service::WorkService;
 
 /// The requests that a coordinator serves. All of them may be retried.
 ///
-/// Each fails with [`ErrorKind::Conflict`] if the node does not coordinate the job under the request's fencing token.
+/// Pulls and reports fail with [`ErrorKind::Conflict`] if the node does not coordinate the job under the request's fencing token.
 #[tonic::async_trait]
 pub trait Work: Send + Sync + 'static {
     /// Assigns a worker its next unit.
@@ -30,7 +30,7 @@ pub trait Work: Send + Sync + 'static {
     /// Records a worker's report. A reported object is committed in Raft when this returns.
     async fn report(&self, report: Report) -> Result<(), PeerError>;
 
-    /// Reserves upload bandwidth and returns how long the worker must wait.
+    /// Reserves bandwidth and returns how long the caller must wait.
     async fn reserve(&self, reservation: Reservation) -> Result<Duration, PeerError>;
 }
 

@@ -10,7 +10,6 @@
 //! 4. **Coalesce** ([`coordinator`]). The coordinator merges the objects' metadata into the backup's sorted runs.
 //! 5. **Commit** (`coordinator/commit.rs`). The commit is prepared in Raft, then written once to the site.
 
-pub(crate) mod bandwidth;
 pub(crate) mod coordinator;
 pub(crate) mod dedup;
 pub(crate) mod worker;

@@ -35,9 +35,17 @@ impl ScheduleStatus {
         };
         let mut last_backup = None;
         let mut shortfall = None;
+        let mut cause = "";
         let mut warnings = Vec::new();
         if let ScheduledTask::Backup { policy, .. } = schedule.task {
             let destinations = view.destinations(policy)?;
+            if destinations
+                .all
+                .iter()
+                .any(|to| to.target.open_job.is_some() && to.site.settings.bandwidth_limit.is_some())
+            {
+                cause = "; a backup is running under its site's bandwidth limit: see `holdfast job list`";
+            }
             (blocked, shortfall) = (blocked.or(blocker(&destinations)), destinations.shortfall());
             if let Some(newest) = destinations.policy.newest() {
                 let target = TargetId { policy, site: newest.site };
@@ -56,7 +64,7 @@ impl ScheduleStatus {
             (Health::Failed, failure.map(|failure| format!("failed at {}: {}", utc(failure.at), failure.reason))),
             (
                 Health::Overdue,
-                timing.overdue_since.map(|slot| format!("the run due at {} has not completed", utc(slot))),
+                timing.overdue_since.map(|slot| format!("the run due at {} has not completed{cause}", utc(slot))),
             ),
             (
                 Health::Partial,

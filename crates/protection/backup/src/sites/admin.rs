@@ -14,6 +14,7 @@ use repo::names::{BOOTSTRAP_NAME, COMMITS_PREFIX, KEYS_PREFIX, MIRROR_PREFIX, OW
 use repo::{Bootstrap, CommitKind, RepoError, Secret, WriterKeys};
 use runtime::blocking;
 use site::{Config, Credentials, Retry, Site, SiteError};
+use types::encoding::Feature;
 use types::{ErrorKind, Operation, OperationError, Outcome, Principal, RecordKind, Registration, SiteId, SiteSettings};
 use wire::{ErrorCode, Failure, InvalidMessage, invalid_setting, v1};
 
@@ -83,6 +84,7 @@ impl SiteAdmin {
         credentials: Credentials,
         objects: Vec<(String, Bytes)>,
     ) -> Result<types::Site, Failure> {
+        self.check_limit(&record.settings).await?;
         // Fails before anything is written. The state machine makes the final check and recognizes retries.
         let sites = self.context().state.read(|view| view.sites()).await?;
         if sites.iter().any(|site| site.name == record.name && site.repository != record.repository) {
@@ -118,8 +120,18 @@ impl SiteAdmin {
         let SiteUpdate { organization, location, settings, credentials: given, modified } = update;
         let current = self.record(id).await?;
         let record = types::Site { organization, location, settings: Box::new(settings), ..current.clone() };
+        self.check_limit(&record.settings).await?;
+        // A limit may be needed most while the link is unusable.
+        let unlimited = |site: &types::Site| SiteSettings {
+            bandwidth_limit: None,
+            bandwidth_timezone: None,
+            ..*site.settings.clone()
+        };
+        let is_only_limit = record.settings != current.settings
+            && unlimited(&record) == unlimited(&current)
+            && given == Credentials::default();
         let current_proxy = current.settings.proxy.clone();
-        let check = async {
+        let check = || async {
             let keystore = self.keystore.clone();
             let current = current.clone();
             let stored = blocking(move || site_credentials(&keystore, &current)).await;
@@ -127,13 +139,17 @@ impl SiteAdmin {
             let stored = if given.identity.is_some() { stored.unwrap_or_default() } else { stored? };
             // The password of one proxy is not for another.
             let proxy_login = stored.proxy_login.clone().filter(|_| record.settings.proxy == current_proxy);
-            let credentials = given.or(types::SiteCredentials { proxy_login, ..stored.clone() });
+            let credentials = given.clone().or(types::SiteCredentials { proxy_login, ..stored.clone() });
             let site = self.open_proposed(&record, credentials.clone()).await?;
             expect_repository(&site, &record).await?;
             self.probe(&site).await?;
             Ok((credentials, stored))
         };
-        let (credentials, stored) = self.in_time(check).await?;
+        let (credentials, stored) = if is_only_limit { Default::default() } else { self.in_time(check()).await? };
+        if record.settings.reroutes(&current.settings) {
+            let site = self.in_time(self.open_proposed(&record, credentials.clone())).await?;
+            Box::pin(self.admit_route(&current, &site)).await?;
+        }
         let credentials = self.store_credentials(&credentials, &stored).await?;
         if credentials.is_none() && record == current {
             return Ok(current);
@@ -150,6 +166,28 @@ impl SiteAdmin {
             tracing::warn!(site = %updated.name, %error, "the next commit will record the soft-delete period");
         }
         Ok(updated)
+    }
+
+    pub(super) async fn check_limit(&self, settings: &SiteSettings) -> Result<(), Failure> {
+        let (limit, zone) = (settings.bandwidth_limit.as_deref(), settings.bandwidth_timezone.as_deref());
+        policy::Timetable::parse(limit, zone).map_err(invalid_setting)?;
+        if limit.or(zone).is_some() {
+            self.require(Feature::SiteTraffic, "a site's bandwidth limit").await
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Fails unless the cluster's format level has a feature, which `what` describes.
+    pub(super) async fn require(&self, feature: Feature, what: &str) -> Result<(), Failure> {
+        let level = feature.level();
+        if self.context().state.read(move |view| view.has_feature(feature)).await? {
+            return Ok(());
+        }
+        let message = format!(
+            "{what} needs format level {level}: upgrade every node, and run `holdfast cluster upgrade --to {level}`"
+        );
+        Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, message))
     }
 
     /// Returns whether the site is known to have Object Lock, and records the store's answer if it gives one.
@@ -230,7 +268,11 @@ impl SiteAdmin {
     }
 
     /// Distributes credentials under a new ID, unless they equal the current ones.
-    async fn store_credentials(&self, new: &Credentials, current: &Credentials) -> Result<Option<u64>, Failure> {
+    pub(super) async fn store_credentials(
+        &self,
+        new: &Credentials,
+        current: &Credentials,
+    ) -> Result<Option<u64>, Failure> {
         if new == current {
             return Ok(None);
         }
@@ -313,7 +355,7 @@ async fn holds_repository(site: &Site, record: &types::Site) -> Result<Option<bo
 }
 
 /// Precedes the probe, so that nothing is written to an empty mount point or a wrong endpoint.
-async fn expect_repository(site: &Site, record: &types::Site) -> Result<(), SiteError> {
+pub(super) async fn expect_repository(site: &Site, record: &types::Site) -> Result<(), SiteError> {
     let found = match holds_repository(site, record).await? {
         Some(true) => return Ok(()),
         Some(false) => "another",

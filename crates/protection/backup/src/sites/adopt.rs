@@ -194,6 +194,7 @@ async fn take_over(
     cluster: ClusterId,
     above: Generation,
 ) -> Result<(Generation, Epoch, Option<CommitReference>), RepoError> {
+    repository.check_not_moved().await?;
     let newest = repository.clone().list().await?.head().map_or(Generation(0), |head| head.writer.generation);
     let generation = repo::adopt(repository.site(), repository.id(), cluster, newest.max(above)).await?;
     let repository = repository.list().await?;

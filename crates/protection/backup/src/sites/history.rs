@@ -50,6 +50,9 @@ pub(crate) struct SiteHistory {
     /// The site's name.
     site: String,
     pub has_object_lock: bool,
+    /// The addresses that the site has recently left, each with the time and the period of its alert.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    departures: BTreeMap<String, Deletion>,
     /// The end of the first soft-delete period that is running.
     next_purge: Option<Timestamp>,
     /// The wait for a lower soft-delete period.
@@ -117,6 +120,21 @@ impl SiteHistory {
             };
             let expiring: Vec<_> = change.expiring.iter().filter(is_noted).cloned().collect();
             record.add(Change { expiring: &expiring, ..change }, view.state_time());
+        };
+        Box::pin(context.state.update(&site.id.to_string(), By::NODE, update)).await
+    }
+
+    /// Records that a site is about to leave its address. If that fails, it must stay.
+    pub async fn note_departure(context: &BackupContext, site: &Site) -> Result<(), StateError> {
+        let view = context.state.latest().await?;
+        let service = site.settings.endpoint.as_ref().or(site.settings.account.as_ref());
+        let address = service.map_or_else(|| site.url.clone(), |service| format!("{} at {service}", site.url));
+        let update = |record: &mut Self| {
+            record.site.clone_from(&site.name);
+            record.departures.retain(|_, departure| !is_over(*departure, &view));
+            let former = record.lowering.iter().chain(record.departures.values()).map(|wait| wait.period);
+            let period = former.fold(site.settings.soft_delete().max(REMEMBERED_MIN), Duration::max);
+            record.departures.insert(address.clone(), Deletion { time: view.state_time(), period });
         };
         Box::pin(context.state.update(&site.id.to_string(), By::NODE, update)).await
     }
@@ -236,9 +254,18 @@ impl SiteHistory {
         Some(AlertCode::ProtectionLowered.alert(&self.site, summary).since(Some(wait.time.into())))
     }
 
-    /// Returns the alerts about mass deletions, also at sites that have since been removed.
+    /// Returns the alerts about mass deletions and moves, also at sites that have since been removed.
     pub fn deletion_alerts(view: &View) -> Result<Vec<v1::Alert>, StoreError> {
-        Ok(view.records::<Self>()?.iter().filter_map(|stored| stored.value.deletion_alert(view)).collect())
+        let records = view.records::<Self>()?.into_iter().map(|stored| stored.value);
+        Ok(records.flat_map(|record| [record.deletion_alert(view), record.move_alert(view)]).flatten().collect())
+    }
+
+    fn move_alert(&self, view: &View) -> Option<v1::Alert> {
+        let recent = self.departures.iter().filter(|(_, departure)| !is_over(**departure, view));
+        let last = recent.clone().map(|(_, departure)| departure.time).max()?;
+        let addresses = Vec::from_iter(recent.map(|(address, _)| address.as_str())).join(", ");
+        let summary = format!("Site {} was moved or rerouted from {addresses}.", self.site);
+        Some(AlertCode::SiteMoved.alert(&self.site, summary).since(Some(last.into())))
     }
 
     fn deletion_alert(&self, view: &View) -> Option<v1::Alert> {

@@ -2,9 +2,11 @@
 
 mod admin;
 mod adopt;
+pub(crate) mod bandwidth;
 mod head;
 pub(crate) mod history;
 pub(crate) mod maintenance;
+mod moves;
 mod open;
 pub(crate) mod promotion;
 mod read_keys;
@@ -14,6 +16,7 @@ pub(crate) mod space;
 mod storage_system;
 mod tiering_keys;
 pub(crate) mod upkeep;
+pub(crate) mod usage;
 pub(crate) mod verification;
 
 pub use admin::{SiteAdmin, SiteUpdate};
@@ -21,6 +24,7 @@ pub use adopt::UnfencedSite;
 pub(crate) use head::SavedCommit;
 pub use head::SiteHead;
 pub(crate) use history::SiteHistory;
+pub use moves::{Move, Mover};
 pub(crate) use open::Repositories;
 pub use open::{OpenError, OpenRepository};
 pub use read_keys::ReadKey;

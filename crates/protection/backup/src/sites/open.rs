@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use repo::names::BOOTSTRAP_NAME;
 use repo::{Bootstrap, RepoError, WriterKeys};
-use runtime::{Clock, blocking};
+use runtime::blocking;
 use site::{Retry, Site, SiteError};
 use thiserror::Error;
 use types::{ErrorKind, NodeId, RepositoryId};
 
-use crate::{BackupContext, Keys, Options, Sites};
+use crate::{BackupContext, Options};
 
 /// An error that prevents this node from using a site.
 #[derive(Debug, Error)]
@@ -70,10 +70,7 @@ impl OpenError {
 
 /// Opens repositories on this node. Callers that cannot wait for long override the deadlines and retries.
 pub(crate) struct Repositories {
-    pub node: NodeId,
-    pub keys: Arc<dyn Keys>,
-    pub sites: Arc<dyn Sites>,
-    pub clock: Clock,
+    pub context: Arc<BackupContext>,
     /// The timeout and the retries for connecting to a site and reading its bootstrap object.
     pub opening: (Duration, Retry),
     /// The timeout and the retries for each later request.
@@ -85,7 +82,7 @@ pub(crate) struct Repositories {
 pub struct OpenRepository {
     /// The site's record at that time.
     pub record: types::Site,
-    /// The site, with deadlines and retries.
+    /// The site, with deadlines, retries and bandwidth limits.
     pub site: Site,
     /// The site without them.
     pub bare: Site,
@@ -97,10 +94,7 @@ impl BackupContext {
     /// Returns an opener with the deadlines and retries of `options`.
     pub(crate) fn repositories(&self, options: &Options) -> Repositories {
         Repositories {
-            node: self.node,
-            keys: Arc::clone(&self.keys),
-            sites: Arc::clone(&self.sites),
-            clock: self.clock.clone(),
+            context: Arc::new(self.clone()),
             opening: (options.check_deadline, options.retry(&self.clock)),
             requests: (options.request_deadline, options.retry(&self.clock)),
         }
@@ -120,12 +114,13 @@ impl Repositories {
     pub async fn open(&self, record: &types::Site) -> Result<OpenRepository, OpenError> {
         let keys = self.keys(record).await?;
         let bare = self.open_bare(record).await?;
-        Ok(OpenRepository { record: record.clone(), site: self.with_retries(&bare), bare, keys })
+        let site = self.context.limited(self.with_retries(&bare), record.id);
+        Ok(OpenRepository { record: record.clone(), site, bare, keys })
     }
 
     /// Opens a site whose keys are not needed, or come from elsewhere.
     pub async fn open_site(&self, record: &types::Site) -> Result<Site, OpenError> {
-        Ok(self.with_retries(&self.open_bare(record).await?))
+        Ok(self.context.limited(self.with_retries(&self.open_bare(record).await?), record.id))
     }
 
     /// Opens a site that may hold anything.
@@ -135,14 +130,14 @@ impl Repositories {
 
     /// Returns the site's write keys, if they match its fingerprint.
     pub async fn keys(&self, record: &types::Site) -> Result<WriterKeys, OpenError> {
-        let store = Arc::clone(&self.keys);
+        let store = Arc::clone(&self.context.keys);
         let repository = record.repository;
         match blocking(move || store.writer_keys(repository)).await {
             Some(keys) if keys.fingerprint() == record.keys_fingerprint => return Ok(keys),
             Some(_) => tracing::warn!(site = %record.name, "ignoring keys that do not match the site's fingerprint"),
             None => {}
         }
-        Err(OpenError::NoKeys { site: record.name.clone(), node: self.node })
+        Err(OpenError::NoKeys { site: record.name.clone(), node: self.context.node })
     }
 
     /// Verifies that a site holds the expected repository.
@@ -156,7 +151,7 @@ impl Repositories {
         };
         let site = record.name.clone();
         let url = record.url.clone();
-        Err(OpenError::WrongRepository { site, url, node: self.node, found, expected: record.repository })
+        Err(OpenError::WrongRepository { site, url, node: self.context.node, found, expected: record.repository })
     }
 
     /// Applies the deadline and the retries for requests.
@@ -177,15 +172,20 @@ impl Repositories {
 
     /// A thread blocked on a hung mount cannot be cancelled and is leaked.
     async fn connect(&self, record: &types::Site) -> Result<Site, OpenError> {
-        let sites = Arc::clone(&self.sites);
+        let sites = Arc::clone(&self.context.sites);
         let owned = record.clone();
-        Ok(self.in_time(record, blocking(move || sites.open(&owned))).await??)
+        let site = self.in_time(record, blocking(move || sites.open(&owned))).await??;
+        Ok(self.context.sites.meter().count(&site, record.repository, self.context.traffic.activity))
     }
 
     async fn in_time<T>(&self, record: &types::Site, step: impl Future<Output = T>) -> Result<T, OpenError> {
         let (limit, _) = self.opening;
-        let timeout =
-            |_| OpenError::Timeout { site: record.name.clone(), url: record.url.clone(), node: self.node, limit };
-        self.clock.timeout(limit, step).await.map_err(timeout)
+        let timeout = |_| OpenError::Timeout {
+            site: record.name.clone(),
+            url: record.url.clone(),
+            node: self.context.node,
+            limit,
+        };
+        self.context.clock.timeout(limit, step).await.map_err(timeout)
     }
 }

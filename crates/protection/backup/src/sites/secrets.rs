@@ -15,14 +15,14 @@ use namespace::View;
 use parking_lot::Mutex;
 use repo::WriterKeys;
 use runtime::{Clock, blocking};
-use site::{Config, Credentials, Site, SiteError};
+use site::{Config, Credentials, Operation, Site, SiteError, Veto};
 use tokio::time::Instant;
-use types::RepositoryId;
+use types::{ErrorKind, RepositoryId};
 use wire::{ErrorCode, Failure};
 
 use super::revert::ProbedStore;
-use super::{ReadKey, TieringKey};
-use crate::{Keys, Sites};
+use super::{Move, ReadKey, TieringKey};
+use crate::{Keys, Meter, Sites};
 
 /// How long credentials may wait for their commit; far longer than a request lives.
 const UNCOMMITTED_GRACE: Duration = Duration::from_mins(30);
@@ -38,19 +38,20 @@ pub struct Secrets {
     clock: Clock,
     /// When each version of credentials may be deleted, if no site refers to it.
     expiry: Arc<Mutex<BTreeMap<u64, Instant>>>,
+    meter: Meter,
 }
 
 impl Secrets {
     /// Creates the store.
     pub fn new(state: Arc<dyn State>, keystore: Keystore, clock: Clock) -> Self {
-        Self { state, keystore, clock, expiry: Arc::default() }
+        Self { state, keystore, clock, expiry: Arc::default(), meter: Meter::default() }
     }
 
     /// Returns the credentials that were replaced, whose site was removed, or that were never committed, and the
     /// repositories whose read keys are no longer granted. Blocks.
     fn unused(&self, view: &View) -> Result<(Vec<u64>, Vec<RepositoryId>), Failure> {
         let sites = view.sites().map_err(StateError::from)?;
-        let others = [configured_secrets(view)?, tiering_keys(view)?].concat();
+        let others = [configured_secrets(view)?, tiering_keys(view)?, Move::credentials(view)?].concat();
         let now = self.clock.now();
         let mut credentials = self.keystore.site_credential_ids().map_err(failure)?;
         let is_used = |id: u64| sites.iter().any(|site| site.credentials == Some(id)) || others.contains(&id);
@@ -227,13 +228,17 @@ impl Keys for Secrets {
 }
 
 impl Sites for Secrets {
-    /// The site follows later updates of its record.
+    fn meter(&self) -> Meter {
+        self.meter.clone()
+    }
+
+    /// The site follows later updates of its record, but not a move, after which it only finishes reads of file data.
     fn open(&self, record: &types::Site) -> Result<Site, SiteError> {
         let this = self.clone();
         let opened = record.clone();
         let site = Site::connect(&record.url.parse()?, move || {
             let current = this.state.view().ok().and_then(|view| view.site(opened.id).ok());
-            let record = current.unwrap_or_else(|| opened.clone());
+            let record = current.filter(|now| now.state.arrival <= opened.generation).unwrap_or_else(|| opened.clone());
             Ok(Config { credentials: site_credentials(&this.keystore, &record)?, settings: *record.settings })
         })?;
         let site = match self.state.peek(|view| view.record::<ProbedStore>(&record.repository.to_string())) {
@@ -241,7 +246,13 @@ impl Sites for Secrets {
             Ok(Some(probed)) if !probed.value.overwrites => site,
             _ => site.with_checked_puts(),
         };
-        Ok(if record.is_read_only() { site.read_only() } else { site })
+        let (state, id, generation) = (Arc::clone(&self.state), record.id, record.generation);
+        let veto = move |operation| {
+            let has_moved = || state.peek(|view| view.site(id)).is_ok_and(|now| now.state.arrival > generation);
+            (!matches!(operation, Operation::GetRange | Operation::GetLock) && has_moved())
+                .then(|| Veto { kind: ErrorKind::Conflict, reason: "the site has just moved: try again".to_owned() })
+        };
+        Ok(if record.is_read_only() { site.read_only() } else { site.guarded(veto) })
     }
 }
 

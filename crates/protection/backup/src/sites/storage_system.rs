@@ -37,7 +37,7 @@ impl Repositories {
             let Ok(bucket) = self.open_unchecked(&record).await else { return false };
             Bootstrap::new(other.repository).confirm(&bucket).await.is_ok()
         };
-        self.clock.timeout(TIMEOUT, Box::pin(compare)).await.unwrap_or(false)
+        self.context.clock.timeout(TIMEOUT, Box::pin(compare)).await.unwrap_or(false)
     }
 }
 

@@ -109,10 +109,13 @@ impl SavedReplacement {
         state.propose(RecordUpdate::default().put(&name, &Self(replacement.clone()), Condition::Any)).await.map(drop)
     }
 
-    /// Returns those that no sweep may delete, given the writer of the last prune commit.
+    /// Returns those that no sweep may delete, given the writer of the last prune commit. Those from before a move may not
+    /// have been copied.
     pub fn usable(view: &View, site: SiteId, pruned: Option<Writer>) -> Result<Vec<Replacement>, StoreError> {
         let floor = pruned.max(SiteUpkeep::of(view, site)?.discarded_before);
+        let arrival = view.sites()?.into_iter().find(|record| record.id == site).map(|record| record.state.arrival);
         let saved = view.records_with_prefix::<Self>(&format!("{site}/"))?.into_iter().map(|stored| stored.value.0);
+        let saved = saved.filter(|replacement| Some(replacement.object.writer.generation) >= arrival);
         Ok(saved.filter(|replacement| Some(replacement.object.writer) > floor).collect())
     }
 

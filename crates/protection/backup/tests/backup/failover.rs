@@ -91,7 +91,7 @@ async fn stale_coordinator_does_not_unregister_successor() {
     let earlier = cluster.start_job(&policy, node);
     let later = Job { fence: Fence(earlier.fence.0 + 1), ..earlier.clone() };
     let spool = UnitSpool::create(&Files::real(), &cluster.dir.path().join("units")).unwrap();
-    let dispatchers = Dispatchers::new(node, Clock::real());
+    let dispatchers = Dispatchers::new(node, Clock::real(), backup::Traffic::default());
     let open = |job: &Job| dispatchers.register(Arc::new(Dispatcher::new(context.clone(), job, spool.reader(), &[])));
     let first = open(&earlier);
     let _second = open(&later);

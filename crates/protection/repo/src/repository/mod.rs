@@ -7,6 +7,7 @@ pub(crate) mod backup;
 mod export;
 pub(crate) mod list;
 mod locks;
+mod moves;
 mod new_site;
 mod newest;
 mod open;

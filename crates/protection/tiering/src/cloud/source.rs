@@ -9,11 +9,11 @@ use namespace::View;
 use repo::{BlockAddress, BlockRow, Inventory, OpenedSlot, PrivateKey, Repository, SlotKey, WriterKeys};
 use runtime::{FileError, blocking};
 use site::{Retry, Site};
-use types::{Digest, RepositoryId, SiteId};
+use types::{Digest, Generation, RepositoryId, SiteId};
 
 use super::{CloudTier, TierError};
-use backup::IndexFile;
 use backup::sites::{GrantedKey, SiteHead, TieringKey};
+use backup::{Activity, IndexFile};
 
 /// A reader is waiting, so requests are retried for only about three seconds.
 const RETRIES: u32 = 4;
@@ -22,8 +22,8 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(20);
 
 /// What is kept of a site between reads.
 pub(super) struct Connection {
-    /// The URL and the repository that it was opened for.
-    identity: (String, RepositoryId),
+    /// The generation and the repository that it was opened for.
+    identity: (Generation, RepositoryId),
     site: Site,
     index: futures::lock::Mutex<Option<Arc<BlockIndex>>>,
 }
@@ -65,12 +65,17 @@ impl CloudTier {
                 return Err(missing());
             }
             let keys = context.keys.writer_keys(record.repository).ok_or_else(missing)?;
-            let identity = (record.url.clone(), record.repository);
+            let identity = (record.generation, record.repository);
             let connection = match known.filter(|known| known.identity == identity) {
                 Some(known) => known,
                 None => {
                     let retry = Retry::new(&context.clock, RETRIES, RETRY_FIRST);
-                    let site = context.sites.open(&record)?.with_retries(REQUEST_DEADLINE, retry);
+                    let site = context.sites.meter().count(
+                        &context.sites.open(&record)?,
+                        record.repository,
+                        Activity::Tiering,
+                    );
+                    let site = site.with_retries(REQUEST_DEADLINE, retry);
                     Arc::new(Connection { identity, site, index: futures::lock::Mutex::new(None) })
                 }
             };

@@ -54,7 +54,7 @@ pub async fn attach_early(context: &ImportContext, job: &mut Job, grant: &Grant)
         return Ok(());
     }
     // The adoption may have added backups.
-    let repository = &grant.open(job, &context.clock).await?;
+    let repository = &grant.open(job, context).await?;
     let saved = read_configuration(repository, &job.sources).await?;
     let old_site = saved.sites.iter().find(|site| site.repository == repository.id());
     let configurer = Configurer { context, job, repository };
@@ -157,6 +157,10 @@ impl Configurer<'_> {
                 *site.settings = tuned;
             }
             site.settings.soft_delete_seconds = saved.settings.soft_delete_seconds;
+            if state.peek(|view| view.has_feature(types::encoding::Feature::SiteTraffic))? {
+                site.settings.bandwidth_limit.clone_from(&saved.settings.bandwidth_limit);
+                site.settings.bandwidth_timezone.clone_from(&saved.settings.bandwidth_timezone);
+            }
         }
         host.distribute(SharedSecret::Repository(id), keys.to_bytes().to_vec()).await?;
         if grant.credentials != Credentials::default() {

@@ -67,7 +67,7 @@ pub async fn run(
     grant: Grant,
     job: &Job,
 ) -> Result<(), ImportError> {
-    let repository = grant.open(job, &context.clock).await?;
+    let repository = grant.open(job, context).await?;
     let standby = job.standby.clone().unwrap_or_default();
     let commits_listed = context.clock.now();
     let is_policy_deleted = is_policy_deleted(&repository, &standby.policy).await?;
@@ -142,6 +142,7 @@ impl Follower<'_> {
             return Ok(());
         }
         self.configurations_listed = now;
+        self.repository.check_not_moved().await.map_err(ImportError::Open)?;
         let other_backup =
             self.repository.backups().first().map(|newest| newest.epoch).filter(|epoch| *epoch != backup.epoch);
         let found = Configurations { other_backup, interim: self.repository.interim_states().await? };
@@ -181,7 +182,7 @@ impl Follower<'_> {
         if now - self.commits_listed >= COMMIT_POLL_INTERVAL || now - self.last_step < COMMIT_POLL_INTERVAL {
             self.commits_listed = now;
             if self.repository.may_be_outdated().await? {
-                self.repository = self.grant.open(&self.job, &self.context.clock).await?;
+                self.repository = self.grant.open(&self.job, self.context).await?;
                 self.is_policy_deleted = is_policy_deleted(&self.repository, &self.standby.policy).await?;
             }
         }

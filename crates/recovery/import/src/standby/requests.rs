@@ -170,7 +170,8 @@ impl ImportContext {
             let proxy_login = credentials.proxy_login.or(grant.credentials.proxy_login);
             grant.credentials = site::Credentials { proxy_login, ..credentials };
         }
-        let repository = grant.open(&job, &self.clock).await?;
+        let repository = grant.open(&job, self).await?;
+        repository.check_not_moved().await?;
         let newest = match Box::pin(newest_point(&standby, job.problem.clone(), &repository)).await {
             Err(ImportError::Rejected { .. }) if request.force => served,
             newest => newest?,
@@ -246,7 +247,7 @@ impl ImportContext {
             *adopt = true;
             let checksum = prepare::saved_checksum(repository).await?;
             prepare::inherit_checksum(&mut job.site, checksum);
-            let repository = grant.open(job, &self.clock).await?;
+            let repository = grant.open(job, self).await?;
             job.site.generation = prepare::adopt(self, &repository).await.map_err(|error| {
                 let advice = if error.kind() == ErrorKind::Denied { "; give credentials that may write" } else { "" };
                 ImportError::rejected(error.kind(), format!("cannot take over the repository: {error}{advice}"))

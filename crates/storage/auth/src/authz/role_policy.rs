@@ -169,6 +169,8 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Sites/List", Access::Viewer),
     rule("/holdfast.v1.Sites/Remove", Access::Admin),
     rule("/holdfast.v1.Sites/Adopt", Access::Admin),
+    rule("/holdfast.v1.Sites/Relocate", Access::Admin),
+    rule("/holdfast.v1.Sites/GetUsage", Access::Admin),
     rule("/holdfast.v1.Sites/Test", Access::Member),
     rule("/holdfast.v1.Sites/ReadKeyObjects", Access::Admin),
     rule("/holdfast.v1.Sites/KitExported", Access::Admin),

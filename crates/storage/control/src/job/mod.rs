@@ -32,7 +32,7 @@ use wire::{ErrorCode, Failure, JobDetails, JobName, v1};
 
 pub use self::progress::Progress;
 use self::record::{Job, Open, RecordName, Report, Stage, current_request};
-pub use self::record::{Unfinished, get, is_open, list, unfinished};
+pub use self::record::{Unfinished, get, is_open, list, open_values, unfinished};
 pub use self::runner::{Runner, RunnerOptions};
 use crate::{By, State};
 

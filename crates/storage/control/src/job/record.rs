@@ -250,6 +250,11 @@ pub fn is_open(view: &View, kind: &str) -> Result<bool, StoreError> {
     Ok(!view.records_with_prefix::<Open>(&format!("{kind}-"))?.is_empty())
 }
 
+/// Returns the values of the open jobs of a kind, oldest first.
+pub fn open_values<P: Serialize + DeserializeOwned>(view: &View, kind: &str) -> Result<Vec<P>, StoreError> {
+    Ok(Job::<P>::open(view, &format!("{kind}-"))?.into_iter().map(|job| job.parameters).collect())
+}
+
 /// A job that is open, or has failed in whole or in part.
 pub struct Unfinished<P> {
     /// Its value, or some fields of that.

@@ -44,7 +44,7 @@ pub fn value<K: SharedJob>(view: &View, number: u64) -> Result<Option<K>, StoreE
 
 /// Returns the values of the open jobs of a kind, oldest first.
 pub fn open<K: SharedJob>(view: &View) -> Result<Vec<K>, StoreError> {
-    Ok(Job::<K>::open(view, &format!("{}-", K::NAME))?.into_iter().map(|job| job.parameters).collect())
+    super::open_values(view, K::NAME)
 }
 
 /// Returns all jobs of a kind, newest first.

@@ -41,6 +41,15 @@ pub fn perform(tx: &mut Transaction<'_>, id: SiteId, step: &MaintenanceStep) -> 
         (site.state.epoch, site.state.head) = (site.state.epoch.max(*epoch), head.clone());
         site.state.kit_exported = true;
     }
+    if let MaintenanceStep::Move { fence, to } = step
+        && site.state.maintenance.as_ref().is_some_and(|lock| lock.fence == *fence)
+        && site.generation < to.generation
+        && !site.state.has_pending_commit()
+    {
+        site = types::Site { state: site.state, ..(**to).clone() };
+        (site.state.modified, site.state.rerouted) = (tx.revision(), tx.revision());
+        (site.state.arrival, site.state.kit_outdated) = (to.generation, true);
+    }
     apply(&mut site.state, step, tx.now());
     tx.put::<Sites>(&id, &site);
     Ok(Outcome::Site(site))

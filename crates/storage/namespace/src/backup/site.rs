@@ -1,5 +1,6 @@
 //! Backup sites.
 
+use types::encoding::Feature;
 use types::{OperationError, Outcome, RecordKind, Revision, Site, SiteId, SiteSettings, SiteState, UseKind};
 
 use crate::error::{Failure, in_use, no_record, record_exists, record_modified};
@@ -43,7 +44,12 @@ pub fn update(
     }
     current.state.modified = tx.revision();
     let old = &current.settings;
-    if old.endpoint != settings.endpoint || old.account != settings.account || old.proxy != settings.proxy {
+    if (old.endpoint != settings.endpoint || old.account != settings.account)
+        && tx.format_level()? >= Feature::SiteMoves.level()
+    {
+        current.state.kit_outdated = current.state.kit_exported;
+    }
+    if settings.reroutes(old) {
         current.state.rerouted = tx.revision();
     }
     let site = Site {
@@ -80,7 +86,7 @@ pub fn remove(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> 
 /// (docs/protocols/protection-repository.md#write-only-nodes).
 pub fn kit_exported(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> {
     let mut site = existing(tx, id)?;
-    site.state.kit_exported = true;
+    (site.state.kit_exported, site.state.kit_outdated) = (true, false);
     tx.put::<Sites>(&id, &site);
     Ok(Outcome::Done)
 }

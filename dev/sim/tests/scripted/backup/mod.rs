@@ -1,10 +1,12 @@
 //! Backups: what they contain, when they run and where they go.
 
 mod apply;
+mod bandwidth;
 pub mod bucket;
 mod continuous;
 mod copies;
 mod long;
+mod moves;
 mod outages;
 mod restores;
 mod schedules;

@@ -158,6 +158,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "repo verify cloud --read-data 5%", &["bytes_read", "errors", "objects"]),
     (1, "repo heal --kit DIR/kit --quick", &["blocks_healed", "blocks_lost"]),
     (1, "repo drill --kit DIR/kit --max-bytes 1MiB", &["bytes", "passed", "paths", "site"]),
+    (1, "site usage cloud", &["stored_bytes", "total", "work"]),
     (1, "site adopt cloud --kit DIR/kit", &["generation", "name"]),
     (1, "repo find --kit DIR/kit second", &["backups", "path", "policy", "size"]),
     (1, "repo cat --kit DIR/kit /a/b/second", &[]),
@@ -314,6 +315,8 @@ fn every_command_succeeds_and_prints_json() {
         ran.insert("context import".to_owned());
         // It needs several sites; see `copies.rs`.
         ran.insert("site rebuild".to_owned());
+        // It needs a copy of the repository; see `moves.rs`.
+        ran.insert("site move".to_owned());
         // `mount` does not return, and has its own tests.
         let missing: Vec<_> = all.into_iter().filter(|command| !ran.contains(command) && command != "mount").collect();
         assert_eq!(missing, [] as [String; 0], "commands without a step");

@@ -31,6 +31,8 @@ async fn submit(page: &Page, fields: &Fields) -> Result<(Site, RecoveryKit), Pag
         region: fields.optional("region"),
         account: fields.optional("account"),
         allow_http: fields.is_checked("allow_http"),
+        bandwidth_limit: fields.optional("bandwidth_limit"),
+        bandwidth_timezone: fields.optional("bandwidth_timezone"),
         ..SiteSettings::default()
     };
     site::settings::validate(&location, &settings).map_err(PageError::invalid)?;
@@ -62,6 +64,12 @@ pub fn identity_controls(fields: &Fields) -> Markup {
     html! { div.fields { (key_id) (form::secret("secret", "Secret", hint)) } }
 }
 
+pub fn bandwidth_controls(fields: &Fields) -> Markup {
+    let hint = "For the whole cluster: `2MiB/s`, or a timetable such as `08:00,1MiB/s 19:00,off Sat-08:00,pause`.";
+    let zone = fields.input("bandwidth_timezone", "Time zone", "Of the timetable. If empty, UTC.");
+    html! { div.fields { (fields.input("bandwidth_limit", "Bandwidth limit", hint)) (zone) } }
+}
+
 /// Parses the values of [`identity_controls`].
 pub fn identity(provider: Option<Provider>, fields: &Fields) -> Result<Option<SiteIdentity>, PageError> {
     let identity = match (provider, fields.optional("key_id"), fields.optional("secret")) {
@@ -91,6 +99,7 @@ pub fn card(page: &Page, fields: &Fields) -> Markup {
             (fields.input("account", "Storage account", "Only for Azure."))
         }
         (fields.checkbox("allow_http", "Allow an http:// endpoint"))
+        (bandwidth_controls(fields))
         div.fields { (form::new_secret("passphrase", "Passphrase", &passphrase_hint)) }
         p.muted {
             "This node generates the key that decrypts the backups. It sees that key and the passphrase while it handles \

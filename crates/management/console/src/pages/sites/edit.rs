@@ -1,4 +1,4 @@
-//! The form that changes the labels and credentials of a site.
+//! The form that changes the labels, bandwidth limit and credentials of a site.
 
 use axum::extract::{Form, Path};
 use axum::response::Response;
@@ -16,7 +16,12 @@ pub fn path(site: &Site) -> String {
 
 pub async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
     let site = find(&page, id).await?;
-    let values = [("organization", site.organization.as_str()), ("location", site.location.as_str())];
+    let values = [
+        ("organization", site.organization.as_str()),
+        ("location", site.location.as_str()),
+        ("bandwidth_limit", site.settings.bandwidth_limit.as_deref().unwrap_or_default()),
+        ("bandwidth_timezone", site.settings.bandwidth_timezone.as_deref().unwrap_or_default()),
+    ];
     Ok(render(&page, &site, &Fields::of(&values)))
 }
 
@@ -45,9 +50,11 @@ async fn submit(page: &Page, mut site: Site, fields: &Fields) -> Result<(), Page
     let identity = if has_key(fields) { super::add::identity(url.provider(), fields)? } else { None };
     site.organization = fields.text("organization").to_owned();
     site.location = fields.text("location").to_owned();
+    site.settings.bandwidth_limit = fields.optional("bandwidth_limit");
+    site.settings.bandwidth_timezone = fields.optional("bandwidth_timezone");
     let request = v1::UpdateSiteRequest {
         site: Some(site.into()),
-        update_mask: Some(wire::mask(&["organization", "location"])),
+        update_mask: Some(wire::mask(&["organization", "location", "settings"])),
         credentials: Some(SiteCredentials { identity, proxy_login: None }.into()),
     };
     page.client().await?.update_site(request).await?;
@@ -66,6 +73,7 @@ fn render(page: &Page, site: &Site, fields: &Fields) -> Response {
             (fields.input("organization", "Organization", "Who runs the storage."))
             (fields.input("location", "Location", "Where it is."))
         }
+        (super::add::bandwidth_controls(fields))
         div.fields { (page.if_confidential(credentials)) }
     };
     fields.respond(page.render("Edit site", fields.card(page, &frame, controls)))

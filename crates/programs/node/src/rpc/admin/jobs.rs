@@ -115,6 +115,7 @@ fn find(view: &View, name: &JobName, now: Timestamp) -> Result<v1::Job, ClusterE
     };
     let mut job = found.ok_or_else(|| name.not_found())?;
     import::describe(view, &mut job, now)?;
+    backup::jobs::describe_pause(view, &mut job, now);
     Ok(job)
 }
 
@@ -125,6 +126,7 @@ fn all(view: &View, unresolved: bool, now: Timestamp) -> Result<Vec<v1::Job>, Cl
     jobs.extend(control::job::list(view, now)?);
     jobs.retain(|job| !unresolved || !job.has_ended() || !job.problems.is_empty());
     jobs.iter_mut().try_for_each(|job| import::describe(view, job, now))?;
+    jobs.iter_mut().for_each(|job| backup::jobs::describe_pause(view, job, now));
     Ok(jobs)
 }
 

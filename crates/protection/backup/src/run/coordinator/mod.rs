@@ -21,6 +21,7 @@ use control::CancelOnDrop;
 use repo::{Writer, WriterKeys};
 use site::Site;
 use tracing::{error, info};
+use types::encoding::Feature;
 use types::{Job, JobId, JobOperation, JobPhase, ObjectReport, Outcome, PolicyTarget, Shrinkage};
 
 use crate::plan::{PlanError, Planner, UnitSpool};
@@ -33,6 +34,7 @@ mod commit;
 mod dispatcher;
 mod error;
 mod failover;
+mod forecast;
 mod omissions;
 mod preflight;
 
@@ -208,6 +210,7 @@ impl Coordinator {
         let mut tick = self.context.clock.interval(TICK);
         let mut recorded = (self.context.clock.now(), dispatcher.totals());
         let mut failures = 0;
+        let mut forecast = forecast::Forecast::default();
         let queue = self.context.metrics.queue(&self.policy.spec.name);
         while !dispatcher.is_finished() {
             tokio::select! {
@@ -230,7 +233,12 @@ impl Coordinator {
             let (waiting, assigned) = dispatcher.queue_lengths();
             queue.set(waiting, assigned);
             let now = self.context.clock.now();
-            let totals = dispatcher.totals();
+            let mut totals = dispatcher.totals();
+            if self.context.state.peek(|view| view.has_feature(Feature::SiteTraffic))? {
+                let limits = self.context.upload_limits(job.site);
+                totals.expected_end =
+                    forecast.update(limits, totals.bytes_uploaded, dispatcher.bytes_left(), self.context.now());
+            }
             if now.duration_since(recorded.0) >= self.options.progress && totals != recorded.1 {
                 let operation = JobOperation::Progress { job: job.id, fence: job.fence, totals: totals.clone() };
                 self.propose(job, operation).await?;

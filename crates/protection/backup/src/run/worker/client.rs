@@ -4,13 +4,12 @@
 //! change of coordinator.
 
 use std::convert::Infallible;
-use std::num::NonZeroU64;
 
 use control::{StateError, optional};
 use types::{Epoch, ErrorKind, Fence, JobId, JobPhase, NodeId};
 
 use super::WorkerError;
-use crate::rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkerId};
+use crate::rpc::{PeerError, PullRequest, PullResponse, Report, Work, WorkerId};
 use crate::run::coordinator::Dispatchers;
 use crate::{BackupContext, Options};
 
@@ -42,34 +41,6 @@ impl CoordinatorClient {
     pub async fn report(&self, report: Report) -> Result<(), WorkerError> {
         let report = &report;
         self.call(|work, fence| async move { work.report(Report { fence, ..report.clone() }).await }).await.map(drop)
-    }
-
-    /// Waits until the policy's bandwidth limit allows an upload, following changes of the limit.
-    pub(super) async fn wait_for_bandwidth(&self, bytes: u64) -> Result<(), WorkerError> {
-        let clock = &self.context.clock;
-        while let Some(limit) = self.bandwidth_limit().await? {
-            let reservation = Reservation { job: self.job, bytes, limit };
-            let reserve = |work: Box<dyn Work>, _: Fence| async move { work.reserve(reservation).await };
-            let wait = self.call(reserve).await?.ok_or(WorkerError::Stopped)?;
-            let changed = async {
-                while self.bandwidth_limit().await? == Some(limit) {
-                    clock.sleep(self.options.poll).await;
-                }
-                Ok::<_, StateError>(())
-            };
-            match clock.timeout(wait, changed).await {
-                Ok(changed) => changed?,
-                Err(_due) => break,
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the policy's current limit, in bytes per second.
-    pub(super) async fn bandwidth_limit(&self) -> Result<Option<NonZeroU64>, StateError> {
-        let id = self.job;
-        let policy = self.context.state.read_local(move |view| view.policy(view.job(id)?.policy)).await?;
-        Ok(policy.spec.bandwidth_limit.and_then(NonZeroU64::new))
     }
 
     /// Sends a request to the current coordinator, retrying transient errors. Returns `None` once the job has stopped

@@ -16,7 +16,6 @@ use super::packer::{Content, Loaded, Packed, Packer};
 use super::{Worker, WorkerError};
 use crate::context::BlockReadError;
 use crate::plan::{Piece, Unit};
-use crate::run::bandwidth::object_length;
 use crate::run::dedup::ResumedBlocks;
 
 /// Maximum differences per batch.
@@ -130,7 +129,7 @@ impl Worker {
     ) -> Result<(), WorkerError> {
         while let Some(batch) = loaded.recv().await {
             let packer = Arc::clone(&self.packer);
-            let length_max = object_length(self.client.bandwidth_limit().await?);
+            let length_max = self.context.object_length(self.job.site);
             let sealed = runtime::blocking(move || seal(&packer, batch, writer, length_max)).await?;
             for packed in sealed {
                 sender.send(packed).await.map_err(|_| WorkerError::Stopped)?;

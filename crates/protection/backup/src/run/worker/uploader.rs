@@ -40,7 +40,6 @@ impl Worker {
         let Packed { object, units, lins, unreadable } = packed;
         let report = Report { units, lins, ..self.client.empty_report() };
         let Some(object) = object else { return Ok(report) };
-        self.client.wait_for_bandwidth(object.bytes.len() as u64).await?;
         self.repository.site.put_same(&object.name, object.bytes.clone()).await?;
         if self.tiers {
             Box::pin(self.grant_key(&object)).await?;

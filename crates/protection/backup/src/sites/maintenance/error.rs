@@ -64,6 +64,9 @@ pub enum MaintenanceError {
         /// Why, and what to do.
         reason: String,
     },
+    /// The new place of a site is not acceptable.
+    #[error("site {site:?} stays where it is: {reason}")]
+    CannotMove { site: String, reason: String },
     /// A rebuilt site lacks blocks that have no local replicas either.
     #[error(
         "site {site:?} lacks tiered blocks that no copied backup contains ({blocks}), so their files are unreadable: \
@@ -155,6 +158,7 @@ impl MaintenanceError {
             Self::LockLost { .. } | Self::Superseded { .. } => ErrorKind::Unavailable,
             Self::CommitDoesNotFit { .. } => ErrorKind::NoSpace,
             Self::TieredBlocksLost { .. } => ErrorKind::Corrupt,
+            Self::CannotMove { .. } => ErrorKind::Conflict,
             Self::NoBackup { .. } => ErrorKind::NotFound,
             Self::CannotRebuild { .. } | Self::Busy { .. } | Self::UnexpectedHead { .. } | Self::Protected { .. } => {
                 ErrorKind::Conflict

@@ -18,7 +18,7 @@ use repo::ObjectOptions;
 use types::{Job, PolicyTarget, SiteId};
 
 pub use self::error::MaintenanceError;
-use crate::{BackupContext, Options};
+use crate::{Activity, BackupContext, Options};
 
 /// Runs maintenance operations on one node.
 #[derive(Clone)]
@@ -35,6 +35,11 @@ pub struct Maintainer {
 impl Maintainer {
     pub(crate) fn new(context: BackupContext, options: Options) -> Self {
         Self { context, options, sequence: Arc::default(), active: Arc::default() }
+    }
+
+    /// See [`BackupContext::doing`].
+    pub(crate) fn doing(self, activity: Activity) -> Self {
+        Self { context: self.context.doing(activity), ..self }
     }
 
     /// Returns the options for objects that replace those of `policies`. Objects do not record their compression level, so

@@ -118,13 +118,13 @@ impl ClaimedSite {
         let Maintainer { context, options, .. } = maintainer;
         let record = context.state.read(move |view| view.site(id)).await?;
         let OpenRepository { site, keys, .. } = context.repositories(options).open(&record).await?;
-        Ok(Self {
-            maintainer: maintainer.clone(),
-            record,
-            site,
-            keys,
-            dir: context.dir.join(format!("site-{id}.prune")),
-        })
+        Ok(Self::over(maintainer, record, site, keys))
+    }
+
+    /// Like [`Self::open`], with a connection that the caller has made.
+    pub fn over(maintainer: &Maintainer, record: types::Site, site: Site, keys: WriterKeys) -> Self {
+        let dir = maintainer.context.dir.join(format!("site-{}.prune", record.id));
+        Self { maintainer: maintainer.clone(), record, site, keys, dir }
     }
 
     /// Switches to a scratch directory for work without the lock. One operation at a time may use each `name`.

@@ -104,6 +104,35 @@ pub(crate) async fn tiered_in(
     Ok((objects, bytes))
 }
 
+/// Returns the objects that hold the blocks which are tiered to a site.
+pub(crate) async fn objects(
+    view: View,
+    site: SiteId,
+    inventory: &Inventory,
+) -> Result<Vec<ObjectRow>, MaintenanceError> {
+    let mut blocks = TieredBlocks::of(view, Some(site)).await?;
+    let mut objects = BTreeMap::new();
+    while let Some(page) = blocks.next().await? {
+        // An address is out of date if a prune has failed to update it.
+        let mut moved = BTreeSet::new();
+        for (_, copy) in page {
+            let location = BlockAddress::decode(&copy.address).map(|address| address.location);
+            match location {
+                Some(location) if objects.contains_key(&location.object) => {}
+                Some(location) if let Some(found) = inventory.address(location).await? => {
+                    objects.insert(location.object, found.object);
+                }
+                _ => _ = moved.insert(inventory.keys().keyed(&copy.digest)),
+            }
+        }
+        let rows: Vec<_> = Box::pin(inventory.find_blocks(&moved)).await?.into_values().flatten().collect();
+        for row in rows {
+            objects.extend(inventory.address(row.location).await?.map(|found| (found.object.number, found.object)));
+        }
+    }
+    Ok(objects.into_values().collect())
+}
+
 async fn lost_objects(session: &ClaimedSite) -> Result<BTreeSet<ObjectNumber>, StateError> {
     let site = session.record.clone();
     Ok(session.state().read(move |view| Verification::of(&view, &site)).await?.lost)

@@ -236,6 +236,7 @@ impl Cluster {
     pub fn context(&self, node: NodeId, incarnation: Incarnation) -> BackupContext {
         let host = Arc::new(Node { id: node, shared: Arc::clone(&self.shared) });
         BackupContext {
+            traffic: backup::Traffic::default(),
             cluster: ClusterId(Uuid::from_u128(2)),
             node,
             incarnation,

@@ -40,6 +40,8 @@ pub const STATE_PREFIX: &str = "state/";
 pub const JOURNAL_PREFIX: &str = "journal/";
 /// Prefix of the checkpoints of unfinished backups.
 pub const CHECKPOINTS_PREFIX: &str = "checkpoints/";
+/// Prefix of the pointers that a move leaves.
+pub const MOVED_PREFIX: &str = "moved/";
 /// Prefix of the second copy of every object that is not an upload object.
 pub const MIRROR_PREFIX: &str = "mirror/";
 

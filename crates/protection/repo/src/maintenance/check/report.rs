@@ -115,7 +115,11 @@ impl CheckReport {
     /// Parses a listed name, and records it if it is foreign.
     pub(super) fn classify(&mut self, listed: &str) -> Option<Name> {
         let name = Name::of_copy(listed);
-        if name.is_none() && !listed.starts_with("probe/") && self.foreign.len() < Self::FINDINGS_MAX {
+        if name.is_none()
+            && !listed.starts_with("probe/")
+            && !listed.starts_with(crate::names::MOVED_PREFIX)
+            && self.foreign.len() < Self::FINDINGS_MAX
+        {
             self.foreign.push(listed.to_owned());
         }
         name

@@ -257,9 +257,7 @@ fn plan_site(name: &str, entry: SiteEntry, current: Option<&Site>) -> Result<(Di
         }
     };
     if let Some(Site { url, .. }) = current.filter(|site| site.url != spec.url) {
-        return Err(CliError::usage(format!(
-            "site {name} is at {url}, and its URL cannot change: declare another site"
-        )));
+        return Err(CliError::usage(format!("site {name} is at {url}: only `holdfast site move` changes its URL")));
     }
     if current.is_none() || options.specifies_credentials() {
         options.credentials(&spec.url.parse()?)?;
@@ -285,6 +283,8 @@ fn site_fields(spec: &SiteSpec, kit_exported: bool) -> Fields {
         checksum,
         upload_concurrency,
         soft_delete_seconds,
+        bandwidth_limit,
+        bandwidth_timezone,
     } = &spec.settings;
     vec![
         ("url", json!(spec.url)),
@@ -296,6 +296,8 @@ fn site_fields(spec: &SiteSpec, kit_exported: bool) -> Fields {
         ("storage_class", json!(storage_class)),
         ("checksum", json!(checksum)),
         ("upload_concurrency", json!(upload_concurrency)),
+        ("bandwidth_limit", json!(bandwidth_limit)),
+        ("bandwidth_timezone", json!(bandwidth_timezone)),
         ("soft_delete", json!(soft_delete_seconds.map(|_| ::policy::exact_duration(spec.settings.soft_delete())))),
         (
             "ca_fingerprint",

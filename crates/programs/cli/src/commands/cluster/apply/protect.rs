@@ -17,7 +17,7 @@ use crate::commands::cluster::job;
 use crate::commands::files::mount::is_in_mount;
 use crate::commands::protection::backup;
 use crate::commands::protection::policy::check_root;
-use crate::commands::protection::site::SiteOptions;
+use crate::commands::protection::site::{SiteOptions, update};
 use crate::commands::recovery::repo::kit;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -64,6 +64,12 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         let line = format!("= site {}: exists; `holdfast site update` changes its settings", site.name);
         invocation.output.line(line)?;
         Box::pin(ensure_kit(site, &arguments.kit, &arguments.passphrase, &client, invocation)).await?;
+        let SiteOptions { bandwidth_limit, bandwidth_timezone, .. } = arguments.options.clone();
+        if let Some(limit) = &bandwidth_limit {
+            invocation.output.line(format!("~ site {}: bandwidth limit {limit}", site.name))?;
+            let options = SiteOptions { bandwidth_limit, bandwidth_timezone, ..SiteOptions::default() };
+            Box::pin(update(&client, site, options.amend(site.into())?, &options)).await?;
+        }
     } else {
         // Planning repeats these checks, but would report positions in a file that the user has not written.
         kit::check_kit_path(&arguments.kit)?;

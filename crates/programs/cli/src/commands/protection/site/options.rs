@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use policy::Period;
+use policy::{Period, Timetable};
 use serde::Deserialize;
 use site::settings::{read_certificates, split_proxy, validate};
 use site::{Credentials, Environment, Identity, Location, SiteError};
@@ -52,6 +52,15 @@ pub struct SiteOptions {
     /// Run this many uploads per node and job, each holding one object in memory [default: 2]
     #[arg(long, value_name = "N")]
     pub upload_concurrency: Option<u32>,
+    /// Limit the whole cluster's backups, journals, prunes and verifications to a rate such as 2MiB/s, or a timetable
+    ///
+    /// As in rclone: "08:00,1MiB/s 19:00,off Sat-08:00,pause". `off` is no limit, and `pause` stops transfers.
+    #[arg(long, value_name = "TIMETABLE")]
+    pub bandwidth_limit: Option<String>,
+    /// Read the timetable in this time zone, such as Europe/Berlin [default: UTC]
+    #[arg(long, value_name = "ZONE", alias = "timezone")]
+    #[serde(alias = "timezone")]
+    pub bandwidth_timezone: Option<String>,
     /// Keep deleted and expired backups restorable for this long; 0s turns that off [default: 7d]
     ///
     /// A shorter period takes effect only when the previous one has passed.
@@ -216,7 +225,12 @@ impl SiteOptions {
 
     fn overlay(&self, base: SiteSettings) -> Result<SiteSettings, SiteError> {
         let over = |given: &Option<String>, base| given.clone().or(base).filter(|value| !value.is_empty());
+        let bandwidth_limit = over(&self.bandwidth_limit, base.bandwidth_limit).filter(|limit| limit != "off");
+        let bandwidth_timezone = over(&self.bandwidth_timezone, base.bandwidth_timezone);
+        Timetable::parse(bandwidth_limit.as_deref(), bandwidth_timezone.as_deref()).map_err(SiteError::Config)?;
         Ok(SiteSettings {
+            bandwidth_limit,
+            bandwidth_timezone,
             endpoint: over(&self.endpoint, base.endpoint),
             region: over(&self.region, base.region),
             account: over(&self.account, base.account),

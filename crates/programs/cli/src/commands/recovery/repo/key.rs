@@ -69,6 +69,7 @@ async fn open(options: &RepositoryOptions, output: &Output) -> Result<(Repositor
     let site = options.site().await?;
     let unlock = options.unlock().await?;
     let repository = Repository::open(&site, unlock.clone()).await?;
+    repository.check_not_moved().await?;
     warn_about_damage(&repository, output);
     let mut keys = Vec::new();
     for key in repository.passphrases().await? {
@@ -112,6 +113,7 @@ impl NewKey {
 
 async fn add(new: NewKey, output: &mut Output) -> Result<(), CliError> {
     let repository = Repository::open(&new.repository.site().await?, new.repository.unlock().await?).await?;
+    repository.check_not_moved().await?;
     let id = new.add_to(&repository).await?.id;
     output.summary(format!("added passphrase {id}"), &json!({ "id": id }))
 }

@@ -126,6 +126,7 @@ pub async fn open_registered(record: &types::Site, site: &site::Site, unlock: Un
 async fn verify(file: &Path, access: &AccessOptions, invocation: &mut Invocation) -> Result<(), CliError> {
     let site = open_site(&read_kit(file)?.url, None, access).await?;
     let repository = open_with_kit(file, &site).await?.list().await?;
+    repository.check_not_moved().await?;
     warn_about_damage(&repository, &invocation.output);
     let id = repository.id();
     let count = repository.backups().len();

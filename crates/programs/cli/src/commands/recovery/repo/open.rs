@@ -54,6 +54,9 @@ pub struct RepositoryOptions {
     /// Include the deleted backups that are not purged yet; --backup finds those in any case
     #[arg(long)]
     pub deleted: bool,
+    /// Read the outdated copy that `site move` has left behind
+    #[arg(long)]
+    old_location: bool,
     #[command(flatten)]
     passphrase: PassphraseSource,
     #[command(flatten)]
@@ -200,7 +203,16 @@ impl RepositoryOptions {
     ) -> Result<StartRestoreRequest, CliError> {
         let RepositoryGrant { url, settings, repository, private_key, credentials } = self.access_to(key).await?;
         let scope = Some(scope);
-        Ok(StartRestoreRequest { url, settings, repository, private_key, credentials, scope, ..Default::default() })
+        Ok(StartRestoreRequest {
+            url,
+            settings,
+            repository,
+            private_key,
+            credentials,
+            scope,
+            old_location: self.old_location,
+            ..Default::default()
+        })
     }
 
     /// Like [`Self::grant`], without a scope. A job reads the blocks that its own repository has lost through such grants.
@@ -233,10 +245,15 @@ impl RepositoryOptions {
     /// Opens the repository and reads its commits.
     pub async fn list(&self) -> Result<Repository<Listed>, CliError> {
         let repository = Repository::open(&self.site().await?, self.unlock().await?).await?;
+        self.check_place(&repository).await?;
         Ok(self.shown(match self.at_commit {
             None => repository.list().await?,
             Some(number) => repository.list_at(number).await?,
         }))
+    }
+
+    async fn check_place<S>(&self, repository: &Repository<S>) -> Result<(), CliError> {
+        if self.old_location { Ok(()) } else { Ok(repository.check_not_moved().await?) }
     }
 
     fn shown(&self, repository: Repository<Listed>) -> Repository<Listed> {
@@ -254,6 +271,7 @@ impl RepositoryOptions {
             None => Box::pin(Repository::open_head(site, unlock)).await?,
             Some(number) => Repository::open(site, unlock).await?.list_at(number).await?,
         };
+        self.check_place(&repository).await?;
         warn_about_damage(&repository, output);
         warn_about_suspects(&repository, output);
         Ok(self.shown(repository))

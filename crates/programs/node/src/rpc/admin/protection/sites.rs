@@ -93,6 +93,23 @@ impl Sites for AdminService {
         Ok(Response::new(self.daemon.member()?.audit.recorded(principal, event, work).await?.into()))
     }
 
+    async fn relocate(&self, request: Request<v1::RelocateSiteRequest>) -> RpcResult<v1::Job> {
+        let admin = self.site_admin(&request)?;
+        let confinement = self.daemon.config.confinement.of_caller(&request);
+        let v1::RelocateSiteRequest { site, metadata_key, digest_key, credentials } = request.into_inner();
+        let to = types::Site::try_from(site.ok_or(InvalidMessage::Missing { field: "site" })?)?;
+        SiteAdmin::writer_keys(&self.daemon.member()?.site(to.id).await?, &metadata_key, &digest_key)?;
+        let credentials = credentials.unwrap_or_default().into();
+        if let Some(confinement) = confinement {
+            confinement.check_site(&to.url, &to.settings, &credentials).await?;
+        }
+        Ok(Response::new(Box::pin(admin.start_move(to, credentials)).await?))
+    }
+
+    async fn get_usage(&self, request: Request<v1::GetSiteUsageRequest>) -> RpcResult<v1::SiteUsage> {
+        Ok(Response::new(Box::pin(self.site_admin(&request)?.usage(SiteId(request.get_ref().site))).await?))
+    }
+
     async fn get(&self, request: Request<v1::GetSiteRequest>) -> RpcResult<v1::Site> {
         let name = request.into_inner().name;
         Ok(Response::new(self.daemon.member()?.state.read(move |view| view.site_by_name(&name)).await?.into()))

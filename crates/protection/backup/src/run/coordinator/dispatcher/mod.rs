@@ -11,10 +11,9 @@ use tokio::time::Instant;
 use types::{ErrorKind, Fence, Job, JobId, JobOperation, JobTotals, NodeId, ObjectReport};
 
 use super::failover::SiteProblem;
-use crate::BackupContext;
 use crate::plan::{PlanError, PlanTotals, SpoolReader, Unit, UnitName, UnitSpool};
 use crate::rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkerId};
-use crate::run::bandwidth::Pacer;
+use crate::{BackupContext, Traffic};
 use queues::{Next, QueuedUnit, Queues};
 
 mod queues;
@@ -48,7 +47,8 @@ struct DispatcherState {
     failure: Option<String>,
     /// Number of failure reports, whether or not the worker held a unit.
     failures: u64,
-    pacer: Pacer,
+    /// The content bytes of all units, once the plan is complete.
+    bytes_planned: u64,
     /// Nodes whose latest upload the site rejected, with the reason.
     rejections: BTreeMap<NodeId, String>,
 }
@@ -98,6 +98,7 @@ impl Dispatcher {
         let mut state = self.state.lock();
         state.queues.complete_plan();
         state.plan = totals;
+        state.bytes_planned = totals.bytes;
         state.totals.lins_nominated = totals.lins;
         state.totals.lins_in_set = lins_in_set;
         drop(state);
@@ -239,6 +240,16 @@ impl Dispatcher {
         self.state.lock().queues.lengths()
     }
 
+    /// Estimates the bytes that are still to be uploaded, from the compression so far. Zero until the plan is complete.
+    pub fn bytes_left(&self) -> u64 {
+        let state = self.state.lock();
+        let JobTotals { bytes_plain, bytes_uploaded, .. } = state.totals;
+        // The first includes what has been deduplicated, and the second what has been sent of unfinished units.
+        let plain = u128::from(state.bytes_planned.saturating_sub(bytes_plain)).min(state.queues.work_left());
+        let left = (plain * u128::from(bytes_uploaded)).checked_div(bytes_plain.into()).unwrap_or(plain);
+        left.min(plain).try_into().unwrap_or(u64::MAX)
+    }
+
     /// Returns the job's progress so far.
     pub fn totals(&self) -> JobTotals {
         let state = self.state.lock();
@@ -277,6 +288,7 @@ fn add_object(totals: &mut JobTotals, object: &ObjectReport) {
 #[derive(Clone)]
 pub struct Dispatchers {
     node: NodeId,
+    traffic: Traffic,
     clock: Clock,
     by_job: watch::Sender<BTreeMap<JobId, Arc<Dispatcher>>>,
 }
@@ -289,8 +301,8 @@ pub struct DispatcherGuard {
 
 impl Dispatchers {
     /// Creates an empty registry.
-    pub fn new(node: NodeId, clock: Clock) -> Self {
-        Self { node, clock, by_job: watch::Sender::new(BTreeMap::new()) }
+    pub fn new(node: NodeId, clock: Clock, traffic: Traffic) -> Self {
+        Self { node, traffic, clock, by_job: watch::Sender::new(BTreeMap::new()) }
     }
 
     /// Registers a dispatcher until the guard is dropped.
@@ -321,8 +333,7 @@ impl Work for Dispatchers {
     }
 
     async fn reserve(&self, reservation: Reservation) -> Result<Duration, PeerError> {
-        let dispatcher = self.dispatcher(reservation.job)?;
-        Ok(dispatcher.state.lock().pacer.reserve(reservation.bytes, reservation.limit, dispatcher.context.clock.now()))
+        Ok(self.traffic.reserve(reservation, &self.clock))
     }
 }
 

@@ -183,6 +183,12 @@ impl Queues {
         count
     }
 
+    /// Returns the content bytes of the units that are not done, plus one per unit.
+    pub fn work_left(&self) -> u128 {
+        let assigned = self.assigned.values().map(|(_, queued)| work_of(queued));
+        self.waiting.values().map(|queue| queue.work).chain(assigned).sum()
+    }
+
     /// Returns a unit on which workers failed at least `failures_max` times. Process crashes do not count.
     pub fn failing_unit(&self, failures_max: u32) -> Option<&UnitName> {
         self.failures.iter().find(|(_, failures)| **failures >= failures_max).map(|(name, _)| name)

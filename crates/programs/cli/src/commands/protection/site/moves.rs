@@ -1,0 +1,81 @@
+//! `holdfast site move`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use repo::ReaderKeys;
+use serde_json::json;
+use types::Site;
+use wire::v1;
+
+use super::{SiteOptions, SiteSpec};
+use crate::commands::cluster::job;
+use crate::commands::recovery::repo::open::read_kit;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{Output, warn};
+use crate::ui::text;
+
+/// Arguments of `site move`.
+#[derive(Debug, Args)]
+pub struct Move {
+    /// Site name
+    name: String,
+    /// The copy: s3://bucket/prefix, az://container/prefix, gs://bucket/prefix, or file:///path on the nodes
+    url: String,
+    /// Authorize the move with the site's recovery kit; its private key stays on this machine
+    #[arg(long, value_name = "FILE")]
+    kit: PathBuf,
+    /// Start the job and return without waiting
+    #[arg(long)]
+    detach: bool,
+    #[command(flatten)]
+    options: SiteOptions,
+}
+
+impl Move {
+    pub async fn run(&self, invocation: &mut Invocation) -> Result<(), CliError> {
+        let client = invocation.connect().await?;
+        let site = client.get_site(&self.name).await?;
+        let kit = read_kit(&self.kit)?;
+        if kit.repository != site.repository {
+            return Err(CliError::usage(format!("{} is not the kit of site {}", self.kit.display(), site.name)));
+        }
+        let keys = ReaderKeys::derive(kit.private).writer;
+        let place: site::Location = self.url.parse()?;
+        let settings = self.options.settings(&place, site.settings.portable())?;
+        let SiteSpec { url, organization, location, settings } =
+            self.options.amend(SiteSpec { url: place.to_string(), settings, ..SiteSpec::from(&site) })?;
+        let request = v1::RelocateSiteRequest {
+            site: Some(Site { url, organization, location, settings: Box::new(settings), ..site }.into()),
+            metadata_key: keys.metadata.expose().to_vec().into(),
+            digest_key: keys.digest.expose().to_vec().into(),
+            credentials: Some(self.options.credentials(&place)?.into()),
+        };
+        let started = client.move_site(request).await?;
+        Box::pin(job::follow(&started, self.detach, &client, &mut invocation.output)).await
+    }
+}
+
+/// Prints the report of a move.
+pub fn print_moved(job: &v1::Job, report: &v1::SiteMoveReport, output: &mut Output) -> Result<(), CliError> {
+    let (name, v1::SiteMoveReport { url, objects_copied, bytes_copied, warning }) = (&job.subject, report);
+    if !warning.is_empty() {
+        warn(output.format(), warning);
+    }
+    let line = format!(
+        "moved site {name} to {url}; copied {} ({})\nexport a new recovery kit: holdfast repo kit {name} --output FILE\n\
+         before you delete the old copy, read the new one: holdfast repo verify {name} --read-data 100%",
+        text::count(*objects_copied, "missing object", "missing objects"),
+        text::bytes(*bytes_copied)
+    );
+    let value = json!({
+        "job": job.name,
+        "site": name,
+        "url": url,
+        "objects_copied": objects_copied,
+        "bytes_copied": bytes_copied,
+        "left_pointer": warning.is_empty(),
+    });
+    output.result(line, &value)
+}

@@ -1,0 +1,212 @@
+//! Sites that move from a disk to a bucket (docs/protocols/protection-repository.md#moves).
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use sim::cluster::patient::wait_for;
+use sim::cluster::{Cli, Cluster, eventually, simulate, sleep, world};
+use sim::services::Sites;
+use site::Memory;
+
+use crate::support::{PROMPT_ALERTS, assert_same, files_under, write_random};
+
+const MOVE: &str = "site move cloud s3://new/nas --kit DIR/kit";
+const NEW_KIT: &str = "repo kit cloud --passphrase-file DIR/passphrase --output DIR/new-kit";
+
+/// A cluster whose policy `p` backs up to a disk.
+struct Fixture {
+    cluster: Cluster,
+    cli: Cli,
+    bucket: Arc<Memory>,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+        let cli = cluster.cli(1);
+        let bucket = Sites::install(&world()).objects("s3://new/nas");
+        fs::create_dir(cluster.path("disk")).unwrap();
+        cli.add_site("file://DIR/disk");
+        cli.all_ok(&["fs mkdir /data", "policy create p --site cloud /"]);
+        Self { cluster, cli, bucket }
+    }
+
+    fn put(&self, name: &str) {
+        write_random(&self.cluster.path(name), 300_000);
+        self.cli.ok(&format!("fs put DIR/{name} /data/{name}"));
+    }
+
+    fn back_up(&self, name: &str) -> serde_json::Value {
+        self.put(name);
+        self.cli.json("backup run p")
+    }
+
+    fn disk(&self) -> BTreeMap<String, Bytes> {
+        let dir = self.cluster.path("disk");
+        let object = |path: std::path::PathBuf| {
+            (path.strip_prefix(&dir).unwrap().to_str().unwrap().to_owned(), fs::read(&path).unwrap().into())
+        };
+        files_under(&dir).into_iter().map(object).collect()
+    }
+
+    fn copy(&self) {
+        self.disk().into_iter().for_each(|(name, bytes)| self.bucket.replace(&name, Some(bytes)));
+    }
+
+    fn alerts(&self) -> [bool; 2] {
+        let status = self.cli.run_json("status").text();
+        assert!(!status.contains("job_failed"), "{status}");
+        ["site_moved", "kit_outdated"].map(|code| status.contains(code))
+    }
+
+    #[track_caller]
+    fn assert_restores(&self, options: &str) {
+        assert_same(
+            &self.cli.download("fs get -r /data"),
+            &self.cli.download(&format!("restore --path /data {options}")),
+        );
+        let report = self.cli.exits(0, &format!("repo check --deep {options}"));
+        assert!(!report.to_string().contains("moved/"), "{report}");
+    }
+
+    #[track_caller]
+    fn assert_refused(&self, reason: &str) {
+        let before = self.cli.json("site show cloud");
+        self.cli.fails(MOVE, reason);
+        assert_eq!((self.cli.json("site show cloud"), self.alerts()), (before, [false; 2]));
+    }
+}
+
+#[test]
+fn backups_continue_in_a_seeded_bucket_and_the_old_kit_says_where() {
+    simulate(|| {
+        let f = Fixture::new();
+        f.back_up("seeded");
+        f.copy();
+        f.back_up("behind");
+        f.cli.ok("fs tier /data --kit DIR/kit");
+        fs::write(f.cluster.path("disk/private.txt"), "not for the cloud").unwrap();
+        assert_eq!(f.cli.json(MOVE)["left_pointer"], true);
+        assert!(!f.bucket.contents().contains_key("private.txt"));
+        fs::remove_file(f.cluster.path("disk/private.txt")).unwrap();
+        assert_eq!(f.alerts(), [true, true]);
+        f.cli.ok(NEW_KIT);
+        assert_eq!(f.alerts(), [true, false]);
+
+        let left = f.disk();
+        let backup = f.back_up("later");
+        assert!(backup["base"].is_u64() && backup["bytes_uploaded"].as_u64().unwrap() < 400_000, "{backup}");
+        f.cli.all_ok(&["repo verify cloud --read-data 100%", "repo prune cloud --grace 0s"]);
+        for command in
+            ["restore DIR/stale", "restore --path /data --to-cluster /stale", "repo list", "repo kit", "repo drill"]
+        {
+            f.cli.fails(&format!("{command} --kit DIR/kit"), "has moved to s3://new/nas");
+        }
+        assert_eq!(files_under(&f.cli.download("restore --kit DIR/kit --old-location")).len(), 2);
+        assert!(f.disk() == left, "the old place was written");
+
+        // A sync that runs once more brings the pointer along.
+        f.copy();
+        fs::rename(f.cluster.path("disk"), f.cluster.path("unplugged")).unwrap();
+        f.assert_restores("--kit DIR/kit --url s3://new/nas");
+        fs::rename(f.cluster.path("unplugged"), f.cluster.path("disk")).unwrap();
+        f.cli.ok("site move cloud file://DIR/disk --kit DIR/kit");
+        f.back_up("back");
+        f.assert_restores("--kit DIR/kit");
+        f.cli.fails("repo list --kit DIR/new-kit", "has moved to file://");
+    });
+}
+
+#[test]
+fn copy_that_is_foreign_damaged_incomplete_or_diverged_is_refused() {
+    simulate(|| {
+        let f = Fixture::new();
+        f.back_up("tiered");
+        f.cli.ok("fs tier /data --kit DIR/kit");
+        f.assert_refused("it has no holdfast.json");
+        f.cli.ok("site add other s3://other/nas --passphrase-file DIR/passphrase");
+        f.cli.ok("repo kit other --passphrase-file DIR/passphrase --output DIR/other-kit");
+        f.cli.fails("site move cloud s3://other/nas --kit DIR/kit", "it has another holdfast.json");
+        f.cli.fails("site move cloud s3://new/nas --kit DIR/other-kit", "is not the kit of site cloud");
+
+        f.copy();
+        let (name, bytes) = f.disk().into_iter().find(|(name, _)| name.starts_with("objects/")).unwrap();
+        let mut flipped = bytes.to_vec();
+        flipped[1000] ^= 1;
+        for damaged in [bytes.slice(..1000), flipped.into()] {
+            f.bucket.replace(&name, Some(damaged));
+            f.assert_refused(&name);
+        }
+        f.copy();
+        let other = Cluster::formed(1).unwrap();
+        other.cli(1).in_dir(f.cli.dir()).ok("cluster recover --kit DIR/kit --url s3://new/nas");
+        f.assert_refused("has diverged");
+
+        f.bucket.contents().keys().for_each(|name| f.bucket.replace(name, None));
+        f.back_up("later");
+        f.copy();
+        fs::rename(f.cluster.path("disk"), f.cluster.path("unplugged")).unwrap();
+        f.bucket.replace(&name, None);
+        f.assert_refused(&name);
+        f.bucket.replace(&name, Some(bytes));
+        f.cli.exits(0, MOVE).assert_stderr("repoint every standby");
+        f.back_up("moved");
+        f.assert_restores("--kit DIR/kit --url s3://new/nas");
+    });
+}
+
+#[test]
+fn unfinished_backup_moves_with_its_uploads_although_the_node_restarts() {
+    simulate(|| {
+        let mut f = Fixture::new();
+        f.copy();
+        (0..12).for_each(|number| f.put(&number.to_string()));
+        f.cli.all_ok(&["site update cloud --bandwidth-limit 128KiB", "backup run p --detach"]);
+        eventually("an object", || f.cli.run_json("job show backup-1").last_row()["objects"] == 1);
+        f.cli.all_ok(&["site update cloud --bandwidth-limit pause", &format!("{MOVE} --detach")]);
+        sleep(Duration::from_secs(2));
+        f.cluster.node(1).kill().unwrap();
+        f.cluster.node(1).start().unwrap();
+        f.cluster.wait_until_ready().unwrap();
+        f.cli.all_ok(&["job wait move-1", NEW_KIT]);
+        assert!(f.disk().keys().all(|name| name.starts_with("moved/") || f.bucket.contents().contains_key(name)));
+        f.cli.all_ok(&["site update cloud --bandwidth-limit off", "job wait backup-1"]);
+        let objects = f.bucket.contents().into_iter().filter(|(name, _)| name.starts_with("objects/"));
+        let stored: usize = objects.map(|(_, bytes)| bytes.len()).sum();
+        assert!(stored < 13 * 300_000, "{stored}");
+        f.assert_restores("--kit DIR/new-kit");
+    });
+}
+
+#[test]
+fn journal_moves_and_its_standby_must_be_repointed() {
+    simulate(|| {
+        let f = Fixture::new();
+        f.cli.ok("policy update p --continuous 1s");
+        f.back_up("first");
+        f.copy();
+        let other = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+        let standby = other.cli(1).in_dir(f.cli.dir());
+        let shows = |command: &str, text: &str| {
+            let poll = || Some(standby.run(command).text()).filter(|found| !found.contains(text)).map_or(Ok(()), Err);
+            wait_for(text, Duration::from_mins(3), poll).unwrap();
+        };
+        standby.ok("cluster follow --kit DIR/kit");
+        f.put("journaled");
+        shows("fs ls /data", "journaled");
+        f.cli.all_ok(&[MOVE, NEW_KIT]);
+        let left = f.disk();
+        f.put("moved");
+        shows("status", "has moved to s3://new/nas");
+        for command in ["cluster promote", "cluster promote --force", "cluster recover --kit DIR/kit --old-location"] {
+            standby.fails(command, "has moved to");
+        }
+        standby.ok("cluster follow --kit DIR/new-kit");
+        shows("fs ls /data", "moved");
+        f.assert_restores("--kit DIR/new-kit");
+        assert!(f.disk() == left, "the old place was written");
+    });
+}
