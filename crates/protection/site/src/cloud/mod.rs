@@ -60,7 +60,7 @@ pub struct Cloud {
 
 impl Cloud {
     pub fn open(bucket: Bucket, load: Load) -> Result<Self, SiteError> {
-        let client = Mutex::new(Arc::new(Client::new(&bucket, load()?)?));
+        let client = Mutex::new(Arc::new(Client::new(&bucket, load()?, false)?));
         Ok(Self {
             bucket,
             load,
@@ -91,6 +91,10 @@ impl Cloud {
                 }
                 Err(fault) => fault,
             };
+            let is_refusal = !matches!(fault.class, Class::Transient | Class::NoToken | Class::NoObject);
+            if is_refusal && Box::pin(self.try_virtual_host(&client)).await {
+                continue;
+            }
             if let (Class::Denied | Class::NoToken, Some(delay)) = (fault.class, delays.next()) {
                 Clock::real().sleep(delay).await;
                 // Even if nothing has changed: the old client caches its token.
@@ -107,17 +111,37 @@ impl Cloud {
         }
     }
 
+    /// Switches to virtual-hosted requests if path-style ones have never worked, and the bucket can be listed that way.
+    /// Returns whether the request that `failed` has sent is worth repeating. Each store refuses with a code of its own.
+    async fn try_virtual_host(&self, failed: &Client) -> bool {
+        if failed.is_virtual_hosted || providers::virtual_endpoint(&self.bucket, &failed.config.settings).is_none() {
+            return false;
+        }
+        let bucket = self.bucket.clone();
+        let config = failed.config.clone();
+        if !self.authenticated.load(Ordering::Relaxed)
+            && let Ok(client) = blocking(move || Client::new(&bucket, config, true)).await
+            && listing::list(&*client.store, &self.order, &self.bucket.prefix, PROBE_PREFIX, None, 1).await.is_ok()
+        {
+            *self.client.lock() = Arc::new(client);
+        }
+        self.client.lock().is_virtual_hosted
+    }
+
     /// Replaces the client with one for the current configuration, unless that equals `unless`.
     async fn reload(&self, unless: Option<Config>) {
         let load = Arc::clone(&self.load);
         let bucket = self.bucket.clone();
+        let is_virtual_hosted = self.client.lock().is_virtual_hosted;
         let build = move || {
             let config = load()?;
-            (Some(&config) != unless.as_ref()).then(|| Client::new(&bucket, config)).transpose()
+            (Some(&config) != unless.as_ref()).then(|| Client::new(&bucket, config, is_virtual_hosted)).transpose()
         };
         match blocking(build).await {
-            Ok(Some(client)) => *self.client.lock() = Arc::new(client),
-            Ok(None) => {}
+            Ok(Some(client)) if self.client.lock().is_virtual_hosted == is_virtual_hosted => {
+                *self.client.lock() = Arc::new(client)
+            }
+            Ok(_) => {}
             Err(error) => tracing::warn!(site = %self.bucket, %error, "cannot reload the site's configuration"),
         }
     }

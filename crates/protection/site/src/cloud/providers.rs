@@ -33,11 +33,13 @@ pub struct Client {
     pub config: Config,
     pub identity: Identity,
     pub pool: Pool,
+    /// Whether requests name the bucket in their host instead of their path.
+    pub is_virtual_hosted: bool,
 }
 
 impl Client {
     /// Reads files, but sends no request.
-    pub fn new(bucket: &Bucket, config: Config) -> Result<Self, SiteError> {
+    pub fn new(bucket: &Bucket, config: Config, is_virtual_hosted: bool) -> Result<Self, SiteError> {
         let Config { settings, credentials } = &config;
         validate(&Location::Bucket(bucket.clone()), settings)?;
         let environment = Environment::new(None, None);
@@ -69,8 +71,9 @@ impl Client {
         };
         let login = format!("://{login}");
         let pool = Pool::default();
+        let hosted = virtual_endpoint(bucket, settings).filter(|_| is_virtual_hosted);
         let connector = Connector {
-            endpoint: http_url("--endpoint", settings.endpoint.as_ref().unwrap_or(&public))?,
+            endpoint: http_url("--endpoint", hosted.as_ref().or(settings.endpoint.as_ref()).unwrap_or(&public))?,
             ca_certificates: settings.ca_certificates.clone(),
             proxy: settings.proxy.as_ref().map(|proxy| proxy.replacen("://", &login, 1)),
             container_token: environment
@@ -86,11 +89,13 @@ impl Client {
         let mut s3_client = None;
         let store = match bucket.provider {
             Provider::S3 => {
+                let url = if hosted.is_some() { endpoint.clone() } else { format!("{endpoint}/{}", bucket.name) };
                 let builder =
                     s3(bucket, settings, &identity, &environment)?.with_region(region).with_endpoint(endpoint);
+                let builder = builder.with_virtual_hosted_style_request(hosted.is_some());
                 let builder = builder.with_bucket_name(&bucket.name).with_http_connector(connector.clone());
                 boxed(builder.with_retry(retry).build().and_then(|store| {
-                    s3_client = Some(S3::new(&connector, &bucket.name, region, store.credentials().clone())?);
+                    s3_client = Some(S3::new(&connector, url, region, store.credentials().clone())?);
                     Ok(store)
                 }))
             }
@@ -107,7 +112,7 @@ impl Client {
                 boxed(builder.with_bucket_name(&bucket.name).with_http_connector(connector).with_retry(retry).build())
             }
         };
-        Ok(Self { store: store?, azure: azure_client, s3: s3_client, config, identity, pool })
+        Ok(Self { store: store?, azure: azure_client, s3: s3_client, config, identity, pool, is_virtual_hosted })
     }
 
     /// Uploads an object with the site's checksum, in the storage class `class` or else the bucket's default.
@@ -125,6 +130,13 @@ impl Client {
     pub fn s3(&self) -> Result<&S3, Fault> {
         self.s3.as_ref().ok_or_else(|| Fault::new(Class::NotImplemented, "only S3 supports this"))
     }
+}
+
+/// Returns the endpoint for virtual-hosted requests, if the store is compatible with S3 and has a domain name.
+pub fn virtual_endpoint(bucket: &Bucket, settings: &SiteSettings) -> Option<String> {
+    let endpoint = settings.endpoint.as_ref().filter(|_| bucket.provider == Provider::S3)?;
+    http_url("--endpoint", endpoint).ok()?.domain()?;
+    Some(endpoint.replacen("://", &format!("://{}.", bucket.name), 1))
 }
 
 fn boxed(built: object_store::Result<impl Store>) -> Result<Box<dyn Store>, SiteError> {

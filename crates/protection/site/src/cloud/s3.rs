@@ -54,11 +54,10 @@ pub struct S3 {
 impl S3 {
     pub fn new(
         connector: &Connector,
-        bucket: &str,
+        url: String,
         region: &str,
         credentials: AwsCredentialProvider,
     ) -> object_store::Result<Self> {
-        let url = format!("{}/{bucket}", connector.endpoint.as_str().trim_end_matches('/'));
         Ok(Self { http: connector.connect(&ClientOptions::new())?, url, region: region.to_owned(), credentials })
     }
 

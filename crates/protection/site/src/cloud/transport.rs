@@ -4,12 +4,12 @@
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::stream;
-use http::header::{AUTHORIZATION, RANGE};
+use http::header::{AUTHORIZATION, CONTENT_RANGE, RANGE};
 use http::{HeaderValue, Method, StatusCode};
 use http_body_util::BodyExt as _;
 use object_store::ClientOptions;
@@ -28,6 +28,10 @@ use crate::READ_LENGTH_MAX;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A request fails when a whole period passes without progress.
 const STALL_PERIOD: Duration = Duration::from_mins(1);
+/// The further periods that a large transfer waits for its response, since a proxy may hold the whole body while it passes
+/// over the slow link. Each wait that runs out doubles the number, up to the maximum.
+const PATIENCE_MIN: u32 = 3;
+const PATIENCE_MAX: u32 = 48;
 /// Metadata services are link-local, and outside a cloud their address often drops packets. The AWS SDKs wait as long.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 /// The granularity of upload progress.
@@ -106,7 +110,11 @@ impl dns::Resolve for Resolver {
 
 impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Transport { connector: self.clone(), token_pool: Pool::default() }))
+        Ok(HttpClient::new(Transport {
+            connector: self.clone(),
+            token_pool: Pool::default(),
+            patience: PATIENCE_MIN.into(),
+        }))
     }
 }
 
@@ -114,6 +122,8 @@ impl HttpConnector for Connector {
 struct Transport {
     connector: Connector,
     token_pool: Pool,
+    /// See [`PATIENCE_MIN`].
+    patience: AtomicU32,
 }
 
 #[async_trait::async_trait]
@@ -123,7 +133,7 @@ impl HttpService for Transport {
             Url::parse(&request.uri().to_string()).map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
         let period = if self.connector.is_metadata(&url) { 2 * METADATA_TIMEOUT } else { STALL_PERIOD };
         let progress = Progress::default();
-        progress.watch(period, self.exchange(&url, request, &progress)).await.map_err(|mut fault| {
+        progress.watch(period, &self.patience, self.exchange(&url, request, &progress)).await.map_err(|mut fault| {
             if !self.connector.is_store(&url) {
                 let help = self.connector.credentials_help;
                 fault =
@@ -162,14 +172,19 @@ impl Transport {
             url.query().is_some_and(|query| query.starts_with("object-lock=") || query.starts_with("versions="));
         let is_whole_object =
             head.method == Method::GET && !head.headers.contains_key(RANGE) && !is_listing && !is_query;
+        progress.set_waiting(head.headers.get(RANGE).and_then(range_length) > Some(CHUNK_LENGTH));
         let request = self.client(url).await?.request(head.method, url.clone()).headers(head.headers).body(body);
         let mut response = request.send().await?;
+        progress.set_waiting(false);
         let mut body = progress.download(&mut response).await?;
         if !response.status().is_success() {
             return Err(Fault::from_response(response.status(), response.headers(), &String::from_utf8_lossy(&body)));
         }
+        // `rclone serve s3` answers a request for a range with status 200. `object_store` checks which range it is.
+        let is_range = !is_whole_object && response.headers().contains_key(CONTENT_RANGE);
+        let status = if is_range { StatusCode::PARTIAL_CONTENT } else { response.status() };
         // A store that ignores ranges sends the object instead, which `object_store` rejects for good.
-        let is_page = !is_whole_object && response.status() == StatusCode::OK && is_web_page(&body);
+        let is_page = !is_whole_object && status == StatusCode::OK && is_web_page(&body);
         // The parser would take any other document for an empty listing.
         if is_page || (is_listing && !listing::is_listing(&String::from_utf8_lossy(&body))) {
             self.connector.pool.clear();
@@ -179,8 +194,16 @@ impl Transport {
         if is_listing {
             body = listing::encode_keys(&String::from_utf8_lossy(&body)).into_bytes();
         }
-        Ok(http::Response::from(response).map(|_| body.into()))
+        let mut response: HttpResponse = http::Response::from(response).map(|_| body.into());
+        *response.status_mut() = status;
+        Ok(response)
     }
+}
+
+/// Returns the number of bytes that a `Range` header asks for.
+fn range_length(header: &HeaderValue) -> Option<usize> {
+    let (first, last) = header.to_str().ok()?.strip_prefix("bytes=")?.split_once('-')?;
+    Some(last.parse::<usize>().ok()?.checked_sub(first.parse().ok()?)? + 1)
 }
 
 fn is_web_page(body: &[u8]) -> bool {
@@ -189,31 +212,54 @@ fn is_web_page(body: &[u8]) -> bool {
     starts_with("<html") || starts_with("<!doctype html")
 }
 
-/// Whether a transfer has moved since it was last checked.
+/// The state of a transfer. Clones share it.
 #[derive(Clone, Default)]
-struct Progress(Arc<AtomicBool>);
+struct Progress {
+    /// Whether it has moved since it was last checked.
+    has_moved: Arc<AtomicBool>,
+    /// Whether it is large, its request has been sent, and its response has not begun.
+    is_waiting: Arc<AtomicBool>,
+}
 
 impl Progress {
     fn mark(&self) {
-        self.0.store(true, Ordering::Relaxed);
+        self.has_moved.store(true, Ordering::Relaxed);
     }
 
-    async fn watch<T>(&self, period: Duration, transfer: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
-        let mut transfer = pin!(transfer);
-        loop {
-            match Clock::real().timeout(period, &mut transfer).await {
-                Ok(result) => return result,
-                Err(_) if self.0.swap(false, Ordering::Relaxed) => {}
-                Err(_) => return Err(Fault::new(Class::Transient, format!("the request stalled for {period:?}"))),
-            }
+    fn set_waiting(&self, is_waiting: bool) {
+        if self.is_waiting.swap(is_waiting, Ordering::Relaxed) {
+            self.mark();
         }
+    }
+
+    async fn watch<T>(
+        &self,
+        period: Duration,
+        patience: &AtomicU32,
+        transfer: impl Future<Output = Result<T, Fault>>,
+    ) -> Result<T, Fault> {
+        let mut transfer = pin!(transfer);
+        let allowed = patience.load(Ordering::Relaxed);
+        let mut idle = 0_u32;
+        while idle == 0 || (idle <= allowed && self.is_waiting.load(Ordering::Relaxed)) {
+            if let Ok(result) = Clock::real().timeout(period, &mut transfer).await {
+                return result;
+            }
+            idle = if self.has_moved.swap(false, Ordering::Relaxed) { 0 } else { idle + 1 };
+        }
+        if idle > allowed {
+            patience.fetch_max(PATIENCE_MAX.min(2 * allowed), Ordering::Relaxed);
+        }
+        Err(Fault::new(Class::Transient, format!("the request stalled for {:?}", period * idle)))
     }
 
     fn upload(&self, mut rest: bytes::Bytes) -> Body {
         let progress = self.clone();
         Body::wrap_stream(stream::iter(std::iter::from_fn(move || {
             progress.mark();
-            (!rest.is_empty()).then(|| Ok::<_, Infallible>(rest.split_to(CHUNK_LENGTH.min(rest.len()))))
+            let chunk = (!rest.is_empty()).then(|| rest.split_to(CHUNK_LENGTH.min(rest.len())))?;
+            progress.set_waiting(rest.is_empty());
+            Some(Ok::<_, Infallible>(chunk))
         })))
     }
 
@@ -238,8 +284,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_upload_completes_and_a_stalled_one_fails() {
+        let patience = PATIENCE_MIN.into();
         // At a chunk in 8 seconds, 64 kbit/s, the object takes over two hours.
-        for (seconds_per_chunk, expected) in [(8, Ok(64 << 20)), (150, Err(Class::Transient))] {
+        for (seconds_per_chunk, seconds_to_answer, expected) in [
+            (8, 0, Ok(64 << 20)),
+            (150, 0, Err(Class::Transient)),
+            // A proxy takes the body at once.
+            (0, 140, Ok(64 << 20)),
+            (0, 400, Err(Class::Transient)),
+            (0, 400, Ok(64 << 20)),
+        ] {
             let progress = Progress::default();
             let link = async {
                 let mut body = progress.upload(vec![0; 64 << 20].into());
@@ -248,9 +302,10 @@ mod tests {
                     sent += frame.unwrap().into_data().unwrap().len();
                     Clock::real().sleep(Duration::from_secs(seconds_per_chunk)).await;
                 }
+                Clock::real().sleep(Duration::from_secs(seconds_to_answer)).await;
                 Ok(sent)
             };
-            assert_eq!(progress.watch(STALL_PERIOD, link).await.map_err(|fault| fault.class), expected);
+            assert_eq!(progress.watch(STALL_PERIOD, &patience, link).await.map_err(|fault| fault.class), expected);
         }
     }
 }
