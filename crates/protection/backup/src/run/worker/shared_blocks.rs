@@ -14,6 +14,9 @@ use super::packer::Content;
 use super::pipeline::verify;
 
 const CAPACITY_BYTES: u64 = 64 << 20;
+/// Compressible blocks of up to this many bytes are always compressed again, together with their neighbours. Small files
+/// often resemble each other, so this saves the most space for the least CPU time.
+const SMALL_LENGTH_MAX: u32 = 32 << 10;
 
 /// Blocks by their verified digest and length.
 pub struct SharedBlocks {
@@ -31,7 +34,7 @@ impl Weighter<(Digest, u32), Bytes> for StoredLength {
 }
 
 impl SharedBlocks {
-    /// Creates a cache that returns blocks in the encoding `codec`.
+    /// Creates a cache that returns blocks in the encoding `codec`, except for small ones.
     pub fn new(codec: MemberCodec) -> Self {
         // One shard, so that the largest block fits however many cores there are.
         let options =
@@ -57,7 +60,9 @@ impl SharedBlocks {
         }
         let Some(stored) = read.await? else { return Ok(None) };
         let extent = extent.clone();
-        let codec = self.codec;
+        let is_small = vacancy.is_none() && extent.block_length <= SMALL_LENGTH_MAX;
+        let is_compressible = stored.len() < extent.block_length as usize / 4 * 3;
+        let codec = if is_small && is_compressible { MemberCodec::Plain } else { self.codec };
         let verified = runtime::blocking(move || {
             verify(&extent, &stored).map(|plain| if codec == MemberCodec::Plain { plain } else { stored })
         });
