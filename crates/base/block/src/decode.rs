@@ -135,7 +135,7 @@ fn read_frames(
         if frame.is_raw() {
             plain.extend_from_slice(stored);
         } else {
-            plain.extend_from_slice(&decompress(&mut decompressor, &frame, stored)?);
+            decompress(&mut decompressor, &frame, stored, &mut plain)?;
         }
     }
     Ok(plain)
@@ -150,17 +150,21 @@ fn verified_frame<'a>(frame: &Frame, part: &'a [u8], omitted: usize) -> Result<&
     if expected == found { Ok(stored) } else { Err(BlockError::FrameDamaged { frame: frame.index, expected, found }) }
 }
 
+/// Appends a frame's content to `plain`, within its capacity.
 fn decompress(
     decompressor: &mut Option<Decompressor<'static>>,
     frame: &Frame,
     stored: &[u8],
-) -> Result<Vec<u8>, BlockError> {
+    plain: &mut Vec<u8>,
+) -> Result<(), BlockError> {
     let unreadable =
         |source| BlockError::FrameUnreadable { frame: frame.index, plain_length: frame.plain_length, source };
     let decompressor = match decompressor {
         Some(decompressor) => decompressor,
         none => none.insert(Decompressor::new().map_err(|error| unreadable(Some(error)))?),
     };
-    let plain = decompressor.decompress(stored, frame.plain_length).map_err(|error| unreadable(Some(error)))?;
-    if plain.len() == frame.plain_length { Ok(plain) } else { Err(unreadable(None)) }
+    let mut end = std::io::Cursor::new(plain);
+    end.set_position(end.get_ref().len() as u64);
+    let length = decompressor.decompress_to_buffer(stored, &mut end).map_err(|error| unreadable(Some(error)))?;
+    if length == frame.plain_length { Ok(()) } else { Err(unreadable(None)) }
 }

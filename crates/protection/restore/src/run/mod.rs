@@ -13,8 +13,10 @@ mod open_file;
 
 use std::cmp::Reverse;
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::{TryStreamExt, stream};
+use futures::channel::oneshot;
+use futures::{FutureExt as _, TryStreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
 use repo::sort::{Sortable, Sorted, Sorter};
 use repo::{BlockReader, InodeRecord, WriterKeys};
@@ -28,6 +30,9 @@ use crate::{LocalTarget, PathFailure, Progress, RelativePath, Report, RestoreErr
 const WINDOWS_MAX: usize = 3;
 /// Bytes of directory records that are handed to a blocking thread at a time.
 const BATCH_MEMORY: usize = 1 << 20;
+/// The target is synced whenever this many more bytes are written, which is checked at this interval.
+const WRITEBACK_BYTES: u64 = 64 << 20;
+const WRITEBACK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A directory and its inode. Children sort before their parents.
 type Directory = Keyed<Reverse<RelativePath>, InodeRecord>;
@@ -55,12 +60,29 @@ pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> R
         report: Mutex::default(),
     });
     for_each(&restore, &plan.paths.directories, Restore::create_directory).await?;
-    let directories = Box::pin(restore_files(&restore, plan)).await?;
+    let (running, ended) = oneshot::channel();
+    let files = Box::pin(restore_files(&restore, plan)).inspect(move |_| drop(running));
+    let (directories, ()) = futures::try_join!(files, write_back(&restore, ended))?;
     for_each(&restore, &directories, Restore::finish_directory).await?;
     let syncing = Arc::clone(&restore);
     runtime::blocking(move || syncing.target.sync()).await?;
     let report = restore.report().clone();
     Ok(report)
+}
+
+/// Keeps the disk busy while files are restored. Linux would otherwise leave gigabytes to the final sync. A sync is never
+/// abandoned, because each write error is reported only once.
+async fn write_back(restore: &Arc<Restore>, mut ended: oneshot::Receiver<()>) -> Result<(), RestoreError> {
+    let mut synced = 0;
+    while runtime::Clock::real().timeout(WRITEBACK_INTERVAL, &mut ended).await.is_err() {
+        let written = restore.report().restored.bytes;
+        if written >= synced + WRITEBACK_BYTES {
+            synced = written;
+            let restore = Arc::clone(restore);
+            runtime::blocking(move || restore.target.sync()).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Calls `action` for each distinct record, in order and on a blocking thread.
