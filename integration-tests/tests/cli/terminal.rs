@@ -319,7 +319,7 @@ fn exit_code_survives_closed_stderr() {
 }
 
 #[test]
-fn interrupted_restore_leaves_no_partial_or_temporary_files() {
+fn interrupted_restore_leaves_only_what_the_next_one_continues() {
     let cluster = cluster_with_file(BIG);
     let cli = cluster.cli(1);
     let path = |name: &str| arg(&cluster.path(name));
@@ -342,5 +342,7 @@ fn interrupted_restore_leaves_no_partial_or_temporary_files() {
 
     let output = restore.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(130), "{}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!((entries("restored"), entries("temporary")), (0, 0));
+    assert_eq!((cluster.path("restored/big").exists(), entries("temporary")), (false, 0));
+    cli.ok("restore --kit DIR/kit DIR/restored");
+    assert_eq!((cluster.path("restored/big").exists(), entries("restored")), (true, 1));
 }

@@ -1,6 +1,7 @@
 //! What a restore would do.
 
 use super::{Part, Plan};
+use crate::target::Partial;
 use crate::{Counts, Found, LocalTarget, RelativePath, RestoreError};
 
 /// Totals of a plan, as for a dry run.
@@ -52,8 +53,13 @@ impl Plan {
         Ok(summary)
     }
 
-    /// Removes the extents that the existing file contains.
+    /// Removes the extents that the existing file or a partial one contains.
     fn drop_present(&self, part: &mut Part, target: &LocalTarget) {
+        if let Some(mut partial) = Partial::of(&self.backup, &part.file)
+            && let Some(file) = partial.open(target)
+        {
+            part.extents.retain(|(offset, extent)| !partial.contains(&file, *offset, extent, self.backup.keys()));
+        }
         let found = part.file.paths.first().and_then(|path| target.find_file(path, &[]).ok());
         if let Some(Found::Own(old) | Found::Foreign(old)) = found {
             part.extents

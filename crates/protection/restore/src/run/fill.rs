@@ -20,7 +20,7 @@ struct Piece {
 impl Restore {
     /// Fetches and writes the data of a window. Returns the files that end in it.
     pub(super) async fn fill(self: &Arc<Self>, window: OpenWindow) -> Result<Vec<OpenFile>, RestoreError> {
-        let OpenWindow { parts, sinks, files } = window;
+        let OpenWindow { parts, sinks, files, .. } = window;
         let mut pieces = Vec::new();
         for (part, planned) in parts.into_iter().enumerate() {
             pieces.extend(planned.extents.into_iter().map(|(offset, extent)| Piece { part, offset, extent }));

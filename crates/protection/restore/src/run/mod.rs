@@ -6,7 +6,7 @@
 //!
 //! A failure of one file is reported and leaves whatever was at its path. The restore stops only when nothing more can
 //! succeed: the site is down, the key is missing, or the disk is full. An interrupted restore is resumed with
-//! [`crate::Existing::Overwrite`], which keeps identical files.
+//! [`crate::Existing::Overwrite`], which keeps identical files and continues large ones.
 
 mod fill;
 mod open_file;
@@ -19,9 +19,10 @@ use futures::channel::oneshot;
 use futures::{FutureExt as _, TryStreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
 use repo::sort::{Sortable, Sorted, Sorter};
-use repo::{BlockReader, InodeRecord, WriterKeys};
+use repo::{Backup, BlockReader, InodeRecord};
 use types::FileKind;
 
+use self::open_file::OpenWindow;
 use crate::keyed::Keyed;
 use crate::plan::{Plan, metadata};
 use crate::{LocalTarget, PathFailure, Progress, RelativePath, Report, RestoreError, TargetError, Warnings};
@@ -40,7 +41,7 @@ type Directory = Keyed<Reverse<RelativePath>, InodeRecord>;
 /// State shared by all windows.
 struct Restore {
     reader: BlockReader,
-    keys: WriterKeys,
+    backup: Backup,
     target: LocalTarget,
     progress: Arc<Progress>,
     report: Mutex<Report>,
@@ -54,7 +55,7 @@ struct Restore {
 pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> Result<Report, RestoreError> {
     let restore = Arc::new(Restore {
         reader: BlockReader::new(plan.backup.clone(), plan.options.fallbacks.clone(), plan.options.reads),
-        keys: plan.backup.keys().clone(),
+        backup: plan.backup.clone(),
         target,
         progress,
         report: Mutex::default(),
@@ -123,7 +124,16 @@ async fn restore_files(restore: &Arc<Restore>, plan: &Plan) -> Result<Sorted<Dir
         Ok(Some((opened, (windows, directories, carried))))
     });
     // Windows leave this stage in order, so a file that spans several is complete when its last window leaves.
-    let filled = opened.map_ok(|window| restore.fill(window)).try_buffered(WINDOWS_MAX);
+    let fill = |mut window: OpenWindow| async move {
+        Ok::<_, RestoreError>((window.continued.take(), restore.fill(window).await?))
+    };
+    let filled = opened.map_ok(fill).try_buffered(WINDOWS_MAX).and_then(|(continued, files)| async move {
+        // Before the next window leaves, which may finish that file.
+        if let Some(continued) = continued {
+            runtime::blocking(move || continued.record()).await?;
+        }
+        Ok::<_, RestoreError>(files)
+    });
     let finish = |files: Vec<_>| {
         let restore = Arc::clone(restore);
         runtime::blocking(move || files.into_iter().try_for_each(|file| restore.finish_file(file)))

@@ -8,6 +8,7 @@ use types::{ErrorKind, FileKind};
 use super::Restore;
 use crate::plan::{Part, PlannedFile, Window, metadata};
 use crate::report::PathFailure;
+use crate::target::Partial;
 use crate::{Found, LocalFile, LocalTarget, NewFile, RelativePath, RestoreError, TargetError, Warnings};
 
 /// A file that is being restored.
@@ -17,6 +18,10 @@ pub(super) struct OpenFile {
     old: Option<LocalFile>,
     /// The replacement; `None` while the existing file still matches.
     new: Option<NewFile>,
+    /// Where the replacement of a large file is written.
+    partial: Option<Box<Partial>>,
+    /// Whether the replacement has data from an earlier restore.
+    is_resumed: bool,
     /// Offset up to which the existing file has been compared, in bytes.
     position: u64,
     /// The first reason why the file cannot be restored.
@@ -32,6 +37,32 @@ pub(super) struct OpenWindow {
     pub(super) sinks: Vec<Sink>,
     /// The files to finish once this window and all earlier ones are filled.
     pub(super) files: Vec<OpenFile>,
+    /// The large file that continues in the next window.
+    pub(super) continued: Option<Continued>,
+}
+
+/// A partial file, and the offset up to which it is complete once a window and all earlier ones are filled.
+pub(super) struct Continued {
+    partial: Box<Partial>,
+    sink: Sink,
+    end: u64,
+}
+
+impl Continued {
+    fn of(file: &OpenFile, part: &Part) -> Option<Self> {
+        let (offset, extent) = part.extents.last()?;
+        Some(Self { partial: file.partial.clone()?, sink: file.sink(), end: offset + u64::from(extent.length) })
+    }
+
+    /// Saves the progress for a later restore.
+    pub(super) fn record(self) -> Result<(), RestoreError> {
+        if let (None, Some(file)) = (self.sink.failure.get(), &self.sink.handle)
+            && let Err(error) = self.partial.record(file, self.end)
+        {
+            self.sink.fail(failure_of(&self.sink.plan.paths, error)?);
+        }
+        Ok(())
+    }
 }
 
 /// The destination of a part's data.
@@ -50,7 +81,15 @@ impl Sink {
 
 impl OpenFile {
     fn unopened(plan: &Arc<PlannedFile>) -> Self {
-        Self { plan: Arc::clone(plan), old: None, new: None, position: 0, failure: Arc::default() }
+        Self {
+            plan: Arc::clone(plan),
+            old: None,
+            new: None,
+            partial: None,
+            is_resumed: false,
+            position: 0,
+            failure: Arc::default(),
+        }
     }
 
     fn sink(&self) -> Sink {
@@ -69,7 +108,8 @@ impl OpenFile {
     /// Starts a replacement file and copies the already verified prefix of `old` into it.
     fn rewrite(&mut self, target: &LocalTarget, old: Option<&LocalFile>) -> Result<(), TargetError> {
         let (None, Some(path)) = (&self.new, self.plan.paths.first()) else { return Ok(()) };
-        let new = target.new_file(path)?;
+        let partial = self.partial.as_ref().and_then(|partial| partial.create(target));
+        let new = partial.map_or_else(|| target.new_file(path), Ok)?;
         new.set_length(self.plan.size)?;
         if let Some(old) = old {
             old.copy_to(&new, self.position)?;
@@ -122,6 +162,7 @@ impl Restore {
             if part.is_last {
                 opened.files.push(file);
             } else {
+                opened.continued = Continued::of(&file, &part);
                 carried = Some(file);
             }
             opened.parts.push(part);
@@ -205,6 +246,13 @@ impl Restore {
     /// Inspects the existing file, and starts a replacement unless it may be kept.
     fn begin(&self, file: &mut OpenFile, is_deferred: bool) -> Result<(), TargetError> {
         let Some(path) = file.plan.paths.first() else { return Ok(()) };
+        file.partial = Partial::of(&self.backup, &file.plan).filter(|_| !is_deferred).map(Box::new);
+        if let Some(partial) = &mut file.partial
+            && let Some(new) = partial.open(&self.target)
+        {
+            partial.claim(&new)?;
+            (file.new, file.is_resumed) = (Some(new), true);
+        }
         match self.target.find_file(path, &file.plan.paths)? {
             Found::Own(old) if old.length()? == file.plan.size => {
                 file.old = Some(old);
@@ -234,12 +282,33 @@ impl Restore {
             file.fail(PathFailure::tables("a block is larger than the format allows"));
             return Ok(());
         }
+        self.resume(file, part)?;
         let Some(old) = file.old.take() else { return Ok(()) };
         let to_fetch = self.compare(file, part, &old)?;
         part.extents = to_fetch;
         // Release the descriptor once the old file is fully compared, unless the file is being kept.
         file.old = (!part.is_last || file.new.is_none()).then_some(old);
         Ok(())
+    }
+
+    /// Removes the extents that an earlier restore has written. That may have been of another version, so holes are cleared.
+    fn resume(&self, file: &mut OpenFile, part: &mut Part) -> Result<(), TargetError> {
+        let (true, Some(partial), Some(new)) = (file.is_resumed, &file.partial, &file.new) else { return Ok(()) };
+        for (offset, extent) in std::mem::take(&mut part.extents) {
+            new.clear(file.position..offset)?;
+            file.position = file.position.max(offset + u64::from(extent.length));
+            if partial.contains(new, offset, &extent, self.backup.keys()) {
+                self.count_kept(extent.length);
+            } else {
+                part.extents.push((offset, extent));
+            }
+        }
+        if part.is_last { new.clear(file.position..file.plan.size) } else { Ok(()) }
+    }
+
+    fn count_kept(&self, length: u32) {
+        self.report().bytes_kept += u64::from(length);
+        self.progress.add_bytes(u64::from(length));
     }
 
     /// Compares the existing file with a part, starting a replacement at the first difference. Returns the extents to
@@ -256,12 +325,11 @@ impl Restore {
                 file.rewrite(&self.target, Some(old))?;
             }
             file.position = file.position.max(offset);
-            if let Some(bytes) = old.read_block(offset, &extent, &self.keys)? {
+            if let Some(bytes) = old.read_block(offset, &extent, self.backup.keys())? {
                 if let Some(new) = &file.new {
                     new.write_at(&bytes, offset)?;
                 }
-                self.report().bytes_kept += u64::from(extent.length);
-                self.progress.add_bytes(u64::from(extent.length));
+                self.count_kept(extent.length);
             } else {
                 file.rewrite(&self.target, Some(old))?;
                 to_fetch.push((offset, extent));
@@ -276,11 +344,20 @@ impl Restore {
 
     /// Applies a complete file's metadata and links it into place, or reports its failure.
     pub(super) fn finish_file(&self, file: OpenFile) -> Result<(), RestoreError> {
-        let OpenFile { plan, old, new, failure, .. } = file;
+        let OpenFile { plan, old, new, partial, failure, .. } = file;
         let is_kept = new.is_none();
         let finished = match (failure.get().cloned(), new, old) {
-            (Some(failure), ..) => Err(failure),
-            (None, Some(new), _) => outcome(&plan.paths, self.target.finish_file(new, &plan.metadata))?,
+            (Some(failure), new, _) => {
+                // What has been downloaded is needed again once the rest is thawed.
+                let is_useful =
+                    |new: &NewFile| failure == PathFailure::Archived && matches!(new.is_zero(0..plan.size), Ok(false));
+                new.into_iter().filter(|new| !is_useful(new)).for_each(NewFile::discard);
+                Err(failure)
+            }
+            (None, Some(new), _) => {
+                let without_trailer = partial.map_or(Ok(()), |_| new.set_length(plan.size));
+                outcome(&plan.paths, without_trailer.and_then(|()| self.target.finish_file(new, &plan.metadata)))?
+            }
             (None, None, Some(old)) => outcome(&plan.paths, old.finish(&plan.metadata))?,
             // A single part, finished when it was written.
             (None, None, None) => return Ok(()),

@@ -26,20 +26,21 @@ pub struct LocalFile {
 }
 
 /// A file being written. [`super::LocalTarget::finish_file`] atomically replaces any existing file with it. If it is
-/// dropped first, it is deleted and the existing file is untouched.
+/// dropped first, the existing file is untouched.
 #[derive(Debug)]
 pub struct NewFile {
     pub(super) file: Arc<LocalFile>,
-    /// The temporary name, on file systems without `O_TMPFILE`.
+    /// The temporary name, of a partial file and on file systems without `O_TMPFILE`.
     pub(super) temporary: Option<Temporary>,
 }
 
-/// An entry other than a directory under a temporary name. It is unlinked on drop, unless it has been renamed.
+/// An entry other than a directory under a temporary name. It is unlinked on drop, unless it has been renamed or is a
+/// partial file.
 #[derive(Debug)]
 pub(super) struct Temporary {
     pub(super) parent: Arc<OwnedFd>,
     pub(super) name: OsString,
-    pub(super) is_renamed: bool,
+    pub(super) is_kept: bool,
 }
 
 impl Temporary {
@@ -50,14 +51,14 @@ impl Temporary {
             Err(Errno::ISDIR) => fs::unlinkat(&self.parent, name, AtFlags::REMOVEDIR).and_then(|()| rename()),
             renamed => renamed,
         };
-        self.is_renamed = renamed.is_ok();
+        self.is_kept = renamed.is_ok();
         renamed
     }
 }
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        if !self.is_renamed {
+        if !self.is_kept {
             // Best effort: a leftover is recognizable by its prefix.
             let _ = fs::unlinkat(&self.parent, &self.name, AtFlags::empty());
         }
@@ -76,6 +77,22 @@ impl NewFile {
     /// Returns a shared handle for writer threads. Writes after the `NewFile` is dropped are never visible.
     pub fn file(&self) -> Arc<LocalFile> {
         Arc::clone(&self.file)
+    }
+
+    /// Deletes the file, even if it is a partial one.
+    pub(crate) fn discard(mut self) {
+        if self.has_its_name()
+            && let Some(temporary) = &mut self.temporary
+        {
+            temporary.is_kept = false;
+        }
+    }
+
+    /// Returns `false` for a partial file that another restore has renamed or replaced.
+    pub(super) fn has_its_name(&self) -> bool {
+        let Some(Temporary { parent, name, is_kept: true }) = &self.temporary else { return true };
+        let named = fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW);
+        matches!((named, fs::fstat(&self.handle)), (Ok(named), Ok(open)) if named.st_ino == open.st_ino)
     }
 }
 
@@ -123,6 +140,16 @@ impl LocalFile {
     /// Returns whether a range contains only zeros. Holes are skipped without being read.
     pub fn is_zero(&self, range: Range<u64>) -> Result<bool, TargetError> {
         self.for_each_chunk(range, |_, bytes| Ok(bytes.iter().all(|byte| *byte == 0)))
+    }
+
+    /// Overwrites the data in a range with zeros.
+    pub(crate) fn clear(&self, range: Range<u64>) -> Result<(), TargetError> {
+        self.for_each_chunk(range, |offset, bytes| self.write_at(&vec![0; bytes.len()], offset).map(|()| true))
+            .map(drop)
+    }
+
+    pub(super) fn sync(&self) -> Result<(), TargetError> {
+        fs::fdatasync(&self.handle).map_err(|source| self.error("sync", source))
     }
 
     /// Copies the first `end` bytes to `other`, preserving holes.

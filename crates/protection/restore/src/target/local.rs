@@ -5,8 +5,8 @@
 //! 0700 and get their final metadata last, so an unprivileged user can restore read-only directories.
 //!
 //! Files are written anonymously (`O_TMPFILE`) and, like links, replace any existing entry atomically once complete. A
-//! failed or interrupted restore therefore leaves no partial files. Without `O_TMPFILE` it may leave temporary files
-//! named `.holdfast-*`.
+//! failed or interrupted restore therefore leaves no incomplete file under its name. It may leave files named
+//! `.holdfast-*`: the [partial](super::partial) files of large ones, and others without `O_TMPFILE`.
 //!
 //! Nothing is durable before [`LocalTarget::sync`].
 
@@ -28,6 +28,7 @@ use rustix::io::{self, Errno};
 use super::TargetError;
 use super::attributes::{Inode, set_metadata, set_owner, supported, times};
 use super::file::{LocalFile, NewFile, Temporary};
+use super::partial::PARTIAL_PREFIX;
 use crate::options::descriptor_share;
 use crate::{Metadata, RelativePath, Warnings};
 
@@ -209,7 +210,7 @@ impl LocalTarget {
         }
         let name = self.temporary_name();
         let handle = fs::openat(&parent, &name, flags | OFlags::CREATE | OFlags::EXCL, FILE_MODE).map_err(fail)?;
-        Ok(NewFile { file: file(handle), temporary: Some(Temporary { parent, name, is_renamed: false }) })
+        Ok(NewFile { file: file(handle), temporary: Some(Temporary { parent, name, is_kept: false }) })
     }
 
     /// Applies metadata to a complete file and atomically moves it to its path.
@@ -218,6 +219,9 @@ impl LocalTarget {
     /// Fails if the mode or times cannot be set, or a non-empty directory occupies the path. The existing entry is then
     /// unchanged.
     pub fn finish_file(&self, file: NewFile, metadata: &Metadata) -> Result<Warnings, TargetError> {
+        if !file.has_its_name() {
+            return Err(rename_error(&file.path, "link", Errno::NOENT));
+        }
         let NewFile { file, temporary } = file;
         let warnings = file.finish(metadata)?;
         let (parent, name) = self.parent_and_name(&file.path)?;
@@ -257,7 +261,7 @@ impl LocalTarget {
         let temporary = self.temporary_name();
         let fail = |source| TargetError::Entry { path: path.clone(), action: "create", source };
         create(&parent, &temporary).map_err(fail)?;
-        let temporary = Temporary { parent, name: temporary, is_renamed: false };
+        let temporary = Temporary { parent, name: temporary, is_kept: false };
         let warnings = finish(&temporary.parent, &temporary.name)?;
         temporary.rename_to(name).map_err(|source| rename_error(path, "create", source))?;
         Ok(warnings)
@@ -291,7 +295,7 @@ impl LocalTarget {
         }
         let temporary = self.temporary_name();
         create(&temporary)?;
-        Temporary { parent: Arc::clone(parent), name: temporary, is_renamed: false }.rename_to(name)
+        Temporary { parent: Arc::clone(parent), name: temporary, is_kept: false }.rename_to(name)
     }
 
     fn temporary_name(&self) -> OsString {
@@ -312,7 +316,7 @@ impl LocalTarget {
         set_metadata(Inode::Open(handle.as_fd()), path, metadata)
     }
 
-    fn parent_and_name<'a>(&self, path: &'a RelativePath) -> Result<(Arc<OwnedFd>, &'a OsStr), TargetError> {
+    pub(super) fn parent_and_name<'a>(&self, path: &'a RelativePath) -> Result<(Arc<OwnedFd>, &'a OsStr), TargetError> {
         let Some((parent, name)) = path.split() else {
             return Err(TargetError::DirectoryInTheWay { path: path.clone() });
         };
@@ -416,7 +420,9 @@ fn is_empty(directory: &OwnedFd) -> io::Result<bool> {
     let mut buffer = [MaybeUninit::uninit(); 4096];
     let mut entries = fs::RawDir::new(directory, &mut buffer);
     while let Some(entry) = entries.next() {
-        if !matches!(entry?.file_name().to_bytes(), b"." | b"..") {
+        let entry = entry?;
+        let name = entry.file_name().to_bytes();
+        if !matches!(name, b"." | b"..") && !name.starts_with(PARTIAL_PREFIX.as_bytes()) {
             return Ok(false);
         }
     }

@@ -4,6 +4,7 @@ mod attributes;
 mod error;
 mod file;
 mod local;
+mod partial;
 mod special;
 #[cfg(test)]
 mod tests;
@@ -11,3 +12,4 @@ mod tests;
 pub use error::TargetError;
 pub use file::{LocalFile, NewFile};
 pub use local::{Existing, Found, LocalTarget};
+pub(crate) use partial::Partial;
