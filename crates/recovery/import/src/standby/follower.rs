@@ -23,6 +23,9 @@ use crate::{ImportContext, ImportError, configure, journal};
 
 /// The pause after a listing of the journal that had nothing new. Each costs two requests.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// That pause grows to the time since the last step divided by this, up to the maximum.
+const BACKOFF_DIVISOR: u32 = 10;
+const POLL_INTERVAL_MAX: Duration = Duration::from_mins(1);
 /// How soon a promotion ends that pause.
 const PROMOTION_POLL: Duration = Duration::from_millis(100);
 /// How often an idle standby looks for a new backup. For as long after a step it does so with every listing, because a backup ends
@@ -44,6 +47,8 @@ pub struct Follower<'a> {
     commits_listed: tokio::time::Instant,
     /// When it last applied entries of a journal.
     last_step: tokio::time::Instant,
+    /// When it last found a step of any kind to take.
+    last_news: tokio::time::Instant,
     /// Whether the newest backup, which is of another policy, shows that the followed one has been deleted.
     is_policy_deleted: bool,
     /// The configurations whose withdrawals it has applied, unless it has just started.
@@ -82,6 +87,7 @@ pub async fn run(
         repository,
         commits_listed,
         last_step: commits_listed,
+        last_news: commits_listed,
         is_policy_deleted,
         applied: None,
         configurations_listed: commits_listed,
@@ -220,6 +226,7 @@ impl Follower<'_> {
 
     /// Fences all earlier attempts. Without `pending`, nothing is known about the head from now on.
     async fn begin(&mut self, pending: Option<Interval>) -> Result<(), ImportError> {
+        self.last_news = self.context.clock.now();
         let salt = self.context.seed.u64();
         self.record(|_, standby| {
             standby.attempt += 1;
@@ -426,7 +433,8 @@ impl Follower<'_> {
     }
 
     async fn pause(&self) -> Result<(), ImportError> {
-        let end = self.context.clock.now() + POLL_INTERVAL;
+        let now = self.context.clock.now();
+        let end = now + ((now - self.last_news) / BACKOFF_DIVISOR).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX);
         let id = self.job.id;
         while self.context.clock.now() < end {
             self.context.clock.sleep(PROMOTION_POLL).await;
