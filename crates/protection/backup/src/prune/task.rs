@@ -59,7 +59,7 @@ impl Task for MaintenanceTask {
                         maintainer.step(site.id, MaintenanceStep::TakeOver { fence: lock.fence, node }).await?;
                     }
                 }
-                None if is_leader && is_ready => {
+                None if is_leader && is_ready && !maintainer.is_away(&site).await => {
                     let job = Prune::automatic(&site, options.prune_grace);
                     if let Err(error) = context.jobs().start_scheduled(&job, RETRY_INTERVAL.min(interval)).await {
                         debug!(site = %site.name, %error, "cannot start the automatic prune");

@@ -17,10 +17,12 @@ use site::{Location, SiteError};
 use types::{Epoch, Record, Site, SiteId};
 use wire::{AlertCode, v1};
 
-use crate::BackupContext;
+use crate::{BackupContext, Maintainer};
 
 /// Time between two measurements.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// The pause after a vain look for a disk is at least this many times its duration, since a mount may hang.
+const AWAY_PAUSE_FACTOR: u32 = 100;
 /// The used percentage from which a site is nearly full, like a disk.
 const NEARLY_FULL_PERCENT: u64 = 85;
 
@@ -97,6 +99,31 @@ pub(crate) async fn measure(context: &BackupContext, site: &Site) -> Option<Spac
     let bootstrap = directory(site)?.join(BOOTSTRAP_NAME);
     // Some network file systems report a size of zero.
     runtime::blocking(move || files.free_space(&bootstrap)).await.ok().filter(|space| space.total > 0)
+}
+
+impl Maintainer {
+    /// Returns whether a site is a disk that is not mounted and need not be, because all its policies can make their copies
+    /// elsewhere. Scheduled maintenance waits for such a disk instead of failing.
+    pub(crate) async fn is_away(&self, site: &Site) -> bool {
+        let id = site.id;
+        let is_spare = move |view: View| -> Result<bool, StateError> {
+            let policies = view.policies_at(id)?;
+            let has_others = policies.iter().all(|policy| policy.spec.required_copies() < policy.spec.sites.len());
+            Ok(!policies.is_empty() && has_others && !view.tiered_usage()?.contains_key(&id))
+        };
+        let started = self.context.clock.now().into_std();
+        if self.away_until.lock().get(&id).is_some_and(|until| started < *until) {
+            return true;
+        }
+        let is_away = directory(site).is_some()
+            && self.context.state.read_local(is_spare).await.unwrap_or(false)
+            && Box::pin(self.context.site_problem(site, &self.options)).await.is_some();
+        if is_away {
+            let pause = INTERVAL.max((self.context.clock.now().into_std() - started) * AWAY_PAUSE_FACTOR);
+            self.away_until.lock().insert(id, started + pause);
+        }
+        is_away
+    }
 }
 
 fn directory(site: &Site) -> Option<PathBuf> {

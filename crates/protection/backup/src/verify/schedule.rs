@@ -16,6 +16,8 @@ use crate::sites::verification::RETRY_DELAY;
 
 /// How often the records are read.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// How long a verification waits for a disk that is away. Then it fails, since the disk may be lost.
+const ABSENCE_MAX: Duration = Duration::from_hours(35 * 24);
 
 /// Exported as `repository_NAME{site}`.
 const GAUGES: [Definition<Verification>; 9] = [
@@ -70,6 +72,9 @@ impl Maintainer {
             if record.first_seen.is_none() {
                 Verification::update(&self.context, &site, |record| record.first_seen = Some(now)).await?;
             } else if record.next_run().is_some_and(|due| due <= now || due > latest_due) {
+                if record.next_run().is_some_and(|due| now < due.plus(ABSENCE_MAX)) && self.is_away(&site).await {
+                    continue;
+                }
                 let job = Verify::new(&site, record.scheduled_read(now));
                 self.context.jobs().start_scheduled(&job, record.period().min(RETRY_DELAY)).await?;
             }

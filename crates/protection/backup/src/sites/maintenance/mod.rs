@@ -8,7 +8,7 @@ pub(crate) mod object_lock;
 pub(crate) mod session;
 pub(crate) mod tiered;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -30,11 +30,13 @@ pub struct Maintainer {
     pub(crate) sequence: Arc<AtomicU64>,
     /// The sites on which this process has an operation in progress.
     active: Arc<Mutex<BTreeSet<SiteId>>>,
+    /// When to look again for each disk that was away.
+    pub(super) away_until: Arc<Mutex<BTreeMap<SiteId, std::time::Instant>>>,
 }
 
 impl Maintainer {
     pub(crate) fn new(context: BackupContext, options: Options) -> Self {
-        Self { context, options, sequence: Arc::default(), active: Arc::default() }
+        Self { context, options, sequence: Arc::default(), active: Arc::default(), away_until: Arc::default() }
     }
 
     /// See [`BackupContext::doing`].
