@@ -5,9 +5,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use policy::schedule::{Timing, utc};
 use repo::{BackupInfo, Journals, Listed, RepoError, Repository};
 use thiserror::Error;
-use types::{Epoch, Timestamp};
+use types::{Epoch, ScheduleState, Timestamp};
 
 use crate::Spool;
 
@@ -133,6 +134,30 @@ pub async fn survey(
         points.insert(policy.clone(), Point { time, period, has_gap });
     }
     Ok(Candidate { kit, points })
+}
+
+/// Returns a warning if the policy's schedule should have made a backup between `time` and `now`, and the site has none.
+/// `time` is that of `backup`, or of an interval of its journal.
+#[runtime::boxed]
+pub async fn age_warning(
+    repository: &Repository<Listed>,
+    backup: &BackupInfo,
+    time: Timestamp,
+    now: Timestamp,
+) -> Option<String> {
+    // Then an earlier one was asked for.
+    if repository.backups().iter().any(|other| other.policy == backup.policy && other.snapshot_time > time) {
+        return None;
+    }
+    let state = ScheduleState { satisfied: time, ..ScheduleState::default() };
+    let due = Timing::of(&repository.schedule(backup).await?, &state, now).ok()?.overdue_since?;
+    Some(format!(
+        "the files of policy {} are as of {}, which is older than its schedule allows: a backup was due at {}; unless \
+         backups had stopped by then, look for newer ones at another site",
+        backup.policy,
+        utc(time),
+        utc(due)
+    ))
 }
 
 /// A time in whole seconds includes that second, so that it selects the backup that `repo list` shows with it.

@@ -12,6 +12,7 @@ use backup::Configuration;
 use repo::{
     BackupInfo, Chain, Interval, JournalEntry, Journals, Listed, RebuildOptions, RepoError, Repository, RunReference,
 };
+use restore::sites::age_warning;
 use types::{Epoch, Lin, Policy, SiteId};
 
 use crate::ImportContext;
@@ -51,7 +52,11 @@ pub async fn extend_sources(
     for source in sources {
         let backup = repository.at(source.set, source.epoch)?.info().clone();
         let source = Box::pin(extension.newest(&backup)).await?.unwrap_or(source);
-        extended.push((Reverse(source.time.unwrap_or(backup.snapshot_time)), source));
+        let time = source.time.unwrap_or(backup.snapshot_time);
+        if let Some(warning) = age_warning(repository, &backup, time, control::wall_time(&context.clock)).await {
+            extension.job.warn(warning);
+        }
+        extended.push((Reverse(time), source));
     }
     if extended.iter().any(|(_, source)| source.time.is_some()) {
         extended.sort_by_key(|(time, _)| *time);

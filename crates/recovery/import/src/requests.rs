@@ -203,12 +203,14 @@ impl ImportContext {
         };
         let scope = Scope::Path { backup: info.epoch, interval: source.time, path, destination, names, mode };
         let commit = repository.head().map(|head| head.number);
+        let time = source.time.unwrap_or(info.snapshot_time);
+        let age = restore::sites::age_warning(repository, info, time, control::wall_time(&self.clock)).await;
         Ok(Job {
             sources: vec![source],
             commit,
             parent,
             restores_permissions: restore_permissions,
-            warnings: repository.omissions(info).await?.iter().map(Omission::warning).collect(),
+            warnings: repository.omissions(info).await?.iter().map(Omission::warning).chain(age).collect(),
             ..Job::new(scope, site)
         })
     }

@@ -166,10 +166,11 @@ impl From<Job> for v1::RestoreJob {
             Stage::Finished => (RestorePhase::Finished, None),
             Stage::Failed(reason) => (RestorePhase::Failed, Some(reason)),
         };
-        let source = |Source { policy, epoch, time, .. }| v1::RestoreSource {
+        let source = |Source { policy, epoch, time, taken, .. }| v1::RestoreSource {
             policy,
             backup: epoch.0,
             interval: time.map(Into::into),
+            snapshot_time: time.or(taken).map(Into::into),
         };
         Self {
             id: job.id,

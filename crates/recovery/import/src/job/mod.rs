@@ -159,6 +159,9 @@ pub struct Source {
     /// Of a recovery from a journal: the files with higher LINs were created after the journal's anchor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anchor_lin: Option<Lin>,
+    /// When the backup's snapshot was taken. It is only displayed, so release 0.3.0 may drop it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub taken: Option<Timestamp>,
 }
 
 /// The stage of a job. Indices refer to [`Job::sources`].
@@ -230,7 +233,8 @@ impl Scope {
 
 impl Source {
     pub fn of(backup: &repo::BackupInfo) -> Self {
-        Self { policy: backup.policy.clone(), set: backup.set, epoch: backup.epoch, ..Self::default() }
+        let taken = Some(backup.snapshot_time);
+        Self { policy: backup.policy.clone(), set: backup.set, epoch: backup.epoch, taken, ..Self::default() }
     }
 }
 

@@ -171,7 +171,10 @@ fn origin(job: &RestoreJob) -> Markup {
     html! {
         @if job.sources.is_empty() { (job.url) }
         @for source in &job.sources {
-            div { "backup " (source.backup) " of policy " (ui::name(source.policy.as_bytes())) }
+            div {
+                "backup " (source.backup) " of policy " (ui::name(source.policy.as_bytes()))
+                @if let Some(time) = source.snapshot_time { ", from " (ui::time(time.seconds)) }
+            }
         }
     }
 }

@@ -1,12 +1,12 @@
 //! State objects (`state/`): the cluster's configuration at the time of a backup, or an *interim* one after it. The contents are opaque to this
-//! crate, except for the [`Omission`]s.
+//! crate, except for the [`Omission`]s and the schedules.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
-use types::{Epoch, Timestamp};
+use types::{Epoch, ScheduleSpec, Timestamp};
 
 use crate::error::unless_damaged;
 use crate::format::metadata::manifest::StateReference;
@@ -61,6 +61,15 @@ impl<S> Repository<S> {
         let Some(state) = backup.state else { return Ok(BTreeSet::new()) };
         let json = unless_damaged(Box::pin(self.read_state(state)).await)?.unwrap_or_default();
         Ok(serde_json::from_slice::<Saved>(&json).map(|saved| saved.omissions).unwrap_or_default())
+    }
+
+    /// Returns the schedule that a backup's policy had at the time, if its configuration can be read.
+    pub async fn schedule(&self, backup: &BackupInfo) -> Option<ScheduleSpec> {
+        let saved: serde_json::Value =
+            serde_json::from_slice(&Box::pin(self.read_state(backup.state?)).await.ok()?).ok()?;
+        let mut specs = saved.get("policies")?.as_array()?.iter().filter_map(|policy| policy.get("spec"));
+        let spec = specs.find(|spec| spec.get("name").is_some_and(|name| *name == backup.policy))?;
+        ScheduleSpec::deserialize(spec.get("schedule")?).ok()
     }
 
     /// Reads and decrypts whichever copy of a configuration is intact.

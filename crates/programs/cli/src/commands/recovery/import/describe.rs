@@ -50,7 +50,9 @@ pub fn aftermath(job: &RestoreJob) -> Option<String> {
 /// Describes the result of a job, if it has restored what it could.
 pub fn summary(job: &RestoreJob) -> Option<String> {
     let source = |source: &v1::RestoreSource| {
-        let time = text::exact_time_of(source.interval).map(|time| format!(" as of {time}")).unwrap_or_default();
+        let of_interval = text::exact_time_of(source.interval).map(|time| format!(" as of {time}"));
+        let of_backup = text::time_of(source.snapshot_time).map(|time| format!(" (taken {})", text::time(time)));
+        let time = of_interval.or(of_backup).unwrap_or_default();
         format!("backup {} of policy {}{time}", source.backup, source.policy)
     };
     let sources: Vec<_> = job.sources.iter().map(source).collect();
@@ -123,7 +125,8 @@ fn recovery_notes(job: &RestoreJob) -> Vec<String> {
 pub fn value(job: &RestoreJob) -> Value {
     let source = |source: &v1::RestoreSource| {
         let interval = text::exact_time_of(source.interval);
-        json!({ "policy": source.policy, "backup": source.backup, "interval": interval })
+        let time = text::exact_time_of(source.snapshot_time);
+        json!({ "policy": source.policy, "backup": source.backup, "interval": interval, "time": time })
     };
     let by_node = job.bytes_by_node.iter().map(|(node, bytes)| json!({ "node": node, "bytes": bytes }));
     let fields = json!({
