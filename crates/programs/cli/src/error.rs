@@ -115,11 +115,16 @@ pub enum CliError {
     IncompleteRecovery { advice: String, is_damage: bool },
     /// Some files need objects in an offline storage class, which have already been printed.
     #[error(
-        "{} could not be restored because {} archived: thaw what is listed above (S3 restore-object, Azure \
-         rehydration), then restore again with --overwrite",
+        "{} could not be restored because {} archived: restore again with --thaw --overwrite",
         plural(*failed, "path"), if *objects == 1 { "1 object is".to_owned() } else { format!("{objects} objects are") }
     )]
     Archived { failed: u64, objects: usize },
+    /// The newest recovery point needs such objects before its files are even known.
+    #[error(
+        "the journal after backup {epoch} is archived: run `holdfast restore --thaw`, or pass `--backup {epoch}` for the \
+         files as of {time}"
+    )]
+    ArchivedJournal { epoch: Epoch, time: String },
     /// A backup lacks files that could not be read.
     #[error("the backup is partial: {} could not be read; {advice}", plural(*files, "file"))]
     PartialBackup { files: u64, advice: &'static str },
@@ -223,7 +228,7 @@ impl CliError {
             Self::Damaged { .. } | Self::IncompleteRecovery { is_damage: true, .. } => {
                 (Exit::Corrupt, ErrorCode::Damaged)
             }
-            Self::Archived { .. } => (Exit::Conflict, ErrorCode::Archived),
+            Self::Archived { .. } | Self::ArchivedJournal { .. } => (Exit::Conflict, ErrorCode::Archived),
             Self::OverQuota { .. } => (Exit::OverQuota, ErrorCode::OverQuota),
             Self::Job { kind, .. } => ((*kind).into(), ErrorCode::Job),
             Self::TooFewCopies { .. } => (Exit::Failed, ErrorCode::TooFewCopies),

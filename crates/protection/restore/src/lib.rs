@@ -5,14 +5,16 @@
 //! offset and merged, with up to 32 in flight overall. Every block is verified against its digest, and the target is
 //! synced before success is reported.
 //!
-//! [`sites`] chooses among the copies at several sites, and a [`drill`] tests a backup without writing it.
+//! [`sites`] chooses among the copies at several sites, [`archive`] thaws objects, and a [`drill`] tests a backup without writing it.
 //!
 //! Memory use does not depend on the number of files or directories, whose paths spill to disk. Concurrency scales down
 //! with `RLIMIT_NOFILE` (see [`RestoreOptions`]).
 
+pub mod archive;
 pub mod browse;
 pub mod drill;
 mod error;
+mod estimate;
 mod filter;
 mod keyed;
 mod metadata;
@@ -26,6 +28,7 @@ mod spool;
 mod target;
 
 pub use error::RestoreError;
+pub use estimate::Estimate;
 pub use filter::{Filter, Matcher};
 pub use keyed::Keyed;
 pub use metadata::{Metadata, Warnings};

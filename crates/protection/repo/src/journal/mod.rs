@@ -250,6 +250,11 @@ fn gap(journal: JournalId, number: u64, reason: String, intact: Timestamp) -> Re
 }
 
 impl Chain {
+    /// Returns the objects that a replay reads.
+    pub fn objects(&self) -> impl Iterator<Item = &ObjectSummary> {
+        self.objects.iter().map(|(_, object)| object)
+    }
+
     fn push(&mut self, mut entry: JournalEntry, hash: [u8; 32]) {
         let number = self.length + 1;
         self.objects.extend(std::mem::take(&mut entry.objects).into_iter().map(|object| (number, object)));

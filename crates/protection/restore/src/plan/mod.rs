@@ -24,6 +24,7 @@ use runtime::Files;
 use types::{Epoch, SetId};
 
 use self::paths::Paths;
+use crate::archive::Objects;
 use crate::selection::ResolvedSelection;
 use crate::{RelativePath, RestoreError, RestoreOptions, Selection};
 
@@ -79,16 +80,18 @@ impl Plan {
     }
 
     /// Looks up the objects that hold the parts' data. Concurrent reads would each fetch the same table pages.
-    pub(crate) async fn load_objects(&self, parts: &[Part]) -> Result<(), RestoreError> {
+    pub(crate) async fn load_objects(&self, parts: &[Part]) -> Result<Objects, RestoreError> {
         let objects: BTreeSet<_> =
             parts.iter().flat_map(|part| &part.extents).map(|(_, extent)| extent.location.object).collect();
+        let mut found = Objects::new();
         for object in objects {
             match self.backup.object(object).await {
+                Ok(row) => _ = found.insert(repo::names::Name::Object(row.writer).to_string(), row.size),
                 // Damage fails only the files that need the object, once they read it.
-                Err(error) if !error.is_damage() => return Err(error.into()),
-                _ => {}
+                Err(error) if error.is_damage() => {}
+                Err(error) => return Err(error.into()),
             }
         }
-        Ok(())
+        Ok(found)
     }
 }

@@ -1,6 +1,7 @@
 //! What a restore would do.
 
 use super::{Part, Plan};
+use crate::archive::Objects;
 use crate::target::Partial;
 use crate::{Counts, Found, LocalTarget, RelativePath, RestoreError};
 
@@ -15,6 +16,8 @@ pub struct Summary {
     pub requests: u64,
     /// Total size of those requests, in bytes.
     pub bytes_fetched: u64,
+    /// The objects that they read.
+    pub objects: Objects,
     /// Selected paths whose content a partial backup lacks.
     pub unreadable: Vec<RelativePath>,
 }
@@ -42,7 +45,7 @@ impl Plan {
                 summary.link_groups += if part.file.paths.len() > 1 { is_first } else { 0 };
                 summary.restored.bytes += part.extents.iter().map(|(_, extent)| u64::from(extent.length)).sum::<u64>();
             }
-            self.load_objects(&window.parts).await?;
+            summary.objects.extend(self.load_objects(&window.parts).await?);
             let extents = window.parts.iter().flat_map(|part| &part.extents);
             let blocks: Vec<_> = extents.map(|(_, extent)| extent.into()).collect();
             for length in self.options.reads.requests(&blocks) {

@@ -1,23 +1,25 @@
 //! `holdfast restore`: restores a backup to a local directory, without a cluster.
 
 use std::ffi::OsString;
+use std::num::NonZeroU64;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use repo::{Backup, Fallback, Listed, RebuildOptions, Rebuilt, Repository};
-use restore::{
-    Counts, Existing, Filter, LocalTarget, Plan, Report, RestoreError, RestoreOptions, Selection, Source, Summary,
-};
+use repo::{Backup, BackupInfo, Fallback, Listed, RebuildOptions, Rebuilt, Repository};
+use restore::sites::age_warning;
+use restore::{Existing, Filter, LocalTarget, Plan, Report, RestoreError, RestoreOptions, Selection, Source};
 use runtime::{Clock, Files, Seed};
-use serde_json::json;
+use serde_json::{Value, json};
 use site::{Recording, Requests, Site};
-use types::ErrorKind;
+use types::{ErrorKind, Timestamp};
 
+use super::dry_run::DryRun;
+use super::thaw::{ArchivedJournal, ThawOption, thaw};
 use crate::commands::recovery::repo::kits::{Copies, Opened, find_copies, label};
-use crate::commands::recovery::repo::open::{BackupOptions, warn_about_damage};
+use crate::commands::recovery::repo::open::{BackupOptions, RecoveryPoint, warn_about_damage};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, notify, warn};
@@ -28,6 +30,8 @@ use restore::Spool;
 
 /// Refresh interval of the progress line.
 const TICK: Duration = Duration::from_millis(200);
+/// How often a restore thaws objects. Their copies can expire during a download that takes weeks.
+const THAWS_MAX: usize = 10;
 
 /// Arguments of `restore`.
 #[derive(Clone, Debug, Args)]
@@ -52,9 +56,17 @@ pub struct Arguments {
     /// Rebuild tables that have no intact copy from the data objects
     #[arg(long)]
     rebuild_tables: bool,
-    /// Show what would be restored, and the bytes and requests that it takes, without writing anything
+    #[command(flatten)]
+    archive: ThawOption,
+    /// Download at most this fast, such as 10MiB/s
+    #[arg(long, value_name = "RATE", value_parser = policy::parse_rate, conflicts_with = "to_cluster")]
+    bandwidth_limit: Option<NonZeroU64>,
+    /// Show the bytes, requests and time that the restore takes, and what must be thawed; reads a sample, and changes nothing
     #[arg(long)]
     dry_run: bool,
+    /// With --dry-run, show the cost at the prices in this file, as for `site usage`
+    #[arg(long, value_name = "FILE", requires = "dry_run", conflicts_with = "to_cluster")]
+    prices: Option<PathBuf>,
     /// Restore into the cluster, as a job on all nodes; the target is a path in it that must not exist
     ///
     /// With --overwrite it may exist: a snapshot that undoes the restore is taken first, and --dry-run lists what would be
@@ -85,7 +97,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
             restore_permissions: arguments.restore_permissions,
             ..Default::default()
         };
-        return Box::pin(super::import::restore(source, &opened, wanted, arguments.detach, invocation)).await;
+        let tier = arguments.archive.thaw.filter(|_| !arguments.dry_run);
+        return Box::pin(super::import::restore(source, &opened, wanted, tier, arguments.detach, invocation)).await;
     }
     // The restore adapts to whatever limit results.
     let _ = runtime::raise_open_files_limit();
@@ -117,6 +130,7 @@ const fn is_fault_of_site(error: &CliError) -> bool {
             | CliError::Site(_)
             | CliError::Damaged { .. }
             | CliError::Archived { .. }
+            | CliError::ArchivedJournal { .. }
             | CliError::PartialBackup { .. }
     )
 }
@@ -140,73 +154,122 @@ async fn restore(
     spool: &Spool,
     invocation: &mut Invocation,
 ) -> Result<(), CliError> {
+    let prices = arguments.prices.as_deref().map(crate::prices::read).transpose()?;
+    let clock = Clock::real();
     let site = arguments.source.repository.site().await?;
     let counter = Arc::new(Recording::new(site.backend()));
-    let site = Site::over(site.url(), Arc::<Recording>::clone(&counter));
-    let (mut repository, backup) = arguments.source.open_at(&site, &invocation.output).await?;
-    if arguments.partial {
-        let rest =
-            backup.info().base.map_or_else(|| "are missing".to_owned(), |base| format!("are as in backup {base}"));
-        warn(
-            invocation.output.format(),
-            &format!("this backup is unfinished: the files that it had not reached {rest}"),
-        );
+    let mut site = Site::over(site.url(), Arc::<Recording>::clone(&counter));
+    if let Some(limit) = arguments.bandwidth_limit {
+        site = site.limited(limit, &clock);
     }
-    // The files matter more than this warning, so a failure to read it is ignored.
-    for omission in repository.omissions(backup.info()).await.unwrap_or_default() {
-        warn(invocation.output.format(), &omission.warning());
-    }
-    let names_time = arguments.source.has_time() || backup.interval().is_some();
+    let if_archived = match arguments.archive.thaw {
+        _ if arguments.dry_run => ArchivedJournal::Skip,
+        tier => tier.map_or(ArchivedJournal::Fail, ArchivedJournal::Thaw),
+    };
+    let RecoveryPoint { mut repository, backup, skipped } =
+        Box::pin(arguments.source.open_at(&site, if_archived, &invocation.output)).await?;
+    let opened = clock.now();
+    warn_about_contents(&repository, backup.info(), &invocation.output).await;
     if arguments.rebuild_tables {
         repository = rebuild_tables(repository, spool.path("tables"), invocation).await?;
     }
     let source = Source { repository, set: backup.info().set, epoch: backup.info().epoch };
-    let selection = match &arguments.path {
-        Some(path) => Selection::Path(path.as_bytes().to_vec()),
-        None => Selection::Everything,
-    };
-    let has_includes = !arguments.include.is_empty();
-    let filter = Filter { include: arguments.include, exclude: arguments.exclude };
-    let others = all.iter().filter(|other| other.repository.id() != source.repository.id());
-    let fallbacks = others.map(|other| Fallback::new(&other.repository)).collect();
-    let options = RestoreOptions { filter, fallbacks, ..spool.options("names") };
-    let plan = Plan::build(&source, &selection, &Files::real(), options).await?;
+    let plan = build_plan(&arguments, &source, all, spool).await?;
     warn_about_damage(&source.repository, &invocation.output);
     if arguments.dry_run {
         let is_compared = arguments.overwrite && arguments.target.exists();
         let target = is_compared.then(|| LocalTarget::open(&arguments.target, Existing::Overwrite)).transpose()?;
         let summary = plan.summary_over(target.as_ref()).await?;
-        return show_plan(&summary, &counter.take(), &mut invocation.output);
+        let planning = counter.take();
+        let planning_time = clock.now() - opened;
+        let mut estimate = plan.estimate(&site, &summary).await?;
+        estimate.archived.extend(skipped);
+        let at_limit = arguments.bandwidth_limit.map(|limit| Duration::from_secs(summary.bytes_fetched / limit));
+        estimate.download_time = estimate.download_time.max(at_limit);
+        return DryRun { summary, estimate, planning, planning_time, prices }.show(&backup, &mut invocation.output);
     }
-    let existing = if arguments.overwrite { Existing::Overwrite } else { Existing::Reject };
-    let target = LocalTarget::open(&arguments.target, existing)?;
-    let progress = Progress::new("restored", &invocation.output);
-    let report = run_with_progress(&plan, target, &progress).await;
-    let is_damaged =
-        report.as_ref().map_or_else(|error| error.kind() == ErrorKind::Corrupt, |report| report.damaged > 0);
+    let report = Box::pin(thaw_and_run(&arguments, &plan, &site, all.len() > 1, &invocation.output)).await;
+    let format = invocation.output.format();
+    let is_damaged = report.as_ref().map_or_else(
+        |error| matches!(error, CliError::Restore(error) if error.kind() == ErrorKind::Corrupt),
+        |report| report.damaged > 0,
+    );
     if is_damaged && matches!(source.repository.after_prune().await, Ok(Some(_))) {
-        progress.warn(
-            "the repository was pruned meanwhile, which may explain the damage: repeat with --overwrite".to_owned(),
-        );
+        notify(format, &"the repository was pruned meanwhile, which may explain the damage: repeat with --overwrite");
     }
     let report = report?;
-    for failed in &report.failures {
-        progress.warn(failed.to_string());
-    }
-    progress.finish();
+    report.failures.iter().for_each(|failed| notify(format, failed));
     warn_about_damage(&source.repository, &invocation.output);
     for name in &report.archived_objects {
-        let url = format!("{}/{name}", site.url());
-        notify(invocation.output.format(), &format!("{url} is archived"));
+        notify(format, &format!("{}/{name} is archived", site.url()));
     }
-    if has_includes && report.restored.inodes() == 0 && report.is_complete() {
+    if !arguments.include.is_empty() && report.restored.inodes() == 0 && report.is_complete() {
         return Err(CliError::NoMatch { what: "path in the backup matches --include".to_owned() });
     }
-    show_report(&report, &backup, names_time, &counter.take(), &mut invocation.output)?;
+    show_report(&report, &backup, &counter.take(), &mut invocation.output)?;
     match outcome(&report, "choose another backup with --backup") {
         Err(CliError::PartialBackup { .. }) if arguments.partial => Ok(()),
         result => result,
     }
+}
+
+/// Warns if a backup is unfinished, incomplete or old. The files matter more, so a failure to find that out is ignored.
+async fn warn_about_contents(repository: &Repository<Listed>, backup: &BackupInfo, output: &Output) {
+    if backup.is_unfinished() {
+        let rest = backup.base.map_or_else(|| "are missing".to_owned(), |base| format!("are as in backup {base}"));
+        warn(output.format(), &format!("this backup is unfinished: the files that it had not reached {rest}"));
+    }
+    let now = Timestamp { seconds: Clock::real().wall().seconds, nanoseconds: 0 };
+    let (omissions, age) =
+        futures::join!(repository.omissions(backup), age_warning(repository, backup, backup.snapshot_time, now));
+    for warning in omissions.unwrap_or_default().iter().map(repo::Omission::warning).chain(age) {
+        warn(output.format(), &warning);
+    }
+}
+
+async fn build_plan(
+    arguments: &Arguments,
+    source: &Source,
+    all: &[Opened],
+    spool: &Spool,
+) -> Result<Plan, RestoreError> {
+    let selection = match &arguments.path {
+        Some(path) => Selection::Path(path.as_bytes().to_vec()),
+        None => Selection::Everything,
+    };
+    let filter = Filter { include: arguments.include.clone(), exclude: arguments.exclude.clone() };
+    let others = all.iter().filter(|other| other.repository.id() != source.repository.id());
+    let fallbacks = others.map(|other| Fallback::new(&other.repository)).collect();
+    let mut options = RestoreOptions { filter, fallbacks, ..spool.options("names") };
+    if let Some(limit) = arguments.bandwidth_limit {
+        // Each request runs at full speed, so it should hold only a second's worth.
+        options.reads.range_length = options.reads.range_length.min(limit.get());
+    }
+    Plan::build(source, &selection, &Files::real(), options).await
+}
+
+/// Runs a plan; with `--thaw`, until no file is left out because it is archived. Fallbacks get the first try.
+async fn thaw_and_run(
+    arguments: &Arguments,
+    plan: &Plan,
+    site: &Site,
+    has_fallbacks: bool,
+    output: &Output,
+) -> Result<Report, CliError> {
+    let mut report = Report::default();
+    for pass in 0..THAWS_MAX {
+        let existing = if arguments.overwrite || pass > 0 { Existing::Overwrite } else { Existing::Reject };
+        let open = || LocalTarget::open(&arguments.target, existing);
+        if let Some(tier) = arguments.archive.thaw.filter(|_| pass > 0 || !has_fallbacks) {
+            let objects = plan.summary_over(Some(&open()?)).await?.objects;
+            thaw(site, objects, tier, output).await?;
+        }
+        report = run_with_progress(plan, open()?, &Progress::new("restored", output)).await?;
+        if report.archived == 0 || arguments.archive.thaw.is_none() {
+            break;
+        }
+    }
+    Ok(report)
 }
 
 /// Rebuilds damaged tables and reports the result for each backup.
@@ -262,60 +325,34 @@ async fn run_with_progress(plan: &Plan, target: LocalTarget, progress: &Progress
     }
 }
 
-/// `metadata` counts the requests that planning made, which a restore would make too.
-fn show_plan(summary: &Summary, metadata: &Requests, output: &mut Output) -> Result<(), CliError> {
-    let Summary { restored, link_groups, requests, bytes_fetched, unreadable } = summary;
-    let Counts { directories, files, symlinks, special_files, bytes, .. } = restored;
-    for path in unreadable {
-        warn(output.format(), &format!("{path}: contents missing from this partial backup"));
+/// Says which state of the files a backup has.
+pub fn date_line(backup: &Backup) -> String {
+    let BackupInfo { epoch, snapshot_time, .. } = backup.info();
+    match backup.interval() {
+        Some(interval) => {
+            format!("as of {} (interval {} after backup {epoch})", text::exact_time(*snapshot_time), interval.number)
+        }
+        None => format!("as of {} (backup {epoch})", text::time(*snapshot_time)),
     }
-    let total_requests = requests + metadata.total();
-    let total_bytes = bytes_fetched + metadata.bytes_down;
-    let value = json!({
-        "directories": directories,
-        "files": files,
-        "symlinks": symlinks,
-        "special_files": special_files,
-        "hard_linked_files": link_groups,
-        "bytes": bytes,
-        "unreadable": unreadable.len(),
-        "requests": requests,
-        "bytes_fetched": bytes_fetched,
-        "total_requests": total_requests,
-        "total_bytes_fetched": total_bytes,
-    });
-    let requests = text::count(total_requests, "request", "requests");
-    let line =
-        format!("would restore {}; would download {} in {requests}", counts_line(*restored), text::bytes(total_bytes));
-    output.result(line, &value)
 }
 
-fn show_report(
-    report: &Report,
-    backup: &Backup,
-    names_time: bool,
-    total: &Requests,
-    output: &mut Output,
-) -> Result<(), CliError> {
-    let mut line = format!("restored {}", counts_line(report.restored));
-    let epoch = backup.info().epoch;
-    let time = text::exact_time(backup.info().snapshot_time);
+/// Like [`date_line`], as JSON fields.
+pub fn date_value(backup: &Backup) -> Value {
     let interval = backup.interval().map(|interval| interval.number);
-    if names_time {
-        let journal = interval.map(|number| format!("interval {number} after ")).unwrap_or_default();
-        line.push_str(&format!(" as of {time} ({journal}backup {epoch})"));
-    }
-    if report.files_kept > 0 {
-        let files = text::count(report.files_kept, "file", "files");
-        line.push_str(&format!("; already up to date: {files}, {}", text::bytes(report.bytes_kept)));
+    json!({ "backup": backup.info().epoch, "interval": interval, "time": text::exact_time(backup.info().snapshot_time) })
+}
+
+fn show_report(report: &Report, backup: &Backup, total: &Requests, output: &mut Output) -> Result<(), CliError> {
+    let mut line = format!("restored {} {}", counts_line(report.restored), date_line(backup));
+    if report.files_kept > 0 || report.bytes_kept > 0 {
+        let mut kept = text::nonzero_counts(&[(report.files_kept, "file", "files")]);
+        kept.push(text::bytes(report.bytes_kept));
+        line.push_str(&format!("; already up to date: {}", kept.join(", ")));
     }
     if report.extents_recovered > 0 {
         line.push_str(&format!("; {} from other sites", text::count(report.extents_recovered, "extent", "extents")));
     }
     let mut value = json!({
-        "backup": epoch,
-        "interval": interval,
-        "time": time,
         "files_kept": report.files_kept,
         "bytes_kept": report.bytes_kept,
         "requests": report.requests,
@@ -327,7 +364,7 @@ fn show_report(
         "archived_objects": report.archived_objects,
     });
     add_warnings(&report.warnings, &mut line, &mut value);
-    output.summary(line, &text::merged(json!(report.restored), value))
+    output.summary(line, &text::merged(json!(report.restored), text::merged(value, date_value(backup))))
 }
 
 #[cfg(test)]

@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use client::{Client, printable};
-use restore::Report;
+use restore::archive::Objects;
+use restore::{Plan, Report, Selection, Source, Spool};
+use site::ThawTier;
 use wire::JobName;
 use wire::v1::{self, RestoreJob, RestorePhase, start_restore_request};
 
@@ -18,7 +20,8 @@ pub use self::describe::{aftermath, counts, value};
 pub use self::recover::{Recover, recover};
 use crate::commands::cluster::job;
 use crate::commands::recovery::repo::kits::Opened;
-use crate::commands::recovery::repo::open::BackupOptions;
+use crate::commands::recovery::repo::open::{BackupOptions, RecoveryPoint};
+use crate::commands::recovery::thaw::{ArchivedJournal, thaw};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
@@ -36,12 +39,18 @@ pub async fn restore(
     source: &BackupOptions,
     all: &[Opened],
     wanted: v1::RestorePath,
+    tier: Option<ThawTier>,
     detach: bool,
     invocation: &mut Invocation,
 ) -> Result<(), CliError> {
     let client = invocation.connect().await?;
-    let (repository, backup) = source.open(&invocation.output).await?;
+    let point = source.open(tier.map_or(ArchivedJournal::Fail, ArchivedJournal::Thaw), &invocation.output).await?;
+    let RecoveryPoint { repository, backup, .. } = &point;
     let path = &wanted.path;
+    if let Some(tier) = tier {
+        let objects = needed_objects(&point, &Selection::Path(path.to_vec())).await?;
+        thaw(repository.site(), objects, tier, &invocation.output).await?;
+    }
     // The nodes check this for a backup, but would have to replay a journal first.
     let names = types::path_components(path).filter(|name| *name != b".").collect();
     if backup.interval().is_some() && Box::pin(backup.lookup(names)).await?.is_none() {
@@ -59,6 +68,15 @@ pub async fn restore(
     }
     let job = client.start_restore(request).await?;
     Box::pin(job::follow(&job, detach, &client, &mut invocation.output)).await
+}
+
+/// Returns the objects that hold the data of a selection.
+async fn needed_objects(point: &RecoveryPoint, selection: &Selection) -> Result<Objects, CliError> {
+    let info = point.backup.info();
+    let source = Source { repository: point.repository.clone(), set: info.set, epoch: info.epoch };
+    let spool = Spool::default();
+    let plan = Plan::build(&source, selection, &runtime::Files::real(), spool.options("names")).await?;
+    Ok(Box::pin(plan.summary()).await?.objects)
 }
 
 /// Waits for a job, and fails unless it restored everything.

@@ -1,22 +1,28 @@
 //! `holdfast cluster recover`.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use repo::RecoveryKit;
+use restore::Selection;
+use restore::archive::Objects;
+use restore::sites::is_before;
 use runtime::Files;
+use site::ThawTier;
 use site::settings::{from_kit_url, to_kit_url};
 use types::{SiteSettings, Timestamp};
 use wire::v1::{self, start_restore_request};
 
-use super::{Until, wait};
+use super::{Until, needed_objects, wait};
 use crate::commands::cluster::job;
 use crate::commands::recovery::repo::kit::{KIT_MODE, check_kit_path};
 use crate::commands::recovery::repo::kits::newest_site;
-use crate::commands::recovery::repo::open::{RepositoryOptions, read_kit};
+use crate::commands::recovery::repo::open::{BackupOptions, RepositoryOptions, read_kit};
+use crate::commands::recovery::thaw::{ArchivedJournal, ThawOption, thaw};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{notify, warn};
+use crate::ui::output::{Output, notify, warn};
 use crate::ui::text;
 
 /// Arguments of `cluster recover`.
@@ -40,6 +46,8 @@ pub struct Recover {
     /// After a compromise: reject all certificates of the lost cluster, and leave out its share links and notifications
     #[arg(long)]
     new_authority: bool,
+    #[command(flatten)]
+    archive: ThawOption,
     /// Start the job and return
     #[arg(long)]
     detach: bool,
@@ -57,6 +65,9 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
         fallbacks.push(other.access_to(None).await?);
     }
     let options = others.remove(newest);
+    if let Some(tier) = arguments.archive.thaw {
+        Box::pin(thaw_policies(&options, arguments.at, tier, &invocation.output)).await?;
+    }
     let adopt = !arguments.no_adopt;
     let at = arguments.at.map(Into::into);
     let cluster = v1::RecoverCluster {
@@ -99,6 +110,24 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
         warn(invocation.output.format(), &advice);
     }
     Ok(())
+}
+
+/// Thaws what the newest recovery point of each policy needs.
+async fn thaw_policies(
+    options: &RepositoryOptions,
+    at: Option<Timestamp>,
+    tier: ThawTier,
+    output: &Output,
+) -> Result<(), CliError> {
+    let repository = options.open_head(output).await?;
+    let backups = repository.backups().iter().filter(|backup| at.is_none_or(|at| is_before(backup.snapshot_time, at)));
+    let mut objects = Objects::new();
+    for policy in BTreeSet::from_iter(backups.map(|backup| &backup.policy)) {
+        let point =
+            BackupOptions::of_policy(options.clone(), policy, at).open(ArchivedJournal::Thaw(tier), output).await?;
+        objects.extend(needed_objects(&point, &Selection::Everything).await?);
+    }
+    thaw(repository.site(), objects, tier, output).await
 }
 
 /// Writes a kit for the location in `request`, if the kit in `file` leads elsewhere. Returns what to tell the user.

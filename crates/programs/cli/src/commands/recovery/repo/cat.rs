@@ -11,6 +11,7 @@ use types::{FileKind, Lin};
 
 use super::ls::lookup;
 use super::open::BackupOptions;
+use crate::commands::recovery::thaw::ArchivedJournal;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;
@@ -36,7 +37,7 @@ pub struct Arguments {
 
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
-        let (_, backup) = self.source.open(&invocation.output).await?;
+        let backup = self.source.open(ArchivedJournal::Fail, &invocation.output).await?.backup;
         let cache = BlockCache::new(invocation.tasks.clone());
         for path in &self.paths {
             let at = |source: CliError| CliError::At { path: printable(path.as_bytes()), source: Box::new(source) };

@@ -11,6 +11,7 @@ use runtime::Clock;
 use types::Timestamp;
 
 use super::open::{BackupOptions, RepositoryOptions};
+use crate::commands::recovery::thaw::ArchivedJournal;
 use crate::error::CliError;
 use crate::ui::output::{Output, warn};
 use crate::ui::text;
@@ -77,10 +78,10 @@ pub async fn find_copies(wanted: &BackupOptions, output: &Output) -> Result<Copi
     let mut failure = None;
     for site in opened.iter().filter(|site| site.index == 0 || !wanted.is_numbered()) {
         let source = wanted.at_repository(site.options.clone(), None);
-        match Box::pin(source.open(output)).await {
-            Ok((_, backup)) => {
+        match Box::pin(source.open(ArchivedJournal::Skip, output)).await {
+            Ok(point) => {
                 found.push((site.index, source));
-                backups.push(backup.info().clone());
+                backups.push(point.backup.info().clone());
             }
             Err(error @ CliError::Usage { .. }) => return Err(error),
             Err(error) => {

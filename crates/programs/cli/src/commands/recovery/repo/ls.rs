@@ -9,6 +9,7 @@ use repo::Backup;
 use types::{FileKind, Lin};
 
 use super::open::BackupOptions;
+use crate::commands::recovery::thaw::ArchivedJournal;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::listing::{self, ListEntry};
@@ -37,8 +38,8 @@ struct Lister<'a> {
 
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
-        let (_, backup) =
-            self.source.for_path(self.paths.first().map(|path| path.as_bytes())).open(&invocation.output).await?;
+        let source = self.source.for_path(self.paths.first().map(|path| path.as_bytes()));
+        let backup = source.open(ArchivedJournal::Skip, &invocation.output).await?.backup;
         let mut lister = Lister { backup, output: &mut invocation.output, long: self.long };
         if self.paths.is_empty() {
             for root in lister.backup.info().roots.clone() {

@@ -16,12 +16,14 @@ use wire::v1::{RepositoryGrant, StartRestoreRequest};
 use zeroize::Zeroizing;
 
 use crate::commands::protection::site::{AccessOptions, SiteOptions, site_of_kit};
+use crate::commands::recovery::thaw::{self, ArchivedJournal};
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::ui::output::{Output, warn};
 use crate::ui::passphrase::{PassphraseSource, Prompt};
 use crate::ui::text;
 use restore::Spool;
+use restore::archive::{self, Objects};
 use restore::sites::is_before;
 
 /// Retries per request. With backoff they span about two minutes, so that a long restore survives a short outage.
@@ -101,6 +103,14 @@ pub struct BackupOptions {
     pub repository: RepositoryOptions,
     #[command(flatten)]
     backup: BackupSelector,
+}
+
+/// A backup that has been opened, with its journal replayed over it.
+pub struct RecoveryPoint {
+    pub repository: Repository<Listed>,
+    pub backup: Backup,
+    /// The archived objects of a journal that was skipped because of them.
+    pub skipped: Objects,
 }
 
 /// Options that select any number of backups in a repository.
@@ -279,6 +289,11 @@ impl RepositoryOptions {
 }
 
 impl BackupOptions {
+    /// Selects a policy's newest recovery point at or before `at`.
+    pub fn of_policy(repository: RepositoryOptions, policy: &str, at: Option<Timestamp>) -> Self {
+        Self { repository, backup: BackupSelector { policy: Some(policy.to_owned()), at, ..BackupSelector::default() } }
+    }
+
     /// Selects the same backup, or the one with `number`, in another repository.
     pub fn at_repository(&self, repository: RepositoryOptions, number: Option<Epoch>) -> Self {
         let backup = number.map_or_else(|| self.backup.clone(), |number| BackupSelector::numbered(number.0));
@@ -303,8 +318,8 @@ impl BackupOptions {
     }
 
     /// Opens the repository and the backup, warning about any damage found.
-    pub async fn open(&self, output: &Output) -> Result<(Repository<Listed>, Backup), CliError> {
-        self.open_at(&self.repository.site().await?, output).await
+    pub async fn open(&self, if_archived: ArchivedJournal, output: &Output) -> Result<RecoveryPoint, CliError> {
+        Box::pin(self.open_at(&self.repository.site().await?, if_archived, output)).await
     }
 
     /// Returns whether a time was asked for.
@@ -314,10 +329,17 @@ impl BackupOptions {
 
     /// Like [`Self::open`], through a given connection. Unless a backup was named, the newest matching interval of a
     /// journal is replayed over it.
-    pub async fn open_at(&self, site: &Site, output: &Output) -> Result<(Repository<Listed>, Backup), CliError> {
+    pub async fn open_at(
+        &self,
+        site: &Site,
+        if_archived: ArchivedJournal,
+        output: &Output,
+    ) -> Result<RecoveryPoint, CliError> {
+        let mut skipped = Objects::new();
         let mut repository = self.backup.reveal(self.repository.open_head_at(site, output).await?);
         if self.backup.is_partial {
-            return Box::pin(self.backup.open_unfinished(&repository)).await;
+            let (repository, backup) = Box::pin(self.backup.open_unfinished(&repository)).await?;
+            return Ok(RecoveryPoint { repository, backup, skipped });
         }
         let mut found = match self.backup.find(&repository) {
             Err(error @ CliError::NoMatch { .. }) => return Err(self.backup.suggest_partial(&repository, error).await),
@@ -326,14 +348,39 @@ impl BackupOptions {
         if self.backup.epoch.is_none() && (self.repository.at_commit.is_none() || self.has_time()) {
             let journals = Box::pin(repository.journals()).await?;
             if let Some(interval) = journals.newest(&found, self.backup.at)? {
-                let options = Spool::for_replay();
-                repository = Box::pin(journals.replay(&repository, interval, &options)).await?.0;
-                found = journals.anchor(interval.journal).cloned().unwrap_or(found);
+                let objects = async || {
+                    let chain = Box::pin(journals.read(interval)).await?;
+                    Ok::<Objects, CliError>(
+                        chain.objects().map(|object| (object.name().to_string(), object.size)).collect(),
+                    )
+                };
+                if let ArchivedJournal::Thaw(tier) = if_archived {
+                    thaw::thaw(site, objects().await?, tier, output).await?;
+                }
+                let replayed = Box::pin(journals.replay(&repository, interval, &Spool::for_replay())).await;
+                if replayed.as_ref().is_err_and(|error| error.archived_object().is_some()) {
+                    skip_journal(&found, if_archived, output)?;
+                    skipped = archive::offline(site, objects().await?).await?;
+                } else {
+                    repository = replayed?.0;
+                    found = journals.anchor(interval.journal).cloned().unwrap_or(found);
+                }
             }
         }
         let backup = repository.at(found.set, found.epoch)?;
-        Ok((repository, backup))
+        Ok(RecoveryPoint { repository, backup, skipped })
     }
+}
+
+/// Warns that the journal after `backup` is left out, or fails if it must not be.
+fn skip_journal(backup: &BackupInfo, if_archived: ArchivedJournal, output: &Output) -> Result<(), CliError> {
+    let epoch = backup.epoch;
+    let time = text::time(backup.snapshot_time);
+    if if_archived != ArchivedJournal::Skip {
+        return Err(CliError::ArchivedJournal { epoch, time });
+    }
+    warn(output.format(), &format!("leaving out the changes after backup {epoch} ({time}): their journal is archived"));
+    Ok(())
 }
 
 impl BackupsOptions {
