@@ -5,12 +5,13 @@
 mod conformance;
 
 use std::collections::BTreeMap;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use runtime::{Clock, Files};
-use site::{Config, Credentials, Identity, ProbeReport, Put, Retry, Site};
-use testkit::cloud::{Action, FaultProxy, ObjectStore, Response};
+use site::{Config, Credentials, Identity, ProbeReport, Put, Retry, Site, ThawTier};
+use testkit::cloud::{Action, FaultProxy, HttpServer, ObjectStore, Request, Response};
 use types::{ErrorKind, SiteSettings, Timestamp};
 
 fn connect(store: &ObjectStore, endpoint: &str, edit: impl FnOnce(&mut Config)) -> Site {
@@ -298,4 +299,93 @@ fn credentials_cannot_redirect_requests_or_stand_for_the_machines_role() {
         assert!(refusal("s3://bucket", &aws, login).contains("percent-encoded"), "{login}");
     }
     assert_eq!(refusal("s3://bucket", &aws, "user:pass%2Fword@"), "");
+}
+
+/// Opens a site at `http://store.test`, for which a proxy answers with `respond`.
+fn scripted(url: &str, respond: impl Fn(&Request, Vec<u8>) -> Response + Send + Sync + 'static) -> (HttpServer, Site) {
+    let proxy = HttpServer::start(respond);
+    let is_azure = url.starts_with("az");
+    let settings = SiteSettings {
+        endpoint: Some("http://store.test".to_owned()),
+        allow_http: true,
+        account: is_azure.then(|| "account".to_owned()),
+        proxy: Some(proxy.endpoint()),
+        ..SiteSettings::default()
+    };
+    let aws = Identity::AwsKey { id: "id".into(), secret: "secret".into(), token: None };
+    let identity = Some(if is_azure { Identity::AzureKey("a2V5".into()) } else { aws });
+    let config = Config { settings, credentials: Credentials { identity, proxy_login: None } };
+    (proxy, Site::connect(&url.parse().unwrap(), move || Ok(config.clone())).unwrap())
+}
+
+#[tokio::test]
+async fn range_with_status_200_counts_if_it_is_the_right_one() {
+    let (_proxy, site) = scripted("s3://bucket", |_, _| Response::new(200, "el").with("content-range", "bytes 1-2/5"));
+    assert_eq!(site.get_range("a", 1..3).await.unwrap(), "el");
+    site.get_range("a", 2..4).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn store_that_refuses_path_style_requests_gets_virtual_hosted_ones() {
+    for (status, code) in [(403, "SecondLevelDomainForbidden"), (400, "InvalidRequest"), (404, "NoSuchBucket")] {
+        let (_proxy, site) = scripted("s3://bucket/nas", move |request, _| {
+            match request.target.strip_prefix("http://bucket.store.test/") {
+                Some("nas/a" | "nas/a?restore=") => Response::new(200, "content"),
+                Some(query) if query.starts_with('?') => Response::new(200, "<ListBucketResult></ListBucketResult>"),
+                _ => Response::error(status, code),
+            }
+        });
+        let (first, second) = tokio::join!(site.get("a"), site.get("a"));
+        assert_eq!([first.unwrap(), second.unwrap()], ["content"; 2]);
+        site.thaw("a", ThawTier::Bulk).await.unwrap();
+    }
+    // This store ignores the host, and would take the prefix for a bucket.
+    let (_proxy, site) = scripted("s3://bucket/nas", |request, _| match request.target.contains("/bucket/") {
+        true => Response::error(404, "NoSuchBucket"),
+        false => Response::new(200, "<ListAllMyBucketsResult/>"),
+    });
+    assert!(site.get("a").await.unwrap_err().to_string().contains("create the bucket"));
+}
+
+#[tokio::test]
+async fn listings_show_offline_classes() {
+    let s3 = ["DEEP_ARCHIVE", "GLACIER", "GLACIER_IR"].map(|class| {
+        format!(
+            "<Contents><Key>{class}</Key><Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified>\
+             <StorageClass>{class}</StorageClass></Contents>"
+        )
+    });
+    let azure = [("a", "Archive"), ("b", "Archive"), ("c", "Cold")].map(|(name, tier)| {
+        format!(
+            "<Blob><Name>{name}</Name><Properties><Last-Modified>Thu, 01 Jan 2026 00:00:00 GMT</Last-Modified>\
+             <Content-Length>1</Content-Length><Content-Type>a/b</Content-Type><AccessTier>{tier}</AccessTier></Properties></Blob>"
+        )
+    });
+    for (url, xml) in [
+        ("s3://bucket", format!("<ListBucketResult><Name>bucket</Name>{}</ListBucketResult>", s3.concat())),
+        ("az://bucket", format!("<EnumerationResults><Blobs>{}</Blobs></EnumerationResults>", azure.concat())),
+    ] {
+        let (_proxy, site) = scripted(url, move |_, _| Response::new(200, xml.clone()));
+        let listed = site.list("", None, 9).await.unwrap();
+        assert_eq!(Vec::from_iter(listed.iter().map(|object| object.archived)), [true, true, false], "{listed:?}");
+    }
+}
+
+#[tokio::test]
+async fn thaw_that_is_under_way_is_no_error() {
+    let s3 = ["POST http://store.test/bucket/a?restore=", "<Days>7</Days><GlacierJobParameters><Tier>Bulk</Tier>"];
+    let azure = ["PUT http://store.test/bucket/a?comp=tier", "Hot"];
+    for (url, code, parts) in
+        [("s3://bucket", "RestoreAlreadyInProgress", s3), ("az://bucket", "BlobBeingRehydrated", azure)]
+    {
+        let (sender, received) = mpsc::sync_channel(8);
+        let (_proxy, site) = scripted(url, move |request, body| {
+            let Request { method, target, headers } = request;
+            sender.send(format!("{method} {target} {headers:?} {}", body.escape_ascii())).unwrap();
+            Response::error(409, code)
+        });
+        site.thaw("a", ThawTier::Bulk).await.unwrap();
+        let sent: Vec<_> = received.try_iter().collect();
+        assert!(sent.len() == 1 && parts.iter().all(|part| sent[0].contains(part)), "{sent:?}");
+    }
 }

@@ -59,7 +59,8 @@ impl Response {
         Self::new(status, format!("<Error><Code>{code}</Code></Error>"))
     }
 
-    pub(super) fn with(self, name: &str, value: &str) -> Self {
+    /// Adds a header.
+    pub fn with(self, name: &str, value: &str) -> Self {
         Self { head: format!("{}{name}: {value}\r\n", self.head), ..self }
     }
 }

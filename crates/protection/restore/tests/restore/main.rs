@@ -10,6 +10,7 @@
 mod fixture;
 mod overwrite;
 mod restricted;
+mod resume;
 mod sparse;
 
 use std::os::unix::ffi::OsStrExt;

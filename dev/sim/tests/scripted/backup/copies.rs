@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
-use sim::cluster::{Cli, Cluster, simulate, wait_for};
+use sim::cluster::{Cli, Cluster, simulate, sleep, wait_for};
 use testkit::compare::{CompareOptions, compare};
 
 use self::fixture::Fixture;
@@ -223,5 +223,34 @@ fn a_cluster_is_recovered_from_two_sites_that_each_lack_different_objects() {
 
         f.cli.run_json("backup run p");
         f.restores("expected", "--kit DIR/a.kit");
+    });
+}
+
+#[test]
+fn disks_take_turns_if_one_copy_suffices() {
+    simulate(|| {
+        let f = Fixture::new(1, &[]);
+        f.add_directory("a", "");
+        f.add_directory("b", "");
+        f.cli.rows("policy create p /data --site a --site b --copies 1 --keep-last 1");
+        let mut hours_ahead = 0;
+        let mut pass_days = |days: i64| {
+            f.cluster.nodes()[0].machine().jump_clock(days * 86_400_000_000_000);
+            hours_ahead += 24 * days;
+            let time = jiff::Timestamp::now() + jiff::SignedDuration::from_hours(hours_ahead);
+            f.cli.ok(&format!("cluster accept-time {time:.0}"));
+            sleep(Duration::from_secs(8));
+        };
+        for (present, away) in [("a", "b"), ("b", "a"), ("a", "b")] {
+            fs::rename(f.path(away), f.path("safe")).unwrap();
+            assert_eq!(f.back_up(0, &[]), present);
+            sleep(Duration::from_secs(3));
+            pass_days(8);
+            f.cli.ok("status");
+            fs::rename(f.path("safe"), f.path(away)).unwrap();
+        }
+        fs::rename(f.path("b"), f.path("lost")).unwrap();
+        pass_days(40);
+        f.cli.finds("status", "Site b: the last verification failed");
     });
 }

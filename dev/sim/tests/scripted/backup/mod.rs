@@ -5,6 +5,7 @@ mod bandwidth;
 pub mod bucket;
 mod continuous;
 mod copies;
+mod downloads;
 mod long;
 mod moves;
 mod outages;

@@ -393,3 +393,22 @@ fn standby_below_level_3_says_why_it_serves_no_exports() {
         sim::cluster::eventually("the exports", || standby.rows("export list").len() == 1 && !is_alerted());
     });
 }
+
+#[test]
+fn idle_standby_polls_less_often_but_is_promoted_with_everything() {
+    simulate(|| {
+        let (mut first_site, first, bucket) = start_primary();
+        let second_site = Cluster::formed(1).unwrap();
+        let second = second_site.cli(1).in_dir(first.dir());
+        second.ok(FOLLOW);
+        sleep(Duration::from_secs(50));
+        bucket.take_requests();
+        sleep(Duration::from_secs(20));
+        let polls = bucket.take_requests().iter().filter(|request| request.name == "journal/").count();
+        assert!((1..=4).contains(&polls), "{polls}");
+        first.ok("fs put DIR/note /data/last");
+        wait_until_protected(&first);
+        first_site.node(1).kill().unwrap();
+        second.all_ok(&["cluster promote", "fs stat /data/last"]);
+    });
+}

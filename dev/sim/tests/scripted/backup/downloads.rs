@@ -1,0 +1,165 @@
+//! What a restore takes: archived objects, bandwidth, time and money. Also the age of what it restores.
+
+use std::fs;
+use std::time::Duration;
+
+use serde_json::Value;
+use sim::cluster::{Cli, Cluster, simulate, wait_for, world};
+use site::Operation;
+
+use super::bucket::{Bucket, Refusal};
+use crate::support::{assert_same, nodes_with_clocks, write_random};
+
+const RESTORE: &str = "restore --kit DIR/kit --path /data";
+const RECOVER: &str = "cluster recover --kit DIR/kit --credentials-file DIR/credentials --no-adopt";
+
+/// Backs up `/data/a` and `/data/b` into an object each, with a policy that has `options`.
+fn back_up(cluster: &Cluster, options: &str) -> (Cli, Bucket) {
+    let cli = cluster.cli(1);
+    let bucket = Bucket::add(&cli, "");
+    cli.all_ok(&["fs mkdir /data", format!("policy create p /data --site cloud {options}").trim_end()]);
+    for name in ["a", "b"] {
+        write_random(&cluster.path(name), 1 << 20);
+        cli.all_ok(&[&format!("fs put DIR/{name} /data/{name}"), "backup run p"]);
+    }
+    bucket.take_requests();
+    (cli, bucket)
+}
+
+fn thaws(bucket: &Bucket) -> Vec<String> {
+    let thaws = bucket.take_requests().into_iter().filter(|request| request.operation == Operation::Thaw);
+    thaws.map(|request| request.name).collect()
+}
+
+#[test]
+fn thaw_asks_only_for_what_is_needed_and_can_be_repeated() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let (cli, bucket) = back_up(&cluster, "");
+        bucket.objects().archive("objects/");
+        cli.exits(4, &format!("{RESTORE} DIR/out")).assert_stderr("--thaw");
+        let plan = cli.json(&format!("{RESTORE}/a --thaw --dry-run DIR/out"));
+        assert!(thaws(&bucket).is_empty() && plan["estimated_seconds"].is_null(), "{plan}");
+
+        // The command ends while it waits.
+        let mut has_asked = false;
+        bucket.refuse(move |request| {
+            let refusal = (has_asked && request.operation == Operation::GetRange).then_some(Refusal::Denied);
+            has_asked |= request.operation == Operation::Thaw;
+            refusal
+        });
+        let command = format!("{RESTORE}/a --thaw=bulk DIR/out");
+        cli.fails(&command, "waiting for 1 object");
+        assert_eq!(plan["archived_objects"], Value::from(thaws(&bucket)));
+        bucket.accept_all();
+        bucket.objects().finish_thaws();
+        cli.ok(&command);
+        assert!(thaws(&bucket).is_empty());
+
+        bucket.objects().archive("objects/");
+        cli.ok(&format!("{RESTORE} --overwrite --thaw DIR/out"));
+        assert_eq!(thaws(&bucket).len(), 1);
+        assert_same(&cli.download("fs get -r /data"), &cluster.path("out"));
+    });
+}
+
+#[test]
+fn archived_journal_is_skipped_by_a_listing_and_thawed_by_each_restore() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let (cli, bucket) = back_up(&cluster, "--continuous 1s");
+        cli.ok("fs put DIR/a /data/later");
+        let is_journaled =
+            || Some(cli.json("status")).filter(|status| status["exposure"][0]["changed"] == false).ok_or("no");
+        wait_for("the journal", Duration::from_mins(1), is_journaled).unwrap();
+        let expected = cli.download("fs get -r /data");
+        bucket.objects().archive("objects/");
+        let objects = bucket.objects();
+        bucket.refuse(move |_| {
+            objects.finish_thaws();
+            None
+        });
+        let listed = cli.exits(0, "repo ls --kit DIR/kit /data").assert_stderr("journal is archived");
+        assert_eq!(listed.text(), "a\nb\n");
+        cli.exits(4, &format!("{RESTORE} DIR/out")).assert_stderr("--backup 2");
+        let plan = cli.json(&format!("{RESTORE} --dry-run DIR/out"));
+        assert_same(&expected, &cli.download(&format!("{RESTORE} --thaw")));
+        assert_eq!(plan["archived_objects"].as_array().unwrap().len(), thaws(&bucket).len(), "{plan}");
+
+        bucket.objects().archive("objects/");
+        cli.ok(&format!("{RESTORE} --credentials-file DIR/credentials --thaw --to-cluster /copy"));
+        assert_same(&expected, &cli.download("fs get -r /copy"));
+
+        bucket.objects().archive("objects/");
+        let new_cluster = Cluster::formed(1).unwrap();
+        let new = new_cluster.cli(1).in_dir(cli.dir());
+        new.ok(&format!("{RECOVER} --thaw"));
+        assert_same(&expected, &new.download("fs get -r /data"));
+    });
+}
+
+#[test]
+fn dry_run_predicts_the_real_run() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let (cli, _) = back_up(&cluster, "");
+        fs::write(cluster.path("prices"), "download_per_gb = 1024\nreads_per_1000 = 1000\nwrites_per_1000 = 1000")
+            .unwrap();
+        let command = format!("{RESTORE} --bandwidth-limit 128KiB/s DIR/out");
+        let plan = cli.json(&format!("{command} --dry-run --prices DIR/prices"));
+        let started = world().trace().now();
+        let report = cli.json(&command);
+        let seconds = (world().trace().now() - started).as_secs_f64();
+        for field in ["time", "bytes", "total_requests", "total_bytes_fetched"] {
+            assert_eq!(plan[field], report[field], "{field}");
+        }
+        let number = |field: &str| plan[field].as_f64().unwrap();
+        assert!(
+            (15.0..18.0).contains(&seconds) && (number("estimated_seconds") - seconds).abs() < 2.0,
+            "{seconds} {plan}"
+        );
+        let price = number("total_requests") + number("total_bytes_fetched") / f64::from(1 << 20);
+        assert!((number("price") - price).abs() < 0.001, "{plan}");
+    });
+}
+
+#[test]
+fn each_restore_gives_its_date_and_warns_if_a_backup_is_overdue() {
+    const WARNING: &str = "older than its schedule allows";
+    simulate(|| {
+        let mut cluster = Cluster::formed(1).unwrap();
+        let (cli, _) = back_up(&cluster, "--schedule @daily");
+        let fresh = cli.run_json(&format!("{RESTORE} DIR/fresh")).assert_code(0);
+        assert_eq!(fresh.stderr, "");
+        let date = fresh.last_row()["time"].as_str().unwrap()[.."2027-01-01T00:00:00".len()].to_owned();
+        cluster.node(1).kill().unwrap();
+
+        let (new_cluster, clocks) = nodes_with_clocks(1, "");
+        let new = new_cluster.cli(1).in_dir(cli.dir());
+        clocks[0].set_offset(72);
+        let into_cluster = format!("{RESTORE} --credentials-file DIR/credentials --to-cluster /copy");
+        for command in [RECOVER, &into_cluster, &format!("{RESTORE} --dry-run DIR/old"), &format!("{RESTORE} DIR/old")]
+        {
+            let output = new.exits(0, command).assert_stderr(WARNING);
+            assert!(output.text().contains(&date), "{command}: {output}");
+        }
+        assert_eq!(new.exits(0, &format!("{RESTORE} --backup 1 DIR/chosen")).stderr, "");
+    });
+}
+
+#[test]
+fn similar_small_files_are_compressed_together() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        Bucket::add(&cli, "");
+        let template = format!("{:?}", testkit::seed().bytes::<3000>());
+        fs::create_dir(cluster.path("pages")).unwrap();
+        (0..20)
+            .for_each(|page| fs::write(cluster.path(&format!("pages/{page}")), format!("{page}{template}")).unwrap());
+        cli.all_ok(&["fs put -r DIR/pages /data", "policy create p /data --site cloud", "backup run p"]);
+        let report = cli.json(&format!("{RESTORE} DIR/out"));
+        assert!(report["bytes_fetched"].as_u64().unwrap() < 15_000, "{report}");
+        assert_same(&cli.download("fs get -r /data"), &cluster.path("out"));
+    });
+}
