@@ -11,7 +11,7 @@ use site::Retry;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use types::encoding::{self, Feature};
-use types::{ErrorKind, Lin, PolicyTarget, SetDefinition, SnapshotId};
+use types::{ErrorKind, PolicyTarget, SetDefinition, SnapshotId};
 
 use super::record::{Journal, Point, Prefix, Unfinished};
 use super::writer::JournalError;

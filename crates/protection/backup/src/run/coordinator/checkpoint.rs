@@ -87,7 +87,9 @@ impl Coordinator {
             None => {
                 let resumed =
                     Box::pin(resumable::<CoordinatorError>(&self.context, job, &self.site, &self.keys)).await?;
-                writer.insert(CheckpointWriter::open(resources, self.writer(job), resumed.unwrap_or_default()).await?)
+                writer.insert(
+                    CheckpointWriter::open(resources, self.writer(job), &own, resumed.unwrap_or_default()).await?,
+                )
             }
         };
         let has_all_rows = Box::pin(writer.add(resources, &own, &|| self.writer(job))).await?;

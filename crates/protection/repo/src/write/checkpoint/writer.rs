@@ -36,12 +36,21 @@ pub(crate) struct Footer {
 }
 
 impl CheckpointWriter {
-    /// Continues after the last checkpoint in the epoch of `writer`, if there is one.
-    pub async fn open(context: CoalesceContext<'_>, writer: Writer, resumable: Resumable) -> Result<Self, RepoError> {
+    /// Continues after the last checkpoint in the epoch of `writer`, if that has only `own` objects. A cluster that was
+    /// reverted may use an epoch again, for another snapshot.
+    pub async fn open(
+        context: CoalesceContext<'_>,
+        writer: Writer,
+        own: &[ObjectReport],
+        resumable: Resumable,
+    ) -> Result<Self, RepoError> {
         let index = Box::pin(Index::since(context, resumable.oldest().unwrap_or(writer))).await?;
         let mut new = Self { resumed: resumable.0, ..Self::default() };
         new.resumed.retain(|object| !index.footers.0.contains_key(&object.writer));
-        if let Some((last, frontier)) = index.frontiers.iter().find(|(last, _)| last.backup() == writer.backup()) {
+        let own: BTreeSet<_> = own.iter().map(|object| object.hash).collect();
+        if let Some((last, frontier)) = index.frontiers.iter().find(|(last, _)| last.backup() == writer.backup())
+            && index.objects_of(*last).iter().all(|object| own.contains(&object.hash))
+        {
             new.added = index.objects_of(*last).iter().map(|object| object.writer).collect();
             new.touched.clone_from(&frontier.backup.unreadable);
             new.next.parent = Some(*last);
