@@ -83,6 +83,7 @@ impl LocalStatus for NodeReporter {
                     disk_class: device.class.map(|class| class.to_string()),
                     device: device.drives,
                     serial_number: device.serial_numbers,
+                    latency: self.volumes.latency(space.volume).map(wire::duration_message),
                     ..integrity
                 });
             }

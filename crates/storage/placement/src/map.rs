@@ -193,8 +193,7 @@ mod tests {
         let pools = [Pool::new(PoolId(1), 3)];
         let placement = PlacementMap::new(&pools, &[group(1, 3), group(2, 3), group(3, 3)]);
         let key = PlacementKey::of_directory(Lin(77));
-        let chosen: std::collections::BTreeSet<_> =
-            (0..3).map(|attempt| placement.choose(PoolId(1), key, attempt).unwrap().id).collect();
+        let chosen: BTreeSet<_> = (0..3).map(|attempt| placement.choose(PoolId(1), key, attempt).unwrap().id).collect();
         assert_eq!(chosen.len(), 3);
     }
 

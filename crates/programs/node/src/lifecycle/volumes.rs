@@ -12,7 +12,7 @@ use blockstore::volumes::{Claim, Claimed, Opener, Volumes};
 use cluster::device::Device;
 use cluster::membership::{NodeStates, TakeBack};
 use cluster::{ClusterError, format_level};
-use control::{By, State};
+use control::By;
 use runtime::blocking;
 use types::encoding::Feature;
 use types::{Action, DiskClass, ErrorKind, Operation, Principal, Registration, VolumeId, WritePriority};
@@ -99,7 +99,7 @@ async fn record_class(member: &Member, id: VolumeId, new: &NewVolume) -> Result<
     let dir = new.dir.clone();
     let detected = blocking(move || Device::under(&dir)).await.class;
     let audited = |class: DiskClass| By::user(new.principal.clone(), Action::AddVolume, format!("{id}: class {class}"));
-    <dyn State>::transact(&member.state, new.class.map_or(By::NODE, audited), NodeStates::read, |states| {
+    <dyn control::State>::transact(&member.state, new.class.map_or(By::NODE, audited), NodeStates::read, |states| {
         let mut state = states.of(member.node()).clone();
         let disk = state.disks.entry(id).or_default();
         disk.class = new.class.or(disk.class).or(detected);

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use control::By;
 use control::job::{self, JobError, JobKind, Progress};
-use control::{By, State};
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{Action, ErrorKind, NodeId, VolumeId};
@@ -52,7 +52,7 @@ impl Replacement {
     /// Starts the moves. It is idempotent, and lasts only while the job is open.
     #[runtime::boxed]
     pub async fn begin(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
-        <dyn State>::transact(state, By::NODE, NodeStates::read, |states| {
+        <dyn control::State>::transact(state, By::NODE, NodeStates::read, |states| {
             let mut node = states.of(self.node).clone();
             node.retiring.insert(self.old);
             node.successors.insert(self.old, self.new);
@@ -67,7 +67,7 @@ impl Replacement {
         self.begin(state).await?;
         // Later reads are local, so that elections do not use up the attempts of a job that takes days.
         state.latest().await?;
-        let mut total = 0;
+        let mut total = 0_u64;
         loop {
             let this = self.clone();
             let Some(left) = state.read_local(move |view| this.bytes_left(&view)).await? else { return Ok(()) };

@@ -54,7 +54,7 @@ fn rules_and_small_files_use_ssds_and_a_wrong_class_stops_no_write() {
         assert_eq!((cli.rows("placement list").len(), cli.rows("pool list").len()), (0, 1));
         assert_eq!(cli.json("placement set /vms --class ssd --wait")["class"], "ssd");
         fs::write(cluster.path("rules.toml"), "[placement.\"/vms\"]\nclass = \"ssd\"\n").unwrap();
-        cli.ok("apply DIR/rules.toml");
+        cli.ok("apply -f DIR/rules.toml");
         assert_eq!(cli.json("placement list")["class"], "ssd");
         eventually("the end of the moves", || cli.json("cluster status")["recovery"]["moving_groups"] == 0);
         assert!(stored(&cli, "n2/fast") >= MIB);
