@@ -406,7 +406,7 @@ async fn volume_with_a_revision_of_another_process_accepts_no_change() {
 
 #[tokio::test(start_paused = true)]
 async fn background_work_gets_its_share_of_a_busy_disk() {
-    let clock = runtime::Clock::real();
+    let clock = Clock::real();
     for (requester, expected) in [(Requester::Background, 28..34), (Requester::Urgent, 70..80)] {
         let load = load::Load::new();
         let _client = load.begin(&clock, Requester::Client, 1);

@@ -39,7 +39,7 @@ impl Filled {
         // The small files of one directory would share a group.
         for index in 0..bytes / FILE_BYTES {
             fs::create_dir_all(cluster.path(&format!("tree/{index}"))).unwrap();
-            write_random(&cluster.path(&format!("tree/{index}/file")), FILE_BYTES as usize);
+            write_random(&cluster.path(&format!("tree/{index}/{index}")), FILE_BYTES as usize);
         }
         cluster.cli(1).ok("fs put -r DIR/tree /tree");
         devices.iter().for_each(|device| device.set_timing(Timing::HDD.with_rate(RATE)));
@@ -56,7 +56,7 @@ impl Filled {
         self.cluster.cli(2).ok(&format!("disk remove n1 {} --detach", dir.display()));
         self.wait_for_reads();
         let started = world().now();
-        while node.metric("node_repaired_bytes_total").unwrap() < lost {
+        while node.metric("holdfast_node_repaired_bytes_total").unwrap() < lost {
             assert!(world().now() < started + DEADLINE, "{}", self.cluster.cli(2).run("cluster status"));
             pass_time();
         }
