@@ -210,7 +210,7 @@ alert_codes! {
          docs/erasure.md.";
     ScrubOverdue = "scrub_overdue", Warning,
         "Damaged blocks may stay unnoticed until their other replicas are lost too.",
-        "Run `holdfast pool scrub default`. If the alert returns, raise `blocks.scrub_mib_per_second` on the node.";
+        "Run `holdfast pool scrub default`. If the alert returns, raise `blocks.scrub_days` on the node, or remove its `blocks.scrub_mib_per_second`.";
     BackupWarning = "backup_warning", Warning,
         "The newest backup may protect less than intended.",
         "See `holdfast job list --subject SUBJECT`.";
