@@ -1,4 +1,4 @@
-//! Random runs on timed disks of mixed kinds, which become slow, fail and are rebuilt while nodes crash.
+//! Random runs on timed disks of mixed kinds, which become slow, fail and are rebuilt or replaced while nodes crash.
 
 use std::time::Duration;
 
@@ -6,14 +6,17 @@ use super::pick;
 use super::plan::{self, NewWorkload};
 use super::random::inject_faults;
 use crate::checkers::consistent;
+use crate::cluster::Cli;
 use crate::disk::{Timing, VOLUME};
 use crate::faults::{Kill, OnNode, PowerLoss};
-use crate::workloads::operator::Operator;
+use crate::workloads::operator::{Operator, succeed};
 use crate::workloads::{Files, Snapshots};
 use crate::{Failure, Fault, Nodes, Run, Trouble, World};
 
 /// The disks of each node.
 const VOLUMES: [&str; 3] = ["volume/1", "volume/2", "volume/3"];
+/// The disk that may replace one of them.
+const NEW_VOLUME: &str = "volume/new";
 /// How long the workloads run before a disk fails, and afterwards.
 const PHASE: Duration = Duration::from_secs(12);
 
@@ -31,16 +34,27 @@ pub fn disks(world: &World) -> Result<(), Failure> {
     if run.nodes.count() > 3 {
         operator.insist("pool set default --erasure 2+2 --erasure-after 0s", &[])?;
     }
+    set_classes(&run, &operator)?;
     let chosen: [NewWorkload; 2] = [|run| Box::new(Files::new(run)), |run| Box::new(Snapshots::new(run))];
     let mut workloads = chosen.map(|create| create(&run));
     workloads.iter_mut().try_for_each(|workload| workload.start(&run))?;
 
     inject_faults(&run, PHASE, faults(), &mut workloads)?;
     consistent::converge(&run)?;
-    let removal = fail_disk(&run);
-    operator.insist(&format!("{removal} --detach"), &[])?;
+    set_classes(&run, &operator)?;
+    let is_replaced = run.pick(&[true, false]);
+    let disk = choose_disk(&run, !is_replaced || run.pick(&[true, false]));
+    if is_replaced {
+        start_replacement(&run, &disk)?;
+    } else {
+        operator.insist(&format!("disk remove {disk} --detach"), &[])?;
+    }
     inject_faults(&run, PHASE, faults(), &mut workloads)?;
-    operator.delete(&removal)?;
+    if is_replaced {
+        operator.insist("job wait disk-replace-1", &[])?;
+    } else {
+        operator.delete(&format!("disk remove {disk}"))?;
+    }
 
     consistent::converge(&run)?;
     workloads.iter_mut().try_for_each(|workload| workload.check(&run))?;
@@ -49,7 +63,7 @@ pub fn disks(world: &World) -> Result<(), Failure> {
 
 fn add_volumes(world: &World, nodes: &Nodes, node: usize) {
     let machine = nodes.machine(node);
-    for volume in VOLUMES {
+    for volume in VOLUMES.into_iter().chain([NEW_VOLUME]) {
         std::fs::create_dir_all(machine.dir().join(volume)).expect("the machine's directory is writable");
         machine.device(volume).set_timing(usual_timing(world, node, volume));
     }
@@ -66,13 +80,43 @@ fn faults() -> Vec<Box<dyn Fault>> {
     vec![Box::new(SlowVolume::default()), Box::new(OnNode::new(Kill)), Box::new(OnNode::new(PowerLoss))]
 }
 
-/// Fails all operations on a disk until its node loses power, and returns the command that removes it.
-fn fail_disk(run: &Run) -> String {
+/// Gives each disk a class, which is often wrong, and may set a rule that too few nodes can meet.
+fn set_classes(run: &Run, operator: &Operator) -> Result<(), Failure> {
+    let mut class = "";
+    for node in 0..run.nodes.count() {
+        for volume in VOLUMES {
+            class = run.pick(&["ssd", "hdd"]);
+            let dir = run.nodes.machine(node).dir().join(volume);
+            run_on(run, node, &format!("disk add {} --class {class}", dir.display()))?;
+        }
+    }
+    if run.pick(&[true, false, false]) {
+        operator.insist(&format!("placement set / --class {class} --best-effort"), &[])?;
+        run.world.count("class-rule");
+    }
+    Ok(())
+}
+
+/// Returns the arguments that name a disk. If it `fails`, all operations on it do until its node loses power.
+fn choose_disk(run: &Run, fails: bool) -> String {
     let node = run.fragile_node();
     let dir = run.pick(&VOLUMES);
-    run.drive(node).set_trouble(Some(Trouble::Errors { dir, one_in: 1 }));
+    run.drive(node).set_trouble(fails.then_some(Trouble::Errors { dir, one_in: 1 }));
     let machine = run.nodes.machine(node);
-    format!("disk remove {} {}", machine.name(), machine.dir().join(dir).display())
+    format!("{} {}", machine.name(), machine.dir().join(dir).display())
+}
+
+fn start_replacement(run: &Run, disk: &str) -> Result<(), Failure> {
+    let node = run.fragile_node();
+    let dir = run.nodes.machine(node).dir().join(NEW_VOLUME);
+    run.world.count("disk-replacement");
+    run_on(run, node, &format!("disk replace {disk} {} --class {} --detach", dir.display(), run.pick(&["ssd", "hdd"])))
+}
+
+/// Runs a command that needs a node's own admin socket.
+fn run_on(run: &Run, node: usize, line: &str) -> Result<(), Failure> {
+    let cli = Cli::new(&run.world, run.nodes.machine(node), run.nodes.socket(node));
+    succeed(cli.start(line), Duration::from_mins(1)).map(drop)
 }
 
 /// Makes one disk of a node slow.
