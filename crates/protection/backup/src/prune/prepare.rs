@@ -133,6 +133,11 @@ impl Maintainer {
     ) -> Result<Lock<'a>, MaintenanceError> {
         let site = session.record.id;
         loop {
+            // The footers of the new objects cannot be read during a pause, and holds need the lock too.
+            while self.context.upload_limits(site).limit_at(self.context.now()) == 0 {
+                progress.begin("paused by the bandwidth limit");
+                self.pause().await;
+            }
             self.wait_until_idle(site, progress).await?;
             let lock = session.lock().await?;
             if !session.state().read(move |view| is_busy(&view, site)).await? {

@@ -156,7 +156,7 @@ impl Maintainer {
 
     async fn scan(&self, target: &Target, read: ReadData, progress: &Progress) -> Result<Findings, MaintenanceError> {
         let inventory = Box::pin(self.inventory(&target.site)).await?;
-        Ok(Box::pin(Scan { inventory: &inventory, target, progress }.run(read)).await?)
+        Ok(Box::pin(Scan { context: &self.context, inventory: &inventory, target, progress }.run(read)).await?)
     }
 
     /// Replaces each current journal that has a gap, or has lost its end, with a new one from the same backup.

@@ -5,21 +5,27 @@
 //! eventually read however small the budget is.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use control::job::Progress;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use policy::Timetable;
 use repo::mirror::Damage;
 use repo::{Inventory, JournalFindings, ObjectNumber, ObjectRow, RepoError};
 use wire::v1;
 
 use super::Target;
+use crate::BackupContext;
+use crate::sites::maintenance::open_jobs_at;
 use crate::sites::verification::{Checkpoint, Pass, ReadData, Verification};
 
 /// Objects read concurrently, each 8 MiB at a time.
 const READS_MAX: usize = 4;
 /// Metadata and journal entries each have their own budget: as much as was asked for data, plus this many bytes.
 const METADATA_BUDGET: u64 = 256 << 20;
+/// For how long a scan gives way to backups. It must end before the next is due, even during a backup that takes weeks.
+const WAIT_MAX: Duration = Duration::from_hours(12);
 /// Findings that a report names.
 const FINDINGS_MAX: usize = 1000;
 
@@ -67,6 +73,7 @@ impl Findings {
 
 /// One scan.
 pub(super) struct Scan<'a> {
+    pub context: &'a BackupContext,
     pub inventory: &'a Inventory,
     pub target: &'a Target,
     pub progress: &'a Progress,
@@ -145,7 +152,22 @@ impl Scan<'_> {
         Ok(next)
     }
 
+    /// Returns whether reading would take limited bandwidth from a backup, and can still wait.
+    fn gives_way(&self) -> bool {
+        let (site, now) = (self.target.site.id, self.context.now());
+        let is_suspect =
+            |view: namespace::View| Verification::of(&view, &self.target.site).map(|record| record.suspected.is_some());
+        now < self.target.checkpoint.time.plus(WAIT_MAX)
+            && self.context.upload_limits(site).limit_at(now) != Timetable::OFF
+            && self.context.state.peek(|view| open_jobs_at(&view, site)).is_ok_and(|jobs| !jobs.is_empty())
+            && self.context.state.peek(is_suspect).is_ok_and(|is_suspect| !is_suspect)
+    }
+
     async fn read(&self, rows: Vec<ObjectRow>, found: &mut Findings) -> Result<(), RepoError> {
+        // Healing must not wait.
+        while !rows.is_empty() && found.lost.is_empty() && self.gives_way() {
+            self.context.clock.sleep(Duration::from_secs(1)).await;
+        }
         let reads = rows.into_iter().map(|row| async move { (self.inventory.read_object(&row).await, row) });
         let mut reads: FuturesUnordered<_> = reads.collect();
         while let Some((result, row)) = reads.next().await {
