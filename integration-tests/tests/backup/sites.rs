@@ -426,23 +426,26 @@ fn locks_are_extended_and_outlast_delete_markers() {
     let proxy = FaultProxy::start(&store.endpoint);
     fixture.protect(&site_at(&store, &proxy.endpoint()).replace("backups", "locked"));
     let now = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
-    // Returns the days for which the first backup is locked, and the objects whose locks the new backup extended.
-    let back_up = |fixture: &Fixture| {
+    // Backs up, and waits until the first backup is locked for `days`. Returns the extended and the uploaded objects.
+    let back_up = |fixture: &Fixture, days: f64| {
         proxy.take_requests();
         fixture.cli.ok("backup run daily");
+        let is_locked = || {
+            let first = fixture.cli.rows("repo list --kit DIR/kit").pop().unwrap();
+            let until: jiff::Timestamp = first["locked_until"].as_str().unwrap().parse().unwrap();
+            let is_shown =
+                fixture.cli.run("status").text().contains(&format!("at cloud until {}", until.strftime("%F")));
+            if is_shown && ((until.as_second() as f64 - now()) / DAY).round() == days { Ok(()) } else { Err(first) }
+        };
+        wait_for("the locks", DEADLINE, is_locked).unwrap();
         let requests = proxy.take_requests();
         let extended =
             requests.iter().filter_map(|request| Some(request.target.split_once("?retention")?.0.to_owned()));
         let uploaded = requests.iter().filter(|request| is_data_upload(request)).map(|request| request.target.clone());
-        let first: Value =
-            serde_json::from_str(fixture.cli.ok("--json repo list --kit DIR/kit").lines().last().unwrap()).unwrap();
-        let days = (first["locked_until"].as_str().unwrap().parse::<jiff::Timestamp>().unwrap().as_second() as f64
-            - now())
-            / DAY;
-        (days.round(), extended.collect::<BTreeSet<_>>(), uploaded.collect::<BTreeSet<_>>())
+        (extended.collect::<BTreeSet<_>>(), uploaded.collect::<BTreeSet<_>>())
     };
-    let (days, extended, data) = back_up(&fixture);
-    assert_eq!((days, extended.len(), data.is_empty()), (1.0, 0, false));
+    let (extended, data) = back_up(&fixture, 1.0);
+    assert_eq!((extended.len(), data.is_empty()), (0, false));
     let before = format!("--version-at @{:.6}", now());
 
     assert_eq!(fixture.cli.json("site test cloud")["object_lock"], true);
@@ -450,12 +453,12 @@ fn locks_are_extended_and_outlast_delete_markers() {
 
     // As if 29 days of 30 had passed.
     store.mc("retention set --default compliance 30d store/locked");
-    let (days, extended, _) = back_up(&fixture);
-    assert!(days == 30.0 && extended.is_superset(&data), "{days} {extended:?}");
-    for kind in ["holdfast.json", "keys/", "owner/", "tables/", "commits/", "mirror/tables/", "mirror/keys/"] {
+    let (extended, _) = back_up(&fixture, 30.0);
+    assert!(extended.is_superset(&data), "{extended:?}");
+    for kind in ["holdfast.json", "keys/", "owner/", "tables/", "state/", "mirror/tables/", "mirror/keys/"] {
         assert!(extended.iter().any(|name| name.starts_with(&format!("/locked/nas/{kind}"))), "{kind}");
     }
-    assert_eq!(back_up(&fixture).1.len(), 0, "recent locks are left alone");
+    assert_eq!(back_up(&fixture, 30.0).0.len(), 0, "recent locks are left alone");
 
     fixture.cluster.destroy().unwrap();
     store.mc(&format!("cp {} store{}", fixture.cluster.path("passphrase").display(), data.first().unwrap()));

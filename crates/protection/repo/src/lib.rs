@@ -69,7 +69,7 @@ pub use tables::rows::{
     BlockRow, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location,
     MemberCodec, ObjectNumber, ObjectRow, Row, Table, Version,
 };
-pub use tables::run::{RunOptions, RunReference};
+pub use tables::run::{RunOptions, RunReference, TableWriter};
 pub use tables::sort;
 pub use write::checkpoint::{CheckpointWriter, Checkpoints, Frontier};
 pub use write::coalesce::{CoalesceContext, CoalesceOptions, Coalesced, coalesce};

@@ -26,6 +26,7 @@ mod metrics;
 mod model;
 mod partial;
 mod pruning;
+mod scale;
 mod shrinking;
 mod sites;
 mod tails;

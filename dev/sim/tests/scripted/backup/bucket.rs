@@ -1,5 +1,6 @@
 //! A simulated bucket that records its requests, and refuses those that a rule selects.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,7 +10,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use sim::cluster::{Cli, Runtime, world};
 use sim::services::Sites;
-use site::{Backend, Connector, Listed, Location, Operation, Put, Reply, SiteError, ThawTier};
+use site::{
+    Backend, Connector, DefaultLock, Listed, Location, Lock, LockMode, Operation, Put, Reply, SiteError, ThawTier,
+};
 use types::ErrorKind;
 
 const URL: &str = "s3://backups/nas";
@@ -46,6 +49,8 @@ pub struct Bucket {
     requests: Arc<Mutex<Vec<Request>>>,
     /// The objects that puts have replaced; `None` while puts are conditional.
     overwritten: Arc<Mutex<Option<Vec<String>>>>,
+    /// The locks that have been set explicitly; `None` without versioning and Object Lock.
+    locks: Arc<Mutex<Option<BTreeMap<String, Lock>>>>,
 }
 
 impl Bucket {
@@ -60,6 +65,7 @@ impl Bucket {
             rule: Arc::new(Mutex::new(rule)),
             requests: Arc::default(),
             overwritten: Arc::default(),
+            locks: Arc::default(),
         };
         world().provide::<dyn Connector>(None, Arc::new(bucket.clone()));
         fs::write(cli.dir().join("credentials"), CREDENTIALS).unwrap();
@@ -89,6 +95,15 @@ impl Bucket {
     /// Lets every put replace an existing object.
     pub fn ignore_conditions(&self) {
         *self.overwritten.lock() = Some(Vec::new());
+    }
+
+    /// Reports versioning and a default retention of 30 days, which it does not apply to new objects.
+    pub fn enable_object_lock(&self) {
+        *self.locks.lock() = Some(BTreeMap::new());
+    }
+
+    pub fn is_locked(&self, name: &str) -> bool {
+        self.locks.lock().as_ref().is_some_and(|locks| locks.contains_key(name))
     }
 
     pub fn overwritten(&self) -> Vec<String> {
@@ -175,6 +190,27 @@ impl Backend for Bucket {
 
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
         self.send(Operation::Delete, name, 0, self.objects.delete(name))
+    }
+
+    fn is_versioned<'a>(&'a self, _: &'a str) -> Reply<'a, bool> {
+        Box::pin(async move { Ok(self.locks.lock().is_some()) })
+    }
+
+    fn default_lock(&self) -> Reply<'_, Option<DefaultLock>> {
+        let default = DefaultLock { mode: LockMode::Compliance, period: Duration::from_hours(30 * 24) };
+        Box::pin(async move { Ok(self.locks.lock().as_ref().map(|_| default)) })
+    }
+
+    fn lock_of<'a>(&'a self, name: &'a str) -> Reply<'a, Option<Lock>> {
+        Box::pin(async move { Ok(self.locks.lock().as_ref().and_then(|locks| locks.get(name).copied())) })
+    }
+
+    fn set_lock<'a>(&'a self, name: &'a str, lock: Lock) -> Reply<'a, ()> {
+        let set = async move {
+            self.locks.lock().as_mut().unwrap().insert(name.to_owned(), lock);
+            Ok(())
+        };
+        self.send(Operation::SetLock, name, 0, Box::pin(set))
     }
 
     fn overwrite<'a>(&'a self, name: &'a str, bytes: &'static [u8]) -> Reply<'a, ()> {

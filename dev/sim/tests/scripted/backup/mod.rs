@@ -14,3 +14,4 @@ mod schedules;
 mod sets;
 mod space;
 mod tiering;
+mod upkeep;

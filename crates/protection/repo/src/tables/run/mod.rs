@@ -21,6 +21,6 @@ pub(crate) mod writer;
 pub(crate) use cursor::{GroupCache, RunCursor};
 pub(crate) use reader::RunReader;
 pub use reference::RunReference;
-pub(crate) use table::TableWriter;
+pub use table::TableWriter;
 pub use writer::RunOptions;
 pub(crate) use writer::{FinishedRun, RunWriter};

@@ -10,7 +10,7 @@ use crate::{CoalesceContext, RepoError, Writer, mirror};
 const MERGED_LEVEL: u8 = 1;
 
 /// Uploads sorted rows as runs with consecutive key ranges.
-pub(crate) struct TableWriter<'a, R> {
+pub struct TableWriter<'a, R> {
     site: &'a Site,
     writer: RunWriter<'a, R>,
     runs: Vec<RunReference>,
@@ -18,19 +18,21 @@ pub(crate) struct TableWriter<'a, R> {
 
 impl<'a, R: Row> TableWriter<'a, R> {
     /// Creates a writer whose runs are numbered from `writer.sequence`.
-    pub(crate) fn new(context: &CoalesceContext<'a>, writer: Writer, options: RunOptions) -> Self {
+    pub fn new(context: &CoalesceContext<'a>, writer: Writer, options: RunOptions) -> Self {
         let writer = RunWriter::new(writer, MERGED_LEVEL, context.keys, context.seed, options);
         Self { site: context.site, writer, runs: Vec::new() }
     }
 
-    pub(crate) async fn push(&mut self, row: R) -> Result<(), RepoError> {
+    /// Adds a row, which must not sort before the previous one.
+    pub async fn push(&mut self, row: R) -> Result<(), RepoError> {
         if let Some(run) = self.writer.push(row).await? {
             self.runs.push(upload(self.site, run).await?);
         }
         Ok(())
     }
 
-    pub(crate) async fn finish(mut self) -> Result<Vec<RunReference>, RepoError> {
+    /// Uploads the last run, and returns all.
+    pub async fn finish(mut self) -> Result<Vec<RunReference>, RepoError> {
         if let Some(run) = self.writer.finish().await? {
             self.runs.push(upload(self.site, run).await?);
         }
