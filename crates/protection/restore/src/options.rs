@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use repo::{Fallback, ReadOptions};
+use repo::{Fallback, ReadOptions, WriterKeys};
 use rustix::process::{Resource, getrlimit};
 
 use crate::Filter;
@@ -14,6 +14,8 @@ pub struct RestoreOptions {
     pub filter: Filter,
     /// Other repositories, which supply the blocks that the source has lost.
     pub fallbacks: Vec<Fallback>,
+    /// The keys that name unfinished files, instead of the source's. With the same ones, another site can finish them.
+    pub naming_keys: Option<WriterKeys>,
     /// Scratch directory for file names that do not fit in memory. If used, it is deleted afterwards.
     pub spool: PathBuf,
     /// Memory limit for each sort of file names, in bytes. Up to five exist at a time.
@@ -34,6 +36,7 @@ impl RestoreOptions {
         Self {
             filter: Filter::default(),
             fallbacks: Vec::new(),
+            naming_keys: None,
             spool,
             names_in_memory: 16 << 20,
             window_files: 32 << 10,

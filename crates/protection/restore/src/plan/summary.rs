@@ -58,7 +58,7 @@ impl Plan {
 
     /// Removes the extents that the existing file or a partial one contains.
     fn drop_present(&self, part: &mut Part, target: &LocalTarget) {
-        if let Some(mut partial) = Partial::of(&self.backup, &part.file)
+        if let Some(mut partial) = Partial::of(&self.backup, self.options.naming_keys.as_ref(), &part.file)
             && let Some(file) = partial.open(target)
         {
             part.extents.retain(|(offset, extent)| !partial.contains(&file, *offset, extent, self.backup.keys()));

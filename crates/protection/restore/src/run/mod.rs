@@ -19,7 +19,7 @@ use futures::channel::oneshot;
 use futures::{FutureExt as _, TryStreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
 use repo::sort::{Sortable, Sorted, Sorter};
-use repo::{Backup, BlockReader, InodeRecord};
+use repo::{Backup, BlockReader, InodeRecord, WriterKeys};
 use types::FileKind;
 
 use self::open_file::OpenWindow;
@@ -42,6 +42,7 @@ type Directory = Keyed<Reverse<RelativePath>, InodeRecord>;
 struct Restore {
     reader: BlockReader,
     backup: Backup,
+    naming_keys: Option<WriterKeys>,
     target: LocalTarget,
     progress: Arc<Progress>,
     report: Mutex<Report>,
@@ -56,6 +57,7 @@ pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> R
     let restore = Arc::new(Restore {
         reader: BlockReader::new(plan.backup.clone(), plan.options.fallbacks.clone(), plan.options.reads),
         backup: plan.backup.clone(),
+        naming_keys: plan.options.naming_keys.clone(),
         target,
         progress,
         report: Mutex::default(),

@@ -246,7 +246,8 @@ impl Restore {
     /// Inspects the existing file, and starts a replacement unless it may be kept.
     fn begin(&self, file: &mut OpenFile, is_deferred: bool) -> Result<(), TargetError> {
         let Some(path) = file.plan.paths.first() else { return Ok(()) };
-        file.partial = Partial::of(&self.backup, &file.plan).filter(|_| !is_deferred).map(Box::new);
+        file.partial =
+            Partial::of(&self.backup, self.naming_keys.as_ref(), &file.plan).filter(|_| !is_deferred).map(Box::new);
         if let Some(partial) = &mut file.partial
             && let Some(new) = partial.open(&self.target)
         {

@@ -36,14 +36,14 @@ pub struct Partial {
 
 impl Partial {
     /// Returns `None` for a small file.
-    pub fn of(backup: &Backup, file: &PlannedFile) -> Option<Self> {
+    pub fn of(backup: &Backup, naming_keys: Option<&WriterKeys>, file: &PlannedFile) -> Option<Self> {
         let path = file.paths.first().filter(|_| file.size >= SIZE_MIN)?.clone();
-        let keyed = |bytes: &[u8]| backup.keys().keyed(&block::digest(bytes)).0;
-        let name =
-            format!("{PARTIAL_PREFIX}{:.32}", blake3::Hash::from(keyed(path.split()?.1)).to_hex().as_str()).into();
+        let hash = naming_keys.unwrap_or(backup.keys()).keyed(&block::digest(path.split()?.1));
+        let name = format!("{PARTIAL_PREFIX}{:.32}", blake3::Hash::from(hash.0).to_hex().as_str()).into();
         let info = backup.info();
         let version = (info.set, info.epoch, info.snapshot_time, backup.interval(), file.lin, file.metadata.mtime);
-        Some(Self { path, name, version: keyed(&types::encoding::encode(&version)), size: file.size, complete: 0 })
+        let version = backup.keys().keyed(&block::digest(&types::encoding::encode(&version))).0;
+        Some(Self { path, name, version, size: file.size, complete: 0 })
     }
 
     /// Opens what an earlier restore of the same user has left. Waits if that restore is still running.

@@ -240,7 +240,8 @@ async fn build_plan(
     let filter = Filter { include: arguments.include.clone(), exclude: arguments.exclude.clone() };
     let others = all.iter().filter(|other| other.repository.id() != source.repository.id());
     let fallbacks = others.map(|other| Fallback::new(&other.repository)).collect();
-    let mut options = RestoreOptions { filter, fallbacks, ..spool.options("names") };
+    let naming_keys = all.first().map(|first| first.repository.keys().clone());
+    let mut options = RestoreOptions { filter, fallbacks, naming_keys, ..spool.options("names") };
     if let Some(limit) = arguments.bandwidth_limit {
         // Each request runs at full speed, so it should hold only a second's worth.
         options.reads.range_length = options.reads.range_length.min(limit.get());
