@@ -4,7 +4,8 @@
 //! variance of the volumes' use, so the process ends, and a new volume is filled without moves between the old ones.
 //!
 //! After the set of volumes has changed, this continues until they are nearly equal. At other times it corrects only
-//! differences that matter for free space, so that ordinary writes and restarts move nothing.
+//! differences that matter for free space, so that ordinary writes and restarts move nothing. The same holds during a
+//! rebuild, which needs the disks more.
 //!
 //! During a hold a move frees nothing. Groups then leave only a nearly full volume, so that they can accept writes again.
 
@@ -55,13 +56,21 @@ pub fn balance(projection: &mut Projection<'_>) {
     let mut groups = projection.groups.clone();
     groups.sort_by_key(|group| shuffle((group.current.id, group.current.version)));
     let topology = projection.topology;
-    if topology.balanced == Some(topology.fingerprint()) {
+    if topology.balanced == Some(topology.fingerprint()) || groups.iter().any(|group| is_rebuilding(projection, group))
+    {
         Pass { measure: Measure::Bytes, difference_min: DRIFT_MAX, groups: &groups }.run(projection);
     } else {
         for measure in [Measure::Bytes, Measure::Groups] {
             Pass { measure, difference_min: 0.0, groups: &groups }.run(projection);
         }
     }
+}
+
+/// Returns whether a replica on an offline volume is being replaced, by this plan or an earlier one.
+fn is_rebuilding(projection: &Projection<'_>, group: &ProjectedGroup<'_>) -> bool {
+    let replaced = group.usage.backfills.values().filter_map(|backfill| backfill.replaces);
+    let changing = group.current.replicas.iter().map(|replica| replica.volume).filter(|_| projection.is_changed(group));
+    replaced.chain(changing).any(|volume| !projection.topology.is_online(volume))
 }
 
 struct Pass<'p> {
