@@ -14,12 +14,13 @@ use types::{BlockId, RecoverySettings, VolumeId};
 use super::{Volume, VolumeError, Volumes};
 use crate::StoredBlock;
 
-/// A disk waits this long for a client's next request, which usually follows within a round trip or a commit.
+/// A disk waits this long for a client's next request, which usually follows within a round trip or a commit. After
+/// a request that took longer, it waits for as long as that took.
 const ANTICIPATION: Duration = Duration::from_millis(50);
 /// Background work starts after this time regardless, so that neither a hung request nor a tiny share makes it time out.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// Bounds the background writes that a client's request can find ahead of it.
-const BACKGROUND_BYTES_MAX: u64 = 16 << 20;
+/// Bounds the background writes that a client's request can find ahead of it. Several must fit, to share a sync.
+const BACKGROUND_BYTES_MAX: u64 = 32 << 20;
 const URGENT_SHARE_PERCENT: u32 = 75;
 /// The latency is a moving average over about this many requests.
 const LATENCY_REQUESTS: u32 = 16;
@@ -53,7 +54,8 @@ struct Account {
     charged: Duration,
     /// How long background work must pause to be within its share.
     debt: Duration,
-    client_served: Option<Instant>,
+    /// Until when a client's next request is expected.
+    client_due: Option<Instant>,
     latency: Option<Duration>,
 }
 
@@ -131,7 +133,7 @@ impl Load {
     /// Returns when to ask again, unless background work may start. Time that clients have left idle is not owed to them.
     fn pause(&self, now: Instant) -> Option<Duration> {
         let mut account = self.account.lock();
-        if account.advance(now).client == 0 && account.client_served.is_none_or(|served| now - served >= ANTICIPATION) {
+        if account.advance(now).client == 0 && account.client_due.is_none_or(|due| now >= due) {
             account.debt = Duration::ZERO;
         }
         Some(account.debt.min(ANTICIPATION / 4)).filter(|pause| !pause.is_zero())
@@ -145,7 +147,7 @@ impl Request<'_> {
         let time = account.advance(self.clock.now()).charged - self.charged_before;
         account.latency = Some((account.latency.unwrap_or(time) * (LATENCY_REQUESTS - 1) + time) / LATENCY_REQUESTS);
         if self.requester == Requester::Client {
-            account.client_served = account.updated;
+            account.client_due = account.client_due.max(Some(self.clock.now() + ANTICIPATION.max(time * self.weight)));
         }
     }
 }
@@ -162,10 +164,10 @@ impl Volumes {
         self.volume(volume).ok()?.load.account.lock().latency
     }
 
-    /// Returns whether any volume has read or written a block for a client in the last three seconds.
+    /// Returns whether any volume has read or written a block for a client in the last few seconds.
     pub fn serves_clients(&self) -> bool {
-        let served = self.all().iter().filter_map(|volume| volume.load.account.lock().client_served).max();
-        served.is_some_and(|served| (self.opener.clock.now() - served).as_secs() < 3)
+        let due = self.all().iter().filter_map(|volume| volume.load.account.lock().client_due).max();
+        due.is_some_and(|due| (self.opener.clock.now() - due).as_secs() < 3)
     }
 
     /// Sets the percentage of a disk's time that background work gets while clients keep it busy.

@@ -37,9 +37,12 @@ impl Filled {
         // The balancer spreads the groups.
         sleep(Duration::from_secs(5));
         // The small files of one directory would share a group.
+        let mut content = vec![0; FILE_BYTES as usize];
+        let seed = world().seed("content");
         for index in 0..bytes / FILE_BYTES {
             fs::create_dir_all(cluster.path(&format!("tree/{index}"))).unwrap();
-            write_random(&cluster.path(&format!("tree/{index}/{index}")), FILE_BYTES as usize);
+            seed.fill(&mut content);
+            fs::write(cluster.path(&format!("tree/{index}/file")), &content).unwrap();
         }
         cluster.cli(1).ok("fs put -r DIR/tree /tree");
         devices.iter().for_each(|device| device.set_timing(Timing::HDD.with_rate(RATE)));

@@ -44,10 +44,10 @@ use crate::net::Peers;
 use crate::pacing::transfer_time;
 use crate::{ClusterError, ReplicatedState};
 
-/// The batches of a lane that are in progress at once: one each being read, transferred, written and committed.
-const BATCHES_IN_FLIGHT: usize = 4;
+/// The batches of a lane that are in progress at once: some share a sync while others are read, transferred or committed.
+const BATCHES_IN_FLIGHT: usize = 8;
 /// The most batches of one step, at whose end the disk is briefly idle.
-const STEP_BATCHES: usize = 64;
+const STEP_BATCHES: usize = 128;
 /// A step starts no batch after this time, so that it delays neither more urgent blocks nor orphan collection for long.
 const STEP_LIMIT: Duration = Duration::from_secs(10);
 /// The blocks of a batch that are verified, or searched for, at once.
