@@ -11,7 +11,7 @@ use sim::cluster::{Cli, Cluster, eventually, simulate, sleep, world};
 use sim::services::Sites;
 use site::Memory;
 
-use crate::support::{PROMPT_ALERTS, assert_same, files_under, write_random};
+use crate::support::{PROMPT_ALERTS, Webhook, assert_same, files_under, write_random};
 
 const MOVE: &str = "site move cloud s3://new/nas --kit DIR/kit";
 const NEW_KIT: &str = "repo kit cloud --passphrase-file DIR/passphrase --output DIR/new-kit";
@@ -89,10 +89,12 @@ fn backups_continue_in_a_seeded_bucket_and_the_old_kit_says_where() {
         f.back_up("behind");
         f.cli.ok("fs tier /data --kit DIR/kit");
         fs::write(f.cluster.path("disk/private.txt"), "not for the cloud").unwrap();
+        let webhook = Webhook::subscribe(&f.cli, "hook");
         assert_eq!(f.cli.json(MOVE)["left_pointer"], true);
         assert!(!f.bucket.contents().contains_key("private.txt"));
         fs::remove_file(f.cluster.path("disk/private.txt")).unwrap();
-        assert_eq!(f.alerts(), [true, true]);
+        webhook.wait_for("firing", "site_moved cloud");
+        webhook.wait_for("firing", "kit_outdated cloud");
         f.cli.ok(NEW_KIT);
         assert_eq!(f.alerts(), [true, false]);
 
