@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use blockstore::volumes::{Opener, Volumes};
 use blockstore::{Cache, Context, NewBlock};
@@ -115,6 +116,26 @@ async fn hot_block_is_cached_until_it_is_damaged_or_removed() {
     filled.volumes.remove_from_volume(filled.volume, &[id(1)]).await.unwrap();
     assert!(filled.volumes.get(id(0)).await.is_err());
     assert!(filled.volumes.get(id(1)).await.unwrap().is_none());
+    filled.volumes.close().await;
+}
+
+#[tokio::test]
+async fn repair_checks_a_hot_block_on_the_disk() {
+    let filled = Filled::new().await;
+    assert_eq!([filled.stream(4).await, filled.stream(4).await], [1, 1]);
+    filled.damage_first_block();
+    assert!(filled.volumes.get_from_volume(filled.volume, id(0)).await.is_err());
+    filled.volumes.close().await;
+}
+
+#[tokio::test]
+async fn abandoned_read_ahead_gives_way() {
+    let filled = Filled::new().await;
+    filled.volumes.read_ahead(filled.volume, &Vec::from_iter((100..108).map(id)));
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(6)).await;
+    tokio::time::resume();
+    assert_eq!(filled.stream(8).await, 1);
     filled.volumes.close().await;
 }
 
