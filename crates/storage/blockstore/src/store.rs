@@ -20,6 +20,7 @@ use crate::metrics::VolumeMetrics;
 use crate::read::Reader;
 use crate::recovery::{Recovered, recover};
 use crate::segments::{SegmentFiles, SuspectRecords};
+use crate::volumes::Requester;
 use crate::writer::{Command, Log, NewRecord, Put, Reply, Writer};
 use crate::{BlockRanges, BlockStoreError, Context, Options, Recovery};
 
@@ -193,9 +194,18 @@ impl BlockStore {
     /// # Errors
     /// The range is outside the block, the block is damaged, or I/O failed.
     pub async fn get(&self, part: impl Into<BlockPart>) -> Result<Option<StoredBlock>, BlockStoreError> {
-        let BlockPart { id, range } = part.into();
-        let read =
-            move |reader: &Reader| range.map_or_else(|| reader.cached_payload(id), |range| reader.excerpt(id, range));
+        self.get_for(part.into(), Requester::Client).await
+    }
+
+    /// Like [`Self::get`]. Only clients use the cache of long records, because the others are checking the disk.
+    pub(crate) async fn get_for(
+        &self,
+        part: BlockPart,
+        requester: Requester,
+    ) -> Result<Option<StoredBlock>, BlockStoreError> {
+        let BlockPart { id, range } = part;
+        let whole = if requester == Requester::Client { Reader::cached_payload } else { Reader::payload };
+        let read = move |reader: &Reader| range.map_or_else(|| whole(reader, id), |range| reader.excerpt(id, range));
         // A busy or hung disk would not answer in time, and its full queue could block even a poll.
         let is_idle = self.inner.reads.available_permits() == self.inner.options.reads_max;
         let found = match range.filter(|_| is_idle).and_then(|range| self.inner.reader.poll_excerpt(id, range)) {

@@ -193,7 +193,7 @@ impl Volumes {
             return Ok(None);
         }
         let _request = found.load.admit_read(&self.opener.clock, Requester::Background, 0).await;
-        match self.read_and_track(found, id.into()).await {
+        match self.read_and_track(found, id.into(), Requester::Background).await {
             Err(VolumeError::Store(BlockStoreError::Quarantined { .. })) => Ok(None),
             Err(error @ (VolumeError::Store(BlockStoreError::Unreadable { .. }) | VolumeError::Timeout { .. })) => {
                 let is_suspect = self.with_read_timeout(found, found.store()?.mark_suspect(id)).await?;
@@ -207,7 +207,7 @@ impl Volumes {
         volume.check_responsive()?;
         let request = volume.load.begin(&self.opener.clock, Requester::Client, 1);
         let completed = volume.store()?.completed_reads();
-        let found = self.read_and_track(volume, part).await?;
+        let found = self.read_and_track(volume, part, Requester::Client).await?;
         // A cached block says nothing about the disk.
         if found.is_some() && volume.store()?.completed_reads() != completed {
             request.served();
@@ -215,10 +215,15 @@ impl Volumes {
         Ok(found)
     }
 
-    async fn read_and_track(&self, volume: &Volume, part: BlockPart) -> Result<Option<StoredBlock>, VolumeError> {
+    async fn read_and_track(
+        &self,
+        volume: &Volume,
+        part: BlockPart,
+        requester: Requester,
+    ) -> Result<Option<StoredBlock>, VolumeError> {
         let store = volume.store()?;
         let completed = store.completed_reads();
-        let result = self.with_read_timeout(volume, store.get(part)).await;
+        let result = self.with_read_timeout(volume, store.get_for(part, requester)).await;
         if matches!(result, Err(VolumeError::Timeout { .. })) {
             volume.record_timeout(part.id, completed);
         }
@@ -238,7 +243,7 @@ impl Volumes {
         let Ok(next) = next else { return };
         match next.first() {
             // Any response, even an error, clears the hung state.
-            Some(id) => drop(self.read_and_track(found, (*id).into()).await),
+            Some(id) => drop(self.read_and_track(found, (*id).into(), Requester::Background).await),
             None => found.clear_hang(),
         }
     }

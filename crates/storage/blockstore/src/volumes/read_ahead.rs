@@ -18,6 +18,8 @@ use crate::{BlockStoreError, StoredBlock};
 
 /// How long a block waits for its request.
 const LIFETIME: Duration = Duration::from_secs(30);
+/// The same while other streams need its memory.
+const CONTENDED_LIFETIME: Duration = Duration::from_secs(5);
 /// How long a request waits for its block. It can then still try the disk within the timeout of a remote read.
 const WAIT_MAX: Duration = Duration::from_secs(4);
 
@@ -25,7 +27,7 @@ type Senders = BTreeMap<BlockId, oneshot::Sender<StoredBlock>>;
 
 /// A block that is being read, or has been.
 pub(super) struct Announced {
-    expires: Instant,
+    since: Instant,
     block: oneshot::Receiver<StoredBlock>,
 }
 
@@ -36,13 +38,15 @@ impl Volumes {
         let clock = self.opener.clock.clone();
         let now = clock.now();
         let mut announced = self.announced.lock();
-        announced.retain(|_, block| now < block.expires);
+        let limit = self.opener.context.cache.read_ahead_blocks;
+        let lifetime = if announced.len() + ids.len() > limit { CONTENDED_LIFETIME } else { LIFETIME };
+        announced.retain(|_, block| now < block.since + lifetime);
         let mut senders = BTreeMap::new();
-        for id in ids.iter().take(self.opener.context.cache.read_ahead_blocks.saturating_sub(announced.len())) {
+        for id in ids.iter().take(limit.saturating_sub(announced.len())) {
             announced.entry(*id).or_insert_with(|| {
                 let (sender, block) = oneshot::channel();
                 senders.insert(*id, sender);
-                Announced { expires: now + LIFETIME, block }
+                Announced { since: now, block }
             });
         }
         if !senders.is_empty() {
@@ -55,7 +59,7 @@ impl Volumes {
     pub(super) async fn take_announced(&self, part: BlockPart) -> Option<StoredBlock> {
         let clock = &self.opener.clock;
         let announced = if part.range.is_none() { self.announced.lock().remove(&part.id) } else { None };
-        let block = announced.filter(|block| clock.now() < block.expires)?.block;
+        let block = announced.filter(|block| clock.now() < block.since + LIFETIME)?.block;
         clock.timeout(WAIT_MAX, block).await.ok()?.ok()
     }
 }
