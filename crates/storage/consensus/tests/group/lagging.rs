@@ -235,6 +235,32 @@ async fn log_for_an_absent_member_gives_way_to_the_reserve() {
     first.wait_for_purge(100).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_may_grow_to_the_size_of_the_state_during_a_snapshot_transfer() {
+    let net = Net::default();
+    let first = purged_group(&net, &short_retention()).await;
+    let second = Node::start(&net, 2, &short_retention()).await;
+    first.handle.add_learner(NodeId(2), "node-2:1").await.unwrap();
+    create_file(&first, "joined").await;
+    second.wait_for_file("joined").await;
+    let second = second.stop().await;
+    let first = first.restart(&short_retention()).await;
+    create_files(&first, "absent").await;
+    first.wait_for_purge(100).await;
+
+    let retention = Retention { log_bytes: 1 << 10, ..patient_retention().retention };
+    let setup = Setup { retention, ..patient_retention() };
+    let first = first.restart(&setup).await;
+    net.hold_snapshots_after(0);
+    let second = Node::start_in(&net, 2, second, &setup).await.unwrap();
+    net.wait_for_held(1).await;
+    create_files(&first, "later").await;
+    Clock::real().sleep(retention.period * 20).await;
+    net.heal();
+    second.wait_for_file("later 59").await;
+    assert_eq!(second.metric("raft_snapshots_installed_total"), 1, "one snapshot must suffice");
+}
+
 /// Twenty minutes at 1,000 changes a second, with the default retention. Twenty changes share an entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes minutes"]
