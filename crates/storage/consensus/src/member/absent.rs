@@ -24,8 +24,9 @@ pub(crate) struct AbsentMembers {
 }
 
 impl AbsentMembers {
-    /// Returns the highest index that may be purged now, if there is a limit.
-    pub async fn purge_limit(&mut self, status: &Status, log: &LogStore) -> Option<u64> {
+    /// Returns the highest index that may be purged now, if there is a limit. `catching_up` is the lowest position of the
+    /// members that are being sent a snapshot, or have just got one.
+    pub async fn purge_limit(&mut self, status: &Status, catching_up: Option<u64>, log: &LogStore) -> Option<u64> {
         let retention = self.options.retention;
         if !retention.keeps_for_absent {
             return None;
@@ -33,7 +34,7 @@ impl AbsentMembers {
         let purged = status.purged.unwrap_or(0);
         self.ask_members(status, purged).await;
         // One that is behind the start of the log needs a snapshot anyway.
-        let slowest = self.positions.values().copied().filter(|position| *position >= purged).min();
+        let slowest = self.positions.values().copied().chain(catching_up).filter(|position| *position >= purged).min();
         let bytes = log.bytes();
         let fits = self.bytes_max(bytes).await.is_ok_and(|bytes_max| bytes <= bytes_max);
         // The end of its log may be unsynced, or differ from the leader's.

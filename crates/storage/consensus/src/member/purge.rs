@@ -70,7 +70,8 @@ impl LogPurger {
         self.abandon_slow_members();
         let Some(wanted) = self.wanted_bound() else { return Ok(()) };
         let status = status_of(self.absent.options.node, &self.raft.metrics().borrow_watched());
-        let wanted = self.absent.purge_limit(&status, &self.log).await.map_or(wanted, |limit| limit.min(wanted));
+        let limit = self.absent.purge_limit(&status, self.lagging.slowest(), &self.log).await;
+        let wanted = limit.map_or(wanted, |limit| limit.min(wanted));
         if wanted <= status.purged.unwrap_or(0) {
             return Ok(());
         }

@@ -84,8 +84,7 @@ impl LaggingMembers {
     /// `matched` returns a member's match index. Members that reached `caught_up` are no longer tracked.
     pub fn purge_limit(&self, caught_up: u64, matched: impl Fn(NodeId) -> Option<u64>) -> Option<u64> {
         let now = self.clock.now();
-        let mut members = self.members.lock();
-        members.retain(|node, member_state| {
+        self.members.lock().retain(|node, member_state| {
             // A lower match index predates the snapshot.
             let match_index = matched(*node).filter(|entry| *entry >= member_state.entry);
             if let Some(entry) = match_index.filter(|entry| *entry > member_state.entry) {
@@ -96,7 +95,12 @@ impl LaggingMembers {
                 .is_some_and(|last_progress| now.saturating_duration_since(last_progress) < self.timeout);
             member_state.transfers > 0 || (match_index.is_none_or(|entry| entry < caught_up) && progressing)
         });
-        members.values().map(|member_state| member_state.entry).min()
+        self.slowest()
+    }
+
+    /// Returns the lowest position of a tracked member.
+    pub fn slowest(&self) -> Option<u64> {
+        self.members.lock().values().map(|member_state| member_state.entry).min()
     }
 
     /// Abandons replication to members that lack `entry`.
