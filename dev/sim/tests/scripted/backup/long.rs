@@ -202,7 +202,9 @@ fn prunes_keep_the_uploads_of_a_backup_that_is_interrupted_for_weeks() {
         }
         // Time for the automatic prune.
         sleep(Duration::from_secs(5));
-        fixture.cli.all_ok(&["repo prune cloud --grace 0s", "repo sweep --kit DIR/kit --grace 0s"]);
+        fixture.cli.exits(0, "repo prune cloud --grace 0s").assert_stderr("unfinished backup");
+        fixture.cli.ok("repo sweep --kit DIR/kit --grace 0s");
+        fixture.cli.exits(0, "restore --kit DIR/kit --partial --dry-run DIR/none").assert_stderr("--backup 1 first");
         assert_eq!(fixture.restored(""), 0, "a checkpoint is not the newest backup");
         assert_eq!(fixture.restored(" --partial"), 12 * FILE_LENGTH);
         fixture.upload(u64::MAX);
@@ -261,6 +263,20 @@ fn job_keeps_its_snapshot_if_the_files_change_as_fast_as_they_are_uploaded() {
             fixture.cli.ok(&format!("fs rm -r /tree/a{day}"));
         }
         panic!("the backup does not end");
+    });
+}
+
+#[test]
+fn job_keeps_its_snapshot_while_sending_its_rows_again_would_be_costly() {
+    simulate(|| {
+        let mut fixture = Fixture::new(1);
+        fixture.put("a", 300, 1);
+        fixture.put("b", 12, FILE_LENGTH);
+        fixture.upload(1);
+        let before = snapshots(&fixture.cli, "backup-");
+        fixture.restart_on(1);
+        sleep(Duration::from_secs(5));
+        assert_eq!(snapshots(&fixture.cli, "backup-"), before);
     });
 }
 
