@@ -177,7 +177,9 @@ impl Packing<'_> {
             let reads = stream::iter(batch).map(|difference| self.load(&shared_blocks, difference));
             let loaded: Vec<Loaded> = reads.buffered(self.options.reads_max).collect().await;
             let packer = Arc::clone(packer);
-            let length_max = self.context.object_length(self.policy.target.site).min(OBJECT_LENGTH_MAX);
+            // Raft records the list of objects, so they grow with their number.
+            let least = self.progress.lock().objects.len() << 16;
+            let length_max = self.context.object_length(self.policy.target.site).max(least).min(OBJECT_LENGTH_MAX);
             let sealing = runtime::blocking(move || {
                 let mut packer = packer.lock();
                 let mut sealed = Vec::new();

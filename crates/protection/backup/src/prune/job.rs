@@ -81,7 +81,7 @@ impl JobKind for Prune {
             maintainer.prune_for(purpose, self.site, self.grace, progress).await?
         };
         if let Some(reason) = &pruned.sweep.deferral {
-            tracing::warn!(site = %self.site_name, %reason, "the site does not allow deleting unused objects");
+            tracing::warn!(site = %self.site_name, %reason, "unused objects remain at the site");
         }
         Ok(self.report(pruned))
     }

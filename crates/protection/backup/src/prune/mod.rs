@@ -127,7 +127,8 @@ impl Maintainer {
             result = Box::pin(self.rewrite_full_site(&lock, purpose, grace, progress, &mut deleted)).await;
         }
         Box::pin(self.forget_deleted(&lock)).await;
-        lock.release(result.is_ok()).await?;
+        let is_held_back = crate::run::has_unfinished_uploads(&session.view().await?, site)?;
+        lock.release(result.is_ok() && !is_held_back).await?;
         let pruned = result?;
         Box::pin(tiered::update_addresses(&session)).await;
         progress.begin("deleting");
@@ -144,6 +145,11 @@ impl Maintainer {
             record.add_sweep(&sweep);
         };
         SiteUpkeep::update(session.state(), site, note).await?;
+        if is_held_back {
+            let reason = "the site has the uploads of an unfinished backup, so this prune has released no space: find its policy \
+                          with `holdfast job list`, run that to its end or delete it, and prune again";
+            sweep.deferral.get_or_insert_with(|| reason.to_owned());
+        }
         Ok(Pruned { sweep, ..pruned })
     }
 

@@ -216,7 +216,13 @@ async fn restore(
 /// Warns if a backup is unfinished, incomplete or old. The files matter more, so a failure to find that out is ignored.
 async fn warn_about_contents(repository: &Repository<Listed>, backup: &BackupInfo, output: &Output) {
     if backup.is_unfinished() {
-        let rest = backup.base.map_or_else(|| "are missing".to_owned(), |base| format!("are as in backup {base}"));
+        let outdated = |base| {
+            format!(
+                "are outdated, or missing if they were moved or replaced: to get all, restore with --backup {base} first, \
+                 and then with --partial --overwrite"
+            )
+        };
+        let rest = backup.base.map_or_else(|| "are missing".to_owned(), outdated);
         warn(output.format(), &format!("this backup is unfinished: the files that it had not reached {rest}"));
     }
     let now = Timestamp { seconds: Clock::real().wall().seconds, nanoseconds: 0 };

@@ -18,6 +18,10 @@ use crate::plan::{Item, Membership};
 use crate::run::worker::diff::{Differ, Difference};
 use crate::run::{earlier_uploads, is_of_epoch, resumable};
 
+/// The bytes that an epoch must upload for each of its inodes. The next one sends their rows again, at about 150 bytes with the
+/// checkpoint's copy, which is 2.5 % of this.
+const EPOCH_BYTES_PER_INODE: u64 = 6000;
+
 impl Coordinator {
     /// Runs `packing` with checkpoints. A checkpoint that fails does not fail the job.
     pub(super) async fn with_checkpoints<T>(
@@ -125,7 +129,8 @@ impl Coordinator {
         // If the files change about as fast as they are uploaded, only a job that keeps its snapshot ever ends.
         let is_converging =
             earlier.saturating_sub(remaining.bytes_done.saturating_sub(own)) <= remaining.bytes_done / 4;
-        if is_converging && remaining.bytes_left > own {
+        let is_cheap = own >= dispatcher.totals().lins_changed.saturating_mul(EPOCH_BYTES_PER_INODE);
+        if is_converging && is_cheap && remaining.bytes_left > own {
             info!(job = %job.id, "moving to a fresh snapshot");
             self.propose(job, JobOperation::Renew { job: job.id, fence: job.fence, takes_snapshot: true }).await?;
         }

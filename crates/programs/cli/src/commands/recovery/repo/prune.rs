@@ -186,6 +186,10 @@ fn show_sweep(
     output.result(lines.join("\n"), &Value::from_iter(fields))?;
     if let Some(reason) = deferral {
         output.flush()?;
+        if deferred.objects == 0 {
+            warn(output.format(), reason);
+            return Ok(());
+        }
         let advice = "a later prune tries again; if no lock is the cause, run `holdfast repo sweep` with credentials that may delete";
         warn(output.format(), &format!("deletion deferred: {reason}; {advice}"));
     }

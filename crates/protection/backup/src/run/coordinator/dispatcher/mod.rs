@@ -47,8 +47,6 @@ struct DispatcherState {
     failure: Option<String>,
     /// Number of failure reports, whether or not the worker held a unit.
     failures: u64,
-    /// The content bytes of all units, once the plan is complete.
-    bytes_planned: u64,
     /// Nodes whose latest upload the site rejected, with the reason.
     rejections: BTreeMap<NodeId, String>,
 }
@@ -98,7 +96,6 @@ impl Dispatcher {
         let mut state = self.state.lock();
         state.queues.complete_plan();
         state.plan = totals;
-        state.bytes_planned = totals.bytes;
         state.totals.lins_nominated = totals.lins;
         state.totals.lins_in_set = lins_in_set;
         drop(state);
@@ -245,7 +242,7 @@ impl Dispatcher {
         let state = self.state.lock();
         let JobTotals { bytes_plain, bytes_uploaded, .. } = state.totals;
         // The first includes what has been deduplicated, and the second what has been sent of unfinished units.
-        let plain = u128::from(state.bytes_planned.saturating_sub(bytes_plain)).min(state.queues.work_left());
+        let plain = u128::from(state.plan.bytes.saturating_sub(bytes_plain)).min(state.queues.work_left());
         let left = (plain * u128::from(bytes_uploaded)).checked_div(bytes_plain.into()).unwrap_or(plain);
         left.min(plain).try_into().unwrap_or(u64::MAX)
     }
