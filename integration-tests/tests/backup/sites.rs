@@ -136,6 +136,9 @@ fn endpoint_of_another_store_takes_a_move_and_no_weaker_lock() {
     cli.ok(&format!("site update cloud --endpoint {}", relay.endpoint()));
     cli.run_json("status").assert_stdout("kit_outdated").assert_stdout("site_moved");
     cli.fails(&format!("site update cloud --endpoint {}", new.endpoint), "holdfast site move cloud s3://locked/nas");
+    relay.set(|_| Action::Reply(Response::error(403, "AccessDenied")));
+    cli.fails(&format!("site update cloud --endpoint {}", new.endpoint), "holdfast site move");
+    relay.set(|_| Action::Forward);
     let command = format!("site move cloud s3://locked/nas --kit DIR/kit --endpoint {} --allow-http", new.endpoint);
     for next in ["compliance 1d", "governance 2d", "compliance 2d"] {
         cli.fails(&command, "weaker Object Lock");

@@ -143,6 +143,8 @@ fn copy_that_is_foreign_damaged_incomplete_or_diverged_is_refused() {
             f.assert_refused(&name);
         }
         f.copy();
+        f.cli.ok("repo key create --replace --kit DIR/kit --new-passphrase-file DIR/passphrase");
+        f.assert_refused("a passphrase that has been removed");
         let other = Cluster::formed(1).unwrap();
         other.cli(1).in_dir(f.cli.dir()).ok("cluster recover --kit DIR/kit --url s3://new/nas");
         f.assert_refused("has diverged");
