@@ -148,7 +148,7 @@ impl SiteAdmin {
         let (credentials, stored) = if is_only_limit { Default::default() } else { self.in_time(check()).await? };
         if record.settings.reroutes(&current.settings) {
             let site = self.in_time(self.open_proposed(&record, credentials.clone())).await?;
-            Box::pin(self.admit_route(&current, &site)).await?;
+            Box::pin(self.admit_route(&current, &record.settings, &site)).await?;
         }
         let credentials = self.store_credentials(&credentials, &stored).await?;
         if credentials.is_none() && record == current {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use namespace::{Failure, View};
 use policy::Timetable;
-use repo::names::{MIRROR_PREFIX, OBJECTS_PREFIX, TABLES_PREFIX};
+use repo::names::{CHECKPOINTS_PREFIX, MIRROR_PREFIX, OBJECTS_PREFIX, TABLES_PREFIX};
 use site::{Operation, Pacer, Site, Throttle};
 use types::{ClusterRole, Job, NodeId, SiteId, SiteSettings};
 
@@ -19,6 +19,10 @@ use crate::{Activity, BackupContext};
 
 /// Target object size, in seconds of transfer at the limit.
 const OBJECT_SECONDS: u64 = 2;
+/// Bytes per second for what a commit needs during a pause.
+const PAUSED_COMMIT_RATE: u64 = 1 << 20;
+/// Longer reads are of file data rather than of footers.
+const FOOTER_READ_MAX: u64 = 1 << 20;
 /// How soon the end of a pause is noticed.
 const PAUSE_POLL: Duration = Duration::from_secs(1);
 /// A node that gets no reservation in this time keeps to the limit on its own.
@@ -76,7 +80,9 @@ impl BackupContext {
     pub(crate) fn object_length(&self, site: SiteId) -> usize {
         let Limits { site, policy, job } = self.limits(site);
         // Below 1 MiB the cost per request would dominate. A prune uploads objects below 4 MiB again, so those must be few.
-        let least = job.map_or(0, |job| job.totals.bytes_uploaded / 16).clamp(1 << 20, 5 << 20);
+        // After 256 GiB they have their full size, or terabytes would take millions.
+        let uploaded = job.map_or(0, |job| job.totals.bytes_uploaded);
+        let least = (uploaded / 16).clamp(1 << 20, 5 << 20).max(uploaded / 4096);
         let length = site.limit_at(self.now()).min(policy).saturating_mul(OBJECT_SECONDS);
         length.max(least).try_into().unwrap_or(usize::MAX)
     }
@@ -100,31 +106,40 @@ impl Throttle for Limiter {
     fn admit<'a>(&'a self, operation: Operation, name: &'a str, bytes: u64) -> BoxFuture<'a, ()> {
         let is_upload = operation == Operation::Put;
         let is_data = name.starts_with(OBJECTS_PREFIX);
-        let is_table = is_upload && name.trim_start_matches(MIRROR_PREFIX).starts_with(TABLES_PREFIX);
-        // Tables, and the footers that a backup reads, precede a commit, which others may be waiting for.
-        let ignores_pause = is_table || (!is_upload && matches!(self.context.traffic.activity, Activity::Backup(_)));
+        let is_in = |prefix: &str| name.trim_start_matches(MIRROR_PREFIX).starts_with(prefix);
+        let is_table = is_upload && (is_in(TABLES_PREFIX) || is_in(CHECKPOINTS_PREFIX));
         let mut left = if is_data || is_table { bytes } else { 0 };
         Box::pin(async move {
             while left > 0 {
-                left = self.wait(left, is_upload && is_data).await;
-                if left == 0 || ignores_pause {
-                    return;
+                let precedes_commit = is_table || (!is_upload && self.reads_footer(bytes));
+                let while_paused = if precedes_commit { PAUSED_COMMIT_RATE } else { Timetable::PAUSE };
+                left = self.wait(left, is_upload && is_data, while_paused).await;
+                if left > 0 {
+                    self.context.clock.sleep(PAUSE_POLL).await;
                 }
-                self.context.clock.sleep(PAUSE_POLL).await;
             }
         })
     }
 }
 
 impl Limiter {
-    /// Waits until `left` bytes may pass, or the site is paused. Returns the bytes that still have to wait.
-    async fn wait(&self, mut left: u64, is_under_policy: bool) -> u64 {
+    /// Returns whether a read of `bytes` is part of a backup, or of maintenance under the lock, which others may be waiting for.
+    fn reads_footer(&self, bytes: u64) -> bool {
+        let BackupContext { state, node, traffic, .. } = &self.context;
+        let lock = || state.peek(|view| view.site(self.site)).ok()?.state.maintenance;
+        matches!(traffic.activity, Activity::Backup(_))
+            || (bytes <= FOOTER_READ_MAX && lock().is_some_and(|lock| lock.node == *node))
+    }
+
+    /// Waits until `left` bytes may pass, or a pause stops them. Returns the bytes that still have to wait.
+    async fn wait(&self, mut left: u64, is_under_policy: bool, while_paused: u64) -> u64 {
         let context = &self.context;
         let mut own = self.turn.lock().await;
         let rate = |limit| NonZeroU64::new(limit).filter(|limit| limit.get() != Timetable::OFF);
         while left > 0 {
             let Limits { site, policy, job } = context.limits(self.site);
-            let (site, policy) = (site.limit_at(context.now()), if is_under_policy { policy } else { Timetable::OFF });
+            let site = NonZeroU64::new(site.limit_at(context.now())).map_or(while_paused, NonZeroU64::get);
+            let policy = if is_under_policy { policy } else { Timetable::OFF };
             let bytes = left.min(site).min(policy);
             if bytes == 0 {
                 break;

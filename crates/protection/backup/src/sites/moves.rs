@@ -9,6 +9,7 @@
 //!
 //! After a crash the job starts again, or continues with step 4.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use auth::Keystore;
@@ -17,8 +18,8 @@ use control::hold::Cause;
 use control::job::{JobError, JobKind, Progress};
 use namespace::View;
 use parking_lot::Mutex;
-use repo::names::{COMMITS_PREFIX, Name};
-use repo::{CommitKind, Inventory, OwnerObject, RepoError, Repository};
+use repo::names::{COMMITS_PREFIX, KEYS_PREFIX, MIRROR_PREFIX, Name};
+use repo::{CommitKind, Inventory, ObjectNumber, OwnerObject, RepoError, Repository};
 use serde::{Deserialize, Serialize};
 use site::settings::to_kit_url;
 use site::{Config, Credentials, Site, SiteError};
@@ -31,7 +32,7 @@ use super::maintenance::session::{ClaimedSite, Lock};
 use super::maintenance::{Maintainer, MaintenanceError, tiered};
 use super::revert::{ProbedStore, is_ahead};
 use super::upkeep::SiteUpkeep;
-use super::{SiteAdmin, SiteHistory, Verification, site_credentials};
+use super::{SiteAdmin, SiteHistory, SiteSpace, Verification, site_credentials};
 use crate::{Activity, BackupContext};
 
 /// After this time without an answer, a place counts as unreachable.
@@ -78,34 +79,35 @@ impl SiteAdmin {
         self.context().jobs().start(self.principal.clone(), &Move { from, to }).await
     }
 
-    /// Fails if the new endpoint, account or proxy of a site leads to a copy, and otherwise raises the alert about it. If the
-    /// old address is dead, the store must at least have the newest commit and the lock.
-    pub(super) async fn admit_route(&self, record: &types::Site, new: &Site) -> Result<(), MaintenanceError> {
+    /// Fails unless the new `settings` of a site lead to the same store, and raises the alert about them. If the old route is dead,
+    /// only a proxy can be replaced without a move, or anything while there are no moves.
+    pub(super) async fn admit_route(
+        &self,
+        record: &types::Site,
+        settings: &types::SiteSettings,
+        new: &Site,
+    ) -> Result<(), MaintenanceError> {
         let context = self.context();
         let compare = async {
             let old = context.repositories(&self.maintainer.options.impatient()).open_site(record).await.ok()?;
             new.is_same_store(&old, &context.seed.uuid().to_string()).await.ok()
         };
         let mut is_same = context.clock.timeout(CONTACT_TIMEOUT, Box::pin(compare)).await.ok().flatten();
-        if is_same.is_none() {
+        let keeps_address =
+            (&settings.endpoint, &settings.account) == (&record.settings.endpoint, &record.settings.account);
+        if is_same.is_none() && (keeps_address || !context.state.peek(|view| view.has_feature(Feature::SiteMoves))?) {
             check_lock(context, record, None, new).await?;
-            if let Some(head) = &record.state.head {
-                is_same = Some(!new.list(&head.name, None, 1).await?.is_empty());
-            }
+            let head = record.state.head.as_ref().map_or(KEYS_PREFIX, |head| head.name.as_str());
+            is_same = Some(!new.list(head, None, 1).await?.is_empty());
         }
-        if is_same == Some(false) {
+        if is_same != Some(true) {
             let command = format!("holdfast site move {} {} --kit FILE", record.name, record.url);
-            return Err(refusal(record, format!("that is another store: run `{command}` with the same options")));
+            return Err(refusal(
+                record,
+                format!("that is not known to be the same store: run `{command}` with the same options"),
+            ));
         }
         Ok(SiteHistory::note_departure(context, record).await?)
-    }
-}
-
-impl Move {
-    /// Returns the IDs of the credentials that open moves need.
-    pub(super) fn credentials(view: &View) -> Result<Vec<u64>, StateError> {
-        let moves = control::job::open_values::<Self>(view, Self::NAME)?;
-        Ok(moves.iter().flat_map(|job| [job.from.credentials, job.to.credentials]).flatten().collect())
     }
 }
 
@@ -126,15 +128,39 @@ impl JobKind for Move {
     }
 
     async fn run(&self, mover: &Mover, progress: &Progress) -> Result<v1::SiteMoveReport, JobError> {
+        let error = match Box::pin(self.attempt(mover, progress)).await {
+            Ok(report) => return Ok(report),
+            Err(error) => error,
+        };
+        let id = self.from.id;
+        let current =
+            mover.maintainer.context.state.read(move |view| view.site(id)).await.map_err(MaintenanceError::from)?;
+        // Once the site has moved, the last step must not be given up.
+        Err(if has_arrived(&current, &self.to) { JobError::Interrupted(error.to_string()) } else { error.into() })
+    }
+}
+
+fn has_arrived(current: &types::Site, to: &types::Site) -> bool {
+    (current.state.arrival, &current.url, current.credentials) == (to.generation, &to.url, to.credentials)
+}
+
+impl Move {
+    /// Returns the IDs of the credentials that open moves need.
+    pub(super) fn credentials(view: &View) -> Result<Vec<u64>, StateError> {
+        let moves = control::job::open_values::<Self>(view, Self::NAME)?;
+        Ok(moves.iter().flat_map(|job| [job.from.credentials, job.to.credentials]).flatten().collect())
+    }
+
+    async fn attempt(&self, mover: &Mover, progress: &Progress) -> Result<v1::SiteMoveReport, MaintenanceError> {
         let (Self { from, to }, maintainer) = (self, &mover.maintainer);
         let context = &maintainer.context;
-        let keys = context.repositories(&maintainer.options).keys(from).await.map_err(MaintenanceError::from)?;
+        let keys = context.repositories(&maintainer.options).keys(from).await?;
         let (old, new) = futures::join!(Box::pin(mover.open(from)), Box::pin(mover.open(to)));
         let new =
             new.map_err(|error| refusal(from, format!("the new place needs a copy of its repository: {error}")))?;
         let new = Repository::with_keys(&new, to.repository, &keys);
         let report = Mutex::new(v1::SiteMoveReport { url: to.url.clone(), ..Default::default() });
-        let attempt = Attempt { from, to, maintainer, context, old, new, progress, report };
+        let attempt = Attempt { from, to, maintainer, context, old, new, progress, report, read: Mutex::default() };
         Box::pin(attempt.run()).await?;
         Ok(attempt.report.into_inner())
     }
@@ -170,6 +196,8 @@ struct Attempt<'a> {
     new: Repository,
     progress: &'a Progress,
     report: Mutex<v1::SiteMoveReport>,
+    /// The objects with tiered data that have been read at the new place.
+    read: Mutex<BTreeSet<ObjectNumber>>,
 }
 
 impl Attempt<'_> {
@@ -178,12 +206,10 @@ impl Attempt<'_> {
         let (site, keys) = (self.new.site().clone(), self.new.keys().clone());
         let session = ClaimedSite::over(self.maintainer, current.clone(), site, keys);
         let mut held = None;
-        if (current.state.arrival, &current.url, current.credentials)
-            != (self.to.generation, &self.to.url, self.to.credentials)
-        {
+        if !has_arrived(&current, self.to) {
             Box::pin(self.check_history()).await?;
             check_lock(self.context, self.from, self.old.as_ref().ok(), self.new.site()).await?;
-            Box::pin(self.copy()).await?;
+            Box::pin(self.complete(u64::MAX)).await?;
             let lock = session.lock().await?;
             if let Err(error) = Box::pin(self.switch(&lock)).await {
                 lock.release(false).await?;
@@ -191,15 +217,12 @@ impl Attempt<'_> {
             }
             held = Some(lock);
         }
-        // What has been read or locked at the old place says nothing about the new one.
-        let forget =
-            |record: &mut Verification| (record.data_read, record.pass, record.accepts_presence) = (None, None, false);
-        Verification::update(self.context, self.to, forget).await?;
-        SiteUpkeep::update(session.state(), self.to.id, |record| record.lock_cursor = None).await?;
+        SiteSpace::update(self.context, self.to.id, SiteSpace::forget_store).await;
         if let Err(error) = Box::pin(self.leave()).await {
             self.report.lock().warning = format!(
                 "the old place may not say that the repository has moved ({error}): replace every recovery kit, and repoint \
-                 every standby with `holdfast cluster follow`, or they will use outdated backups without warning"
+                 every standby with `holdfast cluster follow`, or they will use outdated backups without warning; also check \
+                 `holdfast repo key list` for passphrases that you have removed since the copy was made"
             );
         }
         if self.record().await?.state.head.is_some() {
@@ -217,7 +240,7 @@ impl Attempt<'_> {
         self.context.state.read(move |view| view.site(id)).await
     }
 
-    /// Fails unless this cluster owns both places, and the new one has no commit of its own.
+    /// Fails unless this cluster owns both places, and the new one has no commit or passphrase of its own.
     async fn check_history(&self) -> Result<(), MaintenanceError> {
         let (new, id, keys) = (self.new.site(), self.new.id(), self.new.keys());
         let diverged = |cause| refusal(self.from, format!("the copy has diverged: {cause}; copy to an empty place"));
@@ -227,6 +250,11 @@ impl Attempt<'_> {
         if let Ok(old) = &self.old {
             Repository::with_keys(old, id, keys).check_not_moved().await?;
             repo::check_owner(old, id, self.from.generation).await?;
+            let current = key_objects(old).await?;
+            if let Some(name) = key_objects(new).await?.difference(&current).next().filter(|_| !current.is_empty()) {
+                let advice = format!("delete {name} and {MIRROR_PREFIX}{name} there");
+                return Err(refusal(self.from, format!("the copy has a passphrase that has been removed: {advice}")));
+            }
             if is_ahead(repo::newest_commit(old, id, keys).await?.as_deref(), &self.record().await?.state) {
                 return Err(RepoError::Ahead { site: self.from.name.clone() }.into());
             }
@@ -266,8 +294,9 @@ impl Attempt<'_> {
         self.new.complete_from(old, &count).await.map_err(|error| self.explain(error))
     }
 
-    /// Completes the copy, and checks all metadata and the size of every object. Losses that the site already had are accepted.
-    async fn complete(&self, reads_tiered: bool) -> Result<(), MaintenanceError> {
+    /// Completes the copy, and checks the size of every object. Reads tiered data, and `metadata_budget` bytes of tables.
+    /// Losses that the site already had are accepted.
+    async fn complete(&self, metadata_budget: u64) -> Result<(), MaintenanceError> {
         let view = self.context.state.latest().await?;
         let (head, known) = (view.site(self.from.id)?.state.head, Verification::of(&view, self.from)?);
         Box::pin(self.copy()).await?;
@@ -275,14 +304,14 @@ impl Attempt<'_> {
         let head = head.as_ref().map(|head| head.name.as_str());
         let inventory = Box::pin(Inventory::open(self.new.site(), self.new.id(), self.new.keys(), head)).await;
         let inventory = inventory.map_err(|error| self.explain(error))?;
-        let (mut damage, _) = Box::pin(inventory.repair_metadata("", u64::MAX)).await?;
+        let (mut damage, _) = Box::pin(inventory.repair_metadata("", metadata_budget)).await?;
         damage.retain(|damage| !damage.has_intact_copy && !known.damaged_metadata.contains(&damage.to_string()));
         let mut lost = Box::pin(inventory.list_objects()).await.map_err(|error| self.explain(error))?.lost;
         lost.retain(|object, _| !known.lost.contains(object));
         damage.extend(lost.into_values());
-        if reads_tiered && damage.is_empty() {
+        if damage.is_empty() {
             let mut objects = Box::pin(tiered::objects(view, self.from.id, &inventory)).await?;
-            objects.retain(|object| !known.lost.contains(&object.number));
+            objects.retain(|object| !known.lost.contains(&object.number) && self.read.lock().insert(object.number));
             self.progress.begin_transfer("reading tiered data", objects.iter().map(|object| object.size).sum());
             let mut read = 0;
             for object in objects {
@@ -315,15 +344,11 @@ impl Attempt<'_> {
     /// Takes steps 1 to 3 under the lock, which stops prunes, tiering and new backups.
     async fn switch(&self, lock: &Lock<'_>) -> Result<(), MaintenanceError> {
         let Self { from, to, context, new, .. } = self;
-        let has_jobs = !lock.state().await?.1.is_empty();
-        Box::pin(self.complete(true)).await?;
         let probed = new.site().probe(&context.seed.uuid().to_string()).await?;
-        if has_jobs {
-            Box::pin(lock.interrupt_jobs()).await?;
-            let stopped = context.clock.timeout(COMMIT_TIMEOUT, Box::pin(lock.wait_for_jobs())).await;
-            stopped.map_err(|_| refusal(from, "a backup is still committing: see `holdfast job list`"))??;
-            Box::pin(self.complete(false)).await?;
-        }
+        Box::pin(lock.interrupt_jobs()).await?;
+        let stopped = context.clock.timeout(COMMIT_TIMEOUT, Box::pin(lock.wait_for_jobs())).await;
+        stopped.map_err(|_| refusal(from, "a backup is still committing: see `holdfast job list`"))??;
+        Box::pin(self.complete(0)).await?;
         Box::pin(self.check_history()).await?;
         if (types::Site { state: SiteState::default(), ..self.record().await? }) != **from {
             return Err(refusal(from, "it was changed during the move: try again"));
@@ -331,6 +356,11 @@ impl Attempt<'_> {
         let has_lock = check_lock(context, from, self.old.as_ref().ok(), new.site()).await?;
         self.claim(new, None).await?;
         SiteHistory::note_departure(context, from).await?;
+        // What has been read or locked at the old place says nothing about the new one.
+        let forget =
+            |record: &mut Verification| (record.data_read, record.pass, record.accepts_presence) = (None, None, false);
+        Verification::update(context, to, forget).await?;
+        SiteUpkeep::update(&*context.state, to.id, |record| record.lock_cursor = None).await?;
         let step = MaintenanceStep::Move { fence: lock.writer().fence, to: Box::new((*to).clone()) };
         if self.maintainer.step(from.id, step).await?.arrival != to.generation {
             return Err(MaintenanceError::LockLost { site: from.name.clone() });
@@ -357,6 +387,16 @@ impl Attempt<'_> {
         let claimed = self.claim(&old, Some(&url)).await.map_err(|error| error.to_string());
         claimed.and(Box::pin(self.copy()).await.map_err(|error| error.to_string()))
     }
+}
+
+/// Returns the names of the key objects of which a place has either copy.
+async fn key_objects(site: &Site) -> Result<BTreeSet<String>, SiteError> {
+    let mut listed = Vec::new();
+    for prefix in repo::mirror::names(KEYS_PREFIX) {
+        listed.extend(site.list(&prefix, None, site.page_max()).await?);
+    }
+    let names = listed.iter().map(|object| object.name.trim_start_matches(MIRROR_PREFIX));
+    Ok(names.filter(|name| name.parse::<Name>().is_ok()).map(str::to_owned).collect())
 }
 
 /// Fails if the Object Lock of `new` is weaker than the site's. Returns whether it has one.

@@ -63,6 +63,11 @@ impl SiteSpace {
         self.refusal.as_deref().or(no_space).map(full).into_iter().chain(self.used_percent.map(nearly_full)).collect()
     }
 
+    /// Forgets how full the store is, because the site has left it.
+    pub fn forget_store(&mut self) {
+        (self.used_percent, self.refusal) = (None, None);
+    }
+
     /// Describes the half-deleted backups.
     pub fn damage(&self, site: &str) -> Option<String> {
         let first = self.half_deleted.first()?;
@@ -133,7 +138,7 @@ fn directory(site: &Site) -> Option<PathBuf> {
 /// Measures directories on the leader, each in a task of its own, because a mount may hang.
 pub(crate) struct SpaceMonitor {
     pub context: BackupContext,
-    pub sites: Supervisor<SiteId>,
+    pub sites: Supervisor<(SiteId, types::Generation)>,
 }
 
 impl Task for SpaceMonitor {
@@ -143,8 +148,8 @@ impl Task for SpaceMonitor {
         let context = &self.context;
         let mut sites = context.state.read_local(|view| view.sites()).await?;
         sites.retain(|site| context.state.is_leader() && !site.is_read_only() && directory(site).is_some());
-        let wanted = sites.into_iter().map(|site| (site.id, site)).collect();
-        self.sites.reconcile(wanted, |id, site| (format!("space-{id}"), watch(context.clone(), site)));
+        let wanted = sites.into_iter().map(|site| ((site.id, site.generation), site)).collect();
+        self.sites.reconcile(wanted, |(id, _), site| (format!("space-{id}"), watch(context.clone(), site)));
         Ok(INTERVAL)
     }
 }
@@ -156,7 +161,8 @@ async fn watch(context: BackupContext, site: Site) -> Result<(), Infallible> {
             let used = used.filter(|percent| *percent >= NEARLY_FULL_PERCENT);
             let id = site.id;
             let known = context.state.read_local(move |view| SiteSpace::of(&view, id)).await;
-            if known.is_ok_and(|known| known.used_percent != used) {
+            let is_here = context.state.peek(|view| view.site(id)).is_ok_and(|now| now.url == site.url);
+            if known.is_ok_and(|known| known.used_percent != used) && is_here {
                 SiteSpace::update(&context, id, |record| record.used_percent = used).await;
             }
         }
