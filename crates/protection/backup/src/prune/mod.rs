@@ -127,7 +127,7 @@ impl Maintainer {
             result = Box::pin(self.rewrite_full_site(&lock, purpose, grace, progress, &mut deleted)).await;
         }
         Box::pin(self.forget_deleted(&lock)).await;
-        let is_held_back = crate::run::has_unfinished_uploads(&session.view().await?, site)?;
+        let is_held_back = crate::sites::unfinished::has_unfinished_uploads(&session.view().await?, site)?;
         lock.release(result.is_ok() && !is_held_back).await?;
         let pruned = result?;
         Box::pin(tiered::update_addresses(&session)).await;
@@ -293,7 +293,9 @@ impl Maintainer {
         };
         if purpose != Purpose::Healing || before.as_ref().is_some_and(|before| *before != manifest) {
             progress.begin("committing");
-            if purpose != Purpose::Healing && !crate::run::awaits_resumption(&session.view().await?, record.id)? {
+            if purpose != Purpose::Healing
+                && !crate::sites::unfinished::awaits_resumption(&session.view().await?, record.id)?
+            {
                 lock.forget_failed_jobs().await?;
             }
             let expiring =

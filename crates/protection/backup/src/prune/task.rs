@@ -12,9 +12,9 @@ use tracing::{debug, warn};
 use types::{Fence, Maintenance, MaintenanceStep, NodeId, Policy, Site, SiteId, Timestamp};
 
 use super::Prune;
-use crate::run::awaits_resumption;
 use crate::sites::maintenance::session::Claim;
 use crate::sites::maintenance::{Maintainer, MaintenanceError, open_jobs_at};
+use crate::sites::unfinished::awaits_resumption;
 use crate::sites::upkeep::SiteUpkeep;
 
 /// Time before an automatic prune follows one that has failed or been cancelled.

@@ -15,6 +15,7 @@ mod secrets;
 pub(crate) mod space;
 mod storage_system;
 mod tiering_keys;
+pub(crate) mod unfinished;
 pub(crate) mod upkeep;
 pub(crate) mod usage;
 pub(crate) mod verification;

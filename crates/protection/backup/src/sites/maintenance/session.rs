@@ -342,7 +342,7 @@ impl Lock<'_> {
             let time = view.state_time();
             // After a prune commit, a sweep of any release deletes the earlier uploads that no backup has.
             let keeps_uploads = kind == CommitKind::Prune
-                && crate::run::has_unfinished_uploads(&view, record.id).map_err(StateError::from)?;
+                && crate::sites::unfinished::has_unfinished_uploads(&view, record.id).map_err(StateError::from)?;
             let written = if keeps_uploads { CommitKind::Catalog } else { kind };
             let mut commit = NewCommit::after(head.as_ref(), record.repository, self.writer(), written, time);
             apply_soft_delete(&mut commit.manifest, &view, record.id)?;

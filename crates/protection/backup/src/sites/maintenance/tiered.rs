@@ -53,7 +53,9 @@ pub async fn unused_keys(session: &ClaimedSite) -> Result<Vec<String>, Maintenan
     let mut keys = second_recipient(session).await?.map(|second| second.keys).unwrap_or_default();
     let site = session.record.id;
     // No table lists the objects of an unfinished backup.
-    if keys.is_empty() || session.state().read(move |view| crate::run::has_unfinished_uploads(&view, site)).await? {
+    if keys.is_empty()
+        || session.state().read(move |view| crate::sites::unfinished::has_unfinished_uploads(&view, site)).await?
+    {
         return Ok(Vec::new());
     }
     let Some((inventory, _)) = head(session).await? else { return Ok(Vec::new()) };
