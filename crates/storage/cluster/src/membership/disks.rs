@@ -147,5 +147,9 @@ mod tests {
         assert!(after(false, &[50, 51]) && !after(false, &[50, 49]));
         assert!(!after(false, &[900]), "an idle disk repeats one measurement");
         assert!(after(true, &[30]) && !after(true, &[29]));
+
+        let slow = Disk { is_slow: true, ..Disk::default() };
+        let mut trend = Trend::default();
+        assert!((0..1000).any(|_| !trend.judge(&slow, Duration::from_secs(1), vec![LATENCY_MIN])), "evidence expires");
     }
 }

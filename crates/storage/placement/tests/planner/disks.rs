@@ -46,7 +46,7 @@ fn small_files_use_ssds_until_those_are_nearly_full() {
     let is_small = |key, attempt| small.contains(&map.choose(PoolId::DEFAULT, key, attempt).unwrap().id);
     for lin in (1..200).map(Lin) {
         assert!(is_small(PlacementKey::of_directory(lin), 0) && !is_small(PlacementKey::of_file(lin, 0), 0));
-        assert!(!is_small(PlacementKey::of_directory(lin), 3), "retries reach the hard disks");
+        assert!(!is_small(PlacementKey::of_directory(lin), 1), "retries reach the hard disks");
     }
 
     for (gibibytes, do_stay) in [(2, true), (3, false)] {

@@ -171,3 +171,23 @@ fn slow_disk_is_reported_and_read_last_but_not_drained() {
         assert_eq!(disk(&cli, "n1/volume")["placement_groups"], 64);
     });
 }
+
+#[test]
+fn recovery_keeps_a_rule_whose_class_no_disk_has() {
+    simulate(|| {
+        let mut lost = Cluster::formed(1).unwrap();
+        let cli = lost.cli(1);
+        put(&cli, "vms", 10_000);
+        cli.all_ok(&["disk add DIR/n1/volume --class ssd", "node update n1 --location eu"]);
+        cli.ok("placement set /vms --locations eu --class ssd --wait");
+        fs::create_dir(lost.path("bucket")).unwrap();
+        cli.add_site("file://DIR/bucket");
+        cli.all_ok(&["policy create all / --site cloud", "backup run all"]);
+        lost.node(1).kill().unwrap();
+
+        let new = Cluster::formed(1).unwrap();
+        new.cli(1).ok(&format!("cluster recover --kit {}", lost.path("kit").display()));
+        let rule = new.cli(1).json("placement list");
+        assert!(rule["locations"][0] == "eu" && rule["class"] == "ssd", "{rule}");
+    });
+}
