@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster::ClusterError;
 use futures::stream::{self, StreamExt as _};
 use namespace::{MisplacedBlock, PlacementWalk, View};
-use placement::{PlacementKey, PlacementMap};
+use placement::PlacementKey;
 use types::{BlockId, CloudCopy, ErasurePolicy, ErrorKind, Lin, PgId, PlacementRule, PoolId, SnapshotId};
 use wire::{ErrorCode, Failure};
 
@@ -202,7 +202,7 @@ fn still_tiered(view: &View, blocks: BTreeMap<BlockId, u64>) -> Result<BTreeMap<
 /// Cuts items into batches of consecutive blocks that belong in the same pool, and have the same form.
 fn batches(view: &View, mut items: Vec<RecallItem>) -> Result<Vec<Batch>, ClusterError> {
     let pools = view.pools()?;
-    let map = PlacementMap::new(&pools, &view.placement_groups()?);
+    let map = cluster::rules::placement_map(view, &view.placement_groups()?)?;
     let has_erasure = pools.iter().any(|pool| pool.erasure.is_some());
     items.iter_mut().for_each(|item| item.is_coded &= has_erasure);
     items.sort_by_key(|item| item.is_coded);

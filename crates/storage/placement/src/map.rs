@@ -122,6 +122,8 @@ impl PlacementMap {
         let small = groups.partition_point(|group| self.small_file_groups.contains(&group.id)) as u64;
         let preferred = if key.is_small_file { 0..small } else { small..groups.len() as u64 };
         let first = key.hash.checked_rem(preferred.end - preferred.start).map_or(key.hash, |at| preferred.start + at);
+        // The groups for small files tend to fill up together, so a retry skips the rest of them.
+        let first = if attempt > 0 && first < small && small < groups.len() as u64 { first + small - 1 } else { first };
         let index = first.wrapping_add(attempt.into()).checked_rem(groups.len() as u64)?;
         groups.get(usize::try_from(index).ok()?).copied()
     }

@@ -81,7 +81,7 @@ impl Configurer<'_> {
         let constraint = saved.constraint.clone();
         let has_classes = |view: namespace::View| cluster::format_level::is_enabled(&view, Feature::DiskRecords);
         if constraint.class.is_some() && !self.context.state.read(has_classes).await? {
-            // The pool's rules are refused too, each with a warning.
+            self.job.warn(format!("{what} was not restored, because its disk class needs a higher format level"));
             return Ok(());
         }
         self.add(what.clone(), Operation::Pool(PoolOperation::Ensure { constraint })).await?;

@@ -25,6 +25,9 @@ const SLOW_FACTOR: u32 = 5;
 const RECOVERED_FACTOR: u32 = 3;
 /// The consecutive measurements that it takes to change the verdict: a minute in which the disk is used.
 const MEASUREMENTS: u32 = 12;
+/// A latency expires after this many intervals without a new one, which is an hour. Reads avoid a slow disk, so nothing else might
+/// show that it has recovered.
+const AGE_MAX: u32 = 720;
 /// The least that counts as usual for an SSD. A lower median says more about caches than about the disks.
 const SSD_LATENCY_MIN: Duration = Duration::from_millis(2);
 /// The same for any other disk.
@@ -59,6 +62,8 @@ impl Disk {
 #[derive(Default)]
 struct Trend {
     latency: Duration,
+    /// The intervals since it has changed.
+    age: u32,
     /// How many in a row have contradicted the recorded verdict.
     contradictions: u32,
 }
@@ -69,9 +74,11 @@ impl Trend {
         others.sort_unstable();
         let least = if disk.class == Some(DiskClass::Ssd) { SSD_LATENCY_MIN } else { LATENCY_MIN };
         let factor = if disk.is_slow { RECOVERED_FACTOR } else { SLOW_FACTOR };
-        let seems_slow = others.get(others.len() / 2).is_some_and(|median| latency / factor >= least.max(*median));
+        let is_high = others.get(others.len() / 2).is_some_and(|median| latency / factor >= least.max(*median));
         // An idle disk keeps reporting its last latency, which is no further evidence against it.
         let is_new = std::mem::replace(&mut self.latency, latency) != latency;
+        self.age = if is_new { 0 } else { self.age.saturating_add(1) };
+        let seems_slow = is_high && self.age < AGE_MAX;
         self.contradictions =
             if seems_slow == disk.is_slow { 0 } else { self.contradictions + u32::from(is_new || !seems_slow) };
         if self.contradictions >= MEASUREMENTS { seems_slow } else { disk.is_slow }
@@ -110,14 +117,13 @@ impl Task for DiskMonitor {
         for reported in &own.volumes {
             let Ok(volume) = reported.volume.parse::<VolumeId>() else { continue };
             let mut disk = states.of(node).disk(volume).updated_from(reported);
-            if let Some(&latency) = latencies.get(&volume) {
-                let is_peer = |other: VolumeId| other != volume && classes.get(&other).copied() == disk.class;
-                let others = latencies.iter().filter(|(other, _)| is_peer(**other)).map(|(_, time)| *time).collect();
-                disk.is_slow = self.trends.entry(volume).or_default().judge(&disk, latency, others);
-            }
+            let latency = latencies.get(&volume).copied().unwrap_or_default();
+            let is_peer = |other: VolumeId| other != volume && classes.get(&other).copied() == disk.class;
+            let others = latencies.iter().filter(|(other, _)| is_peer(**other)).map(|(_, time)| *time).collect();
+            disk.is_slow = self.trends.entry(volume).or_default().judge(&disk, latency, others);
             state.disks.extend((disk != Disk::default()).then_some((volume, disk)));
         }
-        self.trends.retain(|volume, _| latencies.contains_key(volume));
+        self.trends.retain(|volume, _| latencies.contains_key(volume) || state.disks.contains_key(volume));
         if state != *states.of(node) {
             tracing::info!(disks = ?state.disks, "recording the disks");
             self.state.update_if_current(states.update(node, &state)).await?;

@@ -24,7 +24,7 @@ pub(crate) use self::exclusion::{excluded_members, refusal, refuses_writes, with
 pub(crate) use self::report::strict_pools;
 pub use self::report::{alerts, explain, list};
 pub use self::suspender::RuleSuspender;
-pub use self::targets::Targets;
+pub use self::targets::{Targets, placement_map};
 use crate::balance::{ensure_pool, observe};
 use crate::leases::Holders;
 use crate::membership::NodeStates;
@@ -45,16 +45,21 @@ pub async fn set(
     survey: &Survey,
     principal: Principal,
     directory: Lin,
-    constraint: Constraint,
+    mut constraint: Constraint,
     best_effort: bool,
 ) -> Result<(), ClusterError> {
     let (path, pools) =
         state.read(move |view| Ok::<_, ClusterError>((check_new(&view, directory)?, view.pools()?))).await?;
-    if let Some(class) = constraint.class {
+    // A node sets rules only in a recovery, which must not lose the rest of a rule for want of a class.
+    let needs_class = !matches!(principal, Principal::Node(_));
+    if !needs_class && !state.read(|view| crate::format_level::is_enabled(&view, Feature::DiskRecords)).await? {
+        constraint.class = None;
+    }
+    if let Some(class) = constraint.class.filter(|_| needs_class) {
         state.read(move |view| check_class(&view, class)).await?;
     }
     if !best_effort {
-        check_feasible(state, survey, &constraint, &pools).await?;
+        check_feasible(state, survey, &constraint, &pools, needs_class).await?;
     }
     let name = directory.to_string();
     let resource = format!("{path}: {constraint}{}", if best_effort { "; best effort" } else { "" });
@@ -126,12 +131,14 @@ async fn check_feasible(
     survey: &Survey,
     constraint: &Constraint,
     pools: &[Pool],
+    needs_class: bool,
 ) -> Result<(), ClusterError> {
     let existing = pools.iter().find(|pool| pool.constraint == *constraint);
     let pool = existing.or_else(|| pools.iter().find(|pool| pool.id == PoolId::DEFAULT));
     let replicas = pool.map_or(1, |pool| usize::from(pool.replicas));
     let topology = observe(state, survey).await?;
-    let eligible = topology.eligible_nodes_with_class(constraint);
+    let eligible =
+        if needs_class { topology.eligible_nodes_with_class(constraint) } else { topology.eligible_nodes(constraint) };
     if eligible >= replicas {
         return Ok(());
     }

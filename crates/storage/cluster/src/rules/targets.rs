@@ -9,7 +9,7 @@ use types::{Lin, PlacementGroup, PoolId};
 use crate::membership::NodeStates;
 
 /// Returns the map of all `groups`, as clients use it.
-pub(super) fn placement_map(view: &View, groups: &[PlacementGroup]) -> Result<PlacementMap, StoreError> {
+pub fn placement_map(view: &View, groups: &[PlacementGroup]) -> Result<PlacementMap, StoreError> {
     let pools = view.pools()?;
     let small_file_groups = NodeStates::load(view)?.classes().small_file_groups(&pools, groups);
     Ok(PlacementMap::new(&pools, groups).with_small_file_groups(small_file_groups))

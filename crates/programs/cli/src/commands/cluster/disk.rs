@@ -10,6 +10,7 @@ use wire::{AlertCode, v1};
 
 use crate::commands::cluster::drain::Drain;
 use crate::commands::examples;
+use crate::commands::files::placement::check_class_support;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::warn;
@@ -117,6 +118,7 @@ async fn add(dir: PathBuf, class: Option<DiskClass>, invocation: &mut Invocation
     invocation.cluster.select_local_node()?;
     let dir = std::path::absolute(&dir).unwrap_or(dir).display().to_string();
     let client = invocation.connect().await?;
+    check_class_support(&client, class).await?;
     let request = v1::AddVolumeRequest { dir: dir.clone(), disk_class: class.map(|class| class.to_string()) };
     let v1::AddVolumeResponse { volume, existed } = client.add_volume(request).await?;
     let value = json!({ "volume": volume, "directory": dir });

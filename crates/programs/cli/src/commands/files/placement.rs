@@ -102,6 +102,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let client = invocation.connect().await?;
     let rules = match command {
         Command::Set { path, constraint, best_effort, wait } => {
+            check_class_support(&client, constraint.class).await?;
             let rule = client.set_rule(resolve(&client, &path, None).await?.1, constraint.into(), best_effort).await?;
             warn_of_unknown_labels(&client, &rule, invocation.output.format()).await;
             vec![if wait { wait_until_met(&client, rule).await? } else { rule }]
@@ -116,6 +117,18 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let cells = |rule: &v1::PlacementRule| vec![path(rule), description(rule), rule.pool.clone(), state(rule)];
     let rows: Vec<_> = rules.iter().map(|rule| (cells(rule), rule_value(rule))).collect();
     invocation.output.table(&["PATH", "RULE", "POOL", "STATE"], &rows)
+}
+
+/// Refuses a class while the cluster may have nodes of an earlier release, which would silently ignore it.
+pub async fn check_class_support(client: &Client, class: Option<DiskClass>) -> Result<(), CliError> {
+    let level = types::encoding::Feature::DiskRecords.level();
+    if class.is_none() || client.status().await?.format_level >= level {
+        return Ok(());
+    }
+    let text =
+        format!("it needs format level {level}: upgrade every node, and run `holdfast cluster upgrade --to {level}`");
+    let failure = wire::Failure::new(types::ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, text);
+    Err(client::ClientError::Rejected { action: "set a disk class", failure }.into())
 }
 
 /// Deletes the rule of the directory at `path`, or else that of a removed directory that was there.
