@@ -29,15 +29,14 @@ impl Capacity {
 
 impl Volumes {
     /// Like [`Volumes::put`], but leaves the reserve of `priority` free. The volume's writer checks that, so concurrent puts
-    /// cannot overfill it. Every priority but a client's yields to clients.
+    /// cannot overfill it.
     pub async fn put_with(
         &self,
         volume: VolumeId,
         blocks: Vec<NewBlock>,
         priority: WritePriority,
     ) -> Result<(), VolumeError> {
-        let requester = if priority == WritePriority::Client { Requester::Client } else { Requester::Background };
-        self.put_for(volume, blocks, priority, requester).await
+        self.put_for(volume, blocks, priority, Requester::Client).await
     }
 
     /// Like [`Volumes::put_with`], within the share of the disk's time that `requester` has.

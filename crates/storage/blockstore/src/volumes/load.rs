@@ -9,7 +9,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use runtime::{ByteBudget, BytePermit, Clock, LastPage};
 use tokio::time::Instant;
-use types::{BlockId, RecoverySettings, VolumeId};
+use types::{BlockId, PlacementGroup, RecoverySettings, VolumeId};
 
 use super::{Volume, VolumeError, Volumes};
 use crate::StoredBlock;
@@ -34,6 +34,14 @@ pub enum Requester {
     Background,
     /// The repair of blocks that one more failure would lose. Its share is at least three quarters.
     Urgent,
+}
+
+impl Requester {
+    /// Returns whom a put into a group counts for. Only shards yield, because their writer awaits every member. A delayed replica
+    /// would miss its quorum write, and then count as lagging for clients too.
+    pub const fn of_put(group: &PlacementGroup) -> Self {
+        if group.scheme.is_some() { Self::Background } else { Self::Client }
+    }
 }
 
 /// The measured use of one disk.

@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use blockstore::NewBlock;
-use blockstore::volumes::{Volumes, WRITE_TIMEOUT};
+use blockstore::volumes::{Requester, Volumes, WRITE_TIMEOUT};
 use bytes::Bytes;
 use control::hold::Hold;
 use runtime::{Clock, OnError, Tasks};
@@ -182,7 +182,10 @@ impl BlockWriter {
         let write = async {
             if replica.node == self.state.node {
                 let blocks = put.blocks.iter().map(|block| block.clone().into_new(put.group.id)).collect();
-                return Ok(self.volumes.put_with(replica.volume, blocks, priority).await?);
+                return Ok(self
+                    .volumes
+                    .put_for(replica.volume, blocks, priority, Requester::of_put(&put.group))
+                    .await?);
             }
             let connection = self.peers.connect(replica.node, Traffic::Bulk)?;
             let blocks = put.blocks.iter().map(v1::StoredBlock::from).collect();

@@ -34,7 +34,11 @@ impl Replicas for ReplicasService {
         }
         let blocks = stored_blocks(blocks)?;
         let blocks = blocks.into_iter().map(|block| block.into_new(group.id)).collect();
-        member.volumes.put_with(replica, blocks, priority).await.map_err(ClusterError::from)?;
+        member
+            .volumes
+            .put_for(replica, blocks, priority, Requester::of_put(&group))
+            .await
+            .map_err(ClusterError::from)?;
         Ok(Response::new(peer::PutResponse {}))
     }
 
