@@ -50,7 +50,7 @@ impl Limits {
 
     fn read(view: &View, site: SiteId, activity: Activity) -> Result<Self, Failure> {
         // Nobody can write until the last changes have reached the standby.
-        if matches!(view.role()?, Some(ClusterRole::Demoting)) {
+        if matches!(view.role()?, Some(ClusterRole::Demoting | ClusterRole::Demoted)) {
             return Ok(Self::none());
         }
         let (policy, job) = match activity {

@@ -97,6 +97,24 @@ fn pause_holds_backups_and_journals_without_failing_them() {
 }
 
 #[test]
+fn demotion_backs_up_during_a_pause() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        fs::create_dir(cluster.path("site")).unwrap();
+        cli.add_site("file://DIR/site");
+        cli.all_ok(&[
+            "policy create all / --site cloud",
+            "backup run all",
+            "site update cloud --bandwidth-limit pause",
+        ]);
+        cli.with_input(b"last").ok("fs put - /last");
+        cli.ok("cluster demote");
+        assert_eq!(cli.ok("repo cat --kit DIR/kit /last"), "last");
+    });
+}
+
+#[test]
 fn usage_counts_what_the_bucket_saw_by_kind_of_work() {
     simulate(|| {
         let mut cluster = Cluster::formed(1).unwrap();
