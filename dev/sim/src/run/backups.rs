@@ -1,4 +1,4 @@
-//! Random runs of the backup workload alone, with tiering or archiving.
+//! Random runs of the backup workload alone, with tiering, moves or archiving.
 
 use std::time::Duration;
 
@@ -17,6 +17,8 @@ const ROUND_TIME: Duration = Duration::from_secs(30);
 const NO_CACHE: &str = "[tiering]\ncache_mib = 0\n";
 /// Jobs of seconds then do what jobs of days do.
 const LONG_JOBS: &str = "[backup]\ncheckpoint_seconds = 1\nfresh_snapshot_seconds = 4\nobject_mib = 1\n";
+/// Lets several backups pass between the two marks of a prune, as in a large repository.
+const SLOW_MARK: &str = "slow-mark";
 
 /// Performs the run that the world's seed chooses, with `bug` planted.
 ///
@@ -28,8 +30,9 @@ pub fn backups(world: &World, bug: Option<Bug>) -> Result<(), Failure> {
     let tables = plan::tables(&seed) + NO_CACHE + pick(&seed, &["", LONG_JOBS]);
     let run = form(world, Nodes::prepare(world, pick(&seed, &[1, 1, 3]), &tables), bug)?;
     let mut workload: Box<dyn Workload> = Box::new(match seed.below(4) {
-        0 => Backups::new(&run),
+        0 => Backups::new(&run).with_moves(&sites),
         1 => Backups::new(&run).with_archiving(&sites),
+        2 => Backups::new(&run).with_tiering().with_moves(&sites),
         _ => Backups::new(&run).with_tiering(),
     });
     workload.start(&run)?;
@@ -39,7 +42,9 @@ pub fn backups(world: &World, bug: Option<Bug>) -> Result<(), Failure> {
         faults.push(Box::new(OnNode::new(PowerLoss)));
         // Races between jobs need a cluster that mostly works.
         faults.retain(|_| seed.below(5) == 0);
+        world.enable_fault_point(SLOW_MARK, pick(&seed, &[0, 1, 1]));
         inject_faults(&run, ROUND_TIME, faults, std::slice::from_mut(&mut workload))?;
+        world.enable_fault_point(SLOW_MARK, 0);
         consistent::converge(&run)?;
         workload.check(&run)?;
     }

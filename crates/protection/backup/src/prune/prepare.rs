@@ -109,6 +109,9 @@ impl Maintainer {
         let damaged = options.damaged.clone();
         let roots = Box::pin(tiered::roots(session, view)).await?;
         let prune = &Box::pin(repo::Prune::plan(session.resources(), &manifest, roots, options)).await?;
+        if runtime::host::fault_point("slow-mark") {
+            self.context.clock.sleep(Duration::from_secs(12)).await;
+        }
         let planned = prune.report();
         prepared.summary =
             MarkSummary { bytes_live: planned.bytes_live, objects_live: planned.objects_live, ..summary };

@@ -1,6 +1,8 @@
-//! One user edits trees, a second backs them up to a bucket, and a third prunes, verifies, holds, deletes and tiers, all at once.
+//! One user edits trees, a second backs them up to a bucket, and a third prunes, verifies, holds, deletes, tiers and moves the site,
+//! all at once.
 
 mod editor;
+mod mover;
 pub(crate) mod tree;
 
 use std::cell::RefCell;
@@ -12,6 +14,7 @@ use runtime::Seed;
 use site::Memory;
 
 use self::editor::Editor;
+use self::mover::{Mover, url};
 use self::tree::{EXCLUDES, INSIDE, OUTSIDE};
 use super::operator::{Operator, number};
 use crate::checkers::exclusive;
@@ -21,7 +24,7 @@ use crate::run::pick;
 use crate::services::Sites;
 use crate::{Failure, Run, Workload};
 
-const URL: &str = "s3://bucket/nas";
+const WRITE_KIT: &str = "repo kit cloud --passphrase-file DIR/passphrase --output DIR/kit";
 const BACKUP_THINK_TIME: Duration = Duration::from_secs(3);
 const MAINTENANCE_THINK_TIME: Duration = Duration::from_secs(1);
 const BACKUP: &str = "backup run nightly --accept-shrunk";
@@ -43,6 +46,7 @@ pub struct Backups {
     /// For `--keep-last`.
     kept: usize,
     cold_data: ColdData,
+    mover: Option<Mover>,
     /// The backup that the running command holds.
     holding: Option<u64>,
 }
@@ -66,6 +70,7 @@ impl Backups {
             rescue: Rescue::new(run),
             kept: pick(&seed, &[1, 1, 3]),
             cold_data: ColdData::Stays,
+            mover: None,
             holding: None,
             seed,
         }
@@ -78,7 +83,12 @@ impl Backups {
 
     /// Also archives data objects, as a lifecycle rule does.
     pub(crate) fn with_archiving(self, sites: &Sites) -> Self {
-        Self { cold_data: ColdData::Archived(sites.objects(URL)), ..self }
+        Self { cold_data: ColdData::Archived(sites.objects(&url(0))), ..self }
+    }
+
+    /// Also moves the site to other buckets. Archived objects cannot be copied there.
+    pub(crate) fn with_moves(self, sites: &Sites) -> Self {
+        Self { mover: Some(Mover::new(sites)), ..self }
     }
 
     fn begin_backup(&mut self) {
@@ -99,7 +109,7 @@ impl Backups {
         let mut history = self.history.borrow_mut();
         let backup = history.newest(self.kept + 1).get(self.seed.below(self.kept as u64 + 1) as usize).copied();
         self.holding = None;
-        Some(match self.seed.below(20) {
+        Some(match self.seed.below(22) {
             0..6 => format!("{PRUNE} --detach"),
             6 => "repo verify cloud --read-data 100% --detach".to_owned(),
             7 => format!("backup hold {}", self.holding.insert(backup?)),
@@ -114,6 +124,7 @@ impl Backups {
             }
             11 => format!("backup undelete {}", backup?),
             12..14 => format!("{LIMIT} {}", pick(&self.seed, &LIMITS)),
+            14..16 => return self.mover.as_mut()?.advance(),
             _ => return self.draw_cooling(run),
         })
     }
@@ -122,8 +133,8 @@ impl Backups {
         let path = pick(&self.seed, &[INSIDE, OUTSIDE]);
         let is_rare = self.seed.below(3) == 0;
         match &self.cold_data {
-            ColdData::Tiered if is_rare => Some(format!("fs tier {path} --kit DIR/kit --detach")),
-            ColdData::Tiered => Some(format!("fs recall {path}")),
+            ColdData::Tiered if is_rare => Some(format!("fs recall {path}")),
+            ColdData::Tiered => Some(format!("fs tier {path} --kit DIR/kit --detach")),
             ColdData::Archived(objects) if is_rare => {
                 objects.archive(DATA_OBJECTS);
                 run.world.count("archiving");
@@ -134,17 +145,23 @@ impl Backups {
     }
 }
 
+fn bucket_options(bucket: u64) -> String {
+    format!("{} --region us-east-1 --credentials-file DIR/credentials", url(bucket))
+}
+
 impl Workload for Backups {
     fn start(&mut self, run: &Run) -> Result<(), Failure> {
         for (name, content) in [("passphrase", PASSPHRASE), ("credentials", CREDENTIALS)] {
             std::fs::write(run.world.dir().join(name), content).expect("the world's directory is writable");
         }
-        let access = "--region us-east-1 --credentials-file DIR/credentials --passphrase-file DIR/passphrase";
         let soft_delete = pick(&self.seed, &["0s", "0s", "10s"]);
         let journal = pick(&self.seed, &["", "", " --continuous 2s --keep-journal 10s"]);
         let lines = [
-            format!("site add cloud {URL} --soft-delete {soft_delete} {access}"),
-            "repo kit cloud --passphrase-file DIR/passphrase --output DIR/kit".to_owned(),
+            format!(
+                "site add cloud {} --soft-delete {soft_delete} --passphrase-file DIR/passphrase",
+                bucket_options(0)
+            ),
+            WRITE_KIT.to_owned(),
             format!("fs mkdir -p {INSIDE} {OUTSIDE}"),
             format!("policy create nightly {INSIDE} --site cloud --keep-last {} {EXCLUDES}{journal}", self.kept),
             // It never runs, but lets `fs tier` take files that have moved out, and that only expiring backups have.
@@ -166,10 +183,6 @@ impl Workload for Backups {
         }
         if let Some(Ok(output)) = self.maintenance.poll() {
             self.history.borrow_mut().held.extend(self.holding);
-            // Most prunes end within a second, so chance alone would rarely tier anything during one.
-            if output.line.contains(PRUNE) && matches!(self.cold_data, ColdData::Tiered) && self.seed.below(2) == 0 {
-                self.maintenance.begin(&format!("fs tier {OUTSIDE} --kit DIR/kit --detach"), &[]);
-            }
             let verbs = ["prune", "hold", "undelete", "tier", "recall"].into_iter();
             verbs.filter(|verb| output.line.contains(&format!(" {verb} "))).for_each(|verb| run.world.count(verb));
         }
@@ -191,6 +204,9 @@ impl Workload for Backups {
         }
         self.maintenance.insist(&format!("{LIMIT} off"), &[])?;
         exclusive::jobs_end(&self.maintenance)?;
+        if let Some(mover) = &mut self.mover {
+            mover.finish(run, &self.maintenance)?;
+        }
         self.history.borrow_mut().begin_backup();
         let last = self.acknowledge_backup(run, &self.backups.insist(BACKUP, &[])?);
         self.maintenance.insist(PRUNE, &[])?;

@@ -16,8 +16,10 @@ pub(crate) const OUTSIDE: &str = "/elsewhere";
 pub(super) const EXCLUDES: &str = "--exclude *.tmp --exclude **/a/b";
 pub(crate) const XATTR: &str = "user.label";
 const NAMES: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g.tmp"];
-/// Removals keep a tree near this size, so that prunes find dead blocks.
-const ENTRIES: u64 = 30;
+/// Removals keep the inner tree near this size, so that prunes find dead blocks.
+const ENTRIES: u64 = 20;
+/// About this often, the whole tree leaves the policy. Whole objects then hold only blocks that no new backup uses.
+const EDITS_PER_RETIREMENT: u64 = 40;
 /// Half of all files have one of so many contents, so that backups revive dead blocks.
 const COMMON_CONTENTS: u64 = 8;
 /// Sizes are spread over the powers of two up to this one, so that some files are inline and some can be erasure-coded.
@@ -144,6 +146,11 @@ impl Tree {
         if let Some(path) = roots.iter().find(|root| !self.names.contains_key(*root)) {
             return Edit { path: path.clone(), action: Action::Create(Inode::directory()) };
         }
+        let [inside, outside] = &roots;
+        let retired = outside.join(pick(seed, &NAMES));
+        if seed.below(EDITS_PER_RETIREMENT) == 0 && !self.names.contains_key(&retired) {
+            return Edit { path: inside.clone(), action: Action::RenameTo(retired) };
+        }
         let attempts = std::iter::repeat_with(|| self.try_draw(seed));
         attempts.flatten().find(|edit| !roots.contains(&edit.path)).expect("the attempts are endless")
     }
@@ -158,7 +165,7 @@ impl Tree {
         let position = seed.below(self.inode(&path).content.len() as u64 + 5000) as usize;
         let mtime = seed.below(1 << 30).cast_signed();
         let create = |inode| Some(Edit { path: new.clone(), action: Action::Create(inode) });
-        let has_room = paths.len() as u64 <= ENTRIES / 2 + seed.below(ENTRIES);
+        let has_room = self.below(Path::new(INSIDE)).len() as u64 <= ENTRIES / 2 + seed.below(ENTRIES);
         let action = match seed.below(24) {
             0..7 if has_room && new.starts_with(INSIDE) && !directories.contains(&&new) => {
                 return create(Inode::file(content(seed), mtime));
