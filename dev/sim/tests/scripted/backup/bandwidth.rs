@@ -36,8 +36,11 @@ fn job(cli: &Cli, name: &str) -> Value {
 #[test]
 fn nodes_and_kinds_of_work_share_the_limit_but_restores_do_not() {
     simulate(|| {
-        let cluster = Cluster::formed(3).unwrap();
+        let cluster = Cluster::start(2).unwrap();
         let cli = cluster.cli(1);
+        cli.ok("cluster init --bootstrap-expect 1");
+        cluster.join(2, 1).unwrap();
+        cluster.wait_until_ready().unwrap();
         Bucket::add(&cli, "--bandwidth-limit 256KiB/s");
         cli.all_ok(&["fs mkdir /a", "fs mkdir /b", "policy create a --site cloud /a"]);
         cli.ok("policy create b --site cloud /b --bandwidth-limit 1GiB");
@@ -47,7 +50,7 @@ fn nodes_and_kinds_of_work_share_the_limit_but_restores_do_not() {
         assert!((7..14).contains(&both), "2 MiB took {both} s");
 
         put(&cli, "/a/more", MIB);
-        cluster.cli(3).ok("repo verify cloud --read-data 100% --detach");
+        cluster.cli(2).ok("repo verify cloud --read-data 100% --detach");
         let both = seconds(&cli, &["backup run a", "job wait verify-1"]);
         assert!((10..20).contains(&both), "3 MiB took {both} s");
 
@@ -64,7 +67,7 @@ fn nodes_and_kinds_of_work_share_the_limit_but_restores_do_not() {
 #[test]
 fn pause_holds_backups_and_journals_without_failing_them() {
     simulate(|| {
-        let cluster = Cluster::formed(1).unwrap();
+        let mut cluster = Cluster::formed(1).unwrap();
         let cli = cluster.cli(1);
         let bucket = Bucket::add(&cli, "");
         cli.all_ok(&["policy create p --site cloud / --continuous 1s", "backup run p"]);
@@ -80,8 +83,12 @@ fn pause_holds_backups_and_journals_without_failing_them() {
         bucket.take_requests();
         put(&cli, "/file", MIB);
         cli.ok("backup run p --detach");
-        // Longer than the deadline of a request.
-        sleep(Duration::from_secs(310));
+        // Longer than the deadline of a request. The timers of a stopped process expire too, and cost nothing until then.
+        sleep(Duration::from_secs(5));
+        cluster.node(1).pause();
+        sleep(Duration::from_secs(300));
+        cluster.node(1).resume();
+        sleep(Duration::from_secs(5));
         let paused = job(&cli, "backup-2");
         let left = paused["progress"]["seconds_left"].as_u64().unwrap_or_default();
         assert!(left.abs_diff(2 * 3600 + 1024 - 310) < 90, "{paused}");
@@ -93,6 +100,21 @@ fn pause_holds_backups_and_journals_without_failing_them() {
         cli.ok("site update cloud --bandwidth-limit 100B/s");
         eventually("a new estimate", || job(&cli, "backup-2")["progress"]["seconds_left"].as_u64() > Some(10_000));
         assert!(seconds(&cli, &["site update cloud --bandwidth-limit off", "job wait backup-2"]) < 8);
+    });
+}
+
+#[test]
+fn prune_keeps_to_the_limit_of_a_policy_at_a_site_without_one() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        fs::create_dir(cluster.path("site")).unwrap();
+        cli.add_site("file://DIR/site");
+        put(&cli, "/live", MIB / 2);
+        put(&cli, "/dead", MIB / 4);
+        cli.all_ok(&["policy create p / --site cloud --keep-last 1", "backup run p", "fs rm /dead", "backup run p"]);
+        let took = seconds(&cli, &["policy update p --bandwidth-limit 128KiB", "repo prune cloud"]);
+        assert!((4..8).contains(&took), "512 KiB took {took} s");
     });
 }
 
@@ -135,12 +157,14 @@ fn usage_counts_what_the_bucket_saw_by_kind_of_work() {
             assert!(usage["work"][work][count].as_u64() >= Some(least as u64), "{work}: {usage}");
         }
 
-        cluster.node(1).kill().unwrap();
+        cli.ok("repo verify cloud --read-data 100%");
+        cluster.node(1).terminate(Duration::from_secs(30)).unwrap();
         cluster.node(1).start().unwrap();
         cluster.wait_until_ready().unwrap();
         fs::write(cluster.path("prices"), "currency = 'EUR'\nreads_per_1000 = 1000").unwrap();
         let priced = cli.json("site usage cloud --prices DIR/prices");
         assert_eq!(priced["work"]["backup"], usage["work"]["backup"]);
+        assert!(priced["work"]["verify"]["bytes_down"].as_u64() > Some(2 * MIB as u64), "{priced}");
         assert_eq!(priced["traffic_cost"].as_f64(), priced["total"]["reads"].as_f64());
         cli.run("site usage cloud --prices DIR/prices").assert_stdout("0.00 EUR a month");
         fs::write(cluster.path("prices"), "egress = 1").unwrap();

@@ -9,8 +9,9 @@ use bytes::Bytes;
 use sim::cluster::patient::wait_for;
 use sim::cluster::{Cli, Cluster, eventually, simulate, sleep, world};
 use sim::services::Sites;
-use site::Memory;
+use site::{Memory, Operation};
 
+use super::bucket::{Bucket, Refusal};
 use crate::support::{PROMPT_ALERTS, Webhook, assert_same, files_under, write_random};
 
 const MOVE: &str = "site move cloud s3://new/nas --kit DIR/kit";
@@ -25,7 +26,11 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+        Self::with_config("")
+    }
+
+    fn with_config(config: &str) -> Self {
+        let cluster = Cluster::formed_with(1, config).unwrap();
         let cli = cluster.cli(1);
         let bucket = Sites::install(&world()).objects("s3://new/nas");
         fs::create_dir(cluster.path("disk")).unwrap();
@@ -83,7 +88,7 @@ impl Fixture {
 #[test]
 fn backups_continue_in_a_seeded_bucket_and_the_old_kit_says_where() {
     simulate(|| {
-        let f = Fixture::new();
+        let f = Fixture::with_config(PROMPT_ALERTS);
         f.back_up("seeded");
         f.copy();
         f.back_up("behind");
@@ -97,6 +102,7 @@ fn backups_continue_in_a_seeded_bucket_and_the_old_kit_says_where() {
         webhook.wait_for("firing", "kit_outdated cloud");
         f.cli.ok(NEW_KIT);
         assert_eq!(f.alerts(), [true, false]);
+        f.cli.fails("protect / s3://new/nas --kit DIR/kit", "former address");
 
         let left = f.disk();
         let backup = f.back_up("later");
@@ -168,16 +174,16 @@ fn unfinished_backup_moves_with_its_uploads_although_the_node_restarts() {
         let mut f = Fixture::new();
         f.copy();
         (0..12).for_each(|number| f.put(&number.to_string()));
-        f.cli.all_ok(&["site update cloud --bandwidth-limit 128KiB", "backup run p --detach"]);
+        f.cli.all_ok(&["policy update p --bandwidth-limit 512KiB", "backup run p --detach"]);
         eventually("an object", || f.cli.run_json("job show backup-1").last_row()["objects"] == 1);
-        f.cli.all_ok(&["site update cloud --bandwidth-limit pause", &format!("{MOVE} --detach")]);
+        f.cli.all_ok(&["policy update p --bandwidth-limit 1KiB", &format!("{MOVE} --detach")]);
         sleep(Duration::from_secs(2));
         f.cluster.node(1).kill().unwrap();
         f.cluster.node(1).start().unwrap();
         f.cluster.wait_until_ready().unwrap();
         f.cli.all_ok(&["job wait move-1", NEW_KIT]);
         assert!(f.disk().keys().all(|name| name.starts_with("moved/") || f.bucket.contents().contains_key(name)));
-        f.cli.all_ok(&["site update cloud --bandwidth-limit off", "job wait backup-1"]);
+        f.cli.all_ok(&["policy update p --bandwidth-limit 1GiB", "job wait backup-1"]);
         let objects = f.bucket.contents().into_iter().filter(|(name, _)| name.starts_with("objects/"));
         let stored: usize = objects.map(|(_, bytes)| bytes.len()).sum();
         assert!(stored < 13 * 300_000, "{stored}");
@@ -192,7 +198,7 @@ fn journal_moves_and_its_standby_must_be_repointed() {
         f.cli.ok("policy update p --continuous 1s");
         f.back_up("first");
         f.copy();
-        let other = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+        let other = Cluster::formed(1).unwrap();
         let standby = other.cli(1).in_dir(f.cli.dir());
         let shows = |command: &str, text: &str| {
             let poll = || Some(standby.run(command).text()).filter(|found| !found.contains(text)).map_or(Ok(()), Err);
@@ -205,12 +211,120 @@ fn journal_moves_and_its_standby_must_be_repointed() {
         let left = f.disk();
         f.put("moved");
         shows("status", "has moved to s3://new/nas");
-        for command in ["cluster promote", "cluster promote --force", "cluster recover --kit DIR/kit --old-location"] {
+        for command in ["cluster promote", "cluster promote --force"] {
             standby.fails(command, "has moved to");
         }
+        standby.fails("cluster recover --kit DIR/kit --old-location", "--no-adopt");
+        f.cli.ok("backup run p");
         standby.ok("cluster follow --kit DIR/new-kit");
-        shows("fs ls /data", "moved");
+        standby.run("fs ls /data").assert_stdout("moved");
+        assert!(!standby.run("status").text().contains("has moved"));
         f.assert_restores("--kit DIR/new-kit");
         assert!(f.disk() == left, "the old place was written");
+    });
+}
+
+#[test]
+fn repeated_move_and_waiting_prune_succeed() {
+    simulate(|| {
+        let f = Fixture::new();
+        f.back_up("first");
+        f.copy();
+        f.cli.all_ok(&["site update cloud --bandwidth-limit pause", "repo prune cloud --detach"]);
+        fs::write(f.cluster.path("keys"), "[default]\naws_access_key_id = a\naws_secret_access_key = b\n").unwrap();
+        let command = format!("{MOVE} --region us-east-1 --credentials-file DIR/keys");
+        f.cli.all_ok(&[&format!("{command} --detach"), command.as_str()]);
+        assert_eq!(f.cli.ok("job list").matches("paused by").count(), 1);
+        f.cli.all_ok(&["site update cloud --bandwidth-limit off", "job wait move-1", "job wait prune-1"]);
+    });
+}
+
+#[test]
+fn backups_continue_in_an_older_copy_that_has_all_tiered_data() {
+    simulate(|| {
+        let f = Fixture::new();
+        let empty_bucket = || f.bucket.contents().keys().for_each(|name| f.bucket.replace(name, None));
+        let continues = |command: &str, kit: &str, files_uploaded: u64| {
+            f.cli.exits(0, &format!("{command} --accept-older")).assert_stderr("the copy was older");
+            let backup = f.cli.json("backup run p");
+            assert_eq!(backup["bytes_uploaded"].as_u64().unwrap() / 300_000, files_uploaded, "{backup}");
+            f.assert_restores(kit);
+        };
+        f.back_up("old");
+        f.copy();
+        f.cli.all_ok(&["fs tier /data --kit DIR/kit", MOVE, NEW_KIT]);
+        f.back_up("new");
+
+        // A forgotten sync overwrites the new place.
+        empty_bucket();
+        f.copy();
+        for command in ["backup run p", "repo list --kit DIR/new-kit"] {
+            f.cli.fails(command, "--accept-older");
+        }
+        continues(MOVE, "--kit DIR/new-kit", 1);
+
+        // The new place is lost, with the only copy of a file.
+        f.cli.ok("fs tier /data --kit DIR/new-kit");
+        let lost = f.bucket.contents();
+        empty_bucket();
+        let back = "site move cloud file://DIR/disk --kit DIR/kit";
+        f.cli.fails(back, "--accept-older");
+        f.cli.fails(&format!("{back} --accept-older"), "lacks tiered blocks");
+        let revive_bucket = || lost.iter().for_each(|(name, bytes)| f.bucket.replace(name, Some(bytes.clone())));
+        revive_bucket();
+        f.cli.ok("fs recall /data/new");
+        empty_bucket();
+        continues(back, "--kit DIR/kit", 1);
+
+        // If it returns, it gets its pointer, and its history stays out of the repository.
+        revive_bucket();
+        assert_eq!(f.cli.json(back)["objects_copied"], 0);
+        f.cli.fails("repo list --kit DIR/new-kit", "has moved to file://");
+        f.cli.all_ok(&["repo prune cloud --grace 0s", "repo verify cloud --read-data 100%", "fs recall /data"]);
+
+        // Without the cluster, a copy can be adopted once it has no pointers.
+        let pointers = f.bucket.contents().into_keys().filter(|name| name.starts_with("moved/"));
+        pointers.for_each(|name| f.bucket.replace(&name, None));
+        let other = Cluster::formed(1).unwrap();
+        other.cli(1).in_dir(f.cli.dir()).ok("cluster recover --kit DIR/new-kit");
+    });
+}
+
+#[test]
+fn move_reads_within_the_limit_before_it_locks_and_leaves_its_pointer_after_any_interruption() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        let bucket = Bucket::add(&cli, "");
+        write_random(&cluster.path("file"), 300_000);
+        cli.all_ok(&["fs put DIR/file /file", "policy create p --site cloud /", "backup run p"]);
+        cli.all_ok(&["fs tier / --kit DIR/kit", "site update cloud --bandwidth-limit pause"]);
+        for (name, bytes) in bucket.objects().contents() {
+            let path = cluster.path("disk").join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, bytes).unwrap();
+        }
+        bucket.refuse(|request| {
+            (request.operation == Operation::Put && request.name.starts_with("moved/")).then_some(Refusal::Unavailable)
+        });
+        let command = "site move cloud file://DIR/disk --kit DIR/kit";
+        cli.ok(&format!("{command} --detach"));
+        eventually("the move to wait", || cli.run("job show move-1").text().contains("reading tiered data (paused"));
+        cli.all_ok(&["backup hold 1", "site update cloud --bandwidth-limit 1GiB"]);
+        eventually("the switch", || cli.ok("site show cloud").contains("file://"));
+        assert_eq!(cli.json("site show cloud")["settings"]["bandwidth_limit"], "1GiB");
+
+        cluster.node(1).kill().unwrap();
+        fs::rename(cluster.path("disk"), cluster.path("unplugged")).unwrap();
+        cluster.node(1).start().unwrap();
+        cluster.wait_until_ready().unwrap();
+        sleep(Duration::from_secs(3));
+        cli.ok("job cancel move-1");
+        fs::rename(cluster.path("unplugged"), cluster.path("disk")).unwrap();
+        bucket.accept_all();
+        cli.run("status").assert_stdout("repeat `holdfast site move`");
+        assert_eq!(cli.json(command)["left_pointer"], true);
+        cli.fails("repo list --kit DIR/kit --credentials-file DIR/credentials", "has moved to file://");
+        cli.fails(command, "already at");
     });
 }
