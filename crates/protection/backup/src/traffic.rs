@@ -16,10 +16,13 @@ use crate::rpc::{Budget, Reservation};
 const PACERS_MAX: usize = 1024;
 
 /// A kind of work that uses a site.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "named after the work")]
 pub enum Activity {
+    #[display("backup")]
     Backup(JobId),
+    #[display("journal")]
     Journal(PolicyId),
     Prune,
     Verify,
@@ -35,28 +38,13 @@ pub enum Activity {
 impl Activity {
     /// Returns whether bandwidth limits apply. They spare what users wait for, and what keeps backups safe.
     pub(crate) const fn is_limited(self) -> bool {
-        matches!(self, Self::Backup(_) | Self::Journal(_) | Self::Prune | Self::Verify | Self::Rebuild)
-    }
-
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Backup(_) => "backup",
-            Self::Journal(_) => "journal",
-            Self::Prune => "prune",
-            Self::Verify => "verify",
-            Self::Rebuild => "rebuild",
-            Self::Locks => "locks",
-            Self::Tiering => "tiering",
-            Self::Restore => "restore",
-            Self::Move => "move",
-            Self::Other => "other",
-        }
+        matches!(self, Self::Backup(_) | Self::Journal(_) | Self::Prune | Self::Verify | Self::Rebuild | Self::Move)
     }
 }
 
 /// Usage by the name of the kind of work.
 pub(crate) type UsageByWork = BTreeMap<String, Usage>;
-type Counters = BTreeMap<(RepositoryId, &'static str), Arc<Mutex<Requests>>>;
+type Counters = BTreeMap<(RepositoryId, String), Arc<Mutex<Requests>>>;
 
 /// Counts a node's requests. Clones share the counters.
 #[derive(Clone, Default)]
@@ -65,17 +53,17 @@ pub struct Meter(Arc<Mutex<Counters>>);
 impl Meter {
     /// Returns the same site, whose requests are counted. Apply it before retries, so that each attempt counts.
     pub fn count(&self, site: &Site, repository: RepositoryId, activity: Activity) -> Site {
-        let requests = Arc::clone(self.0.lock().entry((repository, activity.name())).or_default());
+        let requests = Arc::clone(self.0.lock().entry((repository, activity.to_string())).or_default());
         Site::over(site.url(), Arc::new(Recording::sharing(site.backend(), requests)))
     }
 
     /// Returns and resets the counts.
     pub(crate) fn take(&self) -> BTreeMap<RepositoryId, UsageByWork> {
         let mut taken = BTreeMap::<_, UsageByWork>::new();
-        for (&(repository, work), requests) in self.0.lock().iter() {
+        for ((repository, work), requests) in self.0.lock().iter() {
             let requests = std::mem::take(&mut *requests.lock());
             if requests.total() > 0 {
-                taken.entry(repository).or_default().insert(work.to_owned(), Usage::from(&requests));
+                taken.entry(*repository).or_default().insert(work.clone(), Usage::from(&requests));
             }
         }
         taken

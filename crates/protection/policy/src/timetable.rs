@@ -98,7 +98,8 @@ impl Timetable {
         let later = self.limits.range(now + 1..).map(|(at, limit)| (at - now, *limit));
         let earlier = self.limits.range(..=now).map(|(at, limit)| (at + WEEK_SECONDS - now, *limit));
         let changes = later.chain(earlier);
-        let (mut since, mut limit) = (0, changes.clone().next_back().map_or(Self::OFF, |(_, limit)| limit));
+        let mut since = 0;
+        let mut limit = changes.clone().next_back().map_or(Self::OFF, |(_, limit)| limit);
         let mut week = Vec::new();
         for (at, next) in changes.chain([(WEEK_SECONDS, limit)]) {
             week.push((limit, at - since));
@@ -119,7 +120,8 @@ fn parse_limit(text: &str) -> Option<u64> {
 /// Parses `[WEEKDAY-]HH:MM,LIMIT` into elements of [`Timetable::limits`].
 fn parse_entry(entry: &str) -> Option<Vec<(u64, u64)>> {
     let (start, limit) = entry.split_once(',')?;
-    let (start, limit) = (start.to_lowercase(), parse_limit(limit)?);
+    let start = start.to_lowercase();
+    let limit = parse_limit(limit)?;
     let (days, time) = match start.split_once('-') {
         Some((name, time)) => {
             let day = WEEKDAYS.iter().position(|day| name.len() >= 3 && day.starts_with(name))? as u64;

@@ -110,8 +110,9 @@ pub enum RepoError {
     /// The repository continues at another place (docs/protocols/protection-repository.md#moves).
     #[error(
         "the repository at {site} has moved to {to}, and this copy is out of date: use a newer recovery kit, or add \
-         --url '{to}' (on a standby, to `holdfast cluster follow`); to read this copy anyway, without adopting it, add \
-         --old-location"
+         --url '{to}' (on a standby, to `holdfast cluster follow`); to read this copy anyway, add --old-location (to \
+         `cluster recover`, with --no-adopt); if that place is lost or is this one, continue here with `holdfast site move \
+         --accept-older`, or delete moved/ here if the cluster is lost too"
     )]
     Moved {
         /// The site URL.

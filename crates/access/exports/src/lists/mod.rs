@@ -45,7 +45,7 @@ pub fn are_enabled(view: &View) -> Result<bool, ClusterError> {
 
 /// Fails unless the cluster's format level has access lists, which `action` needs.
 pub fn require(view: &View, action: &str) -> Result<(), ClusterError> {
-    cluster::format_level::require(view, Feature::AccessLists, action)
+    Ok(cluster::format_level::require(view, Feature::AccessLists, action)?)
 }
 
 /// Parses the entries of a list, and resolves their names.

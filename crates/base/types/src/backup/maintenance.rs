@@ -94,5 +94,7 @@ pub enum MaintenanceStep {
         fence: Fence,
         /// The site with its new URL, settings, credentials, labels and generation. Its state is ignored.
         to: Box<crate::Site>,
+        /// The head of a copy that lacks the later commits. The site's jobs then end, and its policies start new sets.
+        older_head: Option<CommitReference>,
     },
 }

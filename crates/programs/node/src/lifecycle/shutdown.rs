@@ -81,10 +81,12 @@ async fn release_addresses(member: &Member) {
 async fn flush_observations(daemon: &Daemon, member: &Member) {
     let flushing = Box::pin(async {
         daemon.observations.flush(&member.state).await?;
-        daemon.accesses.flush(&member.state).await
+        daemon.accesses.flush(&member.state).await?;
+        let Some(backups) = member.backups.get() else { return Ok::<_, wire::Failure>(()) };
+        Ok(backup::sites::save_usage(&backups.maintainer.context).await?)
     });
     if !matches!(daemon.platform.clock.timeout(AUDIT_TIMEOUT, flushing).await, Ok(Ok(()))) {
-        tracing::info!("the latest denials and logins may be missing from the audit log");
+        tracing::info!("the latest denials, logins and requests to sites may not have been recorded");
     }
 }
 

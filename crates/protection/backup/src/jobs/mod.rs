@@ -10,6 +10,7 @@ use wire::{ErrorCode, Failure, JobDetails as _, JobName, v1};
 
 pub use crate::prune::Prune;
 pub use crate::rebuild::{Rebuild, RebuildKeys, Rebuilder};
+use crate::sites::Move;
 use crate::sites::bandwidth::timetable;
 pub use crate::verify::Verify;
 
@@ -25,7 +26,7 @@ pub fn describe_pause(view: &View, job: &mut v1::Job, now: Timestamp) {
         (Some(_), JobName::BACKUP) => {
             job.unpack::<v1::BackupJob>().and_then(|job| view.site(types::SiteId(job.site)).ok())
         }
-        (Some(_), Prune::NAME | Verify::NAME | Rebuild::NAME) => view.site_by_name(&job.subject).ok(),
+        (Some(_), Prune::NAME | Verify::NAME | Rebuild::NAME | Move::NAME) => view.site_by_name(&job.subject).ok(),
         _ => None,
     };
     let paused = site.map(|site| timetable(&site.settings)).filter(|limits| limits.limit_at(now) == Timetable::PAUSE);

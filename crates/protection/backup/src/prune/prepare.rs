@@ -138,7 +138,7 @@ impl Maintainer {
         loop {
             // The footers of the new objects cannot be read during a pause, and holds need the lock too.
             while self.context.upload_limits(site).limit_at(self.context.now()) == 0 {
-                progress.begin("paused by the bandwidth limit");
+                progress.begin("waiting");
                 self.pause().await;
             }
             self.wait_until_idle(site, progress).await?;

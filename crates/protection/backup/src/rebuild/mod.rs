@@ -32,8 +32,6 @@ use crate::sites::{Repositories, Verification};
 
 /// The sets of copied backups are numbered from here, far above the revisions that number all others.
 const FIRST_SET: u64 = 1 << 52;
-/// Tiered blocks per pass over the table `blocks`: about 30 MiB.
-const TIERED_PAGE: usize = 1 << 16;
 /// Reasons for skipping a source or a backup that are reported.
 const WARNINGS_MAX: usize = 20;
 
@@ -209,8 +207,9 @@ impl Copying<'_> {
             self.bytes_done = self.bytes_done.saturating_add(bytes);
             self.progress.set_bytes(self.bytes_done);
         }
-        let blocks = Box::pin(self.count_lost_tiered_blocks()).await?;
         let (inventory, _) = Box::pin(self.inventory()).await?;
+        let view = self.lock.session.view().await?;
+        let (_, blocks) = Box::pin(tiered::locate(view, site, &inventory, &self.lost)).await?;
         let copied: BTreeSet<String> = inventory.backups().iter().map(|backup| backup.policy.clone()).collect();
         let note = |known: &mut Verification| {
             known.missing_tiered_blocks = blocks;
@@ -242,28 +241,6 @@ impl Copying<'_> {
             }
         }
         Ok(damaged)
-    }
-
-    /// Counts the blocks that are tiered to the site, but that it does not have. Only those of backups were copied.
-    async fn count_lost_tiered_blocks(&self) -> Result<usize, MaintenanceError> {
-        let ClaimedSite { record, keys, .. } = self.lock.session;
-        let (inventory, _) = Box::pin(self.inventory()).await?;
-        let view = self.lock.session.view().await?;
-        let mut after = None;
-        let mut lost = 0;
-        loop {
-            let view = view.clone();
-            let page = runtime::blocking(move || view.tiered_blocks(after, TIERED_PAGE)).await?;
-            let here = page.blocks.iter().filter(|(_, copy)| copy.site == record.id);
-            let digests: BTreeSet<_> = here.map(|(_, copy)| keys.keyed(&copy.digest)).collect();
-            let found = Box::pin(inventory.find_blocks(&digests)).await?;
-            let intact = found.values().filter(|rows| rows.iter().any(|row| !self.lost.contains(&row.location.object)));
-            lost += digests.len() - intact.count();
-            after = page.next;
-            if after.is_none() {
-                return Ok(lost);
-            }
-        }
     }
 
     async fn inventory(&self) -> Result<(Inventory, Vec<PolicyTarget>), MaintenanceError> {

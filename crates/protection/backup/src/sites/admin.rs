@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use auth::Keystore;
 use bytes::Bytes;
-use control::StateError;
 use control::secrets::{Distributor, SharedSecret};
+use control::{StateError, require_feature};
 use repo::names::{BOOTSTRAP_NAME, COMMITS_PREFIX, KEYS_PREFIX, MIRROR_PREFIX, OWNER_PREFIX};
 use repo::{Bootstrap, CommitKind, RepoError, Secret, WriterKeys};
 use runtime::blocking;
@@ -18,6 +18,7 @@ use types::encoding::Feature;
 use types::{ErrorKind, Operation, OperationError, Outcome, Principal, RecordKind, Registration, SiteId, SiteSettings};
 use wire::{ErrorCode, Failure, InvalidMessage, invalid_setting, v1};
 
+use super::bandwidth::with_limit_of;
 use super::maintenance::Maintainer;
 use super::revert::ProbedStore;
 use super::{OpenError, Repositories, SiteHistory, site_credentials};
@@ -122,23 +123,17 @@ impl SiteAdmin {
         let record = types::Site { organization, location, settings: Box::new(settings), ..current.clone() };
         self.check_limit(&record.settings).await?;
         // A limit may be needed most while the link is unusable.
-        let unlimited = |site: &types::Site| SiteSettings {
-            bandwidth_limit: None,
-            bandwidth_timezone: None,
-            ..*site.settings.clone()
-        };
         let is_only_limit = record.settings != current.settings
-            && unlimited(&record) == unlimited(&current)
+            && with_limit_of(&record.settings, &current.settings) == current.settings
             && given == Credentials::default();
-        let current_proxy = current.settings.proxy.clone();
         let check = || async {
             let keystore = self.keystore.clone();
-            let current = current.clone();
-            let stored = blocking(move || site_credentials(&keystore, &current)).await;
+            let owned = current.clone();
+            let stored = blocking(move || site_credentials(&keystore, &owned)).await;
             // A rotation must also repair a site whose credentials are lost.
             let stored = if given.identity.is_some() { stored.unwrap_or_default() } else { stored? };
             // The password of one proxy is not for another.
-            let proxy_login = stored.proxy_login.clone().filter(|_| record.settings.proxy == current_proxy);
+            let proxy_login = stored.proxy_login.clone().filter(|_| record.settings.proxy == current.settings.proxy);
             let credentials = given.clone().or(types::SiteCredentials { proxy_login, ..stored.clone() });
             let site = self.open_proposed(&record, credentials.clone()).await?;
             expect_repository(&site, &record).await?;
@@ -169,25 +164,12 @@ impl SiteAdmin {
     }
 
     pub(super) async fn check_limit(&self, settings: &SiteSettings) -> Result<(), Failure> {
-        let (limit, zone) = (settings.bandwidth_limit.as_deref(), settings.bandwidth_timezone.as_deref());
-        policy::Timetable::parse(limit, zone).map_err(invalid_setting)?;
-        if limit.or(zone).is_some() {
-            self.require(Feature::SiteTraffic, "a site's bandwidth limit").await
-        } else {
-            Ok(())
+        let SiteSettings { bandwidth_limit: limit, bandwidth_timezone: zone, .. } = settings;
+        policy::Timetable::parse(limit.as_deref(), zone.as_deref()).map_err(invalid_setting)?;
+        if limit.is_some() || zone.is_some() {
+            require_feature(&self.context().state.latest().await?, Feature::SiteTraffic, "a site's bandwidth limit")?;
         }
-    }
-
-    /// Fails unless the cluster's format level has a feature, which `what` describes.
-    pub(super) async fn require(&self, feature: Feature, what: &str) -> Result<(), Failure> {
-        let level = feature.level();
-        if self.context().state.read(move |view| view.has_feature(feature)).await? {
-            return Ok(());
-        }
-        let message = format!(
-            "{what} needs format level {level}: upgrade every node, and run `holdfast cluster upgrade --to {level}`"
-        );
-        Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, message))
+        Ok(())
     }
 
     /// Returns whether the site is known to have Object Lock, and records the store's answer if it gives one.
@@ -293,10 +275,7 @@ impl SiteAdmin {
 
     /// Opens a site with settings and credentials that are not in effect yet.
     async fn open_proposed(&self, record: &types::Site, credentials: Credentials) -> Result<Site, SiteError> {
-        let location = record.url.parse()?;
-        site::settings::validate(&location, &record.settings)?;
-        let config = Config { settings: (*record.settings).clone(), credentials };
-        let site = blocking(move || Site::connect(&location, move || Ok(config.clone()))).await?;
+        let site = connect(record, credentials).await?;
         Ok(self.repositories().with_retries(&if record.is_read_only() { site.read_only() } else { site }))
     }
 
@@ -329,6 +308,14 @@ impl SiteAdmin {
     fn failure(&self, kind: ErrorKind, error: &impl std::fmt::Display) -> Failure {
         Failure::new(kind, ErrorCode::Site, format!("node {}: {error}", self.context().node))
     }
+}
+
+/// Connects to the place that a record names, whether or not the site is there now.
+pub(super) async fn connect(record: &types::Site, credentials: Credentials) -> Result<Site, SiteError> {
+    let location = record.url.parse()?;
+    site::settings::validate(&location, &record.settings)?;
+    let config = Config { settings: (*record.settings).clone(), credentials };
+    blocking(move || Site::connect(&location, move || Ok(config.clone()))).await
 }
 
 fn occupied(url: &str) -> Failure {

@@ -35,10 +35,16 @@ pub(crate) fn timetable(settings: &SiteSettings) -> Timetable {
     parsed.unwrap_or_else(|_| Timetable::constant(Timetable::OFF))
 }
 
+/// Returns `settings` with the timetable of `other`.
+pub(super) fn with_limit_of(settings: &SiteSettings, other: &SiteSettings) -> Box<SiteSettings> {
+    let SiteSettings { bandwidth_limit, bandwidth_timezone, .. } = other.clone();
+    Box::new(SiteSettings { bandwidth_limit, bandwidth_timezone, ..settings.clone() })
+}
+
 /// The limits of some work at one site.
 struct Limits {
     site: Timetable,
-    /// The policy's limit for uploads, in bytes per second.
+    /// The policy's limit for uploads, in bytes per second. A prune has the lowest of them, unless the site has a limit.
     policy: u64,
     job: Option<Job>,
 }
@@ -53,13 +59,18 @@ impl Limits {
         if matches!(view.role()?, Some(ClusterRole::Demoting | ClusterRole::Demoted)) {
             return Ok(Self::none());
         }
-        let (policy, job) = match activity {
-            Activity::Backup(job) => view.job(job).map(|job| (Some(job.policy), Some(job)))?,
-            Activity::Journal(policy) => (Some(policy), None),
-            _ => (None, None),
+        let settings = view.site(site)?.settings;
+        let job = if let Activity::Backup(job) = activity { Some(view.job(job)?) } else { None };
+        let policy = match (activity, &job) {
+            (_, &Some(Job { policy, .. })) | (Activity::Journal(policy), _) => {
+                view.policy(policy)?.spec.bandwidth_limit
+            }
+            (Activity::Prune, _) if settings.bandwidth_limit.is_none() => {
+                view.policies_at(site)?.iter().filter_map(|policy| policy.spec.bandwidth_limit).min()
+            }
+            _ => None,
         };
-        let policy = policy.map(|id| view.policy(id)).transpose()?.and_then(|policy| policy.spec.bandwidth_limit);
-        Ok(Self { site: timetable(&view.site(site)?.settings), policy: policy.unwrap_or(Timetable::OFF), job })
+        Ok(Self { site: timetable(&settings), policy: policy.unwrap_or(Timetable::OFF), job })
     }
 }
 
@@ -79,12 +90,7 @@ impl BackupContext {
     /// Returns the length in bytes at which objects are closed, which keeps bursts short under a limit.
     pub(crate) fn object_length(&self, site: SiteId) -> usize {
         let Limits { site, policy, job } = self.limits(site);
-        // Below 1 MiB the cost per request would dominate. A prune uploads objects below 4 MiB again, so those must be few.
-        // After 256 GiB they have their full size, or terabytes would take millions.
-        let uploaded = job.map_or(0, |job| job.totals.bytes_uploaded);
-        let least = (uploaded / 16).clamp(1 << 20, 5 << 20).max(uploaded / 4096);
-        let length = site.limit_at(self.now()).min(policy).saturating_mul(OBJECT_SECONDS);
-        length.max(least).try_into().unwrap_or(usize::MAX)
+        object_length(site.limit_at(self.now()).min(policy), job.map_or(0, |job| job.totals.bytes_uploaded))
     }
 
     /// Work whose records cannot be read is about to stop anyway.
@@ -93,11 +99,34 @@ impl BackupContext {
     }
 }
 
+fn object_length(limit: u64, uploaded: u64) -> usize {
+    // Below 1 MiB the cost per request would dominate. A prune uploads objects below 4 MiB again, so those must be few.
+    // After 256 GiB they have their full size, or terabytes would take millions.
+    let least = (uploaded / 16).clamp(1 << 20, 5 << 20).max(uploaded / 4096);
+    limit.saturating_mul(OBJECT_SECONDS).max(least).try_into().unwrap_or(usize::MAX)
+}
+
+/// Returns the bytes per second of a transfer during a pause, or `None` if no limit applies to it. A pause stops neither what a
+/// commit needs, nor what would keep others waiting for the maintenance lock.
+fn paused_rate(activity: Activity, has_lock: bool, is_upload: bool, name: &str, bytes: u64) -> Option<u64> {
+    if !name.starts_with(OBJECTS_PREFIX) {
+        let is_in = |prefix: &str| name.trim_start_matches(MIRROR_PREFIX).starts_with(prefix);
+        let is_table = is_upload && (is_in(TABLES_PREFIX) || is_in(CHECKPOINTS_PREFIX));
+        return is_table.then_some(PAUSED_COMMIT_RATE);
+    }
+    let goes_on = match activity {
+        Activity::Backup(_) => !is_upload,
+        Activity::Move => has_lock,
+        _ => has_lock && !is_upload && bytes <= FOOTER_READ_MAX,
+    };
+    Some(if goes_on { PAUSED_COMMIT_RATE } else { Timetable::PAUSE })
+}
+
 /// Delays the transfers of one open site.
 struct Limiter {
     context: BackupContext,
     site: SiteId,
-    /// Lets one transfer wait at a time, so that they do not all start together. The pacer is that of a journal, whose
+    /// Lets one transfer wait at a time, so that they do not all start together. The pacer is that of a journal or a prune, whose
     /// policy's limit no other node shares.
     turn: tokio::sync::Mutex<Pacer>,
 }
@@ -105,32 +134,22 @@ struct Limiter {
 impl Throttle for Limiter {
     fn admit<'a>(&'a self, operation: Operation, name: &'a str, bytes: u64) -> BoxFuture<'a, ()> {
         let is_upload = operation == Operation::Put;
-        let is_data = name.starts_with(OBJECTS_PREFIX);
-        let is_in = |prefix: &str| name.trim_start_matches(MIRROR_PREFIX).starts_with(prefix);
-        let is_table = is_upload && (is_in(TABLES_PREFIX) || is_in(CHECKPOINTS_PREFIX));
-        let mut left = if is_data || is_table { bytes } else { 0 };
+        let BackupContext { state, node, traffic, clock, .. } = &self.context;
+        let holder = move || Some(state.peek(|view| view.site(self.site)).ok()?.state.maintenance?.node);
         Box::pin(async move {
-            while left > 0 {
-                let precedes_commit = is_table || (!is_upload && self.reads_footer(bytes));
-                let while_paused = if precedes_commit { PAUSED_COMMIT_RATE } else { Timetable::PAUSE };
-                left = self.wait(left, is_upload && is_data, while_paused).await;
-                if left > 0 {
-                    self.context.clock.sleep(PAUSE_POLL).await;
+            let mut left = bytes;
+            while let Some(rate) = paused_rate(traffic.activity, holder() == Some(*node), is_upload, name, bytes) {
+                left = self.wait(left, is_upload && name.starts_with(OBJECTS_PREFIX), rate).await;
+                if left == 0 {
+                    break;
                 }
+                clock.sleep(PAUSE_POLL).await;
             }
         })
     }
 }
 
 impl Limiter {
-    /// Returns whether a read of `bytes` is part of a backup, or of maintenance under the lock, which others may be waiting for.
-    fn reads_footer(&self, bytes: u64) -> bool {
-        let BackupContext { state, node, traffic, .. } = &self.context;
-        let lock = || state.peek(|view| view.site(self.site)).ok()?.state.maintenance;
-        matches!(traffic.activity, Activity::Backup(_))
-            || (bytes <= FOOTER_READ_MAX && lock().is_some_and(|lock| lock.node == *node))
-    }
-
     /// Waits until `left` bytes may pass, or a pause stops them. Returns the bytes that still have to wait.
     async fn wait(&self, mut left: u64, is_under_policy: bool, while_paused: u64) -> u64 {
         let context = &self.context;
@@ -176,5 +195,36 @@ impl Limiter {
             return wait;
         }
         traffic.reserve(reservation, clock)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn objects_grow_to_their_full_size_under_any_limit() {
+        let lengths = [0, 80 * MIB, 256 << 30].map(|uploaded| object_length(MIB / 2, uploaded) >> 20);
+        assert_eq!(lengths, [1, 5, 64]);
+    }
+
+    #[test]
+    fn pause_slows_tables_and_checkpoints_down_and_stops_file_data() {
+        let upload = |name| paused_rate(Activity::Backup(types::JobId(1)), false, true, name, MIB);
+        assert_eq!(["tables/a", "mirror/tables/a", "checkpoints/a"].map(upload), [Some(MIB); 3]);
+        assert_eq!(["objects/a", "commits/a"].map(upload), [Some(Timetable::PAUSE), None]);
+    }
+
+    #[test]
+    fn pause_does_not_stop_the_holder_of_the_lock() {
+        let reads = |activity, bytes| {
+            [false, true].map(|lock| paused_rate(activity, lock, false, "objects/a", bytes) > Some(0))
+        };
+        assert_eq!(reads(Activity::Prune, 4096), [false, true]);
+        assert_eq!(reads(Activity::Verify, 4096), [false, true]);
+        assert_eq!(reads(Activity::Verify, 8 * MIB), [false, false]);
+        assert_eq!(reads(Activity::Move, 8 * MIB), [false, true]);
     }
 }

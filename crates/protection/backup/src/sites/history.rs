@@ -53,6 +53,9 @@ pub(crate) struct SiteHistory {
     /// The addresses that the site has recently left, each with the time and the period of its alert.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     departures: BTreeMap<String, Deletion>,
+    /// The place that the site has left last, until that has its pointer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub left: Option<Box<Site>>,
     /// The end of the first soft-delete period that is running.
     next_purge: Option<Timestamp>,
     /// The wait for a lower soft-delete period.
@@ -125,12 +128,13 @@ impl SiteHistory {
     }
 
     /// Records that a site is about to leave its address. If that fails, it must stay.
-    pub async fn note_departure(context: &BackupContext, site: &Site) -> Result<(), StateError> {
+    pub async fn note_departure(context: &BackupContext, site: &Site, needs_pointer: bool) -> Result<(), StateError> {
         let view = context.state.latest().await?;
         let service = site.settings.endpoint.as_ref().or(site.settings.account.as_ref());
         let address = service.map_or_else(|| site.url.clone(), |service| format!("{} at {service}", site.url));
         let update = |record: &mut Self| {
             record.site.clone_from(&site.name);
+            record.left = needs_pointer.then(|| Box::new(site.clone())).or(record.left.take());
             record.departures.retain(|_, departure| !is_over(*departure, &view));
             let former = record.lowering.iter().chain(record.departures.values()).map(|wait| wait.period);
             let period = former.fold(site.settings.soft_delete().max(REMEMBERED_MIN), Duration::max);
@@ -264,7 +268,8 @@ impl SiteHistory {
         let recent = self.departures.iter().filter(|(_, departure)| !is_over(**departure, view));
         let last = recent.clone().map(|(_, departure)| departure.time).max()?;
         let addresses = Vec::from_iter(recent.map(|(address, _)| address.as_str())).join(", ");
-        let summary = format!("Site {} was moved or rerouted from {addresses}.", self.site);
+        let advice = if self.left.is_some() { " To leave a pointer there, repeat `holdfast site move`." } else { "" };
+        let summary = format!("Site {} was moved or rerouted from {addresses}.{advice}", self.site);
         Some(AlertCode::SiteMoved.alert(&self.site, summary).since(Some(last.into())))
     }
 

@@ -34,4 +34,5 @@ pub use secrets::{Secrets, site_credentials};
 pub(crate) use space::SiteSpace;
 pub(crate) use storage_system::is_in_cluster;
 pub use tiering_keys::{GrantedKey, TieringKey};
+pub use usage::save_usage;
 pub use verification::Verification;

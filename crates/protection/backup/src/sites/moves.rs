@@ -7,32 +7,34 @@
 //! 3. Raft records the new place. Until then, the cluster and the old place are unchanged.
 //! 4. The old place gets a pointer and the same owner object, and the new one a commit.
 //!
-//! After a crash the job starts again, or continues with step 4.
+//! After a crash the job starts again, or continues with step 4. So does a repeated move, until that step has succeeded.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use auth::Keystore;
-use control::StateError;
 use control::hold::Cause;
 use control::job::{JobError, JobKind, Progress};
+use control::{By, StateError};
 use namespace::View;
 use parking_lot::Mutex;
+use repo::mirror::Damage;
 use repo::names::{COMMITS_PREFIX, KEYS_PREFIX, MIRROR_PREFIX, Name};
 use repo::{CommitKind, Inventory, ObjectNumber, OwnerObject, RepoError, Repository};
 use serde::{Deserialize, Serialize};
 use site::settings::to_kit_url;
-use site::{Config, Credentials, Site, SiteError};
+use site::{Credentials, Site, SiteError};
 use types::encoding::Feature;
-use types::{Action, MaintenanceStep, SiteState};
+use types::{Action, CommitReference, MaintenanceStep, SiteId, SiteState};
 use wire::{Failure, invalid_setting, v1};
 
-use super::admin::expect_repository;
+use super::admin::{connect, expect_repository};
+use super::bandwidth::with_limit_of;
 use super::maintenance::session::{ClaimedSite, Lock};
 use super::maintenance::{Maintainer, MaintenanceError, tiered};
 use super::revert::{ProbedStore, is_ahead};
 use super::upkeep::SiteUpkeep;
-use super::{SiteAdmin, SiteHistory, SiteSpace, Verification, site_credentials};
+use super::{SiteAdmin, SiteHead, SiteHistory, SiteSpace, Verification, site_credentials};
 use crate::{Activity, BackupContext};
 
 /// After this time without an answer, a place counts as unreachable.
@@ -47,6 +49,8 @@ const NAMED_MAX: usize = 3;
 pub struct Move {
     from: types::Site,
     to: types::Site,
+    /// Whether to give up the commits that neither place can supply.
+    accepts_older: bool,
 }
 
 /// What moves need from their node.
@@ -59,11 +63,19 @@ pub struct Mover {
 
 impl SiteAdmin {
     /// Starts to move a site to the URL, settings and labels of `to`. The caller has shown the recovery kit.
-    pub async fn start_move(&self, to: types::Site, credentials: Credentials) -> Result<v1::Job, Failure> {
-        self.require(Feature::SiteMoves, "moving a site").await?;
+    pub async fn start_move(
+        &self,
+        to: types::Site,
+        credentials: Credentials,
+        accepts_older: bool,
+    ) -> Result<v1::Job, Failure> {
+        let view = self.context().state.latest().await?;
+        control::require_feature(&view, Feature::SiteMoves, "moving a site")?;
         self.check_limit(&to.settings).await?;
-        let from = types::Site { state: SiteState::default(), ..self.record(to.id).await? };
-        if from.url == to.url && !to.settings.reroutes(&from.settings) {
+        let mut from = self.record(to.id).await?;
+        let arrival = std::mem::take(&mut from.state).arrival;
+        let is_repeated = is_same_place(&from, &to) && !accepts_older;
+        if is_repeated && place_without_pointer(&view, to.id)?.is_none() {
             return Err(invalid_setting(format!("site {} is already at {}", from.name, from.url)));
         }
         if from.is_read_only() {
@@ -74,9 +86,9 @@ impl SiteAdmin {
         }
         let types::Site { url, organization, location, settings, .. } = to;
         let credentials = self.store_credentials(&credentials, &Credentials::default()).await?;
-        let generation = from.generation.next();
+        let generation = if is_repeated { arrival } else { from.generation.next() };
         let to = types::Site { url, organization, location, settings, credentials, generation, ..from.clone() };
-        self.context().jobs().start(self.principal.clone(), &Move { from, to }).await
+        self.context().jobs().start(self.principal.clone(), &Move { from, to, accepts_older }).await
     }
 
     /// Fails unless the new `settings` of a site lead to the same store, and raises the alert about them. If the old route is dead,
@@ -101,13 +113,11 @@ impl SiteAdmin {
             is_same = Some(!new.list(head, None, 1).await?.is_empty());
         }
         if is_same != Some(true) {
-            let command = format!("holdfast site move {} {} --kit FILE", record.name, record.url);
-            return Err(refusal(
-                record,
-                format!("that is not known to be the same store: run `{command}` with the same options"),
-            ));
+            let advice =
+                format!("run `holdfast site move {} {} --kit FILE` with the same options", record.name, record.url);
+            return Err(refusal(record, format!("that is not known to be the same store: {advice}")));
         }
-        Ok(SiteHistory::note_departure(context, record).await?)
+        Ok(SiteHistory::note_departure(context, record, false).await?)
     }
 }
 
@@ -128,57 +138,69 @@ impl JobKind for Move {
     }
 
     async fn run(&self, mover: &Mover, progress: &Progress) -> Result<v1::SiteMoveReport, JobError> {
-        let error = match Box::pin(self.attempt(mover, progress)).await {
-            Ok(report) => return Ok(report),
-            Err(error) => error,
-        };
-        let id = self.from.id;
-        let current =
-            mover.maintainer.context.state.read(move |view| view.site(id)).await.map_err(MaintenanceError::from)?;
-        // Once the site has moved, the last step must not be given up.
-        Err(if has_arrived(&current, &self.to) { JobError::Interrupted(error.to_string()) } else { error.into() })
+        match Box::pin(self.attempt(mover, progress)).await {
+            // Once the site has moved, the last step must not be given up.
+            Err(error) if self.has_arrived(&mover.record(self.to.id).await?) => {
+                Err(JobError::Interrupted(error.to_string()))
+            }
+            result => Ok(result?),
+        }
     }
 }
 
-fn has_arrived(current: &types::Site, to: &types::Site) -> bool {
-    (current.state.arrival, &current.url, current.credentials) == (to.generation, &to.url, to.credentials)
+fn is_same_place(one: &types::Site, other: &types::Site) -> bool {
+    one.url == other.url && !one.settings.reroutes(&other.settings)
+}
+
+/// Returns the place that a site has left, unless step 4 has succeeded.
+fn place_without_pointer(view: &View, site: SiteId) -> Result<Option<Box<types::Site>>, StateError> {
+    let arrival = view.site(site)?.state.arrival;
+    Ok(SiteHistory::of(view, site)?.left.filter(|left| left.generation < arrival))
 }
 
 impl Move {
-    /// Returns the IDs of the credentials that open moves need.
+    /// Returns the IDs of the credentials that unfinished moves need.
     pub(super) fn credentials(view: &View) -> Result<Vec<u64>, StateError> {
         let moves = control::job::open_values::<Self>(view, Self::NAME)?;
-        Ok(moves.iter().flat_map(|job| [job.from.credentials, job.to.credentials]).flatten().collect())
+        let mut ids = Vec::from_iter(moves.iter().flat_map(|job| [job.from.credentials, job.to.credentials]).flatten());
+        for site in view.sites()? {
+            ids.extend(place_without_pointer(view, site.id)?.and_then(|left| left.credentials));
+        }
+        Ok(ids)
+    }
+
+    fn has_arrived(&self, current: &types::Site) -> bool {
+        current.state.arrival == self.to.generation && is_same_place(current, &self.to)
     }
 
     async fn attempt(&self, mover: &Mover, progress: &Progress) -> Result<v1::SiteMoveReport, MaintenanceError> {
-        let (Self { from, to }, maintainer) = (self, &mover.maintainer);
-        let context = &maintainer.context;
-        let keys = context.repositories(&maintainer.options).keys(from).await?;
+        let Self { from, to, .. } = self;
         let (old, new) = futures::join!(Box::pin(mover.open(from)), Box::pin(mover.open(to)));
         let new =
             new.map_err(|error| refusal(from, format!("the new place needs a copy of its repository: {error}")))?;
-        let new = Repository::with_keys(&new, to.repository, &keys);
         let report = Mutex::new(v1::SiteMoveReport { url: to.url.clone(), ..Default::default() });
-        let attempt = Attempt { from, to, maintainer, context, old, new, progress, report, read: Mutex::default() };
+        let attempt = Attempt { job: self, mover, old, new, progress, report, read: Mutex::default() };
         Box::pin(attempt.run()).await?;
         Ok(attempt.report.into_inner())
     }
 }
 
 impl Mover {
+    async fn record(&self, id: SiteId) -> Result<types::Site, MaintenanceError> {
+        Ok(self.maintainer.context.state.read(move |view| view.site(id)).await?)
+    }
+
     /// Opens a place, whether or not the site is there now, and checks that it holds the repository.
-    async fn open(&self, record: &types::Site) -> Result<Site, SiteError> {
-        let Maintainer { context, options, .. } = &self.maintainer;
-        let (keystore, owned, location) = (self.keystore.clone(), record.clone(), record.url.parse()?);
-        site::settings::validate(&location, &record.settings)?;
-        let load =
-            move || Ok(Config { credentials: site_credentials(&keystore, &owned)?, settings: *owned.settings.clone() });
+    async fn open(&self, record: &types::Site) -> Result<Repository, MaintenanceError> {
+        let Maintainer { context, options, .. } = &self.maintainer.clone().doing(Activity::Move);
+        let keystore = self.keystore.clone();
+        let owned = record.clone();
         let open = async {
-            let site = runtime::blocking(move || Site::connect(&location, load)).await?;
+            let site = connect(record, runtime::blocking(move || site_credentials(&keystore, &owned)).await?).await?;
             let site = context.sites.meter().count(&site, record.repository, Activity::Move);
             expect_repository(&context.repositories(&options.impatient()).with_retries(&site), record).await?;
-            Ok(context.repositories(options).with_retries(&site))
+            let site = context.limited(context.repositories(options).with_retries(&site), record.id);
+            Ok(Repository::with_keys(&site, record.repository, &context.repositories(options).keys(record).await?))
         };
         let silent = |_| SiteError::Config(format!("{} did not respond within {CONTACT_TIMEOUT:?}", record.url));
         context.clock.timeout(CONTACT_TIMEOUT, Box::pin(open)).await.map_err(silent)?
@@ -187,12 +209,10 @@ impl Mover {
 
 /// One attempt of a move.
 struct Attempt<'a> {
-    from: &'a types::Site,
-    to: &'a types::Site,
-    maintainer: &'a Maintainer,
-    context: &'a BackupContext,
+    job: &'a Move,
+    mover: &'a Mover,
     /// The old place, which a complete copy can do without.
-    old: Result<Site, SiteError>,
+    old: Result<Repository, MaintenanceError>,
     new: Repository,
     progress: &'a Progress,
     report: Mutex<v1::SiteMoveReport>,
@@ -202,13 +222,13 @@ struct Attempt<'a> {
 
 impl Attempt<'_> {
     async fn run(&self) -> Result<(), MaintenanceError> {
-        let current = self.record().await?;
-        let (site, keys) = (self.new.site().clone(), self.new.keys().clone());
-        let session = ClaimedSite::over(self.maintainer, current.clone(), site, keys);
+        let maintainer @ Maintainer { context, .. } = &self.mover.maintainer;
+        let id = self.job.to.id;
+        let current = self.mover.record(id).await?;
+        let session = ClaimedSite::over(maintainer, current, self.new.site().clone(), self.new.keys().clone());
         let mut held = None;
-        if !has_arrived(&current, self.to) {
-            Box::pin(self.check_history()).await?;
-            check_lock(self.context, self.from, self.old.as_ref().ok(), self.new.site()).await?;
+        if !self.job.has_arrived(&session.record) {
+            Box::pin(self.check()).await?;
             Box::pin(self.complete(u64::MAX)).await?;
             let lock = session.lock().await?;
             if let Err(error) = Box::pin(self.switch(&lock)).await {
@@ -217,69 +237,81 @@ impl Attempt<'_> {
             }
             held = Some(lock);
         }
-        SiteSpace::update(self.context, self.to.id, SiteSpace::forget_store).await;
-        if let Err(error) = Box::pin(self.leave()).await {
-            self.report.lock().warning = format!(
-                "the old place may not say that the repository has moved ({error}): replace every recovery kit, and repoint \
-                 every standby with `holdfast cluster follow`, or they will use outdated backups without warning; also check \
-                 `holdfast repo key list` for passphrases that you have removed since the copy was made"
-            );
-        }
-        if self.record().await?.state.head.is_some() {
+        SiteSpace::update(context, id, SiteSpace::forget_store).await;
+        let left = Box::pin(self.leave()).await;
+        if self.mover.record(id).await?.state.head.is_some() {
             // The commit renews the lock, so that no block is tiered on the strength of a read at the old place.
             drop(held);
-            Box::pin(self.maintainer.commit_unchanged(self.to.id, CommitKind::Adopt)).await?;
+            Box::pin(maintainer.commit_unchanged(id, CommitKind::Adopt)).await?;
         } else if let Some(lock) = held {
             lock.release(false).await?;
         }
+        Box::pin(tiered::update_addresses(&session)).await;
+        let finish = |record: &mut SiteHistory| record.left = None;
+        let Err(error) = left else {
+            return Ok(Box::pin(context.state.update(&id.to_string(), By::NODE, finish)).await?);
+        };
+        self.report.lock().warning = format!(
+            "the old place may not say that the repository has moved ({error}): repeat the move if it returns; replace every \
+             recovery kit, and repoint every standby with `holdfast cluster follow`, or they will use outdated backups without \
+             warning; also check `holdfast repo key list` for passphrases that you have removed since the copy was made"
+        );
         Ok(())
     }
 
-    async fn record(&self) -> Result<types::Site, StateError> {
-        let id = self.from.id;
-        self.context.state.read(move |view| view.site(id)).await
-    }
-
-    /// Fails unless this cluster owns both places, and the new one has no commit or passphrase of its own.
-    async fn check_history(&self) -> Result<(), MaintenanceError> {
-        let (new, id, keys) = (self.new.site(), self.new.id(), self.new.keys());
-        let diverged = |cause| refusal(self.from, format!("the copy has diverged: {cause}; copy to an empty place"));
-        if let Some(cluster) = self.rival(new).await? {
-            return Err(diverged(format!("cluster {cluster} has adopted it")));
+    /// Fails unless the site is unchanged but for its limit, this cluster owns both places, and the new one has no commit or
+    /// passphrase of its own, and no weaker Object Lock. Returns whether it has one.
+    async fn check(&self) -> Result<bool, MaintenanceError> {
+        let Self { job: Move { from, .. }, mover, new, .. } = self;
+        let current = mover.record(from.id).await?;
+        let settings = with_limit_of(&current.settings, &from.settings);
+        if (types::Site { state: SiteState::default(), settings, ..current }) != *from {
+            return Err(refusal(from, "it was changed during the move: try again"));
         }
-        if let Ok(old) = &self.old {
-            Repository::with_keys(old, id, keys).check_not_moved().await?;
-            repo::check_owner(old, id, self.from.generation).await?;
-            let current = key_objects(old).await?;
-            if let Some(name) = key_objects(new).await?.difference(&current).next().filter(|_| !current.is_empty()) {
-                let advice = format!("delete {name} and {MIRROR_PREFIX}{name} there");
-                return Err(refusal(self.from, format!("the copy has a passphrase that has been removed: {advice}")));
+        let diverged = |cause| refusal(from, format!("the copy has diverged: {cause}; copy to an empty place"));
+        match self.check_owner(new, from).await {
+            Err(RepoError::Fenced { cluster, .. }) => {
+                return Err(diverged(format!("cluster {cluster} has adopted it")));
             }
-            if is_ahead(repo::newest_commit(old, id, keys).await?.as_deref(), &self.record().await?.state) {
-                return Err(RepoError::Ahead { site: self.from.name.clone() }.into());
-            }
+            checked => checked?,
         }
-        let Some(newest) = repo::newest_commit(new, id, keys).await? else { return Ok(()) };
-        let state = self.record().await?.state;
+        let newest = repo::newest_commit(new.site(), new.id(), new.keys()).await?;
+        let state = mover.record(from.id).await?.state;
         let mut known = Vec::from_iter(state.head.iter().map(|head| head.name.clone()));
         if let Ok(old) = &self.old {
-            known.extend(old.list(COMMITS_PREFIX, None, old.page_max()).await?.into_iter().map(|commit| commit.name));
+            Box::pin(self.check_old_place(old)).await?;
+            let commits = old.site().list(COMMITS_PREFIX, None, old.site().page_max()).await?;
+            known.extend(commits.into_iter().map(|commit| commit.name));
         }
-        let number = |name: &str| if let Ok(Name::Commit { number, .. }) = name.parse() { Some(number) } else { None };
-        let is_fork = !known.contains(&newest) && known.iter().any(|name| number(name) == number(&newest));
-        if is_fork || is_ahead(Some(&newest), &state) {
-            return Err(diverged(format!("this cluster did not write its {newest}")));
+        let is_fork = |name: &String| !known.contains(name) && known.iter().any(|own| number(own) == number(name));
+        if let Some(name) = newest.filter(|name| is_fork(name) || is_ahead(Some(name), &state)) {
+            return Err(diverged(format!("this cluster did not write its {name}")));
         }
-        Ok(())
+        check_lock(&mover.maintainer.context, from, self.old.as_ref().ok().map(Repository::site), new.site()).await
     }
 
-    /// Returns the cluster that has adopted a place, other than by an earlier attempt of this move.
-    async fn rival(&self, site: &Site) -> Result<Option<types::ClusterId>, RepoError> {
-        match repo::check_owner(site, self.new.id(), self.from.generation).await {
-            Err(RepoError::Fenced { cluster, generation, .. }) => {
-                Ok(((cluster, generation) != (self.context.cluster, self.to.generation)).then_some(cluster))
-            }
-            checked => checked.map(|()| None),
+    async fn check_old_place(&self, old: &Repository) -> Result<(), MaintenanceError> {
+        let from = &self.job.from;
+        // Without a later owner, a pointer has only been copied here.
+        if repo::check_owner(old.site(), old.id(), from.generation).await.is_err() {
+            old.check_not_moved().await?;
+            self.check_owner(old, from).await?;
+        }
+        let current = key_objects(old.site()).await?;
+        let copied = key_objects(self.new.site()).await?;
+        if let Some(name) = copied.difference(&current).next().filter(|_| !current.is_empty()) {
+            let advice = format!("delete {name} and {MIRROR_PREFIX}{name} there");
+            return Err(refusal(from, format!("the copy has a passphrase that has been removed: {advice}")));
+        }
+        SiteHead::new(&*self.mover.maintainer.context.state, from, old.site(), old.keys()).check_known().await
+    }
+
+    /// Fails if a place has been adopted since `record`, other than by an earlier attempt of this move.
+    async fn check_owner(&self, place: &Repository, record: &types::Site) -> Result<(), RepoError> {
+        let own = (self.mover.maintainer.context.cluster, self.job.to.generation);
+        match repo::check_owner(place.site(), place.id(), record.generation).await {
+            Err(RepoError::Fenced { cluster, generation, .. }) if (cluster, generation) == own => Ok(()),
+            checked => checked,
         }
     }
 
@@ -291,42 +323,58 @@ impl Attempt<'_> {
             (report.objects_copied, report.bytes_copied) = (report.objects_copied + 1, report.bytes_copied + bytes);
             self.progress.set_bytes(report.bytes_copied);
         };
-        self.new.complete_from(old, &count).await.map_err(|error| self.explain(error))
+        self.new.complete_from(old.site(), &count).await.map_err(|error| self.explain(error))
     }
 
     /// Completes the copy, and checks the size of every object. Reads tiered data, and `metadata_budget` bytes of tables.
-    /// Losses that the site already had are accepted.
-    async fn complete(&self, metadata_budget: u64) -> Result<(), MaintenanceError> {
-        let view = self.context.state.latest().await?;
-        let (head, known) = (view.site(self.from.id)?.state.head, Verification::of(&view, self.from)?);
+    /// Losses that the site already had are accepted. Returns the copy's head if that is older than the site's.
+    async fn complete(&self, metadata_budget: u64) -> Result<Option<CommitReference>, MaintenanceError> {
+        let Self { job: Move { from, accepts_older, .. }, mover, new, .. } = self;
+        let view = mover.maintainer.context.state.latest().await?;
+        let head = view.site(from.id)?.state.head;
+        let known = Verification::of(&view, from)?;
         Box::pin(self.copy()).await?;
         self.progress.begin("verifying");
-        let head = head.as_ref().map(|head| head.name.as_str());
-        let inventory = Box::pin(Inventory::open(self.new.site(), self.new.id(), self.new.keys(), head)).await;
+        let newest = repo::newest_commit(new.site(), new.id(), new.keys()).await?;
+        let newest = newest.and_then(|name| Some(CommitReference { number: number(&name)?, name }));
+        let older = newest.filter(|newest| head.as_ref().is_some_and(|head| newest.number < head.number));
+        if older.is_some() && !accepts_older {
+            return Err(self.incomplete("it lacks the newest commits, which --accept-older would give up"));
+        }
+        let head = older.as_ref().or(head.as_ref()).map(|head| head.name.as_str());
+        let inventory = Box::pin(Inventory::open(new.site(), new.id(), new.keys(), head)).await;
         let inventory = inventory.map_err(|error| self.explain(error))?;
         let (mut damage, _) = Box::pin(inventory.repair_metadata("", metadata_budget)).await?;
         damage.retain(|damage| !damage.has_intact_copy && !known.damaged_metadata.contains(&damage.to_string()));
         let mut lost = Box::pin(inventory.list_objects()).await.map_err(|error| self.explain(error))?.lost;
         lost.retain(|object, _| !known.lost.contains(object));
         damage.extend(lost.into_values());
-        if damage.is_empty() {
-            let mut objects = Box::pin(tiered::objects(view, self.from.id, &inventory)).await?;
-            objects.retain(|object| !known.lost.contains(&object.number) && self.read.lock().insert(object.number));
-            self.progress.begin_transfer("reading tiered data", objects.iter().map(|object| object.size).sum());
-            let mut read = 0;
-            for object in objects {
-                damage.extend(inventory.read_object(&object).await?);
-                read += object.size;
-                self.progress.set_bytes(read);
+        self.refuse_damage(&damage)?;
+        let (objects, missing) = Box::pin(tiered::locate(view, from.id, &inventory, &BTreeSet::new())).await?;
+        if older.is_some() && missing > known.missing_tiered_blocks {
+            let advice = "run `holdfast fs recall /`, and delete the files that it cannot read, with their snapshots";
+            return Err(refusal(from, format!("the copy lacks tiered blocks ({missing}): {advice}")));
+        }
+        let mut unread = Vec::new();
+        for (number, location) in objects {
+            if !known.lost.contains(&number) && self.read.lock().insert(number) {
+                unread.extend(inventory.address(location).await?.map(|address| address.object));
             }
         }
-        let named =
-            Vec::from_iter(damage.iter().take(NAMED_MAX).map(|found| format!("{}: {}", found.name, found.reason)));
-        if named.is_empty() {
-            Ok(())
-        } else {
-            Err(self.incomplete(&format!("{}; {} in all", named.join("; "), damage.len())))
+        self.progress.begin_transfer("reading tiered data", unread.iter().map(|object| object.size).sum());
+        let mut read = 0;
+        for object in unread {
+            damage.extend(inventory.read_object(&object).await?);
+            read += object.size;
+            self.progress.set_bytes(read);
         }
+        self.refuse_damage(&damage).map(|()| older)
+    }
+
+    fn refuse_damage(&self, damage: &[Damage]) -> Result<(), MaintenanceError> {
+        let named = damage.iter().take(NAMED_MAX).map(|found| format!("{}: {}", found.name, found.reason));
+        let named = Vec::from_iter(named).join("; ");
+        if named.is_empty() { Ok(()) } else { Err(self.incomplete(&format!("{named}; {} in all", damage.len()))) }
     }
 
     fn explain(&self, error: RepoError) -> MaintenanceError {
@@ -338,31 +386,32 @@ impl Attempt<'_> {
             Ok(_) => "delete what is damaged in the copy, and thaw or heal (`holdfast repo verify`) what the old place cannot supply".to_owned(),
             Err(error) => format!("the old place cannot complete it ({error})"),
         };
-        refusal(self.from, format!("the copy at {} is incomplete ({what}): {advice}", self.to.url))
+        refusal(&self.job.from, format!("the copy at {} is incomplete ({what}): {advice}", self.job.to.url))
     }
 
     /// Takes steps 1 to 3 under the lock, which stops prunes, tiering and new backups.
     async fn switch(&self, lock: &Lock<'_>) -> Result<(), MaintenanceError> {
-        let Self { from, to, context, new, .. } = self;
+        let Self { job: Move { from, to, .. }, mover, new, .. } = self;
+        let context = &mover.maintainer.context;
         let probed = new.site().probe(&context.seed.uuid().to_string()).await?;
         Box::pin(lock.interrupt_jobs()).await?;
         let stopped = context.clock.timeout(COMMIT_TIMEOUT, Box::pin(lock.wait_for_jobs())).await;
         stopped.map_err(|_| refusal(from, "a backup is still committing: see `holdfast job list`"))??;
-        Box::pin(self.complete(0)).await?;
-        Box::pin(self.check_history()).await?;
-        if (types::Site { state: SiteState::default(), ..self.record().await? }) != **from {
-            return Err(refusal(from, "it was changed during the move: try again"));
-        }
-        let has_lock = check_lock(context, from, self.old.as_ref().ok(), new.site()).await?;
+        let older_head = Box::pin(self.complete(0)).await?;
+        self.report.lock().was_older = older_head.is_some();
+        let has_lock = Box::pin(self.check()).await?;
         self.claim(new, None).await?;
-        SiteHistory::note_departure(context, from).await?;
+        SiteHistory::note_departure(context, from, !is_same_place(from, to)).await?;
         // What has been read or locked at the old place says nothing about the new one.
         let forget =
             |record: &mut Verification| (record.data_read, record.pass, record.accepts_presence) = (None, None, false);
         Verification::update(context, to, forget).await?;
         SiteUpkeep::update(&*context.state, to.id, |record| record.lock_cursor = None).await?;
-        let step = MaintenanceStep::Move { fence: lock.writer().fence, to: Box::new((*to).clone()) };
-        if self.maintainer.step(from.id, step).await?.arrival != to.generation {
+        let current = mover.record(from.id).await?.settings;
+        let settings = with_limit_of(&to.settings, if current == from.settings { &to.settings } else { &current });
+        let moved = Box::new(types::Site { settings, ..to.clone() });
+        let step = MaintenanceStep::Move { fence: lock.writer().fence, to: moved, older_head };
+        if mover.maintainer.step(from.id, step).await?.arrival != to.generation {
             return Err(MaintenanceError::LockLost { site: from.name.clone() });
         }
         SiteHistory::note_object_lock(context, to.id, has_lock).await;
@@ -371,22 +420,30 @@ impl Attempt<'_> {
 
     /// Writes a pointer, and the owner object of the new generation, which fences every earlier writer.
     async fn claim(&self, place: &Repository, url: Option<&str>) -> Result<(), RepoError> {
-        place.write_pointer(self.to.generation, url, &self.context.seed).await?;
-        let owner = OwnerObject::new(place.id(), self.to.generation, self.context.cluster);
+        let BackupContext { seed, cluster, .. } = &self.mover.maintainer.context;
+        place.write_pointer(self.job.to.generation, url, seed).await?;
+        let owner = OwnerObject::new(place.id(), self.job.to.generation, *cluster);
         Ok(repo::mirror::put(place.site(), &owner.name().to_string(), owner.encode()).await?)
     }
 
     /// Closes the old place, and fetches the last journal entries and withdrawals, whose writers take no lock.
-    async fn leave(&self) -> Result<(), String> {
-        let old = self.old.as_ref().map_err(ToString::to_string)?;
-        if let Some(cluster) = self.rival(old).await.map_err(|error| error.to_string())? {
-            return Err(format!("cluster {cluster} has just adopted it"));
+    async fn leave(&self) -> Result<(), MaintenanceError> {
+        let Move { from, to, accepts_older } = self.job;
+        let view = self.mover.maintainer.context.state.latest().await?;
+        let Some(left) = place_without_pointer(&view, to.id)? else { return Ok(()) };
+        let old = Box::pin(self.mover.open(&left)).await?;
+        self.check_owner(&old, &left).await?;
+        let claimed = self.claim(&old, Some(&to_kit_url(&to.url, &to.settings))).await;
+        // A later job would bring back what has been deleted or given up since.
+        if *left == *from && !accepts_older {
+            Box::pin(self.copy()).await?;
         }
-        let (old, url) =
-            (Repository::with_keys(old, self.new.id(), self.new.keys()), to_kit_url(&self.to.url, &self.to.settings));
-        let claimed = self.claim(&old, Some(&url)).await.map_err(|error| error.to_string());
-        claimed.and(Box::pin(self.copy()).await.map_err(|error| error.to_string()))
+        Ok(claimed?)
     }
+}
+
+fn number(commit: &str) -> Option<u64> {
+    if let Ok(Name::Commit { number, .. }) = commit.parse() { Some(number) } else { None }
 }
 
 /// Returns the names of the key objects of which a place has either copy.

@@ -24,6 +24,8 @@ use super::revert::ProbedStore;
 use super::{Move, ReadKey, TieringKey};
 use crate::{Keys, Meter, Sites};
 
+/// Why the requests to a site fail that was opened before its move.
+pub(super) const JUST_MOVED: &str = "the site has just moved: try again";
 /// How long credentials may wait for their commit; far longer than a request lives.
 const UNCOMMITTED_GRACE: Duration = Duration::from_mins(30);
 /// How long a site's credentials from before this process may wait; longer than a proposal lives. If their request is still
@@ -246,11 +248,12 @@ impl Sites for Secrets {
             Ok(Some(probed)) if !probed.value.overwrites => site,
             _ => site.with_checked_puts(),
         };
-        let (state, id, generation) = (Arc::clone(&self.state), record.id, record.generation);
+        let state = Arc::clone(&self.state);
+        let types::Site { id, generation, .. } = *record;
         let veto = move |operation| {
             let has_moved = || state.peek(|view| view.site(id)).is_ok_and(|now| now.state.arrival > generation);
             (!matches!(operation, Operation::GetRange | Operation::GetLock) && has_moved())
-                .then(|| Veto { kind: ErrorKind::Conflict, reason: "the site has just moved: try again".to_owned() })
+                .then(|| Veto { kind: ErrorKind::Conflict, reason: JUST_MOVED.to_owned() })
         };
         Ok(if record.is_read_only() { site.read_only() } else { site.guarded(veto) })
     }

@@ -41,18 +41,19 @@ fn add(sum: &mut UsageByWork, more: &UsageByWork) {
     more.iter().for_each(|(work, usage)| *sum.entry(work.clone()).or_default() += *usage);
 }
 
-/// Adds this node's counts to the records.
+/// Calls [`save_usage`] periodically.
 pub(crate) struct UsageTask(pub BackupContext);
 
 impl Task for UsageTask {
     type Error = StateError;
 
     async fn step(&mut self, _: &Clock) -> Result<Duration, StateError> {
-        save_all(&self.0).await.map(|()| SAVE_INTERVAL)
+        save_usage(&self.0).await.map(|()| SAVE_INTERVAL)
     }
 }
 
-async fn save_all(context: &BackupContext) -> Result<(), StateError> {
+/// Adds this node's counts of requests to the records.
+pub async fn save_usage(context: &BackupContext) -> Result<(), StateError> {
     for (repository, work) in context.sites.meter().take() {
         if context.state.peek(|view| is_counted(&view, repository))? {
             let day = today(context);
@@ -76,15 +77,15 @@ fn is_counted(view: &View, repository: RepositoryId) -> Result<bool, StoreError>
 impl SiteAdmin {
     /// Returns what a site stores, and the requests of the last 30 days.
     pub async fn usage(&self, id: SiteId) -> Result<v1::SiteUsage, Failure> {
-        self.require(Feature::SiteTraffic, "counting requests").await?;
         let context = self.context();
+        control::require_feature(&context.state.latest().await?, Feature::SiteTraffic, "counting requests")?;
         let record = self.record(id).await?;
         let listing = async {
             let open = self.repositories().open(&record).await.ok()?;
             Repository::with_keys(&open.site, record.repository, &open.keys).stored_bytes().await.ok()
         };
         let listed = context.clock.timeout(LISTING_TIMEOUT, Box::pin(listing)).await.ok().flatten();
-        Box::pin(save_all(context)).await?;
+        Box::pin(save_usage(context)).await?;
         let read = move |view: View| {
             let days = view.records_with_prefix::<DailyUsage>(&format!("{}/", record.repository))?;
             Ok::<_, StateError>((days, Verification::of(&view, &record)?.object_bytes))
@@ -97,10 +98,7 @@ impl SiteAdmin {
         let work = sum.into_iter().map(|(kind, Usage { writes, reads, deletes, bytes_up, bytes_down })| {
             v1::site_usage::Work { kind, writes, reads, deletes, bytes_up, bytes_down }
         });
-        Ok(v1::SiteUsage {
-            stored_bytes: listed.unwrap_or(verified),
-            is_estimate: listed.is_none(),
-            work: work.collect(),
-        })
+        let stored_bytes = listed.unwrap_or(verified);
+        Ok(v1::SiteUsage { stored_bytes, is_estimate: listed.is_none(), work: work.collect() })
     }
 }

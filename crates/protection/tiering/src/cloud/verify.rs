@@ -109,13 +109,7 @@ impl CloudTier {
                 None => outcome.kept.push(extent),
             }
         }
-        if !slots.is_empty() {
-            // Another owner's prunes know nothing of this cluster's tiered blocks.
-            Box::pin(repo::check_owner(source.site(), source.record.repository, source.record.generation)).await?;
-            // Nor do those of a later image of this cluster.
-            let head = SiteHead::new(&*self.context.state, &source.record, source.site(), &source.keys);
-            Box::pin(head.check_known::<TierError>()).await?;
-        }
+        let has_candidates = !slots.is_empty();
         let checks: Vec<_> = slots.into_values().map(|candidates| self.verify_slot(source, candidates)).collect();
         let mut checks = stream::iter(checks).buffer_unordered(DOWNLOADS_MAX);
         let mut relocations = Vec::new();
@@ -138,6 +132,14 @@ impl CloudTier {
                 let to = NewLocation::Cloud { copy, commit: index.commit };
                 relocations.push(Relocation { block: extent.block, from, to });
             }
+        }
+        // Last, because these requests also fail if the site has moved meanwhile, perhaps to an older copy.
+        if has_candidates {
+            // Another owner's prunes know nothing of this cluster's tiered blocks.
+            Box::pin(repo::check_owner(source.site(), source.record.repository, source.record.generation)).await?;
+            // Nor do those of a later image of this cluster.
+            let head = SiteHead::new(&*self.context.state, &source.record, source.site(), &source.keys);
+            Box::pin(head.check_known::<TierError>()).await?;
         }
         Ok(relocations)
     }

@@ -8,6 +8,7 @@ mod floor;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+pub use control::require_feature as require;
 use control::{By, State, StateError};
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
@@ -51,21 +52,6 @@ pub fn current(view: &View) -> Result<u32, StoreError> {
 /// Returns whether the cluster's level allows a feature.
 pub fn is_enabled(view: &View, feature: Feature) -> Result<bool, StoreError> {
     Ok(current(view)? >= feature.level())
-}
-
-/// Checks that the cluster's level allows a feature, which `action` needs.
-///
-/// # Errors
-/// `Conflict` if the level has to be raised first.
-pub fn require(view: &View, feature: Feature, action: &str) -> Result<(), crate::ClusterError> {
-    if is_enabled(view, feature)? {
-        return Ok(());
-    }
-    let level = feature.level();
-    let message = format!(
-        "{action} needs format level {level}: upgrade every node, and run `holdfast cluster upgrade --to {level}`"
-    );
-    Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, message).into())
 }
 
 /// Returns the names of the members whose release lacked a feature when they last started.

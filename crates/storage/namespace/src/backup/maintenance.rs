@@ -41,11 +41,17 @@ pub fn perform(tx: &mut Transaction<'_>, id: SiteId, step: &MaintenanceStep) -> 
         (site.state.epoch, site.state.head) = (site.state.epoch.max(*epoch), head.clone());
         site.state.kit_exported = true;
     }
-    if let MaintenanceStep::Move { fence, to } = step
+    if let MaintenanceStep::Move { fence, to, older_head } = step
         && site.state.maintenance.as_ref().is_some_and(|lock| lock.fence == *fence)
         && site.generation < to.generation
         && !site.state.has_pending_commit()
     {
+        if older_head.is_some() {
+            job::abandon_all(tx, id, "the site has moved to an older copy of its repository")?;
+            policy::drop_bases(tx, id)?;
+            // In the same epoch, a prune would give its objects the numbers of lost ones.
+            (site.state.head, site.state.epoch) = (older_head.clone(), site.state.epoch.next());
+        }
         site = types::Site { state: site.state, ..(**to).clone() };
         (site.state.modified, site.state.rerouted) = (tx.revision(), tx.revision());
         (site.state.arrival, site.state.kit_outdated) = (to.generation, true);

@@ -87,7 +87,8 @@ pub enum CoordinatorError {
     /// (docs/protocols/protection-repository.md#repository-owner).
     #[error(
         "the newest commit at site {site} is {found}, but this cluster expects {known}: another cluster wrote to the \
-         site, or the commit was deleted; restore the site, or back up to a new site"
+         site, or the commit was deleted; restore the site, or give up what it lacks by running `holdfast site move \
+         --accept-older` with its own URL and options"
     )]
     UnexpectedHead { site: String, found: String, known: String },
 }

@@ -133,8 +133,11 @@ impl From<MaintenanceError> for JobError {
 }
 
 impl MaintenanceError {
-    /// Returns whether the cause is a disturbance of the cluster, which does not concern the site.
-    pub(crate) const fn is_interruption(&self) -> bool {
+    /// Returns whether the cause is a disturbance of the cluster or a move, so that another attempt may succeed.
+    pub(crate) fn is_interruption(&self) -> bool {
+        if let Self::Repository(RepoError::Site(error)) | Self::Open(OpenError::Site(error)) = self {
+            return matches!(error, SiteError::Request { reason, .. } if reason == crate::sites::secrets::JUST_MOVED);
+        }
         matches!(self, Self::State(StateError::Unavailable { .. }) | Self::LockLost { .. } | Self::Superseded { .. })
     }
 

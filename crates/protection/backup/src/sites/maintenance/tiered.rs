@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control::StateError;
 use namespace::View;
-use repo::{BlockAddress, Inventory, ObjectNumber, ObjectRow, Roots, SecondRecipient, Table};
+use repo::{BlockAddress, Inventory, Location, ObjectNumber, ObjectRow, Roots, SecondRecipient, Table};
 use types::{BlockId, BlockLocation, CloudCopy, Condition, NewLocation, Operation, RecordUpdate, Relocation, SiteId};
 
 use super::MaintenanceError;
@@ -106,33 +106,39 @@ pub(crate) async fn tiered_in(
     Ok((objects, bytes))
 }
 
-/// Returns the objects that hold the blocks which are tiered to a site.
-pub(crate) async fn objects(
+/// Finds the blocks that are tiered to a site, outside the `lost` objects. Returns one location in each object that has any,
+/// and the number of blocks that were not found.
+pub(crate) async fn locate(
     view: View,
     site: SiteId,
     inventory: &Inventory,
-) -> Result<Vec<ObjectRow>, MaintenanceError> {
+    lost: &BTreeSet<ObjectNumber>,
+) -> Result<(BTreeMap<ObjectNumber, Location>, usize), MaintenanceError> {
     let mut blocks = TieredBlocks::of(view, Some(site)).await?;
     let mut objects = BTreeMap::new();
+    // An address is out of date in an older copy, after a rebuild, or if a prune has failed to update it.
+    let mut moved = BTreeSet::new();
+    let mut missing = 0;
     while let Some(page) = blocks.next().await? {
-        // An address is out of date if a prune has failed to update it.
-        let mut moved = BTreeSet::new();
         for (_, copy) in page {
-            let location = BlockAddress::decode(&copy.address).map(|address| address.location);
-            match location {
-                Some(location) if objects.contains_key(&location.object) => {}
-                Some(location) if let Some(found) = inventory.address(location).await? => {
-                    objects.insert(location.object, found.object);
+            match BlockAddress::decode(&copy.address).filter(|known| !lost.contains(&known.location.object)) {
+                Some(known) if objects.contains_key(&known.location.object) => {}
+                Some(known) if inventory.address(known.location).await.ok().flatten().as_ref() == Some(&known) => {
+                    objects.insert(known.location.object, known.location);
                 }
                 _ => _ = moved.insert(inventory.keys().keyed(&copy.digest)),
             }
         }
-        let rows: Vec<_> = Box::pin(inventory.find_blocks(&moved)).await?.into_values().flatten().collect();
-        for row in rows {
-            objects.extend(inventory.address(row.location).await?.map(|found| (found.object.number, found.object)));
+        if moved.len() >= LOOKUPS_MAX || blocks.is_done {
+            let rows = Box::pin(inventory.find_blocks(&moved)).await?.into_values().flatten();
+            for row in rows.filter(|row| !lost.contains(&row.location.object)) {
+                objects.insert(row.location.object, row.location);
+                moved.remove(&row.digest);
+            }
+            missing += std::mem::take(&mut moved).len();
         }
     }
-    Ok(objects.into_values().collect())
+    Ok((objects, missing))
 }
 
 async fn lost_objects(session: &ClaimedSite) -> Result<BTreeSet<ObjectNumber>, StateError> {

@@ -26,6 +26,9 @@ pub struct Move {
     /// Authorize the move with the site's recovery kit; its private key stays on this machine
     #[arg(long, value_name = "FILE")]
     kit: PathBuf,
+    /// Continue in the copy even if it lacks the newest backups, and the old place cannot supply them
+    #[arg(long)]
+    accept_older: bool,
     /// Start the job and return without waiting
     #[arg(long)]
     detach: bool,
@@ -51,6 +54,7 @@ impl Move {
             metadata_key: keys.metadata.expose().to_vec().into(),
             digest_key: keys.digest.expose().to_vec().into(),
             credentials: Some(self.options.credentials(&place)?.into()),
+            accept_older: self.accept_older,
         };
         let started = client.move_site(request).await?;
         Box::pin(job::follow(&started, self.detach, &client, &mut invocation.output)).await
@@ -59,7 +63,12 @@ impl Move {
 
 /// Prints the report of a move.
 pub fn print_moved(job: &v1::Job, report: &v1::SiteMoveReport, output: &mut Output) -> Result<(), CliError> {
-    let (name, v1::SiteMoveReport { url, objects_copied, bytes_copied, warning }) = (&job.subject, report);
+    let name = &job.subject;
+    let v1::SiteMoveReport { url, objects_copied, bytes_copied, warning, was_older } = report;
+    if *was_older {
+        let advice = "run a backup of each policy, and repeat later holds, deletions and changes of passphrases";
+        warn(output.format(), &format!("the copy was older, and the later backups are gone: {advice}"));
+    }
     if !warning.is_empty() {
         warn(output.format(), warning);
     }
@@ -75,6 +84,7 @@ pub fn print_moved(job: &v1::Job, report: &v1::SiteMoveReport, output: &mut Outp
         "url": url,
         "objects_copied": objects_copied,
         "bytes_copied": bytes_copied,
+        "was_older": was_older,
         "left_pointer": warning.is_empty(),
     });
     output.result(line, &value)

@@ -51,8 +51,8 @@ impl Arguments {
         });
         let source = if is_estimate { " as of its last verification" } else { "" };
         let cost = prices.map(|prices| format!(", for {} a month", prices.format(prices.storage(stored_bytes))));
-        let (stored, cost) = (text::bytes(stored_bytes), cost.unwrap_or_default());
-        invocation.output.result(format!("site {} stores {stored}{source}{cost}", site.name), &value)?;
+        let line = format!("site {} stores {}{source}", site.name, text::bytes(stored_bytes));
+        invocation.output.result(line + &cost.unwrap_or_default(), &value)?;
         rows.push(("total".to_owned(), total));
         let cells = |(kind, usage): (String, Usage)| {
             let counts = [usage.writes, usage.reads, usage.deletes].map(|count| count.to_string());

@@ -96,14 +96,15 @@ impl Sites for AdminService {
     async fn relocate(&self, request: Request<v1::RelocateSiteRequest>) -> RpcResult<v1::Job> {
         let admin = self.site_admin(&request)?;
         let confinement = self.daemon.config.confinement.of_caller(&request);
-        let v1::RelocateSiteRequest { site, metadata_key, digest_key, credentials } = request.into_inner();
+        let v1::RelocateSiteRequest { site, metadata_key, digest_key, credentials, accept_older } =
+            request.into_inner();
         let to = types::Site::try_from(site.ok_or(InvalidMessage::Missing { field: "site" })?)?;
         SiteAdmin::writer_keys(&self.daemon.member()?.site(to.id).await?, &metadata_key, &digest_key)?;
         let credentials = credentials.unwrap_or_default().into();
         if let Some(confinement) = confinement {
             confinement.check_site(&to.url, &to.settings, &credentials).await?;
         }
-        Ok(Response::new(Box::pin(admin.start_move(to, credentials)).await?))
+        Ok(Response::new(Box::pin(admin.start_move(to, credentials, accept_older)).await?))
     }
 
     async fn get_usage(&self, request: Request<v1::GetSiteUsageRequest>) -> RpcResult<v1::SiteUsage> {
