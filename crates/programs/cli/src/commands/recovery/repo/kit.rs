@@ -93,8 +93,15 @@ pub async fn export(
 /// Checks that an existing file is the kit of a site, and marks the site as exported, which an interrupted [`export`] has not.
 pub async fn confirm(site: &types::Site, file: &Path, client: &client::Client) -> Result<(), CliError> {
     check_outside_mounts(file)?;
-    if read_kit(file)?.repository != site.repository {
+    let kit = read_kit(file)?;
+    if kit.repository != site.repository {
         let advice = "it is the kit of another repository, and is never overwritten; choose another file";
+        return Err(CliError::Exists { what: "file", name: file.display().to_string(), advice });
+    }
+    let (place, settings) = site::settings::from_kit_url(&kit.url)?;
+    let settings = types::SiteSettings { proxy: site.settings.proxy.clone(), ..settings };
+    if place.to_string() != site.url || settings.reroutes(&site.settings) {
+        let advice = "it leads to a former address of the site; export a new kit with `holdfast repo kit`";
         return Err(CliError::Exists { what: "file", name: file.display().to_string(), advice });
     }
     open_with_kit(file, &key_objects(client, site).await?).await?;
