@@ -92,9 +92,12 @@ impl ImportContext {
             }
             Some(equal) => {
                 let relocate = |equal: &mut Job| {
-                    let checksum = equal.site.settings.checksum.take();
+                    let before = equal.site.clone();
                     (equal.site.url, equal.site.settings) = (job.site.url.clone(), job.site.settings.clone());
-                    prepare::inherit_checksum(&mut equal.site, checksum);
+                    prepare::inherit_checksum(&mut equal.site, before.settings.checksum.clone());
+                    if let Some(standby) = equal.standby.as_mut().filter(|_| equal.site != before) {
+                        (standby.caught_up, equal.problem) = (None, None);
+                    }
                     equal.standby.iter_mut().for_each(|standby| standby.damage = None);
                 };
                 self.update(equal.id, relocate).await?.0

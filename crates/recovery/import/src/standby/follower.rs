@@ -196,13 +196,13 @@ impl Follower<'_> {
         Ok(Some(self.repository.journals_after(&cursor).await?))
     }
 
-    /// Changes the job, unless another attempt has begun. Also ends this run if a promotion has brought new credentials.
+    /// Changes the job, unless another attempt has begun. Also ends this run if the site or its credentials have changed.
     async fn record(&mut self, change: impl Fn(&mut Job, &mut Standby) + Send + Sync) -> Result<(), ImportError> {
         let known = &self.standby;
         let worker = self.worker;
         let update = |job: &mut Job| {
             let mut standby = job.standby.clone().filter(|standby| standby.attempt == known.attempt)?;
-            if job.stage != Stage::Follow || job.queue.claim(worker, |_| true).is_none() {
+            if job.stage != Stage::Follow || job.site != self.job.site || job.queue.claim(worker, |_| true).is_none() {
                 return None;
             }
             change(job, &mut standby);
