@@ -5,10 +5,14 @@ mod fixture;
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use serde_json::json;
-use sim::cluster::{Cli, Cluster, simulate, sleep, wait_for};
+use sim::cluster::{Cli, Cluster, simulate, sleep, wait_for, world};
+use sim::services::Sites;
+use site::{Backend, Connector, Location, SiteError};
 use testkit::compare::{CompareOptions, compare};
 
 use self::fixture::Fixture;
@@ -226,9 +230,25 @@ fn a_cluster_is_recovered_from_two_sites_that_each_lack_different_objects() {
     });
 }
 
+/// Counts the attempts to open a directory that does not exist.
+struct VainLooks {
+    sites: Sites,
+    count: AtomicUsize,
+}
+
+impl Connector for VainLooks {
+    fn connect(&self, location: &Location) -> Result<Arc<dyn Backend>, SiteError> {
+        let is_away = matches!(location, Location::File(path) if !path.exists());
+        self.count.fetch_add(is_away.into(), Ordering::Relaxed);
+        self.sites.connect(location)
+    }
+}
+
 #[test]
 fn disks_take_turns_if_one_copy_suffices() {
     simulate(|| {
+        let looks = Arc::new(VainLooks { sites: Sites::install(&world()), count: AtomicUsize::new(0) });
+        world().provide::<dyn Connector>(None, Arc::<VainLooks>::clone(&looks));
         let f = Fixture::new(1, &[]);
         f.add_directory("a", "");
         f.add_directory("b", "");
@@ -247,8 +267,14 @@ fn disks_take_turns_if_one_copy_suffices() {
             sleep(Duration::from_secs(3));
             pass_days(8);
             f.cli.ok("status");
+            // A look that takes long, with its retries or on a hung mount, is not repeated soon.
+            let before = looks.count.load(Ordering::Relaxed);
+            sleep(Duration::from_secs(4));
+            let repeated = looks.count.load(Ordering::Relaxed) - before;
+            assert!(repeated <= 1, "{before} looks for {away}, and then {repeated}");
             fs::rename(f.path("safe"), f.path(away)).unwrap();
         }
+        assert!(looks.count.load(Ordering::Relaxed) > 0);
         fs::rename(f.path("b"), f.path("lost")).unwrap();
         pass_days(40);
         f.cli.finds("status", "Site b: the last verification failed");

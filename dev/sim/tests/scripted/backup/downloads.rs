@@ -4,13 +4,14 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::Value;
-use sim::cluster::{Cli, Cluster, simulate, wait_for, world};
+use sim::cluster::{Cli, Cluster, eventually, patient, simulate, sleep, world};
 use site::Operation;
 
 use super::bucket::{Bucket, Refusal};
 use crate::support::{assert_same, nodes_with_clocks, write_random};
 
 const RESTORE: &str = "restore --kit DIR/kit --path /data";
+const TO_CLUSTER: &str = "--credentials-file DIR/credentials --to-cluster /copy";
 const RECOVER: &str = "cluster recover --kit DIR/kit --credentials-file DIR/credentials --no-adopt";
 
 /// Backs up `/data/a` and `/data/b` into an object each, with a policy that has `options`.
@@ -19,7 +20,7 @@ fn back_up(cluster: &Cluster, options: &str) -> (Cli, Bucket) {
     let bucket = Bucket::add(&cli, "");
     cli.all_ok(&["fs mkdir /data", format!("policy create p /data --site cloud {options}").trim_end()]);
     for name in ["a", "b"] {
-        write_random(&cluster.path(name), 1 << 20);
+        write_random(&cluster.path(name), 256 << 10);
         cli.all_ok(&[&format!("fs put DIR/{name} /data/{name}"), "backup run p"]);
     }
     bucket.take_requests();
@@ -29,6 +30,100 @@ fn back_up(cluster: &Cluster, options: &str) -> (Cli, Bucket) {
 fn thaws(bucket: &Bucket) -> Vec<String> {
     let thaws = bucket.take_requests().into_iter().filter(|request| request.operation == Operation::Thaw);
     thaws.map(|request| request.name).collect()
+}
+
+fn thaw_at_once(bucket: &Bucket) {
+    let objects = bucket.objects();
+    bucket.refuse(move |_| {
+        objects.finish_thaws();
+        None
+    });
+}
+
+#[test]
+fn checks_and_drills_do_not_take_archived_objects_for_damage() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let (cli, bucket) = back_up(&cluster, "");
+        let object = bucket.objects().contents().into_keys().find(|name| name.starts_with("objects/")).unwrap();
+        bucket.objects().archive(&object);
+        let drill = cli.json("repo drill --kit DIR/kit");
+        assert!(drill["passed"] == true && drill["archived"] == 1, "{drill}");
+        for option in ["", " --quick", " --without-key"] {
+            cli.exits(0, &format!("repo check --kit DIR/kit{option}")).assert_stdout("1 archived object");
+        }
+        bucket.objects().archive("objects/");
+        for command in ["repo drill --kit DIR/kit", "repo check --kit DIR/kit --deep"] {
+            cli.exits(4, command).assert_stderr("archived");
+        }
+        assert!(!cli.run("status").text().contains("site_damaged"));
+        bucket.objects().replace(&object, Some(vec![0; 4096].into()));
+        cli.exits(10, "repo check --kit DIR/kit").assert_stdout("truncated");
+    });
+}
+
+#[test]
+fn restores_renew_their_thawed_copies() {
+    simulate(|| {
+        let (cluster, clocks) = nodes_with_clocks(1, "");
+        let (cli, bucket) = back_up(&cluster, "");
+        let expected = cli.download("fs get -r /data");
+        let mut requests = 0;
+        let mut wait_for_thaws = |total: usize| {
+            eventually(&format!("{total} thaws"), || {
+                requests += thaws(&bucket).len();
+                requests == total
+            });
+        };
+        bucket.objects().archive("objects/");
+        thaw_at_once(&bucket);
+        let local = cli.start(&format!("{RESTORE} --thaw --bandwidth-limit 32KiB/s DIR/out"));
+        wait_for_thaws(2);
+        sleep(Duration::from_secs(3));
+        clocks[0].set_offset(72);
+        wait_for_thaws(4);
+        local.kill();
+
+        // The job has restored one file when the copy of the other expires.
+        let object = bucket.objects().contents().into_keys().find(|name| name.starts_with("objects/")).unwrap();
+        bucket.objects().archive(&object);
+        bucket.accept_all();
+        cli.ok(&format!("{RESTORE} {TO_CLUSTER} --thaw --detach"));
+        wait_for_thaws(6);
+        patient::eventually("the job to wait", || cli.run("job show restore-1").text().contains("to thaw"));
+        bucket.objects().archive("objects/");
+        thaw_at_once(&bucket);
+        clocks[0].set_offset(300);
+        cli.ok("job wait restore-1");
+        assert_eq!(thaws(&bucket), [object]);
+        assert_same(&expected, &cli.download("fs get -r /copy"));
+    });
+}
+
+#[test]
+fn dry_run_predicts_a_restore_into_the_cluster_which_follows_its_limit() {
+    simulate(|| {
+        let cluster = Cluster::formed(2).unwrap();
+        let (cli, _) = back_up(&cluster, "");
+        fs::write(cluster.path("prices"), "reads_per_1000 = 1000").unwrap();
+        let command = format!("{RESTORE} {TO_CLUSTER}");
+        let plan = cli.json(&format!("{command} --bandwidth-limit 128KiB/s --dry-run --prices DIR/prices"));
+        let started = world().now();
+        let report = cli.json(&format!("{command} --bandwidth-limit 128KiB/s"));
+        let seconds = (world().now() - started).as_secs_f64();
+        assert!(plan["total_bytes_fetched"] == report["bytes_fetched"] && plan["price"] == 2.0, "{plan} {report}");
+        let estimate = plan["estimated_seconds"].as_f64().unwrap();
+        assert!((3.9..6.0).contains(&seconds) && (estimate - seconds).abs() < 2.0, "{seconds} {plan}");
+
+        cli.fails(&format!("{command} --dry-run"), "already exists");
+        cli.ok("fs rm /copy/a");
+        assert_eq!(cli.json(&format!("{command} --overwrite --dry-run"))["total_requests"], 1);
+        cli.ok(&format!("{command} --overwrite --bandwidth-limit 16KiB/s --detach"));
+        sleep(Duration::from_secs(3));
+        let started = world().now();
+        assert_eq!(cli.json(&format!("{command} --overwrite"))["files"], 1);
+        assert!(world().now() - started < Duration::from_secs(4), "the running job drops its limit");
+    });
 }
 
 #[test]
@@ -57,6 +152,7 @@ fn thaw_asks_only_for_what_is_needed_and_can_be_repeated() {
         assert!(thaws(&bucket).is_empty());
 
         bucket.objects().archive("objects/");
+        thaw_at_once(&bucket);
         cli.ok(&format!("{RESTORE} --overwrite --thaw DIR/out"));
         assert_eq!(thaws(&bucket).len(), 1);
         assert_same(&cli.download("fs get -r /data"), &cluster.path("out"));
@@ -66,31 +162,29 @@ fn thaw_asks_only_for_what_is_needed_and_can_be_repeated() {
 #[test]
 fn archived_journal_is_skipped_by_a_listing_and_thawed_by_each_restore() {
     simulate(|| {
-        let cluster = Cluster::formed(1).unwrap();
+        let mut cluster = Cluster::formed(1).unwrap();
         let (cli, bucket) = back_up(&cluster, "--continuous 1s");
         cli.ok("fs put DIR/a /data/later");
         let is_journaled =
             || Some(cli.json("status")).filter(|status| status["exposure"][0]["changed"] == false).ok_or("no");
-        wait_for("the journal", Duration::from_mins(1), is_journaled).unwrap();
+        patient::wait_for("the journal", Duration::from_mins(1), is_journaled).unwrap();
         let expected = cli.download("fs get -r /data");
         bucket.objects().archive("objects/");
-        let objects = bucket.objects();
-        bucket.refuse(move |_| {
-            objects.finish_thaws();
-            None
-        });
+        thaw_at_once(&bucket);
         let listed = cli.exits(0, "repo ls --kit DIR/kit /data").assert_stderr("journal is archived");
         assert_eq!(listed.text(), "a\nb\n");
         cli.exits(4, &format!("{RESTORE} DIR/out")).assert_stderr("--backup 2");
         let plan = cli.json(&format!("{RESTORE} --dry-run DIR/out"));
+        assert!(plan["total_bytes_fetched"].as_u64() > Some(3 * (256 << 10)), "the journal counts: {plan}");
         assert_same(&expected, &cli.download(&format!("{RESTORE} --thaw")));
         assert_eq!(plan["archived_objects"].as_array().unwrap().len(), thaws(&bucket).len(), "{plan}");
 
         bucket.objects().archive("objects/");
-        cli.ok(&format!("{RESTORE} --credentials-file DIR/credentials --thaw --to-cluster /copy"));
+        cli.ok(&format!("{RESTORE} {TO_CLUSTER} --thaw"));
         assert_same(&expected, &cli.download("fs get -r /copy"));
 
         bucket.objects().archive("objects/");
+        cluster.node(1).kill().unwrap();
         let new_cluster = Cluster::formed(1).unwrap();
         let new = new_cluster.cli(1).in_dir(cli.dir());
         new.ok(&format!("{RECOVER} --thaw"));
@@ -101,11 +195,12 @@ fn archived_journal_is_skipped_by_a_listing_and_thawed_by_each_restore() {
 #[test]
 fn dry_run_predicts_the_real_run() {
     simulate(|| {
-        let cluster = Cluster::formed(1).unwrap();
+        let mut cluster = Cluster::formed(1).unwrap();
         let (cli, _) = back_up(&cluster, "");
+        cluster.node(1).kill().unwrap();
         fs::write(cluster.path("prices"), "download_per_gb = 1024\nreads_per_1000 = 1000\nwrites_per_1000 = 1000")
             .unwrap();
-        let command = format!("{RESTORE} --bandwidth-limit 128KiB/s DIR/out");
+        let command = format!("{RESTORE} --bandwidth-limit 32KiB/s DIR/out");
         let plan = cli.json(&format!("{command} --dry-run --prices DIR/prices"));
         let started = world().trace().now();
         let report = cli.json(&command);
@@ -137,7 +232,7 @@ fn each_restore_gives_its_date_and_warns_if_a_backup_is_overdue() {
         let (new_cluster, clocks) = nodes_with_clocks(1, "");
         let new = new_cluster.cli(1).in_dir(cli.dir());
         clocks[0].set_offset(72);
-        let into_cluster = format!("{RESTORE} --credentials-file DIR/credentials --to-cluster /copy");
+        let into_cluster = format!("{RESTORE} {TO_CLUSTER}");
         for command in [RECOVER, &into_cluster, &format!("{RESTORE} --dry-run DIR/old"), &format!("{RESTORE} DIR/old")]
         {
             let output = new.exits(0, command).assert_stderr(WARNING);

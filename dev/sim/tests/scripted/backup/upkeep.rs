@@ -362,19 +362,32 @@ fn objects_are_listed_daily_under_any_schedule_and_read_only_when_that_is_due() 
 
 #[test]
 fn verification_without_a_budget_reads_a_journal_only_if_the_listing_shows_damage() {
+    const VERIFY: &str = "repo verify cloud --read-data 0%";
     simulate(|| {
         let fixture = Fixture::new();
         fixture.cli.all_ok(&["policy update p --continuous 1s", "backup run p"]);
         for number in 0..3 {
             fixture.put(&format!("file-{number}"), KIB);
             eventually("an interval", || fixture.names("mirror/journal/").len() > number);
+            if number == 1 {
+                fixture.cli.ok("backup run p");
+            }
         }
-        sleep(Duration::from_secs(3));
+        sleep(Duration::from_secs(1));
         fixture.bucket.take_requests();
-        fixture.cli.ok("repo verify cloud --read-data 0%");
+        fixture.cli.ok(VERIFY);
         assert_eq!(fixture.take_reads("journal/"), 0);
         fixture.bucket.lose(fixture.names("journal/").first().unwrap());
-        fixture.cli.exits(0, "repo verify cloud --read-data 0%").assert_stdout("1 error, all healed");
+        fixture.cli.exits(0, VERIFY).assert_stdout("1 error, all healed");
+
+        let first_object =
+            |anchor: u64| fixture.names(&format!("objects/{:016x}-{anchor:016x}-{:016x}-", 1, 0)).pop_first().unwrap();
+        let [truncated, deleted] = [1, 2].map(first_object);
+        fixture.bucket.objects().replace(&truncated, Some("short".into()));
+        fixture.bucket.lose(&deleted);
+        fixture.cli.exits(10, VERIFY).assert_stdout(&truncated).assert_stdout(&deleted);
+        eventually("a new journal", || fixture.names("mirror/journal/").len() > 3);
+        fixture.cli.download("restore --kit DIR/kit --path /tree/file-2");
     });
 }
 
