@@ -7,4 +7,4 @@ mod sites;
 
 pub use self::addresses::Kernels;
 pub use self::inbox::Inbox;
-pub use self::sites::{SiteFault, SiteProblem, Sites};
+pub use self::sites::{SiteFault, SiteProblem, Sites, Store};

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,9 +30,9 @@ struct Shared {
     injected: Mutex<BTreeMap<SiteProblem, u64>>,
 }
 
-/// What outlasts a connection to a site.
+/// What outlasts a connection to a site. It dereferences to the objects of a bucket.
 #[derive(Default)]
-struct Store {
+pub struct Store {
     /// Empty for a directory.
     objects: Arc<Memory>,
     /// When each object was stored, in seconds since 1970. The times of real files are not repeatable.
@@ -40,6 +41,50 @@ struct Store {
     misread: Mutex<BTreeSet<String>>,
     /// The virtual time at which the requested retrievals of archived objects end.
     thawed_at: Mutex<Option<Duration>>,
+    archived: Mutex<BTreeMap<String, Archive>>,
+    /// Whether requests take the least time instead of a random one.
+    is_nearby: AtomicBool,
+}
+
+/// The state of an object in an offline storage class.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Archive {
+    Offline,
+    Thawing,
+    Thawed,
+}
+
+impl Store {
+    /// Archives the existing objects under `prefix`, as a lifecycle rule would. Their thawed copies expire.
+    pub fn archive(&self, prefix: &str) {
+        let names = self.contents().into_keys().filter(|name| name.starts_with(prefix));
+        self.archived.lock().extend(names.map(|name| (name, Archive::Offline)));
+    }
+
+    /// Returns the objects under `prefix` to an online storage class.
+    pub fn unarchive(&self, prefix: &str) {
+        self.archived.lock().retain(|name, _| !name.starts_with(prefix));
+    }
+
+    /// Completes the retrievals that have been requested.
+    pub fn finish_thaws(&self) {
+        for state in self.archived.lock().values_mut().filter(|state| **state == Archive::Thawing) {
+            *state = Archive::Thawed;
+        }
+    }
+
+    /// Cuts the latency to a millisecond. Nodes poll while they wait, so that saves a test much CPU time.
+    pub fn shorten_latency(&self) {
+        self.is_nearby.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Deref for Store {
+    type Target = Memory;
+
+    fn deref(&self) -> &Memory {
+        &self.objects
+    }
 }
 
 /// How a request to a bucket fails.
@@ -83,10 +128,15 @@ impl Sites {
         sites
     }
 
-    /// Returns the objects of the bucket at `url`, to archive or damage them.
+    /// Returns the objects of the bucket at `url`, to copy or damage them.
     pub fn objects(&self, url: &str) -> Arc<Memory> {
+        Arc::clone(&self.store(url).objects)
+    }
+
+    /// Returns the bucket at `url`, to archive its objects.
+    pub fn store(&self, url: &str) -> Arc<Store> {
         let location: Location = url.parse().expect("the URL of a bucket");
-        Arc::clone(&self.0.stores.lock().entry(location.to_string()).or_default().objects)
+        Arc::clone(self.0.stores.lock().entry(location.to_string()).or_default())
     }
 
     /// Makes this percentage of the requests to buckets fail. Zero ends the problem.
@@ -138,7 +188,8 @@ impl Connection {
     }
 
     async fn travel(&self) {
-        let latency = if self.is_directory { 1 } else { 1 + self.shared.seed.below(LATENCY_MAX_MILLISECONDS) };
+        let is_nearby = self.is_directory || self.store.is_nearby.load(Ordering::Relaxed);
+        let latency = if is_nearby { 1 } else { 1 + self.shared.seed.below(LATENCY_MAX_MILLISECONDS) };
         Clock::real().sleep(Duration::from_millis(latency)).await;
     }
 
@@ -154,9 +205,12 @@ impl Connection {
 
     async fn read(&self, name: &str, request: Reply<'_, Bytes>) -> Result<Bytes, SiteError> {
         if self.store.thawed_at.lock().take_if(|time| *time <= self.shared.trace.now()).is_some() {
-            self.store.objects.finish_thaws();
+            self.store.finish_thaws();
         }
         let bytes = request.await?;
+        if self.store.archived.lock().get(name).is_some_and(|state| *state != Archive::Thawed) {
+            return Err(SiteError::Archived { site: self.url.clone(), name: name.to_owned() });
+        }
         if self.answers_wrongly(SiteProblem::WrongStatus, name) {
             return Err(SiteError::NotFound { site: self.url.clone(), name: name.to_owned() });
         }
@@ -177,6 +231,7 @@ impl Connection {
     async fn store_new(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
         let put = self.backend.put_new(name, bytes).await?;
         if put == Put::Created {
+            self.store.archived.lock().remove(name);
             self.store.times.lock().insert(name.to_owned(), seconds(self.shared.trace.now()));
         }
         Ok(put)
@@ -186,6 +241,7 @@ impl Connection {
         let mut page = self.backend.list(prefix, after, limit).await?;
         let times = self.store.times.lock();
         for listed in &mut page {
+            listed.archived = self.store.archived.lock().contains_key(&listed.name);
             listed.modified = Some(times.get(&listed.name).copied().unwrap_or(seconds(Duration::ZERO)));
         }
         Ok(page)
@@ -232,10 +288,13 @@ impl Backend for Connection {
         self.backend.page_max()
     }
 
-    fn thaw<'a>(&'a self, name: &'a str, tier: ThawTier) -> Reply<'a, ()> {
+    fn thaw<'a>(&'a self, name: &'a str, _: ThawTier) -> Reply<'a, ()> {
         let request = async move {
             self.store.thawed_at.lock().get_or_insert(self.shared.trace.now() + Sites::THAW_TIME);
-            self.backend.thaw(name, tier).await
+            if let Some(state @ Archive::Offline) = self.store.archived.lock().get_mut(name) {
+                *state = Archive::Thawing;
+            }
+            self.backend.size(name).await.map(drop)
         };
         self.send(Operation::Thaw, name, Box::pin(request))
     }

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runtime::Seed;
-use site::Memory;
 
 use self::editor::Editor;
 use self::mover::{Mover, url};
@@ -21,7 +20,7 @@ use crate::checkers::exclusive;
 use crate::checkers::restorable::{History, Rescue};
 use crate::cluster::{Output, PASSPHRASE};
 use crate::run::pick;
-use crate::services::Sites;
+use crate::services::{Sites, Store};
 use crate::{Failure, Run, Workload};
 
 const WRITE_KIT: &str = "repo kit cloud --passphrase-file DIR/passphrase --output DIR/kit";
@@ -55,7 +54,7 @@ pub struct Backups {
 enum ColdData {
     Stays,
     Tiered,
-    Archived(Arc<Memory>),
+    Archived(Arc<Store>),
 }
 
 impl Backups {
@@ -83,7 +82,7 @@ impl Backups {
 
     /// Also archives data objects, as a lifecycle rule does.
     pub(crate) fn with_archiving(self, sites: &Sites) -> Self {
-        Self { cold_data: ColdData::Archived(sites.objects(&url(0))), ..self }
+        Self { cold_data: ColdData::Archived(sites.store(&url(0))), ..self }
     }
 
     /// Also moves the site to other buckets. Archived objects cannot be copied there.

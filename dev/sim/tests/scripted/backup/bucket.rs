@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use sim::cluster::{Cli, Runtime, world};
-use sim::services::Sites;
+use sim::services::{Sites, Store};
 use site::{
     Backend, Connector, DefaultLock, Listed, Location, Lock, LockMode, Operation, Put, Reply, SiteError, ThawTier,
 };
@@ -74,8 +74,8 @@ impl Bucket {
     }
 
     /// Returns the stored objects, to archive them.
-    pub fn objects(&self) -> Arc<site::Memory> {
-        self.sites.objects(URL)
+    pub fn objects(&self) -> Arc<Store> {
+        self.sites.store(URL)
     }
 
     /// Replaces the rule.
