@@ -24,6 +24,7 @@ mod format;
 pub mod fuzzing;
 mod journal;
 mod maintenance;
+mod presence;
 mod read;
 mod repository;
 mod requests;
@@ -60,6 +61,7 @@ pub use maintenance::prune::{
     Amount, Batch, Batches, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, Replacement, Rewritten, Roots,
     SecondRecipient, SweepOptions, SweepReport,
 };
+pub use presence::Presence;
 pub use read::{Block, BlockReader, Fallback, ReadOptions, ReadOutcome};
 pub use repository::{
     Backup, FileRows, Listed, LockCursor, LockExtension, LostBackup, NewPassphrase, NewRepository, NewSite, Opened,

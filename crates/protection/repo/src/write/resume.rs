@@ -8,12 +8,12 @@ use types::ObjectReport;
 
 use super::checkpoint::{Footer, Footers, Index, READS_MAX, StoredObject, read_all};
 use super::coalesce::{ObjectList, coalesce_list, summaries};
-use crate::names::{Name, OBJECTS_PREFIX, Writer};
-use crate::requests::{list_all, try_all};
+use crate::names::{Name, Writer};
+use crate::requests::try_all;
 use crate::sort::{Sorted, Sorter, SpillDir};
 use crate::{
     BlockRow, CoalesceContext, CoalesceOptions, Coalesced, Head, KeyedDigest, Location, ObjectNumber, ObjectSummary,
-    RepoError, Repository,
+    Presence, RepoError, Repository,
 };
 
 /// Memory limit of the sort, in bytes.
@@ -30,7 +30,7 @@ impl Resumable {
         let mut objects = summaries(reports)?;
         objects.retain(|object| Some(object.writer) > pruned);
         let lost = unlisted(site, &objects).await?;
-        objects.retain(|object| !lost.contains_key(&object.writer));
+        objects.retain(|object| !lost.contains(&object.writer));
         Ok(Self(objects))
     }
 
@@ -83,7 +83,7 @@ impl Resumable {
         listed.footers = footers;
         let merged =
             Box::pin(coalesce_list(context, context.site, writer, 0, listed, CoalesceOptions::default())).await?;
-        match unlisted(context.site, &objects).await?.into_keys().next() {
+        match unlisted(context.site, &objects).await?.pop_first() {
             Some(lost) => {
                 Err(RepoError::Missing { name: Name::Object(lost).to_string(), needed_by: "the new backup".into() })
             }
@@ -107,20 +107,8 @@ async fn add_blocks(
     Ok(())
 }
 
-/// Lists the epochs of `objects`. Returns those that are missing or have another size, with the size that they should have.
-async fn unlisted(site: &Site, objects: &[ObjectSummary]) -> Result<BTreeMap<Writer, u64>, RepoError> {
-    let mut sizes: BTreeMap<_, _> = objects.iter().map(|object| (object.writer, object.size)).collect();
-    let backups: BTreeSet<_> = sizes.keys().map(Writer::backup).collect();
-    for (generation, epoch) in backups {
-        let mut listed =
-            list_all(site, format!("{OBJECTS_PREFIX}{:016x}-{:016x}-", generation.0, epoch.0), site.page_max());
-        while let Some(object) = listed.try_next().await? {
-            if let Ok(Name::Object(writer)) = object.name.parse()
-                && sizes.get(&writer) == Some(&object.size)
-            {
-                sizes.remove(&writer);
-            }
-        }
-    }
-    Ok(sizes)
+/// Returns those of `objects` that a listing does not show with their size.
+async fn unlisted(site: &Site, objects: &[ObjectSummary]) -> Result<BTreeSet<Writer>, RepoError> {
+    let sizes = objects.iter().map(|object| (object.writer, object.size)).collect();
+    Ok(Presence::of(site, sizes).await?.unlisted)
 }

@@ -8,14 +8,12 @@ use site::LIST_LIMIT_MAX;
 use super::Inventory;
 use crate::error::unless_damaged;
 use crate::mirror::Damage;
-use crate::names::{Name, OBJECTS_PREFIX};
+use crate::names::Name;
 use crate::requests::{REQUESTS_MAX, confirming_damage, try_all};
-use crate::{ObjectNumber, ObjectReader, ObjectRow, RepoError, Table};
+use crate::{ObjectNumber, ObjectReader, ObjectRow, Presence, RepoError, Table};
 
 /// Rows that are compared with listings at a time: about 50 MiB.
 const COMPARED_MAX: usize = 250_000;
-/// Pages that one of the concurrent listings covers. Its last page is partly wasted.
-const PAGES_PER_LISTING: usize = 16;
 /// The number of newest objects in a sample.
 const SAMPLE_NEWEST: u64 = 1000;
 /// The number of older objects in a sample.
@@ -94,40 +92,12 @@ impl Inventory {
 
     /// Adds the lost and archived objects among `rows` to `listing`.
     async fn compare(&self, mut rows: Vec<ObjectRow>, listing: &mut ObjectListing) -> Result<(), RepoError> {
-        rows.sort_unstable_by_key(|row| row.writer);
-        let parts = rows.chunks(self.shared.site.page_max().saturating_mul(PAGES_PER_LISTING));
-        let listings: Vec<_> = parts.map(|part| self.unlisted(part)).collect();
-        for (unlisted, archived) in try_all(listings).await? {
-            listing.archived += archived;
-            listing.lost.extend(self.lost_among(unlisted).await?);
-        }
+        let sizes = rows.iter().map(|row| (row.writer, row.size)).collect();
+        let Presence { unlisted, archived } = Presence::of(&self.shared.site, sizes).await?;
+        rows.retain(|row| unlisted.contains(&row.writer));
+        listing.archived += archived.len() as u64;
+        listing.lost.extend(self.lost_among(rows).await?);
         Ok(())
-    }
-
-    /// Returns the rows that a listing does not show with their size, and the number of archived ones. `rows` are in name
-    /// order. Each page begins at the next of them, so other objects between them are mostly skipped.
-    async fn unlisted(&self, rows: &[ObjectRow]) -> Result<(Vec<ObjectRow>, u64), RepoError> {
-        let site = &self.shared.site;
-        let mut unlisted = Vec::new();
-        let mut archived = 0;
-        let mut page: Vec<site::Listed> = Vec::new();
-        let mut is_last_page = false;
-        for row in rows {
-            let name = Name::Object(row.writer).to_string();
-            if !is_last_page && page.last().is_none_or(|last| last.name < name) {
-                let limit = site.page_max();
-                // A listing starts after a given name. At most 15 objects sort between this one and the wanted one.
-                page = site.list(OBJECTS_PREFIX, name.get(..name.len() - 1), limit).await?;
-                is_last_page = page.len() < limit;
-            }
-            match page.get(page.partition_point(|listed| listed.name < name)) {
-                Some(listed) if listed.name == name && listed.size == row.size => {
-                    archived += u64::from(listed.archived)
-                }
-                _ => unlisted.push(row.clone()),
-            }
-        }
-        Ok((unlisted, archived))
     }
 
     /// Returns whether an object is in the table and exists with its recorded size.

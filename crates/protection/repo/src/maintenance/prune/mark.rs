@@ -3,20 +3,17 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 use types::{Epoch, Lin, SetId};
 
 use super::{Input, PruneOptions, PruneReport, Roots};
 use crate::error::unless_damaged;
-use crate::names::{Name, OBJECTS_PREFIX};
 use crate::repository::backup::Access;
-use crate::requests::list_all;
 use crate::sort::{Sortable, Sorted, SortedReader, Sorter};
 use crate::tables::history::{Span, Visible};
 use crate::tables::merge::RowMerge;
 use crate::tables::rows::{ExtentRow, InodeRow, KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow, Table};
-use crate::{RepoError, RunReference, Writer};
+use crate::{Presence, RepoError, RunReference, Writer};
 
 /// Bytes of footer that count as live for each live block and object. Without them, an object of tiny files would be
 /// repacked by every prune.
@@ -111,21 +108,10 @@ pub(super) async fn mark(input: &Input<'_>, roots: Roots) -> Result<Marked, Repo
     if let Some((number, _)) = live.pop_first() {
         return Err(RepoError::UnknownObject { name: Table::Extents.to_string(), number });
     }
-    marked.select(used, &archived(input).await?, &input.options);
+    let may_repack = input.options.unused_percent_max.is_some() && input.options.repack_bytes_max > 0;
+    let candidates = used.iter().filter(|_| may_repack).map(|object| (object.writer, object.size)).collect();
+    marked.select(used, &Presence::of(input.context.site, candidates).await?.archived, &input.options);
     Ok(marked)
-}
-
-/// Lists the objects in an offline storage class, unless no intact object is repacked anyway.
-async fn archived(input: &Input<'_>) -> Result<BTreeSet<Name>, RepoError> {
-    let mut archived = BTreeSet::new();
-    if input.options.unused_percent_max.is_some() && input.options.repack_bytes_max > 0 {
-        let site = input.context.site;
-        let mut objects = list_all(site, OBJECTS_PREFIX.into(), site.page_max());
-        while let Some(object) = objects.try_next().await? {
-            archived.extend(Name::of_copy(&object.name).filter(|_| object.archived));
-        }
-    }
-    Ok(archived)
 }
 
 /// Joins extents with inodes, because deleting a file leaves no tombstones for its extents.
@@ -209,7 +195,7 @@ impl Marked {
 
     /// Selects the damaged objects, the emptiest others until little enough space is unused, and the small ones. Archived
     /// objects cannot be read, and their data would cost more in a new object.
-    fn select(&mut self, mut used: Vec<Usage>, archived: &BTreeSet<Name>, options: &PruneOptions) {
+    fn select(&mut self, mut used: Vec<Usage>, archived: &BTreeSet<Writer>, options: &PruneOptions) {
         self.report.bytes_live = used.iter().map(|object| object.live).sum();
         self.report.objects_live = used.len() as u64;
         let merged_max = MERGED_MAX.max(used.len() / 10);
@@ -219,7 +205,7 @@ impl Marked {
             if is_selected {
                 self.add(object);
             }
-            !is_selected && !archived.contains(&Name::Object(object.writer))
+            !is_selected && !archived.contains(&object.writer)
         });
         self.selected.retain(|number, _| !replaced.contains(number));
         let Some(percent) = options.unused_percent_max else { return };
