@@ -32,6 +32,18 @@ pub(crate) async fn confirming_damage<T, F: Future<Output = Result<T, RepoError>
     read().await
 }
 
+/// Fails unless an object exists and has `expected` bytes.
+pub(crate) async fn check_size(site: &Site, name: &str, expected: u64, needed_by: &str) -> Result<(), RepoError> {
+    let check = || async move {
+        match site.size(name).await {
+            Ok(size) if size == expected => Ok(()),
+            Ok(size) => Err(RepoError::damaged(name, if size < expected { "truncated" } else { "too long" })),
+            Err(error) => Err(RepoError::missing(error, needed_by)),
+        }
+    };
+    confirming_damage(site, check).await
+}
+
 /// Streams the objects under a prefix in name order, requesting `page` names at a time as they are consumed.
 pub(crate) fn list_all(site: &Site, prefix: String, page: usize) -> BoxStream<'_, Result<Listed, SiteError>> {
     list_after(site, prefix, None, page)

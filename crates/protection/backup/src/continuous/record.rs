@@ -1,5 +1,7 @@
 //! The replicated state of a policy's journal.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use control::{By, StateError};
 use namespace::{StoreError, View};
@@ -8,6 +10,9 @@ use serde::{Deserialize, Serialize};
 use types::{Lin, PolicyTarget, Record, SetDefinition, SnapshotId, TargetId, Timestamp};
 
 use crate::BackupContext;
+
+/// The journals of one policy whose checksums are kept. A verification has to read the entries of older ones.
+const CHECKSUMS_MAX: usize = 64;
 
 /// The state of a policy's journal at one site. The record's name is the ID of that target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +29,9 @@ pub struct Journal {
     /// The next interval, if an attempt has uploaded a part of it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unfinished: Option<Unfinished>,
+    /// The last [`Position::checksum`] of this journal and of earlier ones, by [`JournalId::revision`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub checksums: BTreeMap<u64, u64>,
 }
 
 /// What has been uploaded of an interval.
@@ -60,6 +68,9 @@ pub struct Position {
     pub last: Option<(Interval, [u8; 32])>,
     /// The set as of that interval.
     pub point: Point,
+    /// The [checksum](repo::JournalEntry::checksum) of the journal's objects, unless it began at format level 2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checksum: Option<u64>,
 }
 
 /// A backup set in a snapshot, of which the site has a copy.
@@ -113,9 +124,14 @@ impl Journal {
         context.state.update(&target.to_string(), By::NODE, change).await
     }
 
-    /// Returns the record of a site that holds everything up to `position`, with no interval in progress.
-    pub fn at(position: Option<Position>) -> Self {
-        Self { position, ..Self::default() }
+    /// Returns the next record, once the site holds everything up to `position`, with no interval in progress.
+    pub fn at(&self, position: Option<Position>) -> Self {
+        let mut checksums = self.checksums.clone();
+        checksums.extend(position.iter().filter_map(|position| Some((position.journal.revision, position.checksum?))));
+        if checksums.len() > CHECKSUMS_MAX {
+            checksums.pop_first();
+        }
+        Self { position, checksums, ..Self::default() }
     }
 
     /// Returns the position, if it is a later recovery point than the policy's newest backup.

@@ -12,6 +12,7 @@ use repo::names::Name;
 use repo::{Interval, JournalEntry, JournalId, RepoError, Repository};
 use site::Retry;
 use thiserror::Error;
+use types::encoding::Feature;
 use types::{Change, ErrorKind, Operation, Outcome, PolicyTarget, Snapshot, SnapshotId, TargetId, Timestamp};
 
 use super::pack::{Packing, SharedPacker, Uploaded};
@@ -180,12 +181,12 @@ impl Writer {
             && Some(prepared.position.anchor) == seen.policy.target.last_snapshot()
             && prepared.position.journal.generation >= seen.site.state.arrival
         {
-            return Box::pin(self.complete(&seen.site, prepared)).await.map(|()| Some(Duration::ZERO));
+            return Box::pin(self.complete(&seen, prepared)).await.map(|()| Some(Duration::ZERO));
         }
         let is_due = seen.has_changes && !seen.site.is_read_only();
         let (Some(from), Some(period), true) = (&seen.from, seen.policy.spec.continuous, is_due) else {
             self.unchanged_at = seen.time;
-            let settled = Journal::at(seen.ahead.clone());
+            let settled = seen.record.at(seen.ahead.clone());
             if settled == seen.record {
                 return Ok(None);
             }
@@ -198,12 +199,12 @@ impl Writer {
         let record = Journal { prepared: None, unfinished, unprotected_since, ..seen.record.clone() };
         self.replace(&seen.record, record.clone()).await?;
         match Box::pin(self.pack(&seen, from, period)).await? {
-            (position, None) => self.replace(&record, Journal::at(Some(position))).await?,
+            (position, None) => self.replace(&record, record.at(Some(position))).await?,
             (position, Some((name, bytes))) => {
                 let prepared = Prepared { name, bytes, position };
                 self.replace(&record, Journal { prepared: Some(prepared.clone()), unfinished: None, ..record.clone() })
                     .await?;
-                Box::pin(self.complete(&seen.site, &prepared)).await?;
+                Box::pin(self.complete(&seen, &prepared)).await?;
             }
         }
         Ok(Some(period))
@@ -255,8 +256,10 @@ impl Writer {
         let Uploaded { point, roots, objects } = Box::pin(packing.run(&packer, from)).await?;
         let anchor = seen.policy.target.last_snapshot().unwrap_or_default();
         self.packer = Some((journal, packer));
+        let has_checksums = self.context.state.peek(|view| view.has_feature(Feature::SiteUpkeep))?;
+        let checksum = seen.position.as_ref().map_or(has_checksums.then_some(0), |position| position.checksum);
         if objects.is_empty() {
-            return Ok((Position { journal, anchor, last, point }, None));
+            return Ok((Position { journal, anchor, last, point, checksum }, None));
         }
         let entry = JournalEntry {
             parent: last.map(|(_, hash)| hash),
@@ -272,7 +275,8 @@ impl Writer {
             Interval { journal, number: last.map_or(1, |(last, _)| last.number + 1), time: snapshot.created };
         let bytes = entry.seal(interval, seen.site.repository, &connection.keys, &self.context.seed)?;
         let last = Some((interval, *blake3::hash(&bytes).as_bytes()));
-        Ok((Position { journal, anchor, last, point }, Some((Name::Journal(interval).to_string(), bytes))))
+        let checksum = checksum.map(|earlier| earlier ^ entry.checksum());
+        Ok((Position { journal, anchor, last, point, checksum }, Some((Name::Journal(interval).to_string(), bytes))))
     }
 
     /// Fails if the site has more than `length` entries of the journal, or commits that the cluster does not know
@@ -294,12 +298,12 @@ impl Writer {
     }
 
     /// Uploads a prepared entry and confirms it.
-    async fn complete(&mut self, site: &types::Site, prepared: &Prepared) -> Result<(), JournalError> {
-        let connection = Box::pin(self.connect(site)).await?;
+    async fn complete(&mut self, seen: &Observed, prepared: &Prepared) -> Result<(), JournalError> {
+        let connection = Box::pin(self.connect(&seen.site)).await?;
         Box::pin(self.check(&connection)).await?;
         repo::mirror::put(&connection.site, &prepared.name, prepared.bytes.clone()).await.map_err(RepoError::from)?;
         let is_prepared = |record: &Journal| record.prepared.as_ref() == Some(prepared);
-        self.replace_if(is_prepared, Journal::at(Some(prepared.position.clone()))).await?;
+        self.replace_if(is_prepared, seen.record.at(Some(prepared.position.clone()))).await?;
         self.context.metrics.journal_intervals.inc();
         Ok(())
     }

@@ -17,7 +17,7 @@ mod protection;
 mod scan;
 mod schedule;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use control::StateError;
 use control::job::Progress;
@@ -49,6 +49,8 @@ struct Target {
     checkpoint: Checkpoint,
     /// The last confirmed interval of each policy's current journal.
     tails: Vec<(TargetId, Interval)>,
+    /// The [`Journal::checksums`] of all policies.
+    checksums: BTreeMap<u64, u64>,
 }
 
 impl Maintainer {
@@ -218,9 +220,11 @@ impl Maintainer {
             let site = view.site(id)?;
             let policies = view.policies_at(id)?;
             let mut tails = Vec::new();
+            let mut checksums = BTreeMap::new();
             for policy in &policies {
-                let last =
-                    Journal::of(&view, policy.target_id())?.resumable(&view, policy).and_then(|position| position.last);
+                let journal = Journal::of(&view, policy.target_id())?;
+                checksums.extend(journal.checksums.clone());
+                let last = journal.resumable(&view, policy).and_then(|position| position.last);
                 tails.extend(last.map(|(interval, _)| (policy.target_id(), interval)));
             }
             let backups =
@@ -230,6 +234,7 @@ impl Maintainer {
                 site,
                 checkpoint: Checkpoint { time, backups },
                 tails,
+                checksums,
             })
         };
         self.context.state.read(read).await

@@ -92,7 +92,8 @@ impl Scan<'_> {
         self.progress.begin("checking journals");
         // Journals have a budget of their own, because they expire long before a pass would reach them.
         let budget = if read == ReadData::Percent(100.0) { u64::MAX } else { read.of(found.counts.bytes) };
-        found.journals = Box::pin(self.inventory.verify_journals(budget.saturating_add(allowance), budget)).await?;
+        let journals = self.inventory.verify_journals(&self.target.checksums, budget.saturating_add(allowance), budget);
+        found.journals = Box::pin(journals).await?;
         found.metadata.append(&mut found.journals.damage);
         Ok(found)
     }

@@ -1,16 +1,17 @@
 //! Verifies journals, and replaces a damaged copy of an entry with the intact one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::TryStreamExt;
+use site::Listed;
 
 use super::Inventory;
 use crate::mirror::Damage;
 use crate::names::{Interval, JournalId, Name, OBJECTS_PREFIX};
 use crate::repository::verify::Verifier;
-use crate::requests::list_all;
-use crate::{Chain, Journals, ObjectReader, RepoError};
+use crate::requests::{check_size, list_all};
+use crate::{Chain, JournalEntry, Journals, ObjectReader, RepoError};
 
 /// What the two copies of an entry count against the budget, in bytes. Their requests cost about as much as such a download.
 const ENTRY_COST: u64 = 8 << 10;
@@ -27,22 +28,34 @@ pub struct JournalFindings {
 }
 
 impl Inventory {
-    /// Lists all journal entries. Reads about `entry_budget` bytes of them, newest journal first, and the journals in which the
-    /// listing shows damage. Compares the objects of those entries with a listing, and reads about `budget` bytes of them.
-    pub async fn verify_journals(&self, mut entry_budget: u64, mut budget: u64) -> Result<JournalFindings, RepoError> {
+    /// Lists all journals with their objects. Reads about `entry_budget` bytes of entries, newest journal first, and about
+    /// `budget` bytes of their objects. Also reads the entries of a journal if the listing shows damage among them, or does not
+    /// match the [checksum](JournalEntry::checksum) of its objects, which `checksums` has under the journal's revision.
+    pub async fn verify_journals(
+        &self,
+        checksums: &BTreeMap<u64, u64>,
+        mut entry_budget: u64,
+        mut budget: u64,
+    ) -> Result<JournalFindings, RepoError> {
+        let site = &self.shared.site;
         let Some(head) = &self.head else { return Ok(JournalFindings::default()) };
         let journals = Journals::list(Arc::clone(&self.shared), &head.manifest).await?;
         let mut found = JournalFindings { tails: journals.tails(), ..JournalFindings::default() };
         for tail in journals.tails().into_iter().rev() {
-            let Some(last) = journals.last_to_verify(tail, entry_budget / ENTRY_COST) else { continue };
+            let JournalId { generation, anchor, revision } = tail.journal;
+            let prefix = format!("{OBJECTS_PREFIX}{:016x}-{:016x}-{:016x}-", generation.0, anchor.0, 0);
+            let mut listed: Vec<Listed> = list_all(site, prefix, site.page_max()).try_collect().await?;
+            let is_present = checksums.get(&revision).is_some_and(|checksum| contains_journal(&mut listed, *checksum));
+            let limit = if is_present { entry_budget / ENTRY_COST } else { u64::MAX };
+            let Some(last) = journals.last_to_verify(tail, limit) else { continue };
             entry_budget = entry_budget.saturating_sub(last.number.saturating_mul(ENTRY_COST));
             let verify = async {
                 let chain = Box::pin(journals.read_with(last, Some(Verifier::replacing(&self.shared)))).await?;
-                Box::pin(self.verify_objects(tail.journal, &chain, &mut budget)).await
+                Box::pin(self.verify_objects(listed, &chain, &mut budget)).await
             };
             let Err(error) = verify.await else { continue };
             let Some((name, reason)) = error.finding() else { return Err(error) };
-            let reason = format!("{reason}; the journal after backup {} ends there", tail.journal.anchor);
+            let reason = format!("{reason}; the journal after backup {anchor} ends there");
             found.damage.push(Damage { name: name.to_owned(), reason, has_intact_copy: false, is_repaired: false });
             found.broken.push(tail.journal);
         }
@@ -50,15 +63,13 @@ impl Inventory {
         Ok(found)
     }
 
-    async fn verify_objects(&self, journal: JournalId, chain: &Chain, budget: &mut u64) -> Result<(), RepoError> {
+    async fn verify_objects(&self, listed: Vec<Listed>, chain: &Chain, budget: &mut u64) -> Result<(), RepoError> {
         let site = &self.shared.site;
-        let prefix = format!("{OBJECTS_PREFIX}{:016x}-{:016x}-{:016x}-", journal.generation.0, journal.anchor.0, 0);
-        let listed: Vec<_> = list_all(site, prefix, site.page_max()).try_collect().await?;
         let sizes: BTreeMap<String, u64> = listed.into_iter().map(|object| (object.name, object.size)).collect();
         for (_, object) in &chain.objects {
             let name = Name::Object(object.writer).to_string();
             if sizes.get(&name) != Some(&object.size) {
-                self.check_size(&name, object.size, "a journal").await?;
+                check_size(site, &name, object.size, "a journal").await?;
             }
             if *budget == 0 {
                 continue;
@@ -74,4 +85,29 @@ impl Inventory {
         }
         Ok(())
     }
+}
+
+impl JournalEntry {
+    /// Returns the XOR of the hashes of its objects' names and sizes. The checksum of a journal is the XOR over its entries.
+    pub fn checksum(&self) -> u64 {
+        self.objects.iter().fold(0, |sum, object| sum ^ hash(&object.name().to_string(), object.size))
+    }
+}
+
+fn hash(name: &str, size: u64) -> u64 {
+    let hash = blake3::hash(format!("{name} {size}").as_bytes());
+    u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
+}
+
+/// Returns whether some consecutive uploads have this checksum. Other journals of the same anchor may come before and after
+/// them, and so may the intervals that have been written since.
+fn contains_journal(listed: &mut [Listed], checksum: u64) -> bool {
+    listed.sort_by_key(|object| object.modified);
+    let mut earlier_sums = BTreeSet::new();
+    let mut sum = 0;
+    listed.iter().any(|object| {
+        earlier_sums.insert(sum);
+        sum ^= hash(&object.name, object.size);
+        earlier_sums.contains(&(sum ^ checksum))
+    })
 }

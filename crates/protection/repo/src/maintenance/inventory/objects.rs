@@ -9,7 +9,7 @@ use super::Inventory;
 use crate::error::unless_damaged;
 use crate::mirror::Damage;
 use crate::names::Name;
-use crate::requests::{REQUESTS_MAX, confirming_damage, try_all};
+use crate::requests::{REQUESTS_MAX, check_size, try_all};
 use crate::{ObjectNumber, ObjectReader, ObjectRow, Presence, RepoError, Table};
 
 /// Rows that are compared with listings at a time: about 50 MiB.
@@ -115,23 +115,10 @@ impl Inventory {
         damage(row, Box::pin(read).await)
     }
 
-    /// Fails unless an object exists and has `expected` bytes.
-    pub(super) async fn check_size(&self, name: &str, expected: u64, needed_by: &str) -> Result<(), RepoError> {
-        let site = &self.shared.site;
-        let check = || async move {
-            match site.size(name).await {
-                Ok(size) if size == expected => Ok(()),
-                Ok(size) => Err(RepoError::damaged(name, if size < expected { "truncated" } else { "too long" })),
-                Err(error) => Err(RepoError::missing(error, needed_by)),
-            }
-        };
-        confirming_damage(site, check).await
-    }
-
     async fn lost_among(&self, rows: Vec<ObjectRow>) -> Result<Vec<(ObjectNumber, Damage)>, RepoError> {
         let confirm = |row: ObjectRow| async move {
             let name = Name::Object(row.writer).to_string();
-            let result = self.check_size(&name, row.size, "the objects table").await;
+            let result = check_size(&self.shared.site, &name, row.size, "the objects table").await;
             damage(&row, result).map(|damage| Some((row.number, damage?)))
         };
         Ok(try_all(rows.into_iter().map(confirm).collect()).await?.into_iter().flatten().collect())
