@@ -119,6 +119,11 @@ pub enum CliError {
         plural(*failed, "path"), if *objects == 1 { "1 object is".to_owned() } else { format!("{objects} objects are") }
     )]
     Archived { failed: u64, objects: usize },
+    /// A check or a drill has no result, because it could not read the data.
+    #[error(
+        "archived data cannot be tested: thaw it first, or try some files with `holdfast restore --thaw --path PATH`"
+    )]
+    ArchivedData,
     /// The newest recovery point needs such objects before its files are even known.
     #[error(
         "the journal after backup {epoch} is archived: run `holdfast restore --thaw`, or pass `--backup {epoch}` for the \
@@ -228,7 +233,9 @@ impl CliError {
             Self::Damaged { .. } | Self::IncompleteRecovery { is_damage: true, .. } => {
                 (Exit::Corrupt, ErrorCode::Damaged)
             }
-            Self::Archived { .. } | Self::ArchivedJournal { .. } => (Exit::Conflict, ErrorCode::Archived),
+            Self::Archived { .. } | Self::ArchivedData | Self::ArchivedJournal { .. } => {
+                (Exit::Conflict, ErrorCode::Archived)
+            }
             Self::OverQuota { .. } => (Exit::OverQuota, ErrorCode::OverQuota),
             Self::Job { kind, .. } => ((*kind).into(), ErrorCode::Job),
             Self::TooFewCopies { .. } => (Exit::Failed, ErrorCode::TooFewCopies),

@@ -48,3 +48,9 @@ pub async fn thaw(site: &Site, objects: Objects, tier: ThawTier, output: &Output
 pub fn describe(objects: &Objects) -> String {
     format!("{} ({})", text::count(objects.len() as u64, "object", "objects"), text::bytes(objects.values().sum()))
 }
+
+/// Returns the end of a result that says how many things were left out because they are archived.
+pub fn unread(count: u64, noun: &str) -> String {
+    let things = text::count(count, &format!("archived {noun}"), &format!("archived {noun}s"));
+    if count == 0 { String::new() } else { format!("; {things} not read") }
+}

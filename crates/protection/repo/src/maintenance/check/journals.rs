@@ -31,6 +31,7 @@ impl Check<'_> {
         let opening: Vec<_> = objects.iter().map(|(_, object)| *object).map(open).collect();
         for (object, opened) in try_all(opening).await? {
             self.report.objects += 1;
+            let opened = self.check_if_archived(opened, object.size).await;
             let Some(reader) = self.report.record_error(object.name(), opened)? else { continue };
             let checked = self.contents(&reader, &reader.row(crate::ObjectNumber::OWN, object.hash)).await;
             self.report.record_error(object.name(), checked)?;

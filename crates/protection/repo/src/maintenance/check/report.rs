@@ -82,6 +82,8 @@ pub struct CheckReport {
     pub runs: u64,
     /// Upload objects checked.
     pub objects: u64,
+    /// Those among them that could not be read, because they are in an offline storage class.
+    pub archived: u64,
     /// Rows read. Each row counts once, however many backups contain it.
     pub rows: u64,
     /// Bytes verified against checksums.
@@ -153,7 +155,7 @@ impl CheckReport {
     }
 
     /// Records a damage error as a finding, against `name` unless the error names an object. Other errors, such as an
-    /// unreachable site, are returned, because they prove nothing about the repository.
+    /// unreachable site, are returned, because they prove nothing about the repository. Archived data is only counted.
     pub(super) fn record_error<T>(
         &mut self,
         name: impl ToString,
@@ -161,6 +163,10 @@ impl CheckReport {
     ) -> Result<Option<T>, RepoError> {
         match outcome {
             Ok(value) => Ok(Some(value)),
+            Err(error) if error.archived_object().is_some_and(|name| name.starts_with(site::DATA_PREFIX)) => {
+                self.archived += 1;
+                Ok(None)
+            }
             Err(error) if matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::NotFound | ErrorKind::Unsupported) => {
                 match error.finding() {
                     Some((name, reason)) => self.finding(name, reason),

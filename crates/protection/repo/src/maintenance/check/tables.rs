@@ -15,6 +15,7 @@ use crate::BackupInfo;
 use crate::RepoError;
 use crate::format::object::ObjectReader;
 use crate::names::Name;
+use crate::requests::check_size;
 use crate::tables::history::Versions;
 use crate::tables::rows::{ObjectRow, Table};
 
@@ -80,12 +81,25 @@ impl Check<'_> {
     /// Checks an object and returns the end offset of its slots.
     async fn object(&mut self, row: &ObjectRow) -> Result<u64, RepoError> {
         let shared = &self.repository.shared;
-        let reader = ObjectReader::open(&shared.site, row.writer, shared.id).await?;
+        let reader = ObjectReader::open(&shared.site, row.writer, shared.id).await;
+        let reader = self.check_if_archived(reader, row.size).await?;
         if reader.row(row.number, row.hash) != *row {
             return Err(RepoError::damaged(reader.name(), "trailer does not match the objects table"));
         }
         self.contents(&reader, row).await?;
         Ok(reader.trailer().footer_offset)
+    }
+
+    /// Returns the result of opening an object, unless that is archived and does not have `size` bytes.
+    pub(super) async fn check_if_archived(
+        &self,
+        opened: Result<ObjectReader, RepoError>,
+        size: u64,
+    ) -> Result<ObjectReader, RepoError> {
+        if let Some(name) = opened.as_ref().err().and_then(RepoError::archived_object) {
+            check_size(self.repository.site(), name, size, "a backup").await?;
+        }
+        opened
     }
 
     /// Reads as much of an object as the depth demands.

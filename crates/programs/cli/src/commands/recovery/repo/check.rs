@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use types::ErrorKind;
 
 use super::open::RepositoryOptions;
+use crate::commands::recovery::thaw::unread;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;
@@ -67,6 +68,7 @@ impl Arguments {
         }
         show_report(&report, invocation)?;
         match report.findings_total {
+            0 if self.deep && report.archived > 0 => Err(CliError::ArchivedData),
             0 => Ok(()),
             findings => Err(CliError::DamageFound { findings }),
         }
@@ -102,6 +104,7 @@ fn show_report(report: &CheckReport, invocation: &mut Invocation) -> Result<(), 
         "intervals": intervals,
         "sorted_runs": runs,
         "objects": objects,
+        "objects_archived": report.archived,
         "rows": rows,
         "bytes": bytes,
         "blocks": blocks,
@@ -120,6 +123,6 @@ fn show_report(report: &CheckReport, invocation: &mut Invocation) -> Result<(), 
         (*blocks, "block", "blocks"),
     ]);
     counts.push(text::count(*objects, "object", "objects"));
-    let line = format!("checked {}: {errors}", counts.join(", "));
+    let line = format!("checked {}: {errors}{}", counts.join(", "), unread(report.archived, "object"));
     invocation.output.result(line, &value)
 }

@@ -18,6 +18,7 @@ use wire::v1;
 
 use super::open::RepositoryOptions;
 use crate::commands::protection::site::site_of_kit;
+use crate::commands::recovery::thaw::unread;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
@@ -54,6 +55,8 @@ struct Totals {
     bytes: u64,
     /// Paths that were verified against their digests only, because the cluster no longer has their snapshot.
     uncompared: u64,
+    /// Paths and journals that could not be read, because their data is in an offline storage class.
+    archived: u64,
     failures: Vec<String>,
 }
 
@@ -61,6 +64,7 @@ impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let session = invocation.open_session().await?;
         let mut findings = 0;
+        let mut without_findings = Ok(());
         for options in self.repository.each()? {
             let site = match options.kit()? {
                 Some(kit) => Some(site_of_kit(session.client(), kit).await?.0),
@@ -71,7 +75,12 @@ impl Arguments {
             let mut drill = Drill { arguments: &self, session: &session, tasks, output, totals: Totals::default() };
             let result = Box::pin(drill.run(&options, &site)).await;
             drill.note(&site.url, result)?;
-            let Totals { paths, bytes, uncompared, failures } = drill.totals;
+            let Totals { paths, bytes, uncompared, archived, failures } = drill.totals;
+            if archived > 0 && bytes == 0 && failures.is_empty() {
+                warn(output.format(), &format!("site {}: the whole sample is archived", site.name));
+                without_findings = Err(CliError::ArchivedData);
+                continue;
+            }
             let failure = failures.first().map(|first| match failures.len() {
                 1 => first.clone(),
                 count => format!("{first}; and {} more", count - 1),
@@ -79,16 +88,17 @@ impl Arguments {
             let outcome = if failure.is_none() { "passed" } else { "FAILED" };
             let drill = Some(v1::Drill { time: None, paths, bytes, failure });
             session.client().record_drill(v1::RecordDrillRequest { site: site.id.0, drill }).await?;
-            let sample = format!("{}, {}", text::count(paths, "path", "paths"), text::bytes(bytes));
+            let sample =
+                format!("{}, {}{}", text::count(paths, "path", "paths"), text::bytes(bytes), unread(archived, "item"));
             let value = json!({
                 "site": site.name, "passed": failures.is_empty(), "paths": paths, "bytes": bytes,
-                "paths_not_compared": uncompared, "failures": failures,
+                "paths_not_compared": uncompared, "archived": archived, "failures": failures,
             });
             invocation.output.result(format!("site {}: drill {outcome} on a sample of {sample}", site.name), &value)?;
             findings += failures.len() as u64;
         }
         session.close().await?;
-        if findings == 0 { Ok(()) } else { Err(CliError::DamageFound { findings }) }
+        if findings == 0 { without_findings } else { Err(CliError::DamageFound { findings }) }
     }
 }
 
@@ -179,6 +189,9 @@ impl Drill<'_> {
         let place = if without_journal.is_some() { "the journal after backup" } else { "backup" };
         let mut checks = checks.buffer_unordered(CHECKS_MAX);
         while let Some((item, result)) = checks.next().await {
+            if self.skips(&result) {
+                continue;
+            }
             self.totals.paths += 1;
             self.totals.uncompared += u64::from(snapshot.is_none());
             self.totals.bytes += item.range.end - item.range.start;
@@ -196,12 +209,21 @@ impl Drill<'_> {
     /// Counts an error of the repository as a failure. Any other leaves the drill without a result.
     fn note(&mut self, subject: &str, result: Result<(), CliError>) -> Result<(), CliError> {
         match result {
+            _ if self.skips(&result) => Ok(()),
             Err(error @ (CliError::Repository(_) | CliError::Restore(_) | CliError::Site(_))) => {
                 self.fail(format!("{subject}: {error}"));
                 Ok(())
             }
             result => result,
         }
+    }
+
+    /// Returns whether something could not be read because its data is archived, and counts it if so.
+    fn skips<T>(&mut self, result: &Result<T, CliError>) -> bool {
+        let Err(CliError::Repository(error)) = result else { return false };
+        let is_archived = error.archived_object().is_some_and(|name| name.starts_with(site::DATA_PREFIX));
+        self.totals.archived += u64::from(is_archived);
+        is_archived
     }
 
     fn fail(&mut self, failure: String) {
