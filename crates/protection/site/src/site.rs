@@ -46,7 +46,7 @@ pub struct Listed {
 }
 
 /// How urgently an archived object is retrieved. Azure has one priority for both.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display, serde::Serialize, serde::Deserialize)]
 pub enum ThawTier {
     /// The cheapest retrieval: up to 12 hours from S3 Glacier, and 48 from Deep Archive.
     Bulk,

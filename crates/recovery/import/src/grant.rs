@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use site::{Config, Credentials, Retry, Site};
 use types::{RepositoryId, SiteSettings};
 
+use crate::download::Limiter;
 use crate::job::{Job, Source};
 use crate::{ImportContext, ImportError};
 
@@ -93,6 +94,7 @@ impl Grant {
         let opening = async {
             let site = connect(&url, config, &context.clock).await?;
             let site = context.meter.count(&site, repository, backup::Activity::Restore);
+            let site = site.throttled(Limiter { context: context.clone(), job: job.id, pacer: Default::default() });
             let site = if job.scope.adopts() { site } else { site.read_only() };
             let kit = RecoveryKit { url, repository, private: self.private.clone() };
             let head = Repository::open_head(&site, Unlock::Kit(kit.clone())).await?;

@@ -65,18 +65,6 @@ pub async fn extend_sources(
     Ok(extension.promoted)
 }
 
-/// Returns a view of the repository in which the anchor of `interval` has the contents as of that interval.
-pub async fn replay(
-    context: &ImportContext,
-    scratch: &Path,
-    repository: &Repository<Listed>,
-    interval: Interval,
-) -> Result<Repository<Listed>, RepoError> {
-    let journals = repository.journals().await?;
-    let options = options(context, scratch);
-    Ok(Box::pin(journals.replay(repository, interval, &options)).await?.0)
-}
-
 /// Returns the options for a replay in a new directory below `scratch`.
 pub fn options(context: &ImportContext, scratch: &Path) -> RebuildOptions {
     let dir = scratch.join(context.seed.uuid().to_string());

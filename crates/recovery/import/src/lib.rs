@@ -23,6 +23,7 @@ mod cleanup;
 mod configure;
 mod context;
 mod copy;
+mod download;
 mod error;
 mod grant;
 pub mod in_place;

@@ -7,14 +7,14 @@ use std::path::PathBuf;
 
 use cluster::ClusterError;
 use control::optional;
-use repo::{InodeRecord, Listed, Repository};
+use repo::{InodeRecord, Listed, RepoError, Repository};
 use types::{AttributeChanges, Change, ErrorKind, Lin, Operation, OperationError, Outcome, XattrMode};
 
 use crate::in_place::{Findings, undo_snapshot_name};
 use crate::job::{Job, Mode, Scope, Undo};
 use crate::plan::Plan;
 use crate::runner::no_source;
-use crate::{ImportContext, ImportError, parents};
+use crate::{ImportContext, ImportError, copy, parents};
 
 /// Records what differs. Unless that is nothing or this is a dry run, takes the snapshot and creates the missing parents.
 pub async fn compare(
@@ -24,7 +24,15 @@ pub async fn compare(
     repository: &Repository<Listed>,
 ) -> Result<(), ImportError> {
     let Scope::Path { path, names, mode, .. } = job.scope.clone() else { return Ok(()) };
-    let Plan { changes: findings, warnings, .. } = Plan::build(context, scratch, job, 0, repository).await?;
+    let source = job.sources.first().ok_or_else(no_source)?;
+    let backup = repository.at(source.set, source.epoch)?;
+    let plan = Plan::build(context, scratch, job, 0, repository).await?;
+    if mode == Mode::DryRun {
+        let summary = Box::pin(copy::remaining(context, job, &backup, &plan)).await?;
+        let archived = summary.archived(backup.site()).await.map_err(RepoError::from)?;
+        job.estimate = Some(summary.estimate(backup.site(), &archived, job.download.limit).await);
+    }
+    let Plan { changes: findings, warnings, .. } = plan;
     warnings.into_iter().for_each(|warning| job.warn(warning));
     let Some(Findings { mut differences, growth, .. }) = findings else { return Ok(()) };
     let view = context.view().await?;
@@ -38,8 +46,6 @@ pub async fn compare(
         // The record is rewritten for each work unit.
         differences.listed.clear();
         job.undo = Some(take_snapshot(context).await?);
-        let source = job.sources.first().ok_or_else(no_source)?;
-        let backup = repository.at(source.set, source.epoch)?;
         job.parent = Box::pin(parents::create(context, &names, &backup, &path)).await?;
     }
     job.differences = Some(differences);

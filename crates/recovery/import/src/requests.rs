@@ -4,16 +4,19 @@ use std::mem::swap;
 
 use backup::sites::{ReadKey, site_credentials};
 use bytes::Bytes;
+use cluster::format_level;
 use control::job::shared;
 use control::secrets::SharedSecret;
 use control::{By, optional};
 use namespace::View;
 use repo::{Interval, Listed, Omission, PrivateKey, Repository, Secret};
 use site::Credentials;
+use types::encoding::Feature;
 use types::{Action, Epoch, ErrorKind, Generation, Lin, Name, Principal, Site, SiteId, UseKind};
 use wire::v1::start_restore_request::Scope as Requested;
 use wire::{InvalidMessage, JobName, RequestId, v1};
 
+use crate::download::Download;
 use crate::grant::{Access, Grant};
 use crate::job::{Job, Mode, Scope, Source, Stage};
 use crate::plan::components;
@@ -36,6 +39,11 @@ impl ImportContext {
         principal: Principal,
         mut request: v1::StartRestoreRequest,
     ) -> Result<JobName, ImportError> {
+        let download = Download::of(&request);
+        if download != Download::default() {
+            let action = "a job that thaws or has a limit";
+            format_level::require(&self.view().await?, Feature::SiteTraffic, action).map_err(ImportError::Start)?;
+        }
         let is_recovery = matches!(request.scope, Some(Requested::Cluster(_)));
         if is_recovery {
             let jobs = self.state.read(|view| shared::list::<Job>(&view)).await?;
@@ -82,6 +90,7 @@ impl ImportContext {
         if let Some(last) = repeat::last_attempt(&jobs).filter(|_| is_recovery) {
             job = Box::pin(repeat::repetition(self, last, job)).await?;
         }
+        job.download = download;
         let running: Vec<_> =
             jobs.iter().filter(|old| old.is_open && !old.value.has_ended()).map(|old| &old.value).collect();
         let job = match running.iter().find(|other| other.is_like(&job)) {
@@ -92,6 +101,7 @@ impl ImportContext {
             }
             Some(equal) => {
                 let relocate = |equal: &mut Job| {
+                    equal.download = download;
                     let before = equal.site.clone();
                     (equal.site.url, equal.site.settings) = (job.site.url.clone(), job.site.settings.clone());
                     prepare::inherit_checksum(&mut equal.site, before.settings.checksum.clone());
@@ -190,20 +200,20 @@ impl ImportContext {
         }
         let names = destination_names(&destination)?;
         let mode = match (overwrite, dry_run) {
+            (_, true) => Mode::DryRun,
             (false, false) => Mode::Create,
             (true, false) => Mode::Overwrite,
-            (true, true) => Mode::DryRun,
-            (false, true) => {
-                let message = "a restore into the cluster has a dry run only with --overwrite";
-                return Err(ImportError::rejected(ErrorKind::InvalidRequest, message));
+        };
+        let parent = match mode {
+            Mode::Create => {
+                Some(Box::pin(parents::create(self, &names, &repository.at(info.set, info.epoch)?, &path)).await?)
             }
-        };
-        let parent = if overwrite {
             // The job creates what is missing, once it has checked the quotas.
-            parents::find(self, &names).await?.unwrap_or(Lin::ROOT)
-        } else {
-            Box::pin(parents::create(self, &names, &repository.at(info.set, info.epoch)?, &path)).await?
+            Mode::Overwrite | Mode::DryRun => parents::find(self, &names).await?,
         };
+        if let Some(parent) = parent.filter(|_| dry_run && !overwrite) {
+            check_absent(&self.view().await?, parent, &names, &destination)?;
+        }
         let scope = Scope::Path { backup: info.epoch, interval: source.time, path, destination, names, mode };
         let commit = repository.head().map(|head| head.number);
         let time = source.time.unwrap_or(info.snapshot_time);
@@ -211,7 +221,7 @@ impl ImportContext {
         Ok(Job {
             sources: vec![source],
             commit,
-            parent,
+            parent: parent.unwrap_or(Lin::ROOT),
             restores_permissions: restore_permissions,
             warnings: repository.omissions(info).await?.iter().map(Omission::warning).chain(age).collect(),
             ..Job::new(scope, site)
@@ -307,18 +317,22 @@ fn check_destination(view: &View, job: &Job) -> Result<(Action, String), ImportE
             }
             Ok((Action::RecoverCluster, job.site.url.clone()))
         }
-        Scope::Path { destination, names, mode: Mode::Create, .. } => match names.last() {
-            Some(name) if optional(view.lookup(job.parent, name))?.is_none() => {
-                Ok((Action::StartRestore, job.scope.subject()))
-            }
-            _ => Err(exists(destination)),
-        },
+        Scope::Path { destination, names, mode: Mode::Create, .. } => {
+            check_absent(view, job.parent, names, destination)?;
+            Ok((Action::StartRestore, job.scope.subject()))
+        }
         Scope::Path { .. } => Ok((Action::OverwriteFiles, job.scope.subject())),
     }
 }
 
-fn exists(destination: &[u8]) -> ImportError {
+/// Fails if the last of `names` exists in `parent`.
+fn check_absent(view: &View, parent: Lin, names: &[Name], destination: &[u8]) -> Result<(), ImportError> {
+    if let Some(name) = names.last()
+        && optional(view.lookup(parent, name))?.is_none()
+    {
+        return Ok(());
+    }
     let destination = String::from_utf8_lossy(destination);
     let message = format!("{destination} already exists in the cluster: restore to a new path, or use --overwrite");
-    ImportError::rejected(ErrorKind::AlreadyExists, message)
+    Err(ImportError::rejected(ErrorKind::AlreadyExists, message))
 }

@@ -7,13 +7,14 @@ use std::time::Duration;
 use backup::sites::SiteHead;
 use control::job::{self, JobError, JobKind, Progress};
 use futures::future::{join_all, try_join_all};
-use repo::{Backup, Fallback, Listed, Repository};
+use repo::{Backup, Fallback, Listed, RepoError, Repository};
+use restore::archive::{self, RENEW_AFTER, RENEW_POLL};
 use runtime::{Shutdown, blocking};
 use types::{Action, ErrorKind, path_components};
 use wire::{ErrorCode, Failure, JobName, v1};
 
 use crate::grant::Grant;
-use crate::job::{Job, Mode, Queue, Report, Scope, Source, Stage, Worker};
+use crate::job::{Job, Mode, Queue, Report, Scope, Stage, Worker};
 use crate::plan::Plan;
 use crate::settings::{Provenance, RestoredTree};
 use crate::{ImportContext, ImportError, configure, copy, journal, overwrite, prepare, recall, repeat, space, standby};
@@ -25,6 +26,8 @@ const POLL_BUSY: Duration = Duration::from_millis(25);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The pause between passes over a stage, for each archived object that they ask for.
 const THAW_DELAY: Duration = Duration::from_secs(1);
+/// How long the other nodes wait for the one that asks for archived objects.
+const THAW_LEASE: Duration = Duration::from_hours(1);
 
 /// What the restore jobs of one node use.
 pub struct Restorer {
@@ -172,7 +175,7 @@ impl Runner {
                 let mut next = job.clone();
                 Box::pin(self.run_alone(&mut next)).await?;
                 next.advance();
-                self.update(job, |job| job.clone_from(&next)).await.map(drop)
+                self.update(job, |job| *job = Job { download: job.download, ..next.clone() }).await.map(drop)
             }
         }
     }
@@ -210,7 +213,7 @@ impl Runner {
                 Box::pin(configure::attach_early(context, job, &grant)).await
             }
             Stage::Compare => {
-                let repository = self.with_journal(job.sources.first().ok_or_else(no_source)?, &repository).await?;
+                let repository = self.with_journal(job, 0, &repository).await?;
                 Box::pin(overwrite::compare(context, self.scratch.clone(), job, &repository)).await
             }
             Stage::Configure => {
@@ -236,20 +239,31 @@ impl Runner {
         if wanted.is_none_or(|wanted| wanted == grant.fingerprint()) { Ok(grant) } else { Err(ImportError::NoGrant) }
     }
 
-    /// Replays the source's journal, if it has one.
+    /// Replays the journal of the source with this index, if it has one.
     async fn with_journal(
         &self,
-        source: &Source,
+        job: &Job,
+        index: usize,
         repository: &Repository<Listed>,
-    ) -> Result<Repository<Listed>, ImportError> {
-        let Some(interval) = source.interval else { return Ok(repository.clone()) };
-        Ok(Box::pin(journal::replay(&self.context, &self.scratch, repository, interval)).await?)
+    ) -> Result<Repository<Listed>, RepoError> {
+        let Some(interval) = job.sources.get(index).and_then(|source| source.interval) else {
+            return Ok(repository.clone());
+        };
+        let journals = repository.journals().await?;
+        let options = journal::options(&self.context, &self.scratch);
+        let replayed = Box::pin(journals.replay(repository, interval, &options)).await;
+        let is_archived = replayed.as_ref().is_err_and(|error| error.archived_object().is_some());
+        // The copies have expired since the job began. The next attempt can read them.
+        if let Some(tier) = job.download.thaw.filter(|_| is_archived) {
+            archive::thaw(repository.site(), Box::pin(journals.read(interval)).await?.objects(), tier, &|_| {}).await?;
+        }
+        Ok(replayed?.0)
     }
 
     async fn copy(&mut self, job: &Job, index: usize, committed: &Repository<Listed>) -> Result<(), ImportError> {
         let source = job.sources.get(index).ok_or_else(no_source)?;
-        let repository = &self.with_journal(source, committed).await?;
-        let deleted = |error: repo::RepoError| ImportError::rejected(error.kind(), error.to_string());
+        let repository = &self.with_journal(job, index, committed).await?;
+        let deleted = |error: RepoError| ImportError::rejected(error.kind(), error.to_string());
         let backup = repository.at(source.set, source.epoch).map_err(deleted)?;
         let is_current =
             |plan: &Plan| job.queue.plan == Some(plan.summary) && plan.pruned == repository.manifest().pruned;
@@ -260,6 +274,10 @@ impl Runner {
         self.plan = Some((index, Arc::clone(&plan)));
         Box::pin(space::check_restore(&self.context, job, &plan)).await?;
         if job.queue.is_done() {
+            if let Some(tier) = job.download.thaw {
+                let objects = job.archived.iter().map(|name| (name.clone(), 0)).collect();
+                archive::thaw(backup.site(), objects, tier, &|_| {}).await.map_err(RepoError::from)?;
+            }
             self.context.clock.sleep(RETRY_DELAY + THAW_DELAY * u32::try_from(job.archived.len()).unwrap_or(1)).await;
         }
         let job = self.publish(job, &plan).await?;
@@ -271,9 +289,37 @@ impl Runner {
                     self.stop_on_error(self.work(self.worker(index), &job, &plan, committed, &backup, &fallbacks))
                 })
                 .collect();
-            join_all(workers).await.into_iter().collect::<Result<(), _>>()?;
+            Box::pin(self.thaw_if_due(&job, &backup, &plan)).await?;
+            let keep_thawed = async {
+                loop {
+                    self.context.clock.sleep(RENEW_POLL).await;
+                    // If the failure lasts until the copies expire, the next pass reports it.
+                    let _ = Box::pin(self.thaw_if_due(&job, &backup, &plan)).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                results = join_all(workers) => return results.into_iter().collect(),
+                () = keep_thawed => {}
+            }
         }
         Ok(())
+    }
+
+    /// Asks for the archived objects that the stage still needs, unless some node has done so within a day.
+    async fn thaw_if_due(&self, job: &Job, backup: &Backup, plan: &Plan) -> Result<(), ImportError> {
+        let now = control::wall_time(&self.context.clock);
+        let claim = |job: &mut Job| {
+            let tier = job.download.thaw.filter(|_| job.download.thaw_due <= Some(now))?;
+            job.download.thaw_due = Some(now.plus(THAW_LEASE));
+            Some(tier)
+        };
+        let Some(tier) = self.update(job, claim).await?.flatten() else { return Ok(()) };
+        let objects = copy::remaining(&self.context, job, backup, plan).await?.objects;
+        let renewed = archive::renew(backup.site(), objects, tier).await;
+        let due = renewed.is_ok().then(|| now.plus(RENEW_AFTER));
+        self.update(job, |job| job.download.thaw_due = due).await?;
+        Ok(renewed.map_err(RepoError::from)?)
     }
 
     /// Makes a plan the job's. Plans differ only if the repository was repacked between them; the stage then starts

@@ -14,7 +14,7 @@ pub(crate) use entry::VERSION;
 pub(crate) use replay::{OVERLAY_EPOCH, Overlay};
 pub use tail::JournalCursor;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use types::Timestamp;
@@ -250,9 +250,9 @@ fn gap(journal: JournalId, number: u64, reason: String, intact: Timestamp) -> Re
 }
 
 impl Chain {
-    /// Returns the objects that a replay reads.
-    pub fn objects(&self) -> impl Iterator<Item = &ObjectSummary> {
-        self.objects.iter().map(|(_, object)| object)
+    /// Returns the sizes in bytes of the objects that a replay reads, by name.
+    pub fn objects(&self) -> BTreeMap<String, u64> {
+        self.objects.iter().map(|(_, object)| (object.name().to_string(), object.size)).collect()
     }
 
     fn push(&mut self, mut entry: JournalEntry, hash: [u8; 32]) {

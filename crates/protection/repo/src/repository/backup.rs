@@ -179,7 +179,8 @@ impl Backup {
         self.runs.overlay.as_ref().and_then(|overlay| overlay.interval)
     }
 
-    pub(crate) fn site(&self) -> &site::Site {
+    /// Returns the site that it is read from.
+    pub fn site(&self) -> &site::Site {
         &self.shared.site
     }
 

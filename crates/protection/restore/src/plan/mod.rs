@@ -13,9 +13,9 @@ mod window;
 pub(crate) use directories::{Directories, Link};
 pub(crate) use inodes::{Inodes, Selected};
 pub use summary::Summary;
+pub(crate) use summary::load_objects;
 pub(crate) use window::{Part, PlannedFile, Window, Windows, metadata};
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use repo::sort::SpillDir;
@@ -24,7 +24,6 @@ use runtime::Files;
 use types::{Epoch, SetId};
 
 use self::paths::Paths;
-use crate::archive::Objects;
 use crate::selection::ResolvedSelection;
 use crate::{RelativePath, RestoreError, RestoreOptions, Selection};
 
@@ -77,21 +76,5 @@ impl Plan {
 
     pub(crate) async fn windows(&self) -> Result<Windows<'_>, RestoreError> {
         Ok(Windows::new(self.inodes().await?, &self.backup.info().unreadable, &self.options))
-    }
-
-    /// Looks up the objects that hold the parts' data. Concurrent reads would each fetch the same table pages.
-    pub(crate) async fn load_objects(&self, parts: &[Part]) -> Result<Objects, RestoreError> {
-        let objects: BTreeSet<_> =
-            parts.iter().flat_map(|part| &part.extents).map(|(_, extent)| extent.location.object).collect();
-        let mut found = Objects::new();
-        for object in objects {
-            match self.backup.object(object).await {
-                Ok(row) => _ = found.insert(repo::names::Name::Object(row.writer).to_string(), row.size),
-                // Damage fails only the files that need the object, once they read it.
-                Err(error) if error.is_damage() => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(found)
     }
 }

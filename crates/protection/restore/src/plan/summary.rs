@@ -1,5 +1,9 @@
 //! What a restore would do.
 
+use std::collections::BTreeSet;
+
+use repo::{Backup, BlockRow, ObjectNumber, ReadOptions, RepoError};
+
 use super::{Part, Plan};
 use crate::archive::Objects;
 use crate::target::Partial;
@@ -20,6 +24,39 @@ pub struct Summary {
     pub objects: Objects,
     /// Selected paths whose content a partial backup lacks.
     pub unreadable: Vec<RelativePath>,
+}
+
+impl Summary {
+    /// Adds the requests and objects that reading some blocks together takes.
+    #[runtime::boxed]
+    pub async fn add_read(
+        &mut self,
+        backup: &Backup,
+        blocks: &[BlockRow],
+        options: &ReadOptions,
+    ) -> Result<(), RepoError> {
+        for length in options.requests(blocks) {
+            self.requests += 1;
+            self.bytes_fetched += length;
+        }
+        let objects = blocks.iter().map(|block| block.location.object).collect();
+        self.objects.extend(load_objects(backup, objects).await?);
+        Ok(())
+    }
+}
+
+/// Looks objects up, so that the backup has them in its cache, and returns their names and sizes.
+pub(crate) async fn load_objects(backup: &Backup, objects: BTreeSet<ObjectNumber>) -> Result<Objects, RepoError> {
+    let mut found = Objects::new();
+    for object in objects {
+        match backup.object(object).await {
+            Ok(row) => _ = found.insert(repo::names::Name::Object(row.writer).to_string(), row.size),
+            // Damage fails only the files that need the object, once they read it.
+            Err(error) if error.is_damage() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(found)
 }
 
 impl Plan {
@@ -45,13 +82,9 @@ impl Plan {
                 summary.link_groups += if part.file.paths.len() > 1 { is_first } else { 0 };
                 summary.restored.bytes += part.extents.iter().map(|(_, extent)| u64::from(extent.length)).sum::<u64>();
             }
-            summary.objects.extend(self.load_objects(&window.parts).await?);
             let extents = window.parts.iter().flat_map(|part| &part.extents);
             let blocks: Vec<_> = extents.map(|(_, extent)| extent.into()).collect();
-            for length in self.options.reads.requests(&blocks) {
-                summary.requests += 1;
-                summary.bytes_fetched += length;
-            }
+            summary.add_read(&self.backup, &blocks, &self.options.reads).await?;
         }
         Ok(summary)
     }

@@ -24,7 +24,7 @@ use types::FileKind;
 
 use self::open_file::OpenWindow;
 use crate::keyed::Keyed;
-use crate::plan::{Plan, metadata};
+use crate::plan::{Plan, load_objects, metadata};
 use crate::{LocalTarget, PathFailure, Progress, RelativePath, Report, RestoreError, TargetError, Warnings};
 
 /// Windows in flight, so that later ones fetch while an earlier one waits for its last range.
@@ -122,7 +122,9 @@ async fn restore_files(restore: &Arc<Restore>, plan: &Plan) -> Result<Sorted<Dir
         }
         let restore = Arc::clone(restore);
         let (opened, carried) = runtime::blocking(move || restore.open_window(window, carried)).await?;
-        plan.load_objects(&opened.parts).await?;
+        // Concurrent reads would each fetch the same table pages.
+        let extents = opened.parts.iter().flat_map(|part| &part.extents);
+        load_objects(&plan.backup, extents.map(|(_, extent)| extent.location.object).collect()).await?;
         Ok(Some((opened, (windows, directories, carried))))
     });
     // Windows leave this stage in order, so a file that spans several is complete when its last window leaves.

@@ -16,7 +16,7 @@ use futures::stream::FuturesOrdered;
 use namespace::View;
 use parking_lot::Mutex;
 use placement::PlacementKey;
-use repo::{Backup, BlockReader, ExtentRecord, ExtentRow, Fallback, InodeRecord, RowStream};
+use repo::{Backup, BlockReader, ExtentRecord, ExtentRow, Fallback, InodeRecord, RepoError, RowStream};
 use runtime::Shutdown;
 use types::{
     Anchor, AttributeChanges, Change, Content, ErrorKind, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, NewInode,
@@ -24,6 +24,7 @@ use types::{
 };
 
 use self::fetch::{Payload, Wanted, read_options};
+pub use self::postponed::remaining;
 use self::session::{NewBlock, Publisher};
 use crate::job::{Job, PathFailure, Report, Scope};
 use crate::plan::{Data, Item, UNIT_BYTES, UNIT_ROWS};
@@ -52,7 +53,11 @@ pub async fn run(
     let reader = BlockReader::new(backup.clone(), fallbacks.to_vec(), read_options());
     let session = Publisher::open(context, job).await?;
     let copier = Copier { context, job, backup, reader, costs: Mutex::default(), unit, session };
-    let result = stop.unless_cancelled(Box::pin(copier.restore(&items))).await;
+    let result = tokio::select! {
+        biased;
+        result = stop.unless_cancelled(Box::pin(copier.restore(&items))) => result,
+        never = copier.session.keep_alive() => match never {},
+    };
     // After an error, the session keeps a large file for the next attempt until its lease expires.
     if matches!(result, Some(Ok(_))) || !items.iter().any(|item| matches!(item.data, Data::Large(_))) {
         copier.session.close().await;
@@ -85,7 +90,7 @@ enum Found {
 impl Copier<'_> {
     /// Returns the failure of each item, if any.
     async fn restore(&self, items: &[Item]) -> Result<Vec<Option<PathFailure>>, ImportError> {
-        let found = self.find(items).await?;
+        let found = find(self.context, self.job, items).await?;
         let mut parts = Vec::with_capacity(items.len());
         for (item, found) in items.iter().zip(&found) {
             parts.push((item, if *found == Found::Complete { &[][..] } else { item.extents() }));
@@ -119,21 +124,6 @@ impl Copier<'_> {
         Ok(failures.into_iter().zip(rejections).map(|(failure, rejection)| failure.or(rejection)).collect())
     }
 
-    async fn find(&self, items: &[Item]) -> Result<Vec<Found>, ImportError> {
-        let lins: Vec<_> = items.iter().map(|item| self.lin(item.lin)).collect();
-        let find = |view: &View, lin| {
-            Ok(match optional(view.attributes(lin))? {
-                // The root directory always exists, but lacks its attributes.
-                Some(inode) if inode.nlink > 0 && lin != Lin::ROOT => Found::Complete,
-                inode => Found::Prefix(inode.map_or(0, |inode| inode.size)),
-            })
-        };
-        let find_all = move |view: View| -> Result<Vec<_>, namespace::Failure> {
-            lins.into_iter().map(|lin| find(&view, lin)).collect()
-        };
-        Ok(self.context.state.read(find_all).await?)
-    }
-
     /// Copies data from the repository into blocks, and returns the content of each part.
     async fn store(&self, parts: &[Part<'_>]) -> Result<Vec<Result<Content, PathFailure>>, ImportError> {
         let is_wanted = |(_, extent): &&(u64, ExtentRecord)| !self.job.scope.defers(extent);
@@ -159,8 +149,8 @@ impl Copier<'_> {
                 *content = Err(failure);
                 Vec::new()
             });
-            let lin = self.lin(item.lin);
-            let parent = item.links.first().map(|(parent, _)| self.lin(*parent));
+            let lin = self.job.lin(item.lin);
+            let parent = item.links.first().map(|(parent, _)| self.job.lin(*parent));
             for (offset, payload) in offsets.into_iter().zip(payloads) {
                 match payload {
                     Payload::Inline(bytes) => *content = Ok(Content::Inline(bytes)),
@@ -189,7 +179,7 @@ impl Copier<'_> {
         if let Some(rejection) = self.apply(self.create(item, Content::Empty, false)).await? {
             return Ok(Err(rejection));
         }
-        let lin = self.lin(item.lin);
+        let lin = self.job.lin(item.lin);
         let start = written;
         let mut bytes = 0;
         let mut rows = self.backup.extents_of(source).await?;
@@ -228,15 +218,15 @@ impl Copier<'_> {
     fn create(&self, item: &Item, content: Content, is_complete: bool) -> ImportStep {
         let inode = NewInode { size: if is_complete { item.inode.size } else { 0 }, ..new_inode(&item.inode, content) };
         let anchor = match item.links.first().filter(|_| is_complete) {
-            Some((parent, name)) => Anchor::Entry(self.lin(*parent), name.clone()),
+            Some((parent, name)) => Anchor::Entry(self.job.lin(*parent), name.clone()),
             None => Anchor::Handle(self.session.id),
         };
-        ImportStep::Create { lin: self.lin(item.lin), inode, ctime: item.inode.ctime, anchor }
+        ImportStep::Create { lin: self.job.lin(item.lin), inode, ctime: item.inode.ctime, anchor }
     }
 
     /// Returns `create`, if given, and the steps that add the remaining attributes and names.
     fn steps(&self, item: &Item, create: Option<ImportStep>) -> Vec<ImportStep> {
-        let lin = self.lin(item.lin);
+        let lin = self.job.lin(item.lin);
         let size = item.inode.size;
         let named = usize::from(create.is_some() || item.inode.kind == FileKind::Directory);
         let mut steps = Vec::from_iter(create);
@@ -244,7 +234,7 @@ impl Copier<'_> {
             steps.push(ImportStep::AddXattrs { lin, xattrs: xattrs.to_vec() });
         }
         for (parent, name) in item.links.iter().skip(named) {
-            steps.push(ImportStep::Link { lin, size, parent: self.lin(*parent), name: name.clone() });
+            steps.push(ImportStep::Link { lin, size, parent: self.job.lin(*parent), name: name.clone() });
         }
         steps
     }
@@ -253,7 +243,10 @@ impl Copier<'_> {
     async fn report(&self, items: &[Item], failures: Vec<Option<PathFailure>>) -> Result<Report, ImportError> {
         let is_archived = |(_, failure): &(&Item, &Option<PathFailure>)| **failure == Some(PathFailure::Archived);
         let archived: Vec<_> = items.iter().zip(&failures).filter(is_archived).map(|(item, _)| item).collect();
-        let archived_objects = self.archived_objects(archived).await?;
+        let mut needed = restore::Summary::default();
+        postponed::add_downloads(&mut needed, self.job, self.backup, archived).await?;
+        let offline = restore::archive::offline(self.backup.site(), needed.objects).await.map_err(RepoError::from)?;
+        let archived_objects = offline.into_keys().collect();
         let mut report = Report { archived_objects, ..self.costs.lock().clone() };
         let mut changed = BTreeSet::new();
         for (item, failure) in items.iter().zip(failures) {
@@ -273,7 +266,7 @@ impl Copier<'_> {
             report.fail(&path, failure);
         }
         for directory in changed {
-            self.touch(self.lin(directory)).await?;
+            self.touch(self.job.lin(directory)).await?;
         }
         Ok(report)
     }
@@ -290,21 +283,26 @@ impl Copier<'_> {
 
     async fn path(&self, item: &Item) -> Result<String, ImportError> {
         let Some((parent, name)) = item.links.first() else { return Ok("/".to_owned()) };
-        let parent = self.lin(*parent);
+        let parent = self.job.lin(*parent);
         let directory = self.context.state.read_local(move |view| optional(view.directory_path(parent))).await?;
         let directory = directory.flatten().unwrap_or_else(|| "...".into());
         Ok(format!("{}/{name}", String::from_utf8_lossy(&directory).trim_end_matches('/')))
     }
+}
 
-    /// Translates a LIN of the plan into one of the cluster.
-    fn lin(&self, planned: Lin) -> Lin {
-        let relative = Lin(planned.0.saturating_add(self.job.lin_offset.unwrap_or_default()));
-        match self.job.scope {
-            Scope::Path { .. } if planned == Item::DESTINATION => self.job.parent,
-            Scope::Path { .. } => Item::existing(planned).unwrap_or(relative),
-            Scope::Cluster { .. } => relative,
-        }
-    }
+async fn find(context: &ImportContext, job: &Job, items: &[Item]) -> Result<Vec<Found>, ImportError> {
+    let lins: Vec<_> = items.iter().map(|item| job.lin(item.lin)).collect();
+    let find = |view: &View, lin| {
+        Ok(match optional(view.attributes(lin))? {
+            // The root directory always exists, but lacks its attributes.
+            Some(inode) if inode.nlink > 0 && lin != Lin::ROOT => Found::Complete,
+            inode => Found::Prefix(inode.map_or(0, |inode| inode.size)),
+        })
+    };
+    let find_all = move |view: View| -> Result<Vec<_>, namespace::Failure> {
+        lins.into_iter().map(|lin| find(&view, lin)).collect()
+    };
+    Ok(context.state.read(find_all).await?)
 }
 
 /// Returns the inode of a row, with the extended attributes that fit into one step.

@@ -1,16 +1,16 @@
 //! Data that a unit does not download: the tiered blocks of an instant recovery
-//! (docs/protocols/protection-backups.md#instant-recovery), and archived objects.
+//! (docs/protocols/protection-backups.md#instant-recovery), and what is only counted, for a thaw or a dry run.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use futures::{StreamExt as _, stream};
-use repo::{BlockAddress, ExtentRecord, ObjectNumber, ObjectRow, RepoError};
+use repo::{Backup, BlockAddress, BlockRow, ExtentRecord, ObjectRow, RepoError};
+use restore::Summary;
 use types::{CloudCopy, Extent, NewExtent, PgId, PgVersion, ReplicaSet};
 
-use super::Copier;
-use crate::plan::{Data, Item};
-
-const PROBES_IN_FLIGHT: usize = 8;
+use super::{Copier, Found, find, next_part, read_options};
+use crate::job::Job;
+use crate::plan::{Data, Item, Plan};
+use crate::{ImportContext, ImportError};
 
 impl Copier<'_> {
     /// Returns those of a file's extents that the job defers, with tiered blocks. Reads only the table of objects.
@@ -40,25 +40,46 @@ impl Copier<'_> {
         }
         Ok(deferred)
     }
+}
 
-    /// Returns the names of the archived objects that hold data of some items, at one request for each object.
-    pub(super) async fn archived_objects(&self, items: Vec<&Item>) -> Result<BTreeSet<String>, RepoError> {
-        let mut objects = BTreeSet::new();
-        for item in items {
-            objects.extend(item.extents().iter().map(|(_, extent)| extent.location.object));
-            if let Data::Large(source) = item.data {
-                let mut rows = self.backup.extents_of(source).await?;
-                while let Some(row) = rows.next().await? {
-                    objects.extend(row.extent.map(|extent| extent.location.object));
-                }
+/// Returns the downloads for those items of a plan that the cluster does not have yet.
+pub async fn remaining(
+    context: &ImportContext,
+    job: &Job,
+    backup: &Backup,
+    plan: &Plan,
+) -> Result<Summary, ImportError> {
+    let mut summary = Summary::default();
+    for unit in 0..plan.summary.units {
+        let items = plan.read(unit).await?;
+        let found = find(context, job, &items).await?;
+        // A dry run reserves no LINs, so those of its plan belong to other files.
+        let missing =
+            items.iter().zip(found).filter(|(_, found)| job.lin_offset.is_none() || *found != Found::Complete);
+        let missing = missing.map(|(item, _)| item).collect();
+        add_downloads(&mut summary, job, backup, missing).await?;
+    }
+    Ok(summary)
+}
+
+/// Adds the requests and objects that some items of one unit need.
+pub(super) async fn add_downloads(
+    summary: &mut Summary,
+    job: &Job,
+    backup: &Backup,
+    items: Vec<&Item>,
+) -> Result<(), ImportError> {
+    let blocks =
+        |extents: &[(u64, ExtentRecord)]| Vec::from_iter(extents.iter().map(|(_, extent)| BlockRow::from(extent)));
+    let mut listed = Vec::new();
+    for item in items {
+        listed.extend(blocks(item.extents()));
+        if let Data::Large(source) = item.data {
+            let mut rows = backup.extents_of(source).await?;
+            while let Some(part) = next_part(&mut rows, 0, &job.scope).await? {
+                summary.add_read(backup, &blocks(&part), &read_options()).await?;
             }
         }
-        let probes: Vec<_> = objects.into_iter().map(|object| self.name_if_archived(object)).collect();
-        let names: Vec<_> = stream::iter(probes).buffer_unordered(PROBES_IN_FLIGHT).collect().await;
-        Ok(names.into_iter().flatten().collect())
     }
-
-    async fn name_if_archived(&self, object: ObjectNumber) -> Option<String> {
-        Box::pin(self.backup.fetch(object, 0..1)).await.err()?.archived_object().map(str::to_owned)
-    }
+    Ok(summary.add_read(backup, &listed, &read_options()).await?)
 }

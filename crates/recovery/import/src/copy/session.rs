@@ -1,7 +1,9 @@
 //! Writes blocks and metadata into the cluster, under one session.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use block::Encoded;
 use cluster::ClusterError;
@@ -31,6 +33,8 @@ const PROPOSAL_BYTES: usize = 2 << 20;
 /// Coded blocks have a range of sequence numbers of their own, because aligning them among the others would leave gaps, of
 /// which a session may have only so many.
 const FIRST_CODED_SEQUENCE: u64 = 1 << 48;
+/// Well within the lease of a session, which is an hour by default.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A block for a range of a file.
 pub struct NewBlock {
@@ -82,6 +86,14 @@ impl<'a> Publisher<'a> {
                 coded: Mutex::default(),
             }),
             other => Err(ClusterError::unexpected("OpenSession", &other).into()),
+        }
+    }
+
+    /// Renews the lease, which a download over a slow link would outlast. If that fails, so does the next step.
+    pub async fn keep_alive(&self) -> Infallible {
+        loop {
+            self.context.clock.sleep(RENEWAL_INTERVAL).await;
+            let _ = self.context.state.propose(Operation::RaiseBlockMark { session: self.id, mark: 0 }).await;
         }
     }
 

@@ -2,6 +2,7 @@
 
 use control::job::shared::{self, SharedJob as _};
 use namespace::{StoreError, View};
+use restore::Estimate;
 use types::{ClusterRole, Timestamp};
 use wire::v1::job_progress::Unit;
 use wire::v1::{self, JobState, RestorePhase, restore_job};
@@ -172,6 +173,9 @@ impl From<Job> for v1::RestoreJob {
             interval: time.map(Into::into),
             snapshot_time: time.or(taken).map(Into::into),
         };
+        let estimate = |Estimate { requests, bytes, archived_objects, archived_bytes, milliseconds }| {
+            v1::RestoreEstimate { requests, bytes, archived_objects, archived_bytes, milliseconds }
+        };
         Self {
             id: job.id,
             url: job.site.url,
@@ -196,6 +200,7 @@ impl From<Job> for v1::RestoreJob {
             configuration_time: job.configuration_time.map(Into::into),
             incomplete: false,
             changes,
+            estimate: job.estimate.map(estimate),
             standby,
         }
     }
@@ -204,10 +209,11 @@ impl From<Job> for v1::RestoreJob {
 fn thaw_advice(job: &Job) -> Option<String> {
     let what = match job.archived.len() {
         0 => return None,
+        _ if job.download.thaw.is_some() => return Some("files are waiting for archived objects to thaw".to_owned()),
         Report::ARCHIVED_MAX.. => "everything below objects/".to_owned(),
         _ => format!("those that `holdfast job wait {}` lists", JobName::restore(job.id)),
     };
-    Some(format!("files are waiting for archived objects: thaw {what} (S3 restore-object, Azure rehydration)"))
+    Some(format!("files are waiting for archived objects: repeat the restore with --thaw, or thaw {what}"))
 }
 
 impl From<Scope> for restore_job::Scope {

@@ -20,7 +20,9 @@ use wire::JobName;
 
 pub use self::convert::{alerts, describe};
 pub use self::queue::{PlanSummary, Queue, Worker};
+use crate::download::Download;
 use crate::in_place::{self, Differences};
+use crate::plan::Item;
 use crate::repeat::Attempts;
 use crate::standby::Standby;
 
@@ -87,6 +89,11 @@ pub struct Job {
     /// The recovery points with files that the job does not even try to restore.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub omissions: BTreeSet<Omission>,
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub download: Download,
+    /// The result of a dry run. It is only displayed, so release 0.3.0 may drop it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub estimate: Option<restore::Estimate>,
 }
 
 /// The snapshot that an overwrite took before its first change.
@@ -291,6 +298,8 @@ impl Job {
             attempts: None,
             restores_permissions: false,
             omissions: BTreeSet::new(),
+            download: Download::default(),
+            estimate: None,
         }
     }
 
@@ -325,6 +334,16 @@ impl Job {
             WritePriority::Repair
         } else {
             WritePriority::Background
+        }
+    }
+
+    /// Translates a LIN of the plan into one of the cluster.
+    pub fn lin(&self, planned: Lin) -> Lin {
+        let relative = Lin(planned.0.saturating_add(self.lin_offset.unwrap_or_default()));
+        match self.scope {
+            Scope::Path { .. } if planned == Item::DESTINATION => self.parent,
+            Scope::Path { .. } => Item::existing(planned).unwrap_or(relative),
+            Scope::Cluster { .. } => relative,
         }
     }
 
@@ -466,6 +485,7 @@ impl Job {
         if !self.has_ended() {
             self.report.add(&std::mem::take(&mut self.queue).report);
             self.archived.clear();
+            self.download.thaw_due = None;
             self.stage = stage;
         }
     }

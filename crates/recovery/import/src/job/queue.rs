@@ -1,5 +1,7 @@
 //! The assignment of a stage's work units to workers.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use types::NodeId;
 
@@ -90,6 +92,11 @@ impl Queue {
         self.claims.remove(index);
         self.report.add(report);
         true
+    }
+
+    /// Returns the number of nodes that are running a unit.
+    pub fn busy_nodes(&self) -> usize {
+        BTreeSet::from_iter(self.claims.iter().filter_map(|claim| Some(claim.worker?.node))).len()
     }
 
     pub fn is_done(&self) -> bool {

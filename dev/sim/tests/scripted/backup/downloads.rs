@@ -18,6 +18,7 @@ const RECOVER: &str = "cluster recover --kit DIR/kit --credentials-file DIR/cred
 fn back_up(cluster: &Cluster, options: &str) -> (Cli, Bucket) {
     let cli = cluster.cli(1);
     let bucket = Bucket::add(&cli, "");
+    bucket.objects().shorten_latency();
     cli.all_ok(&["fs mkdir /data", format!("policy create p /data --site cloud {options}").trim_end()]);
     for name in ["a", "b"] {
         write_random(&cluster.path(name), 256 << 10);
@@ -84,18 +85,23 @@ fn restores_renew_their_thawed_copies() {
         wait_for_thaws(4);
         local.kill();
 
-        // The job has restored one file when the copy of the other expires.
+        // A job asks for both objects, and later only for that of the file which it still lacks.
         let object = bucket.objects().contents().into_keys().find(|name| name.starts_with("objects/")).unwrap();
         bucket.objects().archive(&object);
         bucket.accept_all();
-        cli.ok(&format!("{RESTORE} {TO_CLUSTER} --thaw --detach"));
-        wait_for_thaws(6);
-        patient::eventually("the job to wait", || cli.run("job show restore-1").text().contains("to thaw"));
-        bucket.objects().archive("objects/");
+        let command = format!("{RESTORE} {TO_CLUSTER} --thaw");
+        cli.ok(&format!("{command} --detach"));
+        wait_for_thaws(7);
+        cli.exits(0, &format!("{command} --bandwidth-limit 8KiB/s --detach")).assert_stdout("restore-1");
         thaw_at_once(&bucket);
-        clocks[0].set_offset(300);
-        cli.ok("job wait restore-1");
-        assert_eq!(thaws(&bucket), [object]);
+        wait_for_thaws(8);
+        sleep(Duration::from_secs(1));
+        clocks[0].set_offset(144);
+        wait_for_thaws(9);
+        // An outage lets the copies expire after all.
+        bucket.objects().archive("objects/");
+        cli.ok(&command);
+        assert!(thaws(&bucket).iter().all(|name| *name == object));
         assert_same(&expected, &cli.download("fs get -r /copy"));
     });
 }
@@ -103,7 +109,7 @@ fn restores_renew_their_thawed_copies() {
 #[test]
 fn dry_run_predicts_a_restore_into_the_cluster_which_follows_its_limit() {
     simulate(|| {
-        let cluster = Cluster::formed(2).unwrap();
+        let cluster = Cluster::formed(1).unwrap();
         let (cli, _) = back_up(&cluster, "");
         fs::write(cluster.path("prices"), "reads_per_1000 = 1000").unwrap();
         let command = format!("{RESTORE} {TO_CLUSTER}");
@@ -180,7 +186,10 @@ fn archived_journal_is_skipped_by_a_listing_and_thawed_by_each_restore() {
         assert_eq!(plan["archived_objects"].as_array().unwrap().len(), thaws(&bucket).len(), "{plan}");
 
         bucket.objects().archive("objects/");
-        cli.ok(&format!("{RESTORE} {TO_CLUSTER} --thaw"));
+        cli.ok(&format!("{RESTORE} {TO_CLUSTER} --thaw --detach"));
+        // The copies expire before the job has read the journal.
+        bucket.objects().archive("objects/");
+        cli.ok("job wait restore-1");
         assert_same(&expected, &cli.download("fs get -r /copy"));
 
         bucket.objects().archive("objects/");
@@ -247,7 +256,7 @@ fn similar_small_files_are_compressed_together() {
     simulate(|| {
         let cluster = Cluster::formed(1).unwrap();
         let cli = cluster.cli(1);
-        Bucket::add(&cli, "");
+        Bucket::add(&cli, "").objects().shorten_latency();
         let template = format!("{:?}", testkit::seed().bytes::<3000>());
         fs::create_dir(cluster.path("pages")).unwrap();
         (0..20)

@@ -1,7 +1,6 @@
 //! `holdfast restore`: restores a backup to a local directory, without a cluster.
 
 use std::ffi::OsString;
-use std::num::NonZeroU64;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use site::{Recording, Requests, Site};
 use types::{ErrorKind, Timestamp};
 
 use super::dry_run::DryRun;
-use super::thaw::{ArchivedJournal, ThawOption, thaw};
+use super::thaw::{DownloadOptions, keep_thawed, thaw};
 use crate::commands::recovery::repo::kits::{Copies, Opened, find_copies, label};
 use crate::commands::recovery::repo::open::{BackupOptions, RecoveryPoint, warn_about_damage};
 use crate::error::CliError;
@@ -30,7 +29,7 @@ use restore::Spool;
 
 /// Refresh interval of the progress line.
 const TICK: Duration = Duration::from_millis(200);
-/// How often a restore thaws objects. Their copies can expire during a download that takes weeks.
+/// How often a restore thaws objects. Their copies expire if it cannot renew them for a week.
 const THAWS_MAX: usize = 10;
 
 /// Arguments of `restore`.
@@ -57,16 +56,13 @@ pub struct Arguments {
     #[arg(long)]
     rebuild_tables: bool,
     #[command(flatten)]
-    archive: ThawOption,
-    /// Download at most this fast, such as 10MiB/s
-    #[arg(long, value_name = "RATE", value_parser = policy::parse_rate, conflicts_with = "to_cluster")]
-    bandwidth_limit: Option<NonZeroU64>,
+    pub(super) download: DownloadOptions,
     /// Show the bytes, requests and time that the restore takes, and what must be thawed; reads a sample, and changes nothing
     #[arg(long)]
     dry_run: bool,
     /// With --dry-run, show the cost at the prices in this file, as for `site usage`
-    #[arg(long, value_name = "FILE", requires = "dry_run", conflicts_with = "to_cluster")]
-    prices: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", requires = "dry_run", conflicts_with = "detach")]
+    pub(super) prices: Option<PathBuf>,
     /// Restore into the cluster, as a job on all nodes; the target is a path in it that must not exist
     ///
     /// With --overwrite it may exist: a snapshot that undoes the restore is taken first, and --dry-run lists what would be
@@ -79,7 +75,7 @@ pub struct Arguments {
     restore_permissions: bool,
     /// With --to-cluster, return as soon as the job has started
     #[arg(long, requires = "to_cluster")]
-    detach: bool,
+    pub(super) detach: bool,
     /// Directory to restore into; created if missing
     target: PathBuf,
 }
@@ -97,8 +93,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
             restore_permissions: arguments.restore_permissions,
             ..Default::default()
         };
-        let tier = arguments.archive.thaw.filter(|_| !arguments.dry_run);
-        return Box::pin(super::import::restore(source, &opened, wanted, tier, arguments.detach, invocation)).await;
+        return Box::pin(super::import::restore(source, &opened, wanted, &arguments, invocation)).await;
     }
     // The restore adapts to whatever limit results.
     let _ = runtime::raise_open_files_limit();
@@ -159,13 +154,10 @@ async fn restore(
     let site = arguments.source.repository.site().await?;
     let counter = Arc::new(Recording::new(site.backend()));
     let mut site = Site::over(site.url(), Arc::<Recording>::clone(&counter));
-    if let Some(limit) = arguments.bandwidth_limit {
+    if let Some(limit) = arguments.download.bandwidth_limit {
         site = site.limited(limit, &clock);
     }
-    let if_archived = match arguments.archive.thaw {
-        _ if arguments.dry_run => ArchivedJournal::Skip,
-        tier => tier.map_or(ArchivedJournal::Fail, ArchivedJournal::Thaw),
-    };
+    let if_archived = arguments.download.if_archived(arguments.dry_run);
     let RecoveryPoint { mut repository, backup, skipped } =
         Box::pin(arguments.source.open_at(&site, if_archived, &invocation.output)).await?;
     let opened = clock.now();
@@ -180,13 +172,10 @@ async fn restore(
         let is_compared = arguments.overwrite && arguments.target.exists();
         let target = is_compared.then(|| LocalTarget::open(&arguments.target, Existing::Overwrite)).transpose()?;
         let summary = plan.summary_over(target.as_ref()).await?;
-        let planning = counter.take();
-        let planning_time = clock.now() - opened;
-        let mut estimate = plan.estimate(&site, &summary).await?;
-        estimate.archived.extend(skipped);
-        let at_limit = arguments.bandwidth_limit.map(|limit| Duration::from_secs(summary.bytes_fetched / limit));
-        estimate.download_time = estimate.download_time.max(at_limit);
-        return DryRun { summary, estimate, planning, planning_time, prices }.show(&backup, &mut invocation.output);
+        let dry_run = DryRun { planning: counter.take(), planning_time: clock.now() - opened, skipped, prices };
+        let archived = summary.archived(&site).await?;
+        let estimate = summary.estimate(&site, &archived, arguments.download.bandwidth_limit).await;
+        return dry_run.show(&summary, &archived, estimate, &backup, &mut invocation.output);
     }
     let report = Box::pin(thaw_and_run(&arguments, &plan, &site, all.len() > 1, &invocation.output)).await;
     let format = invocation.output.format();
@@ -248,7 +237,7 @@ async fn build_plan(
     let fallbacks = others.map(|other| Fallback::new(&other.repository)).collect();
     let naming_keys = all.first().map(|first| first.repository.keys().clone());
     let mut options = RestoreOptions { filter, fallbacks, naming_keys, ..spool.options("names") };
-    if let Some(limit) = arguments.bandwidth_limit {
+    if let Some(limit) = arguments.download.bandwidth_limit {
         // Each request runs at full speed, so it should hold only a second's worth.
         options.reads.range_length = options.reads.range_length.min(limit.get());
     }
@@ -267,12 +256,19 @@ async fn thaw_and_run(
     for pass in 0..THAWS_MAX {
         let existing = if arguments.overwrite || pass > 0 { Existing::Overwrite } else { Existing::Reject };
         let open = || LocalTarget::open(&arguments.target, existing);
-        if let Some(tier) = arguments.archive.thaw.filter(|_| pass > 0 || !has_fallbacks) {
+        let run = async || run_with_progress(plan, open()?, &Progress::new("restored", output)).await;
+        report = if let Some(tier) = arguments.download.thaw.filter(|_| pass > 0 || !has_fallbacks) {
             let objects = plan.summary_over(Some(&open()?)).await?.objects;
-            thaw(site, objects, tier, output).await?;
-        }
-        report = run_with_progress(plan, open()?, &Progress::new("restored", output)).await?;
-        if report.archived == 0 || arguments.archive.thaw.is_none() {
+            thaw(site, objects.clone(), tier, output).await?;
+            tokio::select! {
+                biased;
+                report = run() => report?,
+                never = keep_thawed(site, objects, tier) => match never {},
+            }
+        } else {
+            run().await?
+        };
+        if report.archived == 0 || arguments.download.thaw.is_none() {
             break;
         }
     }

@@ -9,9 +9,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use client::{Client, printable};
-use restore::archive::Objects;
-use restore::{Plan, Report, Selection, Source, Spool};
-use site::ThawTier;
+use restore::{Estimate, Report};
 use wire::JobName;
 use wire::v1::{self, RestoreJob, RestorePhase, start_restore_request};
 
@@ -19,9 +17,10 @@ use self::describe::summary;
 pub use self::describe::{aftermath, counts, value};
 pub use self::recover::{Recover, recover};
 use crate::commands::cluster::job;
+use crate::commands::recovery::dry_run::DryRun;
 use crate::commands::recovery::repo::kits::Opened;
 use crate::commands::recovery::repo::open::{BackupOptions, RecoveryPoint};
-use crate::commands::recovery::thaw::{ArchivedJournal, thaw};
+use crate::commands::recovery::restore::Arguments;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
@@ -39,18 +38,14 @@ pub async fn restore(
     source: &BackupOptions,
     all: &[Opened],
     wanted: v1::RestorePath,
-    tier: Option<ThawTier>,
-    detach: bool,
+    arguments: &Arguments,
     invocation: &mut Invocation,
 ) -> Result<(), CliError> {
+    let prices = arguments.prices.as_deref().map(crate::prices::read).transpose()?;
     let client = invocation.connect().await?;
-    let point = source.open(tier.map_or(ArchivedJournal::Fail, ArchivedJournal::Thaw), &invocation.output).await?;
-    let RecoveryPoint { repository, backup, .. } = &point;
+    let if_archived = arguments.download.if_archived(wanted.dry_run);
+    let RecoveryPoint { repository, backup, skipped } = source.open(if_archived, &invocation.output).await?;
     let path = &wanted.path;
-    if let Some(tier) = tier {
-        let objects = needed_objects(&point, &Selection::Path(path.to_vec())).await?;
-        thaw(repository.site(), objects, tier, &invocation.output).await?;
-    }
     // The nodes check this for a backup, but would have to replay a journal first.
     let names = types::path_components(path).filter(|name| *name != b".").collect();
     if backup.interval().is_some() && Box::pin(backup.lookup(names)).await?.is_none() {
@@ -66,21 +61,28 @@ pub async fn restore(
     for other in all.iter().filter(|other| other.repository.id() != repository.id()) {
         request.fallbacks.push(other.options.access_to(None).await?);
     }
+    arguments.download.apply(&mut request);
     let job = client.start_restore(request).await?;
-    Box::pin(job::follow(&job, detach, &client, &mut invocation.output)).await
-}
-
-/// Returns the objects that hold the data of a selection.
-async fn needed_objects(point: &RecoveryPoint, selection: &Selection) -> Result<Objects, CliError> {
-    let info = point.backup.info();
-    let source = Source { repository: point.repository.clone(), set: info.set, epoch: info.epoch };
-    let spool = Spool::default();
-    let plan = Plan::build(&source, selection, &runtime::Files::real(), spool.options("names")).await?;
-    Ok(Box::pin(plan.summary()).await?.objects)
+    if arguments.detach {
+        return job::show(&job, &client, &mut invocation.output).await;
+    }
+    let dry_run = DryRun { skipped, prices, ..DryRun::default() };
+    Box::pin(wait_with(&job::name(&job)?, Until::Ended, &dry_run, &client, &mut invocation.output)).await
 }
 
 /// Waits for a job, and fails unless it restored everything.
 pub async fn wait(name: &JobName, until: Until, client: &Client, output: &mut Output) -> Result<(), CliError> {
+    wait_with(name, until, &DryRun::default(), client, output).await
+}
+
+/// Like [`wait`]. If the job has an estimate, `dry_run` completes it.
+async fn wait_with(
+    name: &JobName,
+    until: Until,
+    dry_run: &DryRun,
+    client: &Client,
+    output: &mut Output,
+) -> Result<(), CliError> {
     let progress = Progress::new("restored", output);
     let mut warned = BTreeSet::new();
     let show = |described: &v1::Job| {
@@ -102,7 +104,14 @@ pub async fn wait(name: &JobName, until: Until, client: &Client, output: &mut Ou
     job.failures.iter().for_each(|failure| progress.warn(printable(failure.as_bytes())));
     progress.finish();
     job.warnings.iter().chain(&aftermath(&job)).for_each(|warning| warn(output.format(), warning));
-    output.summary(summary(&job).unwrap_or_else(|| job::status_line(&described)), &job::value(&described, &[]))?;
+    let mut lines = summary(&job).unwrap_or_else(|| job::status_line(&described));
+    let mut value = job::value(&described, &[]);
+    if let Some(v1::RestoreEstimate { requests, bytes, archived_objects, archived_bytes, milliseconds }) = job.estimate
+    {
+        let estimate = Estimate { requests, bytes, archived_objects, archived_bytes, milliseconds };
+        dry_run.add_estimate(estimate, &mut lines, &mut value);
+    }
+    output.summary(lines, &value)?;
     job::check_outcome(&described)?;
     if let Some(advice) = described.problems.last().filter(|_| job.incomplete && job.failed > job.unreadable) {
         let is_damage = job.failed == job.damaged + job.unreadable;

@@ -5,21 +5,21 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use repo::RecoveryKit;
-use restore::Selection;
 use restore::archive::Objects;
 use restore::sites::is_before;
+use restore::{Plan, Selection, Source, Spool};
 use runtime::Files;
 use site::ThawTier;
 use site::settings::{from_kit_url, to_kit_url};
 use types::{SiteSettings, Timestamp};
 use wire::v1::{self, start_restore_request};
 
-use super::{Until, needed_objects, wait};
+use super::{Until, wait};
 use crate::commands::cluster::job;
 use crate::commands::recovery::repo::kit::{KIT_MODE, check_kit_path};
 use crate::commands::recovery::repo::kits::newest_site;
 use crate::commands::recovery::repo::open::{BackupOptions, RepositoryOptions, read_kit};
-use crate::commands::recovery::thaw::{ArchivedJournal, ThawOption, thaw};
+use crate::commands::recovery::thaw::{ArchivedJournal, DownloadOptions, thaw};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, notify, warn};
@@ -32,7 +32,7 @@ pub struct Recover {
     #[command(flatten)]
     repository: RepositoryOptions,
     /// Serve as soon as the metadata is loaded, and download file data on demand and in the background
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["thaw", "bandwidth_limit"])]
     instant: bool,
     /// Recover the newest backups or journal intervals at or before this time, such as 2027-01-05T10:41:07Z
     #[arg(long, value_name = "TIME", value_parser = text::parse_local_time)]
@@ -47,7 +47,7 @@ pub struct Recover {
     #[arg(long)]
     new_authority: bool,
     #[command(flatten)]
-    archive: ThawOption,
+    download: DownloadOptions,
     /// Start the job and return
     #[arg(long)]
     detach: bool,
@@ -65,7 +65,7 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
         fallbacks.push(other.access_to(None).await?);
     }
     let options = others.remove(newest);
-    if let Some(tier) = arguments.archive.thaw {
+    if let Some(tier) = arguments.download.thaw {
         Box::pin(thaw_policies(&options, arguments.at, tier, &invocation.output)).await?;
     }
     let adopt = !arguments.no_adopt;
@@ -80,6 +80,7 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
     };
     let mut request = options.grant(None, start_restore_request::Scope::Cluster(cluster)).await?;
     request.fallbacks = fallbacks;
+    arguments.download.apply(&mut request);
     if let Some(kit) = options.kit()?.filter(|_| adopt)
         && let Some(advice) = renew_kit(kit, arguments.new_kit.as_deref(), &request)?
     {
@@ -112,7 +113,7 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
     Ok(())
 }
 
-/// Thaws what the newest recovery point of each policy needs.
+/// Thaws what the newest recovery point of each policy needs. The job would wait for one policy after the other.
 async fn thaw_policies(
     options: &RepositoryOptions,
     at: Option<Timestamp>,
@@ -125,7 +126,11 @@ async fn thaw_policies(
     for policy in BTreeSet::from_iter(backups.map(|backup| &backup.policy)) {
         let point =
             BackupOptions::of_policy(options.clone(), policy, at).open(ArchivedJournal::Thaw(tier), output).await?;
-        objects.extend(needed_objects(&point, &Selection::Everything).await?);
+        let info = point.backup.info();
+        let source = Source { repository: point.repository, set: info.set, epoch: info.epoch };
+        let spool = Spool::default();
+        let plan = Plan::build(&source, &Selection::Everything, &Files::real(), spool.options("names")).await?;
+        objects.extend(Box::pin(plan.summary()).await?.objects);
     }
     thaw(repository.site(), objects, tier, output).await
 }

@@ -348,12 +348,7 @@ impl BackupOptions {
         if self.backup.epoch.is_none() && (self.repository.at_commit.is_none() || self.has_time()) {
             let journals = Box::pin(repository.journals()).await?;
             if let Some(interval) = journals.newest(&found, self.backup.at)? {
-                let objects = async || {
-                    let chain = Box::pin(journals.read(interval)).await?;
-                    Ok::<Objects, CliError>(
-                        chain.objects().map(|object| (object.name().to_string(), object.size)).collect(),
-                    )
-                };
+                let objects = async || Box::pin(journals.read(interval)).await.map(|chain| chain.objects());
                 if let ArchivedJournal::Thaw(tier) = if_archived {
                     thaw::thaw(site, objects().await?, tier, output).await?;
                 }
