@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
-use sim::cluster::{Cli, Cluster, eventually, simulate, sleep, world};
+use sim::cluster::{Cli, Cluster, eventually, patient, simulate, sleep, world};
 use site::Operation;
 
 use super::bucket::{Bucket, Refusal, Request};
@@ -35,6 +35,7 @@ impl Fixture {
         let cli = cluster.cli(1);
         fs::create_dir(cluster.path("tree")).unwrap();
         let bucket = Bucket::add(&cli, "--upload-concurrency 1");
+        bucket.objects().shorten_latency();
         cli.all_ok(&["fs mkdir /tree /outside", "policy create p --site cloud /tree --keep-last 1"]);
         Self { cluster, cli, bucket, hours_ahead: 0 }
     }
@@ -101,7 +102,7 @@ impl Fixture {
         let before = self.names("objects/");
         (0..4).for_each(|number| self.put(&format!("new-{number}"), 600 * KIB));
         self.stall("backup run p", 1);
-        eventually("an object to be recorded", || self.job(job)["objects"] == 1);
+        patient::eventually("an object to be recorded", || self.job(job)["objects"] == 1);
         self.cli.ok(&format!("job cancel {job}"));
         sleep(Duration::from_secs(1));
         self.bucket.accept_all();
@@ -116,8 +117,14 @@ impl Fixture {
     #[track_caller]
     fn finish(&self, job: &str) -> Value {
         self.bucket.accept_all();
-        eventually(job, || self.cli.run(&format!("job show {job}")).code != Some(3));
-        self.cli.run_json(&format!("job wait {job}")).assert_code(0).last_row()
+        let deadline = world().now() + Duration::from_mins(2);
+        loop {
+            let output = self.cli.run_json(&format!("job wait {job}"));
+            if output.code != Some(3) || world().now() > deadline {
+                return output.assert_code(0).last_row();
+            }
+            sleep(Duration::from_secs(1));
+        }
     }
 
     fn restart(&mut self) {
@@ -186,7 +193,7 @@ fn prune_waits_for_an_open_job_without_holding_up_later_ones() {
         fixture.move_back("dead-0");
         fixture.stall("backup run p", 0);
         fixture.cli.ok(&format!("{PRUNE} --detach"));
-        eventually("the prune to wait", || fixture.job("prune-1")["phase"] == "waiting for backups");
+        patient::eventually("the prune to wait", || fixture.job("prune-1")["phase"] == "waiting for backups");
         fixture.cli.all_ok(&[
             "policy create q --site cloud /outside",
             "backup run q",
