@@ -225,7 +225,8 @@ impl Repacker<'_> {
 
     /// Fails if no commit would accept objects with the reserved names any more.
     async fn check_names(&self) -> Result<(), MaintenanceError> {
-        let (site, writer) = (self.session.record.id, self.writer);
+        let site = self.session.record.id;
+        let writer = self.writer;
         let are_valid = move |view: View| {
             let is_discarded = SiteUpkeep::of(&view, site)?.discarded_before > Some(writer);
             Ok::<_, StateError>(!is_discarded && view.site(site)?.generation == writer.generation)

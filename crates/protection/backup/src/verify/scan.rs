@@ -155,7 +155,8 @@ impl Scan<'_> {
 
     /// Returns whether reading would take limited bandwidth from a backup, and can still wait.
     fn gives_way(&self) -> bool {
-        let (site, now) = (self.target.site.id, self.context.now());
+        let site = self.target.site.id;
+        let now = self.context.now();
         let is_suspect =
             |view: namespace::View| Verification::of(&view, &self.target.site).map(|record| record.suspected.is_some());
         now < self.target.checkpoint.time.plus(WAIT_MAX)

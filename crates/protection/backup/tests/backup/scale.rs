@@ -81,7 +81,9 @@ impl Synthetic {
         let Job { set, epoch, .. } = self.job;
         let seed = &self.cluster.seed;
         let inode = self.cluster.repository().await.at(set, epoch).unwrap().inode(self.file).await.unwrap().unwrap();
-        let (context, writer, options) = (self.context(site), self.writer(0), RunOptions::default());
+        let context = self.context(site);
+        let writer = self.writer(0);
+        let options = RunOptions::default();
         let mut objects = TableWriter::new(&context, writer, options);
         let mut inodes = TableWriter::new(&context, writer, options);
         let mut extents = TableWriter::new(&context, writer, options);
@@ -189,7 +191,8 @@ async fn measure<T>(name: &str, work: impl Future<Output = T>) -> T {
     };
     // This resets the peak.
     std::fs::write("/proc/self/clear_refs", "5").unwrap();
-    let (before, started) = (peak(), Clock::real().now());
+    let before = peak();
+    let started = Clock::real().now();
     let result = work.await;
     println!("{name}: {:.1?}, memory from {before} to a peak of {}", Clock::real().now() - started, peak());
     result

@@ -107,7 +107,8 @@ fn number(replacements: &mut [Replacement], mut last: ObjectNumber, writer: Writ
 
 /// Reads the blocks of a replacement from its footer. Returns none if it has been lost or archived since its upload.
 async fn blocks_of(input: &Input<'_>, new: &Replacement) -> Result<BTreeMap<KeyedDigest, Location>, RepoError> {
-    let (context, row) = (input.context, &new.object);
+    let context = input.context;
+    let row = &new.object;
     let read = async {
         let open = ObjectReader::open_sized(context.site, row.writer, context.repository, row.size, FOOTER_READ_AHEAD);
         let reader = open.await?;
