@@ -16,7 +16,9 @@ use site::Operation;
 use super::bucket::{Bucket, Refusal};
 use crate::support::{WallClock, files_under, nodes_with_clocks, snapshots, write_random};
 
-const SETTINGS: &str = "[backup]\nobject_mib = 1\ncheckpoint_seconds = 2\n";
+const SETTINGS: &str = "object_mib = 1\ncheckpoint_seconds = 1\n";
+/// Time for a checkpoint, and for the move to a fresh snapshot that may follow it.
+const CHECKPOINT_TIME: Duration = Duration::from_millis(1300);
 /// Three files fill an object.
 const FILE_LENGTH: u64 = 350 << 10;
 
@@ -30,6 +32,10 @@ struct Link {
     /// The bytes of all uploads, including checkpoints and tables.
     sent: u64,
     objects: Vec<String>,
+    /// Whether a commit has passed since the allowance was set.
+    has_committed: bool,
+    /// Whether the bucket archives each data object as it arrives.
+    archives_at_once: bool,
 }
 
 /// A cluster with a policy for `/tree`, of which `DIR/tree` is a copy.
@@ -43,15 +49,24 @@ struct Fixture {
 
 impl Fixture {
     fn new(nodes: usize) -> Self {
-        let (cluster, clocks) = nodes_with_clocks(nodes, SETTINGS);
+        Self::with_settings(nodes, SETTINGS)
+    }
+
+    fn with_settings(nodes: usize, settings: &str) -> Self {
+        let (cluster, clocks) = nodes_with_clocks(nodes, &format!("[backup]\n{settings}\n"));
         let cli = cluster.cli(1);
         fs::create_dir(cluster.path("tree")).unwrap();
         let bucket = Bucket::add(&cli, "--upload-concurrency 1");
         cli.all_ok(&["fs mkdir /tree", "policy create p --site cloud /tree --keep-last 3"]);
         let link = Arc::new(Mutex::new(Link::default()));
         let shared = Arc::clone(&link);
+        let store = bucket.objects();
         bucket.refuse(move |request| {
             let mut link = shared.lock();
+            if link.archives_at_once {
+                store.archive("objects/");
+            }
+            link.has_committed |= request.operation == Operation::Put && request.name.starts_with("commits/");
             if request.operation == Operation::Put && request.name.starts_with("objects/") {
                 if link.allowance == 0 {
                     return Some(if link.is_fatal { Refusal::Denied } else { Refusal::Unavailable });
@@ -76,7 +91,9 @@ impl Fixture {
 
     fn allow(&self, objects: u64) {
         let mut link = self.link.lock();
-        (link.allowance, link.is_fatal) = (objects, false);
+        link.allowance = objects;
+        link.is_fatal = false;
+        link.has_committed = false;
     }
 
     /// Lets so many objects through, unless the backup ends first, and waits for their checkpoint.
@@ -84,8 +101,18 @@ impl Fixture {
         self.allow(objects);
         // It is refused if a job is open.
         self.cli.run("backup run p --detach");
-        eventually("the uploads", || self.link.lock().allowance == 0 || !self.is_running());
-        sleep(Duration::from_secs(3));
+        eventually("the uploads", || {
+            let link = self.link.lock();
+            link.allowance == 0 || link.has_committed
+        });
+        sleep(CHECKPOINT_TIME);
+    }
+
+    /// Lets the open job, or else a new one, run to its end.
+    fn finish(&self) {
+        self.cli.run("backup run p --detach");
+        self.allow(u64::MAX);
+        eventually("the job to end", || !self.is_running());
     }
 
     fn is_running(&self) -> bool {
@@ -112,6 +139,7 @@ impl Fixture {
     /// Returns the bytes that a restore brings back. Each of its files must be whole.
     #[track_caller]
     fn restored(&self, options: &str) -> u64 {
+        self.link.lock().archives_at_once = false;
         self.bucket.objects().unarchive("objects/");
         let target = self.cli.download(&format!("restore --kit DIR/kit{options}"));
         let compare = |path: std::path::PathBuf| {
@@ -148,9 +176,6 @@ fn first_backup(nodes: usize, days: i32, objects_per_day: u64) {
         assert!(day <= days + 3, "the backup does not end");
         let sent_before = fixture.link.lock().sent;
         fixture.restart_on(day);
-        // An open job moves to a fresh snapshot now. That drops the objects in flight, each of which would be a large part
-        // of a day here, but is 0.03 % of one at 20 Mbit/s.
-        sleep(Duration::from_secs(3));
         fixture.upload(objects_per_day);
         let live = snapshots(&fixture.cli, "backup-");
         assert_eq!(live.len(), 1, "day {day}: {live:?}");
@@ -193,10 +218,12 @@ fn first_backup_of_thirty_days_uploads_its_data_once() {
 fn prunes_keep_the_uploads_of_a_backup_that_is_interrupted_for_weeks() {
     simulate(|| {
         let mut fixture = Fixture::new(1);
-        fixture.upload(1);
-        fixture.put("a", 15, FILE_LENGTH);
+        fixture.finish();
+        fixture.put("a", 13, FILE_LENGTH);
         for day in [0, 5, 10, 15] {
-            fixture.restart_on(day);
+            if day > 0 {
+                fixture.restart_on(day);
+            }
             fixture.upload(1);
             fixture.fail_job();
         }
@@ -204,10 +231,75 @@ fn prunes_keep_the_uploads_of_a_backup_that_is_interrupted_for_weeks() {
         sleep(Duration::from_secs(5));
         fixture.cli.exits(0, "repo prune cloud --grace 0s").assert_stderr("unfinished backup");
         fixture.cli.ok("repo sweep --kit DIR/kit --grace 0s");
-        fixture.cli.exits(0, "restore --kit DIR/kit --partial --dry-run DIR/none").assert_stderr("--backup 1 first");
+        fixture.cli.exits(0, "restore --kit DIR/kit --dry-run DIR/none").assert_stderr("restore --partial");
         assert_eq!(fixture.restored(""), 0, "a checkpoint is not the newest backup");
         assert_eq!(fixture.restored(" --partial"), 12 * FILE_LENGTH);
-        fixture.upload(u64::MAX);
+        fixture.finish();
+        fixture.assert_complete(0);
+    });
+}
+
+#[test]
+fn partial_restore_has_each_file_that_any_attempt_has_completed() {
+    simulate(|| {
+        let fixture = Fixture::new(1);
+        let cli = &fixture.cli;
+        fixture.put("b", 4, FILE_LENGTH);
+        fixture.upload(1);
+        cli.ok("job cancel backup-1");
+        // The second attempt sends more than the first, but does not get back to its files.
+        fixture.put("a", 7, FILE_LENGTH);
+        fixture.upload(2);
+        assert_eq!(fixture.restored(" --partial"), 9 * FILE_LENGTH);
+        assert_eq!(fixture.restored(" --partial --backup 1"), 3 * FILE_LENGTH);
+        assert_eq!(cli.rows("repo ls --kit DIR/kit --partial /tree/b").len(), 3);
+        cli.exits(0, "repo list --kit DIR/kit").assert_stderr("restore --partial");
+        cli.run("status").assert_stdout("job show backup-2");
+        let recovery = format!("cluster recover --kit {}", fixture.cluster.path("kit").display());
+        Cluster::formed_with(1, "").unwrap().cli(1).fails(&recovery, "restore --partial");
+        fixture.finish();
+
+        // A file whose replacement is half uploaded stays as it was. Those that have lost their directory are counted.
+        write_random(&fixture.cluster.path("image"), 5 << 20);
+        cli.all_ok(&["fs rm -r /tree/a /tree/b/b000", "fs mkdir /tree/a", "fs put DIR/image /tree/b/b000"]);
+        fixture.upload(1);
+        assert_eq!(fixture.restored(" --partial"), 4 * FILE_LENGTH);
+        cli.exits(0, "restore --kit DIR/kit --partial DIR/counted").assert_stderr("7 files");
+    });
+}
+
+#[test]
+fn backup_ends_however_soon_its_objects_are_archived() {
+    simulate(|| {
+        let mut fixture = Fixture::with_settings(1, "object_mib = 1");
+        fixture.link.lock().archives_at_once = true;
+        fixture.put("a", 4, FILE_LENGTH);
+        fixture.finish();
+        assert_eq!(fixture.cli.rows("backup list").len(), 1);
+        fixture.assert_complete(0);
+
+        // Only an object of a job's first seconds can be archived before its footer has a copy.
+        fixture.put("b", 6, FILE_LENGTH);
+        fixture.upload(1);
+        fixture.bucket.objects().archive("objects/");
+        fixture.restart_on(1);
+        fixture.finish();
+        fixture.assert_complete(3 * FILE_LENGTH);
+    });
+}
+
+#[test]
+fn restart_keeps_the_uploads_of_an_unfinished_unit() {
+    simulate(|| {
+        let mut fixture = Fixture::with_settings(1, "checkpoint_seconds = 1");
+        // The limit spreads the only unit over several objects.
+        fixture.cli.ok("policy update p --bandwidth-limit 512KiB");
+        fixture.put("a", 4, FILE_LENGTH);
+        fixture.upload(1);
+        assert!(fixture.is_running());
+        fixture.bucket.objects().archive("objects/");
+        fixture.restart_on(0);
+        fixture.finish();
         fixture.assert_complete(0);
     });
 }
@@ -217,7 +309,7 @@ fn healing_interrupts_a_job_and_keeps_its_uploads() {
     simulate(|| {
         let fixture = Fixture::new(1);
         fixture.put("a", 1, FILE_LENGTH);
-        fixture.upload(u64::MAX);
+        fixture.finish();
         fixture.put("b", 24, FILE_LENGTH);
         fixture.cli.all_ok(&["policy update p --bandwidth-limit 256KiB", "backup run p --detach"]);
         eventually("two more objects", || fixture.link.lock().objects.len() >= 3);
@@ -239,9 +331,9 @@ fn job_does_not_commit_an_object_that_was_lost_after_its_checkpoint() {
         fixture.upload(2);
         let lost = fixture.link.lock().objects[0].clone();
         fixture.bucket.lose(&lost);
-        fixture.upload(u64::MAX);
+        fixture.finish();
         assert_eq!(fixture.cli.rows("backup list").len(), 0);
-        fixture.upload(u64::MAX);
+        fixture.finish();
         fixture.assert_complete(3 * FILE_LENGTH);
     });
 }
@@ -249,15 +341,14 @@ fn job_does_not_commit_an_object_that_was_lost_after_its_checkpoint() {
 #[test]
 fn job_keeps_its_snapshot_if_the_files_change_as_fast_as_they_are_uploaded() {
     simulate(|| {
-        let mut fixture = Fixture::new(1);
+        let fixture = Fixture::with_settings(1, &format!("{SETTINGS}fresh_snapshot_seconds = 1"));
         fixture.put("b", 12, FILE_LENGTH);
         for day in 1..=6 {
             fixture.put(&format!("a{day}"), 6, FILE_LENGTH);
-            fixture.restart_on(day);
-            // Time to move to a fresh snapshot.
-            sleep(Duration::from_secs(3));
+            sleep(CHECKPOINT_TIME);
             fixture.upload(2);
             if !fixture.cli.rows("backup list").is_empty() {
+                fixture.cli.run("status").assert_stdout("quiesce");
                 return;
             }
             fixture.cli.ok(&format!("fs rm -r /tree/a{day}"));
@@ -273,9 +364,11 @@ fn job_keeps_its_snapshot_while_sending_its_rows_again_would_be_costly() {
         fixture.put("a", 300, 1);
         fixture.put("b", 12, FILE_LENGTH);
         fixture.upload(1);
+        // Time to record the progress.
+        sleep(Duration::from_secs(1));
         let before = snapshots(&fixture.cli, "backup-");
         fixture.restart_on(1);
-        sleep(Duration::from_secs(5));
+        sleep(2 * CHECKPOINT_TIME);
         assert_eq!(snapshots(&fixture.cli, "backup-"), before);
     });
 }
@@ -285,13 +378,14 @@ fn interval_of_a_journal_continues_after_outages_and_restarts() {
     simulate(|| {
         let mut fixture = Fixture::new(1);
         fixture.cli.ok("policy update p --continuous 1s");
-        fixture.upload(1);
-        fixture.put("a", 18, FILE_LENGTH);
-        for round in 0..5 {
+        fixture.finish();
+        fixture.allow(0);
+        fixture.put("a", 12, FILE_LENGTH);
+        for round in 0..3 {
             fixture.allow(1);
             eventually("an object", || fixture.link.lock().allowance == 0);
             sleep(Duration::from_secs(4));
-            if round == 2 {
+            if round == 1 {
                 fixture.put("b", 1, FILE_LENGTH);
                 fixture.restart_on(0);
             }

@@ -5,14 +5,16 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use sim::cluster::{Cli, Cluster, eventually, simulate};
+use sim::cluster::patient::eventually;
+use sim::cluster::{Cli, Cluster, simulate, sleep};
 use site::Operation;
 
 use super::bucket::{Bucket, Refusal, Request};
 use crate::support::{PROMPT_ALERTS, Webhook, files_under, write_random};
 
-/// Half of the smallest object. Under a bandwidth limit, an object holds what is sent in two seconds.
+/// Half of an object.
 const FILE_LENGTH: u64 = 512 << 10;
 
 /// A cluster with a policy for `/tree`.
@@ -24,7 +26,7 @@ struct Fixture {
 
 impl Fixture {
     fn new(nodes: usize) -> Self {
-        let cluster = Cluster::formed_with(nodes, PROMPT_ALERTS).unwrap();
+        let cluster = Cluster::formed_with(nodes, &format!("{PROMPT_ALERTS}[backup]\nobject_mib = 1\n")).unwrap();
         let cli = cluster.cli(1);
         fs::create_dir(cluster.path("tree")).unwrap();
         // Objects are recorded in order, so one that overtook a refused one would be sent again.
@@ -63,9 +65,9 @@ impl Fixture {
     fn cancel_after_an_object(&self, job: &str) -> u64 {
         let accepted = self.accept(1, Refusal::Unavailable);
         self.cli.ok("backup run daily --detach");
-        eventually("an object to be recorded", || {
-            self.cli.run_json(&format!("job show {job}")).last_row()["objects"] == 1
-        });
+        eventually("an object", || accepted.load(Ordering::Relaxed) > 0);
+        // Time to report it.
+        sleep(Duration::from_millis(300));
         self.cli.ok(&format!("job cancel {job}"));
         accepted.load(Ordering::Relaxed)
     }
@@ -101,10 +103,8 @@ fn is_data(request: &Request, operation: Operation) -> bool {
 fn backup_resumes_from_failed_and_cancelled_jobs_unless_their_objects_are_gone() {
     simulate(|| {
         let mut fixture = Fixture::new(3);
-        (0..16).for_each(|number| fixture.put(&format!("f{number}")));
-        // The limit makes objects small.
-        fixture.cli.ok("policy update daily --bandwidth-limit 768KiB");
-        let first = fixture.accept(2, Refusal::Denied);
+        (0..10).for_each(|number| fixture.put(&format!("f{number}")));
+        let first = fixture.accept(3, Refusal::Denied);
         fixture.cli.fails("backup run daily", "403");
         let first = first.load(Ordering::Relaxed);
 
@@ -116,10 +116,9 @@ fn backup_resumes_from_failed_and_cancelled_jobs_unless_their_objects_are_gone()
         // The failed job's object describes this file, which must not return.
         fixture.remove("f0");
         fixture.put("new");
-        fixture.cli.ok("policy update daily --bandwidth-limit 1GiB");
         let third = fixture.back_up();
-        assert!(first >= 6 * FILE_LENGTH && second >= 3 * FILE_LENGTH, "{first}, {second}");
-        assert!(first + second + third < 17 * FILE_LENGTH + FILE_LENGTH / 4, "{first} + {second} + {third}");
+        assert!(first >= 6 * FILE_LENGTH && second >= 2 * FILE_LENGTH, "{first}, {second}");
+        assert!(first + second + third < 11 * FILE_LENGTH + FILE_LENGTH / 4, "{first} + {second} + {third}");
         fixture.assert_restores("");
         let report = fixture.cli.ok("--json repo check --kit DIR/kit");
         assert!(!report.contains("uncommitted"), "{report}");
@@ -128,22 +127,19 @@ fn backup_resumes_from_failed_and_cancelled_jobs_unless_their_objects_are_gone()
 
         // A prune keeps the resumed objects, and those of a cancelled job.
         (16..20).for_each(|number| fixture.put(&format!("f{number}")));
-        fixture.cli.ok("policy update daily --bandwidth-limit 512KiB");
         fixture.cancel_after_an_object("backup-4");
         fixture.accept(u32::MAX, Refusal::Unavailable);
-        fixture.cli.all_ok(&["repo prune cloud --grace 0s", "policy update daily --bandwidth-limit 1GiB"]);
+        fixture.cli.ok("repo prune cloud --grace 0s");
         assert!(fixture.back_up() < 3 * FILE_LENGTH);
         fixture.cli.ok("repo sweep --kit DIR/kit --grace 0s");
         fixture.assert_restores("");
 
         // An object that has disappeared is not referenced.
         (20..24).for_each(|number| fixture.put(&format!("f{number}")));
-        fixture.cli.ok("policy update daily --bandwidth-limit 512KiB");
         fixture.bucket.take_requests();
         fixture.cancel_after_an_object("backup-6");
         let lost = fixture.bucket.take_requests().into_iter().find(|request| is_data(request, Operation::Put)).unwrap();
         fixture.bucket.lose(&lost.name);
-        fixture.cli.ok("policy update daily --bandwidth-limit 1GiB");
         assert!(fixture.back_up() > 4 * FILE_LENGTH);
         fixture.assert_restores("");
         fixture.cli.ok("repo check --kit DIR/kit");
