@@ -164,7 +164,10 @@ fn of_exposure(exposure: &v1::Exposure, schedules: &[ScheduleStatus]) -> Option<
     } else {
         return None;
     };
-    Some(v1::Alert { subject, ..AlertCode::BackupWaiting.alert(policy, summary) })
+    let alert = AlertCode::BackupWaiting.alert(policy, summary);
+    let running =
+        status?.running_job().map(|job| format!("A backup is running: see `holdfast job show backup-{job}`."));
+    Some(v1::Alert { subject, remedy: running.unwrap_or(alert.remedy), ..alert })
 }
 
 /// Reports the files outside the paths of all policies. Those that a policy excludes were left out on purpose.

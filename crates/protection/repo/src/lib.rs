@@ -73,7 +73,7 @@ pub use tables::rows::{
 };
 pub use tables::run::{RunOptions, RunReference, TableWriter};
 pub use tables::sort;
-pub use write::checkpoint::{CheckpointWriter, Checkpoints, Frontier};
+pub use write::checkpoint::{Checkpoint, CheckpointWriter};
 pub use write::coalesce::{CoalesceContext, CoalesceOptions, Coalesced, coalesce};
 pub use write::compaction::compact;
 pub use write::copy::BackupCopier;

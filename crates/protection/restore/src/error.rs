@@ -19,7 +19,7 @@ pub enum RestoreError {
     #[error(transparent)]
     Target(#[from] TargetError),
     /// The backup has no such path.
-    #[error("{path} is not in the backup: run `holdfast repo ls` to list its contents")]
+    #[error("{path} is not in the backup: run `holdfast repo ls` on the same backup to list its contents")]
     NoPath { path: String },
     /// The selected path is invalid.
     #[error("invalid path {path:?}: {source}")]

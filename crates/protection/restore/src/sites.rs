@@ -2,7 +2,7 @@
 //! (docs/protocols/protection-backups.md#independent-copies).
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use policy::schedule::{Timing, utc};
@@ -176,4 +176,17 @@ async fn replay_newest(
     let options = Spool::for_replay();
     let (_, chain) = Box::pin(journals.replay(repository, interval, &options)).await?;
     Ok(Some((interval.time, chain.last.period)))
+}
+
+/// Says how to restore each unfinished backup that `opened` does not include. A failure to find them is ignored.
+pub async fn unfinished_warnings(repository: &Repository<Listed>, opened: Option<&BackupInfo>) -> Vec<String> {
+    let mut backups = repository.unfinished_backups().await.unwrap_or_default();
+    let mut sets = BTreeSet::from_iter(opened.filter(|own| own.is_unfinished()).map(|own| own.set));
+    backups.retain(|backup| sets.insert(backup.set));
+    let warning = |BackupInfo { epoch, policy, .. }| {
+        format!(
+            "policy {policy} has an unfinished backup: `holdfast restore --partial --backup {epoch}` restores its files"
+        )
+    };
+    backups.into_iter().map(warning).collect()
 }

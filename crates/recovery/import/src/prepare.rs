@@ -78,6 +78,7 @@ pub async fn run(
     if !job.site.is_read_only() {
         Box::pin(prepare_adoption(context, job, &repository, promoted, &configuration)).await?;
     }
+    restore::sites::unfinished_warnings(&repository, None).await.into_iter().for_each(|warning| job.warn(warning));
     for suspect in repository.suspects() {
         job.warn(format!("{} does not authenticate: backup {} may be lost", suspect.commit, suspect.epoch));
     }
@@ -347,7 +348,8 @@ pub fn choose_sources(repository: &Repository<Listed>, until: Option<Timestamp>)
         let when = if until.is_some() { " at or before that time: see `holdfast repo list`" } else { "" };
         let has_deleted = repository.manifest().backups.len() > repository.backups().len();
         let deleted = if has_deleted { "; pass --deleted to use its deleted backups" } else { "" };
-        let message = format!("the repository has no backups to recover from{when}{deleted}");
+        let partial = "if one was unfinished, `holdfast restore --partial` restores its files to a local directory";
+        let message = format!("the repository has no backups to recover from{when}{deleted}; {partial}");
         return Err(ImportError::rejected(ErrorKind::NotFound, message));
     }
     Ok(sources)

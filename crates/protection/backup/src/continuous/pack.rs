@@ -89,6 +89,9 @@ impl Packing<'_> {
     /// Uploads what has changed since `from`, and records its progress for later attempts. After an error, the packer must be
     /// discarded.
     pub async fn run(&self, packer: &SharedPacker, from: &Point) -> Result<Uploaded, JournalError> {
+        if self.progress.lock().packed == Unfinished::TOO_LARGE {
+            return Err(JournalError::TooLarge { policy: self.policy.spec.name.clone() });
+        }
         let clock = &self.context.clock;
         let started = clock.now();
         let keep_saving = async {
@@ -114,7 +117,7 @@ impl Packing<'_> {
     /// Records the progress, and the `failure` that holds it up. If that fails, the next attempt merely uploads more.
     async fn save(&self, failure: Option<String>) {
         let is_enabled = self.context.state.peek(|view| view.has_feature(Feature::LongBackups)).unwrap_or(false);
-        let progress = Some(self.progress.lock().clone()).filter(|progress| is_enabled && !progress.objects.is_empty());
+        let progress = self.progress.lock().recorded().filter(|_| is_enabled);
         let save = |record: &mut Journal| {
             if failure.is_some() || record.unfinished != progress {
                 (record.unfinished, record.failure) = (progress.clone(), failure.clone());
@@ -186,11 +189,8 @@ impl Packing<'_> {
                 for loaded in loaded {
                     prefix.push(&loaded.difference);
                     packer.add(loaded, writer)?;
-                    sealed.extend(packer.take_full(length_max)?.map(|packed| Sealed {
-                        packed,
-                        prefix,
-                        is_alone: false,
-                    }));
+                    let full = packer.take_full(length_max)?;
+                    sealed.extend(full.map(|packed| Sealed { packed, prefix, is_alone: false }));
                 }
                 if is_last {
                     sealed.extend(packer.take()?.map(|packed| Sealed { packed, prefix, is_alone: is_first }));

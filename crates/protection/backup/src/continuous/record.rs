@@ -97,6 +97,21 @@ impl Record for Journal {
     const KIND: &'static str = "journal";
 }
 
+impl Unfinished {
+    /// The most objects that are recorded: up to 64 GiB of data, in a record of about 1 MiB.
+    const OBJECTS_MAX: usize = 4096;
+    /// Stands in for the progress of an interval with more objects, which therefore cannot be resumed.
+    pub const TOO_LARGE: Prefix = Prefix { length: u64::MAX, hash: [0; 32] };
+
+    /// Returns what to record of this progress.
+    pub fn recorded(&self) -> Option<Self> {
+        if self.objects.len() > Self::OBJECTS_MAX {
+            return Some(Self { objects: Vec::new(), packed: Self::TOO_LARGE, unreadable: Vec::new(), ..*self });
+        }
+        (!self.objects.is_empty()).then(|| self.clone())
+    }
+}
+
 impl Point {
     /// Returns the point of a policy's newest backup.
     pub fn of_base(policy: &PolicyTarget) -> Option<Self> {
@@ -148,5 +163,33 @@ impl Journal {
         self.ahead_of_base(view, policy)
             .filter(|position| Some(position.anchor) == policy.target.last_snapshot())
             .filter(|position| position.journal.generation >= arrival)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{Epoch, Generation, Incarnation, NodeId};
+
+    use super::*;
+
+    #[test]
+    fn record_of_an_interval_is_bounded() {
+        let journal = JournalId { generation: Generation(1), anchor: Epoch(1), revision: 1 };
+        let writer = journal.writer(NodeId(1), Incarnation(1));
+        let object = ObjectSummary { writer, size: 16 << 20, hash: [255; 32], bytes_plain: 16 << 20 };
+        for count in [1, Unfinished::OBJECTS_MAX, 100_000] {
+            let progress = Unfinished {
+                journal,
+                from: SnapshotId(1),
+                to: SnapshotId(2),
+                objects: vec![object; count],
+                packed: Prefix::default(),
+                unreadable: Vec::new(),
+            };
+            let recorded = progress.recorded().unwrap();
+            assert!(serde_json::to_vec(&recorded).unwrap().len() < 2 << 20, "{count} objects");
+            assert_eq!(recorded == progress, count <= Unfinished::OBJECTS_MAX);
+            assert_eq!(recorded == progress, recorded.packed != Unfinished::TOO_LARGE);
+        }
     }
 }

@@ -44,6 +44,10 @@ pub(super) enum JournalError {
     Unreadable,
     #[error("the interval cannot continue where it was interrupted, and starts again")]
     Diverged,
+    #[error(
+        "an interrupted interval is too large to resume: the journal continues after `holdfast backup run {policy}`"
+    )]
+    TooLarge { policy: String },
     #[error("another node has taken over the journal")]
     Superseded,
     #[error(
@@ -69,7 +73,7 @@ impl JournalError {
             Self::Repository(error) => error.kind(),
             Self::Pack(WorkerError::Site(error)) => error.kind(),
             Self::Pack(_) | Self::Superseded | Self::Diverged => return true,
-            Self::Unreadable | Self::Ahead { .. } => return false,
+            Self::Unreadable | Self::TooLarge { .. } | Self::Ahead { .. } => return false,
         };
         kind == ErrorKind::Unavailable
     }

@@ -14,15 +14,17 @@ pub(crate) mod coordinator;
 pub(crate) mod dedup;
 pub(crate) mod worker;
 
+use std::time::Duration;
+
 use control::StateError;
 use namespace::{StoreError, View};
 use repo::names::Name;
 use repo::{RepoError, Resumable, WriterKeys};
 use types::{Epoch, Job, JobId, ObjectReport, PolicyTarget, Site};
 
-use crate::BackupContext;
 use crate::sites::SiteHead;
 use crate::sites::unfinished::unfinished_jobs;
+use crate::{BackupContext, Options};
 
 /// Object reports read per page.
 const PAGE: usize = 1000;
@@ -54,29 +56,39 @@ fn is_of_epoch(object: &ObjectReport, epoch: Epoch) -> bool {
     matches!(object.name.parse(), Ok(Name::Object(writer)) if writer.epoch == epoch)
 }
 
-/// Reads the reports of what a job's target has uploaded since its last backup, before the job's present epoch.
-async fn earlier_uploads(context: &BackupContext, job: &Job) -> Result<Vec<ObjectReport>, StateError> {
-    let (target, epoch) = (job.target(), job.epoch);
+/// Returns whether a job has run for long enough to write a checkpoint, or resumes another.
+async fn is_long(context: &BackupContext, options: &Options, job: &Job) -> Result<bool, StateError> {
+    let target = job.target();
+    let due = job.started.plus(options.checkpoint_pause(Duration::ZERO));
+    let resumes = move |jobs: Vec<Job>| jobs.iter().any(|job| job.target() == target);
+    let read = move |view: View| view.resumable_jobs(target.site).map(|jobs| resumes(jobs) || view.state_time() >= due);
+    context.state.read_local(read).await
+}
+
+/// Reads the reports of what a job's target has uploaded since its last backup, except in the epoch `skipped`.
+async fn uploads(context: &BackupContext, job: &Job, skipped: Option<Epoch>) -> Result<Vec<ObjectReport>, StateError> {
+    let target = job.target();
     let read = context.state.read(move |view| {
         let mut reports = Vec::new();
-        for earlier in unfinished_jobs(&view, target.site)?.iter().filter(|earlier| earlier.target() == target) {
-            reports
-                .extend(reported(&view, earlier.id, epoch)?.into_iter().filter(|object| !is_of_epoch(object, epoch)));
+        for job in unfinished_jobs(&view, target.site)?.iter().filter(|job| job.target() == target) {
+            reports.extend(reported(&view, job.id, job.epoch)?);
         }
+        reports.retain(|object| skipped.is_none_or(|epoch| !is_of_epoch(object, epoch)));
         Ok::<_, StateError>(reports)
     });
     read.await
 }
 
-/// Returns those [earlier uploads](earlier_uploads) that a job can reuse, unless there were none
+/// Returns those [`uploads`] that a job can reuse, unless there were none
 /// (docs/protocols/protection-repository.md#resumed-backups).
 async fn resumable<E: From<StateError> + From<RepoError>>(
     context: &BackupContext,
     job: &Job,
+    skipped: Option<Epoch>,
     site: &site::Site,
     keys: &WriterKeys,
 ) -> Result<Option<Resumable>, E> {
-    let reports = earlier_uploads(context, job).await?;
+    let reports = uploads(context, job, skipped).await?;
     if reports.is_empty() {
         return Ok(None);
     }

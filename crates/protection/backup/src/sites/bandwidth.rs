@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use namespace::{Failure, View};
 use policy::Timetable;
-use repo::names::{CHECKPOINTS_PREFIX, MIRROR_PREFIX, OBJECTS_PREFIX, TABLES_PREFIX};
+use repo::names::{CHECKPOINTS_PREFIX, FOOTERS_PREFIX, MIRROR_PREFIX, OBJECTS_PREFIX, TABLES_PREFIX};
 use site::{Operation, Pacer, Site, Throttle};
 use types::{ClusterRole, Job, NodeId, SiteId, SiteSettings};
 
@@ -111,7 +111,9 @@ fn object_length(limit: u64, uploaded: u64) -> usize {
 fn paused_rate(activity: Activity, has_lock: bool, is_upload: bool, name: &str, bytes: u64) -> Option<u64> {
     if !name.starts_with(OBJECTS_PREFIX) {
         let is_in = |prefix: &str| name.trim_start_matches(MIRROR_PREFIX).starts_with(prefix);
-        let is_table = is_upload && (is_in(TABLES_PREFIX) || is_in(CHECKPOINTS_PREFIX));
+        // An object is not reported before its footer is copied, so a small one does not wait behind the next object.
+        let is_large_footer = is_in(FOOTERS_PREFIX) && bytes > 32 << 10;
+        let is_table = is_upload && (is_in(TABLES_PREFIX) || is_in(CHECKPOINTS_PREFIX) || is_large_footer);
         return is_table.then_some(PAUSED_COMMIT_RATE);
     }
     let goes_on = match activity {

@@ -33,14 +33,11 @@ async fn checkpoint_has_the_files_below_unsent_directories_but_no_part_of_a_file
     for round in 0.. {
         assert!(round < 600, "no checkpoint has the second file");
         Clock::real().sleep(options.checkpoint_interval).await;
-        let checkpoints = repository.checkpoints().await.unwrap();
-        if checkpoints.backups().is_empty() {
-            continue;
-        }
-        let repository = checkpoints.open(&repository, job.epoch, &Spool::for_replay()).await.unwrap();
+        let Some(found) = repository.unfinished_backups().await.unwrap().pop() else { continue };
+        let repository = repository.open_unfinished(found, &Spool::for_replay()).await.unwrap();
         let source = Source { repository, set: job.set, epoch: job.epoch };
         let (out, report) = restore_source(&cluster, &source, &format!("partial-{round}")).await;
-        assert_eq!(report.failed, report.unreadable, "{:?}", report.failures);
+        assert_eq!(report.failed, 0, "{:?}", report.failures);
         let found = of_dir(&out);
         assert!(!found.contains_key(b"/data/a".as_slice()));
         if found.get(b"/data/b".as_slice()) == expected.get(b"/data/b".as_slice()) {

@@ -4,7 +4,7 @@
 //! site and commits them as a new backup.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use runtime::{Files, blocking};
 use site::Site;
@@ -12,6 +12,7 @@ use types::{Epoch, Incarnation, NodeId};
 
 use super::{Chain, Journals};
 use crate::names::{Interval, Writer};
+use crate::write::checkpoint::EpochChoice;
 use crate::write::coalesce::{ObjectList, coalesce_list};
 use crate::{
     BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Listed, ObjectSummary, RebuildOptions, RepoError,
@@ -34,6 +35,8 @@ pub(crate) struct Overlay {
     pub(crate) interval: Option<Interval>,
     pub(crate) runs: Vec<RunReference>,
     pub(crate) site: Site,
+    /// The rows of checkpoints that count, once that has been determined from the runs.
+    pub(crate) choice: OnceLock<Arc<EpochChoice>>,
     files: Files,
     dir: PathBuf,
 }
@@ -45,7 +48,7 @@ impl Overlay {
         blocking(move || {
             files.create_dirs(&dir)?;
             let site = Site::open(&format!("file://{}", dir.display()))?;
-            Ok(Self { interval, runs: Vec::new(), site, files, dir })
+            Ok(Self { interval, runs: Vec::new(), site, choice: OnceLock::new(), files, dir })
         })
         .await
     }

@@ -145,13 +145,14 @@ impl Repository<Listed> {
         // Runs with only later epochs or other sets are never opened, so damage to them cannot affect this backup.
         let runs = local.as_ref().map_or(&manifest.runs, |local| &local.runs);
         let overlay = self.state.overlays.get(&epoch).cloned();
+        let choice = overlay.as_ref().and_then(|overlay| overlay.choice.get().cloned());
         let replayed = overlay.iter().flat_map(|overlay| &overlay.runs);
         let runs = runs.iter().filter(|run| run.is_needed_by(set, epoch)).chain(replayed).copied().collect();
         Ok(Backup {
             shared: Arc::clone(&self.shared),
             runs: Arc::new(RunSet { overlay, ..RunSet::new(runs, local) }),
             info: Arc::new(info.clone()),
-            visibility: Visibility { set, epoch, voids: manifest.voids.as_slice().into() },
+            visibility: Visibility { set, epoch, voids: manifest.voids.as_slice().into(), choice },
         })
     }
 }
@@ -159,7 +160,7 @@ impl Repository<Listed> {
 impl Backup {
     /// Returns a view of only the rows of an overlay.
     pub(crate) fn of_overlay(shared: Arc<Shared>, overlay: Overlay, info: BackupInfo) -> Self {
-        let visibility = Visibility { set: info.set, epoch: info.epoch, voids: [].into() };
+        let visibility = Visibility { set: info.set, epoch: info.epoch, voids: [].into(), choice: None };
         let runs = RunSet::new(overlay.runs.clone(), None);
         Self {
             shared,

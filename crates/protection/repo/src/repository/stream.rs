@@ -8,6 +8,7 @@ use super::Backup;
 use crate::RepoError;
 use crate::tables::merge::RowMerge;
 use crate::tables::rows::{ExtentRecord, ExtentRow, InodeRecord, InodeRow, Row, Version};
+use crate::write::checkpoint::EpochChoice;
 
 /// Selects the row versions that are visible in one backup.
 #[derive(Clone, Debug)]
@@ -15,6 +16,8 @@ pub(super) struct Visibility {
     pub(super) set: SetId,
     pub(super) epoch: Epoch,
     pub(super) voids: Arc<[Epoch]>,
+    /// Set for an unfinished backup.
+    pub(super) choice: Option<Arc<EpochChoice>>,
 }
 
 impl Visibility {
@@ -59,7 +62,8 @@ impl<R: Version> RowStream<R> {
         let mut newest = None;
         while let Some(row) = self.merge.next().await? {
             let is_last = self.merge.peek().is_none_or(|next| next.key() != row.key());
-            if self.visibility.includes(&row) {
+            let is_chosen = self.visibility.choice.as_ref().is_none_or(|choice| choice.includes(&row, newest.as_ref()));
+            if is_chosen && self.visibility.includes(&row) {
                 newest = Some(row);
             }
             if is_last {

@@ -78,10 +78,10 @@ impl<R: Row> NumberedFooter<R> {
 }
 
 impl<R: Row> RowMerge<R> {
-    /// Returns the last row of the next key. A work unit that ran twice leaves duplicate rows in two objects.
+    /// Returns the last row of the next key and epoch. A work unit that ran twice leaves duplicate rows in two objects.
     pub(crate) async fn next_deduplicated(&mut self) -> Result<Option<R>, RepoError> {
         while let Some(row) = self.next().await? {
-            if self.peek().is_none_or(|next| next.key() != row.key()) {
+            if self.peek().is_none_or(|next| next.key() != row.key() || Row::from(next) != Row::from(&row)) {
                 return Ok(Some(row));
             }
         }

@@ -1,19 +1,19 @@
-//! Reuse of the objects that were uploaded in earlier epochs (docs/protocols/protection-repository.md#resumed-backups).
+//! Reuse of the objects that an unfinished backup has uploaded (docs/protocols/protection-repository.md#resumed-backups).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use futures::TryStreamExt;
+use futures::FutureExt;
 use site::Site;
 use types::ObjectReport;
 
-use super::checkpoint::{Footer, Footers, Index, READS_MAX, StoredObject, read_all};
+use super::checkpoint::{Footers, READ_AHEAD, if_readable, rows};
 use super::coalesce::{ObjectList, coalesce_list, summaries};
 use crate::names::{Name, Writer};
-use crate::requests::try_all;
+use crate::requests::{REQUESTS_MAX, try_all};
 use crate::sort::{Sorted, Sorter, SpillDir};
 use crate::{
     BlockRow, CoalesceContext, CoalesceOptions, Coalesced, Head, KeyedDigest, Location, ObjectNumber, ObjectSummary,
-    Presence, RepoError, Repository,
+    Presence, RepoError,
 };
 
 /// Memory limit of the sort, in bytes.
@@ -34,36 +34,33 @@ impl Resumable {
         Ok(Self(objects))
     }
 
-    pub(super) fn oldest(&self) -> Option<Writer> {
-        self.0.iter().map(|object| object.writer).min()
-    }
-
     /// Returns the object that a location from [`Resumable::blocks`] is in.
     pub fn object(&self, location: &Location) -> Option<Writer> {
         self.0.get(usize::try_from(location.object.0).ok()?).map(|object| object.writer)
     }
 
-    /// Reads the blocks of all objects from the checkpoints, or else from their footers unless those are damaged or archived.
+    /// Reads the blocks of all objects whose footers are readable.
     pub async fn blocks(&self, context: CoalesceContext<'_>) -> Result<Sorted<(KeyedDigest, Location)>, RepoError> {
         let mut blocks = Sorter::new(&SpillDir::cleared(context.files, context.dir).await?, MEMORY);
-        let mut unread: BTreeMap<_, _> = self.0.iter().map(|object| object.writer).zip(0..).collect();
-        let repository = Repository::with_keys(context.site, context.repository, context.keys);
-        let mut checkpoints = read_all(&repository, self.oldest(), |_| !self.0.is_empty()).await?;
-        while let Some((_, checkpoint)) = checkpoints.try_next().await? {
-            add_blocks(&mut blocks, &mut unread, checkpoint.objects).await?;
-        }
-        let rest: Vec<_> = self.0.iter().filter(|object| unread.contains_key(&object.writer)).copied().collect();
-        let copies = Footers::default();
-        for batch in rest.chunks(READS_MAX) {
-            let footers = try_all(batch.iter().map(|object| Footer::read(context, &copies, *object)).collect()).await?;
-            let objects = footers.into_iter().flatten().map(|footer| footer.object).collect();
-            add_blocks(&mut blocks, &mut unread, objects).await?;
+        let copies = &Footers::list(context.site, &self.0).await?;
+        let read = |object: ObjectSummary| async move {
+            let (reader, directory) = copies.open(context, object, READ_AHEAD).await?;
+            rows::<BlockRow>(&reader, context.keys, &directory).await
+        };
+        let mut numbers = 0..;
+        for batch in self.0.chunks(REQUESTS_MAX) {
+            let reads = batch.iter().map(|object| read(*object).map(if_readable)).collect();
+            for (rows, number) in try_all(reads).await?.into_iter().zip(&mut numbers) {
+                for BlockRow { digest, location } in rows.unwrap_or_default() {
+                    blocks.push((digest, Location { object: ObjectNumber(number), ..location })).await?;
+                }
+            }
         }
         Ok(blocks.finish())
     }
 
     /// Like [`coalesce`](crate::coalesce()), for a backup's `own` objects and those of these that they reference. It reads
-    /// the footers that checkpoints have copied from there.
+    /// the copies of footers where there are any.
     ///
     /// # Errors
     /// [`RepoError::Missing`] if the site does not list one of those objects with its size, or as for `coalesce`.
@@ -73,13 +70,15 @@ impl Resumable {
         writer: Writer,
         own: &[ObjectReport],
     ) -> Result<Coalesced, RepoError> {
-        let footers = Box::pin(Index::since(context, self.oldest().unwrap_or(writer))).await?.footers;
         let mut objects = summaries(own)?;
+        let footers = Footers::list(context.site, &[self.0.as_slice(), objects.as_slice()].concat()).await?;
         if !self.0.is_empty() {
             let used = Box::pin(footers.references(context, &objects)).await?;
             objects.extend(self.0.into_iter().filter(|object| used.contains(&object.writer)));
         }
         let mut listed = ObjectList::new(writer.epoch, objects.clone())?;
+        // The merge reads the others.
+        objects.retain(|object| footers.0.contains_key(&object.writer));
         listed.footers = footers;
         let merged =
             Box::pin(coalesce_list(context, context.site, writer, 0, listed, CoalesceOptions::default())).await?;
@@ -90,21 +89,6 @@ impl Resumable {
             None => Ok(merged),
         }
     }
-}
-
-/// Adds the blocks of those `objects` that are still `unread`, under the numbers that they have there.
-async fn add_blocks(
-    blocks: &mut Sorter<(KeyedDigest, Location)>,
-    unread: &mut BTreeMap<Writer, u64>,
-    objects: Vec<StoredObject>,
-) -> Result<(), RepoError> {
-    for object in objects {
-        let Some(number) = unread.remove(&object.summary.writer) else { continue };
-        for BlockRow { digest, location } in object.blocks {
-            blocks.push((digest, Location { object: ObjectNumber(number), ..location })).await?;
-        }
-    }
-    Ok(())
 }
 
 /// Returns those of `objects` that a listing does not show with their size.

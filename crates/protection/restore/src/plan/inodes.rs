@@ -21,21 +21,10 @@ pub struct Inodes {
     pub(super) items: SortedReader<Item>,
     /// Supplies the extents of the current inode, too.
     pub rows: FileRows,
-    /// Whether the backup is unfinished, in which case a name may outlast its inode or its directory.
-    pub(super) is_unfinished: bool,
 }
 
 impl Inodes {
     pub async fn next(&mut self) -> Result<Option<Selected>, RestoreError> {
-        loop {
-            match self.next_selected().await? {
-                Some(Selected { inode: Err(_), .. }) if self.is_unfinished => {}
-                next => return Ok(next),
-            }
-        }
-    }
-
-    async fn next_selected(&mut self) -> Result<Option<Selected>, RestoreError> {
         let Some(Item { lin, role, path }) = self.items.next().await? else { return Ok(None) };
         let mut paths = vec![path];
         while let Some(item) = self.items.next_if(|item| (item.lin, item.role) == (lin, role)).await? {

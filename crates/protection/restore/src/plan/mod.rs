@@ -71,10 +71,10 @@ impl Plan {
     pub(crate) async fn inodes(&self) -> Result<Inodes, RestoreError> {
         let rows =
             if self.selection.is_full { FileRows::scan(&self.backup).await? } else { FileRows::lookup(&self.backup) };
-        Ok(Inodes { items: self.paths.by_inode.read().await?, rows, is_unfinished: self.backup.info().is_unfinished() })
+        Ok(Inodes { items: self.paths.by_inode.read().await?, rows })
     }
 
     pub(crate) async fn windows(&self) -> Result<Windows<'_>, RestoreError> {
-        Ok(Windows::new(self.inodes().await?, &self.backup.info().unreadable, &self.options))
+        Ok(Windows::new(self.inodes().await?, self.backup.info(), &self.options))
     }
 }

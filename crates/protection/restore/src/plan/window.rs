@@ -1,9 +1,8 @@
 //! Splits the selected files into windows of bounded size.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use repo::{ExtentRecord, InodeRecord};
+use repo::{BackupInfo, ExtentRecord, InodeRecord};
 use types::{FileKind, Lin};
 
 use super::{Inodes, Selected};
@@ -67,15 +66,15 @@ pub struct Window {
 /// Iterates over the windows of a plan.
 pub struct Windows<'a> {
     inodes: Inodes,
-    unreadable: &'a BTreeSet<Lin>,
+    backup: &'a BackupInfo,
     options: &'a RestoreOptions,
     /// The file that continues into the next window, and its next extent.
     open: Option<(Arc<PlannedFile>, (u64, ExtentRecord))>,
 }
 
 impl<'a> Windows<'a> {
-    pub(super) const fn new(inodes: Inodes, unreadable: &'a BTreeSet<Lin>, options: &'a RestoreOptions) -> Self {
-        Self { inodes, unreadable, options, open: None }
+    pub(super) const fn new(inodes: Inodes, backup: &'a BackupInfo, options: &'a RestoreOptions) -> Self {
+        Self { inodes, backup, options, open: None }
     }
 
     /// Returns the next window.
@@ -92,6 +91,8 @@ impl<'a> Windows<'a> {
             window.memory += paths.iter().map(|path| size_of::<PlannedFile>() + path.as_bytes().len()).sum::<usize>();
             match inode {
                 Ok(inode) => self.add(&mut window, lin, paths, inode).await?,
+                // A name may outlast its directory, if a later snapshot has replaced that.
+                Err(_) if self.backup.is_unfinished() => window.unreadable.extend(paths),
                 Err(reason) => window.failures.extend(paths.into_iter().map(|path| (path, reason))),
             }
         }
@@ -108,7 +109,7 @@ impl<'a> Windows<'a> {
     ) -> Result<(), RestoreError> {
         window.memory += inode.variable_length();
         match inode.kind {
-            FileKind::File if self.unreadable.contains(&lin) => window.unreadable.extend(paths),
+            FileKind::File if self.backup.unreadable.contains(&lin) => window.unreadable.extend(paths),
             FileKind::File => {
                 let first = self.inodes.rows.extent(lin).await?;
                 let file = Arc::new(PlannedFile { lin, paths, size: inode.size, metadata: metadata(inode) });

@@ -263,8 +263,10 @@ fn partial_restore_has_each_file_that_any_attempt_has_completed() {
         write_random(&fixture.cluster.path("image"), 5 << 20);
         cli.all_ok(&["fs rm -r /tree/a /tree/b/b000", "fs mkdir /tree/a", "fs put DIR/image /tree/b/b000"]);
         fixture.upload(1);
-        assert_eq!(fixture.restored(" --partial"), 4 * FILE_LENGTH);
-        cli.exits(0, "restore --kit DIR/kit --partial DIR/counted").assert_stderr("7 files");
+        cli.fails("restore --kit DIR/kit --partial DIR/counted", "7 files");
+        assert_eq!(files_under(&fixture.cluster.path("counted")).len(), 4);
+        let content = |path| fs::read(fixture.cluster.path(path)).unwrap();
+        assert!(content("counted/tree/b/b000") == content("tree/b/b000"));
     });
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use repo::{Backup, BackupInfo, Fallback, Listed, RebuildOptions, Rebuilt, Repository};
-use restore::sites::age_warning;
+use restore::sites::{age_warning, unfinished_warnings};
 use restore::{Existing, Filter, LocalTarget, Plan, Report, RestoreError, RestoreOptions, Selection, Source};
 use runtime::{Clock, Files, Seed};
 use serde_json::{Value, json};
@@ -196,28 +196,20 @@ async fn restore(
         return Err(CliError::NoMatch { what: "path in the backup matches --include".to_owned() });
     }
     show_report(&report, &backup, &counter.take(), &mut invocation.output)?;
-    match outcome(&report, "choose another backup with --backup") {
-        Err(CliError::PartialBackup { .. }) if arguments.partial => Ok(()),
-        result => result,
-    }
+    outcome(&report, "choose another backup with --backup")
 }
 
 /// Warns if a backup is unfinished, incomplete or old. The files matter more, so a failure to find that out is ignored.
 async fn warn_about_contents(repository: &Repository<Listed>, backup: &BackupInfo, output: &Output) {
     if backup.is_unfinished() {
-        let outdated = |base| {
-            format!(
-                "are outdated, or missing if they were moved or replaced: to get all, restore with --backup {base} first, \
-                 and then with --partial --overwrite"
-            )
-        };
-        let rest = backup.base.map_or_else(|| "are missing".to_owned(), outdated);
-        warn(output.format(), &format!("this backup is unfinished: the files that it had not reached {rest}"));
+        let rest = backup.base.map_or_else(|| "missing".to_owned(), |base| format!("as in backup {base}"));
+        warn(output.format(), &format!("this backup is unfinished: the files that it had not completed are {rest}"));
     }
     let now = Timestamp { seconds: Clock::real().wall().seconds, nanoseconds: 0 };
-    let (omissions, age) =
-        futures::join!(repository.omissions(backup), age_warning(repository, backup, backup.snapshot_time, now));
-    for warning in omissions.unwrap_or_default().iter().map(repo::Omission::warning).chain(age) {
+    let age = age_warning(repository, backup, backup.snapshot_time, now);
+    let (omissions, age, others) =
+        futures::join!(repository.omissions(backup), age, unfinished_warnings(repository, Some(backup)));
+    for warning in omissions.unwrap_or_default().iter().map(repo::Omission::warning).chain(age).chain(others) {
         warn(output.format(), &warning);
     }
 }

@@ -3,23 +3,21 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::sync::atomic::Ordering;
 
 use control::optional;
 use namespace::{Failure, View};
-use repo::{CheckpointWriter, EntryRow, Frontier, InodeRow, ObjectNumber, Row};
+use repo::{Checkpoint, CheckpointWriter, EntryRow, InodeRow, ObjectNumber, Row};
 use tracing::{info, warn};
 use types::encoding::Feature;
-use types::{FileKind, Job, JobOperation, Lin, ObjectReport, PolicyTarget};
+use types::{FileKind, Job, JobOperation, Lin, ObjectReport};
 
-use super::dispatcher::Remaining;
 use super::{Coordinator, CoordinatorError, Dispatcher};
-use crate::plan::{Item, Membership};
+use crate::plan::{Item, Membership, PlanError, Unit};
 use crate::run::worker::diff::{Differ, Difference};
-use crate::run::{earlier_uploads, is_of_epoch, resumable};
+use crate::run::{is_long, is_of_epoch, uploads};
 
 /// The bytes that an epoch must upload for each of its inodes. The next one sends their rows again, at about 150 bytes with the
-/// checkpoint's copy, which is 2.5 % of this.
+/// footer's copy, which is 2.5 % of this.
 const EPOCH_BYTES_PER_INODE: u64 = 6000;
 
 impl Coordinator {
@@ -36,7 +34,7 @@ impl Coordinator {
             packed = packing => packed?,
             never = Box::pin(self.keep_checkpoints(job, dispatcher, &mut writer)) => match never {},
         };
-        if writer.is_some()
+        if is_long(&self.context, &self.options, job).await?
             && let Err(error) = Box::pin(self.checkpoint(job, dispatcher, &mut writer)).await
         {
             warn!(job = %job.id, %error, "cannot write the last checkpoint");
@@ -69,7 +67,7 @@ impl Coordinator {
         }
     }
 
-    /// Writes a checkpoint. Returns `false` if the plan is incomplete, or nothing is uploaded yet.
+    /// Writes a checkpoint. Returns `false` if the plan is incomplete, nothing is uploaded yet, or a footer is unreadable.
     async fn checkpoint(
         &self,
         job: &Job,
@@ -79,60 +77,62 @@ impl Coordinator {
         // Before the reports, which then have all rows of the units that are done.
         let Some(remaining) = dispatcher.remaining() else { return Ok(false) };
         let mut own = self.reported(job).await?;
+        let is_first_epoch = own.iter().all(|object| is_of_epoch(object, job.epoch));
         own.retain(|object| is_of_epoch(object, job.epoch));
         if own.is_empty() {
             return Ok(false);
         }
-        self.is_short.store(false, Ordering::Relaxed);
         let dir = self.scratch_dir(job);
         let resources = self.resources(&dir);
         let writer = match writer {
             Some(writer) => writer,
-            None => {
-                let resumed =
-                    Box::pin(resumable::<CoordinatorError>(&self.context, job, &self.site, &self.keys)).await?;
-                writer.insert(
-                    CheckpointWriter::open(resources, self.writer(job), &own, resumed.unwrap_or_default()).await?,
-                )
-            }
+            None => writer
+                .insert(CheckpointWriter::open(resources, self.writer(job), &own, self.resumed(job).await?).await?),
         };
-        let has_all_rows = Box::pin(writer.add(resources, &own, &|| self.writer(job))).await?;
+        if !Box::pin(writer.add(resources, &own)).await? {
+            // This epoch cannot be merged. The next one sends only those objects again, and copies all its footers at once.
+            warn!(job = %job.id, "objects were archived or lost before their footers were copied");
+            return if is_first_epoch { self.renew(job, false).await.map(|()| false) } else { Ok(false) };
+        }
 
-        let mut frontier = Frontier { backup: self.outline(job).await?, ..Frontier::default() };
+        let mut checkpoint = Checkpoint { backup: self.outline(job).await?, ..Checkpoint::default() };
         let view = self.context.state.latest().await?;
-        let (copy, policy, touched) = (job.clone(), self.policy.clone(), writer.touched.clone());
+        let copy = job.clone();
+        let touched = writer.touched.clone();
         let survey = runtime::blocking(move || {
-            (frontier.bytes_done, frontier.bytes_left) = (remaining.bytes_done, remaining.bytes_left);
-            frontier.backup.number = view.site(copy.site)?.state.head.map_or(0, |head| head.number);
-            frontier.backup.unreadable = incomplete(&view.at(copy.snapshot)?, touched, &remaining)?;
-            add_directories(&mut frontier, &view, &copy, &policy).map(|()| frontier)
+            checkpoint.backup.number = view.site(copy.site)?.state.head.map_or(0, |head| head.number);
+            checkpoint.backup.unreadable = incomplete(&view.at(copy.snapshot)?, touched, remaining)?;
+            add_directories(&mut checkpoint, &view, &copy).map(|()| checkpoint)
         });
-        let mut frontier = survey.await?;
-        writer.touched.clone_from(&frontier.backup.unreadable);
-        let unread = own.iter().flat_map(|object| &object.unreadable).chain(&self.policy.target.base_unreadable);
-        frontier.backup.unreadable.extend(unread.map(|(lin, _)| *lin));
-        Box::pin(writer.put(resources, self.writer(job), has_all_rows.then_some(frontier))).await?;
+        let mut checkpoint = survey.await?;
+        writer.touched.clone_from(&checkpoint.backup.unreadable);
+        checkpoint.backup.unreadable.extend(own.iter().flat_map(|object| &object.unreadable).map(|(lin, _)| *lin));
+        Box::pin(writer.put(resources, self.writer(job), checkpoint)).await?;
         Ok(true)
     }
 
-    /// Moves the job to a fresh snapshot, if its own is old and that is worth it. The runner then replaces this coordinator.
+    /// Moves the job to a fresh snapshot, if its own is old and that is worth it.
     async fn renew_if_due(&self, job: &Job, dispatcher: &Dispatcher) -> Result<(), CoordinatorError> {
-        let (snapshot, interval) = (job.snapshot, self.options.snapshot_interval);
-        let is_old = self.context.state.read_local(move |view| {
-            let is_old = view.snapshot(snapshot)?.created.plus(interval) <= view.state_time();
-            Ok::<_, Failure>(is_old && view.has_feature(Feature::LongBackups)?)
-        });
-        let Some(remaining) = is_old.await?.then(|| dispatcher.remaining()).flatten() else { return Ok(()) };
+        let taken = self.context.state.peek(|view| view.snapshot(job.snapshot))?.created;
+        if self.context.state.view()?.state_time() < taken.plus(self.options.snapshot_interval) {
+            return Ok(());
+        }
+        let (planned, left) = dispatcher.planned_bytes();
+        let done = planned - left;
         let cost = |object: &ObjectReport| object.size.max(object.bytes_plain);
         let own: u64 = self.reported(job).await?.iter().filter(|object| is_of_epoch(object, job.epoch)).map(cost).sum();
-        let earlier: u64 = earlier_uploads(&self.context, job).await?.iter().map(cost).sum();
+        let earlier: u64 = uploads(&self.context, job, Some(job.epoch)).await?.iter().map(cost).sum();
         // If the files change about as fast as they are uploaded, only a job that keeps its snapshot ever ends.
-        let is_converging =
-            earlier.saturating_sub(remaining.bytes_done.saturating_sub(own)) <= remaining.bytes_done / 4;
+        let is_converging = earlier.saturating_sub(done.saturating_sub(own)) <= done / 4;
         let is_cheap = own >= dispatcher.totals().lins_changed.saturating_mul(EPOCH_BYTES_PER_INODE);
-        if is_converging && is_cheap && remaining.bytes_left > own {
-            info!(job = %job.id, "moving to a fresh snapshot");
-            self.propose(job, JobOperation::Renew { job: job.id, fence: job.fence, takes_snapshot: true }).await?;
+        if is_converging && is_cheap && left > own { self.renew(job, true).await } else { Ok(()) }
+    }
+
+    /// Gives the job a new epoch, if the format level allows that. The runner then replaces this coordinator.
+    async fn renew(&self, job: &Job, takes_snapshot: bool) -> Result<(), CoordinatorError> {
+        if self.context.state.peek(|view| view.has_feature(Feature::LongBackups))? {
+            info!(job = %job.id, takes_snapshot, "planning the job again");
+            self.propose(job, JobOperation::Renew { job: job.id, fence: job.fence, takes_snapshot }).await?;
         }
         Ok(())
     }
@@ -142,7 +142,7 @@ impl Coordinator {
 fn incomplete(
     snapshot: &View,
     mut touched: BTreeSet<Lin>,
-    remaining: &Remaining,
+    remaining: impl Iterator<Item = Result<Unit, PlanError>>,
 ) -> Result<BTreeSet<Lin>, CoordinatorError> {
     let mut pending = Vec::from_iter(touched.iter().copied());
     while let Some(lin) = pending.pop() {
@@ -150,24 +150,20 @@ fn incomplete(
         pending.extend(parents.filter(|parent| touched.insert(*parent)));
     }
     let mut incomplete = BTreeSet::new();
-    for unit in remaining.units() {
+    for unit in remaining {
         incomplete.extend(unit?.items.iter().map(|item| item.lin).filter(|lin| touched.contains(lin)));
     }
     Ok(incomplete)
 }
 
 /// Adds the rows of the incomplete directories, without which the files below them would have no path. Blocks.
-fn add_directories(
-    frontier: &mut Frontier,
-    view: &View,
-    job: &Job,
-    policy: &PolicyTarget,
-) -> Result<(), CoordinatorError> {
-    let Frontier { backup, inodes, entries, .. } = frontier;
-    let (now, base) = Membership::of_job(view, job, policy)?;
+fn add_directories(checkpoint: &mut Checkpoint, view: &View, job: &Job) -> Result<(), CoordinatorError> {
+    let Checkpoint { backup, inodes, entries, .. } = checkpoint;
+    let (now, base) = Membership::of_job(view, job, &view.policy_target(job.target())?)?;
     let snapshot = now.view().clone();
     let mut differ = Differ::new(now, base, &[]);
-    let (set, from, seq) = (job.set, job.epoch, ObjectNumber::OWN);
+    let Job { set, epoch: from, .. } = *job;
+    let seq = ObjectNumber::OWN;
     let mut add = |difference| {
         match difference {
             Difference::Inode { lin, record } => inodes.push(InodeRow { set, lin, from, seq, inode: record }),

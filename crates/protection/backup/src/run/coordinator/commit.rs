@@ -10,10 +10,7 @@ use std::sync::atomic::Ordering;
 
 use control::StateError;
 use control::hold::Hold;
-use repo::{
-    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Commit, CommitKind, NewCommit, RepoError, RootRecord,
-    RunOptions,
-};
+use repo::{BackupInfo, CoalesceContext, Coalesced, Commit, CommitKind, NewCommit, RepoError, RootRecord, RunOptions};
 use site::Site;
 use tracing::info;
 use types::{CommitReference, CommitTicket, ErrorKind, Job, JobOperation, JobPhase, JobTotals, ObjectReport};
@@ -78,12 +75,14 @@ impl Coordinator {
     /// if one is missing at the site or no longer resumable (docs/protocols/protection-repository.md#resumed-backups).
     pub(super) async fn merge(&self, job: &Job, own: &[ObjectReport]) -> Result<Coalesced, CoordinatorError> {
         let dir = self.scratch_dir(job);
-        let (resources, writer) = (self.resources(&dir), self.reserve_names(job));
-        let resumable = Box::pin(resumable::<CoordinatorError>(&self.context, job, &self.site, &self.keys)).await?;
-        if resumable.is_none() && self.is_short.load(Ordering::Relaxed) {
-            return Ok(repo::coalesce(resources, writer, own, CoalesceOptions::default()).await?);
-        }
-        Ok(Box::pin(resumable.unwrap_or_default().coalesce(resources, writer, own)).await?)
+        Ok(Box::pin(self.resumed(job).await?.coalesce(self.resources(&dir), self.reserve_names(job), own)).await?)
+    }
+
+    /// Returns the objects of earlier epochs that the job may reference.
+    pub(super) async fn resumed(&self, job: &Job) -> Result<repo::Resumable, CoordinatorError> {
+        Box::pin(resumable(&self.context, job, Some(job.epoch), &self.site, &self.keys))
+            .await
+            .map(Option::unwrap_or_default)
     }
 
     pub(super) fn scratch_dir(&self, job: &Job) -> PathBuf {

@@ -14,7 +14,7 @@
 //! the job moves between nodes until one succeeds.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use control::CancelOnDrop;
@@ -48,6 +48,10 @@ const TICK: Duration = Duration::from_secs(1);
 /// A job that packs for longer than this verifies the repository a second time.
 const PREFLIGHT_VALIDITY: Duration = Duration::from_secs(5);
 
+/// Whoever starts a job by hand may have chosen its moment.
+const FRESH_SNAPSHOT_WARNING: &str = "this long backup has moved to a later snapshot: if you had quiesced an application for it, \
+                                      do so again for another backup, which will send only the changes";
+
 /// The coordinator of one job.
 pub struct Coordinator {
     context: BackupContext,
@@ -61,8 +65,6 @@ pub struct Coordinator {
     site: Site,
     keys: WriterKeys,
     sequence: Arc<AtomicU64>,
-    /// Whether the job is known to have no checkpoint.
-    is_short: AtomicBool,
 }
 
 impl Coordinator {
@@ -87,7 +89,7 @@ impl Coordinator {
         };
         let repositories = Repositories { opening: (patience.check_deadline, retry), ..context.repositories(&options) };
         let OpenRepository { record, site, bare, keys } = repositories.open(&record).await?;
-        Ok(Self { context, options, dispatchers, policy, record, bare, site, keys, sequence, is_short: false.into() })
+        Ok(Self { context, options, dispatchers, policy, record, bare, site, keys, sequence })
     }
 
     fn repositories(&self) -> Repositories {
@@ -149,7 +151,6 @@ impl Coordinator {
         let warnings = unlocked.into_iter().chain(warnings?);
         let checked = self.context.clock.now();
         let reported = self.reported(job).await?;
-        self.is_short.store(reported.is_empty(), Ordering::Relaxed);
         let files = self.context.files.clone();
         let dir = self.context.dir.clone();
         let name = format!("job-{}.units", job.id);
@@ -160,6 +161,9 @@ impl Coordinator {
         let spool = spool.await.map_err(PlanError::from)?;
         let dispatcher = Arc::new(Dispatcher::new(self.context.clone(), job, spool.reader(), &reported));
         warnings.for_each(|warning| dispatcher.warn(warning));
+        if job.first_snapshot.is_some() && self.outline(job).await?.circumstances.is_manual {
+            dispatcher.warn(FRESH_SNAPSHOT_WARNING.to_owned());
+        }
         let _registration = self.dispatchers.register(Arc::clone(&dispatcher));
         let plan = self.plan(job, Arc::clone(&dispatcher), spool);
         let packing = async { futures::try_join!(plan, self.supervise(job, &dispatcher)) };
@@ -262,7 +266,7 @@ impl Coordinator {
     /// Reads all object reports recorded for the job.
     async fn reported(&self, job: &Job) -> Result<Vec<ObjectReport>, CoordinatorError> {
         let view = self.context.state.latest().await?;
-        let (id, epoch) = (job.id, job.epoch);
+        let Job { id, epoch, .. } = *job;
         Ok(runtime::blocking(move || super::reported(&view, id, epoch)).await?)
     }
 

@@ -1,7 +1,7 @@
-//! Finds data in the objects of failed and cancelled jobs, and of the earlier epochs of a job
+//! Finds data in the objects of failed and cancelled jobs, and in those that a job itself has reported
 //! (docs/protocols/protection-repository.md#resumed-backups).
 //!
-//! No table lists their blocks, so each worker reads their checkpoints into an index file of its own. Unlike deduplication,
+//! No table lists their blocks, so each worker reads their footers into an index file of its own. Unlike deduplication,
 //! this is not given up after an error: days of uploads may depend on it.
 
 use std::sync::Arc;
@@ -31,9 +31,8 @@ impl ResumedBlocks {
         job: &Job,
         repository: &OpenRepository,
     ) -> Result<Option<Arc<Self>>, WorkerError> {
-        let Some(objects) = resumable::<WorkerError>(context, job, &repository.site, &repository.keys).await? else {
-            return Ok(None);
-        };
+        let objects = resumable::<WorkerError>(context, job, None, &repository.site, &repository.keys).await?;
+        let Some(objects) = objects else { return Ok(None) };
         let file = Box::pin(index(context, job, repository, &objects)).await?;
         Ok(file.map(|file| Arc::new(Self { objects, file, keys: repository.keys.clone() })))
     }

@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use parking_lot::Mutex;
 use repo::{MemberCodec, RepoError, Writer};
 use tokio::sync::{OnceCell, mpsc};
-use types::{Fence, Job, PolicyTarget};
+use types::{Fence, Incarnation, Job, PolicyTarget};
 
 use crate::plan::Membership;
 use crate::rpc::PullResponse;
@@ -50,8 +50,8 @@ pub struct Worker {
     is_full: bool,
     /// Whether the policy tiers.
     tiers: bool,
-    /// Loaded when the worker first has something to pack.
-    resumed: OnceCell<Option<Arc<ResumedBlocks>>>,
+    /// Whether the site has archived the first object as soon as it arrived.
+    archives_at_once: OnceCell<bool>,
     repository: OpenRepository,
     /// Set after retries for an offline replica were exhausted, so that later blocks do not wait again.
     replicas_offline: AtomicBool,
@@ -100,7 +100,7 @@ impl Worker {
             deduplicator,
             is_full,
             tiers: policy.spec.tiers(),
-            resumed: OnceCell::new(),
+            archives_at_once: OnceCell::new(),
             repository,
             replicas_offline: AtomicBool::new(false),
             job,
@@ -122,14 +122,21 @@ impl Worker {
 
     async fn work(&self, sender: mpsc::Sender<Packed>) -> Result<(), WorkerError> {
         let mut packed = HashSet::new();
+        let mut resumed = None;
+        let mut processes = None;
         for number in 0.. {
             let Some((fence, pulled)) = self.client.pull(number).await? else { return Ok(()) };
             match pulled {
                 PullResponse::Unit(unit) => {
                     let name = unit.name.clone();
+                    // The unit may have been begun by an earlier worker here, or by one that has stopped since the last unit.
+                    let live = self.live_processes()?;
+                    if processes.replace(live.clone()).is_none_or(|before| !live.is_superset(&before)) {
+                        resumed = Box::pin(ResumedBlocks::load(&self.context, &self.job, &self.repository)).await?;
+                    }
                     // A requeued unit may be reassigned to this worker. Packing it again would duplicate row keys.
                     if packed.insert(name.clone()) {
-                        self.pack_unit(unit, self.writer(fence), &sender).await?;
+                        self.pack_unit(unit, self.writer(fence), resumed.as_ref(), &sender).await?;
                     }
                     self.queue_upload(move |packer| packer.complete_unit(name), &sender).await?;
                 }
@@ -142,6 +149,12 @@ impl Worker {
             }
         }
         Ok(())
+    }
+
+    /// Returns the incarnations of the live nodes, which are unique in the cluster.
+    fn live_processes(&self) -> Result<HashSet<Incarnation>, WorkerError> {
+        let nodes = self.context.state.peek(|view| view.nodes())?;
+        Ok(nodes.iter().filter(|node| self.context.peers.is_alive(node.id)).map(|node| node.incarnation).collect())
     }
 
     /// Queues for upload the output that `take` returns, if any.

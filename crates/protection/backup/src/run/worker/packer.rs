@@ -33,7 +33,7 @@ pub enum Content {
     Verified(MemberCodec, Bytes),
     /// The repository already has the data.
     Duplicate(BlockRow),
-    /// This object of a failed job has the data.
+    /// This object of an earlier attempt has the data.
     Resumed(Writer, BlockRow),
 }
 

@@ -33,6 +33,7 @@ impl Worker {
         &self,
         unit: Unit,
         writer: Writer,
+        resumed: Option<&Arc<ResumedBlocks>>,
         sender: &mpsc::Sender<Packed>,
     ) -> Result<(), WorkerError> {
         let (found_sender, found) = runtime::producer_channel(BATCHES_WAITING);
@@ -49,7 +50,7 @@ impl Worker {
         });
         // A stage stops when the next one fails, so report the error of the last failed stage.
         let (found, loaded, sealed) =
-            futures::join!(find, self.load(found, loaded_sender), self.seal(loaded, writer, sender));
+            futures::join!(find, self.load(found, resumed, loaded_sender), self.seal(loaded, writer, sender));
         sealed.and(ignore_stopped(loaded)).and(ignore_stopped(found))?;
         Ok(())
     }
@@ -57,13 +58,13 @@ impl Worker {
     async fn load(
         &self,
         mut found: mpsc::Receiver<Vec<Difference>>,
+        resumed: Option<&Arc<ResumedBlocks>>,
         sender: mpsc::Sender<Vec<Loaded>>,
     ) -> Result<(), WorkerError> {
         while let Some(batch) = found.recv().await {
             let duplicates = self.find_duplicates(&batch).await?;
             let mut batch: Vec<_> = batch.into_iter().zip(duplicates).collect();
-            let load_resumed = || Box::pin(ResumedBlocks::load(&self.context, &self.job, &self.repository));
-            if let Some(resumed) = self.resumed.get_or_try_init(load_resumed).await?.clone() {
+            if let Some(resumed) = resumed.cloned() {
                 batch = runtime::blocking(move || find_resumed(&resumed, batch)).await?;
             }
             let reads = stream::iter(batch).map(|(difference, duplicate)| self.load_one(difference, duplicate));
@@ -139,7 +140,7 @@ impl Worker {
     }
 }
 
-/// Looks for the data that no backup has in the objects of failed jobs. Blocks the calling thread.
+/// Looks for the data that no backup has in the objects of earlier attempts. Blocks the calling thread.
 fn find_resumed(
     resumed: &ResumedBlocks,
     mut batch: Vec<(Difference, Option<Content>)>,

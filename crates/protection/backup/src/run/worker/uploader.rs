@@ -3,6 +3,8 @@
 
 use futures::{StreamExt, TryStreamExt};
 use repo::SealedObject;
+use repo::names::Name;
+use site::SiteError;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use types::ObjectReport;
@@ -10,6 +12,7 @@ use types::ObjectReport;
 use super::packer::Packed;
 use super::{Worker, WorkerError};
 use crate::rpc::Report;
+use crate::run::is_long;
 use crate::sites::{GrantedKey, TieringKey};
 
 /// Default uploads in flight: one is sent while the other awaits its response.
@@ -36,11 +39,24 @@ impl Worker {
         Ok(GrantedKey::store(&*context.state, repository, &[object.wrap_key(&key.public, &context.seed)?]).await?)
     }
 
+    /// Copies the footer of an object that may be archived before the merge (docs/protocols/protection-repository.md#checkpoints).
+    async fn copy_footer(&self, object: &SealedObject) -> Result<(), WorkerError> {
+        let site = &self.repository.site;
+        let probe = || async { matches!(site.get_range(&object.name, 0..1).await, Err(SiteError::Archived { .. })) };
+        if is_long(&self.context, &self.options, &self.job).await?
+            || (!site.url().starts_with("file:") && *self.archives_at_once.get_or_init(probe).await)
+        {
+            site.put_same(&Name::Footer(object.writer).to_string(), object.bytes.slice(object.footer_offset..)).await?;
+        }
+        Ok(())
+    }
+
     async fn upload(&self, packed: Packed) -> Result<Report, WorkerError> {
         let Packed { object, units, lins, unreadable } = packed;
         let report = Report { units, lins, ..self.client.empty_report() };
         let Some(object) = object else { return Ok(report) };
         self.repository.site.put_same(&object.name, object.bytes.clone()).await?;
+        Box::pin(self.copy_footer(&object)).await?;
         if self.tiers {
             Box::pin(self.grant_key(&object)).await?;
         }

@@ -109,7 +109,7 @@ impl Origin {
 }
 
 impl BackupInfo {
-    /// Returns whether this describes a [checkpoint](crate::Checkpoints) rather than a backup that was committed.
+    /// Returns whether this describes a [checkpoint](crate::Checkpoint) rather than a backup that was committed.
     pub fn is_unfinished(&self) -> bool {
         self.commit.starts_with(crate::names::CHECKPOINTS_PREFIX)
     }

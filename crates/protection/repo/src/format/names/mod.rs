@@ -40,6 +40,8 @@ pub const STATE_PREFIX: &str = "state/";
 pub const JOURNAL_PREFIX: &str = "journal/";
 /// Prefix of the checkpoints of unfinished backups.
 pub const CHECKPOINTS_PREFIX: &str = "checkpoints/";
+/// Prefix of the copies of upload objects' footers.
+pub const FOOTERS_PREFIX: &str = "footers/";
 /// Prefix of the pointers that a move leaves.
 pub const MOVED_PREFIX: &str = "moved/";
 /// Prefix of the second copy of every object that is not an upload object.
@@ -162,8 +164,8 @@ pub enum Name {
     Journal(Interval),
     /// `checkpoints/<writer>`
     Checkpoint(Writer),
-    /// `checkpoints/<writer>.footers`
-    Footers(Writer),
+    /// `footers/<writer>`
+    Footer(Writer),
 }
 
 impl Name {
@@ -176,7 +178,7 @@ impl Name {
             | Self::Commit { writer, .. }
             | Self::State(writer)
             | Self::Checkpoint(writer)
-            | Self::Footers(writer)
+            | Self::Footer(writer)
             | Self::Manifest(writer) => Some(writer),
             Self::Journal(interval) => Some(interval.journal.writer(NodeId(0), Incarnation(0))),
         }
@@ -185,7 +187,7 @@ impl Name {
     /// Parses the name of a primary or mirror copy; `None` for a foreign name.
     pub(crate) fn of_copy(text: &str) -> Option<Self> {
         match text.strip_prefix(MIRROR_PREFIX) {
-            Some(primary) => parse(primary).filter(|name| !matches!(name, Self::Object(_) | Self::Footers(_))),
+            Some(primary) => parse(primary).filter(|name| !matches!(name, Self::Object(_) | Self::Footer(_))),
             None => parse(text),
         }
     }
@@ -210,7 +212,7 @@ impl fmt::Display for Name {
             Self::Manifest(writer) => write!(f, "{MANIFESTS_PREFIX}{writer}"),
             Self::Journal(interval) => write!(f, "{JOURNAL_PREFIX}{interval}"),
             Self::Checkpoint(writer) => write!(f, "{CHECKPOINTS_PREFIX}{writer}"),
-            Self::Footers(writer) => write!(f, "{CHECKPOINTS_PREFIX}{writer}.footers"),
+            Self::Footer(writer) => write!(f, "{FOOTERS_PREFIX}{writer}"),
         }
     }
 }
@@ -248,10 +250,8 @@ fn parse(text: &str) -> Option<Name> {
         "state" => rest.parse().ok().map(Name::State),
         "manifests" => rest.parse().ok().map(Name::Manifest),
         "journal" => Interval::parse(rest).map(Name::Journal),
-        "checkpoints" => match rest.strip_suffix(".footers") {
-            Some(writer) => writer.parse().ok().map(Name::Footers),
-            None => rest.parse().ok().map(Name::Checkpoint),
-        },
+        "checkpoints" => rest.parse().ok().map(Name::Checkpoint),
+        "footers" => rest.parse().ok().map(Name::Footer),
         _ => None,
     }
 }
@@ -304,7 +304,7 @@ mod tests {
             Name::Commit { number: 9, writer: WRITER },
             Name::State(WRITER),
             Name::Checkpoint(WRITER),
-            Name::Footers(WRITER),
+            Name::Footer(WRITER),
         ]
         .into_iter()
         .chain(tables)

@@ -33,7 +33,6 @@ pub use writer::{ObjectOptions, ObjectSummary, ObjectWriter, SealedObject};
 pub(crate) use copied_slot::CopiedSlot;
 pub(crate) use directory::Directory;
 pub(crate) use footer::FooterCursor;
-pub(crate) use reader::FooterCopy;
 
 /// Upload object format version.
 pub const OBJECT_VERSION: u8 = 1;

@@ -26,28 +26,15 @@ pub struct ObjectReader {
     trailer: Trailer,
     /// The last bytes of the object, fetched together with the trailer.
     tail: Bytes,
-    /// Where the footer is read, if not in the object.
-    copy: Option<FooterCopy>,
+    /// The offset in bytes from which the object is read from the copy of its footer, if any.
+    copy: Option<u64>,
 }
 
-/// A checkpoint's copy of an object's footer and trailer.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct FooterCopy {
-    pub(crate) checkpoint: Writer,
-    /// The offset of the copy among that checkpoint's footers, in bytes.
-    pub(crate) offset: u64,
-    /// The offset of the original in its object, in bytes.
-    pub(crate) original: u64,
-}
-
-/// Reads a range of the object `name`, from `copy` if that has it.
-async fn fetch(site: &Site, name: &str, copy: Option<FooterCopy>, range: Range<u64>) -> Result<Bytes, RepoError> {
-    let bytes = match copy.filter(|copy| range.start >= copy.original) {
-        Some(FooterCopy { checkpoint, offset, original }) => {
-            let [start, end] = [range.start, range.end].map(|at| at.saturating_sub(original).saturating_add(offset));
-            site.get_range(&Name::Footers(checkpoint).to_string(), start..end).await
-        }
-        None => site.get_range(name, range).await,
+/// Reads a range of an object. From the offset `copy` on, it reads the copy of the footer instead.
+async fn fetch(site: &Site, writer: Writer, copy: Option<u64>, range: Range<u64>) -> Result<Bytes, RepoError> {
+    let bytes = match copy.and_then(|copy| Some(range.start.checked_sub(copy)?..range.end.checked_sub(copy)?)) {
+        Some(range) => site.get_range(&Name::Footer(writer).to_string(), range).await,
+        None => site.get_range(&Name::Object(writer).to_string(), range).await,
     };
     bytes.map_err(|error| RepoError::missing(error, "a commit"))
 }
@@ -74,20 +61,20 @@ impl ObjectReader {
         Box::pin(confirming_damage(site, || Self::open_once(site, writer, repository, size, read_ahead, None))).await
     }
 
-    /// Like [`Self::open_sized`], without a second read. Reads the footer from `copy`, if one is given.
+    /// Like [`Self::open_sized`], without a second read. `copy` is the offset of the footer, to read it from its copy.
     pub(crate) async fn open_once(
         site: &Site,
         writer: Writer,
         repository: RepositoryId,
         size: u64,
         read_ahead: u64,
-        copy: Option<FooterCopy>,
+        copy: Option<u64>,
     ) -> Result<Self, RepoError> {
         let name = Name::Object(writer).to_string();
         let short = || RepoError::damaged(&name, "too short to hold a trailer");
         let trailer_start = size.checked_sub(Trailer::length_for(size)).ok_or_else(short)?;
-        let start = trailer_start.saturating_sub(read_ahead).max(copy.map_or(0, |copy| copy.original));
-        let tail = fetch(site, &name, copy, start.min(trailer_start)..size).await?;
+        let start = trailer_start.saturating_sub(read_ahead).max(copy.unwrap_or(0));
+        let tail = fetch(site, writer, copy, start.min(trailer_start)..size).await?;
         let trailer =
             Trailer::parse(&name, size, &slice_of_tail(&tail, size, &(trailer_start..size)).ok_or_else(short)?)?;
         if trailer.repository != repository {
@@ -191,7 +178,7 @@ impl ObjectReader {
         if let Some(bytes) = slice_of_tail(&self.tail, self.trailer.length, &range) {
             return Ok(bytes);
         }
-        fetch(&self.site, &self.name, self.copy, range).await
+        fetch(&self.site, self.writer, self.copy, range).await
     }
 
     /// Returns the footer and the trailer as they are stored, and keeps them for later reads.

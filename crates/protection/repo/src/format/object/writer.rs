@@ -111,6 +111,8 @@ pub struct SealedObject {
     pub hash: [u8; 32],
     /// Uncompressed size of its blocks, in bytes.
     pub bytes_plain: u64,
+    /// The offset in `bytes` of the footer, which the trailer follows.
+    pub footer_offset: usize,
     row: ObjectRow,
     repository: RepositoryId,
     key: Secret,
@@ -326,10 +328,10 @@ impl ObjectWriter {
             stripes: self.body.chunks(STRIPE_LENGTH).map(crc32fast::hash).collect(),
         };
         self.body.extend_from_slice(&trailer.encode());
-        Ok(self.sealed(&trailer))
+        Ok(self.sealed(&trailer, footer_offset))
     }
 
-    fn sealed(self, trailer: &Trailer) -> SealedObject {
+    fn sealed(self, trailer: &Trailer, footer_offset: usize) -> SealedObject {
         let hash = *blake3::hash(&self.body).as_bytes();
         let row = ObjectRow {
             number: ObjectNumber::OWN,
@@ -345,6 +347,7 @@ impl ObjectWriter {
             bytes: self.body.into(),
             hash,
             bytes_plain: self.bytes_plain,
+            footer_offset,
             row,
             repository: self.repository,
             key: self.key,

@@ -66,6 +66,10 @@ impl Row for EntryRow {
 }
 
 impl Version for EntryRow {
+    fn subject(&self) -> Option<Lin> {
+        self.entry.map(|entry| entry.lin)
+    }
+
     fn is_removal(&self) -> bool {
         self.entry.is_none()
     }

@@ -27,7 +27,7 @@ use std::fmt;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use types::{Epoch, SetId};
+use types::{Epoch, Lin, SetId};
 
 pub use crate::format::keys::KeyedDigest;
 pub use crate::names::{ObjectNumber, Table};
@@ -85,6 +85,11 @@ pub trait Version: Row {
     /// Returns the backup set, which is the first column of the key.
     fn set(&self) -> SetId {
         SetId(self.key_numbers()[0])
+    }
+
+    /// Returns the inode that the row describes or names. The tombstone of a name does not say.
+    fn subject(&self) -> Option<Lin> {
+        Some(Lin(self.key_numbers()[1]))
     }
 
     /// Returns whether this version is a tombstone.

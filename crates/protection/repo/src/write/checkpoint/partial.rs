@@ -1,106 +1,151 @@
 //! Reading an unfinished backup.
+//!
+//! Each of its epochs has described some inodes as of another snapshot. Their rows are merged side by side, and a reader takes
+//! each inode, with its names and extents, from the newest epoch that has completed it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use types::{Epoch, FileKind, Incarnation, Lin, SetId};
+use types::{Epoch, FileKind, Incarnation, Lin};
 
-use super::{Frontier, Index, read_all};
+use super::{Checkpoint, Footers, read_last};
 use crate::journal::{OVERLAY_EPOCH, Overlay};
 use crate::names::{Name, Writer};
+use crate::tables::rows::{InodeRow, Row, Version};
 use crate::write::coalesce::{ObjectList, coalesce_list};
-use crate::{Backup, BackupInfo, CoalesceOptions, Head, Listed, RebuildOptions, RepoError, Repository};
+use crate::{
+    Backup, BackupInfo, CoalesceContext, CoalesceOptions, Head, Listed, ObjectSummary, RebuildOptions, RepoError,
+    Repository,
+};
 
-/// The checkpoints that no backup has superseded.
+/// The epoch from which an unfinished backup takes each inode.
 #[derive(Debug)]
-pub struct Checkpoints(Index);
-
-impl Repository<Listed> {
-    /// Reads the checkpoints of the unfinished backups.
-    #[runtime::boxed]
-    pub async fn checkpoints(&self) -> Result<Checkpoints, RepoError> {
-        let backups = &self.manifest().backups;
-        let committed: BTreeSet<_> =
-            backups.iter().filter_map(|backup| Some(backup.commit.parse::<Name>().ok()?.writer()?.backup())).collect();
-        let pruned = self.head_state().and_then(Head::last_prune).map(|prune| prune.writer);
-        let is_wanted = |writer: &Writer| Some(*writer) > pruned && !committed.contains(&writer.backup());
-        let mut index = Index::of(read_all(self, pruned, is_wanted).await?).await?;
-        for (checkpoint, mut frontier) in std::mem::take(&mut index.frontiers) {
-            let Frontier { backup: own, bytes_done, bytes_left, .. } = &frontier;
-            let is_later = |backup: &BackupInfo| {
-                backup.number > own.number && (backup.policy == own.policy || backup.set == own.set)
-            };
-            // After an interruption or a fresh snapshot, a job needs some time to get back to where it was.
-            let previous = index.frontiers.iter().rfind(|(_, previous)| previous.backup.policy == own.policy);
-            let is_behind = previous
-                .is_some_and(|(_, previous)| previous.bytes_done > *bytes_done && previous.bytes_left < *bytes_left);
-            if !is_behind && !backups.iter().any(is_later) {
-                frontier.backup.commit = Name::Checkpoint(checkpoint).to_string();
-                index.frontiers.push((checkpoint, frontier));
-            }
-        }
-        Ok(Checkpoints(index))
-    }
+pub(crate) struct EpochChoice {
+    base: Option<Epoch>,
+    /// The epoch of the inodes from each LIN up to the next. `None` leaves them as in the base.
+    ranges: BTreeMap<Lin, Option<Epoch>>,
 }
 
-impl Checkpoints {
-    /// Returns the unfinished backups, newest first. A policy has one for each of its attempts and snapshots.
-    pub fn backups(&self) -> Vec<BackupInfo> {
-        self.0.frontiers.iter().rev().map(|(_, frontier)| frontier.backup.clone()).collect()
+impl Repository<Listed> {
+    /// Returns the unfinished backups that no later one has superseded, newest first. A policy has one for each of its attempts
+    /// and snapshots.
+    #[runtime::boxed]
+    pub async fn unfinished_backups(&self) -> Result<Vec<BackupInfo>, RepoError> {
+        let backups = &self.manifest().backups;
+        let mut unfinished = Vec::from_iter(self.checkpoints().await?.into_values().rev().map(|last| last.backup));
+        unfinished.retain(|own| {
+            let mut related = backups.iter().filter(|backup| backup.policy == own.policy || backup.set == own.set);
+            let has_base = own.base.is_none_or(|base| backups.iter().any(|backup| backup.epoch == base));
+            has_base && related.all(|backup| backup.number <= own.number)
+        });
+        Ok(unfinished)
     }
 
-    /// Returns a view of `repository` whose only backup is the unfinished one with this number. Files that are only partly
-    /// uploaded count as unreadable. `options.dir` must not exist; it is removed with the last reader.
+    /// Returns a view whose only backup is this unfinished one, completed from the earlier ones of the same set and base.
+    /// `options.dir` must not exist; it is removed with the last reader.
     ///
     /// # Errors
     /// [`RepoError::NoBackup`], a footer has no intact copy, a site request failed, or the directory is unusable.
     #[runtime::boxed]
-    pub async fn open(
-        &self,
-        repository: &Repository<Listed>,
-        epoch: Epoch,
-        options: &RebuildOptions,
-    ) -> Result<Repository<Listed>, RepoError> {
-        let found = self.0.frontiers.iter().rfind(|(checkpoint, _)| checkpoint.epoch == epoch);
-        let (checkpoint, frontier) = found.ok_or(RepoError::NoBackup { epoch, set: SetId(0) })?;
+    pub async fn open_unfinished(&self, mut info: BackupInfo, options: &RebuildOptions) -> Result<Self, RepoError> {
+        let BackupInfo { set, base, epoch, .. } = info;
+        let mut checkpoints = self.checkpoints().await?;
+        let objects =
+            checkpoints.values().flat_map(|last| &last.objects).map(|object| (object.writer, *object)).collect();
+        checkpoints.retain(|other, last| *other <= epoch && last.backup.set == set && last.backup.base == base);
+        let last = checkpoints.get(&epoch).and_then(|last| Name::of_copy(&last.backup.commit)?.writer());
+        let last = last.ok_or(RepoError::NoBackup { epoch, set })?;
         let mut overlay = Overlay::create(None, options).await?;
         let dir = options.dir.join("merge");
-        let context = options.context(repository, &dir);
-        let footers = self.0.footers.clone();
-        let mut objects = self.0.objects_of(*checkpoint);
-        let resumed = Box::pin(footers.references(context, &objects)).await?;
-        objects.extend(resumed.iter().filter_map(|writer| footers.0.get(writer)).map(|(summary, _)| *summary));
-        let mut listed = ObjectList::in_order(OVERLAY_EPOCH, objects)?;
-        (listed.referenced, listed.footers, listed.frontier) = (resumed, footers, frontier.clone());
+        let context = options.context(self, &dir);
+        let listed = Box::pin(merge_inputs(context, &checkpoints, objects)).await?;
         // Row groups are cached by the name of their run.
-        let writer = Writer { incarnation: Incarnation(options.seed.u64()), ..*checkpoint };
-        overlay.runs =
-            Box::pin(coalesce_list(context, &overlay.site, writer, 1, listed, CoalesceOptions::default())).await?.runs;
+        let writer = Writer { incarnation: Incarnation(options.seed.u64()), ..last };
+        let merge = coalesce_list(context, &overlay.site, writer, 0, listed, CoalesceOptions::default());
+        overlay.runs = Box::pin(merge).await?.runs;
 
-        let mut info = frontier.backup.clone();
-        let repository =
-            repository.clone().with_backups(vec![info.clone()]).with_overlay(Arc::new(overlay), info.clone());
-        let backup = repository.at(info.set, epoch)?;
-        for lin in &frontier.backup.unreadable {
-            if !may_lack_data(&backup, *lin).await? {
-                info.unreadable.remove(lin);
-            }
-        }
-        Ok(repository.with_backups(vec![info]))
+        let overlay = Arc::new(overlay);
+        let view = self.clone().with_backups(vec![info.clone()]).with_overlay(Arc::clone(&overlay), info.clone());
+        let choice = Box::pin(EpochChoice::of(&view.at(set, epoch)?, &checkpoints)).await?;
+        let base = self.manifest().backups.iter().find(|backup| Some(backup.epoch) == base);
+        info.unreadable = base.map(|base| base.unreadable.clone()).unwrap_or_default();
+        info.unreadable.retain(|lin| choice.epoch_of(*lin).is_none());
+        overlay.choice.get_or_init(|| Arc::new(choice));
+        Ok(view.with_backups(vec![info]))
+    }
+
+    /// Reads the last checkpoints of the epochs that are neither committed nor released by a prune.
+    async fn checkpoints(&self) -> Result<BTreeMap<Epoch, Checkpoint>, RepoError> {
+        let pruned = self.head_state().and_then(Head::last_prune).map(|prune| prune.writer);
+        let committed: BTreeSet<_> = self.manifest().backups.iter().map(|backup| backup.epoch).collect();
+        read_last(&self.shared, pruned, |writer| Some(writer) > pruned && !committed.contains(&writer.epoch)).await
     }
 }
 
-/// Returns whether an inode is a file that the backup's own rows do not cover. A gap may be a hole or a row that is yet to
-/// come, and a row of the base may be outdated.
-async fn may_lack_data(backup: &Backup, lin: Lin) -> Result<bool, RepoError> {
-    let Some(row) = backup.inode(lin).await? else { return Ok(false) };
-    let Some(file) = row.inode.filter(|inode| inode.kind == FileKind::File) else { return Ok(false) };
-    let mut oldest = row.from;
-    let mut covered = 0_u64;
-    let mut extents = backup.extents_of(lin).await?;
-    while let Some(row) = extents.next().await? {
-        oldest = oldest.min(row.from);
-        covered = covered.saturating_add(row.extent.map_or(0, |extent| extent.length.into()));
+/// Returns the objects and rows of `checkpoints`, and those others of the `known` objects that they reference.
+async fn merge_inputs(
+    context: CoalesceContext<'_>,
+    checkpoints: &BTreeMap<Epoch, Checkpoint>,
+    known: BTreeMap<Writer, ObjectSummary>,
+) -> Result<ObjectList, RepoError> {
+    let footers = Footers::list(context.site, &Vec::from_iter(known.values().copied())).await?;
+    let mut objects: Vec<_> = checkpoints.values().flat_map(Checkpoint::own_objects).copied().collect();
+    let resumed = footers.references(context, &objects).await?;
+    let resumed = &resumed - &objects.iter().map(|object| object.writer).collect::<BTreeSet<_>>();
+    objects.extend(resumed.iter().filter_map(|writer| known.get(writer)));
+    let mut listed = ObjectList::in_order(OVERLAY_EPOCH, objects)?;
+    listed.referenced = resumed;
+    listed.footers = footers;
+    listed.checkpoints = checkpoints.values().cloned().collect();
+    Ok(listed)
+}
+
+impl EpochChoice {
+    /// Scans a view that has the rows of all epochs. A deletion is never chosen, because the file may have been replaced by one
+    /// that is not uploaded yet.
+    async fn of(all: &Backup, checkpoints: &BTreeMap<Epoch, Checkpoint>) -> Result<Self, RepoError> {
+        let mut choice = Self { base: all.info().base, ranges: BTreeMap::new() };
+        let mut inodes = all.inodes().await?;
+        while let Some(versions) = inodes.next_versions().await? {
+            let mut chosen = None;
+            for row in &versions {
+                if let Some(checkpoint) = checkpoints.get(&row.from).filter(|_| !row.is_removal())
+                    && (!checkpoint.backup.unreadable.contains(&row.lin) || is_whole(all, row).await?)
+                {
+                    chosen = Some(row.from);
+                }
+            }
+            let change = versions.first().filter(|row| choice.epoch_of(row.lin) != chosen);
+            choice.ranges.extend(change.map(|row| (row.lin, chosen)));
+        }
+        Ok(choice)
     }
-    Ok(oldest < backup.info().epoch || covered != file.size)
+
+    fn epoch_of(&self, lin: Lin) -> Option<Epoch> {
+        *self.ranges.range(..=lin).next_back()?.1
+    }
+
+    /// Returns whether a row counts. `replaced` is the version of its key that counts so far.
+    pub(crate) fn includes<R: Version>(&self, row: &R, replaced: Option<&R>) -> bool {
+        let from = Some(Row::from(row));
+        from <= self.base || row.subject().or_else(|| replaced?.subject()).is_some_and(|lin| self.epoch_of(lin) == from)
+    }
+}
+
+/// Returns whether an inode of an unfinished unit has all its rows: if it is a directory, which the checkpoint completes, or the
+/// extents of its epoch cover it. Names precede extents. A gap may be a hole or a row that is yet to come.
+async fn is_whole(all: &Backup, row: &InodeRow) -> Result<bool, RepoError> {
+    let Some(inode) = row.inode.as_ref().filter(|inode| inode.kind != FileKind::Directory) else { return Ok(true) };
+    let mut covered = 0_u64;
+    let mut extents = all.extents_of(row.lin).await?;
+    while let Some(versions) = extents.next_versions().await? {
+        match versions.iter().rfind(|version| version.from == row.from || Some(version.from) <= all.info().base) {
+            // An extent of the base may be outdated.
+            Some(version) if version.from != row.from && !version.is_removal() => return Ok(false),
+            version => {
+                covered += version.and_then(|version| version.extent).map_or(0, |extent| u64::from(extent.length))
+            }
+        }
+    }
+    Ok(covered > 0 && covered == inode.size)
 }

@@ -1,38 +1,25 @@
 //! Writing checkpoints.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-use futures::future::join_all;
+use futures::FutureExt;
 use types::{Lin, ObjectReport, encoding};
 
-use super::{DIRECTORY_READ_AHEAD, Footers, Frontier, Index, KIND, READS_MAX, Stored, StoredObject};
-use crate::format::object::{Directory, FooterCursor, ObjectReader};
+use super::{Checkpoint, Footers, KIND, READ_AHEAD, if_readable, read_last, rows};
 use crate::names::{Name, Writer};
+use crate::requests::try_all;
 use crate::write::coalesce::summaries;
-use crate::{CoalesceContext, ExtentRow, InodeRow, ObjectSummary, RepoError, Resumable, Row, WriterKeys, mirror};
+use crate::{CoalesceContext, ExtentRow, InodeRow, ObjectSummary, RepoError, Repository, Resumable, mirror};
 
-/// A checkpoint is closed at this many bytes of footers, which keeps its body within the format's limit.
-const FOOTERS_LENGTH: usize = 8 << 20;
+/// Whole footers that are read at a time. Each may take several MiB.
+const READS_MAX: usize = 8;
 
 /// Writes the checkpoints of one epoch. A call that has failed or was dropped can be repeated.
 #[derive(Debug, Default)]
 pub struct CheckpointWriter {
     /// The inodes that the added rows describe. The caller removes those that are complete.
     pub touched: BTreeSet<Lin>,
-    earlier: Footers,
-    /// The resumed objects whose footers have no copy yet.
-    resumed: Vec<ObjectSummary>,
-    added: BTreeSet<Writer>,
-    next: Stored,
-    footers: Vec<u8>,
-}
-
-/// What a checkpoint takes from an object.
-pub(crate) struct Footer {
-    pub(in crate::write) object: StoredObject,
-    bytes: Bytes,
-    touched: BTreeSet<Lin>,
+    added: BTreeMap<Writer, ObjectSummary>,
 }
 
 impl CheckpointWriter {
@@ -44,106 +31,67 @@ impl CheckpointWriter {
         own: &[ObjectReport],
         resumable: Resumable,
     ) -> Result<Self, RepoError> {
-        let index = Box::pin(Index::since(context, resumable.oldest().unwrap_or(writer))).await?;
-        let mut new = Self { resumed: resumable.0, ..Self::default() };
-        new.resumed.retain(|object| !index.footers.0.contains_key(&object.writer));
+        let repository = Repository::with_keys(context.site, context.repository, context.keys);
+        let mut resumed = resumable.0;
+        let oldest = resumed.iter().map(|object| object.writer).fold(writer, Writer::min);
+        let mut earlier = Box::pin(read_last(&repository.shared, Some(oldest), |_| true)).await?;
+        let last = earlier.remove(&writer.epoch).unwrap_or_default();
+        let listed: BTreeSet<_> =
+            earlier.into_values().flat_map(|other| other.objects).map(|object| object.hash).collect();
+        resumed.retain(|object| !listed.contains(&object.hash));
+        let mut new = Self::default();
+        Box::pin(new.add_objects(context, &resumed)).await?;
+        new.touched.clear();
         let own: BTreeSet<_> = own.iter().map(|object| object.hash).collect();
-        if let Some((last, frontier)) = index.frontiers.iter().find(|(last, _)| last.backup() == writer.backup())
-            && index.objects_of(*last).iter().all(|object| own.contains(&object.hash))
-        {
-            new.added = index.objects_of(*last).iter().map(|object| object.writer).collect();
-            new.touched.clone_from(&frontier.backup.unreadable);
-            new.next.parent = Some(*last);
+        if last.own_objects().all(|object| own.contains(&object.hash)) {
+            new.added.extend(last.own_objects().map(|object| (object.writer, *object)));
+            new.touched = last.backup.unreadable;
         }
-        Ok(Self { earlier: index.footers, ..new })
+        Ok(new)
     }
 
-    /// Adds those of the epoch's objects that are new. `name` returns unused names. Returns whether all could be read.
-    pub async fn add(
-        &mut self,
-        context: CoalesceContext<'_>,
-        own: &[ObjectReport],
-        name: &(dyn Fn() -> Writer + Sync),
-    ) -> Result<bool, RepoError> {
-        let own = summaries(own)?;
-        let epoch = own.first().map(|object| object.writer.epoch);
-        let mut new = [self.resumed.as_slice(), own.as_slice()].concat();
-        new.retain(|object| !self.added.contains(&object.writer));
-        for batch in new.chunks(READS_MAX) {
-            let reads: Vec<_> = batch.iter().map(|object| Footer::read(context, &self.earlier, *object)).collect();
-            let footers = join_all(reads).await;
-            for footer in footers {
-                let Some(Footer { object, bytes, touched }) = footer? else { continue };
-                if self.footers.len() >= FOOTERS_LENGTH {
-                    Box::pin(self.put(context, name(), None)).await?;
-                }
-                if Some(object.summary.writer.epoch) == epoch {
-                    self.touched.extend(touched);
-                }
-                self.added.insert(object.summary.writer);
-                self.next.objects.push(object);
-                self.footers.extend_from_slice(&bytes);
+    /// Adds those of the epoch's objects that are new. Returns whether all could be read.
+    pub async fn add(&mut self, context: CoalesceContext<'_>, own: &[ObjectReport]) -> Result<bool, RepoError> {
+        let mut new = summaries(own)?;
+        new.retain(|object| !self.added.contains_key(&object.writer));
+        self.add_objects(context, &new).await?;
+        Ok(new.iter().all(|object| self.added.contains_key(&object.writer)))
+    }
+
+    /// Adds the objects whose footers are readable, and copies those that their workers have not.
+    async fn add_objects(&mut self, context: CoalesceContext<'_>, objects: &[ObjectSummary]) -> Result<(), RepoError> {
+        let copies = &Footers::list(context.site, objects).await?;
+        let read = |object: ObjectSummary| async move {
+            let (mut reader, directory) = copies.open(context, object, READ_AHEAD).await?;
+            let footer = reader.load_footer().await?;
+            let inodes = rows::<InodeRow>(&reader, context.keys, &directory).await?;
+            let extents = rows::<ExtentRow>(&reader, context.keys, &directory).await?;
+            if !copies.0.contains_key(&object.writer) {
+                context.site.put_same(&Name::Footer(object.writer).to_string(), footer).await?;
+            }
+            Ok((object, Vec::from_iter(inodes.iter().map(|row| row.lin).chain(extents.iter().map(|row| row.lin)))))
+        };
+        for batch in objects.chunks(READS_MAX) {
+            let reads = batch.iter().map(|object| read(*object).map(if_readable)).collect();
+            for (object, lins) in try_all(reads).await?.into_iter().flatten() {
+                self.added.insert(object.writer, object);
+                self.touched.extend(lins);
             }
         }
-        self.resumed.clear();
-        Ok(own.iter().all(|object| self.added.contains(&object.writer)))
-    }
-
-    /// Uploads a checkpoint with the added objects. Only one with a `frontier` can be restored.
-    pub async fn put(
-        &mut self,
-        context: CoalesceContext<'_>,
-        writer: Writer,
-        frontier: Option<Frontier>,
-    ) -> Result<(), RepoError> {
-        let CoalesceContext { site, repository, keys, seed, .. } = context;
-        let name = Name::Checkpoint(writer).to_string();
-        self.next.frontier = frontier;
-        let sealed = KIND.seal(&name, repository, keys, seed, &encoding::encode(&self.next))?;
-        if !self.footers.is_empty() {
-            site.put_same(&Name::Footers(writer).to_string(), Bytes::copy_from_slice(&self.footers)).await?;
-        }
-        mirror::put(site, &name, sealed).await?;
-        (self.next, self.footers) = (Stored { parent: Some(writer), ..Stored::default() }, Vec::new());
         Ok(())
     }
-}
 
-impl Footer {
-    /// Reads an object's whole footer. Returns `None` if it is missing, damaged or archived.
-    pub(crate) async fn read(
+    /// Uploads a checkpoint with the added objects.
+    pub async fn put(
+        &self,
         context: CoalesceContext<'_>,
-        copies: &Footers,
-        summary: ObjectSummary,
-    ) -> Result<Option<Self>, RepoError> {
-        let read = async {
-            let keys = context.keys;
-            let (mut reader, directory) = copies.open(context, summary, DIRECTORY_READ_AHEAD).await?;
-            let bytes = reader.load_footer().await?;
-            let mut touched = BTreeSet::new();
-            let mut blocks = Vec::new();
-            visit(&reader, keys, &directory, |row: InodeRow| touched.extend([row.lin])).await?;
-            visit(&reader, keys, &directory, |row: ExtentRow| touched.extend([row.lin])).await?;
-            visit(&reader, keys, &directory, |row: crate::BlockRow| blocks.push(row)).await?;
-            let object = StoredObject { summary, footer_length: bytes.len() as u64, blocks };
-            Ok::<_, RepoError>(Self { object, bytes, touched })
-        };
-        match Box::pin(read).await {
-            Err(error) if error.is_damage() || error.archived_object().is_some() => Ok(None),
-            result => result.map(Some),
-        }
+        writer: Writer,
+        mut new: Checkpoint,
+    ) -> Result<(), RepoError> {
+        let CoalesceContext { site, repository, keys, seed, .. } = context;
+        new.backup.commit = Name::Checkpoint(writer).to_string();
+        new.objects = self.added.values().copied().collect();
+        let name = &new.backup.commit;
+        Ok(mirror::put(site, name, KIND.seal(name, repository, keys, seed, &encoding::encode(&new))?).await?)
     }
-}
-
-async fn visit<R: Row>(
-    reader: &ObjectReader,
-    keys: &WriterKeys,
-    directory: &Directory,
-    mut each: impl FnMut(R),
-) -> Result<(), RepoError> {
-    let mut rows = FooterCursor::new(reader.clone(), keys, directory, 0);
-    while let Some(row) = rows.next().await? {
-        each(row);
-    }
-    Ok(())
 }

@@ -22,7 +22,7 @@ use site::Site;
 use types::{Epoch, ObjectReport, RepositoryId};
 
 use self::spool::Spool;
-use super::checkpoint::{Footers, Frontier};
+use super::checkpoint::{Checkpoint, Footers};
 use crate::format::object::{Directory, FooterCursor, ObjectReader};
 use crate::names::{Name, Writer};
 use crate::requests::try_all;
@@ -126,8 +126,8 @@ pub(crate) struct ObjectList {
     pub(crate) referenced: BTreeSet<Writer>,
     /// The footers that need not be read from the objects.
     pub(crate) footers: Footers,
-    /// The rows that a checkpoint has besides those of its objects.
-    pub(crate) frontier: Frontier,
+    /// The rows that checkpoints have besides those of their objects.
+    pub(crate) checkpoints: Vec<Checkpoint>,
 }
 
 struct OpenObject {
@@ -190,7 +190,7 @@ pub(crate) async fn coalesce_list(
             epoch.record_fan_in(opened.len());
             let sources = epoch.footers(&opened);
             if opened.len() == listed.objects.len() {
-                return epoch.write(sources, &listed.frontier).await;
+                return epoch.write(sources, listed.checkpoints).await;
             }
             spool.add(sources).await?;
             opened = rest;
@@ -200,7 +200,7 @@ pub(crate) async fn coalesce_list(
         let fan_in = options.fan_in(spool.largest_rows.iter().copied()).min(spool.batches());
         epoch.record_fan_in(fan_in);
         if fan_in == spool.batches() {
-            return epoch.write(spool.sources(0..fan_in, options.read_ahead), &listed.frontier).await;
+            return epoch.write(spool.sources(0..fan_in, options.read_ahead), listed.checkpoints).await;
         }
         spool = spool.reduce(&options, |open| epoch.record_fan_in(open)).await?;
     }
@@ -301,9 +301,11 @@ impl EpochMerge<'_> {
     }
 
     /// Merges all tables into runs.
-    async fn write(mut self, mut sources: Sources, frontier: &Frontier) -> Result<Coalesced, RepoError> {
-        sources.inodes.push(RowSource::Memory(frontier.inodes.clone().into_iter()));
-        sources.entries.push(RowSource::Memory(frontier.entries.clone().into_iter()));
+    async fn write(mut self, mut sources: Sources, checkpoints: Vec<Checkpoint>) -> Result<Coalesced, RepoError> {
+        for checkpoint in checkpoints {
+            sources.inodes.push(RowSource::Memory(checkpoint.inodes.into_iter()));
+            sources.entries.push(RowSource::Memory(checkpoint.entries.into_iter()));
+        }
         self.write_table(sources.inodes).await?;
         self.write_table(sources.entries).await?;
         self.write_table(sources.extents).await?;

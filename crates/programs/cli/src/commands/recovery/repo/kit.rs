@@ -7,7 +7,7 @@ use repo::{Bootstrap, RecoveryKit, RepoError, Repository, Unlock};
 use runtime::Files;
 use serde_json::json;
 
-use super::open::{open_site, read_kit, warn_about_damage};
+use super::open::{open_site, read_kit, warn_about_damage, warn_about_unfinished};
 use crate::commands::files::mount::is_in_mount;
 use crate::commands::protection::site::AccessOptions;
 use crate::error::CliError;
@@ -135,6 +135,7 @@ async fn verify(file: &Path, access: &AccessOptions, invocation: &mut Invocation
     let repository = open_with_kit(file, &site).await?.list().await?;
     repository.check_not_moved().await?;
     warn_about_damage(&repository, &invocation.output);
+    warn_about_unfinished(&repository, &invocation.output).await;
     let id = repository.id();
     let count = repository.backups().len();
     let line =

@@ -28,6 +28,9 @@ pub struct Arguments {
     /// List subdirectories recursively
     #[arg(short = 'R', long)]
     recursive: bool,
+    /// List what an unfinished backup has uploaded completely
+    #[arg(long)]
+    partial: bool,
 }
 
 struct Lister<'a> {
@@ -38,7 +41,7 @@ struct Lister<'a> {
 
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
-        let source = self.source.for_path(self.paths.first().map(|path| path.as_bytes()));
+        let source = self.source.for_path(self.paths.first().map(|path| path.as_bytes())).partial(self.partial);
         let backup = source.open(ArchivedJournal::Skip, &invocation.output).await?.backup;
         let mut lister = Lister { backup, output: &mut invocation.output, long: self.long };
         if self.paths.is_empty() {

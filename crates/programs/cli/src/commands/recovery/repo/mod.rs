@@ -167,6 +167,7 @@ async fn list(options: &RepositoryOptions, invocation: &mut Invocation) -> Resul
     if let Some(hint) = deleted_backups_hint(&repository) {
         notify(invocation.output.format(), &hint);
     }
+    open::warn_about_unfinished(&repository, &invocation.output).await;
     // Print what is readable, but fail so that the list is not mistaken for complete.
     repository.lost().first().map_or(Ok(()), |lost| Err(lost.error().into()))
 }

@@ -24,7 +24,7 @@ use crate::ui::passphrase::{PassphraseSource, Prompt};
 use crate::ui::text;
 use restore::Spool;
 use restore::archive::{self, Objects};
-use restore::sites::is_before;
+use restore::sites::{is_before, unfinished_warnings};
 
 /// Retries per request. With backoff they span about two minutes, so that a long restore survives a short outage.
 const RETRIES: u32 = 8;
@@ -338,13 +338,17 @@ impl BackupOptions {
         let mut skipped = Objects::new();
         let mut repository = self.backup.reveal(self.repository.open_head_at(site, output).await?);
         if self.backup.is_partial {
-            let (repository, backup) = Box::pin(self.backup.open_unfinished(&repository)).await?;
-            return Ok(RecoveryPoint { repository, backup, skipped });
+            let what = "unfinished backup matches: leave out --partial to use a finished one".to_owned();
+            let found =
+                self.backup.choose(&repository.unfinished_backups().await?)?.ok_or(CliError::NoMatch { what })?;
+            let repository = repository.open_unfinished(found.clone(), &Spool::for_replay()).await?;
+            return Ok(RecoveryPoint { backup: repository.at(found.set, found.epoch)?, repository, skipped });
         }
-        let mut found = match self.backup.find(&repository) {
-            Err(error @ CliError::NoMatch { .. }) => return Err(self.backup.suggest_partial(&repository, error).await),
-            found => found?,
-        };
+        let found = self.backup.find(&repository);
+        if matches!(found, Err(CliError::NoMatch { .. })) {
+            warn_about_unfinished(&repository, output).await;
+        }
+        let mut found = found?;
         if self.backup.epoch.is_none() && (self.repository.at_commit.is_none() || self.has_time()) {
             let journals = Box::pin(repository.journals()).await?;
             if let Some(interval) = journals.newest(&found, self.backup.at)? {
@@ -419,24 +423,6 @@ impl BackupSelector {
     pub fn find(&self, repository: &Repository<Listed>) -> Result<BackupInfo, CliError> {
         self.check_not_lost(repository, self.matching(repository.backups()).last().copied())?;
         self.choose(repository.backups())?.ok_or_else(|| self.not_found(deleted_backups_hint(repository)))
-    }
-
-    /// Opens the newest matching checkpoint.
-    async fn open_unfinished(&self, repository: &Repository<Listed>) -> Result<(Repository<Listed>, Backup), CliError> {
-        let checkpoints = repository.checkpoints().await?;
-        let what =
-            "unfinished backup with a checkpoint matches: leave out --partial to restore a finished one".to_owned();
-        let found = self.choose(&checkpoints.backups())?.ok_or(CliError::NoMatch { what })?;
-        let repository = checkpoints.open(repository, found.epoch, &Spool::for_replay()).await?;
-        let backup = repository.at(found.set, found.epoch)?;
-        Ok((repository, backup))
-    }
-
-    /// Replaces the error that no backup matches, if an unfinished one does.
-    async fn suggest_partial(&self, repository: &Repository<Listed>, error: CliError) -> CliError {
-        let unfinished = repository.checkpoints().await.map(|found| found.backups()).unwrap_or_default();
-        let hint = "one is unfinished, and `holdfast restore --partial` restores the files that it has uploaded";
-        if self.matching(&unfinished).is_empty() { error } else { self.not_found(Some(hint.to_owned())) }
     }
 
     /// Returns the first of `backups` that matches. Fails if that would be a choice among several policies.
@@ -539,6 +525,11 @@ pub fn deleted_backups_hint(repository: &Repository<Listed>) -> Option<String> {
             text::count(hidden as u64, "deleted backup", "deleted backups")
         )
     })
+}
+
+/// Says how to restore the unfinished backups.
+pub async fn warn_about_unfinished(repository: &Repository<Listed>, output: &Output) {
+    unfinished_warnings(repository, None).await.iter().for_each(|warning| warn(output.format(), warning));
 }
 
 /// Warns about the damaged metadata skipped since the last call.

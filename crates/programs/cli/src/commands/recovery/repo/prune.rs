@@ -167,7 +167,10 @@ fn show_sweep(
         );
     }
     if waiting.objects > 0 {
-        lines.push(format!("waiting:  {}, for a prune after the grace period", describe(*waiting)));
+        lines.push(format!(
+            "waiting:  {}, for a prune after the grace period and any unfinished backup",
+            describe(*waiting)
+        ));
     }
     if deferred.objects > 0 {
         lines.push(format!("deferred: {}, which the site does not allow deleting", describe(*deferred)));

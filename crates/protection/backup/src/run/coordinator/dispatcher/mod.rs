@@ -51,21 +51,6 @@ struct DispatcherState {
     rejections: BTreeMap<NodeId, String>,
 }
 
-/// The work that was left at one moment.
-pub struct Remaining {
-    spool: SpoolReader,
-    units: Vec<QueuedUnit>,
-    pub bytes_done: u64,
-    pub bytes_left: u64,
-}
-
-impl Remaining {
-    /// Reads the units. Blocks.
-    pub fn units(&self) -> impl Iterator<Item = Result<Unit, PlanError>> {
-        self.units.iter().map(|unit| self.spool.read(unit.position))
-    }
-}
-
 impl Dispatcher {
     /// Creates a dispatcher. `reported` lists the objects that earlier coordinators recorded.
     pub fn new(context: BackupContext, job: &Job, spool: SpoolReader, reported: &[ObjectReport]) -> Self {
@@ -198,17 +183,16 @@ impl Dispatcher {
         Some((unit, state.failure.clone().unwrap_or_else(|| "see the worker logs".to_owned())))
     }
 
-    /// Returns the work that is left, once the plan is complete.
-    pub fn remaining(&self) -> Option<Remaining> {
+    /// Returns the units that are not done at this moment, once the plan is complete. The iterator blocks.
+    pub fn remaining(&self) -> Option<impl Iterator<Item = Result<Unit, PlanError>> + use<>> {
+        let spool = self.spool.clone();
+        Some(self.state.lock().queues.remaining()?.into_iter().map(move |unit| spool.read(unit.position)))
+    }
+
+    /// Returns the planned bytes, and those of the units that are not done. Both are zero until the plan is complete.
+    pub fn planned_bytes(&self) -> (u64, u64) {
         let state = self.state.lock();
-        let units = state.queues.remaining()?;
-        let bytes_left = units.iter().map(|unit| unit.bytes).fold(0, u64::saturating_add);
-        Some(Remaining {
-            spool: self.spool.clone(),
-            units,
-            bytes_done: state.plan.bytes.saturating_sub(bytes_left),
-            bytes_left,
-        })
+        (state.plan.bytes, state.plan.bytes.min(state.queues.work_left().try_into().unwrap_or(u64::MAX)))
     }
 
     /// Returns the number of failure reports.
