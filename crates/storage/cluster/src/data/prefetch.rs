@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use blockstore::volumes::Requester;
 use futures::future::join_all;
-use types::{BlockId, NodeId, PlacementGroup, ReplicaState};
+use types::{BlockId, PlacementGroup, Replica, ReplicaState};
 use wire::{peer, v1};
 
 use super::{BlockReader, to_message};
@@ -60,18 +60,18 @@ impl BlockReader {
         let mut wanted: Vec<_> =
             blocks.iter().map(|block| group.scheme.map_or(*block, |_| block.shard(index))).collect();
         let mut found = Prefetched::new();
-        let holders = group.replicas.iter().filter(|member| member.shard == index && self.peers.is_online(member.node));
-        let mut sources: Vec<_> = holders.map(|member| member.node).collect();
+        let mut sources = group.replicas.clone();
+        sources.retain(|member| member.shard == index && self.peers.is_online(member.node));
         while !sources.is_empty() {
-            // The order depends on the reads in progress, which spreads concurrent batches over the sources.
-            self.peers.links.sort(&mut sources);
-            sources.sort_by_key(|node| (self.is_slow(group, *node), *node != self.state.node));
-            let node = sources.remove(0);
+            // The order depends on the reads in progress, which spreads concurrent batches over the disks.
+            sources.sort_by_cached_key(|member| self.peers.links.read_time(member));
+            sources.sort_by_key(|member| (self.is_slow(group, member.node), member.node != self.state.node));
+            let source = sources.remove(0);
             let mut asked = usize::MAX;
             // A response has a limited size.
             while (1..asked).contains(&wanted.len()) {
                 asked = wanted.len();
-                let page = Box::pin(self.fetch_page(node, &wanted, requester)).await;
+                let page = Box::pin(self.fetch_page(&source, &wanted, requester)).await;
                 found.extend(page.into_iter().filter_map(|block| Some((BlockId::from(block.id?), block))));
                 wanted.retain(|id| !found.contains_key(id));
             }
@@ -79,8 +79,8 @@ impl BlockReader {
         found
     }
 
-    async fn fetch_page(&self, node: NodeId, ids: &[BlockId], requester: Requester) -> Vec<v1::StoredBlock> {
-        if node == self.state.node {
+    async fn fetch_page(&self, source: &Replica, ids: &[BlockId], requester: Requester) -> Vec<v1::StoredBlock> {
+        if source.node == self.state.node {
             let found = self.volumes.read_background(ids, requester).await;
             return found.into_iter().map(|(id, block)| to_message(id, block)).collect();
         }
@@ -89,8 +89,8 @@ impl BlockReader {
             peer::GetRequest { ids, background: true, urgent: requester == Requester::Urgent, ..Default::default() };
         tokio::select! {
             biased;
-            found = self.request(node, request, TIMEOUT) => found.unwrap_or_default(),
-            () = self.goes_offline(node) => Vec::new(),
+            found = self.request(source.node, Some(source.volume), request, TIMEOUT) => found.unwrap_or_default(),
+            () = self.goes_offline(source.node) => Vec::new(),
         }
     }
 }

@@ -31,7 +31,7 @@ use runtime::Clock;
 use tokio::sync::oneshot;
 use types::{
     BlockId, BlockLocation, BlockPart, BlockRange, CloudCopy, Digest, ErrorKind, NodeId, OperationError, PgId,
-    PlacementGroup,
+    PlacementGroup, VolumeId,
 };
 use wire::{ErrorCode, Failure, peer, v1};
 
@@ -328,18 +328,19 @@ impl BlockReader {
     ) -> Result<Option<v1::StoredBlock>, ClusterError> {
         let BlockPart { id, range } = part;
         let request = peer::GetRequest { ids: vec![id.into()], ranges: vec![range.into()], ..Default::default() };
-        let found = self.request(node, request, timeout).await?;
+        let found = self.request(node, None, request, timeout).await?;
         Ok(found.into_iter().next().filter(|block| block.id == Some(id.into()) && self.is_expected(block)))
     }
 
     pub(super) async fn request(
         &self,
         node: NodeId,
+        volume: Option<VolumeId>,
         request: peer::GetRequest,
         timeout: Duration,
     ) -> Result<Vec<v1::StoredBlock>, ClusterError> {
         let connection = self.peers.connect(node, Traffic::Bulk)?;
-        let transfer = self.peers.links.start_read(node);
+        let transfer = self.peers.links.start_read(node, volume);
         let response = self.peers.call(node, timeout, connection.call(request)).await;
         transfer.finish(response.as_ref().ok().map(|found| found.blocks.iter().map(|block| block.stored.len()).sum()));
         Ok(response?.blocks)

@@ -10,7 +10,7 @@ use control::Task;
 use parking_lot::Mutex;
 use runtime::Clock;
 use tokio::time::Instant;
-use types::{Condition, NodeId, RecordUpdate, RoundTrips};
+use types::{Condition, NodeId, RecordUpdate, Replica, RoundTrips, VolumeId};
 
 use super::Peers;
 use crate::{ClusterError, ReplicatedState};
@@ -43,7 +43,8 @@ struct Link {
     samples: VecDeque<Option<Duration>>,
     /// A moving average in bytes per second, and when it was last updated.
     bandwidth: Option<(f64, Instant)>,
-    reads_in_flight: u32,
+    /// The reads in progress, each with its volume if it keeps that busy.
+    reads: Vec<Option<VolumeId>>,
 }
 
 impl Link {
@@ -66,7 +67,7 @@ impl Link {
     /// Returns the expected duration of a typical read in seconds, including its share of the link and its retries.
     fn cost(&self, now: Instant) -> f64 {
         let bandwidth = self.recent_bandwidth(now).unwrap_or(DEFAULT_BANDWIDTH);
-        let transfer = TYPICAL_READ * f64::from(self.reads_in_flight + 1) / bandwidth;
+        let transfer = TYPICAL_READ * (self.reads.len() + 1) as f64 / bandwidth;
         let attempts = (self.samples.len() + 1) as f64 / (self.samples.iter().flatten().count() + 1) as f64;
         (self.round_trip().unwrap_or(DEFAULT_ROUND_TRIP).as_secs_f64() + transfer) * attempts
     }
@@ -83,15 +84,23 @@ impl Links {
     }
 
     /// Counts a read from `node` as load until the result is dropped.
-    pub fn start_read(&self, node: NodeId) -> Transfer<'_> {
-        self.links.lock().entry(node).or_default().reads_in_flight += 1;
-        Transfer { links: self, node, started: self.clock.now() }
+    pub fn start_read(&self, node: NodeId, volume: Option<VolumeId>) -> Transfer<'_> {
+        self.links.lock().entry(node).or_default().reads.push(volume);
+        Transfer { links: self, node, volume, started: self.clock.now() }
     }
 
     /// Returns the round trip to a node without queueing delays, once enough heartbeats have measured it.
     pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
         let links = self.links.lock();
         links.get(&node).filter(|link| link.samples.iter().flatten().count() >= SAMPLES_MIN)?.round_trip()
+    }
+
+    /// Returns the expected duration of a read from a member, whose disk serves long reads in turn.
+    pub fn read_time(&self, member: &Replica) -> Duration {
+        let mut links = self.links.lock();
+        let link = links.entry(member.node).or_default();
+        let ahead = link.reads.iter().filter(|volume| **volume == Some(member.volume)).count();
+        Duration::from_secs_f64(link.cost(self.clock.now()) * (ahead + 1) as f64)
     }
 
     /// Sorts nodes by the expected duration of a read from each, nearest first.
@@ -108,6 +117,7 @@ impl Links {
 pub struct Transfer<'a> {
     links: &'a Links,
     node: NodeId,
+    volume: Option<VolumeId>,
     started: Instant,
 }
 
@@ -122,7 +132,7 @@ impl Transfer<'_> {
             Some(bytes) if bytes >= TRANSFER_MIN => {
                 let elapsed = (now - self.started).saturating_sub(link.round_trip().unwrap_or_default());
                 // Concurrent reads have shared the link.
-                let rate = bytes as f64 * f64::from(link.reads_in_flight) / elapsed.as_secs_f64().max(1e-4);
+                let rate = bytes as f64 * link.reads.len() as f64 / elapsed.as_secs_f64().max(1e-4);
                 link.bandwidth = Some((link.recent_bandwidth(now).map_or(rate, |old| old + (rate - old) / 4.0), now));
             }
             Some(_) => {}
@@ -132,7 +142,8 @@ impl Transfer<'_> {
 
 impl Drop for Transfer<'_> {
     fn drop(&mut self) {
-        self.links.links.lock().entry(self.node).or_default().reads_in_flight -= 1;
+        let mut links = self.links.links.lock();
+        links.entry(self.node).or_default().reads.extract_if(.., |volume| *volume == self.volume).next();
     }
 }
 
@@ -195,11 +206,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn load_and_errors_make_a_node_farther() {
         let links = links();
-        let reads: Vec<_> = (0..8).map(|_| links.start_read(NodeId(3))).collect();
+        let reads: Vec<_> = (0..8).map(|_| links.start_read(NodeId(3), None)).collect();
         assert_eq!(order(&links), [2, 3]);
         drop(reads);
         assert_eq!(order(&links), [3, 2]);
-        (0..8).for_each(|_| links.start_read(NodeId(3)).finish(None));
+        (0..8).for_each(|_| links.start_read(NodeId(3), None).finish(None));
         assert_eq!(order(&links), [2, 3]);
     }
 
@@ -207,7 +218,7 @@ mod tests {
     async fn narrow_link_is_avoided_until_its_measurement_expires() {
         let links = links();
         let clock = Clock::real();
-        let read = links.start_read(NodeId(3));
+        let read = links.start_read(NodeId(3), None);
         clock.sleep(Duration::from_secs(1)).await;
         read.finish(Some(1 << 20));
         assert_eq!(order(&links), [2, 3]);

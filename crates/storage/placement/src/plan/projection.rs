@@ -190,23 +190,28 @@ impl<'a> Projection<'a> {
 
     /// Returns the best volume for a slot. In order of importance, it has the pool's class, replaces the slot's former volume, is
     /// in the location with the fewest replicas, is not slow, is an SSD if the slot prefers one, and is the least used.
+    /// A rebuild is instead divided in proportion to free space, because it lasts as long as its busiest disk needs.
     pub fn best_volume(&self, slot: &ReplicaSlot<'_>) -> Option<NodeVolume> {
         let volumes = self.topology.volumes.values();
         let candidates = volumes.filter(|volume| self.admits(volume, slot) && self.has_room(volume, slot));
         let Topology { classes, slow, successors, .. } = self.topology;
         let successor = slot.from.and_then(|from| successors.get(&from));
+        let is_rebuild = slot.bytes > 0 && slot.from.is_some_and(|from| !self.topology.is_online(from));
         let best = candidates.min_by_key(|volume| {
             let load = self.load(volume.id);
             let weight = if slot.bytes == 0 { load.groups + 1 } else { load.bytes + slot.bytes };
-            // Positive floats are ordered like their bits.
-            let usage = (weight as f64 / capacity(volume)).to_bits();
+            let usage = match volume.space.filter(|_| is_rebuild) {
+                Some(space) => (load.incoming_bytes + slot.bytes) as f64 / space.room(WritePriority::Repair) as f64,
+                None => weight as f64 / capacity(volume),
+            };
             (
                 !classes.satisfy(&slot.pool.constraint, volume.id),
                 successor != Some(&volume.id),
                 self.colocated(volume.id, &slot.others),
                 slow.contains(&volume.id),
                 slot.prefers_ssd && !classes.is(volume.id, DiskClass::Ssd),
-                usage,
+                // Positive floats are ordered like their bits.
+                usage.to_bits(),
                 shuffle((slot.seed, volume.id.0)),
             )
         });

@@ -76,6 +76,21 @@ fn slow_disk_keeps_its_data_and_receives_only_what_fits_nowhere_else() {
 }
 
 #[test]
+fn rebuild_uses_all_disks_although_one_is_empty() {
+    let mut cluster = Simulation::new(testkit::seed(), &[1000; 3]);
+    let mut receivers = [1000; 3].map(|size| cluster.add_volume(NodeId(1), size, Labels::default())).to_vec();
+    cluster.settle();
+    cluster.write(GIB);
+    receivers.push(cluster.add_volume(NodeId(1), 1000, Labels::default()));
+    let lost = cluster.bytes_on(volume(1));
+    let before: Vec<_> = receivers.iter().map(|id| cluster.bytes_on(*id)).collect();
+    cluster.set(volume(1), Disposition::Lost);
+    cluster.round();
+    let received: Vec<_> = receivers.iter().zip(before).map(|(id, before)| cluster.bytes_on(*id) - before).collect();
+    assert!(received.iter().all(|bytes| (lost / 6..lost / 3).contains(bytes)), "{received:?} of {lost}");
+}
+
+#[test]
 fn replacement_copies_each_replica_once() {
     for disposition in [Disposition::Evacuate, Disposition::Lost] {
         let mut cluster = Simulation::new(testkit::seed(), &[1000; 5]);
