@@ -29,17 +29,7 @@ impl Capacity {
 
 impl Volumes {
     /// Like [`Volumes::put`], but leaves the reserve of `priority` free. The volume's writer checks that, so concurrent puts
-    /// cannot overfill it.
-    pub async fn put_with(
-        &self,
-        volume: VolumeId,
-        blocks: Vec<NewBlock>,
-        priority: WritePriority,
-    ) -> Result<(), VolumeError> {
-        self.put_for(volume, blocks, priority, Requester::Client).await
-    }
-
-    /// Like [`Volumes::put_with`], within the share of the disk's time that `requester` has.
+    /// cannot overfill it. Keeps to the share of the disk's time that `requester` has.
     pub async fn put_for(
         &self,
         volume: VolumeId,

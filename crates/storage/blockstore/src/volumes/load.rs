@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
 use runtime::{ByteBudget, BytePermit, Clock, LastPage};
 use tokio::time::Instant;
@@ -13,6 +13,7 @@ use types::{BlockId, PlacementGroup, RecoverySettings, VolumeId};
 
 use super::{Volume, VolumeError, Volumes};
 use crate::StoredBlock;
+use crate::sequential::SEQUENTIAL_BYTES;
 
 /// A disk waits this long for a client's next request, which usually follows within a round trip or a commit. After
 /// a request that took longer, it waits for as long as that took.
@@ -24,6 +25,8 @@ const BACKGROUND_BYTES_MAX: u64 = 32 << 20;
 const URGENT_SHARE_PERCENT: u32 = 75;
 /// The latency is a moving average over about this many requests.
 const LATENCY_REQUESTS: u32 = 16;
+/// The duration of a background read with more blocks says less about the disk than about the CPU.
+const MEASURED_BLOCKS_MAX: u64 = 32;
 
 /// On whose behalf a disk works.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,6 +152,13 @@ impl Load {
 }
 
 impl Request<'_> {
+    /// Ends a background read. Only a long one is measured, because the seeks of a short one are unknown.
+    pub(super) fn served_in_sequence(self, blocks: u64, bytes: u64) {
+        if bytes >= SEQUENTIAL_BYTES / 2 && blocks <= MEASURED_BLOCKS_MAX {
+            self.served();
+        }
+    }
+
     /// Ends a request that has transferred data. One that has failed or found nothing says little about the disk.
     pub(super) fn served(self) {
         let mut account = self.load.account.lock();
@@ -172,7 +182,7 @@ impl Volumes {
         self.volume(volume).ok()?.load.account.lock().latency
     }
 
-    /// Returns whether any volume has read or written a block for a client in the last few seconds.
+    /// Returns whether any volume has read or written a block for a client in the last few seconds. Only release 0.3.0 asks.
     pub fn serves_clients(&self) -> bool {
         let due = self.all().iter().filter_map(|volume| volume.load.account.lock().client_due).max();
         due.is_some_and(|due| (self.opener.clock.now() - due).as_secs() < 3)
@@ -185,38 +195,100 @@ impl Volumes {
         }
     }
 
-    /// Reads up to 8 MiB of blocks in disk order, from the working volume that has most of them. Leaves out those that cannot be
+    /// Reads up to 8 MiB of blocks in disk order, from the first working volume that returns any. Leaves out those that cannot be
     /// read; [`Volumes::get`] tells why.
     pub async fn read_background(&self, ids: &[BlockId], requester: Requester) -> Vec<(BlockId, StoredBlock)> {
         let volumes = self.all();
-        let lengths = join_all(volumes.iter().map(|volume| self.readable_bytes(volume, ids))).await;
-        let lengths = lengths.into_iter().map(Result::unwrap_or_default);
-        let Some((bytes @ 1.., volume)) = lengths.zip(&volumes).max_by_key(|(bytes, _)| *bytes) else {
-            return Vec::new();
-        };
-        let request = volume.load.admit_read(&self.opener.clock, requester, bytes).await;
-        let (Ok(store), None, Some(&first)) = (volume.store(), volume.hung_on(), ids.first()) else {
-            return Vec::new();
-        };
-        let completed = store.completed_reads();
-        let ids = ids.to_vec();
-        let found = self
-            .with_read_timeout(
-                volume,
-                store.read(move |reader| reader.read_in_disk_order(ids, &mut LastPage::default())),
-            )
-            .await;
-        drop(request);
-        if matches!(found, Err(VolumeError::Timeout { .. })) {
-            volume.record_timeout(first, completed);
+        let mut reads: FuturesUnordered<_> = volumes.iter().map(|from| self.read_page(from, ids, requester)).collect();
+        loop {
+            match reads.next().await {
+                Some(None) => {}
+                found => return found.flatten().unwrap_or_default(),
+            }
         }
-        let found = found.unwrap_or_default();
-        store.metrics().get_bytes.inc_by(found.iter().map(|(_, block)| block.stored.len() as u64).sum());
-        found
     }
 
-    async fn readable_bytes(&self, volume: &Volume, ids: &[BlockId]) -> Result<u64, VolumeError> {
-        volume.check_writable().and_then(|()| volume.check_responsive())?;
-        self.with_read_timeout(volume, volume.store()?.stored_bytes(ids.to_vec())).await
+    async fn read_page(&self, from: &Volume, ids: &[BlockId], by: Requester) -> Option<Vec<(BlockId, StoredBlock)>> {
+        let store = from.check_writable().and_then(|()| from.check_responsive()).and_then(|()| from.store()).ok()?;
+        let bytes = self.stored_bytes(from.id, ids.to_vec()).await.ok().filter(|bytes| *bytes > 0)?;
+        let request = from.load.admit_read(&self.opener.clock, by, bytes.min(SEQUENTIAL_BYTES)).await;
+        from.check_responsive().ok()?;
+        let completed = store.completed_reads();
+        let wanted = ids.to_vec();
+        let reading = store.read(move |reader| reader.read_in_disk_order(wanted, &mut LastPage::default()));
+        let found = self.with_read_timeout(from, reading).await;
+        if matches!(found, Err(VolumeError::Timeout { .. })) {
+            from.record_timeout(*ids.first()?, completed);
+        }
+        let found = found.ok().filter(|found| !found.is_empty())?;
+        let bytes = found.iter().map(|(_, block)| block.stored.len() as u64).sum();
+        request.served_in_sequence(found.len() as u64, bytes);
+        store.metrics().get_bytes.inc_by(bytes);
+        Some(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+    use types::{PgId, PgVersion, PoolId};
+
+    use super::super::fixture::{Fixture, id};
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn shards_yield_to_a_client_but_the_replicas_of_a_quorum_write_do_not() {
+        let clock = Clock::real();
+        let load = Load::new();
+        let background = load.admit_read(&clock, Requester::Background, 1).await;
+        clock.sleep(SECOND).await;
+        drop(background);
+        let _client = load.begin(&clock, Requester::Client, 1);
+        for (scheme, seconds) in [(None, 0), ("2+1".parse().ok(), 2)] {
+            let group = PlacementGroup {
+                id: PgId(1),
+                pool: PoolId::DEFAULT,
+                version: PgVersion(1),
+                replicas: Vec::new(),
+                scheme,
+            };
+            let started = clock.now();
+            load.admit_write(&clock, Requester::of_put(&group), 1).await.served();
+            assert_eq!((clock.now() - started).as_secs(), seconds, "{scheme:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn stalled_disk_does_not_delay_background_reads_from_another() {
+        let fixture = Fixture::with_bad_sector(testkit::tasks()).await;
+        fixture.put(fixture.second, 3).await.unwrap();
+        let stalled = fixture.volumes.volume(fixture.first).unwrap();
+        let store = stalled.store().unwrap();
+        let ids = [id(3)];
+        let reads =
+            (0..64).map(|_| store.read(|reader| reader.read_in_disk_order(vec![id(1)], &mut LastPage::default())));
+        let reads = tokio::task::unconstrained(reads.collect::<FuturesUnordered<_>>().count());
+        tokio::select! {
+            biased;
+            _ = reads => panic!("the disk has not stalled"),
+            result = fixture.volumes.list(fixture.first, None, 1) => panic!("the read outlasted {result:?}"),
+            found = fixture.volumes.read_background(&ids, Requester::Background) => assert_eq!(found.len(), 1),
+        }
+        fixture.close().await;
+    }
+
+    #[tokio::test]
+    async fn compaction_is_charged_to_the_disk() {
+        let fixture = Fixture::with(testkit::tasks(), |opener| opener.segment_bytes = 0).await;
+        join_all([1, 2].map(|sequence| fixture.put(fixture.first, sequence))).await;
+        fixture.volumes.remove_from_volume(fixture.first, &[id(1)]).await.unwrap();
+        let volume = fixture.volumes.volume(fixture.first).unwrap();
+        let search = fixture.volumes.compact(fixture.first, None, 1).await.unwrap();
+        let before = volume.load.account.lock().charged;
+        fixture.volumes.compact(fixture.first, search.next, 1).await.unwrap();
+        assert!(volume.load.account.lock().charged > before, "{search:?}");
+        fixture.close().await;
     }
 }

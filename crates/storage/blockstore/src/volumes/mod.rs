@@ -25,7 +25,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{OptionFuture, join_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::{Mutex, RwLock};
 use types::{BlockId, BlockPart, Revision, VolumeId, WritePriority};
@@ -155,7 +155,7 @@ impl Volumes {
 
     /// Writes blocks to a volume and returns once they are durable.
     pub async fn put(&self, volume: VolumeId, blocks: Vec<NewBlock>) -> Result<(), VolumeError> {
-        self.put_with(volume, blocks, WritePriority::Client).await
+        self.put_for(volume, blocks, WritePriority::Client, Requester::Client).await
     }
 
     /// Reads a block, or part of it, from any volume. Queries all volumes concurrently, so a slow disk delays only the
@@ -303,8 +303,8 @@ impl Volumes {
         self.with_read_timeout(volume, volume.store()?.existing(ids.to_vec())).await
     }
 
-    /// Runs one compaction step that copies about `bytes_max` bytes. Has no timeout: the work is bounded and no request
-    /// waits for it.
+    /// Runs one compaction step that copies about `bytes_max` bytes. Yields to clients. Has no timeout: the work is
+    /// bounded and no request waits for it.
     pub async fn compact(
         &self,
         volume: VolumeId,
@@ -313,6 +313,9 @@ impl Volumes {
     ) -> Result<CompactionStep, VolumeError> {
         let found = &self.volume(volume)?;
         found.check_writable()?;
+        // The first step only consults the index.
+        let turn = point.map(|_| found.load.admit_read(&self.opener.clock, Requester::Background, bytes_max));
+        let _request = OptionFuture::from(turn).await;
         Ok(found.store()?.compact(point, bytes_max).await?)
     }
 
@@ -344,8 +347,10 @@ impl Volumes {
         limit: usize,
     ) -> Result<ScrubReport, VolumeError> {
         let found = &self.volume(volume)?;
-        let _request = found.load.admit_read(&self.opener.clock, Requester::Background, SEQUENTIAL_BYTES).await;
-        Ok(found.store()?.scrub(after, limit).await?)
+        let request = found.load.admit_read(&self.opener.clock, Requester::Background, SEQUENTIAL_BYTES).await;
+        let report = found.store()?.scrub(after, limit).await?;
+        request.served_in_sequence(report.blocks, report.bytes);
+        Ok(report)
     }
 
     /// Returns the last saved scrub position.

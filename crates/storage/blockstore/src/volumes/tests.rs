@@ -69,7 +69,8 @@ async fn each_priority_leaves_its_reserve() {
         assert_eq!(refused.kind(), ErrorKind::NoSpace, "{priority:?}");
     }
 
-    let racing = (1..1000).map(|sequence| volumes.put_with(fixture.first, vec![fixture::block(sequence)], Background));
+    let racing = (1..1000)
+        .map(|sequence| volumes.put_for(fixture.first, vec![fixture::block(sequence)], Background, Requester::Client));
     assert!(join_all(racing).await.iter().any(Result::is_err));
     assert!(volumes.usage(fixture.first).await.unwrap().available_bytes() >= 4000);
     fixture.close().await;
