@@ -17,7 +17,6 @@ use wire::{Failure, v1};
 
 use crate::daemon::{Daemon, DataDir, Member};
 
-const SECONDS_PER_DAY: u64 = 86_400;
 /// Metadata up to this size takes about a second to scrub, which every restart can afford.
 const SMALL_BYTES: u64 = 64 << 20;
 const RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -81,7 +80,7 @@ impl Task for Scrubber {
     async fn step(&mut self, clock: &Clock) -> Result<Duration, Failure> {
         // At startup the monitor may not have measured the space yet.
         self.member.metadata_space.clone().step(clock).await?;
-        let period = u64::from(self.member.config.blocks.scrub_days) * SECONDS_PER_DAY / 2;
+        let period = self.member.pace.borrow().scrub_period_seconds.unsigned_abs() / 2;
         let age = if std::mem::take(&mut self.is_new) { Some(0) } else { self.seconds_since_scrub(clock).await };
         if let Some(age) = age.filter(|age| *age < period) {
             heal_identity_files(&self.member).await?;

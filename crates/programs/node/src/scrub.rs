@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster::ClusterError;
-use cluster::maintenance::{RequestedScrub, ScrubPace};
+use cluster::maintenance::RequestedScrub;
 use cluster::net::{Traffic, timed_out};
 use control::job::{JobError, JobKind, Progress};
 use futures::future::{BoxFuture, join, join_all};
@@ -21,10 +21,8 @@ use tonic::Status;
 use types::{Action, BlockId, Node, NodeId, OperationError, PgId, PoolId, Principal, RecordKind, SessionId, VolumeId};
 use wire::{Failure, peer, v1};
 
-use crate::config::mebibytes;
 use crate::daemon::Member;
 
-const SECONDS_PER_DAY: i64 = 86_400;
 /// How often a node reports its totals.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// A node that is silent for this long counts as down.
@@ -50,15 +48,6 @@ struct Scope {
     nodes: Vec<Node>,
     groups: BTreeSet<PgId>,
     volumes: BTreeSet<VolumeId>,
-}
-
-/// Returns the configured pace of this node's scrubs.
-pub fn pace(member: &Member) -> ScrubPace {
-    let blocks = &member.config.blocks;
-    ScrubPace {
-        period_seconds: i64::from(blocks.scrub_days) * SECONDS_PER_DAY,
-        bytes_per_second: mebibytes(blocks.scrub_mib_per_second),
-    }
 }
 
 /// Starts a scrub of the pool with this name.
@@ -234,7 +223,7 @@ async fn check_volume(member: &Member, volume: VolumeId, totals: &Mutex<v1::Node
         volumes: Arc::clone(&member.volumes),
         losses: member.losses.clone(),
         activity: member.activity.clone(),
-        pace: pace(member),
+        pace: member.pace.subscribe(),
     };
     if let Err(error) = scrub.run(volume, totals).await {
         totals.lock().problems.push(format!("volume {volume} was not checked completely: {error}"));

@@ -39,7 +39,7 @@ pub mod leases;
 pub mod maintenance;
 pub mod membership;
 pub mod net;
-mod pacing;
+pub mod pacing;
 pub mod repair;
 pub mod rules;
 pub mod secrets;

@@ -2,6 +2,22 @@
 
 use std::time::Duration;
 
+/// The settings of a node's background work. Rates are in bytes per second, and 0 means no limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pace {
+    /// Limits each of repair, erasure coding and placement rules, on all volumes together.
+    pub repair_rate: u64,
+    /// Limits the compaction of each volume.
+    pub compaction_rate: u64,
+    /// Limits the scrub of each volume.
+    pub scrub_rate: u64,
+    /// Every block is read at least once in this period.
+    pub scrub_period_seconds: i64,
+}
+
+/// The settings in force, which can change while the node runs.
+pub type CurrentPace = tokio::sync::watch::Receiver<Pace>;
+
 /// Returns how long `bytes` take at the given rate, of which 0 means no limit.
 pub(crate) fn transfer_time(bytes: u64, bytes_per_second: u64) -> Duration {
     Duration::from_micros(bytes.saturating_mul(1_000_000).checked_div(bytes_per_second).unwrap_or_default())

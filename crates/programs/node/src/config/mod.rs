@@ -8,6 +8,7 @@ mod instance;
 mod limits;
 pub(crate) mod memory;
 mod overrides;
+pub(crate) mod pace;
 mod validate;
 
 use std::collections::BTreeMap;
@@ -337,11 +338,7 @@ impl Config {
 
     /// Resolves the paths against the file at `path`, supplies the advertised address, and validates the result.
     fn completed(self, path: &Path) -> Result<Self, ConfigError> {
-        let value = |invalid: validate::InvalidValue| ConfigError::Value {
-            path: path.to_owned(),
-            key: invalid.key,
-            reason: invalid.reason,
-        };
+        let value = |invalid: validate::InvalidValue| invalid.in_file(path);
         // Check before resolving, which would turn an empty path into the file's directory.
         validate::check_paths_not_empty(&self).map_err(value)?;
         let mut config = self.relative_to(path.parent().unwrap_or(Path::new("")));
@@ -392,6 +389,12 @@ impl Config {
         self.share.iter_mut().for_each(|share| share.resolve_paths(dir));
         self.volumes.iter_mut().for_each(|volume| *volume = dir.join(&*volume));
         self
+    }
+}
+
+impl validate::InvalidValue {
+    fn in_file(self, path: &Path) -> ConfigError {
+        ConfigError::Value { path: path.to_owned(), key: self.key, reason: self.reason }
     }
 }
 

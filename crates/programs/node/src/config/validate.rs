@@ -146,7 +146,7 @@ fn check_volumes(config: &Config) -> Result<(), InvalidValue> {
     Ok(())
 }
 
-fn check_blocks(blocks: &BlocksConfig) -> Result<(), InvalidValue> {
+pub(super) fn check_blocks(blocks: &BlocksConfig) -> Result<(), InvalidValue> {
     require(blocks.capacity_mib != Some(0), "blocks.capacity_mib", || "must be at least 1".to_owned())?;
     require_in(SEGMENT_MIB, "blocks.segment_mib", blocks.segment_mib)?;
     require_in(SCRUB_DAYS, "blocks.scrub_days", blocks.scrub_days)?;

@@ -55,6 +55,7 @@ pub struct Member {
     /// Access to tiered blocks.
     pub cloud: Arc<tiering::CloudTier>,
     pub activity: cluster::repair::Activity,
+    pub pace: watch::Sender<cluster::pacing::Pace>,
     pub repair: Arc<cluster::repair::Lanes>,
 
     /// The handles of the gRPC services for file system clients.

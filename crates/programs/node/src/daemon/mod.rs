@@ -41,6 +41,7 @@ pub use self::tokens::connect_to_issuer;
 pub struct Daemon {
     pub platform: Platform,
     pub config: Config,
+    pub config_file: Option<std::path::PathBuf>,
     /// Whether `--force-new-cluster` was given.
     pub force_new_cluster: bool,
     /// Whether `--reuse-volumes` was given.
@@ -123,6 +124,7 @@ impl Daemon {
             accesses: Arc::new(Accesses::new(platform.clock.clone())),
             platform,
             config,
+            config_file: arguments.config.clone(),
             force_new_cluster: arguments.force_new_cluster,
             reuse_volumes: arguments.reuse_volumes,
             dir,

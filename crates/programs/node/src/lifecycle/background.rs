@@ -30,7 +30,7 @@ use super::member_keys::KeyRecorder;
 use super::previous::PreviousVolumes;
 use crate::alerts::AlertMonitor;
 use crate::backups::VerifiedBackups;
-use crate::config::mebibytes;
+use crate::config::pace::PaceReloader;
 use crate::daemon::{Daemon, DataDir, Member};
 use crate::metrics::Collector;
 
@@ -49,6 +49,10 @@ pub fn spawn(daemon: &Daemon, member: &Arc<Member>) {
     spawn_control(&runner, member);
     spawn_alerts(&runner, member, &daemon.dir);
     spawn_storage(&runner, member);
+    if let Some(path) = daemon.config_file.clone() {
+        let files = member.platform.files.clone();
+        runner.spawn("configuration", PaceReloader { files, path, pace: member.pace.clone() });
+    }
     runner.spawn("restore cleanup", import::Cleanup::new(member.imports()));
     spawn_tiering(&runner, member);
     runner.spawn("parity backup", backup::ParityMonitor::new(member.shared_state()));
@@ -156,7 +160,6 @@ fn spawn_alerts(runner: &TaskRunner, member: &Member, dir: &DataDir) {
 fn spawn_storage(runner: &TaskRunner, member: &Member) {
     let state = || member.state.clone();
     let volumes = || Arc::clone(&member.volumes);
-    let blocks = &member.config.blocks;
     let metrics = &member.platform.metrics;
     let tick = tick_period(member.config.sessions.lease_seconds);
     let guard = || member.revert_guard.clone();
@@ -173,8 +176,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     let freed = FreedCollector::new(state(), volumes(), deletions);
     runner.spawn("gc freed", OnceChecked { guard: guard(), task: freed });
 
-    let enforcer = RuleEnforcer::new(state(), member.mover(), mebibytes(blocks.repair_mib_per_second));
-    runner.spawn("placement rules", enforcer);
+    runner.spawn("placement rules", RuleEnforcer::new(state(), member.mover(), member.pace.subscribe()));
     runner.spawn("best-effort rules", RuleSuspender::new(state(), member.survey.clone()));
     let conversion = ConverterContext {
         state: state(),
@@ -183,7 +185,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
         peers: member.peers.clone(),
         volumes: volumes(),
         backed_up: Arc::new(VerifiedBackups::default()),
-        bytes_per_second: mebibytes(blocks.repair_mib_per_second),
+        pace: member.pace.subscribe(),
     };
     runner.spawn("erasure coding", Converter::new(conversion));
     runner.spawn("disk monitor", DiskMonitor::new(state(), member.survey.clone()));
@@ -199,11 +201,9 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
     let runner = TaskRunner { tasks: member.background.child("volume"), clock: member.platform.clock.clone() };
     let state = || member.state.clone();
     let volumes = || Arc::clone(&member.volumes);
-    let blocks = &member.config.blocks;
     let losses = &member.losses;
-    let bytes_per_second = mebibytes(blocks.compaction_mib_per_second);
     let name = |task: &str| format!("{task} {volume}");
-    runner.spawn(&name("compact"), Compactor { volumes: volumes(), volume, bytes_per_second });
+    runner.spawn(&name("compact"), Compactor { volumes: volumes(), volume, pace: member.pace.subscribe() });
     runner.spawn(&name("damage"), DamageReporter::new(state(), volumes(), losses.clone(), volume));
     runner.spawn(
         &name("reconcile"),
@@ -221,7 +221,7 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
     };
     runner.spawn(&name("repair"), Repairer::new(repair, &runner.clock));
     runner.spawn(&name("reopen"), Reopener::new(volumes(), volume));
-    runner.spawn(&name("scrub"), Scrubber::new(volumes(), volume, crate::scrub::pace(member), member.activity.clone()));
+    runner.spawn(&name("scrub"), Scrubber::new(volumes(), volume, member.pace.subscribe(), member.activity.clone()));
     member.volume_tasks.lock().insert(volume, runner.tasks);
 }
 

@@ -216,6 +216,7 @@ fn assemble(
         backup_cache: Arc::default(),
         name: config.name.clone(),
     };
+    let pace = watch::Sender::new(cluster::pacing::Pace::from(&config.blocks));
     Member {
         identity,
         platform: daemon.platform.clone(),
@@ -232,10 +233,8 @@ fn assemble(
         writer: files.writer.clone(),
         cloud,
         activity: reporter.activity.clone(),
-        repair: Arc::new(cluster::repair::Lanes::new(
-            mebibytes(config.blocks.repair_mib_per_second),
-            &daemon.platform.metrics,
-        )),
+        repair: Arc::new(cluster::repair::Lanes::new(pace.subscribe(), &daemon.platform.metrics)),
+        pace,
         gateway: Arc::clone(&files.gateway),
         file_servers: files.gateway.tasks().child("file servers"),
         machine: address::Machine::new(config.nfs.as_ref().map(|nfs| nfs.listen)),

@@ -28,7 +28,7 @@ use super::waiting::{self, Waiting};
 use crate::balance::observe;
 use crate::data::{BlockMover, MoveTarget};
 use crate::net::{Peers, Survey};
-use crate::pacing::transfer_time;
+use crate::pacing::{CurrentPace, transfer_time};
 use crate::{ClusterError, ReplicatedState};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -39,6 +39,8 @@ const IDLE_FACTOR: u32 = 10;
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The records read at a time.
 const PAGE: usize = 256;
+/// Bounds the batches that a node has in memory.
+const BATCHES_MAX: usize = 8;
 /// With less free space on a volume, each step waits until the space of its replicas has returned.
 const LOW_SPACE_BYTES: u64 = 64 << 20;
 /// A nearly full volume deletes freed replicas within this time.
@@ -65,12 +67,12 @@ pub struct ConverterContext {
     pub mover: BlockMover,
     /// Reports which nodes are online.
     pub peers: Peers,
-    /// The node moves as many batches at once as it has volumes.
+    /// The node moves as many batches at once as it has volumes, up to a limit.
     pub volumes: Arc<Volumes>,
     /// Decides what may have a single parity shard.
     pub backed_up: Arc<dyn BackedUp>,
     /// The rate limit.
-    pub bytes_per_second: u64,
+    pub pace: CurrentPace,
 }
 
 /// The task that keeps blocks in the form that their pool's setting asks for.
@@ -253,7 +255,7 @@ impl Converter {
     async fn add(&mut self, pool: PoolId, block: BlockId, candidate: Candidate, is_backed_up: bool, clock: &Clock) {
         let batch = self.pass.batches.entry(pool).or_default();
         batch.add(block, candidate, is_backed_up);
-        if batch.bytes >= BATCH_BYTES * self.context.volumes.ids().len() as u64 {
+        if batch.bytes >= BATCH_BYTES * self.context.volumes.ids().len().min(BATCHES_MAX) as u64 {
             self.flush(pool, clock).await;
         }
     }
@@ -265,7 +267,7 @@ impl Converter {
             return;
         }
         let started = clock.now();
-        let least = transfer_time(batch.bytes, self.context.bytes_per_second);
+        let least = transfer_time(batch.bytes, self.context.pace.borrow().repair_rate);
         let reclaim = Box::pin(self.move_batch(pool, batch)).await.unwrap_or_else(|error| {
             tracing::info!(%pool, %error, "failed to convert blocks; retrying later");
             self.pass.failure = Some(error);

@@ -12,7 +12,7 @@ use runtime::Clock;
 use types::VolumeId;
 
 use crate::ClusterError;
-use crate::pacing::transfer_time;
+use crate::pacing::{CurrentPace, transfer_time};
 
 /// Approximate bytes copied per step.
 const STEP_BYTES: u64 = 4 << 20;
@@ -27,7 +27,7 @@ pub struct Compactor {
     /// The volume to compact.
     pub volume: VolumeId,
     /// The rate limit.
-    pub bytes_per_second: u64,
+    pub pace: CurrentPace,
 }
 
 impl Task for Compactor {
@@ -41,7 +41,8 @@ impl Task for Compactor {
             removed += step.segments_removed;
             let Some(next) = step.next else { break };
             point = Some(next);
-            clock.sleep(transfer_time(step.copied_bytes, self.bytes_per_second).max(STEP_PAUSE)).await;
+            let rate = self.pace.borrow().compaction_rate;
+            clock.sleep(transfer_time(step.copied_bytes, rate).max(STEP_PAUSE)).await;
         }
         if removed > 0 {
             tracing::info!(volume = %self.volume, removed, "compacted segments");

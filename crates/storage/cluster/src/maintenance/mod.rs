@@ -20,5 +20,5 @@ pub use housekeeping::Housekeeper;
 pub use metadata_space::MetadataSpace;
 pub use reopen::Reopener;
 pub use requested_scrub::RequestedScrub;
-pub use scrub::{ScrubPace, Scrubber};
+pub use scrub::Scrubber;
 pub use space_meter::SpaceMeter;

@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use types::{BlockId, ErrorKind, VolumeId};
 use wire::{ErrorCode, Failure, v1};
 
-use super::scrub::{STEP_BLOCKS, ScrubPace};
-use crate::pacing::transfer_time;
+use super::scrub::STEP_BLOCKS;
+use crate::pacing::{CurrentPace, transfer_time};
 use crate::repair::{Activity, LossReporter};
 use crate::{ClusterError, ReplicatedState};
 
@@ -35,7 +35,7 @@ pub struct RequestedScrub {
     /// Records when each volume was scrubbed.
     pub activity: Activity,
     /// The rate limit, and the period after which the next scrub is overdue.
-    pub pace: ScrubPace,
+    pub pace: CurrentPace,
 }
 
 impl RequestedScrub {
@@ -71,7 +71,8 @@ impl RequestedScrub {
             if after.is_none() {
                 return Ok(());
             }
-            clock.sleep_until(started + transfer_time(scrubbed.bytes, self.pace.bytes_per_second)).await;
+            let rate = self.pace.borrow().scrub_rate;
+            clock.sleep_until(started + transfer_time(scrubbed.bytes, rate)).await;
         }
     }
 
@@ -115,7 +116,7 @@ impl RequestedScrub {
         let saved = self.volumes.scrub_progress(volume).await?;
         let mut progress = saved.unwrap_or(ScrubProgress { started_seconds: now, ..ScrubProgress::default() });
         progress.completed_seconds = Some(now);
-        self.activity.record_scrub(volume, self.pace.state(&progress));
+        self.activity.record_scrub(volume, self.pace.borrow().scrub_state(&progress));
         // A volume that is full or read-only has been checked all the same.
         if let Err(error) = self.volumes.save_scrub_progress(volume, progress).await {
             tracing::info!(%volume, %error, "cannot save the time of the scrub");

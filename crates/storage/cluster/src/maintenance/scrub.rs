@@ -19,24 +19,15 @@ use runtime::Clock;
 use types::VolumeId;
 
 use crate::ClusterError;
-use crate::pacing::transfer_time;
+use crate::pacing::{CurrentPace, Pace, transfer_time};
 use crate::repair::{Activity, ScrubState};
 
 /// The volume also limits the bytes of a step.
 pub(super) const STEP_BLOCKS: usize = 2048;
 const RETRY_DELAY: Duration = Duration::from_secs(60);
-/// The longest sleep, so that new blocks and clock changes are noticed.
-const WAIT_MAX: Duration = Duration::from_secs(3600);
+/// The longest sleep, so that new blocks, new settings and clock changes are noticed.
+const WAIT_MAX: Duration = Duration::from_secs(60);
 const SAVE_INTERVAL_SECONDS: i64 = 60;
-
-/// The pace of a scrub.
-#[derive(Clone, Copy, Debug)]
-pub struct ScrubPace {
-    /// Every block is read at least once in this period.
-    pub period_seconds: i64,
-    /// The rate limit.
-    pub bytes_per_second: u64,
-}
 
 #[derive(Debug)]
 struct Pass {
@@ -48,14 +39,14 @@ struct Pass {
 pub struct Scrubber {
     volumes: Arc<Volumes>,
     volume: VolumeId,
-    pace: ScrubPace,
+    pace: CurrentPace,
     activity: Activity,
     pass: Option<Pass>,
 }
 
 impl Scrubber {
     /// Creates the task for `volume`.
-    pub const fn new(volumes: Arc<Volumes>, volume: VolumeId, pace: ScrubPace, activity: Activity) -> Self {
+    pub const fn new(volumes: Arc<Volumes>, volume: VolumeId, pace: CurrentPace, activity: Activity) -> Self {
         Self { volumes, volume, pace, activity, pass: None }
     }
 }
@@ -69,11 +60,11 @@ impl Task for Scrubber {
             // A requested scrub may have ended since the last step.
             pass.progress.completed_seconds = known.completed_seconds;
         }
-        let delay = step(&self.volumes, self.volume, &mut self.pass, self.pace, clock).await;
-        if let Some(pass) = &self.pass
-            && known.is_none_or(|known| known.completed_seconds != pass.progress.completed_seconds)
-        {
-            self.activity.record_scrub(self.volume, self.pace.state(&pass.progress));
+        let pace = *self.pace.borrow();
+        let delay = step(&self.volumes, self.volume, &mut self.pass, pace, clock).await;
+        let state = self.pass.as_ref().map(|pass| pace.scrub_state(&pass.progress));
+        if let Some(state) = state.filter(|_| state != known) {
+            self.activity.record_scrub(self.volume, state);
         }
         Ok(delay?.min(WAIT_MAX))
     }
@@ -89,7 +80,7 @@ async fn step(
     volumes: &Volumes,
     volume: VolumeId,
     pass: &mut Option<Pass>,
-    pace: ScrubPace,
+    pace: Pace,
     clock: &Clock,
 ) -> Result<Duration, ClusterError> {
     let now = clock.wall().seconds;
@@ -109,7 +100,7 @@ async fn step(
         volumes.save_scrub_progress(volume, pass.progress).await?;
         pass.saved_seconds = now;
     }
-    Ok(transfer_time(scrubbed.bytes, pace.bytes_per_second))
+    Ok(transfer_time(scrubbed.bytes, pace.scrub_rate))
 }
 
 impl Pass {
@@ -118,15 +109,15 @@ impl Pass {
         Self { progress: saved.unwrap_or(fresh), saved_seconds: now }
     }
 
-    fn restart_if_clock_set_back(&mut self, now: i64, pace: ScrubPace) {
-        if self.progress.started_seconds > now.saturating_add(pace.period_seconds) {
+    fn restart_if_clock_set_back(&mut self, now: i64, pace: Pace) {
+        if self.progress.started_seconds > now.saturating_add(pace.scrub_period_seconds) {
             self.progress = ScrubProgress { started_seconds: now, ..self.progress };
         }
     }
 
     /// Records a step and returns whether it ended the pass. The next pass starts no earlier than this one was due to
     /// end, so that small volumes are not read continuously.
-    fn advance(&mut self, scrubbed: &ScrubReport, now: i64, pace: ScrubPace) -> bool {
+    fn advance(&mut self, scrubbed: &ScrubReport, now: i64, pace: Pace) -> bool {
         self.progress.bytes += scrubbed.bytes;
         self.progress.after = scrubbed.next;
         if scrubbed.next.is_some() {
@@ -139,24 +130,24 @@ impl Pass {
     }
 }
 
-impl ScrubPace {
+impl Pace {
     /// A new volume has a whole period for its first pass.
-    pub(super) fn state(self, progress: &ScrubProgress) -> ScrubState {
+    pub(super) fn scrub_state(self, progress: &ScrubProgress) -> ScrubState {
         let since = progress.completed_seconds.unwrap_or(progress.started_seconds);
         ScrubState {
             completed_seconds: progress.completed_seconds,
-            due_seconds: since.saturating_add(self.period_seconds),
+            due_seconds: since.saturating_add(self.scrub_period_seconds),
         }
     }
 
     /// 45% of the period, so that two passes fit with some slack.
     const fn pass_seconds(self) -> i64 {
-        self.period_seconds / 20 * 9
+        self.scrub_period_seconds / 20 * 9
     }
 }
 
 /// Returns the delay until the next bytes of a pass are due.
-fn wait(progress: &ScrubProgress, live_bytes: u64, now: i64, pace: ScrubPace) -> Duration {
+fn wait(progress: &ScrubProgress, live_bytes: u64, now: i64, pace: Pace) -> Duration {
     let share = u128::from(progress.bytes) * u128::from(pace.pass_seconds().unsigned_abs());
     let since_begin = i64::try_from(share / u128::from(live_bytes.max(1))).unwrap_or(i64::MAX);
     let due = progress.started_seconds.saturating_add(since_begin.min(pace.pass_seconds()));
@@ -170,7 +161,7 @@ mod tests {
 
     use super::*;
 
-    const PACE: ScrubPace = ScrubPace { period_seconds: 1000, bytes_per_second: 1 << 20 };
+    const PACE: Pace = Pace { scrub_period_seconds: 1000, scrub_rate: 1 << 20, repair_rate: 0, compaction_rate: 0 };
 
     fn scrubbed(bytes: u64, next: Option<u64>) -> ScrubReport {
         let next = next.map(|offset| ScrubCursor { segment: 1, offset });
@@ -203,8 +194,8 @@ mod tests {
 
     #[test]
     fn scrub_is_due_a_period_after_the_last_one_or_after_the_first_start() {
-        assert_eq!(PACE.state(&begun(0)).due_seconds, 6000);
-        assert_eq!(PACE.state(&ScrubProgress { completed_seconds: Some(4600), ..begun(0) }).due_seconds, 5600);
+        assert_eq!(PACE.scrub_state(&begun(0)).due_seconds, 6000);
+        assert_eq!(PACE.scrub_state(&ScrubProgress { completed_seconds: Some(4600), ..begun(0) }).due_seconds, 5600);
     }
 
     #[test]

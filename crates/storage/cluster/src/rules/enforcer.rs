@@ -20,7 +20,7 @@ use wire::{ErrorCode, Failure};
 
 use super::targets::placement_map;
 use crate::data::BlockMover;
-use crate::pacing::transfer_time;
+use crate::pacing::{CurrentPace, transfer_time};
 use crate::{ClusterError, ReplicatedState};
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ const BATCH_BLOCKS: usize = 32;
 pub struct RuleEnforcer {
     state: ReplicatedState,
     mover: BlockMover,
-    bytes_per_second: u64,
+    pace: CurrentPace,
     /// The name of the last check taken in this round.
     cursor: String,
     has_failed: bool,
@@ -45,9 +45,9 @@ pub struct RuleEnforcer {
 }
 
 impl RuleEnforcer {
-    /// Creates the task, which moves at most `bytes_per_second`.
-    pub const fn new(state: ReplicatedState, mover: BlockMover, bytes_per_second: u64) -> Self {
-        Self { state, mover, bytes_per_second, cursor: String::new(), has_failed: false, unused_since: BTreeMap::new() }
+    /// Creates the task, which keeps to the rate limit of repair.
+    pub const fn new(state: ReplicatedState, mover: BlockMover, pace: CurrentPace) -> Self {
+        Self { state, mover, pace, cursor: String::new(), has_failed: false, unused_since: BTreeMap::new() }
     }
 
     /// Walks the tree of a check. A failure to move some blocks does not keep the others from moving.
@@ -114,7 +114,7 @@ impl RuleEnforcer {
         for batch in blocks.chunks(BATCH_BLOCKS) {
             let ids: Vec<_> = batch.iter().map(|&(block, digest, _)| (block, digest)).collect();
             let bytes: u64 = batch.iter().map(|(.., length)| u64::from(*length)).sum();
-            let earliest_end = clock.now() + transfer_time(bytes, self.bytes_per_second);
+            let earliest_end = clock.now() + transfer_time(bytes, self.pace.borrow().repair_rate);
             match self.mover.move_to(pg, &ids).await {
                 Ok(_) => {}
                 // A lost block must not hold back the other batches.

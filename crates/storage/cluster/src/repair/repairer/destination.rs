@@ -34,7 +34,7 @@ pub struct Expected {
 /// A copy that matches the digest in the replicated state.
 pub struct Verified {
     expected: Expected,
-    copy: StoredBlock,
+    pub copy: StoredBlock,
 }
 
 impl Expected {

@@ -26,26 +26,32 @@ use blockstore::volumes::{Requester, Volumes};
 use control::Task;
 use futures::stream::{self, StreamExt as _};
 use namespace::{Repair, View};
-use runtime::Clock;
 use runtime::metrics::{Counter, Metrics};
-use tokio::sync::{Mutex, watch};
+use runtime::{ByteBudget, Clock};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::Instant;
 use types::{BlockId, Digest, ErrorKind, Operation, PlacementGroup, ReplicaOperation, VolumeId};
 
 use self::destination::{Attempt, Destination, Expected, Verified};
 use self::digests::DigestSearch;
-use self::queue::{Batch, Position, read_batches};
+use self::queue::{BATCH_BYTES, Batch, Position, read_batches};
 use self::search::StraySearch;
 use super::{Activity, LossReporter};
 use crate::balance::recovery_settings;
 use crate::data::{BlockReader, SearchScope, StoredBlock};
 use crate::gc::RemovalLocks;
 use crate::net::Peers;
-use crate::pacing::transfer_time;
+use crate::pacing::{CurrentPace, transfer_time};
 use crate::{ClusterError, ReplicatedState};
 
 /// The batches of a lane that are in progress at once: some share a sync while others are read, transferred or committed.
 const BATCHES_IN_FLIGHT: usize = 8;
+/// The batches that a lane fetches at once. More would only wait for the same disks, and hold back the other lanes.
+const LANE_FETCHES_MAX: usize = 4;
+/// The batches that all lanes fetch at once. It leaves clients some of the data connections to each peer.
+const FETCHES_MAX: u64 = 14;
+/// The memory of all lanes' batches.
+const MEMORY_BYTES_MAX: u64 = 256 << 20;
 /// The most batches of one step, at whose end the disk is briefly idle.
 const STEP_BATCHES: usize = 128;
 /// A step starts no batch after this time, so that it delays neither more urgent blocks nor orphan collection for long.
@@ -67,8 +73,11 @@ pub struct Lanes {
     /// Excludes orphan collection during a repair.
     pub removal_locks: Arc<RemovalLocks>,
     digest_search: Mutex<DigestSearch>,
-    /// The rate limit. A batch holds it for the time that its bytes take at that rate.
-    bytes_per_second: Mutex<u64>,
+    pace: CurrentPace,
+    memory: ByteBudget,
+    fetches: Semaphore,
+    /// The time by which the rate limit allows the bytes fetched so far.
+    due: Mutex<Option<Instant>>,
     /// Has a receiver for each batch in progress that cannot wait.
     urgent: watch::Sender<()>,
     repaired_replicas: Counter,
@@ -76,16 +85,34 @@ pub struct Lanes {
 }
 
 impl Lanes {
-    /// Registers the metrics. `bytes_per_second` limits all lanes together, unless it is 0.
-    pub fn new(bytes_per_second: u64, metrics: &Metrics) -> Self {
+    /// Registers the metrics.
+    pub fn new(pace: CurrentPace, metrics: &Metrics) -> Self {
         Self {
             removal_locks: Arc::default(),
             digest_search: Mutex::default(),
-            bytes_per_second: Mutex::new(bytes_per_second),
+            pace,
+            memory: ByteBudget::new(MEMORY_BYTES_MAX),
+            fetches: Semaphore::new(FETCHES_MAX as usize),
+            due: Mutex::default(),
             urgent: watch::Sender::new(()),
             repaired_replicas: metrics.counter("node_repaired_replicas", "Block replicas repaired on this node"),
             repaired_bytes: metrics.counter("node_repaired_bytes", "Bytes fetched for replica repair"),
         }
+    }
+
+    /// Runs the fetch of a batch within the node's limits. A rate limit admits only about a second's worth of batches at once.
+    async fn paced(&self, fetch: impl Future<Output = Vec<Verified>>, clock: &Clock) -> Vec<Verified> {
+        let permits = (FETCHES_MAX * u64::from(BATCH_BYTES)).checked_div(self.pace.borrow().repair_rate);
+        let _permits = self.fetches.acquire_many(permits.unwrap_or(1).clamp(1, FETCHES_MAX) as u32).await;
+        let started = clock.now();
+        let copies = fetch.await;
+        let bytes = copies.iter().map(|found| found.copy.stored.len() as u64).sum();
+        let mut due = self.due.lock().await;
+        let end = started.max(due.unwrap_or(started)) + transfer_time(bytes, self.pace.borrow().repair_rate);
+        if *due.insert(end) > clock.now() {
+            clock.sleep_until(end).await;
+        }
+        copies
     }
 }
 
@@ -142,7 +169,8 @@ impl Task for Repairer {
         let digests = context.lanes.digest_search.lock().await.digests(&context.state, &repairs, after, clock).await?;
         // A stray replica that is being deleted must not be counted as repaired.
         let _lock = context.lanes.removal_locks.lock(context.volume).await;
-        let step = Step { context, destination, digests, scope: pass.search.scope() };
+        let fetches = Semaphore::new(LANE_FETCHES_MAX);
+        let step = Step { context, destination, digests, fetches, scope: pass.search.scope() };
         Box::pin(step.run(batches, pass, clock)).await
     }
 }
@@ -170,6 +198,7 @@ struct Step<'a> {
     destination: Destination<'a>,
     /// Blocks whose digest is not known yet are skipped.
     digests: BTreeMap<BlockId, Digest>,
+    fetches: Semaphore,
     scope: SearchScope,
 }
 
@@ -206,8 +235,14 @@ impl Step<'_> {
         } else {
             (Requester::Urgent, Some(lanes.urgent.subscribe()))
         };
-        let fetch = |wanted| Box::pin(self.fetch_all(&batch.group, wanted, requester));
+        let turn = self.fetches.acquire().await;
+        let memory = lanes.memory.acquire(batch.memory_bytes()).await;
+        let fetch = |wanted| async move {
+            let _turn = turn;
+            lanes.paced(Box::pin(self.fetch_all(&batch.group, wanted, requester)), clock).await
+        };
         let Attempt { fetched_bytes, repaired } = self.destination.repair(self.expected(batch), requester, fetch).await;
+        drop(memory);
         lanes.repaired_bytes.inc_by(fetched_bytes);
         if !repaired.is_empty() {
             let replicas = repaired.len() as u64;
@@ -219,10 +254,6 @@ impl Step<'_> {
                 .propose(Operation::Replicas(ReplicaOperation::Repaired { node: state.node, volume: *volume, blocks }))
                 .await?;
             losses.throttle.add_repaired(replicas);
-        }
-        let rate = lanes.bytes_per_second.lock().await;
-        if *rate > 0 {
-            clock.sleep(transfer_time(fetched_bytes, *rate)).await;
         }
         Ok(repaired.len())
     }

@@ -8,7 +8,7 @@ use crate::{ClusterError, rules};
 /// Queue entries per batch.
 const BATCH_SIZE: usize = 256;
 /// The bytes of a batch before compression. A hard disk takes several times as long for them as for a seek and a sync.
-const BATCH_BYTES: u32 = 8 << 20;
+pub const BATCH_BYTES: u32 = 8 << 20;
 const LAST_BLOCK: BlockId = BlockId { session: SessionId(u64::MAX), sequence: u64::MAX };
 
 /// The place of an entry in the order of repair.
@@ -65,6 +65,12 @@ fn survives_a_failure(group: &PlacementGroup, repair: Repair) -> bool {
 }
 
 impl Batch {
+    /// Returns the most bytes of blocks and shards that its repair has in memory.
+    pub fn memory_bytes(&self) -> u64 {
+        let copies = 1 + self.group.scheme.map_or(0, |scheme| u64::from(scheme.data));
+        self.repairs.iter().map(|(_, length)| u64::from(*length) * copies).sum()
+    }
+
     fn fill(&mut self, view: &View, queued: Vec<Repair>) -> Result<(), ClusterError> {
         let end = Repair { block: LAST_BLOCK, ..self.last.repair };
         // Computing a shard takes as many others into memory as there are data shards.
