@@ -3,8 +3,10 @@
 use std::fs;
 use std::time::Duration;
 
+use sim::cluster::patient::eventually;
 use sim::cluster::{Cluster, simulate, sleep, world};
 use sim::disk::{Device, Timing};
+use types::encoding::FORMAT_LEVEL;
 
 use crate::support::write_random;
 
@@ -22,12 +24,26 @@ struct Filled {
     devices: Vec<Device>,
 }
 
+/// The rate of a rebuild, in multiples of one disk's.
+#[derive(Debug)]
+struct Rate {
+    /// From the first read to the last write.
+    overall: f64,
+    /// Without the first and the last tenth. Filling and draining the lanes takes a moment of a real rebuild, but much of a test.
+    sustained: f64,
+}
+
 impl Filled {
     fn new(nodes: usize, disks: usize, bytes: u64) -> Self {
+        Self::at_level(FORMAT_LEVEL, nodes, disks, bytes)
+    }
+
+    fn at_level(level: u32, nodes: usize, disks: usize, bytes: u64) -> Self {
         let dirs: Vec<_> = (1..=disks).map(|disk| format!("disk{disk}")).collect();
         let mut devices = Vec::new();
         let cluster = Cluster::start_prepared(nodes, |node| {
             node.reconfigure(r#"["volume"]"#, &format!("{dirs:?}")).unwrap();
+            node.set_variable("HOLDFAST_TEST_FORMAT_LEVEL", level.to_string());
             devices.extend(dirs.iter().map(|dir| node.machine().device(dir)));
         })
         .unwrap();
@@ -36,34 +52,49 @@ impl Filled {
         cluster.wait_until_ready().unwrap();
         // The balancer spreads the groups.
         sleep(Duration::from_secs(5));
-        // The small files of one directory would share a group.
-        let mut content = vec![0; FILE_BYTES as usize];
-        let seed = world().seed("content");
-        for index in 0..bytes / FILE_BYTES {
-            fs::create_dir_all(cluster.path(&format!("tree/{index}"))).unwrap();
-            seed.fill(&mut content);
-            fs::write(cluster.path(&format!("tree/{index}/file")), &content).unwrap();
-        }
-        cluster.cli(1).ok("fs put -r DIR/tree /tree");
-        devices.iter().for_each(|device| device.set_timing(Timing::HDD.with_rate(RATE)));
-        Self { cluster, devices }
+        let filled = Self { cluster, devices };
+        filled.put_tree("tree", bytes);
+        filled.devices.iter().for_each(|device| device.set_timing(Timing::HDD.with_rate(RATE)));
+        filled
     }
 
-    /// Destroys the first disk of the first node, and returns the rate of its rebuild in disks, from the first read to the last
-    /// write. Calls `pass_time` meanwhile.
-    fn rebuild(&self, mut pass_time: impl FnMut()) -> f64 {
-        let node = &self.cluster.nodes()[0];
-        let lost = self.devices[0].counts().written_bytes * 99 / 100;
-        let dir = node.dir().join("disk1");
+    /// Gives each file its own directory, because the small files of one would share a group.
+    fn put_tree(&self, name: &str, bytes: u64) {
+        let mut content = vec![0; FILE_BYTES as usize];
+        world().seed(name).fill(&mut content);
+        for index in 0..bytes / FILE_BYTES {
+            fs::create_dir_all(self.cluster.path(&format!("{name}/{index}"))).unwrap();
+            content[..8].copy_from_slice(&index.to_le_bytes());
+            fs::write(self.cluster.path(&format!("{name}/{index}/file")), &content).unwrap();
+        }
+        self.cluster.cli(1).ok(&format!("fs put -r DIR/{name} /{name}"));
+    }
+
+    fn destroy_first_disk(&self, node: usize) {
+        let dir = self.cluster.nodes()[node - 1].dir().join("disk1");
         fs::remove_dir_all(&dir).unwrap();
-        self.cluster.cli(2).ok(&format!("disk remove n1 {} --detach", dir.display()));
+        self.cluster.cli(3).ok(&format!("disk remove n{node} {} --detach", dir.display()));
+    }
+
+    fn repaired_bytes(&self, node: usize) -> u64 {
+        self.cluster.nodes()[node - 1].metric("holdfast_node_repaired_bytes_total").unwrap()
+    }
+
+    /// Destroys the first disk of the first node, and calls `pass_time` until it has been rebuilt.
+    fn rebuild(&self, mut pass_time: impl FnMut()) -> Rate {
+        let lost = self.devices[0].counts().written_bytes * 99 / 100;
+        self.destroy_first_disk(1);
         self.wait_for_reads();
         let started = world().now();
-        while node.metric("holdfast_node_repaired_bytes_total").unwrap() < lost {
-            assert!(world().now() < started + DEADLINE, "{}", self.cluster.cli(2).run("cluster status"));
-            pass_time();
-        }
-        lost as f64 / (world().now() - started).as_secs_f64() / RATE as f64
+        let [first_tenth, last_tenth, end] = [1, 9, 10].map(|tenths| {
+            while self.repaired_bytes(1) < lost * tenths / 10 {
+                assert!(world().now() < started + DEADLINE, "{}", self.cluster.cli(2).run("cluster status"));
+                pass_time();
+            }
+            (world().now() - started).as_secs_f64()
+        });
+        let one_disk = lost as f64 / RATE as f64;
+        Rate { overall: one_disk / end, sustained: 0.8 * one_disk / (last_tenth - first_tenth) }
     }
 
     fn wait_for_reads(&self) {
@@ -79,43 +110,77 @@ impl Filled {
 }
 
 #[test]
+#[ignore = "a measurement, which scripts/nightly runs"]
 fn rebuild_is_fast_beside_one_save_a_second() {
     simulate(|| {
-        let filled = Filled::new(3, 3, 64 * MIB);
+        let filled = Filled::new(3, 3, 24 * MIB);
         write_random(&filled.cluster.path("new"), 20_000);
         let mut saves = Vec::new();
         let mut due = Duration::ZERO;
-        let disks = filled.rebuild(|| {
+        let rate = filled.rebuild(|| {
             if world().now() >= due {
                 due = world().now() + Duration::from_secs(1);
                 saves.push(filled.cluster.cli(2).start(&filled.put()));
             }
             sleep(POLL_INTERVAL);
         });
-        println!("share of the receiving disks: {:.2}", disks / 2.0);
-        assert!(disks / 2.0 >= 0.5);
+        println!("share of the receiving disks: {:.2}", rate.overall / 2.0);
+        assert!(rate.overall / 2.0 >= 0.5);
     });
 }
 
 #[test]
-fn scrub_reads_in_sequence() {
+fn endangered_blocks_go_first_within_a_limit_that_needs_no_restart() {
     simulate(|| {
-        let filled = Filled::new(3, 1, 12 * MIB);
-        filled.devices.iter().for_each(|device| device.set_timing(Timing::HDD));
-        filled.devices[0].take_counts();
-        filled.cluster.cli(1).ok("pool scrub");
-        let counts = filled.devices[0].counts();
-        assert!(counts.read_bytes >= 12 * MIB && counts.seeks <= 8, "{counts:?}");
+        let filled = Filled::new(3, 2, 20 * MIB);
+        let lost = filled.devices[0].counts().written_bytes;
+        filled.cluster.nodes().iter().for_each(|node| node.configure("[blocks]\nrepair_mib_per_second = 1\n").unwrap());
+        eventually("the limit", || filled.cluster.nodes().iter().all(|node| node.log().contains("the new settings")));
+        filled.destroy_first_disk(2);
+        filled.wait_for_reads();
+        // About half of its groups are now left with one replica.
+        filled.destroy_first_disk(1);
+        let started = world().now();
+        let survivable = || filled.cluster.cli(3).json("pool show")["survivable_losses"].as_u64();
+        eventually("the danger", || survivable() == Some(0));
+        eventually("a second replica of every block", || survivable() > Some(0));
+        let repaired = filled.repaired_bytes(1);
+        let time = world().now() - started;
+        println!("{repaired} of {lost} bytes in {time:?}, and {} on the other node", filled.repaired_bytes(2));
+        assert!(repaired < lost * 3 / 4 && repaired <= time.as_secs() * MIB + MIB);
     });
 }
 
 #[test]
-fn every_node_codes_from_its_own_disk() {
+fn scrub_is_sequential_and_measured() {
     simulate(|| {
-        let filled = Filled::new(3, 1, 12 * MIB);
-        coding_time(&filled, "2+1 --erasure-without-backup", 18 * MIB);
-        let read: Vec<_> = filled.devices.iter().map(|device| device.counts().read_bytes / MIB).collect();
-        assert!(read.iter().all(|mib| (2..=7).contains(mib)), "{read:?}");
+        let cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        write_random(&cluster.path("file"), 7 << 20);
+        cli.ok("fs put DIR/file /file");
+        let device = cluster.nodes()[0].machine().device("volume");
+        device.set_timing(Timing::HDD.with_rate(RATE));
+        cli.ok("pool scrub");
+        let counts = device.counts();
+        assert!(counts.read_bytes >= 7 * MIB && counts.seeks <= 6, "{counts:?}");
+        eventually("the latency", || cli.rows("disk list")[0]["latency_ms"].as_f64() > Some(10.0));
+    });
+}
+
+#[test]
+fn leader_codes_until_the_raise_and_then_every_node_from_its_own_disk() {
+    simulate(|| {
+        let filled = Filled::at_level(2, 3, 1, 6 * MIB);
+        let readers = || filled.devices.iter().filter(|device| device.take_counts().read_bytes >= MIB).count();
+        let cli = filled.cluster.cli(1);
+        let is_coded = || cli.json("pool show default")["data_bytes"] == 0;
+        cli.ok("pool set default --erasure 2+1 --erasure-without-backup --erasure-after 0s");
+        eventually("the shards of the leader", is_coded);
+        assert_eq!(readers(), 1);
+        cli.ok("cluster upgrade --to 3");
+        filled.put_tree("later", 6 * MIB);
+        eventually("the shards of all nodes", is_coded);
+        assert_eq!(readers(), 3);
     });
 }
 
@@ -134,7 +199,7 @@ fn coding_time(filled: &Filled, scheme: &str, shard_bytes: u64) -> f64 {
 #[ignore = "a measurement, which scripts/nightly runs"]
 fn idle_rebuild_uses_the_receiving_disks() {
     simulate(|| {
-        let share = Filled::new(3, 3, 96 * MIB).rebuild(|| sleep(POLL_INTERVAL)) / 2.0;
+        let share = Filled::new(3, 3, 96 * MIB).rebuild(|| sleep(POLL_INTERVAL)).overall / 2.0;
         println!("share of the receiving disks: {share:.2}");
         assert!(share >= 0.6);
     });
@@ -153,7 +218,7 @@ fn rebuild_and_streaming_client_share_the_disks() {
         };
         let alone = write();
         let mut times = Vec::new();
-        let share = filled.rebuild(|| times.push(write())) / 2.0;
+        let share = filled.rebuild(|| times.push(write())).overall / 2.0;
         let kept = alone * times.len() as f64 / times.iter().sum::<f64>();
         println!("share of the receiving disks: {share:.2}; the client keeps {kept:.2} of its speed");
         assert!(share >= 0.2 && kept >= 0.5);
@@ -165,9 +230,9 @@ fn rebuild_and_streaming_client_share_the_disks() {
 fn rebuild_grows_with_the_disks() {
     simulate(|| {
         let [four, eight] =
-            [4, 8].map(|disks| Filled::new(3, disks, disks as u64 * 24 * MIB).rebuild(|| sleep(POLL_INTERVAL)));
-        println!("rate in disks: {four:.2} with four, {eight:.2} with eight");
-        assert!(eight / four >= 1.7);
+            [4, 8].map(|disks| Filled::new(3, disks, disks as u64 * 48 * MIB).rebuild(|| sleep(POLL_INTERVAL / 2)));
+        println!("rate in disks: {four:.2?} with four, {eight:.2?} with eight");
+        assert!(eight.sustained / four.sustained >= 1.7);
     });
 }
 
