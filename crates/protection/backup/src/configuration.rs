@@ -124,6 +124,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (TieringKey::KIND, Recovery::Dropped),
     (GrantedKey::KIND, Recovery::Dropped),
     ("tiering status", Recovery::Dropped),
+    ("uncopied blocks", Recovery::Dropped),
     ("unfenced site", Recovery::Dropped),
     ("volume stamp", Recovery::Dropped),
     ("waiting conversion", Recovery::Dropped),

@@ -13,6 +13,7 @@ use types::{Action, ErrorKind, NodeId, VolumeId};
 use wire::{ErrorCode, Failure};
 
 use super::{NodeState, NodeStates};
+use crate::repair::Uncopied;
 use crate::{ClusterError, ReplicatedState};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,7 +73,10 @@ impl Replacement {
             let this = self.clone();
             let Some(left) = state.read_local(move |view| this.bytes_left(&view)).await? else { return Ok(()) };
             total = left.max(total);
-            progress.begin_transfer("copying", total);
+            let uncopied = state.peek(|view| view.record::<Uncopied>(&self.new.to_string()))?;
+            let phase =
+                uncopied.map_or("copying", |_| "copying, but held up by bad blocks (see `holdfast fs damaged`)");
+            progress.begin_transfer(phase, total);
             progress.set_bytes(total - left);
             state.clock.sleep(POLL_INTERVAL).await;
         }

@@ -15,6 +15,7 @@ use types::{
 };
 use wire::{ErrorCode, Failure, peer};
 
+use super::repairer::Uncopied;
 use crate::balance::read_topology;
 use crate::net::{Peers, Traffic};
 use crate::{ClusterError, ReplicatedState};
@@ -31,7 +32,9 @@ pub fn losses(view: &View) -> Result<Losses, ClusterError> {
 /// Like [`losses`], given the topology of the view.
 pub(crate) fn losses_in(view: &View, topology: &Topology) -> Result<Losses, ClusterError> {
     let kept = topology.volumes.values().filter(|volume| volume.disposition != Disposition::Abandoned);
-    Ok(view.losses(&kept.map(|volume| (volume.id, volume.node)).collect())?)
+    let records = view.records::<Uncopied>()?.into_iter();
+    let uncopied = records.filter_map(|stored| Some((stored.name.parse().ok()?, stored.value.blocks))).collect();
+    Ok(view.losses(&kept.map(|volume| (volume.id, volume.node)).collect(), &uncopied)?)
 }
 
 /// Returns those of the requested blocks that a volume of this node has.

@@ -27,4 +27,5 @@ pub(crate) use losses::MISSING_MAX;
 pub(crate) use lost::losses_in;
 pub use lost::{AcceptedLoss, LossAcceptor, find_blocks, losses};
 pub use reconcile::Reconciler;
+pub(crate) use repairer::Uncopied;
 pub use repairer::{Lanes, RepairContext, Repairer};

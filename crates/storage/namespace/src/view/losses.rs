@@ -31,6 +31,8 @@ struct IncompleteGroup {
     complete: Vec<NodeId>,
     /// The members that have the blocks which are not in their repair queues.
     partial: Vec<NodeId>,
+    /// Those of `partial` that move between their own volumes, with the only blocks that they lack.
+    moving: BTreeMap<NodeId, BTreeSet<BlockId>>,
 }
 
 /// A number of lost blocks.
@@ -79,7 +81,12 @@ pub struct LostPage {
 
 impl View {
     /// Prepares the search for lost blocks. `volumes` are those whose data has not been given up, with their nodes.
-    pub fn losses(&self, volumes: &BTreeMap<VolumeId, NodeId>) -> Result<Losses, StoreError> {
+    /// `uncopied` has the blocks that each volume awaits from another of its node, which lacks them.
+    pub fn losses(
+        &self,
+        volumes: &BTreeMap<VolumeId, NodeId>,
+        uncopied: &BTreeMap<VolumeId, BTreeSet<BlockId>>,
+    ) -> Result<Losses, StoreError> {
         let mut all = self.group_usage()?;
         let mut groups = BTreeMap::new();
         for group in self.placement_groups()? {
@@ -91,15 +98,19 @@ impl View {
             };
             let mut complete = Vec::new();
             let mut partial = Vec::new();
+            let mut moving = BTreeMap::new();
             for member in group.replicas.iter().filter(|member| volumes.contains_key(&member.volume)) {
-                if usage.missing.contains_key(&member.node) && !is_local_move(member) {
+                let lacking = uncopied.get(&member.volume).filter(|_| is_local_move(member));
+                if usage.missing.contains_key(&member.node) && (lacking.is_some() || !is_local_move(member)) {
+                    moving.extend(lacking.map(|blocks| (member.node, blocks.clone())));
                     partial.push(member.node);
                 } else {
                     complete.push(member.node);
                 }
             }
             if usage.live.blocks > 0 && group.spare_members(complete.iter().copied()).is_none() {
-                groups.insert(group.id, IncompleteGroup { group, blocks: usage.live.blocks, complete, partial });
+                let blocks = usage.live.blocks;
+                groups.insert(group.id, IncompleteGroup { group, blocks, complete, partial, moving });
             }
         }
         Ok(Losses { view: self.clone(), groups })
@@ -157,7 +168,9 @@ impl Losses {
 
     fn is_lost(&self, pg: PgId, id: BlockId) -> Result<bool, StoreError> {
         let Some(group) = self.groups.get(&pg) else { return Ok(false) };
-        Ok(!group.is_readable_without(&self.view.nodes_missing(pg, id)?))
+        let mut missing = self.view.nodes_missing(pg, id)?;
+        missing.retain(|node| group.moving.get(node).is_none_or(|lacking| lacking.contains(&id)));
+        Ok(!group.is_readable_without(&missing))
     }
 
     fn is_lost_at(&self, location: &BlockLocation) -> Result<bool, StoreError> {

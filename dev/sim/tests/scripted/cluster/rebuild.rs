@@ -8,6 +8,7 @@ use sim::cluster::{Cluster, simulate, sleep, world};
 use sim::disk::{Device, Timing};
 use types::encoding::FORMAT_LEVEL;
 
+use super::erasure::corrupt;
 use crate::support::write_random;
 
 const MIB: u64 = 1 << 20;
@@ -164,6 +165,27 @@ fn scrub_is_sequential_and_measured() {
         let counts = device.counts();
         assert!(counts.read_bytes >= 7 * MIB && counts.seeks <= 6, "{counts:?}");
         eventually("the latency", || cli.rows("disk list")[0]["latency_ms"].as_f64() > Some(10.0));
+    });
+}
+
+#[test]
+fn bad_sole_replica_on_a_replaced_disk_is_reported_and_can_be_given_up() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        let [good, bad] = ["good", "bad"].map(|name| {
+            write_random(&cluster.path(name), 100_000);
+            cli.ok(&format!("fs put DIR/{name} /{name}"));
+            fs::read(cluster.path(name)).unwrap()
+        });
+        corrupt(&cluster, &bad[1000..1032]);
+        fs::create_dir(cluster.path("n1/new")).unwrap();
+        cli.ok("disk replace n1 DIR/n1/volume DIR/n1/new --detach");
+        eventually("the alert", || cli.run("status").to_string().contains("blocks_lost"));
+        eventually("the job to say so", || cli.ok("job list").contains("holdfast fs damaged"));
+        assert_eq!(cli.run_json("fs damaged --accept-loss").last_row()["given_up_blocks"], 1);
+        eventually("the old disk to be removed", || cli.rows("disk list").len() == 1);
+        assert!(cli.bytes("fs cat /good") == good);
     });
 }
 

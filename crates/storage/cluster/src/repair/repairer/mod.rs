@@ -17,6 +17,7 @@ mod destination;
 mod digests;
 mod queue;
 mod search;
+mod uncopied;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,6 +37,7 @@ use self::destination::{Attempt, Destination, Expected, Verified};
 use self::digests::DigestSearch;
 use self::queue::{BATCH_BYTES, Batch, Position, read_batches};
 use self::search::StraySearch;
+pub use self::uncopied::Uncopied;
 use super::{Activity, LossReporter};
 use crate::balance::recovery_settings;
 use crate::data::{BlockReader, SearchScope, StoredBlock};
@@ -140,12 +142,14 @@ pub struct RepairContext {
 pub struct Repairer {
     context: RepairContext,
     pass: Pass,
+    /// Whether the volume may have an [`Uncopied`] record.
+    has_uncopied: bool,
 }
 
 impl Repairer {
     /// Creates the task.
     pub fn new(context: RepairContext, clock: &Clock) -> Self {
-        Self { context, pass: Pass::new(clock.now()) }
+        Self { context, pass: Pass::new(clock.now()), has_uncopied: true }
     }
 }
 
@@ -153,7 +157,7 @@ impl Task for Repairer {
     type Error = ClusterError;
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
-        let Self { context, pass } = self;
+        let Self { context, pass, has_uncopied } = self;
         let now = clock.now();
         let after = pass.position(now);
         if after.is_none() {
@@ -161,7 +165,11 @@ impl Task for Repairer {
         }
         let batches = context.next_batches(after).await?;
         if batches.is_empty() {
-            return Ok(pass.end(now));
+            let delay = pass.end(now);
+            if after.is_some() || *has_uncopied {
+                *has_uncopied = Box::pin(context.report_uncopied()).await?;
+            }
+            return Ok(delay);
         }
         let Ok(destination) = Destination::new(&context.volumes, context.volume).await else { return Ok(INTERVAL) };
         let repairs: Vec<Repair> = batches.iter().flat_map(|batch| &batch.repairs).map(|(repair, _)| *repair).collect();
@@ -177,7 +185,8 @@ impl Task for Repairer {
 
 impl RepairContext {
     async fn next_batches(&self, after: Option<Position>) -> Result<Vec<Batch>, ClusterError> {
-        let (node, volume) = (self.state.node, self.volume);
+        let node = self.state.node;
+        let volume = self.volume;
         let volumes = Arc::clone(&self.volumes);
         let is_idle = move |view: View| {
             volumes.set_background_share(volume, recovery_settings(&view)?.share_percent);

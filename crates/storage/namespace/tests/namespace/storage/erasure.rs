@@ -172,7 +172,7 @@ fn lost_block_of_a_snapshot_is_named_and_keeps_its_extent_when_given_up() {
     fixture.remove(Lin::ROOT, "file").unwrap();
     let losses = |fixture: &Fixture, nodes: &[u64]| {
         let volumes = nodes.iter().map(|node| (fixture.volume(NodeId(*node)).volume, NodeId(*node))).collect();
-        fixture.view().losses(&volumes).unwrap()
+        fixture.view().losses(&volumes, &[].into()).unwrap()
     };
     let count = |fixture: &Fixture, nodes: &[u64]| losses(fixture, nodes).count(|_| true, 10).unwrap().blocks;
     assert_eq!([count(&fixture, &[1, 2]), count(&fixture, &[1])], [0, 1]);
