@@ -103,7 +103,10 @@ impl ClientTls {
     pub(crate) fn to_rustls(&self, protocol: &[u8]) -> Option<ClientConfig> {
         let identity = self.identity.as_ref()?.shared.credentials.lock().clone();
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes()).ok()?;
-        let mut config = ClientConfig::builder_with_provider(default_provider().into())
+        let mut provider = default_provider();
+        // As strong as the key exchange, and faster than AES-256. The cipher is the largest cost of a stream.
+        provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+        let mut config = ClientConfig::builder_with_provider(provider.into())
             .with_safe_default_protocol_versions()
             .ok()?
             .dangerous()

@@ -24,6 +24,9 @@ use crate::{Connection, peer, v1};
 /// The protocol's name in the TLS handshake (RFC 7301). On a Unix socket, the client sends it first and the node repeats it.
 pub const ALPN: &[u8] = b"holdfast-data/1";
 
+/// How many bytes TLS encrypts for one system call. Its default of 64 KiB wakes the receiver four times as often.
+pub const TLS_BUFFER_BYTES: usize = 256 << 10;
+
 /// Serves the calls of the data path within the process. As in a [`Frame`], the headers of a response hold any error.
 pub type Handler = Arc<dyn Fn(http::Request<Body>) -> BoxFuture<'static, http::Response<Body>> + Send + Sync>;
 

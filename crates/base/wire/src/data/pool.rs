@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tonic::{Request, Status};
 
-use super::{ALPN, Body, Frame, Method};
+use super::{ALPN, Body, Frame, Method, TLS_BUFFER_BYTES};
 use crate::request_id::attach_metadata;
 use crate::{ClientTls, Endpoint, MESSAGE_LENGTH_MAX};
 
@@ -132,7 +132,8 @@ impl Pool {
         let name = ServerName::try_from(tls.server_name.clone()).map_err(io::Error::other)?;
         let socket = net::connect(address).await.map_err(|error| error.source)?;
         net::limit_silence(&socket, SILENCE_MAX)?;
-        let stream = connector.connect(name, net::buffered(socket)).await?;
+        let mut stream = connector.connect(name, net::buffered(socket)).await?;
+        stream.get_mut().1.set_buffer_limit(Some(TLS_BUFFER_BYTES));
         let is_accepted = stream.get_ref().1.alpn_protocol() == Some(ALPN);
         if is_accepted { Ok(Box::new(stream)) } else { Err(io::ErrorKind::Unsupported.into()) }
     }

@@ -46,12 +46,13 @@ impl DataServer {
     }
 
     /// Starts serving a connection if it is a data connection, and otherwise returns it.
-    pub fn offer(&self, connection: TlsConnection) -> Option<TlsConnection> {
+    pub fn offer(&self, mut connection: TlsConnection) -> Option<TlsConnection> {
         if connection.protocol() != Some(ALPN) {
             return Some(connection);
         }
         // An unauthenticated peer must not make the node buffer a request.
         if connection.is_authenticated() {
+            connection.set_buffer_limit(wire::data::TLS_BUFFER_BYTES);
             let serving = until_closed(Box::pin(self.clone().serve(connection)), self.daemon.network.shutdown());
             self.daemon.network.spawn("data connection", OnError::Log, serving);
         }

@@ -282,6 +282,11 @@ impl TlsConnection {
         self.lease.is_none()
     }
 
+    /// Sets how many encrypted bytes may wait for the socket.
+    pub fn set_buffer_limit(&mut self, bytes: usize) {
+        self.stream.get_mut().1.set_buffer_limit(Some(bytes));
+    }
+
     /// Returns the ALPN identifier that the handshake selected, if any.
     pub fn protocol(&self) -> Option<&[u8]> {
         self.stream.get_ref().1.alpn_protocol()
