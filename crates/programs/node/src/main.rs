@@ -10,7 +10,7 @@ const ARENAS_MAX: usize = 4;
 /// Above the size of a block and of a file's write buffer, so that the data path reuses its buffers.
 const MMAP_THRESHOLD: usize = 10 << 20;
 /// Above what a sequential writer has in flight. Those pages would otherwise be faulted in again for each batch.
-const TRIM_THRESHOLD: usize = 64 << 20;
+const TRIM_THRESHOLD: usize = 96 << 20;
 
 fn main() -> ExitCode {
     if std::env::var_os(TUNED).is_none() {

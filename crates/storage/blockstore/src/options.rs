@@ -38,8 +38,8 @@ impl Options {
             segment_bytes: 256 << 20,
             reserve_bytes: 1 << 30,
             capacity_bytes: None,
-            batch_bytes: 32 << 20,
-            queue_bytes: 64 << 20,
+            batch_bytes: 48 << 20,
+            queue_bytes: 96 << 20,
             reads_max: 32,
         }
     }

@@ -20,7 +20,7 @@ const GROWTH_MAX: u64 = 3;
 const WINDOW_MIN: u64 = 64 << 10;
 /// Four seconds at 500 kbit/s. Three full windows on a fast link raise it to 16 MiB.
 const WINDOW_INITIAL: u64 = 256 << 10;
-const WINDOW_MAX: u64 = 64 << 20;
+const WINDOW_MAX: u64 = 96 << 20;
 
 /// Uploads up to this size never wait. A recalled lease may depend on them.
 const SMALL_BYTES_MAX: u64 = 256 << 10;
@@ -160,7 +160,7 @@ impl Drop for Upload<'_> {
 }
 
 impl Client {
-    /// Returns how many bytes the cluster takes from this client in about two seconds: from 64 KiB to 64 MiB. The estimate
+    /// Returns how many bytes the cluster takes from this client in about two seconds: from 64 KiB to 96 MiB. The estimate
     /// starts small, and follows the rate of stored blocks and logged changes.
     pub fn upload_window(&self) -> usize {
         usize::try_from(self.router().uploads.state.borrow().window.0).unwrap_or(usize::MAX)
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn window_opens_within_a_few_rounds_on_a_fast_link() {
         let after = |rounds| (0..rounds).fold(Window(WINDOW_INITIAL), |window, _| round(window, 100 * MIB));
-        assert_eq!([after(3), after(4), after(9)], [Window(16 * MIB), Window(WINDOW_MAX), Window(WINDOW_MAX)]);
+        assert_eq!([after(3), after(5), after(9)], [Window(16 * MIB), Window(WINDOW_MAX), Window(WINDOW_MAX)]);
     }
 
     #[test]

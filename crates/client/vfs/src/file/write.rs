@@ -22,9 +22,9 @@ use crate::log::queue::combine;
 use crate::{Error, Requester, Result, Vfs};
 
 /// A writer waits while this many of its file's batches are being committed. A disk syncs half of them while the rest arrive.
-const BATCHES_IN_FLIGHT_MAX: usize = 8;
+const BATCHES_IN_FLIGHT_MAX: usize = 12;
 /// Above this many uncommitted bytes over all files, writers wait for their own file's write-back.
-const DIRTY_BYTES_MAX: usize = 64 << 20;
+const DIRTY_BYTES_MAX: usize = 96 << 20;
 
 /// Where a write goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

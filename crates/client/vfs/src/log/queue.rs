@@ -11,6 +11,8 @@ use wire::Requester;
 /// The most records and bytes in one request.
 const BATCH_RECORDS_MAX: usize = 512;
 const BATCH_BYTES_MAX: usize = 3 << 20;
+/// The most data that is stored for one request. Its blocks share a sync, while programs fill the other half of the log.
+const BATCH_DATA_MAX: usize = BYTES_MAX / 2;
 /// Above this many uncommitted records or bytes, new changes wait, however fast the link is.
 const RECORDS_MAX: u64 = 4096;
 const BYTES_MAX: usize = 16 << 20;
@@ -248,13 +250,17 @@ impl Queue {
     fn take_while(&mut self, may_follow: fn(&Record, &Record) -> bool) -> VecDeque<Record> {
         let mut batch = VecDeque::<Record>::new();
         let mut bytes = 0;
+        let mut data = 0;
         while batch.len() < BATCH_RECORDS_MAX
             && bytes < BATCH_BYTES_MAX
+            && data < BATCH_DATA_MAX
             && let Some(next) =
                 self.unsent.pop_front_if(|next| batch.front().is_none_or(|first| may_follow(first, next)))
         {
+            let is_stored = self.stored.contains_key(&next.sequence);
+            data += if is_stored { 0 } else { next.bytes() };
             bytes += match &next.body {
-                Body::Write(update) if self.stored.contains_key(&next.sequence) => {
+                Body::Write(update) if is_stored || next.bytes() > STORED_BYTES => {
                     STORED_BYTES + update.ranges.len() * STORED_RANGE_BYTES
                 }
                 _ => next.bytes(),

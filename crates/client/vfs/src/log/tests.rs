@@ -110,10 +110,10 @@ fn full_log_is_sent_in_bounded_batches_and_counts_until_its_replay_ends() {
     let megabyte = Bytes::from(vec![0; 1 << 20]);
     let mut queue = queue_of((0..16).map(|_| write(0, megabyte.clone())));
     assert!(queue.is_full() && queue.is_urgent());
-    assert_eq!(queue.take_batch().len(), 3);
+    assert_eq!(queue.take_batch().len(), 8);
     assert!(queue.is_full(), "records in flight still count");
     let replayed = queue.take_unsent();
-    assert!(replayed.len() == 13 && queue.is_full());
+    assert!(replayed.len() == 8 && queue.is_full());
     replayed.iter().for_each(|record| queue.complete(record));
     assert!(queue.is_clean() && !queue.is_full());
     assert_eq!(queue.push(chmod(0), Clock::real().now()).unwrap().sequence, 17);

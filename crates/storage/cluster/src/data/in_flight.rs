@@ -12,9 +12,9 @@ use runtime::{ByteBudget, BytePermit};
 use types::{Replica, VolumeId};
 
 /// Covers the bandwidth-delay product of a fast network with several replicas hung.
-const TOTAL_BYTES: u64 = 256 << 20;
-/// Fits the largest message.
-pub const REPLICA_BYTES: u64 = 64 << 20;
+const TOTAL_BYTES: u64 = 512 << 20;
+/// Fits what one client has in flight.
+pub const REPLICA_BYTES: u64 = 128 << 20;
 /// A replica is lagging once it has been late this many times in a row.
 const LATE_MAX: u8 = 3;
 

@@ -10,7 +10,7 @@
 //! wait for it, and it is sent only one at a time unless the quorum needs it. It gets the other blocks by repair, at
 //! its own pace, and stops lagging with its first timely response.
 //!
-//! A replica whose memory budget stays exhausted for the grace period counts as failed. So does one that a placement rule
+//! A replica whose memory budget stays exhausted for five seconds counts as failed. So does one that a placement rule
 //! excludes, which is sent nothing (docs/protocols/storage-data.md#pool-assignment).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +36,8 @@ use crate::{ClusterError, ReplicatedState, rules};
 
 /// How long to wait for slow replicas after the quorum is reached, unless that took longer.
 const GRACE: Duration = Duration::from_millis(500);
+/// How long a write waits for a replica's memory budget. A hard disk takes most of this to store all writes that can be ahead.
+const BUDGET_WAIT_MAX: Duration = Duration::from_secs(5);
 /// A response is late if it follows the quorum by more than this, and by more than the quorum itself took.
 const LATE: Duration = Duration::from_millis(100);
 
@@ -283,7 +285,13 @@ impl ReplicaWrite {
         if is_behind && self.clock.timeout(GRACE, request.closed()).await.is_ok() {
             return;
         }
-        let response = match self.clock.timeout(GRACE, budget.acquire(self.bytes)).await {
+        let permit = tokio::select! {
+            biased;
+            permit = self.clock.timeout(BUDGET_WAIT_MAX, budget.acquire(self.bytes)) => permit,
+            // No budget accounts for the blocks any more.
+            () = request.closed() => return,
+        };
+        let response = match permit {
             Ok(_permit) => send.await,
             Err(_) => Err(ClusterError::BusyReplica {
                 node: self.replica.node,
@@ -437,6 +445,22 @@ mod tests {
         put().await.unwrap();
         tasks.wait_idle().await;
         assert_eq!(put().await.unwrap(), two.with(2), "a recovered replica receives writes again");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn writes_of_several_clients_queue_for_hard_disks() {
+        let tasks = Tasks::new("test");
+        let clock = Clock::real();
+        let in_flight = InFlight::default();
+        let write = quorum_of_two(&tasks, &clock, &in_flight);
+        let block = StoredBlock { id: BlockId::default(), digest: Digest::default(), stored: vec![0; 8 << 20].into() };
+        let store = |_, _| async {
+            Clock::real().sleep(Duration::from_secs(1)).await;
+            Ok(())
+        };
+        let puts = (0..100).map(|_| write.run(Put { group: group(), blocks: vec![block.clone()] }, store));
+        let all = ReplicaSet::default().with(0).with(1).with(2);
+        assert_eq!(futures::future::try_join_all(puts).await.unwrap(), [all; 100]);
     }
 
     #[tokio::test(start_paused = true)]
