@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use block::{BlockError, FrameTable};
 use bytes::Bytes;
-use runtime::FileError;
+use parking_lot::Mutex;
+use runtime::{FileError, LastPage};
 use tokio::sync::mpsc;
 use types::{BlockId, BlockRange, ErrorKind, PgId};
 
@@ -30,6 +31,8 @@ pub(crate) struct Reader {
     pub(crate) suspects: Arc<SuspectRecords>,
     /// Completed record reads, successful or not.
     pub(crate) completed_reads: Arc<AtomicU64>,
+    /// Where a client's latest read of a long record ended.
+    pub(crate) last_page: Arc<Mutex<LastPage>>,
     /// For quarantine updates, since only the writer modifies the index.
     pub(crate) writer: mpsc::Sender<Command>,
 }
@@ -51,7 +54,24 @@ impl Reader {
         if let Some(cached) = self.cached(id) {
             return Ok(Some(cached));
         }
-        Ok(self.payload(id)?.inspect(|(row, payload)| self.keep(id, *row, payload)))
+        let found = self.payload_by(id, |segment, row| self.read_following(segment, id, row))?;
+        Ok(found.inspect(|(row, payload)| self.keep(id, *row, payload)))
+    }
+
+    /// Reads a record without a seek if it follows the previous one, as when files are read in the order of their creation.
+    fn read_following(&self, segment: &Segment, id: BlockId, row: &Row) -> Result<Bytes, ReadFailure> {
+        let is_suspect = self.suspects.contains(row);
+        if row.is_long() && !is_suspect {
+            let mut page = std::mem::take(&mut *self.last_page.lock());
+            let length = RECORD_HEADER_LENGTH + row.payload_length as usize;
+            let record = segment.file.read_direct_after(&mut page, row.offset, length)?;
+            *self.last_page.lock() = page;
+            // The page may be outdated or from another segment, so a failure proves no damage.
+            if let Ok(payload) = checked_payload(segment, id, row, &record) {
+                return Ok(payload);
+            }
+        }
+        read_record(segment, id, row, is_suspect)
     }
 
     pub(crate) fn cached(&self, id: BlockId) -> Option<(Row, Bytes)> {
@@ -270,7 +290,11 @@ fn read_record(segment: &Segment, id: BlockId, row: &Row, bypass_cache: bool) ->
         length if !row.is_long() && !bypass_cache => segment.file.read_exact_at(row.offset, length)?.into(),
         length => segment.file.read_direct_at(row.offset, length)?,
     };
-    let (header, payload) = parse_record(segment, id, row, &record)?;
+    checked_payload(segment, id, row, &record)
+}
+
+fn checked_payload(segment: &Segment, id: BlockId, row: &Row, record: &Bytes) -> Result<Bytes, ReadFailure> {
+    let (header, payload) = parse_record(segment, id, row, record)?;
     let expected = header.payload_crc;
     let found = crc32fast::hash(&payload);
     if expected == found { Ok(payload) } else { Err(Damage::Payload { expected, found }.into()) }

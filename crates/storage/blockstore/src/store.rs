@@ -471,7 +471,14 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
     };
     start(&tasks, thread, queue, writer.downgrade()).map_err(|source| BlockStoreError::Thread { volume, source })?;
     let in_flight = ByteBudget::new(options.queue_bytes);
-    let reader = Reader { index, segments, suspects, completed_reads: Arc::default(), writer: writer.clone() };
+    let reader = Reader {
+        index,
+        segments,
+        suspects,
+        completed_reads: Arc::default(),
+        last_page: Arc::default(),
+        writer: writer.clone(),
+    };
     let reads = Arc::new(Semaphore::new(options.reads_max));
     let compactions = Arc::new(Semaphore::new(1));
     let inner = Inner {

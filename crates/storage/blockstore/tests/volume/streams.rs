@@ -129,6 +129,19 @@ async fn repair_checks_a_hot_block_on_the_disk() {
 }
 
 #[tokio::test]
+async fn outdated_page_between_two_records_is_not_damage() {
+    let filled = Filled::new().await;
+    let segment = filled.dir.last_segment();
+    let digest = filled.blocks[1].digest.0;
+    let header = filled.dir.files.read(&segment).unwrap().windows(32).position(|bytes| bytes == digest).unwrap();
+    for block in &filled.blocks[..2] {
+        flip(&filled.dir.files, &segment, header as u64);
+        assert!(filled.volumes.get(block.id).await.unwrap().unwrap().stored == block.stored);
+    }
+    filled.volumes.close().await;
+}
+
+#[tokio::test]
 async fn abandoned_read_ahead_gives_way() {
     let filled = Filled::new().await;
     filled.volumes.read_ahead(filled.volume, &Vec::from_iter((100..108).map(id)));
