@@ -29,8 +29,8 @@ const BLOCK_CACHE_BYTES: u64 = 96 << 20;
 const READ_AHEAD_MAX: u64 = 16 << 20;
 /// The most bytes by which one read advances the read-ahead, which bounds the extents that it examines.
 const READ_AHEAD_STEP: u64 = 4 << 20;
-/// The nodes do not read ahead for a sequential run of up to this many bytes, which may be one random read.
-const UNANNOUNCED_BYTES: u64 = 1 << 20;
+/// The nodes do not read ahead for a sequential run of up to this many bytes, which may be a header or one random read.
+const UNANNOUNCED_BYTES: u64 = 2 << 20;
 const PREFETCHES_MAX: usize = 16;
 /// The kernel reorders its own read-ahead requests, so a read within this many of its own lengths of the previous one counts as
 /// sequential.
@@ -107,6 +107,14 @@ impl ReadHistory {
         self.announced = 0;
         self.origin = range.start;
         Pattern::Random
+    }
+
+    /// Returns how many bytes the nodes should read ahead. That grows with the sequential run, and starts several disks at once for
+    /// a run from the beginning of the file, which is likely to reach its end.
+    fn announce_window(&self) -> u64 {
+        let run = self.position.saturating_sub(self.origin);
+        let growth = if self.origin == 0 { 16 } else { 4 };
+        if run > UNANNOUNCED_BYTES { run.saturating_mul(growth).min(Client::ANNOUNCE_WINDOW) } else { 0 }
     }
 
     /// Records the extents of a sequential read, and returns the blocks that earlier reads have left behind.
@@ -306,13 +314,12 @@ impl Vfs {
         }
     }
 
-    /// Tells the nodes to read the next stripe beyond the prefetched blocks. The window grows with the sequential run.
+    /// Tells the nodes to read the stripes beyond the prefetched blocks.
     fn announce_reads(self: &Arc<Self>, stat: &Stat, reads: &mut ReadHistory) {
-        let run = reads.position.saturating_sub(reads.origin);
-        let window = run.saturating_sub(UNANNOUNCED_BYTES).saturating_mul(16).min(Client::ANNOUNCE_WINDOW);
+        let end = reads.position.saturating_add(reads.announce_window()).min(stat.attributes.size);
         let start = reads.announced.max(reads.prefetched).max(reads.position);
-        if start < reads.position.saturating_add(window).min(stat.attributes.size) {
-            let end = (start + 1).next_multiple_of(Client::ANNOUNCE_STEP);
+        if start < end {
+            let end = end.next_multiple_of(Client::ANNOUNCE_STEP);
             let (mut parts, known) = self.extents_ahead(stat, start..end);
             parts.retain(
                 |part| matches!(part, FileExtent::Block(extent) if !self.blocks.blocks.contains_key(&extent.block)),
@@ -483,6 +490,15 @@ mod tests {
         let whole: Vec<_> = (0..BLOCKS_BEHIND_MAX as u64 + 2).map(|sequence| part(sequence, 10)).collect();
         assert_eq!(reads.pass(&whole), []);
         assert_eq!(reads.pass(&[part(50, 10)]), [block(0), block(1)]);
+    }
+
+    #[test]
+    fn nodes_read_far_ahead_only_of_a_likely_stream() {
+        let mebibytes = |run: Range<u64>| {
+            ReadHistory { origin: run.start << 20, position: run.end << 20, ..ReadHistory::default() }.announce_window()
+                >> 20
+        };
+        assert_eq!([0..2, 0..3, 100..103, 100..200].map(mebibytes), [0, 48, 12, 128]);
     }
 
     #[test]
