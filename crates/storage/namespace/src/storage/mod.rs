@@ -23,6 +23,6 @@ pub mod meta;
 pub mod overlay;
 pub mod read;
 mod read_ahead;
-mod record_cache;
+pub mod record_cache;
 pub mod transaction;
 pub mod tree;

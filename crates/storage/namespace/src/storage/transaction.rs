@@ -26,6 +26,7 @@ use crate::storage::list_cache::ListCache;
 use crate::storage::meta::{CONSISTENCY_CHECK_KEY, PROGRESS_KEY};
 use crate::storage::overlay::Overlay;
 use crate::storage::read::{Read as _, count};
+use crate::storage::record_cache::RECORD_FAMILIES;
 
 /// Bytes written after which the batch closes at the end of the entry. Small requests can write a lot: `chmod` rewrites
 /// a file's inline data.
@@ -258,7 +259,7 @@ impl<'a> Transaction<'a> {
         }
         self.overlay.write(Family::Meta, PROGRESS_KEY.to_vec(), Some(encode(&self.progress)));
         let Self { progress, snapshots, sessions, event_cache, last_results, overlay, digests, .. } = self;
-        let may_change_records = overlay.may_write(Family::Record);
+        let may_change_records = RECORD_FAMILIES.iter().any(|family| overlay.may_write(*family));
         let (cache, batch) = overlay.into_batch();
         let writes = Writes { batch, may_change_records, digests };
         (ApplyState { progress, snapshots, sessions, cache, event_cache, last_results }, writes)

@@ -11,6 +11,9 @@ use crate::schema::rows::RecordRow;
 use crate::schema::tables::Records;
 use crate::storage::read::Read as _;
 
+/// A list with this many records is read each time, which bounds the cache.
+const CACHED_LIST_MAX: usize = 16;
+
 /// Records are always read at the head.
 impl View {
     /// Returns a record, if it exists.
@@ -24,12 +27,7 @@ impl View {
         &self,
         name: &str,
     ) -> Result<Option<Stored<R>>, StoreError> {
-        if let Some(cached) = self.rows.records.get::<Option<Stored<R>>>(name) {
-            return Ok(cached);
-        }
-        let record = self.record::<R>(name)?;
-        self.rows.records.insert(name, record.clone());
-        Ok(record)
+        self.rows.records.get(name, || self.record::<R>(name))
     }
 
     /// Returns all records of a kind, sorted by name.
@@ -39,8 +37,16 @@ impl View {
 
     /// Returns the records of a kind whose names start with `prefix`, sorted by name.
     pub fn records_with_prefix<R: Record>(&self, prefix: &str) -> Result<Vec<Stored<R>>, StoreError> {
-        let rows = self.rows.rows::<Records>(RecordKey::range(R::KIND, prefix));
-        rows.map(|row| row.and_then(|(key, row)| decode(stored(key, row)))).collect()
+        self.documents(R::KIND, prefix)?.into_iter().map(decode).collect()
+    }
+
+    fn documents(&self, kind: &str, prefix: &str) -> Result<Vec<Stored<Bytes>>, StoreError> {
+        let read = |limit: usize| -> Result<Vec<_>, StoreError> {
+            let rows = self.rows.rows::<Records>(RecordKey::range(kind, prefix)).take(limit);
+            rows.map(|row| row.map(|(key, row)| stored(key, row))).collect()
+        };
+        let first = self.rows.records.get(&format!("{kind}\0{prefix}"), || read(CACHED_LIST_MAX))?;
+        if first.len() < CACHED_LIST_MAX { Ok(first) } else { read(usize::MAX) }
     }
 
     /// Returns up to `limit` records of a kind whose names follow `after`, sorted by name.

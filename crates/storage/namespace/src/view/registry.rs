@@ -1,6 +1,7 @@
 //! Queries for cluster records: nodes, placement groups, sites, policies, jobs, snapshots and sessions.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use types::{
@@ -21,6 +22,7 @@ use crate::schema::tables::{
 };
 use crate::snapshot;
 use crate::storage::read::Read as _;
+use crate::storage::record_cache::RECORD_FAMILIES;
 
 /// The state of a client session.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -387,7 +389,11 @@ impl View {
     }
 
     /// Loads an entire table. Only for small, admin-managed tables.
-    pub(super) fn all<T: Table>(&self) -> Result<Vec<T::Row>, StoreError> {
-        self.rows.rows::<T>(KeyRange::all()).map(|row| row.map(|(_, row)| row)).collect()
+    pub(super) fn all<T: Table<Row: Clone + Send + Sync + 'static>>(&self) -> Result<Vec<T::Row>, StoreError> {
+        let read = || self.rows.rows::<T>(KeyRange::all()).map(|row| row.map(|(_, row)| row));
+        if !RECORD_FAMILIES.contains(&T::FAMILY) {
+            return read().collect();
+        }
+        Ok(self.rows.records.get::<Arc<[T::Row]>, StoreError>(T::FAMILY.name(), || read().collect())?.to_vec())
     }
 }

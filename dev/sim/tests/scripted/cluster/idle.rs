@@ -62,8 +62,8 @@ fn wait_until_idle(cluster: &Cluster) {
     let check = || {
         let listed = listed_blocks(cluster);
         let before = TABLES.map(|table| (table, rows_read(cluster, table)));
-        // A node reads its placement groups all the time.
-        wait_until_grown("the counters", &rows_read(cluster, "pg"), || rows_read(cluster, "pg"));
+        // A node looks up records all the time.
+        wait_until_grown("the counters", &rows_read(cluster, "record"), || rows_read(cluster, "record"));
         let growth = |(table, before): (_, Vec<u64>)| (table, largest_growth(&before, &rows_read(cluster, table)));
         let rows = BTreeMap::from(before.map(growth));
         let listed = largest_growth(&listed, &listed_blocks(cluster));

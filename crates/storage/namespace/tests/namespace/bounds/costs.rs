@@ -164,6 +164,28 @@ fn record_is_looked_up_once_until_a_record_changes() {
 }
 
 #[test]
+fn topology_and_short_lists_of_records_are_read_once_until_they_change() {
+    let (mut fixture, _) = Fixture::with_pool();
+    let count = |view: &View| view.records::<Blocklist>().unwrap().len();
+    for number in 0..20 {
+        let before = fixture.view();
+        let groups = before.placement_groups().unwrap();
+        assert_eq!(count(&before), number);
+        fixture.file(Lin::ROOT, &number.to_string());
+        let after = fixture.view();
+        after.take_lookups();
+        assert_eq!(after.placement_groups().unwrap(), groups);
+        assert_eq!(count(&after), number);
+        assert_eq!(after.take_lookups(), u64::from(number >= 16), "{number} records");
+
+        let update = RecordUpdate::default().put(&number.to_string(), &Blocklist::default(), Condition::Absent);
+        fixture.run(update.into()).unwrap();
+        assert_eq!(count(&fixture.view()), number + 1);
+        assert_eq!(count(&before), number);
+    }
+}
+
+#[test]
 fn known_path_needs_no_scan_and_follows_a_move() {
     let (mut fixture, _) = Fixture::with_pool();
     let old = fixture.directory(Lin::ROOT, "old");
