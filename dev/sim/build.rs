@@ -22,12 +22,20 @@ const REPLACED: [(&str, &str); 2] = [
     ),
 ];
 
+/// Replaced only to save time. If another release of RocksDB changes the signature, its own function runs.
+const VERIFY_OPTIONS: (&str, &str) = (
+    "_ZN7rocksdb20RocksDBOptionsParser28VerifyRocksDBOptionsFromFileERKNS_13ConfigOptionsERKNS_9DBOptionsERKSt6vectorINSt7__cxx11\
+     12basic_stringIcSt11char_traitsIcESaIcEEESaISD_EERKS7_INS_19ColumnFamilyOptionsESaISI_EERKSD_PNS_10FileSystemE",
+    "simulated_rocksdb_verify_options",
+);
+
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     for name in WRAPPED {
         println!("cargo::rustc-link-arg=-Wl,--wrap={name}");
     }
-    for (name, replacement) in REPLACED {
+    let is_x86 = std::env::var("CARGO_CFG_TARGET_ARCH").is_ok_and(|architecture| architecture == "x86_64");
+    for (name, replacement) in REPLACED.into_iter().chain(is_x86.then_some(VERIFY_OPTIONS)) {
         println!("cargo::rustc-link-arg=-Wl,--defsym={name}={replacement},--export-dynamic-symbol={name}");
     }
     println!("cargo::rustc-link-arg=-Wl,--export-dynamic-symbol=time");

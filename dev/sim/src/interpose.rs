@@ -281,6 +281,16 @@ extern "C" fn simulated_rocksdb_uuid(_output: *mut c_void) -> bool {
     false
 }
 
+/// Replaces `rocksdb::RocksDBOptionsParser::VerifyRocksDBOptionsFromFile`, which takes half the time of opening a database. It
+/// parses the `OPTIONS` file that RocksDB has just written, and that nothing else reads.
+///
+/// On x86-64, a `rocksdb::Status` is returned through the first argument. It has 16 bytes, which are zero for a success.
+#[cfg(target_arch = "x86_64")]
+#[unsafe(no_mangle)]
+extern "C" fn simulated_rocksdb_verify_options(status: &mut MaybeUninit<[u64; 2]>) -> &mut [u64; 2] {
+    status.write([0; 2])
+}
+
 /// Replaces time(2), from which RocksDB takes the creation times of its tables. Rust code does not call it.
 #[unsafe(no_mangle)]
 extern "C" fn time(output: Option<&mut MaybeUninit<time_t>>) -> time_t {

@@ -24,7 +24,8 @@ const DEFAULT_LOG: &str = "error,site=warn";
 /// Runs `holdfast` with the arguments of the process and returns its exit code.
 pub fn main() -> ExitCode {
     wire::install_crypto_provider();
-    let exit = match parse(&std::env::args_os().collect::<Vec<_>>()) {
+    let parsed = parse(&mut commands::command(), &std::env::args_os().collect::<Vec<_>>());
+    let exit = match parsed {
         Ok(arguments) => {
             let format = format_of(&arguments);
             report(format, run_process(arguments, format))
@@ -37,12 +38,13 @@ pub fn main() -> ExitCode {
 /// Runs `holdfast` on the caller's runtime, as a simulated process, and returns its exit code.
 ///
 /// `arguments` start with the program's name. The standard streams are the host's [`Io`](crate::Io). This sets up neither logging
-/// nor signals, and refuses `mount`.
-pub fn run(arguments: Vec<OsString>) -> LocalBoxFuture<'static, u8> {
+/// nor signals, and refuses `mount`. `tree` comes from [`crate::command`], and can be reused in the same environment.
+pub fn run(tree: &mut clap::Command, arguments: &[OsString]) -> LocalBoxFuture<'static, u8> {
+    let parsed = parse(tree, arguments);
     // Boxed, so that the caller's crate does not compile the commands' futures again.
     Box::pin(async move {
         wire::install_crypto_provider();
-        let exit = match parse(&arguments) {
+        let exit = match parsed {
             Ok(arguments) => report(format_of(&arguments), Box::pin(run_embedded(arguments)).await),
             Err(exit) => exit,
         };
@@ -51,9 +53,8 @@ pub fn run(arguments: Vec<OsString>) -> LocalBoxFuture<'static, u8> {
 }
 
 /// Parses the arguments. Otherwise prints the help or the error, and returns how to exit.
-fn parse(words: &[OsString]) -> Result<Arguments, Exit> {
-    let parsed =
-        commands::command().try_get_matches_from(words).and_then(|matches| Arguments::from_arg_matches(&matches));
+fn parse(tree: &mut clap::Command, words: &[OsString]) -> Result<Arguments, Exit> {
+    let parsed = tree.try_get_matches_from_mut(words).and_then(|matches| Arguments::from_arg_matches(&matches));
     parsed.map_err(|error| report_parse_error(&error, words))
 }
 

@@ -25,4 +25,5 @@ mod transfer;
 mod ui;
 
 pub use app::{main, run};
+pub use commands::command;
 pub use ui::streams::Io;

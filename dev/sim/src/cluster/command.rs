@@ -1,7 +1,7 @@
 //! One `holdfast` process.
 
-use std::cell::OnceCell;
-use std::collections::VecDeque;
+use std::cell::{OnceCell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
 use std::io::Read as _;
 use std::path::Path;
@@ -58,7 +58,8 @@ impl Command {
         world.record(format_args!("holdfast {line}"));
         change_dir(dir);
         words.insert(0, "holdfast".into());
-        let process = world.spawn(machine, &variables, cli::run(words));
+        let environment = variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let process = world.spawn(machine, &variables, run(environment, words));
         let streams = Arc::new(Streams { input: Mutex::new(input.to_vec().into()), ..Streams::default() });
         process.provide::<dyn cli::Io>(Arc::<Streams>::clone(&streams));
         Self { world: world.clone(), line, process, streams }
@@ -99,6 +100,15 @@ impl Command {
         let stderr = String::from_utf8_lossy(&streams.errors.lock()).into_owned();
         Ok(Output { line, code, stdout, stderr })
     }
+}
+
+/// Runs the program. Building its command tree takes longer than most commands, so the tree is reused. Clap reads variables
+/// while it builds one, so each environment has its own.
+async fn run(environment: Vec<String>, words: Vec<OsString>) -> u8 {
+    thread_local! {
+        static TREES: RefCell<BTreeMap<Vec<String>, clap::Command>> = const { RefCell::new(BTreeMap::new()) };
+    }
+    TREES.with_borrow_mut(|trees| cli::run(trees.entry(environment).or_insert_with(cli::command), &words)).await
 }
 
 /// Sets the working directory, which all threads share. Other worlds of this program must therefore wait until this one has ended.
