@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use runtime::Clock;
-use site::{Pacer, Recording, Requests, Site, Usage};
+use site::{Pacer, Recording, Site, Usage};
 use types::{JobId, PolicyId, RepositoryId};
 
 use crate::rpc::{Budget, Reservation};
@@ -44,7 +44,7 @@ impl Activity {
 
 /// Usage by the name of the kind of work.
 pub(crate) type UsageByWork = BTreeMap<String, Usage>;
-type Counters = BTreeMap<(RepositoryId, String), Arc<Mutex<Requests>>>;
+type Counters = BTreeMap<(RepositoryId, String), Recording>;
 
 /// Counts a node's requests. Clones share the counters.
 #[derive(Clone, Default)]
@@ -53,15 +53,14 @@ pub struct Meter(Arc<Mutex<Counters>>);
 impl Meter {
     /// Returns the same site, whose requests are counted. Apply it before retries, so that each attempt counts.
     pub fn count(&self, site: &Site, repository: RepositoryId, activity: Activity) -> Site {
-        let requests = Arc::clone(self.0.lock().entry((repository, activity.to_string())).or_default());
-        Site::over(site.url(), Arc::new(Recording::sharing(site.backend(), requests)))
+        site.recorded(self.0.lock().entry((repository, activity.to_string())).or_default())
     }
 
     /// Returns and resets the counts.
     pub(crate) fn take(&self) -> BTreeMap<RepositoryId, UsageByWork> {
         let mut taken = BTreeMap::<_, UsageByWork>::new();
-        for ((repository, work), requests) in self.0.lock().iter() {
-            let requests = std::mem::take(&mut *requests.lock());
+        for ((repository, work), recording) in self.0.lock().iter() {
+            let requests = recording.take();
             if requests.total() > 0 {
                 taken.entry(*repository).or_default().insert(work.clone(), Usage::from(&requests));
             }

@@ -1,4 +1,4 @@
-//! A backend decorator that refuses or delays requests.
+//! A backend decorator that refuses, delays or counts requests.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,7 +7,9 @@ use bytes::Bytes;
 use types::ErrorKind;
 
 use crate::probe::PROBE_PREFIX;
-use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Reply, Site, SiteError, ThawTier, Throttle};
+use crate::{
+    Backend, DefaultLock, Listed, Lock, Operation, Put, Recording, Reply, Site, SiteError, ThawTier, Throttle,
+};
 
 /// Why a request is not sent.
 #[derive(Debug)]
@@ -39,6 +41,11 @@ impl Site {
         Self::over(self.url(), Arc::new(Guard { checks_puts: true, ..Guard::of(self) }))
     }
 
+    /// Returns the same site, whose requests are counted. Apply it before [`Self::with_retries`], so that each attempt counts.
+    pub fn recorded(&self, recording: &Recording) -> Self {
+        Self::over(self.url(), Arc::new(Guard { recording: recording.clone(), ..Guard::of(self) }))
+    }
+
     /// Returns the same site, whose puts and reads wait for `throttle`. Apply it after [`Self::with_retries`], so that the
     /// wait does not count against a deadline.
     pub fn throttled(&self, throttle: impl Throttle) -> Self {
@@ -54,6 +61,7 @@ struct Guard {
     veto: Box<dyn Fn(Operation) -> Option<Veto> + Send + Sync>,
     checks_puts: bool,
     throttle: Option<Box<dyn Throttle>>,
+    recording: Recording,
 }
 
 impl Guard {
@@ -64,6 +72,7 @@ impl Guard {
             veto: Box::new(|_| None),
             checks_puts: false,
             throttle: None,
+            recording: Recording::default(),
         }
     }
 
@@ -73,9 +82,18 @@ impl Guard {
         name: &str,
         request: impl FnOnce() -> Reply<'a, T>,
     ) -> Reply<'a, T> {
+        self.recording.count(operation);
         let Some(Veto { kind, reason }) = (self.veto)(operation) else { return request() };
         let error = SiteError::Request { site: self.site.clone(), name: name.to_owned(), operation, kind, reason };
         Box::pin(async move { Err(error) })
+    }
+
+    /// Stores without Object Lock answer without a request.
+    fn get_lock<'a, T: Send + 'a>(&'a self, request: impl FnOnce() -> Reply<'a, Option<T>>) -> Reply<'a, Option<T>> {
+        let Some(reply) = (self.veto)(Operation::GetLock).is_none().then(request) else {
+            return Box::pin(async { Ok(None) });
+        };
+        Box::pin(async move { Ok(reply.await?.inspect(|_| self.recording.count(Operation::GetLock))) })
     }
 
     async fn admit(&self, operation: Operation, name: &str, bytes: u64) {
@@ -93,6 +111,7 @@ impl Guard {
                 found => return found.map(|_| Put::AlreadyExists),
             }
         }
+        self.recording.0.lock().bytes_up += bytes.len() as u64;
         self.inner.put_new(name, bytes).await
     }
 }
@@ -105,6 +124,7 @@ impl Backend for Guard {
     fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {
         let get = async move {
             let bytes = self.inner.get(name).await?;
+            self.recording.0.lock().bytes_down += bytes.len() as u64;
             self.admit(Operation::Get, name, bytes.len() as u64).await;
             Ok(bytes)
         };
@@ -114,7 +134,10 @@ impl Backend for Guard {
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
         let get = async move {
             self.admit(Operation::GetRange, name, range.end.saturating_sub(range.start)).await;
-            self.inner.get_range(name, range).await
+            self.inner
+                .get_range(name, range)
+                .await
+                .inspect(|read| self.recording.0.lock().bytes_down += read.len() as u64)
         };
         self.send(Operation::GetRange, name, || Box::pin(get))
     }
@@ -148,15 +171,16 @@ impl Backend for Guard {
     }
 
     fn overwrite<'a>(&'a self, name: &'a str, bytes: &'static [u8]) -> Reply<'a, ()> {
+        self.recording.0.lock().bytes_up += bytes.len() as u64;
         self.send(Operation::Put, name, || self.inner.overwrite(name, bytes))
     }
 
     fn default_lock(&self) -> Reply<'_, Option<DefaultLock>> {
-        if (self.veto)(Operation::GetLock).is_some() { Box::pin(async { Ok(None) }) } else { self.inner.default_lock() }
+        self.get_lock(|| self.inner.default_lock())
     }
 
     fn lock_of<'a>(&'a self, name: &'a str) -> Reply<'a, Option<Lock>> {
-        if (self.veto)(Operation::GetLock).is_some() { Box::pin(async { Ok(None) }) } else { self.inner.lock_of(name) }
+        self.get_lock(|| self.inner.lock_of(name))
     }
 
     fn set_lock<'a>(&'a self, name: &'a str, lock: Lock) -> Reply<'a, ()> {

@@ -120,8 +120,8 @@ async fn foreign_files_do_not_break_listing() {
 
 #[tokio::test]
 async fn recording_counts_requests_and_bytes() {
-    let recording = Arc::new(Recording::new(Arc::new(Memory::default())));
-    let site = Site::over("recorded", recording.clone());
+    let recording = Recording::default();
+    let site = Site::over("recorded", Arc::new(Memory::default())).recorded(&recording);
     site.put_new("a", Bytes::from(vec![1; 100])).await.unwrap();
     site.get("a").await.unwrap();
     site.get_range("a", 10..20).await.unwrap();

@@ -148,8 +148,8 @@ async fn requests_of_a_backup(objects: u64) -> Requests {
     let content = Bytes::from(vec![0; BLOCK_LENGTH as usize]);
     (0..objects)
         .for_each(|index| memory.replace(&Name::Object(synthetic.writer(index)).to_string(), Some(content.clone())));
-    let recording = Arc::new(Recording::new(memory));
-    synthetic.cluster.decorate_site(|_| recording.clone());
+    let recording = Recording::default();
+    synthetic.cluster.decorate_site(|_| Site::over("memory", memory).recorded(&recording).backend());
     let site = synthetic.cluster.repository().await.site().clone();
     let runs = Box::pin(synthetic.write_tables(&site)).await;
     Box::pin(synthetic.commit(&site, runs)).await;
@@ -204,8 +204,8 @@ async fn measure_prune(extents: u64) {
     let repository = synthetic.cluster.repository().await;
     let mut manifest = repository.manifest().clone();
     manifest.runs.extend(Box::pin(synthetic.write_tables(repository.site())).await);
-    let recording = Arc::new(Recording::new(repository.site().backend()));
-    let site = Site::over("recorded", recording.clone());
+    let recording = Recording::default();
+    let site = repository.site().recorded(&recording);
     let context = synthetic.context(&site);
     let plan = Prune::plan(context, &manifest, Roots::new(context).await.unwrap(), PruneOptions::default());
     let prune = measure("mark", Box::pin(plan)).await.unwrap();

@@ -71,7 +71,7 @@ impl Tree {
 
 pub struct Fixture {
     pub memory: Arc<Memory>,
-    pub recording: Arc<Recording>,
+    pub recording: Recording,
     pub site: Site,
     pub seed: Seed,
     pub keys: NewKeys,
@@ -84,8 +84,8 @@ impl Fixture {
     /// Creates an empty repository.
     pub async fn new(seed: u64) -> Self {
         let memory = Arc::new(Memory::default());
-        let recording = Arc::new(Recording::new(Arc::clone(&memory) as Arc<dyn site::Backend>));
-        let site = Site::over("memory", Arc::clone(&recording) as Arc<dyn site::Backend>);
+        let recording = Recording::default();
+        let site = Site::over("memory", Arc::clone(&memory) as Arc<dyn site::Backend>).recorded(&recording);
         let seed = Seed::fixed(seed);
         let keys = KeyObject::create(REPOSITORY, PASSPHRASE, PassphraseCost::MIN, &seed).unwrap();
         let new = NewRepository {

@@ -70,11 +70,8 @@ impl CloudTier {
                 Some(known) => known,
                 None => {
                     let retry = Retry::new(&context.clock, RETRIES, RETRY_FIRST);
-                    let site = context.sites.meter().count(
-                        &context.sites.open(&record)?,
-                        record.repository,
-                        Activity::Tiering,
-                    );
+                    let site = context.sites.open(&record)?;
+                    let site = context.sites.meter().count(&site, record.repository, Activity::Tiering);
                     let site = site.with_retries(REQUEST_DEADLINE, retry);
                     Arc::new(Connection { identity, site, index: futures::lock::Mutex::new(None) })
                 }

@@ -152,8 +152,8 @@ async fn restore(
     let prices = arguments.prices.as_deref().map(crate::prices::read).transpose()?;
     let clock = Clock::real();
     let site = arguments.source.repository.site().await?;
-    let counter = Arc::new(Recording::new(site.backend()));
-    let mut site = Site::over(site.url(), Arc::<Recording>::clone(&counter));
+    let counter = Recording::default();
+    let mut site = site.recorded(&counter);
     if let Some(limit) = arguments.download.bandwidth_limit {
         site = site.limited(limit, &clock);
     }
