@@ -128,6 +128,8 @@ impl Database {
         options.set_paranoid_checks(true);
         options.set_db_write_buffer_size(MEMTABLES_BYTES);
         options.set_max_open_files(OPEN_FILES_MAX);
+        // RocksDB would start 15 threads for each family, although it opens most tables only when they are read.
+        options.set_max_file_opening_threads(1);
         options.set_keep_log_file_num(4);
         let families = Family::ALL.map(|family| {
             let mut options = family_options.clone();
@@ -147,6 +149,7 @@ impl Database {
         let mut options = Options::default();
         options.set_paranoid_checks(false);
         options.set_max_open_files(READ_ONLY_FILES_MAX);
+        options.set_max_file_opening_threads(1);
         let cache = Cache::new_lru_cache(CACHE_BYTES);
         let family_options = family_options(&cache);
         let families = Family::ALL.map(|family| ColumnFamilyDescriptor::new(family.name(), family_options.clone()));
