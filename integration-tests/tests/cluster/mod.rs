@@ -2,7 +2,6 @@
 
 mod alert_codes;
 mod alerts;
-mod billing;
 mod damaged_metadata;
 mod erasure;
 mod failing_disk;

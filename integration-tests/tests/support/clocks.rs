@@ -31,12 +31,8 @@ impl WallClock {
     }
 }
 
-/// Starts three nodes with fake clocks, or returns `None` if libfaketime is missing.
-pub fn cluster_with_clocks() -> Option<(Cluster, Vec<WallClock>)> {
-    nodes_with_clocks(3, "")
-}
-
-/// Like [`cluster_with_clocks`], with any number of nodes, and TOML tables appended to their configurations.
+/// Forms a cluster with TOML tables appended to its nodes' configurations, and returns it with their clocks. Skips the test
+/// without libfaketime.
 pub fn nodes_with_clocks(nodes: usize, tables: &str) -> Option<(Cluster, Vec<WallClock>)> {
     let dirs = fs::read_dir("/usr/lib").unwrap().map(|entry| entry.unwrap().path());
     let Some(library) = dirs.map(|dir| dir.join("faketime/libfaketimeMT.so.1")).find(|path| path.exists()) else {

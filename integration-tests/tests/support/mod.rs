@@ -14,7 +14,7 @@ use testkit::cluster::{self as patient, Cli, Cluster, eventually, free_ports, wa
 use tokio::runtime::Runtime;
 use tonic::transport::{Channel, Endpoint};
 
-pub use clocks::{WallClock, cluster_with_clocks, nodes_with_clocks};
+pub use clocks::nodes_with_clocks;
 pub use common::{
     Certificate, Holder, PROMPT_ALERTS, assert_complete, assert_same, create, credentials, failing_disk, files_under,
     nfs, plant_dangling_xattr, recovery, repository, runbooks, snapshots, write_random,

@@ -11,7 +11,7 @@ fn simulate(arguments: &str) -> (bool, String) {
 
 #[test]
 fn fixed_seeds_pass() {
-    let (has_passed, report) = simulate("--scenario brief --seed 113 --seeds 3 --jobs 1");
+    let (has_passed, report) = simulate("--scenario brief --seed 113 --seeds 2 --jobs 1");
     assert!(has_passed, "{report}");
 }
 

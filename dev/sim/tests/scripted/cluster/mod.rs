@@ -2,6 +2,7 @@
 
 mod alert_codes;
 mod alerts;
+mod billing;
 mod block_digests;
 mod clocks;
 mod clones;

@@ -64,7 +64,7 @@ impl Daemons {
             let result = attempt().await;
             let waited = clock.now() - start;
             // An attempt often queries all nodes, so attempts become rarer as the wait goes on.
-            let pause = (waited / 16).clamp(Duration::from_millis(100), Duration::from_millis(500));
+            let pause = (waited / 8).clamp(Duration::from_millis(100), Duration::from_secs(1));
             match result {
                 Ok(value) => return value,
                 Err(_) if waited < DEADLINE => clock.sleep(pause).await,

@@ -187,7 +187,7 @@ fn demotion_takes_buffered_changes_and_can_be_undone() {
 #[test]
 fn clients_read_the_last_recovery_point_while_a_step_is_incomplete() {
     simulate(|| {
-        let (_primary_site, primary, bucket) = start_primary();
+        let (mut primary_site, primary, bucket) = start_primary();
         let mut fixture = nfs::Fixture::new(1);
         let standby = fixture.cluster.cli(1).in_dir(primary.dir());
         let webhook = Webhook::subscribe(&standby, "hook");
@@ -211,7 +211,13 @@ fn clients_read_the_last_recovery_point_while_a_step_is_incomplete() {
         let old = client.read(&client.lookup(&root, "first").unwrap()).unwrap();
         assert!(old == fs::read(primary.dir().join("block")).unwrap());
         standby.fails("snapshot create between", "applying changes");
-        sleep(Duration::from_mins(5));
+        // The alert takes five minutes, which cost no CPU time on paused nodes.
+        sleep(Duration::from_secs(30));
+        primary_site.node(1).pause();
+        fixture.cluster.node(1).pause();
+        sleep(Duration::from_secs(270));
+        primary_site.node(1).resume();
+        fixture.cluster.node(1).resume();
         webhook.wait_for("firing", "standby_lagging restore-1");
 
         fixture.cluster.node(1).kill().unwrap();

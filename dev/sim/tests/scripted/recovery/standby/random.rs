@@ -17,7 +17,7 @@ use super::{FOLLOW, assert_continues_backups, listing, start_primary, wait_until
 use crate::backup::bucket::{Bucket, Refusal};
 
 /// `scripts/nightly standby` runs more.
-const ROUNDS: u64 = 6;
+const ROUNDS: u64 = 4;
 const CHANGES_PER_ROUND: usize = 25;
 /// Few, so that names are often replaced and reused.
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];

@@ -4,7 +4,8 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use testkit::cluster::{Cli, Cluster, eventually};
+use sim::cluster::patient::eventually;
+use sim::cluster::{Cli, Cluster, simulate};
 
 use crate::support::{WallClock, cluster_with_clocks};
 
@@ -120,34 +121,40 @@ fn close_month(cli: &Cli, clocks: &[WallClock], enabled: i64) {
 
 #[test]
 fn usage_is_billed_once_at_the_prices_in_force() {
-    let Some((mut cluster, clocks)) = cluster_with_clocks() else { return };
-    let off = cluster.cli(1).run("billing invoice");
-    assert!(off.code == Some(4) && off.stderr.contains("holdfast billing update --enable"), "{off:?}");
-    store_files(&cluster);
-    let enabled = seconds(&cluster.cli(2).json("billing update --enable --interval 1s")["notices"][0]["effective"]);
-    check_first_statements(&cluster.cli(3));
+    simulate(|| {
+        let (mut cluster, clocks) = cluster_with_clocks();
+        let off = cluster.cli(1).run("billing invoice");
+        assert!(off.code == Some(4) && off.stderr.contains("holdfast billing update --enable"), "{off:?}");
+        store_files(&cluster);
+        let enabled = seconds(&cluster.cli(2).json("billing update --enable --interval 1s")["notices"][0]["effective"]);
+        check_first_statements(&cluster.cli(3));
 
-    let leader = usize::try_from(cluster.cli(1).json("cluster status")["leader"].as_u64().unwrap()).unwrap();
-    let cli = cluster.cli(leader % 3 + 1);
-    let name = node_name(&cluster.cli(1), leader);
-    cluster.node(leader).kill().unwrap();
-    wait_for_sample(&cli);
-    assert_billed_once(&cli.json("billing invoice"), enabled);
-    wait_for_notices(&cli, 1);
-    cluster.node(leader).start().unwrap();
-    eventually("the return", || cli.rows("node list").iter().all(|node| node["health"] == "up"));
+        let leader = usize::try_from(cluster.cli(1).json("cluster status")["leader"].as_u64().unwrap()).unwrap();
+        let cli = cluster.cli(leader % 3 + 1);
+        let name = node_name(&cluster.cli(1), leader);
+        cluster.node(leader).kill().unwrap();
+        wait_for_sample(&cli);
+        assert_billed_once(&cli.json("billing invoice"), enabled);
+        wait_for_notices(&cli, 1);
+        cluster.node(leader).start().unwrap();
+        eventually("the return", || cli.rows("node list").iter().all(|node| node["health"] == "up"));
 
-    cli.ok(&format!("node update {name} --rank B"));
-    let prices = wait_for_notices(&cli, 2);
-    assert_eq!(column(&prices["prices"], "unit_price"), ["800", "300", "200"]);
-    assert!(cli.ok("billing show").contains(&format!("node {name} changed from rank A to B")));
-    let quote = &cli.json(&format!("node diagnose {name}"))["quote"];
-    assert_eq!((&quote["lent_rate"], &quote["used_rate"]), (&json!("140"), &json!("210")), "its building is class C");
+        cli.ok(&format!("node update {name} --rank B"));
+        let prices = wait_for_notices(&cli, 2);
+        assert_eq!(column(&prices["prices"], "unit_price"), ["800", "300", "200"]);
+        assert!(cli.ok("billing show").contains(&format!("node {name} changed from rank A to B")));
+        let quote = &cli.json(&format!("node diagnose {name}"))["quote"];
+        assert_eq!(
+            (&quote["lent_rate"], &quote["used_rate"]),
+            (&json!("140"), &json!("210")),
+            "its building is class C"
+        );
 
-    cluster.node(leader).kill().unwrap();
-    cli.ok("pool set default --down-timeout 5s");
-    let prices = wait_for_notices(&cli, 3);
-    assert!(prices["notices"][0]["reason"].as_str().unwrap().starts_with("capacity fell by 33.3 %"), "{prices}");
-    assert_eq!(column(&prices["prices"], "unit_price"), ["800", "500", "300"]);
-    close_month(&cli, &clocks, enabled);
+        cluster.node(leader).kill().unwrap();
+        cli.ok("pool set default --down-timeout 5s");
+        let prices = wait_for_notices(&cli, 3);
+        assert!(prices["notices"][0]["reason"].as_str().unwrap().starts_with("capacity fell by 33.3 %"), "{prices}");
+        assert_eq!(column(&prices["prices"], "unit_price"), ["800", "500", "300"]);
+        close_month(&cli, &clocks, enabled);
+    });
 }
