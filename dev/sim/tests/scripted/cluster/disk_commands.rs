@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use sim::cluster::patient::eventually;
-use sim::cluster::{Cli, Cluster, simulate, sleep};
+use sim::cluster::{Cli, Cluster, simulate, sleep, world};
 use sim::disk::{Device, Timing};
 
 use crate::support::{PROMPT_ALERTS, Webhook, write_random};
@@ -16,6 +16,15 @@ const MIB: usize = 1 << 20;
 fn put(cli: &Cli, name: &str, length: usize) {
     write_random(&cli.dir().join(name), length);
     cli.all_ok(&[&format!("fs mkdir /{name}"), &format!("fs put DIR/{name} /{name}/file")]);
+}
+
+/// Stores `/NAME/0/file` and so on. Each directory has a placement group of its own choice.
+fn put_tree(cli: &Cli, name: &str, directories: usize, length: usize) {
+    for number in 0..directories {
+        fs::create_dir_all(cli.dir().join(format!("{name}/{number}"))).unwrap();
+        write_random(&cli.dir().join(format!("{name}/{number}/file")), length);
+    }
+    cli.ok(&format!("fs put -r DIR/{name} /{name}"));
 }
 
 #[track_caller]
@@ -60,7 +69,7 @@ fn rules_and_small_files_use_ssds_and_a_wrong_class_stops_no_write() {
         assert!(stored(&cli, "n2/fast") >= MIB);
 
         let before = stored(&cli, "n2/volume");
-        (0..8).for_each(|number| put(&cli, &format!("small{number}"), 20_000));
+        put_tree(&cli, "small", 8, 20_000);
         cli.ok("fs put DIR/vms /vms/second");
         assert!(stored(&cli, "n2/volume") <= before, "{}", cli.ok("disk list"));
 
@@ -68,6 +77,7 @@ fn rules_and_small_files_use_ssds_and_a_wrong_class_stops_no_write() {
         cli.ok("fs put DIR/vms /vms/third");
         assert_eq!(disk(&cli, "n3/fast")["class"], "hdd");
         assert_eq!(cli.json("placement list")["state"], "not met");
+        cli.run("status").assert_stdout("holdfast disk add --class");
         assert_reads(&cli, "vms");
     });
 }
@@ -84,7 +94,8 @@ fn dead_disk_is_replaced_by_a_directory_that_its_node_accepts() {
         let replace = "disk replace n2 DIR/n2/volume DIR/n2/new";
         cli.fails(replace, "must be an empty mount point");
         cli.fails("disk replace n2 DIR/n2/volume /dev/shm", "must be an empty mount point");
-        cli.fails("disk replace n2 DIR/n2/volume DIR/n2/volume", "mount the new disk on another");
+        cli.fails("disk replace n2 DIR/n2/volume DIR/n2/volume", "must be an empty mount point");
+        cli.fails("disk replace n1 DIR/n1/volume DIR/n1/volume", "mount the new disk on another");
         assert_eq!(fs::read_dir(cluster.path("n2/new")).unwrap().count(), 0);
 
         assert_eq!(cluster.cli(2).json(replace)["state"], "succeeded");
@@ -94,27 +105,60 @@ fn dead_disk_is_replaced_by_a_directory_that_its_node_accepts() {
 }
 
 #[test]
+fn new_drive_may_have_the_mount_point_of_the_dead_one() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(3).unwrap();
+        let cli = cluster.cli(2);
+        put(&cli, "data", 100_000);
+        let dead = disk(&cli, "n2/volume")["volume"].clone();
+        let dir = cluster.path("n2/volume");
+        fs::rename(&dir, cluster.path("pulled")).unwrap();
+        fs::create_dir_all(dir.join("photos")).unwrap();
+        let replace = "disk replace n2 DIR/n2/volume DIR/n2/volume --detach";
+        cli.fails(replace, "it is not empty");
+        fs::remove_dir(dir.join("photos")).unwrap();
+        cli.fails("disk add DIR/n2/volume", "`holdfast disk replace`");
+        assert_eq!(disk(&cli, "n2/volume")["capacity_bytes"], 0, "that is another file system now");
+
+        cli.ok(replace);
+        let old = cli.rows("disk list").into_iter().find(|disk| disk["volume"] == dead).unwrap();
+        assert!(old["problem"].is_string(), "its replicas must not count: {old}");
+        cluster.node(2).terminate(Duration::from_mins(1)).unwrap();
+        cluster.node(2).start().unwrap();
+        cli.ok("job wait disk-replace-1");
+        assert!(cli.rows("disk list").len() == 3 && stored(&cli, "n2/volume") >= 100_000, "{}", cli.ok("disk list"));
+    });
+}
+
+#[test]
 fn replacement_survives_a_cancellation_and_a_restart() {
     simulate(|| {
         let mut cluster = Cluster::formed(1).unwrap();
         let cli = cluster.cli(1);
-        let names: Vec<_> = (0..12).map(|number| format!("data{number}")).collect();
-        names.iter().for_each(|name| put(&cli, name, MIB));
+        put_tree(&cli, "data", 12, MIB / 4);
         fs::create_dir(cluster.path("n1/new")).unwrap();
         let new = device(&mut cluster, 1, "new");
-        new.set_timing(Timing::HDD.with_rate(400 << 10));
+        new.set_timing(Timing::HDD.with_rate(200 << 10));
         let replace = "disk replace n1 DIR/n1/volume DIR/n1/new --detach";
         cli.all_ok(&[replace, "job cancel disk-replace-1"]);
         eventually("the old disk's return", || disk(&cli, "n1/volume")["state"] == "ok");
 
-        cli.all_ok(&[replace, "node resume n1"]);
-        sim::cluster::eventually("the time left", || cli.ok("job show disk-replace-2").contains(" left"));
+        cli.all_ok(&["disk remove n1 DIR/n1/volume --detach", replace, "job cancel disk-replace-2"]);
+        sleep(Duration::from_millis(2500));
+        assert_eq!(disk(&cli, "n1/volume")["state"], "retiring", "the earlier removal continues");
+
+        cli.all_ok(&[replace, "node resume n1", &format!("{replace} --accept-loss")]);
+        assert_eq!(cli.rows("job list").len(), 3, "a repeated command starts no job");
+        cli.fails("disk replace n1 DIR/n1/new DIR/n1/third", "`holdfast job list`");
+        sim::cluster::eventually("the time left", || cli.ok("job show disk-replace-3").contains(" left"));
         cluster.node(1).kill().unwrap();
         new.set_timing(Timing::SSD);
         cluster.node(1).start().unwrap();
-        cli.ok("job wait disk-replace-2");
+        cli.ok("job wait disk-replace-3");
         assert_eq!(cli.rows("disk list").len(), 1);
-        names.iter().for_each(|name| assert_reads(&cli, name));
+        cli.ok("fs get -r /data DIR/read");
+        let read = |tree: &str, number| fs::read(cluster.path(&format!("{tree}/{number}/file"))).unwrap();
+        assert!((0..12).all(|number| read("read", number) == read("data", number)));
     });
 }
 
@@ -139,10 +183,11 @@ fn classes_and_replacements_wait_for_the_format_level() {
         cluster.form().unwrap();
         let cli = cluster.cli(1);
         fs::create_dir(cluster.path("new")).unwrap();
-        for line in
-            ["disk add DIR/new --class ssd", "disk replace n1 DIR/n1/volume DIR/new", "placement set / --class ssd"]
-        {
-            cli.fails(line, "needs format level 3");
+        cli.fails("disk replace n1 DIR/n1/volume DIR/new", "needs format level 3");
+        fs::write(cluster.path("rules.toml"), "[placement.\"/\"]\nclass = \"ssd\"\n").unwrap();
+        for line in ["disk add DIR/new --class ssd", "placement set / --class ssd", "apply -f DIR/rules.toml"] {
+            // These are the command's own words. A node of the previous release would ignore the class.
+            cli.fails(line, "it needs format level 3");
         }
         cli.ok("disk add DIR/new");
     });
@@ -151,6 +196,7 @@ fn classes_and_replacements_wait_for_the_format_level() {
 #[test]
 fn slow_disk_is_reported_and_read_last_but_not_drained() {
     simulate(|| {
+        world().enable_fault_point("short-disk-interval", 1);
         let mut cluster = Cluster::formed_with(3, PROMPT_ALERTS).unwrap();
         let cli = cluster.cli(1);
         let webhook = Webhook::subscribe(&cli, "hook");
@@ -158,10 +204,11 @@ fn slow_disk_is_reported_and_read_last_but_not_drained() {
         devices.iter().for_each(|device| device.set_timing(Timing::HDD));
         devices[0].set_timing(Timing::SLOW);
         put(&cli, "data", MIB);
+        write_random(&cluster.path("small"), 10_000);
         let is_slow = (0..40).any(|round| {
-            put(&cli, &format!("small{round}"), 10_000);
-            sleep(Duration::from_secs(4));
-            disk(&cli, "n1/volume")["state"] == "slow"
+            cli.ok("fs put DIR/small /small");
+            sleep(Duration::from_millis(400));
+            round % 4 == 0 && disk(&cli, "n1/volume")["state"] == "slow"
         });
         assert!(is_slow, "{}", cli.ok("disk list"));
         webhook.wait_for("firing", &format!("disk_slow n1:{}", disk(&cli, "n1/volume")["directory"].as_str().unwrap()));

@@ -5,7 +5,10 @@ use std::fs;
 use std::time::Duration;
 
 use sim::cluster::patient::wait_for;
-use sim::cluster::{Cli, Cluster, PASSPHRASE, simulate};
+use sim::cluster::{Cli, Cluster, PASSPHRASE, simulate, sleep};
+
+use super::rollbacks::copy;
+use crate::support::runbooks::{start, stop};
 
 const DEADLINE: Duration = Duration::from_mins(4);
 /// The files in each directory. Reading any one row for each of them exceeds what the test allows. An idle node reads
@@ -131,5 +134,43 @@ fn idle_cluster_scans_no_files_or_blocks_and_still_notices_changes() {
         wait_until_tiered(&cli, "/data/cold/0");
         cli.all_ok(&["fs pin /data/cold/1", "fs unpin /data/cold/1"]);
         wait_until_tiered(&cli, "/data/cold/1");
+    });
+}
+
+/// Starts the only node, and returns whether it then reconciles its volume, and whether it searches that for orphans.
+fn checks_after_start(cluster: &mut Cluster) -> [bool; 2] {
+    start(cluster, &[1]);
+    // A node updates its metrics within this time.
+    sleep(Duration::from_secs(11));
+    [rows_read(cluster, "group_block"), listed_blocks(cluster)].map(|counts| counts[0] >= 100)
+}
+
+#[test]
+fn start_checks_the_blocks_only_of_a_volume_that_may_have_changed() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        fs::create_dir(cluster.path("source")).unwrap();
+        // A volume with fewer blocks is always checked.
+        for number in 0..1001 {
+            fs::write(cluster.path(&format!("source/{number}")), format!("{number:5000}")).unwrap();
+        }
+        cli.ok("fs put -r DIR/source /files");
+        sleep(Duration::from_secs(3));
+        stop(&mut cluster, &[1]);
+        assert_eq!(checks_after_start(&mut cluster), [false, false], "after a shutdown");
+        cluster.node(1).kill().unwrap();
+        assert_eq!(checks_after_start(&mut cluster), [true, false], "after a crash");
+
+        stop(&mut cluster, &[1]);
+        copy(&cluster, "n1/volume", "older");
+        start(&mut cluster, &[1]);
+        // The older copy then has more blocks than expected, and lacks one.
+        cli.ok("fs rm /files/0 /files/1");
+        cli.ok("fs put DIR/source/0 /newer");
+        stop(&mut cluster, &[1]);
+        copy(&cluster, "older", "n1/volume");
+        assert_eq!(checks_after_start(&mut cluster), [true, true], "after a revert");
+        cli.exits(10, "fs damaged").assert_stdout("/newer");
     });
 }

@@ -2,8 +2,8 @@
 
 use namespace::{ChangeFlags, Family, Need, SeekResult, View};
 use types::{
-    AttributeChanges, BLOCK_LENGTH_MAX, Blocklist, Change, Clearing, Condition, Content, Credentials, FileKind, Lin,
-    Operation, Outcome, RecordUpdate, RenameMode, Seek, SessionId, Subject,
+    AttributeChanges, BLOCK_LENGTH_MAX, Blocklist, Change, Clearing, CloneRange, Condition, Content, Credentials,
+    FileKind, Lin, Operation, Outcome, RecordUpdate, RenameMode, Seek, SessionId, Subject,
 };
 
 use crate::fixture::{
@@ -94,6 +94,28 @@ fn operations_on_cleared_range_do_not_rescan_tombstones() {
     });
     assert!(steps < 10 * u64::from(COUNT), "{steps} steps for 200 operations");
     fixture.check();
+}
+
+#[test]
+fn removal_cost_is_linear_in_clones() {
+    const CLONES: u64 = 60;
+    const EXTENTS: u64 = 100;
+    // Scattered writes are packed into one block, which then has a mapping for each.
+    for extents_per_block in [EXTENTS, 1] {
+        let (mut fixture, session) = Fixture::with_pool();
+        let from = fixture.file(Lin::ROOT, "0");
+        let scattered = (0..EXTENTS).map(|at| part(session, at / extents_per_block, 1000 * at, (at as u32, 1, 100)));
+        let length = attributes(fixture.write(from, Content::Extents(scattered.collect()))).size;
+        for number in 1..CLONES {
+            let to = fixture.file(Lin::ROOT, &number.to_string());
+            let clone = CloneRange { from, snapshot: None, from_offset: 0, to, to_offset: 0, length, mtime: None };
+            fixture.change(Change::Clone(clone)).unwrap();
+        }
+        let remove = |number: u64| assert!(fixture.remove(Lin::ROOT, &number.to_string()).is_ok());
+        let steps = rows_scanned(|| (0..CLONES).for_each(remove));
+        assert!(steps < 15 * CLONES * EXTENTS, "{steps} steps with {extents_per_block} extents in a block");
+        fixture.check();
+    }
 }
 
 #[test]
