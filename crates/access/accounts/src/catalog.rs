@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::{ClusterError, ReplicatedState, format_level};
+use cluster::{ClusterError, ReplicatedState};
 use import::FirstId;
 use namespace::{StoreError, View};
 use types::encoding::Feature;
@@ -66,7 +66,7 @@ impl Catalog {
                 .into_iter()
                 .map(|stored| (stored.name, stored.value))
                 .collect(),
-            keeps_history: format_level::is_enabled(view, Feature::AccountHistory)?,
+            keeps_history: view.has_feature(Feature::AccountHistory)?,
             recalled: Recalled::default(),
             next_uid: view.record(NextUid::NAME)?,
             first_id: view.record::<FirstId>(FirstId::NAME)?.map_or(FirstId::DEFAULT.0, |first| first.value.0),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster::{ClusterError, format_level};
+use cluster::ClusterError;
 use namespace::{StoreError, View};
 use service::admission::denied;
 use types::encoding::Feature;
@@ -217,7 +217,7 @@ pub fn has_one_password(view: &View, uid: u32) -> Result<bool, StoreError> {
 /// compared. Performs blocking I/O.
 pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, StoreError> {
     let mut alerts = Vec::new();
-    if !format_level::is_enabled(view, Feature::AccountHistory)? {
+    if !view.has_feature(Feature::AccountHistory)? {
         return Ok(alerts);
     }
     for Stored { name, .. } in view.records::<Login>()? {

@@ -3,7 +3,7 @@
 //! The Raft member remembers any damage that a scrub, read, apply or snapshot transfer meets, which raises the alert. The node
 //! restarts for a repair only if that can succeed. Otherwise it goes on serving what is readable.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use cluster::ClusterError;
 use consensus::{Damage, StateSource, Vote};
 use control::{Task, TaskRunner};
-use runtime::{Clock, blocking};
+use runtime::{Clock, Files, blocking};
 use types::NodeId;
 use wire::{Failure, v1};
 
@@ -19,6 +19,8 @@ use crate::daemon::{Daemon, DataDir, Member};
 
 /// Metadata up to this size takes about a second to scrub, which every restart can afford.
 const SMALL_BYTES: u64 = 64 << 20;
+/// The file with the Unix time at which larger metadata was last found intact.
+const TIME_FILE: &str = "scrub.time";
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -39,9 +41,7 @@ pub async fn scrub_metadata(member: &Member) -> Result<u64, Failure> {
 }
 
 async fn heal_identity_files(member: &Member) -> Result<u64, ClusterError> {
-    let files = member.platform.files.clone();
-    let path = member.config.data_dir.clone();
-    Ok(blocking(move || DataDir::heal_identity_files(&files, &path)).await?)
+    Ok(in_data_dir(member, DataDir::heal_identity_files).await?)
 }
 
 /// Starts the periodic scrub, and the task that acts on damage.
@@ -53,12 +53,14 @@ pub fn spawn(runner: &TaskRunner, daemon: &Daemon, member: &Arc<Member>) {
     runner.spawn("metadata repair", Restarter { member: Arc::clone(member), restart, delay });
 }
 
-/// Returns the file with the Unix time at which metadata of more than [`SMALL_BYTES`] was last found intact.
-fn time_file(member: &Member) -> PathBuf {
-    member.config.data_dir.join("scrub.time")
+/// Runs blocking work on the data directory.
+async fn in_data_dir<T: Send + 'static>(member: &Member, work: impl FnOnce(&Files, &Path) -> T + Send + 'static) -> T {
+    let files = member.platform.files.clone();
+    let dir = member.config.data_dir.clone();
+    blocking(move || work(&files, &dir)).await
 }
 
-/// Scrubs twice in `blocks.scrub_days`, and after each restart unless the [`time_file`] shows a recent scrub.
+/// Scrubs twice in `blocks.scrub_days`, and after each restart unless the [`TIME_FILE`] shows a recent scrub.
 struct Scrubber {
     member: Arc<Member>,
     /// Whether the node has only just written its log and state.
@@ -68,9 +70,8 @@ struct Scrubber {
 impl Scrubber {
     /// Returns `None` if the time is unknown, or in the future.
     async fn seconds_since_scrub(&self, clock: &Clock) -> Option<u64> {
-        let (files, path) = (self.member.platform.files.clone(), time_file(&self.member));
-        let time = String::from_utf8(blocking(move || files.read(&path)).await.ok()?).ok()?;
-        clock.wall().seconds.checked_sub(time.trim().parse().ok()?)?.try_into().ok()
+        let time = in_data_dir(&self.member, |files, dir| files.read(&dir.join(TIME_FILE))).await.ok()?;
+        clock.wall().seconds.checked_sub(String::from_utf8(time).ok()?.trim().parse().ok()?)?.try_into().ok()
     }
 }
 
@@ -93,9 +94,10 @@ impl Task for Scrubber {
         }
         let bytes = scrub_metadata(&self.member).await?;
         if bytes > SMALL_BYTES {
-            let (files, path) = (self.member.platform.files.clone(), time_file(&self.member));
             let time = format!("{}\n", clock.wall().seconds);
-            blocking(move || files.write_atomic(&path, time.as_bytes(), 0o600)).await.map_err(ClusterError::from)?;
+            let write =
+                move |files: &Files, dir: &Path| files.write_atomic(&dir.join(TIME_FILE), time.as_bytes(), 0o600);
+            in_data_dir(&self.member, write).await.map_err(ClusterError::from)?;
         }
         tracing::info!(bytes, "scrubbed the metadata");
         Ok(Duration::from_secs(period))
@@ -124,8 +126,7 @@ impl Task for Restarter {
         }
         let Some(damage) = self.member.state.consensus.damage() else { return Ok(WATCH_INTERVAL) };
         // A restart forgets the damage, so it must scrub.
-        let (files, path) = (self.member.platform.files.clone(), time_file(&self.member));
-        if let Err(error) = blocking(move || files.remove_if_exists(&path)).await {
+        if let Err(error) = in_data_dir(&self.member, |files, dir| files.remove_if_exists(&dir.join(TIME_FILE))).await {
             tracing::debug!(%error, "cannot remove the time of the last scrub");
         }
         if has_source(&self.member, &damage).await {

@@ -35,7 +35,7 @@ pub struct Attempts {
 
 /// Makes a recovery that has chosen its sources repeatable, if the format level allows that.
 pub async fn enable(context: &ImportContext, job: &mut Job) -> Result<(), ImportError> {
-    if context.state.read(|view| cluster::format_level::is_enabled(&view, Feature::RepeatedRecovery)).await? {
+    if context.state.read(|view| view.has_feature(Feature::RepeatedRecovery)).await? {
         job.attempts =
             Some(Attempts { recalls: job.scope.is_instant(), lasting: job.report.clone(), ..Attempts::default() });
     }

@@ -255,7 +255,7 @@ impl BlockStore {
 
     /// Lists up to `limit` blocks after `after`, in order, including quarantined ones.
     pub async fn all_ids(&self, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
-        self.read(move |reader| reader.index.all_ids(after, limit)).await
+        self.read(move |reader| reader.index.ids_within(&crate::unchecked::ALL, after, limit)).await
     }
 
     /// Lists up to `limit` quarantined blocks after `after`, in order.

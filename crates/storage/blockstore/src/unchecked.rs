@@ -16,7 +16,7 @@ use crate::store::BlockStore;
 const RANGE_LENGTH_MAX: u64 = 1024;
 /// Bounds a set to a few MiB of memory.
 const RANGES_MAX: usize = 65_536;
-const ALL: RangeInclusive<BlockId> =
+pub(crate) const ALL: RangeInclusive<BlockId> =
     BlockId { session: SessionId(0), sequence: 0 }..=BlockId { session: SessionId(u64::MAX), sequence: u64::MAX };
 
 /// A superset of the block IDs that were added to it. It includes all IDs once it would be too large.

@@ -21,7 +21,7 @@ use types::{ClusterId, Node, NodeId};
 use wire::{Failure, peer, v1};
 
 use crate::net::{Peers, Traffic};
-use crate::{ClusterError, ReplicatedState, format_level};
+use crate::{ClusterError, ReplicatedState};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The first retry delay: a peer that does not yet know this node as a voter soon will.
@@ -46,7 +46,7 @@ impl Keyring {
         // A voter of release 0.3.0 gives the key to no learner, which must not hold up an upgrade.
         if missing.contains(&SharedSecret::Authority)
             && !self.is_voter(self.state.node)
-            && !self.state.read_local(|view| format_level::is_enabled(&view, Feature::SpareAuthorityKey)).await?
+            && !self.state.read_local(|view| view.has_feature(Feature::SpareAuthorityKey)).await?
         {
             missing.retain(|secret| *secret != SharedSecret::Authority);
         }

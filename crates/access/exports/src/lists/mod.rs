@@ -40,7 +40,7 @@ const fn writer(trustee: Trustee) -> Grant {
 
 /// Returns whether the cluster's format level has access lists.
 pub fn are_enabled(view: &View) -> Result<bool, ClusterError> {
-    Ok(cluster::format_level::is_enabled(view, Feature::AccessLists)?)
+    Ok(view.has_feature(Feature::AccessLists)?)
 }
 
 /// Fails unless the cluster's format level has access lists, which `action` needs.

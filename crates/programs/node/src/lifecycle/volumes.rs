@@ -93,7 +93,7 @@ async fn create(daemon: &Arc<Daemon>, member: &Arc<Member>, new: NewVolume) -> R
 
 /// Records the requested class of a volume, or the detected one if it has none.
 async fn record_class(member: &Member, id: VolumeId, new: &NewVolume) -> Result<(), ClusterError> {
-    if !member.state.read(|view| format_level::is_enabled(&view, Feature::DiskRecords)).await? {
+    if !member.state.read(|view| view.has_feature(Feature::DiskRecords)).await? {
         return Ok(());
     }
     let dir = new.dir.clone();

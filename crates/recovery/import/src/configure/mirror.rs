@@ -117,7 +117,7 @@ struct Local {
 
 impl Local {
     fn read(view: &View) -> Result<Self, StoreError> {
-        let has_access_lists = cluster::format_level::is_enabled(view, Feature::AccessLists)?;
+        let has_access_lists = view.has_feature(Feature::AccessLists)?;
         Ok(Self { has_access_lists, exports: view.records()?, accounts: view.records()?, users: view.records()? })
     }
 

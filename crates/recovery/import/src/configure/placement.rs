@@ -79,7 +79,7 @@ impl Configurer<'_> {
             return Ok(());
         }
         let constraint = saved.constraint.clone();
-        let has_classes = |view: namespace::View| cluster::format_level::is_enabled(&view, Feature::DiskRecords);
+        let has_classes = |view: namespace::View| view.has_feature(Feature::DiskRecords);
         if constraint.class.is_some() && !self.context.state.read(has_classes).await? {
             self.job.warn(format!("{what} was not restored, because its disk class needs a higher format level"));
             return Ok(());

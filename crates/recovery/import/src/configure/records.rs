@@ -38,7 +38,7 @@ impl Configurer<'_> {
         if !needs_access_lists(saved) {
             return Ok(true);
         }
-        if !self.context.state.read(|view| cluster::format_level::is_enabled(&view, Feature::AccessLists)).await? {
+        if !self.context.state.read(|view| view.has_feature(Feature::AccessLists)).await? {
             let level = Feature::AccessLists.level();
             self.job.warn(format!(
                 "the exports were not restored, because their access lists need format level {level}: run `holdfast cluster \

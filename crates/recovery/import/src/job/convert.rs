@@ -22,7 +22,7 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError>
     let alert = match view.role()? {
         None => None,
         Some(ClusterRole::Standby { .. }) => {
-            let jobs = shared::open::<Job>(view)?;
+            let jobs = control::job::open_values::<Job>(view, JobName::RESTORE)?;
             let summary =
                 |job: &Job| Some(format!("This cluster is a standby, {}.", following(job.standby.as_ref()?, now)));
             let standby = jobs.iter().find_map(summary).map(|summary| AlertCode::ClusterStandby.alert("", summary));

@@ -247,7 +247,7 @@ impl Source {
 
 /// Returns the jobs that have work left. Performs blocking I/O.
 pub fn running(view: &View) -> Result<Vec<Job>, StoreError> {
-    let mut jobs = shared::open::<Job>(view)?;
+    let mut jobs = control::job::open_values::<Job>(view, JobName::RESTORE)?;
     jobs.retain(|job| !job.has_ended());
     Ok(jobs)
 }

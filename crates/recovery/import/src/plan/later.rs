@@ -51,7 +51,7 @@ impl Later {
         backup: &BackupInfo,
     ) -> Result<Option<Self>, ImportError> {
         // A node of the previous release must arrive at the same plan.
-        let may_widen = job.restores_permissions || !cluster::format_level::is_enabled(view, Feature::AccessLists)?;
+        let may_widen = job.restores_permissions || !view.has_feature(Feature::AccessLists)?;
         let mut this = Self {
             check: PermissionCheck::new(view, may_widen)?,
             present: None,

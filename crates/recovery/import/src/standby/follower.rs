@@ -179,7 +179,7 @@ impl Follower<'_> {
     }
 
     async fn has_access_lists(&self) -> Result<bool, ImportError> {
-        Ok(self.context.state.read(|view| cluster::format_level::is_enabled(&view, Feature::AccessLists)).await?)
+        Ok(self.context.state.read(|view| view.has_feature(Feature::AccessLists)).await?)
     }
 
     /// Brings the repository up to date, and lists the intervals after the head's.

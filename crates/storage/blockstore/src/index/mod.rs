@@ -231,13 +231,7 @@ impl Index {
         self.ids_in(begin, &keys::group(pg), limit)
     }
 
-    /// Lists live and quarantined blocks after `after`, in order.
-    pub(crate) fn all_ids(&self, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
-        let begin = after.map_or_else(|| keys::BLOCKS.to_vec(), |id| successor(&keys::block(id)));
-        self.ids_in(begin, keys::BLOCKS, limit)
-    }
-
-    /// Like [`Index::all_ids`], but reads nothing outside `range`.
+    /// Lists the live and quarantined blocks in `range` after `after`, in order.
     pub(crate) fn ids_within(
         &self,
         range: &RangeInclusive<BlockId>,

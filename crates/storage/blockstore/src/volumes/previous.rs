@@ -173,7 +173,7 @@ impl Previous {
 
 fn rows_after(reader: &Reader, after: Option<BlockId>) -> Result<Vec<(BlockId, Row)>, BlockStoreError> {
     let mut rows = Vec::new();
-    for id in reader.index.all_ids(after, PAGE)? {
+    for id in reader.index.ids_within(&crate::unchecked::ALL, after, PAGE)? {
         rows.extend(reader.index.row(id)?.map(|row| (id, row)));
     }
     Ok(rows)

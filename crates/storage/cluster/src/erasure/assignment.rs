@@ -7,7 +7,7 @@ use types::encoding::Feature;
 use types::{BlockId, NodeId, PgId};
 
 use crate::net::Peers;
-use crate::{ClusterError, ReplicatedState, format_level};
+use crate::{ClusterError, ReplicatedState};
 
 /// This many consecutive blocks of a session go to one node, so that it reads in sequence.
 const RUN_BLOCKS: u64 = 8;
@@ -23,7 +23,7 @@ pub struct Assignment {
 
 impl Assignment {
     pub fn read(view: &View, state: &ReplicatedState, peers: Peers) -> Result<Self, ClusterError> {
-        let is_distributed = format_level::is_enabled(view, Feature::DistributedCoding)?;
+        let is_distributed = view.has_feature(Feature::DistributedCoding)?;
         Ok(Self { node: state.node, is_distributed, is_leader: state.consensus.is_leader(), peers })
     }
 

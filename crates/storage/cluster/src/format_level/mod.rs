@@ -49,11 +49,6 @@ pub fn current(view: &View) -> Result<u32, StoreError> {
     Ok(view.cached_record::<Levels>(NAME)?.map(|stored| stored.value).unwrap_or_default().level)
 }
 
-/// Returns whether the cluster's level allows a feature.
-pub fn is_enabled(view: &View, feature: Feature) -> Result<bool, StoreError> {
-    Ok(current(view)? >= feature.level())
-}
-
 /// Returns the names of the members whose release lacked a feature when they last started.
 pub fn nodes_without(view: &View, feature: Feature) -> Result<Vec<String>, StoreError> {
     let levels = view.record::<Levels>(NAME)?.map(|stored| stored.value).unwrap_or_default();

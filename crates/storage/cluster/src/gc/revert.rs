@@ -28,7 +28,7 @@ use types::{Condition, NodeId, Record, RecordUpdate, Revision, VolumeId};
 
 use crate::membership::{GAP, skip_to, unknown_session};
 use crate::net::{Eviction, Processes};
-use crate::{ClusterError, ReplicatedState, format_level};
+use crate::{ClusterError, ReplicatedState};
 
 /// How often the volumes are stamped while files or blocks change. A revert to a copy from the last such interval before a crash
 /// can go unnoticed.
@@ -267,7 +267,7 @@ impl RevertGuard {
             return Ok(());
         }
         let read = move |view: View| -> Result<Contents, StoreError> {
-            let is_raised = format_level::is_enabled(&view, Feature::VolumeVersion)?;
+            let is_raised = view.has_feature(Feature::VolumeVersion)?;
             let version = if is_raised { VolumeVersion::Current } else { VolumeVersion::Compatible };
             Ok(Contents { volumes, last_change: view.last_change(), block_bytes, version })
         };

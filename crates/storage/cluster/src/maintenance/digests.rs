@@ -10,7 +10,6 @@ use types::encoding::Feature;
 use types::{Operation, Outcome, ReplicaOperation};
 
 use super::MetadataSpace;
-use crate::format_level::is_enabled;
 use crate::{ClusterError, ReplicatedState};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -35,7 +34,7 @@ impl Task for DigestCopier {
         // A step that met a damaged table would stop the node.
         let may_run = state.consensus.is_leader() && state.consensus.damage().is_none() && space.check_growth().is_ok();
         let is_pending = may_run && !state.view()?.has_all_digests();
-        if !is_pending || !state.read_local(|view| is_enabled(&view, Feature::BlockDigests)).await? {
+        if !is_pending || !state.read_local(|view| view.has_feature(Feature::BlockDigests)).await? {
             return Ok(POLL_INTERVAL);
         }
         let extents_max = if runtime::host::fault_point("short-digest-step") { 1 } else { EXTENTS_PER_STEP };

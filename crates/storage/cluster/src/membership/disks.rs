@@ -14,7 +14,7 @@ use wire::v1;
 
 use super::NodeStates;
 use crate::net::{Survey, node_id};
-use crate::{ClusterError, ReplicatedState, format_level};
+use crate::{ClusterError, ReplicatedState};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The interval until the disks can be recorded, which a rule that names a class depends on.
@@ -104,9 +104,7 @@ impl Task for DiskMonitor {
 
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         let node = self.state.node;
-        let read = |view: View| {
-            format_level::is_enabled(&view, Feature::DiskRecords)?.then(|| NodeStates::read(&view)).transpose()
-        };
+        let read = |view: View| view.has_feature(Feature::DiskRecords)?.then(|| NodeStates::read(&view)).transpose();
         let Some(states) = self.state.read_local(read).await? else { return Ok(FIRST_INTERVAL) };
         let nodes = self.survey.last_known().await?;
         let Some(own) = nodes.iter().find(|status| node_id(status) == node) else { return Ok(FIRST_INTERVAL) };

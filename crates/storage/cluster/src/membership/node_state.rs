@@ -163,12 +163,7 @@ pub struct NodeStates {
 
 impl NodeStates {
     /// Reads all states.
-    pub fn read(view: &View) -> Result<Self, ClusterError> {
-        Ok(Self::load(view)?)
-    }
-
-    /// Like [`Self::read`], for callers that can only fail as the store does.
-    pub(crate) fn load(view: &View) -> Result<Self, StoreError> {
+    pub fn read(view: &View) -> Result<Self, StoreError> {
         let entry =
             |stored: Stored<NodeState>| Some((NodeId(stored.name.parse().ok()?), (stored.value, stored.modified)));
         Ok(Self { stored: view.records::<NodeState>()?.into_iter().filter_map(entry).collect(), ..Self::default() })

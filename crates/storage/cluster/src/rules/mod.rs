@@ -52,7 +52,7 @@ pub async fn set(
         state.read(move |view| Ok::<_, ClusterError>((check_new(&view, directory)?, view.pools()?))).await?;
     // A node sets rules only in a recovery, which must not lose the rest of a rule for want of a class.
     let needs_class = !matches!(principal, Principal::Node(_));
-    if !needs_class && !state.read(|view| crate::format_level::is_enabled(&view, Feature::DiskRecords)).await? {
+    if !needs_class && !state.read(|view| view.has_feature(Feature::DiskRecords)).await? {
         constraint.class = None;
     }
     if let Some(class) = constraint.class.filter(|_| needs_class) {

@@ -11,7 +11,7 @@ use crate::membership::NodeStates;
 /// Returns the map of all `groups`, as clients use it.
 pub fn placement_map(view: &View, groups: &[PlacementGroup]) -> Result<PlacementMap, StoreError> {
     let pools = view.pools()?;
-    let small_file_groups = NodeStates::load(view)?.classes().small_file_groups(&pools, groups);
+    let small_file_groups = NodeStates::read(view)?.classes().small_file_groups(&pools, groups);
     Ok(PlacementMap::new(&pools, groups).with_small_file_groups(small_file_groups))
 }
 

@@ -70,7 +70,8 @@ impl SegmentTable {
         let Some(old) = table.segments.iter().find(|segment| segment.lacks_offset_of(from)) else {
             return Ok(table.span(from, until, bytes_max));
         };
-        let (records, last) = (old.synced_records(), old.last);
+        let records = old.synced_records();
+        let last = old.last;
         drop(table);
         let offsets = records.offsets(last)?;
         let mut table = shared.write();

@@ -40,8 +40,8 @@ impl BareState {
     pub fn apply(&self, batch: Batch) -> Result<Results, StateError> {
         let first = Position { term: 1, leader: 1, index: 0 };
         let next = self.store.applied()?.position.map_or(first, |last| Position { index: last.index + 1, ..last });
-        let (index, position) = (next.index, position::encode(&next).into());
-        let entry = Entry { index, position, membership: None, batch: Some(batch) };
+        let position = position::encode(&next).into();
+        let entry = Entry { index: next.index, position, membership: None, batch: Some(batch) };
         Ok(self.store.apply(&[entry])?.pop().unwrap_or_default())
     }
 

@@ -42,11 +42,6 @@ pub fn value<K: SharedJob>(view: &View, number: u64) -> Result<Option<K>, StoreE
     Ok(view.record::<Job<K>>(&key::<K>(number))?.map(|stored| stored.value.parameters))
 }
 
-/// Returns the values of the open jobs of a kind, oldest first.
-pub fn open<K: SharedJob>(view: &View) -> Result<Vec<K>, StoreError> {
-    super::open_values(view, K::NAME)
-}
-
 /// Returns all jobs of a kind, newest first.
 pub fn list<K: SharedJob>(view: &View) -> Result<Vec<Listed<K>>, StoreError> {
     let jobs = Job::<K>::of_kind(view, K::NAME)?;
