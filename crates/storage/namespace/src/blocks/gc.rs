@@ -12,7 +12,7 @@
 //! A cursor never misses a use. Trimming an extent only moves its start forward, and rows retained by a snapshot move
 //! to the history, which is searched last. Only a clone can add a use, and it cancels the search.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use types::{BlockId, FreedReplica, NodeId, PgId};
 
@@ -169,8 +169,15 @@ impl Transaction<'_> {
         for (mapping, search) in self.search_family(Extents::FAMILY, head, &mut left)? {
             history.push((mapping, SearchRow { searched: SearchTable::History, from: Vec::new(), ..search }));
         }
-        for (mapping, _) in self.search_family(Extents::HISTORY, history, &mut left)? {
-            if !self.release_mapping(mapping)?
+        let unused = self.search_family(Extents::HISTORY, history, &mut left)?;
+        let mut references = self.references_of(unused.iter().map(|(mapping, _)| *mapping).collect())?;
+        for (mapping, _) in unused {
+            let others = references.entry(mapping.block).or_default();
+            if !others.is_empty() {
+                self.delete::<References>(&mapping);
+                others.remove(&mapping);
+            }
+            if others.is_empty()
                 && let Some(location) = location_of(self, mapping.block)?
             {
                 self.release_location(mapping.block, &location, self.quarantine_start())?;
@@ -204,16 +211,22 @@ impl Transaction<'_> {
         Ok(unused)
     }
 
-    /// Deletes a mapping's reference row and returns whether the block has other mappings.
-    fn release_mapping(&mut self, mapping: MappingKey) -> Result<bool, StoreError> {
-        let references = self.rows::<References>(KeyRange::prefix(mapping.block.encode())).take(2);
-        let references: Vec<_> =
-            references.map(|row| row.map(|(references, _)| references)).collect::<Result<_, _>>()?;
-        if references.is_empty() {
-            return Ok(false);
+    /// Returns the reference rows of the blocks of `unused` mappings: all of a block, or enough to include one that stays.
+    fn references_of(
+        &self,
+        mut unused: Vec<MappingKey>,
+    ) -> Result<BTreeMap<BlockId, BTreeSet<MappingKey>>, StoreError> {
+        unused.sort_unstable();
+        let mut references = BTreeMap::new();
+        for mappings in unused.chunk_by(|one, next| one.block == next.block) {
+            let Some(first) = mappings.first() else { continue };
+            let all = KeyRange::prefix(first.block.encode());
+            // Older clones tend to be removed first, so their tombstones are scanned last.
+            let ranges = [all.clone().from(first), all.until(first)];
+            let rows = ranges.into_iter().flat_map(|range| self.rows::<References>(range)).take(mappings.len() + 1);
+            references.insert(first.block, rows.map(|row| row.map(|(key, _)| key)).collect::<Result<_, _>>()?);
         }
-        self.delete::<References>(&mapping);
-        Ok(references.iter().any(|other| *other != mapping))
+        Ok(references)
     }
 
     /// Returns the [`FreedReplica::since`] of a replica that is freed now with a quarantine.
