@@ -80,6 +80,8 @@ pub enum NewLocation {
     Shards(NewReplicas),
     /// No copy: the block is given up (docs/protocols/storage-data.md#lost-blocks). Needs format level 2.
     Lost,
+    /// Replicas of a block that was given up, and the digest in its extents. Needs format level 3.
+    Healed(NewReplicas, Digest),
 }
 
 /// A block that a quorum of a placement group has stored (docs/protocols/storage-data.md#write-quorum).

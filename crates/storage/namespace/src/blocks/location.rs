@@ -48,9 +48,10 @@ pub fn relocate(tx: &mut Transaction<'_>, relocations: &[Relocation]) -> Result<
             continue;
         }
         match to {
-            NewLocation::Replicas(new) | NewLocation::Shards(new) => {
+            NewLocation::Replicas(new) | NewLocation::Shards(new) | NewLocation::Healed(new, _) => {
                 let form = if matches!(to, NewLocation::Shards(_)) { Form::Shards } else { Form::Replicas };
-                let digest = tx.inherit_digest(from)?;
+                let digest =
+                    if let NewLocation::Healed(_, known) = to { Some(*known) } else { tx.inherit_digest(from)? };
                 tx.release_location(*block, from, tx.quarantine_start())?;
                 tx.publish_replicas(new, form, digest)?;
                 tx.put::<Locations>(block, &BlockLocation::Replicas { pg: new.pg, id: new.id });
@@ -124,7 +125,7 @@ impl Transaction<'_> {
             BlockLocation::Replicas { id, .. } => self.row::<Blocks>(id)?.and_then(|row| row.digest),
             BlockLocation::Cloud(copy) => stores_digests(self)?.then_some(copy.digest),
             BlockLocation::Lost => {
-                // Only its extents have the digest of a block that was given up.
+                // The move was proposed below level 3, so only the extents have the digest.
                 self.progress.digest_pass = DigestPass::NotStarted;
                 None
             }
