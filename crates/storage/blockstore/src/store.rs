@@ -77,6 +77,8 @@ pub struct Usage {
     pub is_reconciled: bool,
     /// Whether it is unreconciled because of evidence of a loss, and not only because it was opened.
     pub is_suspect: bool,
+    /// Whether it had been reconciled and closed properly before it was opened, so that no write was in flight.
+    pub was_closed: bool,
 }
 
 impl Usage {
@@ -110,6 +112,7 @@ struct Inner {
     unchecked: Arc<Mutex<BlockRanges>>,
     metrics: VolumeMetrics,
     recovery: Recovery,
+    was_closed: bool,
     revision: Arc<RevisionFile>,
     fault: FaultLatch,
     /// Set once the identity file is gone. Never cleared: the open files may no longer be those in the directory.
@@ -425,6 +428,7 @@ impl Inner {
             capacity_bytes: self.options.capacity_bytes.map_or(space.total, |limit| limit.min(space.total)),
             is_reconciled: reconciled == Reconciled::Yes,
             is_suspect: matches!(reconciled, Reconciled::No | Reconciled::Running),
+            was_closed: self.was_closed,
         })
     }
 }
@@ -440,7 +444,7 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
     let is_new = !identity::exists(&files, &options.dir)?;
     let volume = identify_volume(&files, &options, &seed)?;
     let tasks = tasks.child("volume");
-    let Recovered { index, segments, active, recovery } =
+    let Recovered { index, segments, active, recovery, was_closed } =
         recover(&files, &options.dir, volume, cache, &tasks.shutdown())?;
     if is_new {
         index.mark_new_volume_reconciled()?;
@@ -494,6 +498,7 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
         removals: Arc::new(Semaphore::new(1)),
         unchecked,
         metrics,
+        was_closed: was_closed && recovery == Recovery::default(),
         recovery,
         revision,
         fault,

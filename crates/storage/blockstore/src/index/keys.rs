@@ -10,6 +10,7 @@ pub(super) const SEGMENTS: &[u8] = b"s";
 pub(super) const COVERED: &[u8] = b"mcovered";
 pub(super) const RECONCILED: &[u8] = b"mreconciled";
 pub(super) const RECONCILED_AT: &[u8] = b"mcompared";
+pub(super) const CLOSED: &[u8] = b"mclosed";
 
 pub(super) const TOMBSTONES: &[u8] = b"t";
 

@@ -1,6 +1,6 @@
 //! Transitions of the [`Reconciled`] marker.
 
-use super::{Index, Reconciled};
+use super::{Index, Reconciled, keys};
 use crate::BlockStoreError;
 
 /// What changes whether a volume is reconciled.
@@ -35,6 +35,18 @@ impl Index {
         changes.commit()?;
         // These events are rare, and repeating a reconciliation can take hours.
         self.flush()
+    }
+
+    /// Sets whether the volume has been closed while it was reconciled, and returns the former value. Needs a flush.
+    pub(crate) fn swap_closed(&self, is_closed: bool) -> Result<bool, BlockStoreError> {
+        let was_closed = self.get(keys::CLOSED)?.is_some();
+        let mut batch = rocksdb::WriteBatch::default();
+        if is_closed && self.reconciled()? == Reconciled::Yes {
+            batch.put(keys::CLOSED, []);
+        } else if was_closed {
+            batch.delete(keys::CLOSED);
+        }
+        self.write(batch).map(|()| was_closed)
     }
 
     /// Marks a new volume as reconciled: it cannot be missing anything.

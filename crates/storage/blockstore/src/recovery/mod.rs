@@ -65,6 +65,7 @@ pub(crate) struct Recovered {
     pub(crate) segments: Arc<SegmentFiles>,
     pub(crate) active: ActiveSegment,
     pub(crate) recovery: Recovery,
+    pub(crate) was_closed: bool,
 }
 
 /// Recovers a volume. Fails with [`BlockStoreError::Closed`] if `stop` is cancelled first.
@@ -111,6 +112,7 @@ fn recover_index(
     let mut recovery = Recovery::default();
     let index = Index::open(&dir.join("index"), &segments.cache.index)?;
     let (index, begin) = validate_index(index, files, segments, &retired)?;
+    let was_closed = index.swap_closed(false)?;
     if !numbers.is_empty() {
         let mut changes = index.changes();
         changes.reconcile(match index.reconciled()? {
@@ -124,7 +126,7 @@ fn recover_index(
     index.flush()?;
     retired.into_iter().try_for_each(|number| finish_retirement(&index, segments, number))?;
     detect_lost_segments(&index, segments, &numbers, &mut recovery)?;
-    Ok(Recovered { index, segments: Arc::clone(segments), active, recovery })
+    Ok(Recovered { index, segments: Arc::clone(segments), active, recovery, was_closed })
 }
 
 /// Recovers the log online after a failed write or sync. Reads continue meanwhile.

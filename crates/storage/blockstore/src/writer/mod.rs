@@ -115,7 +115,8 @@ impl Worker for Writer {
 
     /// Flushes the index and releases the writer's files, and only then stops the volume's other tasks.
     fn finish(self) -> Result<(), BlockStoreError> {
-        let flushed = self.index.flush();
+        let is_clean = !self.log.is_read_only() && !self.revision.is_superseded();
+        let flushed = self.index.swap_closed(is_clean).and_then(|_| self.index.flush());
         let stop = self.stop.clone();
         drop(self);
         stop.cancel();

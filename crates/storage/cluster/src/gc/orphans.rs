@@ -8,8 +8,8 @@
 //! (docs/protocols/storage-data.md#replica-moves) on a volume that is reachable, working and reconciled.
 //!
 //! A pass checks the blocks that were written since the last one, those of the placement groups that have or may have left, and
-//! those that an earlier pass could not decide on. It checks all blocks only after a volume is opened or a hold is
-//! released, and once a week.
+//! those that an earlier pass could not decide on. It checks all blocks only if a volume is opened with an unexpected
+//! number of them, after a hold is released, and once a week.
 //!
 //! Orphans enter quarantine, and are deleted once a later pass and a linearizable read both confirm that they are still
 //! unneeded. The quarantine and the blocks to check are in memory and bounded; a restart only delays deletion.
@@ -89,6 +89,8 @@ pub struct OrphanCollector {
     hosted: Hosted,
     versions: GroupVersions,
     pending: BTreeMap<VolumeId, Pending>,
+    /// The volumes that have been opened or recovered since their last pass.
+    opened: BTreeSet<VolumeId>,
     /// The new blocks that may still be published.
     unpublished: BTreeMap<VolumeId, BlockRanges>,
     quarantine: Quarantine,
@@ -151,9 +153,7 @@ impl OrphanCollector {
         passes: TaskReporter,
     ) -> Self {
         // The first step may be delayed. A write that fails meanwhile must still be told from the blocks that were there.
-        let existing =
-            |volume| Some((volume, Pending { blocks: volumes.take_unchecked(volume).ok()?, ..Pending::default() }));
-        let pending = volumes.ids().into_iter().filter_map(existing).collect();
+        let opened = volumes.ids().into_iter().filter(|volume| volumes.take_unchecked(*volume).is_ok()).collect();
         Self {
             state,
             survey,
@@ -166,7 +166,8 @@ impl OrphanCollector {
             held: None,
             hosted: Hosted::default(),
             versions: GroupVersions::default(),
-            pending,
+            pending: BTreeMap::new(),
+            opened,
             unpublished: BTreeMap::new(),
             quarantine: Quarantine::default(),
             reliable: None,
@@ -214,13 +215,12 @@ impl OrphanCollector {
             // All blocks of a volume are unchecked once it opens.
             let Ok(mut blocks) = self.volumes.take_unchecked(volume) else { continue };
             blocks.merge(before.remove(&volume).unwrap_or_default());
-            if !blocks.is_all() {
-                match self.release_abandoned(volume, &blocks, clock).await {
-                    Ok(()) => continue,
-                    Err(error) => tracing::info!(%volume, %error, "failed to check new blocks"),
-                }
+            if blocks.is_all() {
+                self.opened.insert(volume);
+            } else if let Err(error) = self.release_abandoned(volume, &blocks, clock).await {
+                tracing::info!(%volume, %error, "failed to check new blocks");
+                self.pending.entry(volume).or_default().blocks.merge(blocks);
             }
-            self.pending.entry(volume).or_default().blocks.merge(blocks);
         }
     }
 
@@ -269,11 +269,27 @@ impl OrphanCollector {
     async fn check_volume(&mut self, volume: VolumeId, clock: &Clock) -> Result<(), ClusterError> {
         let mut checked = self.pending.remove(&volume).unwrap_or_default();
         checked.has_strays = false;
+        if self.opened.remove(&volume) {
+            match self.groups_if_little_garbage(volume).await {
+                Some(groups) => checked.groups.extend(groups),
+                None => checked.blocks = BlockRanges::all(),
+            }
+        }
         let result = Box::pin(self.check_pending(volume, &mut checked, clock)).await;
         // New blocks may have become pending meanwhile.
         checked.blocks.merge(self.pending.remove(&volume).unwrap_or_default().blocks);
         self.pending.insert(volume, checked);
         result
+    }
+
+    /// Returns the groups that may have left a volume, if its number of blocks is within a thousandth of the expected one. So few
+    /// orphans can wait for the weekly pass.
+    async fn groups_if_little_garbage(&self, volume: VolumeId) -> Option<BTreeSet<PgId>> {
+        let node = self.state.node;
+        let expected = self.state.read_local(move |view| view.expected_replica_count(node, volume)).await.ok()?;
+        let mut others: BTreeSet<PgId> = self.versions.0.keys().copied().collect();
+        self.hosted.current.iter().filter(|(_, on, _)| *on == volume).for_each(|(pg, ..)| _ = others.remove(pg));
+        (self.volumes.usage(volume).await.ok()?.blocks.abs_diff(expected) < expected / 1000).then_some(others)
     }
 
     /// Replaces `pending` by what is still undecided. That can take hours, so it keeps releasing the blocks of failed writes.

@@ -8,7 +8,7 @@
 //! If the volume is ahead, one update sets the hold and raises the stamp. The node then skips revisions, or its next start does.
 //! No volume is stamped during that hold, which therefore leaves no trace once the right data directory is back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -161,6 +161,8 @@ pub struct RevertGuard {
     repair_report: PathBuf,
     /// The volumes that this process has checked, each with [`Evidence::is_listed`].
     checked: Arc<Mutex<BTreeMap<VolumeId, bool>>>,
+    /// The volumes that had their latest stamp when they were first checked.
+    current: Arc<Mutex<BTreeSet<VolumeId>>>,
     /// Admits one check at a time, so that revisions are skipped once.
     checking: Arc<Semaphore>,
     last_stamp: Arc<Mutex<Option<Committed>>>,
@@ -183,6 +185,7 @@ impl RevertGuard {
             node_name,
             repair_report,
             checked: Arc::default(),
+            current: Arc::default(),
             checking,
             last_stamp: Arc::default(),
         }
@@ -200,16 +203,27 @@ impl RevertGuard {
             return Ok(());
         }
         let checked: Vec<_> = evidence.iter().map(|found| (found.volume, found.is_listed)).collect();
-        let prepare = move |view: &View| judge(view, &evidence);
-        let plan = |update: RecordUpdate| Ok::<_, ClusterError>((update, ()));
-        <dyn control::State>::transact(&self.state, By::NODE, prepare, plan).await?;
+        let mut new = evidence.clone();
+        new.retain(|found| !self.checked.lock().contains_key(&found.volume));
+        let prepare = move |view: &View| -> Result<(RecordUpdate, Vec<Evidence>), StoreError> {
+            new.retain(|found| Stamp::of(view, found.volume).is_ok_and(|stamp| stamp == found.stamped));
+            Ok((judge(view, &evidence)?, new))
+        };
+        let current = <dyn control::State>::transact(&self.state, By::NODE, prepare, Ok::<_, ClusterError>).await?;
         self.hold_for_report().await?;
         // After this read, collectors also find the holds in the local state.
         if let Some(hold) = self.state.read(|view| Hold::widest(&view)).await? {
             skip_to(&self.state, hold.through).await?;
+        } else {
+            self.current.lock().extend(current.iter().map(|found| found.volume));
         }
         self.checked.lock().extend(checked);
         Ok(())
+    }
+
+    /// Returns whether a volume was opened with its latest stamp, which an older copy lacks. It answers `true` only once.
+    pub(crate) async fn take_current(&self, volume: VolumeId) -> Result<bool, ClusterError> {
+        self.check().await.map(|()| self.current.lock().remove(&volume))
     }
 
     /// Returns the evidence of the open volumes that have not been checked in full.

@@ -4,7 +4,7 @@
 //! durably marks itself as unreconciled instead, also whenever it is opened. This task then checks every block of the
 //! placement groups on the volume and reports the absent ones for [repair](super::repairer). Until it finishes,
 //! garbage collection on other nodes does not rely on the volume's replicas. The cluster is degraded meanwhile only if
-//! there is evidence of a loss.
+//! there is evidence of a loss. A large volume that is as a shutdown left it needs no such check.
 //!
 //! Reconciliation also runs routinely, because a disk can lose files silently and a block can be lost between its write and
 //! its publication. Segment files are checked daily, and the blocks of a large volume less often. The volume stores the time of
@@ -19,9 +19,11 @@ use control::Task;
 use namespace::{ReplicaCursor, View};
 use runtime::Clock;
 use tokio::time::Instant;
+use types::encoding::Feature;
 use types::{ClusterId, VolumeId};
 
 use super::losses::{LossReporter, Report};
+use crate::gc::RevertGuard;
 use crate::{ClusterError, ReplicatedState};
 
 /// How often to check whether a pass is due.
@@ -42,6 +44,7 @@ pub struct Reconciler {
     state: ReplicatedState,
     volumes: Arc<Volumes>,
     losses: LossReporter,
+    guard: RevertGuard,
     volume: VolumeId,
     cluster: ClusterId,
     pass: Option<Pass>,
@@ -66,6 +69,7 @@ impl Reconciler {
         state: ReplicatedState,
         volumes: Arc<Volumes>,
         losses: LossReporter,
+        guard: RevertGuard,
         volume: VolumeId,
         cluster: ClusterId,
     ) -> Self {
@@ -73,6 +77,7 @@ impl Reconciler {
             state,
             volumes,
             losses,
+            guard,
             volume,
             cluster,
             pass: None,
@@ -84,18 +89,35 @@ impl Reconciler {
 
     /// Returns whether a routine pass is due. On the days between two passes, checks the segment files instead.
     async fn check_daily(&mut self, now_seconds: i64) -> Result<bool, ClusterError> {
+        let node = self.state.node;
         let volume = self.volume;
         let last = self.volumes.reconciled_seconds(volume).await?;
         if !is_due(last, now_seconds, 0) || !is_due(self.checked_seconds, now_seconds, 0) {
             return Ok(false);
         }
-        if is_due(last, now_seconds, self.state.read_local(move |view| blocks_on(&view, volume)).await?) {
+        if is_due(
+            last,
+            now_seconds,
+            self.state.read_local(move |view| view.expected_replica_count(node, volume)).await?,
+        ) {
             return Ok(true);
         }
         // A loss marks the volume as unreconciled.
         self.volumes.detect_lost_segments(volume).await?;
         self.checked_seconds = Some(now_seconds);
         Ok(false)
+    }
+
+    /// Returns whether a volume that has just been opened is as a shutdown left it, and too large to check anyway.
+    async fn is_unchanged(&self) -> Result<bool, ClusterError> {
+        let node = self.state.node;
+        let volume = self.volume;
+        let expected = self.state.read_local(move |view| view.expected_replica_count(node, volume)).await?;
+        let Ok(usage) = self.volumes.usage(volume).await else { return Ok(false) };
+        let is_complete = !usage.is_suspect && (PAGE as u64..=usage.blocks).contains(&expected);
+        // Below this level, a release that stamps no volume may have used it meanwhile.
+        let is_stamped = self.state.read_local(|view| view.has_feature(Feature::VolumeVersion)).await?;
+        Ok(usage.was_closed && self.guard.take_current(volume).await? && is_complete && is_stamped)
     }
 
     async fn start_pass_if_due(&mut self, now_seconds: i64) -> Result<Option<Pass>, ClusterError> {
@@ -114,6 +136,12 @@ impl Reconciler {
         // The pass consults the index, which does not know about deleted segment files.
         volumes.detect_lost_segments(volume).await?;
         if !volumes.is_reconciled(volume).await? {
+            if let Some(last) = volumes.reconciled_seconds(volume).await?
+                && self.is_unchanged().await?
+            {
+                volumes.record_reconciliation(volume, ReconcileEvent::Completed(last)).await?;
+                return Ok(None);
+            }
             volumes.record_reconciliation(volume, ReconcileEvent::Started).await?;
         }
         Ok(Some(Pass::default()))
@@ -165,13 +193,6 @@ impl Task for Reconciler {
         tracing::debug!(volume = %self.volume, %error, "reconciliation failed");
         POLL_INTERVAL
     }
-}
-
-fn blocks_on(view: &View, volume: VolumeId) -> Result<u64, ClusterError> {
-    let usage = view.group_usage()?;
-    let mut groups = view.placement_groups()?;
-    groups.retain(|group| group.replicas.iter().any(|replica| replica.volume == volume));
-    Ok(groups.iter().filter_map(|group| usage.get(&group.id)).map(|usage| usage.live.blocks).sum())
 }
 
 /// Returns whether a check of so many blocks is due. A last one in the future means that the clock was set back, and makes it due.

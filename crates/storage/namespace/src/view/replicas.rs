@@ -124,6 +124,15 @@ impl View {
         Ok((self.expected(node, volume, used)?, last))
     }
 
+    /// Returns the number of replicas and shards that a volume should have, without reading any. It is too high during a backfill.
+    pub fn expected_replica_count(&self, node: NodeId, volume: VolumeId) -> Result<u64, StoreError> {
+        let usage = self.group_usage()?;
+        let mut groups = self.placement_groups()?;
+        groups.retain(|group| group.replicas.iter().any(|replica| replica.volume == volume));
+        let usages = groups.iter().filter_map(|group| usage.get(&group.id));
+        Ok(usages.map(|of| of.live.blocks.saturating_sub(of.missing.get(&node).map_or(0, |count| count.blocks))).sum())
+    }
+
     /// Filters live blocks down to those expected on a node's volume, and returns the IDs that they have there.
     fn expected(&self, node: NodeId, volume: VolumeId, used: Vec<(BlockId, PgId)>) -> Result<Vec<BlockId>, StoreError> {
         let mut groups = BTreeMap::new();
