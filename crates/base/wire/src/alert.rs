@@ -85,7 +85,8 @@ alert_codes! {
         "Repair is automatic. Check the node's disks, and replace one that keeps failing.";
     DiskFailed = "disk_failed", Error,
         "The blocks on the disk have fewer replicas.",
-        "Repair the disk, or replace it with `holdfast disk replace`. `holdfast disk list` shows its serial number.";
+        "Repair the disk while its node is stopped, or run `umount --lazy` and replace it with `holdfast disk replace`. \
+         `holdfast disk list` shows its serial number.";
     DiskStalled = "disk_stalled", Error,
         "The blocks on the disk have fewer replicas until it responds.",
         "Check the disk, its cable and the node's kernel log.";
@@ -233,8 +234,9 @@ alert_codes! {
         "The node cannot do the work that needs them.",
         "Start a node that has them; they are fetched automatically.";
     PlacementUnmet = "placement_unmet", Warning,
-        "The files are on nodes that the rule excludes, and writes may fail.",
-        "Add nodes that meet the rule, or change it with `holdfast placement set`.";
+        "The files are on nodes or disks that the rule excludes. Writes may fail, unless only its class is unmet.",
+        "Add nodes that meet the rule, or disks of its class with `holdfast disk add --class`, which also corrects a \
+         class. Or change the rule with `holdfast placement set`.";
     ConversionWaiting = "conversion_waiting", Warning,
         "Some blocks keep their former replicas or shards.",
         "Delete files and snapshots, or add capacity with `holdfast disk add`. The conversion then continues by itself.";

@@ -149,7 +149,7 @@ impl BlockStore {
         self.inner.fault.reason().map_or(Ok(()), |reason| Err(unwritable(reason)))
     }
 
-    fn check_not_deleted(&self) -> Result<(), BlockStoreError> {
+    pub(crate) fn check_not_deleted(&self) -> Result<(), BlockStoreError> {
         let unwritable = |reason| BlockStoreError::Unwritable { volume: self.volume(), reason };
         self.inner.deleted.reason().map_or(Ok(()), |reason| Err(unwritable(reason)))
     }
@@ -406,7 +406,7 @@ impl Inner {
     fn usage(&self) -> Result<Usage, BlockStoreError> {
         if !identity::exists(&self.files, &self.options.dir)? {
             let dir = self.options.dir.display();
-            self.deleted.set(&format!("{dir} was deleted or unmounted; retire the disk, or restore it and restart"));
+            self.deleted.set(&format!("{dir} was deleted or unmounted; replace it, or restore it and restart"));
         }
         if self.revision.check_superseded() {
             return Err(BlockStoreError::Closed { volume: self.volume });

@@ -285,7 +285,7 @@ impl Records {
                 serial_number: disk.serial_number,
                 slow: disk.is_slow,
                 placement_groups: u32::try_from(replicas.count()).unwrap_or(u32::MAX),
-                retiring: state.retiring.contains(id),
+                retiring: state.is_retiring(*id),
                 out: state.lost.contains(id),
                 ..reported
             }

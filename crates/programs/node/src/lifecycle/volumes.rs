@@ -2,9 +2,10 @@
 //!
 //! A new volume is initialized, written to the identity file, and only then registered. A volume that is in the identity
 //! file but not registered holds no replicas: it has been retired, or its addition was interrupted. Either way it is
-//! closed and forgotten.
+//! closed and forgotten. A failed volume whose replacement takes its directory is forgotten first, and counts as failed
+//! until it is unregistered.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use auth::{AddedVolume, Identity};
@@ -49,14 +50,17 @@ pub async fn add(daemon: &Arc<Daemon>, new: NewVolume) -> Result<v1::AddVolumeRe
     }
     // The directory may be that of a volume that has just been retired.
     close_retired(daemon, member).await?;
-    let resumed = Box::pin(resume_take_back(member, &new.dir)).await?;
+    let occupant = member.volumes.dirs().into_iter().find(|(_, dir)| *dir == new.dir).map(|(id, _)| id);
+    let resumed = Box::pin(resume_take_back(member, occupant)).await?;
     let may_exist = new.class.is_some() || new.needed_bytes.is_some();
-    let existing = member.volumes.dirs().into_iter().find(|(_, dir)| *dir == new.dir).map(|(id, _)| id);
-    let existing = resumed.or(existing.filter(|id| may_exist && member.volumes.is_writable(*id)));
+    let existing = resumed.or(occupant.filter(|id| may_exist && member.volumes.is_writable(*id)));
     if existing.is_none() {
         check_directory(daemon, member, &new).await?;
     }
     check_room(daemon, member, &new, existing).await?;
+    if let Some(failed) = occupant.filter(|_| existing.is_none()) {
+        forget(daemon, member, failed, new.dir.clone()).await?;
+    }
     let id = match existing {
         Some(id) => record_class(member, id, &new).await.map(|()| id)?,
         None => Box::pin(create(daemon, member, new)).await?,
@@ -108,9 +112,9 @@ async fn record_class(member: &Member, id: VolumeId, new: &NewVolume) -> Result<
     .await
 }
 
-/// Completes an interrupted addition, after which the volume in `dir` is still registered with its former node too.
-async fn resume_take_back(member: &Member, dir: &Path) -> Result<Option<VolumeId>, ClusterError> {
-    let Some((id, _)) = member.volumes.dirs().into_iter().find(|(_, other)| other == dir) else { return Ok(None) };
+/// Completes an interrupted addition, after which a volume is still registered with its former node too.
+async fn resume_take_back(member: &Member, id: Option<VolumeId>) -> Result<Option<VolumeId>, ClusterError> {
+    let Some(id) = id else { return Ok(None) };
     let nodes = member.state.read(|view| view.nodes()).await?;
     if !nodes.iter().any(|node| node.id != member.node() && node.volumes.contains(&id)) {
         return Ok(None);
@@ -167,20 +171,23 @@ async fn check_directory(daemon: &Daemon, member: &Member, new: &NewVolume) -> R
         ));
     }
     let mut dirs: Vec<_> = member.volumes.dirs().into_iter().map(|(_, dir)| dir).collect();
-    if dirs.contains(&dir) {
-        return Err(refuse("it is already a disk of this node; retire it first if it has been replaced"));
+    let is_occupied = dirs.contains(&dir);
+    if is_occupied && new.needed_bytes.is_none() {
+        return Err(refuse("it is already a disk of this node; for a new drive there, use `holdfast disk replace`"));
     }
-    dirs.push(dir.clone());
+    dirs.extend((!is_occupied).then(|| dir.clone()));
     daemon.config.check_volumes(dirs).map_err(|reason| refuse(&reason))?;
     let files = daemon.platform.files.clone();
     let path = dir.clone();
     let entries = blocking(move || files.list(&path)).await.map_err(|error| refuse(&error.to_string()))?;
     let is_volume = ["volume", "segments"].into_iter().all(|name| entries.iter().any(|entry| entry.name == name));
-    if (is_volume && is_local) || entries.iter().all(|entry| entry.name == "lost+found") {
-        Ok(())
-    } else {
-        Err(refuse("it is not empty"))
+    let may_return = is_volume && is_local && !is_occupied;
+    if !may_return && entries.iter().any(|entry| entry.name != "lost+found") {
+        return Err(refuse("it is not empty"));
     }
+    let path = dir.clone();
+    let access = blocking(move || rustix::fs::access(&path, rustix::fs::Access::WRITE_OK)).await;
+    access.map_err(|error| refuse(&format!("the user who runs holdfastd cannot write to it: {error}")))
 }
 
 /// Closes the volumes that are not registered.
@@ -190,18 +197,18 @@ async fn check_directory(daemon: &Daemon, member: &Member, new: &NewVolume) -> R
 pub async fn close_retired(daemon: &Arc<Daemon>, member: &Member) -> Result<(), NodeError> {
     let node = member.node();
     let registered = member.state.read(move |view| view.node(node)).await?.volumes;
-    for (volume, dir) in member.volumes.dirs() {
-        if registered.contains(&volume) {
-            continue;
-        }
-        tracing::info!(%volume, dir = %dir.display(), "closing retired volume");
-        daemon.blocking(move |daemon| update_identity(daemon, |identity| identity.retire(volume, &dir))).await?;
-        let tasks = member.volume_tasks.lock().remove(&volume);
-        if let Some(tasks) = tasks {
-            tasks.shutdown().cancel();
-        }
-        member.volumes.detach(volume).await;
+    for (volume, dir) in member.volumes.dirs().into_iter().filter(|(volume, _)| !registered.contains(volume)) {
+        forget(daemon, member, volume, dir).await?;
     }
+    Ok(())
+}
+
+/// Removes a volume from the identity file, stops its tasks and closes it.
+async fn forget(daemon: &Arc<Daemon>, member: &Member, volume: VolumeId, dir: PathBuf) -> Result<(), NodeError> {
+    tracing::info!(%volume, dir = %dir.display(), "closing retired volume");
+    daemon.blocking(move |daemon| update_identity(daemon, |identity| identity.retire(volume, &dir))).await?;
+    member.volume_tasks.lock().remove(&volume).into_iter().for_each(|tasks| tasks.shutdown().cancel());
+    member.volumes.detach(volume).await;
     Ok(())
 }
 

@@ -53,7 +53,10 @@ impl BlockStore {
     /// Durably saves the scrub progress.
     pub async fn save_scrub_progress(&self, progress: ScrubProgress) -> Result<(), BlockStoreError> {
         let (files, path, volume) = self.progress_file();
-        self.read(move |_| Ok(files.write_atomic(&path, &progress.to_bytes(volume), FILE_MODE)?)).await?;
+        // The directory of an unmounted disk may be that of its replacement, which must stay empty.
+        if self.check_not_deleted().is_ok() {
+            self.read(move |_| Ok(files.write_atomic(&path, &progress.to_bytes(volume), FILE_MODE)?)).await?;
+        }
         self.update_completed_metric(Some(progress));
         Ok(())
     }

@@ -407,7 +407,8 @@ impl Volumes {
         let usages = join_all(volumes.iter().map(|volume| self.usage_of(volume, STATUS_TIMEOUT))).await;
         for (volume, usage) in volumes.iter().zip(usages) {
             let mut capacity = Capacity::default();
-            let reason = match usage {
+            // The space under the mount point of an unmounted disk is not the volume's.
+            let reason = match usage.and_then(|usage| Ok(volume.store()?.check_not_deleted().map(|()| usage)?)) {
                 Ok(usage) => {
                     capacity.add(&usage);
                     status.capacity.add(&usage);

@@ -63,8 +63,8 @@ impl NodeAdmin<'_> {
             state.mode = mode;
             state.accept_loss.extend(&accept_loss);
             if mode == Mode::InService {
+                state.retiring.clear();
                 // A replacement outlasts maintenance, and is cancelled through its job.
-                state.retiring.retain(|volume| state.successors.contains_key(volume));
                 state.accept_loss.retain(|volume| state.successors.contains_key(volume));
             }
         })
@@ -79,8 +79,9 @@ impl NodeAdmin<'_> {
         let cluster = self.inspect().await?;
         let Node { name, volumes, .. } = &cluster.node;
         cluster.check_has(volume)?;
-        if volumes.iter().all(|other| *other == volume || cluster.states.of(self.node).retiring.contains(other)) {
-            let advice = "add another with `holdfast disk add`, or use `holdfast node remove`";
+        if volumes.iter().all(|other| *other == volume || cluster.states.of(self.node).is_retiring(*other)) {
+            let advice =
+                "add another with `holdfast disk add`, or use `holdfast disk replace` or `holdfast node remove`";
             return Err(refusal(ErrorCode::LastVolume, format!("this is the last disk of node {name}: {advice}")));
         }
         let accept_loss = self.check_data_can_move(&cluster, &[volume], accept_loss).await?;
@@ -119,14 +120,15 @@ impl NodeAdmin<'_> {
         };
         let existing = volumes.iter().find(|volume| Path::new(&volume.dir) == dir);
         let existing = existing.and_then(|volume| volume.volume.parse::<VolumeId>().ok());
-        if existing.is_some_and(|new| new == old || (state.retiring.contains(&new) && cluster.check_has(new).is_ok())) {
-            return refuse(format!(
-                "{} is the directory of a disk to be removed: mount the new disk on another",
-                dir.display()
-            ));
+        let is_successor = state.successors.iter().any(|(of, new)| *new == old && cluster.check_has(*of).is_ok());
+        if is_successor || state.successors.get(&old).is_some_and(|new| Some(*new) != existing) {
+            return refuse("the disk is already part of a replacement: see `holdfast job list`".to_owned());
         }
-        if state.successors.get(&old).is_some_and(|new| Some(*new) != existing) {
-            return refuse("another disk is replacing this one: see `holdfast job list`".to_owned());
+        // A new drive may have been mounted in place of the old one, if that has failed.
+        let works = |volume| cluster.working_volumes().contains(&volume);
+        let is_taken = |by| if by == old { works(old) } else { !works(by) || state.is_retiring(by) };
+        if existing.is_some_and(|volume| cluster.check_has(volume).is_ok() && is_taken(volume)) {
+            return refuse(format!("the directory {} is taken: mount the new disk on another", dir.display()));
         }
         let accept_loss = !self.check_data_can_move(&cluster, &[old], accept_loss).await?.is_empty();
         let needed_bytes = observe(self.state, self.survey).await?.room_to_replace(old);
@@ -363,7 +365,7 @@ pub async fn drain_progress(
         let remaining = assigned.max(volumes.iter().any(|volume| in_use.contains(volume)).into());
         Ok::<_, ClusterError>(v1::DrainProgress {
             removed: volumes.is_empty(),
-            draining: volume.map_or(states.of(id).mode.is_leaving(), |volume| states.of(id).retiring.contains(&volume)),
+            draining: volume.map_or(states.of(id).mode.is_leaving(), |volume| states.of(id).is_retiring(volume)),
             placement_groups: u32::try_from(remaining).unwrap_or(u32::MAX),
             voter: volume.is_none() && consensus.status().voters().any(|voter| voter == id),
             queued_replicas: view.backlogs()?.iter().map(|backlog| backlog.replicas).sum(),

@@ -97,6 +97,7 @@ impl MembershipController {
                 location: labels.get(&node).map(|labels| labels.location.clone()).unwrap_or_default(),
                 is_distant: is_distant(node, &nodes, &distances),
             };
+            let all = nodes.iter().map(|node| states.of(node.id));
             Ok::<_, ClusterError>(Observation {
                 bootstrap_expect,
                 leader: status.node,
@@ -105,7 +106,7 @@ impl MembershipController {
                 is_settled,
                 has_pool: !view.pools()?.is_empty(),
                 in_use: volumes_needed(&view)?,
-                retiring: nodes.iter().flat_map(|node| states.of(node.id).retiring.clone()).collect(),
+                retiring: all.flat_map(|of| of.retiring.iter().chain(of.successors.keys())).copied().collect(),
                 nodes,
             })
         };

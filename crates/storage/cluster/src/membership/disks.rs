@@ -111,7 +111,7 @@ impl Task for DiskMonitor {
         let latencies: BTreeMap<_, _> = nodes.iter().flat_map(|status| &status.volumes).filter_map(latency).collect();
         let classes = states.classes().0;
         let mut state = states.of(node).clone();
-        state.disks.clear();
+        state.disks.retain(|id, _| own.failed_volumes.iter().any(|failed| failed.volume == id.to_string()));
         for reported in &own.volumes {
             let Ok(volume) = reported.volume.parse::<VolumeId>() else { continue };
             let mut disk = states.of(node).disk(volume).updated_from(reported);
@@ -119,8 +119,9 @@ impl Task for DiskMonitor {
             let is_peer = |other: VolumeId| other != volume && classes.get(&other).copied() == disk.class;
             let others = latencies.iter().filter(|(other, _)| is_peer(**other)).map(|(_, time)| *time).collect();
             disk.is_slow = self.trends.entry(volume).or_default().judge(&disk, latency, others);
-            state.disks.extend((disk != Disk::default()).then_some((volume, disk)));
+            state.disks.insert(volume, disk);
         }
+        state.disks.retain(|_, disk| *disk != Disk::default());
         self.trends.retain(|volume, _| latencies.contains_key(volume) || state.disks.contains_key(volume));
         if state != *states.of(node) {
             tracing::info!(disks = ?state.disks, "recording the disks");
@@ -128,7 +129,7 @@ impl Task for DiskMonitor {
             // The update may have lost a race, which the next step makes up for.
             return Ok(FIRST_INTERVAL);
         }
-        Ok(INTERVAL)
+        Ok(if runtime::host::fault_point("short-disk-interval") { FIRST_INTERVAL } else { INTERVAL })
     }
 }
 

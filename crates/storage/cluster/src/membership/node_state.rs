@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use types::{Condition, NodeId, Record, RecordUpdate, Revision, Stored, Timestamp, VolumeId};
 use wire::v1;
 
-use super::Disk;
+use super::{Disk, Replacement};
 use crate::ClusterError;
 
 /// The state of a node. A node without this record is in service and up.
@@ -23,7 +23,7 @@ pub struct NodeState {
     pub health: Health,
     /// Whether a new cluster was forced without the node. No node talks to it, although it is still registered.
     pub fenced: bool,
-    /// Volumes that are being emptied for removal.
+    /// Volumes that are being emptied by `disk remove`. See also [`Self::is_retiring`].
     pub retiring: BTreeSet<VolumeId>,
     /// Volumes that have been failing for longer than the down timeout, as reported by the node itself.
     pub lost: BTreeSet<VolumeId>,
@@ -95,9 +95,14 @@ impl NodeState {
         self.disks.get(&volume).cloned().unwrap_or_default()
     }
 
+    /// Returns whether a volume is being emptied, for its removal or its replacement.
+    pub fn is_retiring(&self, volume: VolumeId) -> bool {
+        self.retiring.contains(&volume) || self.successors.contains_key(&volume)
+    }
+
     /// Returns what placement must do with one of this node's volumes.
     pub fn disposition(&self, volume: VolumeId) -> Disposition {
-        let is_leaving = self.mode.is_leaving() || self.retiring.contains(&volume);
+        let is_leaving = self.mode.is_leaving() || self.is_retiring(volume);
         let is_lost = match self.health {
             Health::Up => self.lost.contains(&volume),
             Health::Down => self.lost.contains(&volume) || is_leaving,
@@ -166,7 +171,9 @@ impl NodeStates {
     pub fn read(view: &View) -> Result<Self, StoreError> {
         let entry =
             |stored: Stored<NodeState>| Some((NodeId(stored.name.parse().ok()?), (stored.value, stored.modified)));
-        Ok(Self { stored: view.records::<NodeState>()?.into_iter().filter_map(entry).collect(), ..Self::default() })
+        let mut records = view.records::<NodeState>()?;
+        records.iter_mut().try_for_each(|stored| Replacement::forget_ended(view, &mut stored.value))?;
+        Ok(Self { stored: records.into_iter().filter_map(entry).collect(), ..Self::default() })
     }
 
     /// Returns the state of a node.

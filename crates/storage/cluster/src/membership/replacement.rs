@@ -1,13 +1,13 @@
 //! The job that replaces a volume by another of the same node (docs/protocols/storage-data.md#disk-replacement).
 //!
 //! It retires the old volume with the new one as its successor, and follows the balancer's moves. If the job is cancelled or
-//! fails, the node returns the old volume to service.
+//! fails, the old volume is as it was before.
 
 use std::time::Duration;
 
 use control::By;
 use control::job::{self, JobError, JobKind, Progress};
-use namespace::View;
+use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
 use types::{Action, ErrorKind, NodeId, VolumeId};
 use wire::{ErrorCode, Failure};
@@ -36,6 +36,7 @@ pub struct Replacement {
 impl JobKind for Replacement {
     const NAME: &'static str = "disk-replace";
     const ACTION: Action = Action::RetireVolume;
+    const IS_EXCLUSIVE: bool = true;
 
     type Context = ReplicatedState;
     type Report = ();
@@ -55,7 +56,8 @@ impl Replacement {
     pub async fn begin(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
         <dyn control::State>::transact(state, By::NODE, NodeStates::read, |states| {
             let mut node = states.of(self.node).clone();
-            node.retiring.insert(self.old);
+            // Where no class is detected, as behind a RAID controller, the drives are presumably alike.
+            node.disks.entry(self.new).or_default().class = node.disk(self.new).class.or(node.disk(self.old).class);
             node.successors.insert(self.old, self.new);
             node.accept_loss.extend(self.accept_loss.then_some(self.old));
             Ok((states.update(self.node, &node), ()))
@@ -87,14 +89,14 @@ impl Replacement {
         if !view.node(self.node)?.volumes.contains(&self.old) {
             return Ok(None);
         }
-        let stopped = |reason: &str| Failure::new(ErrorKind::Conflict, ErrorCode::CannotDrain, reason);
         let states = NodeStates::read(view)?;
-        let NodeState { retiring, lost, .. } = states.of(self.node);
-        if !retiring.contains(&self.old) {
-            return Err(stopped("the old disk was returned to service: run `holdfast disk replace` again").into());
+        let state = states.of(self.node);
+        let stopped = |reason: &str| Err(Failure::new(ErrorKind::Conflict, ErrorCode::CannotDrain, reason).into());
+        if !state.is_retiring(self.old) {
+            return stopped("the old disk was returned to service: run `holdfast disk replace` again");
         }
-        if lost.contains(&self.new) || retiring.contains(&self.new) {
-            return Err(stopped("the new disk has failed or is being removed: see `holdfast disk list`").into());
+        if state.lost.contains(&self.new) || state.is_retiring(self.new) {
+            return stopped("the new disk has failed or is being removed: see `holdfast disk list`");
         }
         let usage = view.group_usage()?;
         let mut left = 0;
@@ -109,15 +111,15 @@ impl Replacement {
         Ok(Some(left))
     }
 
-    /// Returns a node's state without the replacements whose jobs have ended.
-    pub(super) fn without_ended(view: &View, mut state: NodeState) -> Result<NodeState, ClusterError> {
-        for old in state.successors.clone().into_keys() {
-            if !job::unfinished::<Self>(view, Self::NAME)?.iter().any(|job| job.is_open && job.value.old == old) {
-                state.successors.remove(&old);
-                state.retiring.remove(&old);
+    /// Removes the replacements whose jobs have ended from a node's state.
+    pub(super) fn forget_ended(view: &View, state: &mut NodeState) -> Result<(), StoreError> {
+        for (old, new) in std::mem::take(&mut state.successors) {
+            if job::open_values::<Self>(view, Self::NAME)?.iter().any(|job| job.old == old && job.new == new) {
+                state.successors.insert(old, new);
+            } else if !state.retiring.contains(&old) && !state.mode.is_leaving() {
                 state.accept_loss.remove(&old);
             }
         }
-        Ok(state)
+        Ok(())
     }
 }

@@ -195,6 +195,7 @@ fn state_changes(view: &View, volumes: &[VolumeId], taker: Option<NodeId>) -> Re
         let mut state = states.of(node.id).clone();
         let stays = |volume: &VolumeId| !volumes.contains(volume) || node.volumes.contains(volume);
         state.retiring.retain(|volume| !volumes.contains(volume));
+        state.successors.retain(|volume, _| !volumes.contains(volume));
         state.lost.retain(stays);
         state.accept_loss.retain(stays);
         if node.volumes.is_empty() {

@@ -1,5 +1,4 @@
 //! Reports this node's volumes as lost once they have been failing for the down timeout, and as usable when they recover.
-//! Also returns a volume to service whose replacement was cancelled or has failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use runtime::Clock;
 use tokio::time::Instant;
 use types::VolumeId;
 
-use super::{Mode, NodeState, NodeStates, Replacement, down_timeout};
+use super::{Mode, NodeState, NodeStates, down_timeout};
 use crate::{ClusterError, ReplicatedState};
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -36,12 +35,9 @@ impl Task for VolumeMonitor {
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let node = self.state.node;
-        let read = move |view: View| {
-            let states = NodeStates::read(&view)?;
-            let state = Replacement::without_ended(&view, states.of(node).clone())?;
-            Ok::<_, ClusterError>((view.nodes()?, states, state, down_timeout(&view)?))
-        };
-        let (nodes, states, state, timeout) = self.state.read_local(read).await?;
+        let read = |view: View| Ok::<_, ClusterError>((view.nodes()?, NodeStates::read(&view)?, down_timeout(&view)?));
+        let (nodes, states, timeout) = self.state.read_local(read).await?;
+        let state = states.of(node);
         let Some(record) = nodes.into_iter().find(|record| record.id == node) else { return Ok(INTERVAL) };
         let failed = self.volumes.status().await.failed;
         let attached = self.volumes.ids();
@@ -54,17 +50,17 @@ impl Task for VolumeMonitor {
         let is_lost = |volume: &VolumeId, since: Instant| {
             // Rebuilding an index can take hours, but ends by itself.
             let is_expected = state.mode == Mode::Maintenance || self.volumes.is_opening(*volume);
-            let is_leaving = state.mode.is_leaving() || state.retiring.contains(volume);
-            state.lost.contains(volume) || is_leaving || (now - since >= timeout && !is_expected)
+            let is_leaving = state.mode.is_leaving() || state.is_retiring(*volume);
+            // The volume that it was to replace still has the blocks, so waiting would save no copying.
+            let is_dead_successor = state.successors.values().any(|new| new == volume)
+                && failed.iter().any(|found| found.volume == *volume && !found.transient);
+            state.lost.contains(volume) || is_leaving || is_dead_successor || (now - since >= timeout && !is_expected)
         };
         let lost = self.failing_since.iter().filter(|(volume, since)| is_lost(volume, **since));
         let lost: BTreeSet<VolumeId> = lost.map(|(volume, _)| *volume).collect();
         if lost != state.lost {
             tracing::warn!(?lost, "the set of lost volumes has changed");
-        }
-        let state = NodeState { lost, ..state };
-        if state != *states.of(node) {
-            self.state.propose(states.update(node, &state)).await?;
+            self.state.propose(states.update(node, &NodeState { lost, ..state.clone() })).await?;
         }
         Ok(INTERVAL)
     }

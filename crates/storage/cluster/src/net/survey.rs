@@ -77,11 +77,18 @@ impl Survey {
         if let Some(eviction) = self.peers.processes.eviction() {
             return Err(Failure::new(ErrorKind::Unavailable, ErrorCode::Stopping, eviction.to_string()).into());
         }
+        let mut status = self.local.status().await?;
+        for volume in node.iter().flat_map(|node| &node.volumes).map(ToString::to_string) {
+            if status.volumes.iter().all(|attached| attached.volume != volume) {
+                let reason = format!("disk {volume} is gone, and its directory has been given to a new one");
+                status.failed_volumes.push(v1::FailedVolume { volume, reason, ..Default::default() });
+            }
+        }
         let node = node.cloned().map(Into::into);
         let role = self.role(self.state.node).into();
         let rolled_back = self.state.consensus.rollback() == Some(consensus::Rollback::CatchingUp);
         let metadata_damage = self.state.consensus.damage().map(|damage| damage.to_string()).unwrap_or_default();
-        Ok(v1::NodeStatus { node, role, rolled_back, metadata_damage, reachable: true, ..self.local.status().await? })
+        Ok(v1::NodeStatus { node, role, rolled_back, metadata_damage, reachable: true, ..status })
     }
 
     async fn query_one(&self, node: &Node) -> Result<v1::NodeStatus, ClusterError> {

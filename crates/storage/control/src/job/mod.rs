@@ -49,6 +49,8 @@ pub trait JobKind: Serialize + DeserializeOwned + Send + Sync + 'static {
     const NAME: &'static str;
     /// How the audit log records the start of a job.
     const ACTION: Action;
+    /// Whether starting it returns an open job of the same subject, if there is one.
+    const IS_EXCLUSIVE: bool = false;
     /// Whether all jobs of this kind run one at a time and in order, because different subjects may overlap.
     const IS_SERIAL: bool = false;
 
@@ -122,7 +124,9 @@ impl Jobs {
     pub fn start<K: JobKind>(&self, principal: Principal, kind: &K) -> BoxFuture<'_, Result<v1::Job, Failure>> {
         let job = Job { request: current_request(), ..self.new_job(kind) };
         let by = By::user(principal, K::ACTION, job.subject.clone());
-        Box::pin(self.create(by, job, RecordUpdate::default(), |_, other| other.is_of_current_request()))
+        let is_exclusive = K::IS_EXCLUSIVE;
+        let covers = move |_: &Job, other: &Job| other.is_of_current_request() || is_exclusive && other.ended.is_none();
+        Box::pin(self.create(by, job, RecordUpdate::default(), covers))
     }
 
     /// Starts a job on this node's own behalf, unless one of the same kind and subject is open, or has failed or been

@@ -141,10 +141,9 @@ fn replacement_survives_a_cancellation_and_a_restart() {
         new.set_timing(Timing::HDD.with_rate(200 << 10));
         let replace = "disk replace n1 DIR/n1/volume DIR/n1/new --detach";
         cli.all_ok(&[replace, "job cancel disk-replace-1"]);
-        eventually("the old disk's return", || disk(&cli, "n1/volume")["state"] == "ok");
+        assert_eq!(disk(&cli, "n1/volume")["state"], "ok");
 
         cli.all_ok(&["disk remove n1 DIR/n1/volume --detach", replace, "job cancel disk-replace-2"]);
-        sleep(Duration::from_millis(2500));
         assert_eq!(disk(&cli, "n1/volume")["state"], "retiring", "the earlier removal continues");
 
         cli.all_ok(&[replace, "node resume n1", &format!("{replace} --accept-loss")]);
@@ -159,6 +158,23 @@ fn replacement_survives_a_cancellation_and_a_restart() {
         cli.ok("fs get -r /data DIR/read");
         let read = |tree: &str, number| fs::read(cluster.path(&format!("{tree}/{number}/file"))).unwrap();
         assert!((0..12).all(|number| read("read", number) == read("data", number)));
+    });
+}
+
+#[test]
+fn old_disk_returns_when_its_replacement_dies() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(3).unwrap();
+        let cli = cluster.cli(1);
+        put(&cli, "data", MIB);
+        fs::create_dir(cluster.path("n1/new")).unwrap();
+        device(&mut cluster, 1, "new").set_timing(Timing::HDD.with_rate(400 << 10));
+        cli.all_ok(&["disk add DIR/n1/volume --class ssd", "disk replace n1 DIR/n1/volume DIR/n1/new --detach"]);
+        eventually("the moves", || disk(&cli, "n1/new")["placement_groups"] != 0);
+        assert_eq!(disk(&cli, "n1/new")["class"], "ssd", "no class is detected here");
+        fs::remove_file(cluster.path("n1/new/volume")).unwrap();
+        eventually("the groups to return", || disk(&cli, "n1/volume")["placement_groups"] == 64);
+        cli.fails("job wait disk-replace-1", "the new disk has failed");
     });
 }
 

@@ -106,6 +106,9 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let disk_class = class.map(|class| class.to_string());
             let request = v1::ReplaceVolumeRequest { node, volume, dir: new, disk_class, accept_loss };
             let job = client.replace_volume(request).await?;
+            if accept_loss {
+                warn(invocation.output.format(), &"afterwards, `holdfast fs damaged` lists the files that lost data");
+            }
             Box::pin(super::job::follow(&job, detach, &client, &mut invocation.output)).await
         }
         Command::Remove { node, disk, accept_loss, detach } => {
