@@ -148,7 +148,7 @@ async fn run(command: Command) -> Result<()> {
             println!("{}", serde_json::to_string(&verdict)?);
             return Ok(());
         }
-        Command::Fill(plan) => return fill::run(plan, seed, tasks).await,
+        Command::Fill(plan) => return runtime::blocking(move || fill::run(&plan)).await,
         Command::Store(plan) => return runtime::blocking(move || store::measure(&plan, &clock)).await,
     };
     println!("{}", serde_json::to_string(&report)?);
