@@ -8,15 +8,16 @@ use std::time::Duration;
 use backup::{BlockReadError, BlockSource, Keys, Sites};
 use bytes::Bytes;
 use cluster::ClusterError;
+use cluster::membership::{NodeState, NodeStates};
 use control::LocalCluster;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use runtime::{Clock, Files, Seed};
 use types::{
-    BlockId, BlockLocation, Change, CloudCopy, CommitReference, Content, Create, Epoch, ErrorKind, Extent, FileKind,
-    Generation, JobOperation, Lin, MaintenanceStep, Name, NewExtent, NewInode, NewLocation, NewNode, NewReplicas,
-    Operation, Outcome, PgId, PolicySpec, Registration, ReleasedBase, Relocation, Rename, RenameMode, ReplicaSet,
-    RepositoryId, SessionId, SetId, SiteId, SnapshotId, Target, Timestamp, VolumeId,
+    BlockId, BlockLocation, Change, CloudCopy, CommitReference, Content, Create, DiskClass, Epoch, ErrorKind, Extent,
+    FileKind, Generation, JobOperation, Lin, MaintenanceStep, Name, NewExtent, NewInode, NewLocation, NewNode,
+    NewReplicas, Operation, Outcome, PgId, PolicySpec, Registration, ReleasedBase, Relocation, Rename, RenameMode,
+    ReplicaSet, RepositoryId, SessionId, SetId, SiteId, SnapshotId, Target, Timestamp, VolumeId,
 };
 use wire::{ErrorCode, Failure, v1};
 
@@ -42,14 +43,18 @@ struct Node {
 
 impl Node {
     fn start() -> (Arc<Self>, Tiering) {
+        Self::with_layout(1, 4)
+    }
+
+    fn with_layout(volumes: usize, groups: u32) -> (Arc<Self>, Tiering) {
         let cluster = LocalCluster::default();
         let seed = Seed::fixed(1);
         let register = |registration| cluster.apply(None, Operation::Register(registration)).unwrap();
-        let volumes = vec![VolumeId(seed.uuid())];
+        let volumes = (0..volumes).map(|_| VolumeId(seed.uuid())).collect();
         let new = NewNode { name: "n1".into(), address: "n1:1".into(), volumes, key_fingerprint: "1".into() };
         register(Registration::AddNode(new));
         let node = cluster.view().nodes().unwrap()[0].id;
-        register(Registration::FormPool { replicas: 1, groups: 4, nodes: vec![node] });
+        register(Registration::FormPool { replicas: 1, groups, nodes: vec![node] });
         let site = types::Site::proposed(
             "cold".into(),
             "file:///cold".into(),
@@ -343,4 +348,24 @@ async fn a_file_whose_ctime_is_ahead_of_its_backup_waits_for_the_next() {
     behind.changed_by = Timestamp::default();
     assert_eq!(passes.run(behind).await, 0);
     assert_eq!(passes.run(passes.scope(&[passes.back_up(1)])).await, 1);
+}
+
+#[tokio::test]
+async fn recall_avoids_the_groups_for_small_files() {
+    let (node, tiering) = Node::with_layout(2, 8);
+    let view = node.cluster.view();
+    let record = view.nodes().unwrap().remove(0);
+    let mut state = NodeState::default();
+    for (volume, class) in record.volumes.into_iter().zip([DiskClass::Hdd, DiskClass::Ssd]) {
+        state.disks.entry(volume).or_default().class = Some(class);
+    }
+    node.apply(NodeStates::default().update(record.id, &state).into());
+    let classes = NodeStates::read(&node.cluster.view()).unwrap().classes();
+    let small = classes.small_file_groups(&view.pools().unwrap(), &view.placement_groups().unwrap());
+    for number in 0..64 {
+        let (lin, _) = node.tiered_file(Lin::ROOT, &number.to_string());
+        Box::pin(tiering.recall(lin, None, &totals())).await.unwrap();
+    }
+    let used = BTreeSet::from_iter(node.recalls.lock().clone());
+    assert!(small.len() == 1 && used.len() == 7 && used.is_disjoint(&small), "{used:?} beside {small:?}");
 }
