@@ -10,6 +10,7 @@ use types::BlockId;
 
 use crate::BlockStoreError;
 use crate::index::{ReconcileEvent, Reconciled};
+use crate::read::Reader;
 use crate::store::BlockStore;
 use crate::writer::Writer;
 
@@ -26,16 +27,8 @@ impl BlockStore {
 
     /// Returns those of `ids` that are absent, quarantined or suspect, in the given order.
     pub async fn missing(&self, ids: Vec<BlockId>) -> Result<Vec<BlockId>, BlockStoreError> {
-        self.read(move |reader| {
-            let mut missing = Vec::new();
-            for id in ids {
-                if !reader.is_available(id)? {
-                    missing.push(id);
-                }
-            }
-            Ok(missing)
-        })
-        .await
+        let find = |reader: &Reader, id| reader.is_available(id).map(|is_there| (!is_there).then_some(id)).transpose();
+        self.read(move |reader| ids.into_iter().filter_map(|id| find(reader, id)).collect()).await
     }
 
     /// Checks for segment files deleted or truncated while the volume was open. Quarantines their blocks and requires

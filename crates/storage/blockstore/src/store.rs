@@ -227,28 +227,14 @@ impl BlockStore {
 
     /// Returns those of `ids` that exist, including quarantined ones, in the given order.
     pub async fn existing(&self, ids: Vec<BlockId>) -> Result<Vec<BlockId>, BlockStoreError> {
-        self.read(move |reader| {
-            let mut existing = Vec::new();
-            for id in ids {
-                if reader.index.row(id)?.is_some() {
-                    existing.push(id);
-                }
-            }
-            Ok(existing)
-        })
-        .await
+        let find = |reader: &Reader, id| reader.index.row(id).map(|row| row.map(|_| id)).transpose();
+        self.read(move |reader| ids.into_iter().filter_map(|id| find(reader, id)).collect()).await
     }
 
     /// Returns the total length of the records of those of `ids` that exist.
     pub(crate) async fn stored_bytes(&self, ids: Vec<BlockId>) -> Result<u64, BlockStoreError> {
-        self.read(move |reader| {
-            let mut bytes = 0;
-            for id in ids {
-                bytes += reader.index.row(id)?.map_or(0, |row| row.record_length());
-            }
-            Ok(bytes)
-        })
-        .await
+        let length = |reader: &Reader, id| reader.index.row(id).map(|row| row.map_or(0, |row| row.record_length()));
+        self.read(move |reader| ids.into_iter().map(|id| length(reader, id)).sum()).await
     }
 
     /// Lists up to `limit` blocks of a placement group after `after`, in order, omitting quarantined and suspect ones.
@@ -447,7 +433,8 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
     let Recovered { index, segments, active, recovery, was_closed } =
         recover(&files, &options.dir, volume, cache, &tasks.shutdown())?;
     if is_new {
-        index.mark_new_volume_reconciled()?;
+        // A new volume cannot be missing anything.
+        index.set_reconciled(Reconciled::Yes).and_then(|()| index.flush())?;
     }
 
     let index = Arc::new(index);

@@ -6,7 +6,7 @@ use std::collections::btree_map::Entry;
 use rocksdb::WriteBatch;
 use types::BlockId;
 
-use super::{Index, LogPosition, Reconciled, Row, RowState, SegmentUse, keys, row};
+use super::{Index, LogPosition, Row, RowState, SegmentUse, keys, row};
 use crate::BlockStoreError;
 use crate::format::segment::SegmentNumber;
 
@@ -19,8 +19,6 @@ pub(crate) struct Changes<'a> {
     uses: BTreeMap<SegmentNumber, SegmentUse>,
     forgotten: Vec<SegmentNumber>,
     covered: Option<LogPosition>,
-    reconciled: Option<Reconciled>,
-    reconciled_seconds: Option<i64>,
 }
 
 struct Change {
@@ -45,8 +43,6 @@ impl<'a> Changes<'a> {
             uses: BTreeMap::new(),
             forgotten: Vec::new(),
             covered: None,
-            reconciled: None,
-            reconciled_seconds: None,
         }
     }
 
@@ -103,14 +99,6 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    pub(crate) const fn reconcile(&mut self, reconciled: Reconciled) {
-        self.reconciled = Some(reconciled);
-    }
-
-    pub(crate) const fn set_reconciled_seconds(&mut self, seconds: i64) {
-        self.reconciled_seconds = Some(seconds);
-    }
-
     /// Returns the pending changes, leaving `self` empty.
     pub(crate) fn take(&mut self) -> Self {
         let index = self.index;
@@ -140,14 +128,6 @@ impl<'a> Changes<'a> {
         }
         self.forgotten.iter().for_each(|number| batch.delete(keys::segment(*number)));
         self.covered.iter().for_each(|covered| batch.put(keys::COVERED, covered.to_bytes()));
-        match self.reconciled.map(Reconciled::to_bytes) {
-            Some(Some(value)) => batch.put(keys::RECONCILED, value),
-            Some(None) => batch.delete(keys::RECONCILED),
-            None => {}
-        }
-        self.reconciled_seconds
-            .iter()
-            .for_each(|seconds| batch.put(keys::RECONCILED_AT, row::timestamp_to_bytes(*seconds)));
         let written = self.index.write(batch);
         self.index.invalidate(|cached| self.rows.keys().for_each(|id| _ = cached.remove(id)));
         written

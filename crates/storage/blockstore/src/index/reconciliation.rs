@@ -1,6 +1,6 @@
 //! Transitions of the [`Reconciled`] marker.
 
-use super::{Index, Reconciled, keys};
+use super::{Index, Reconciled, keys, row};
 use crate::BlockStoreError;
 
 /// What changes whether a volume is reconciled.
@@ -19,20 +19,18 @@ pub enum ReconcileEvent {
 impl Index {
     /// Durably records `event`. Completion is ignored if blocks may have been lost since the run started.
     pub(crate) fn record_reconciliation(&self, event: ReconcileEvent) -> Result<(), BlockStoreError> {
-        let mut changes = self.changes();
         match (event, self.reconciled()?) {
             (ReconcileEvent::Started, Reconciled::No | Reconciled::Yes)
             | (ReconcileEvent::LossFound, Reconciled::Routine) => {
-                changes.reconcile(Reconciled::Running);
+                self.set_reconciled(Reconciled::Running)?;
             }
             (ReconcileEvent::Started | ReconcileEvent::LossFound, _) | (_, Reconciled::No) => return Ok(()),
-            (ReconcileEvent::Required, _) => changes.reconcile(Reconciled::No),
+            (ReconcileEvent::Required, _) => self.set_reconciled(Reconciled::No)?,
             (ReconcileEvent::Completed(seconds), _) => {
-                changes.reconcile(Reconciled::Yes);
-                changes.set_reconciled_seconds(seconds);
+                self.set(keys::RECONCILED_AT, Some(row::timestamp_to_bytes(seconds)))?;
+                self.set_reconciled(Reconciled::Yes)?;
             }
         }
-        changes.commit()?;
         // These events are rare, and repeating a reconciliation can take hours.
         self.flush()
     }
@@ -40,20 +38,22 @@ impl Index {
     /// Sets whether the volume has been closed while it was reconciled, and returns the former value. Needs a flush.
     pub(crate) fn swap_closed(&self, is_closed: bool) -> Result<bool, BlockStoreError> {
         let was_closed = self.get(keys::CLOSED)?.is_some();
-        let mut batch = rocksdb::WriteBatch::default();
-        if is_closed && self.reconciled()? == Reconciled::Yes {
-            batch.put(keys::CLOSED, []);
-        } else if was_closed {
-            batch.delete(keys::CLOSED);
+        if was_closed != (is_closed && self.reconciled()? == Reconciled::Yes) {
+            self.set(keys::CLOSED, (!was_closed).then(Vec::new))?;
         }
-        self.write(batch).map(|()| was_closed)
+        Ok(was_closed)
     }
 
-    /// Marks a new volume as reconciled: it cannot be missing anything.
-    pub(crate) fn mark_new_volume_reconciled(&self) -> Result<(), BlockStoreError> {
-        let mut changes = self.changes();
-        changes.reconcile(Reconciled::Yes);
-        changes.commit()?;
-        self.flush()
+    pub(crate) fn set_reconciled(&self, reconciled: Reconciled) -> Result<(), BlockStoreError> {
+        self.set(keys::RECONCILED, reconciled.to_bytes())
+    }
+
+    fn set(&self, key: &[u8], value: Option<Vec<u8>>) -> Result<(), BlockStoreError> {
+        let mut batch = rocksdb::WriteBatch::default();
+        match value {
+            Some(value) => batch.put(key, value),
+            None => batch.delete(key),
+        }
+        self.write(batch)
     }
 }

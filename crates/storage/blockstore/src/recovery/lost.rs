@@ -83,9 +83,7 @@ pub(crate) fn detect_lost_tail(
 /// Quarantines the blocks that match `is_lost` in one index scan. Also requires reconciliation, because unindexed
 /// blocks may have been lost with them.
 fn quarantine(index: &Index, is_lost: impl Fn(&Row) -> bool) -> Result<(), BlockStoreError> {
-    let mut changes = index.changes();
-    changes.reconcile(Reconciled::No);
-    changes.commit()?;
+    index.set_reconciled(Reconciled::No)?;
     let mut blocks = index.blocks();
     loop {
         let batch = blocks.by_ref().take(BATCH_RECORDS).collect::<Result<Vec<_>, _>>()?;

@@ -114,12 +114,10 @@ fn recover_index(
     let (index, begin) = validate_index(index, files, segments, &retired)?;
     let was_closed = index.swap_closed(false)?;
     if !numbers.is_empty() {
-        let mut changes = index.changes();
-        changes.reconcile(match index.reconciled()? {
+        index.set_reconciled(match index.reconciled()? {
             Reconciled::Yes | Reconciled::Routine => Reconciled::Routine,
             Reconciled::No | Reconciled::Running => Reconciled::No,
-        });
-        changes.commit()?;
+        })?;
     }
     let begin = begin.map(|covered| detect_lost_tail(&index, segments, &mut numbers, covered)).transpose()?;
     let active = Replay { index: &index, segments, stop, recovery: &mut recovery }.run(&numbers, begin)?;
