@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -109,6 +109,7 @@ struct Inner {
     compactions: Arc<Semaphore>,
     /// Held by a removal until its holes are punched, and by recovery, after which new records may reuse truncated offsets.
     removals: Arc<Semaphore>,
+    writer_steps: Arc<AtomicU64>,
     unchecked: Arc<Mutex<BlockRanges>>,
     metrics: VolumeMetrics,
     recovery: Recovery,
@@ -343,6 +344,11 @@ impl BlockStore {
         Ok(blocking(move || identity::set_version(&files, &dir, volume, version)).await?)
     }
 
+    /// Returns a number that identifies the write in progress, if there is one.
+    pub(crate) fn current_write(&self) -> Option<u64> {
+        Some(self.inner.writer_steps.load(Ordering::Relaxed)).filter(|steps| steps % 2 == 1)
+    }
+
     pub(crate) fn unchecked(&self) -> &Mutex<BlockRanges> {
         &self.inner.unchecked
     }
@@ -454,12 +460,14 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
         log,
         segments: Arc::clone(&segments),
         suspects: Arc::clone(&suspects),
+        steps: Arc::default(),
         unchecked: Arc::clone(&unchecked),
         metrics: metrics.clone(),
         stop: tasks.shutdown(),
         uncounted: 0,
         _lock: lock,
     };
+    let writer_steps = Arc::clone(&thread.steps);
     start(&tasks, thread, queue, writer.downgrade()).map_err(|source| BlockStoreError::Thread { volume, source })?;
     let in_flight = ByteBudget::new(options.queue_bytes);
     let reader = Reader {
@@ -483,6 +491,7 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
         reads,
         compactions,
         removals: Arc::new(Semaphore::new(1)),
+        writer_steps,
         unchecked,
         metrics,
         was_closed: was_closed && recovery == Recovery::default(),

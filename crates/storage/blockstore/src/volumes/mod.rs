@@ -415,7 +415,8 @@ impl Volumes {
                     status.damaged_blocks += usage.quarantined_blocks;
                     status.unreconciled.extend((!usage.is_reconciled).then_some(volume.id));
                     status.suspect.extend(usage.is_suspect.then_some(volume.id));
-                    volume.check_writable().and_then(|()| volume.check_responsive()).err()
+                    let writes = volume.check_writes_complete(self.opener.clock.now());
+                    volume.check_writable().and_then(|()| volume.check_responsive()).and(writes).err()
                 }
                 Err(error) => Some(error),
             };

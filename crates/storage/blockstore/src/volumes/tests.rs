@@ -422,3 +422,29 @@ async fn background_work_gets_its_share_of_a_busy_disk() {
         assert!(expected.contains(&percent), "{requester:?} had {percent} %");
     }
 }
+
+#[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "it blocks the writer thread on purpose")]
+async fn volume_is_stalled_while_a_write_hangs() {
+    let fixture = Fixture::new(testkit::tasks()).await;
+    let store = fixture.volumes.volume(fixture.first).unwrap().store().unwrap().clone();
+    let (release, released) = tokio::sync::oneshot::channel::<()>();
+    let (start, started) = tokio::sync::oneshot::channel();
+    let hanging = store.write(move |_| {
+        start.send(()).unwrap();
+        let _ = released.blocking_recv();
+        Ok(())
+    });
+    // Its caller gives up, as a client does.
+    drop(futures::future::select(Box::pin(hanging), started).await);
+    assert_eq!(failed(&fixture.volumes).await, []);
+    tokio::time::pause();
+    tokio::time::advance(WRITE_TIMEOUT).await;
+    tokio::time::resume();
+    assert_eq!(failed(&fixture.volumes).await, [fixture.first]);
+
+    drop(release);
+    fixture.put(fixture.first, 1).await.unwrap();
+    assert_eq!(failed(&fixture.volumes).await, []);
+    fixture.close().await;
+}

@@ -5,11 +5,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use types::{BlockId, VolumeId};
 
 use super::load::Load;
 use super::open::PendingOpen;
-use super::{READ_TIMEOUT, VolumeError};
+use super::{READ_TIMEOUT, VolumeError, WRITE_TIMEOUT};
 use crate::BlockStore;
 
 pub(super) struct Volume {
@@ -22,6 +23,8 @@ pub(super) struct Volume {
     /// The first attempt, if startup did not wait for it.
     opening: Mutex<Option<PendingOpen>>,
     hang: Mutex<Option<Hang>>,
+    /// The last write that was seen in progress, and when it was first seen.
+    write: Mutex<Option<(u64, Instant)>>,
     /// Where the last read-ahead ended. The lock admits one at a time, in order.
     pub(super) read_ahead: Arc<tokio::sync::Mutex<runtime::LastPage>>,
 }
@@ -57,6 +60,7 @@ impl Volume {
             open_error,
             opening,
             hang: Mutex::default(),
+            write: Mutex::default(),
             read_ahead: Arc::default(),
         }
     }
@@ -100,6 +104,15 @@ impl Volume {
     /// Fails immediately if the disk is hung.
     pub(super) fn check_responsive(&self) -> Result<(), VolumeError> {
         self.hung_on().map_or(Ok(()), |_| Err(self.timeout_error(READ_TIMEOUT)))
+    }
+
+    /// Fails if a write has been in progress since a call that is longer ago than its timeout. Reads may still work.
+    pub(super) fn check_writes_complete(&self, now: Instant) -> Result<(), VolumeError> {
+        let Some(current) = self.store()?.current_write() else { return Ok(()) };
+        let mut seen = self.write.lock();
+        let since = seen.filter(|(write, _)| *write == current).map_or(now, |(_, since)| since);
+        *seen = Some((current, since));
+        if now - since < WRITE_TIMEOUT { Ok(()) } else { Err(self.timeout_error(WRITE_TIMEOUT)) }
     }
 
     /// Returns the block that timed out if the disk is still hung. Any completed read, even a failed or abandoned one,

@@ -10,6 +10,7 @@ mod relocate;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use runtime::{Files, LockGuard, Shutdown, Worker};
@@ -35,6 +36,8 @@ pub(crate) struct Writer {
     pub(crate) log: Log,
     pub(crate) segments: Arc<SegmentFiles>,
     pub(crate) suspects: Arc<SuspectRecords>,
+    /// Counts the starts and the ends of commands, so it stays at an odd number while the disk does not complete a write.
+    pub(crate) steps: Arc<AtomicU64>,
     pub(crate) unchecked: Arc<Mutex<BlockRanges>>,
     pub(crate) metrics: VolumeMetrics,
     /// The signal of the volume's tasks. It interrupts online recovery, and the writer cancels it when it ends.
@@ -104,12 +107,14 @@ impl Worker for Writer {
             return ControlFlow::Break(());
         }
         let mut next = None;
+        let before = self.steps.fetch_add(1, Ordering::Relaxed);
         match first {
             Command::Put(first) => next = self.put(first, queue),
             Command::Run(work, reply) => reply.send(work(self)),
             Command::SetState { id, row, state } => self.set_state(id, &row, state),
             Command::Close => return ControlFlow::Break(()),
         }
+        self.steps.store(before + 2, Ordering::Relaxed);
         ControlFlow::Continue(next)
     }
 
@@ -276,6 +281,8 @@ impl Writer {
 
     /// Runs on the writer thread, so that segment usage cannot change during the check.
     pub(crate) fn detect_lost_segments(&mut self) -> Result<(), BlockStoreError> {
+        // This takes long on a large disk, which is no stall.
+        self.steps.fetch_add(1, Ordering::Relaxed);
         let numbers = SegmentFiles::list(&self.files, &self.options.dir.join("segments"))?;
         let end = self.log.covered();
         if !self.log.is_read_only() && lost::length_of(&self.segments, &numbers, end.segment)? < end.offset {

@@ -39,6 +39,7 @@ fn writer(dir: &Path, files: &Files) -> Writer {
         options,
         segments,
         suspects: Arc::default(),
+        steps: Arc::default(),
         unchecked: Arc::default(),
         metrics: BlockStoreMetrics::new(&Metrics::new()).of(volume),
         stop: Shutdown::new(),
