@@ -173,8 +173,8 @@ alert_codes! {
         "Promote the standby and run `holdfast cluster follow` here, or undo this with `holdfast cluster promote`.";
     DiskSlow = "disk_slow", Warning,
         "The disk may be about to fail. It is read last and avoided for new placement groups, but keeps its data.",
-        "Check it with `smartctl`, and replace it with `holdfast disk replace`. If its class is wrong, run \
-         `holdfast disk add DIR --class hdd` on its node.";
+        "Check it with `smartctl`, and replace it with `holdfast disk replace`. If it is a hard disk of the class ssd, \
+         run `holdfast disk add DIR --class hdd` on its node.";
     VolumeNearlyFull = "volume_nearly_full", Warning,
         "Writes will fail when it is full.",
         "See `holdfast fs df`. Delete files and snapshots, or add capacity with `holdfast disk add`.";

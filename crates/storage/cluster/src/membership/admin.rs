@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use control::hold::Hold;
 use control::{By, State};
 use namespace::{StoreError, View};
 use types::encoding::Feature;
@@ -54,6 +55,7 @@ impl NodeAdmin<'_> {
         let mut accept_loss = BTreeSet::new();
         if mode.is_leaving() {
             cluster.check_vote_can_move()?;
+            cluster.check_not_held(&cluster.node.volumes, force || mode == Mode::Draining)?;
             accept_loss = self.check_data_can_move(&cluster, &cluster.node.volumes, force).await?;
             check_drain(self.state, self.survey, &cluster.node.volumes).await?;
         } else if mode == Mode::Maintenance && !force {
@@ -79,6 +81,7 @@ impl NodeAdmin<'_> {
         let cluster = self.inspect().await?;
         let Node { name, volumes, .. } = &cluster.node;
         cluster.check_has(volume)?;
+        cluster.check_not_held(&[volume], accept_loss)?;
         if volumes.iter().all(|other| *other == volume || cluster.states.of(self.node).is_retiring(*other)) {
             let advice =
                 "add another with `holdfast disk add`, or use `holdfast disk replace` or `holdfast node remove`";
@@ -109,6 +112,7 @@ impl NodeAdmin<'_> {
         self.state.read(|view| format_level::require(&view, Feature::DiskRecords, "`disk replace`")).await?;
         let cluster = self.inspect().await?;
         cluster.check_has(old)?;
+        cluster.check_not_held(&[old], accept_loss)?;
         let name = &cluster.node.name;
         let state = cluster.states.of(self.node);
         let refuse = |message: String| Err(refusal(ErrorCode::CannotDrain, message));
@@ -171,6 +175,7 @@ impl NodeAdmin<'_> {
                 doubtful: doubtful_volumes(&view, &statuses)?,
                 statuses,
                 states: NodeStates::read(&view)?,
+                is_held: Hold::widest(&view)?.is_some(),
                 pools: view.pools()?,
                 groups: view.placement_groups()?,
                 sole_replicas: view.sole_replicas(id, SOLE_REPLICAS_MAX)?,
@@ -202,6 +207,7 @@ struct ClusterView {
     /// Volumes with damage that the replicated state does not show yet.
     doubtful: BTreeSet<VolumeId>,
     states: NodeStates,
+    is_held: bool,
     pools: Vec<Pool>,
     groups: Vec<PlacementGroup>,
     /// Blocks that have not reached any other node.
@@ -215,6 +221,15 @@ impl ClusterView {
         }
         let message = format!("node {} has no disk {volume}", self.node.name);
         Err(Failure::new(ErrorKind::NotFound, ErrorCode::NoVolume, message))
+    }
+
+    /// Refuses to remove a working volume during a hold. No group lists the held blocks, so they would not be copied.
+    fn check_not_held(&self, volumes: &[VolumeId], accept_loss: bool) -> Result<(), ClusterError> {
+        if !self.is_held || accept_loss || !self.working_volumes().iter().any(|volume| volumes.contains(volume)) {
+            return Ok(());
+        }
+        let advice = "see `holdfast cluster holds`, or use --accept-loss and keep the old disk";
+        Err(refusal(ErrorCode::LastReplicas, format!("a hold keeps blocks that would not be copied: {advice}")))
     }
 
     fn others(&self) -> impl Iterator<Item = (&v1::NodeStatus, &NodeState)> {
@@ -270,7 +285,10 @@ impl ClusterView {
                 || (has_shards && Self::lacks_block_on(view, group, &working)?);
             lost += usize::from(is_lost);
         }
-        let what = match (lost, self.sole_replicas) {
+        // The node's sole replicas are on its other volumes, if those have all its groups and lack no block.
+        let has_groups = self.groups.iter().flat_map(|group| &group.replicas).any(|on| failed.contains(&on.volume));
+        let is_unused = !has_groups && view.group_usage()?.values().all(|usage| usage.is_complete(self.node.id));
+        let what = match (lost, if is_unused { 0 } else { self.sole_replicas }) {
             (0, 0) => return Ok(()),
             (0, blocks) => format!("the only replica of {blocks} blocks"),
             (groups, _) => format!("the only replica or an essential shard of blocks in {groups} placement groups"),

@@ -89,7 +89,12 @@ fn replace_lost(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -> 
         || group.current.spare_members(nodes().filter(|node| group.usage.is_complete(*node))).is_some()
         || (has_sources && has_lost_twin);
     let lost = with(Disposition::Abandoned).chain(with(Disposition::Lost)).next()?;
-    if !can_rebuild && topology.disposition(lost.volume) == Disposition::Lost {
+    // A move within a node returns to its source, which has the blocks and so needs no room.
+    let origin = group.usage.backfills.get(&lost.node).and_then(|backfill| topology.volumes.get(&backfill.replaces?));
+    if let Some(origin) = origin.filter(|origin| origin.node == lost.node && origin.is_target()) {
+        let to = NodeVolume { node: origin.node, volume: origin.id };
+        projection.change(group, ReplicaChange::Replace { from: lost.node, to });
+    } else if !can_rebuild && topology.disposition(lost.volume) == Disposition::Lost {
         if !has_sources || group.replicas.len() > usize::from(group.pool.replicas) {
             return None;
         }

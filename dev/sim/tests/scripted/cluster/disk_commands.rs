@@ -164,7 +164,7 @@ fn replacement_survives_a_cancellation_and_a_restart() {
 #[test]
 fn old_disk_returns_when_its_replacement_dies() {
     simulate(|| {
-        let mut cluster = Cluster::formed(3).unwrap();
+        let mut cluster = Cluster::formed(1).unwrap();
         let cli = cluster.cli(1);
         put(&cli, "data", MIB);
         fs::create_dir(cluster.path("n1/new")).unwrap();
@@ -175,13 +175,15 @@ fn old_disk_returns_when_its_replacement_dies() {
         fs::remove_file(cluster.path("n1/new/volume")).unwrap();
         eventually("the groups to return", || disk(&cli, "n1/volume")["placement_groups"] == 64);
         cli.fails("job wait disk-replace-1", "the new disk has failed");
+        eventually("a removal without loss", || cli.try_ok("disk remove n1 DIR/n1/new --detach").is_ok());
+        assert_reads(&cli, "data");
     });
 }
 
 #[test]
-fn replacement_that_is_too_small_changes_nothing() {
+fn replacement_that_is_too_small_or_would_drop_held_blocks_changes_nothing() {
     simulate(|| {
-        let cluster = Cluster::formed_with(1, "[blocks]\ncapacity_mib = 8\n").unwrap();
+        let mut cluster = Cluster::formed_with(1, "[blocks]\ncapacity_mib = 8\n").unwrap();
         let cli = cluster.cli(1);
         put(&cli, "data", 5 * MIB);
         fs::create_dir(cluster.path("n1/new")).unwrap();
@@ -189,6 +191,11 @@ fn replacement_that_is_too_small_changes_nothing() {
         assert_eq!(fs::read_dir(cluster.path("n1/new")).unwrap().count(), 0);
         assert_eq!(cli.json("disk list")["state"], "ok");
         assert!(cli.rows("job list").is_empty());
+
+        super::holds::hold(&mut cluster);
+        for line in ["disk replace n1 DIR/n1/volume DIR/n1/new", "disk remove n1 DIR/n1/volume"] {
+            cli.fails(line, "a hold keeps blocks");
+        }
     });
 }
 
@@ -199,7 +206,7 @@ fn classes_and_replacements_wait_for_the_format_level() {
         cluster.form().unwrap();
         let cli = cluster.cli(1);
         fs::create_dir(cluster.path("new")).unwrap();
-        cli.fails("disk replace n1 DIR/n1/volume DIR/new", "needs format level 3");
+        cli.fails("disk replace n1 DIR/n1/volume DIR/new", "it needs format level 3");
         fs::write(cluster.path("rules.toml"), "[placement.\"/\"]\nclass = \"ssd\"\n").unwrap();
         for line in ["disk add DIR/new --class ssd", "placement set / --class ssd", "apply -f DIR/rules.toml"] {
             // These are the command's own words. A node of the previous release would ignore the class.

@@ -22,7 +22,7 @@ fn until_hold(cli: &Cli, id: &str) {
 }
 
 /// Sets the hold `metadata_repaired`, which leaves the files and the sites usable.
-fn hold(cluster: &mut Cluster) {
+pub(super) fn hold(cluster: &mut Cluster) {
     stop(cluster, &[1]);
     fs::write(cluster.path("n1/data/repair-report.txt"), "").unwrap();
     start(cluster, &[1]);

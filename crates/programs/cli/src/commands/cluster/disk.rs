@@ -1,5 +1,6 @@
 //! `holdfast disk`: lists, adds, replaces and retires the volumes of nodes.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use wire::{AlertCode, v1};
 
 use crate::commands::cluster::drain::Drain;
 use crate::commands::examples;
-use crate::commands::files::placement::check_class_support;
+use crate::commands::files::placement::{check_class_support, check_disk_support};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::warn;
@@ -48,7 +49,7 @@ pub enum Command {
         /// Class of the new disk, instead of the detected one: ssd or hdd
         #[arg(long)]
         class: Option<DiskClass>,
-        /// Proceed even if the old disk has failed and had the only replica of some blocks
+        /// Proceed even if the old disk has failed and had the only replica of some blocks, or a hold keeps blocks
         #[arg(long)]
         accept_loss: bool,
         /// Return once the job has started
@@ -64,7 +65,7 @@ pub enum Command {
         node: String,
         /// Directory or UUID of the disk, as shown by `disk list`
         disk: String,
-        /// Proceed even if the disk has failed and had the only replica of some blocks
+        /// Proceed even if the disk has failed and had the only replica of some blocks, or a hold keeps blocks
         #[arg(long)]
         accept_loss: bool,
         /// Return once the retirement has started
@@ -100,12 +101,18 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Add { dir, class } => add(dir, class, invocation).await,
         Command::Replace { node, old, new, class, accept_loss, detach } => {
             let client = invocation.connect().await?;
+            check_disk_support(&client, "replace the disk").await?;
             let status = client.status().await?;
             let node = super::node::resolve(&status, &node)?;
             let volume = resolve(&status, node, &old)?;
             let disk_class = class.map(|class| class.to_string());
-            let request = v1::ReplaceVolumeRequest { node, volume, dir: new, disk_class, accept_loss };
+            let request = v1::ReplaceVolumeRequest { node, volume, dir: new.clone(), disk_class, accept_loss };
             let job = client.replace_volume(request).await?;
+            let device = |path: &str| Path::new(path).metadata().ok().map(|found| found.dev());
+            if device(&format!("{new}/volume")) == device("/") {
+                let advice = "if its disk should be mounted there, stop this with `holdfast job cancel`";
+                warn(invocation.output.format(), &format!("{new} is on the root file system: {advice}"));
+            }
             if accept_loss {
                 warn(invocation.output.format(), &"afterwards, `holdfast fs damaged` lists the files that lost data");
             }

@@ -121,14 +121,19 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 
 /// Refuses a class while the cluster may have nodes of an earlier release, which would silently ignore it.
 pub async fn check_class_support(client: &Client, class: Option<DiskClass>) -> Result<(), CliError> {
+    if class.is_some() { check_disk_support(client, "set a disk class").await } else { Ok(()) }
+}
+
+/// Refuses an `action` that needs the records of disks, which nodes of an earlier release lack.
+pub async fn check_disk_support(client: &Client, action: &'static str) -> Result<(), CliError> {
     let level = types::encoding::Feature::DiskRecords.level();
-    if class.is_none() || client.status().await?.format_level >= level {
+    if client.status().await?.format_level >= level {
         return Ok(());
     }
     let text =
         format!("it needs format level {level}: upgrade every node, and run `holdfast cluster upgrade --to {level}`");
     let failure = wire::Failure::new(types::ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, text);
-    Err(client::ClientError::Rejected { action: "set a disk class", failure }.into())
+    Err(client::ClientError::Rejected { action, failure }.into())
 }
 
 /// Deletes the rule of the directory at `path`, or else that of a removed directory that was there.
