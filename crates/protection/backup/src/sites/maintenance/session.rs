@@ -134,7 +134,7 @@ impl ClaimedSite {
 
     /// Makes these requests fail from the moment at which the cluster has a hold (docs/protocols/storage-deletion.md#holds).
     pub fn stopping_at_hold(self, operations: &'static [Operation]) -> Self {
-        let state = Arc::clone(&self.maintainer().context.state);
+        let state = Arc::clone(&self.maintainer.context.state);
         let veto = move || match state.peek(|view| Hold::widest(&view)) {
             Ok(hold) => hold.map(|hold| Veto {
                 kind: ErrorKind::Conflict,
@@ -146,12 +146,8 @@ impl ClaimedSite {
         Self { site, ..self }
     }
 
-    const fn maintainer(&self) -> &Maintainer {
-        &self.maintainer
-    }
-
     pub fn state(&self) -> &dyn State {
-        &*self.maintainer().context.state
+        &*self.maintainer.context.state
     }
 
     pub async fn view(&self) -> Result<View, StateError> {
@@ -163,7 +159,7 @@ impl ClaimedSite {
     }
 
     pub fn resources(&self) -> CoalesceContext<'_> {
-        let BackupContext { seed, files, .. } = &self.maintainer().context;
+        let BackupContext { seed, files, .. } = &self.maintainer.context;
         let Self { record, site, keys, dir, .. } = self;
         CoalesceContext { site, repository: record.repository, keys, seed, files, dir }
     }
@@ -207,7 +203,7 @@ impl ClaimedSite {
 
     /// Takes the site's lock. Jobs that start from now on wait until it is released.
     pub async fn lock(&self) -> Result<Lock<'_>, MaintenanceError> {
-        let maintainer = self.maintainer();
+        let maintainer = &self.maintainer;
         let node = maintainer.context.node;
         let started = maintainer.context.clock.now();
         let claim = loop {
@@ -235,7 +231,7 @@ impl ClaimedSite {
 impl Lock<'_> {
     /// Reserves names. They sort after those of all earlier calls.
     pub fn writer(&self) -> Writer {
-        let Maintainer { context, sequence, .. } = self.session.maintainer();
+        let Maintainer { context, sequence, .. } = &self.session.maintainer;
         Writer {
             generation: self.session.record.generation,
             epoch: self.epoch,
@@ -249,7 +245,7 @@ impl Lock<'_> {
     /// Gives the running jobs a moment to finish, and then makes those that are still packing wait for the lock. They keep
     /// their snapshots and their uploads.
     pub async fn interrupt_jobs(&self) -> Result<(), MaintenanceError> {
-        let Maintainer { context, options, .. } = self.session.maintainer();
+        let Maintainer { context, options, .. } = &self.session.maintainer;
         if !context.state.read(|view| view.has_feature(types::encoding::Feature::LongBackups)).await? {
             return Ok(());
         }
@@ -257,7 +253,7 @@ impl Lock<'_> {
         while let Some(job) = self.state().await?.1.into_iter().find(|job| job.phase == types::JobPhase::Packing) {
             let renew = JobOperation::Renew { job: job.id, fence: job.fence, takes_snapshot: false };
             if context.state.propose(renew).await.is_err() {
-                self.session.maintainer().pause().await;
+                self.session.maintainer.pause().await;
             }
         }
         Ok(())
@@ -268,7 +264,7 @@ impl Lock<'_> {
     /// # Errors
     /// [`MaintenanceError::CommitDoesNotFit`] if one of them would never finish.
     pub async fn wait_for_jobs(&self) -> Result<(), MaintenanceError> {
-        let maintainer = self.session.maintainer();
+        let maintainer = &self.session.maintainer;
         let clock = &maintainer.context.clock;
         let id = self.session.record.id;
         let mut since = clock.now();
@@ -318,13 +314,13 @@ impl Lock<'_> {
     /// Uploads and confirms the commit that an earlier attempt under this lock has prepared, if there is one.
     pub async fn complete_commit(&self) -> Result<(), MaintenanceError> {
         let Some(lock) = self.state().await?.0.maintenance else { return Ok(()) };
-        self.session.maintainer().complete_commit(&self.session.record, &lock).await
+        self.session.maintainer.complete_commit(&self.session.record, &lock).await
     }
 
     /// Takes an epoch for a new backup. Later names have it.
     pub async fn next_epoch(&mut self) -> Result<Epoch, MaintenanceError> {
         let record = &self.session.record;
-        let state = self.session.maintainer().step(record.id, MaintenanceStep::NextEpoch { fence: self.fence }).await?;
+        let state = self.session.maintainer.step(record.id, MaintenanceStep::NextEpoch { fence: self.fence }).await?;
         if state.maintenance.is_none_or(|lock| lock.fence != self.fence) {
             return Err(MaintenanceError::LockLost { site: record.name.clone() });
         }
@@ -335,7 +331,7 @@ impl Lock<'_> {
     /// Commits a change to the head's manifest. Starts over if a backup commits first.
     pub async fn commit(&self, kind: CommitKind, change: &ManifestChange<'_>) -> Result<(), MaintenanceError> {
         let ClaimedSite { record, site, keys, .. } = self.session;
-        let maintainer = self.session.maintainer();
+        let maintainer = &self.session.maintainer;
         loop {
             let (head, policies) = self.session.head().await?;
             let view = self.session.view().await?;
@@ -372,6 +368,6 @@ impl Lock<'_> {
     /// Releases the lock, unless its commit is still pending.
     pub async fn release(self, pruned: bool) -> Result<(), StateError> {
         let unlock = MaintenanceStep::Unlock { fence: self.fence, pruned };
-        self.session.maintainer().step(self.session.record.id, unlock).await.map(drop)
+        self.session.maintainer.step(self.session.record.id, unlock).await.map(drop)
     }
 }
