@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -67,4 +68,6 @@ def total(disks):
 
 def by_node(disks, nodes=3):
     """Formats the disks, and returns the mount points of each node."""
-    return [[disk.format() for disk in disks[node::nodes]] for node in range(nodes)]
+    with ThreadPoolExecutor(len(disks) or 1) as pool:
+        paths = list(pool.map(HardDisk.format, disks))
+    return [paths[node::nodes] for node in range(nodes)]
