@@ -17,14 +17,14 @@
 //! - In use or awaiting publication, and some node failed or is offline: unavailable.
 //! - In use, and every node reported it absent, or it was given up: lost.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::volumes::{VolumeError, Volumes};
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use futures::stream::{self, FuturesUnordered, Stream, StreamExt as _};
 use namespace::View;
 use runtime::Clock;
@@ -46,6 +46,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const ONLINE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a read waits for other nodes before it uses a slow local disk after all.
 const SLOW_DISK_DELAY: Duration = Duration::from_secs(1);
+/// How long a read waits for other nodes to accept its announcement.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Non-replica nodes queried concurrently.
 const SEARCH_CONCURRENCY: usize = 8;
 /// Locations tried for a block that moves while it is read.
@@ -66,6 +68,27 @@ pub enum SearchScope {
     OnlineNodes,
     /// Offline replicas too; for client reads.
     AllNodes,
+}
+
+/// Where announced blocks will be read.
+#[derive(Default)]
+struct ReadAhead {
+    local: BTreeMap<VolumeId, Vec<BlockId>>,
+    shard_holders: BTreeSet<NodeId>,
+}
+
+impl ReadAhead {
+    fn add(&mut self, this_node: NodeId, group: &PlacementGroup, id: BlockId) {
+        for member in
+            group.replicas.iter().filter(|member| group.scheme.is_none_or(|scheme| member.shard < scheme.data))
+        {
+            if member.node == this_node {
+                self.local.entry(member.volume).or_default().push(group.scheme.map_or(id, |_| id.shard(member.shard)));
+            } else if group.scheme.is_some() {
+                self.shard_holders.insert(member.node);
+            }
+        }
+    }
 }
 
 /// Reads blocks from the local volumes or from other nodes.
@@ -161,31 +184,46 @@ impl BlockReader {
         group.replica_of(node).is_some_and(|member| self.peers.registry.is_slow(member.volume))
     }
 
-    /// Starts to read this node's replicas of blocks that a client has announced.
+    /// Starts to read blocks that a client has announced: this node's replicas, and data shards on any node.
     ///
     /// # Errors
     /// The metadata cannot be read.
+    #[runtime::boxed]
     pub async fn read_ahead(&self, ids: Vec<BlockId>) -> Result<(), ClusterError> {
+        let holders = self.read_ahead_locally(ids.clone()).await?;
+        let request = peer::GetRequest { read_ahead: ids.into_iter().map(Into::into).collect(), ..Default::default() };
+        let mut calls = Vec::new();
+        for node in &holders - &self.peers.liveness.overdue() {
+            let Ok(connection) = self.peers.connect(node, Traffic::Bulk) else { continue };
+            let request = request.clone();
+            calls.push(async move { connection.call(request).await });
+        }
+        let _hint_only = self.state.clock.timeout(ANNOUNCE_TIMEOUT, join_all(calls)).await;
+        Ok(())
+    }
+
+    /// Starts to read this node's replicas and data shards of blocks. Returns the other nodes that have data shards of them.
+    ///
+    /// # Errors
+    /// The metadata cannot be read.
+    pub async fn read_ahead_locally(&self, ids: Vec<BlockId>) -> Result<BTreeSet<NodeId>, ClusterError> {
         let node = self.state.node;
         let locate = move |view: View| {
-            let mut local = BTreeMap::<_, Vec<_>>::new();
+            let mut plan = ReadAhead::default();
             for id in ids {
-                let Some(BlockLocation::Replicas { pg, id }) = view.block_location(id)? else { continue };
-                let group = view.placement_group(pg)?;
-                if let Some(replica) =
-                    group.replicas.iter().find(|member| member.node == node && group.scheme.is_none())
-                {
-                    local.entry(replica.volume).or_default().push(id);
+                if let Some(BlockLocation::Replicas { pg, id }) = view.block_location(id)? {
+                    plan.add(node, &view.placement_group(pg)?, id);
                 }
             }
-            Ok::<_, ClusterError>(local)
+            Ok::<_, ClusterError>(plan)
         };
-        for (volume, ids) in self.state.read_local(locate).await? {
+        let plan = self.state.read_local(locate).await?;
+        for (volume, ids) in plan.local {
             if !self.peers.registry.is_slow(volume) {
                 self.volumes.read_ahead(volume, &ids);
             }
         }
-        Ok(())
+        Ok(plan.shard_holders)
     }
 
     /// Reads from one location. If that has no intact copy, returns `None` and records why, unless it is simply absent.

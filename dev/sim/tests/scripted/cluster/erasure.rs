@@ -17,7 +17,7 @@ const MIB: u64 = 1 << 20;
 /// Shorter than any chunk, so such a file is one block.
 const ONE_BLOCK: u64 = 200_000;
 /// Short ticks end the quarantine of freed replicas after two seconds.
-const SHORT_TICKS: &str = "[sessions]\nlease_seconds = 12\n";
+pub const SHORT_TICKS: &str = "[sessions]\nlease_seconds = 12\n";
 const RARE_SCRUB: &str = "scrub_days = 365\n";
 
 /// Waits until the JSON output of a command satisfies a condition, and returns it.
@@ -32,7 +32,7 @@ fn wait_until(cli: &Cli, command: &str, what: &str, is_reached: impl Fn(&Value) 
 
 /// Waits until the cluster is healthy and idle, with this many bytes of blocks on its online nodes.
 #[track_caller]
-fn settle(cli: &Cli, raw_bytes: Range<u64>) {
+pub fn settle(cli: &Cli, raw_bytes: Range<u64>) {
     wait_until(cli, "cluster status", &format!("{raw_bytes:?} raw bytes"), |status| {
         let raw = status["nodes"].as_array().unwrap().iter().map(|node| node["block_bytes"].as_u64().unwrap()).sum();
         status["health"] == "healthy" && status["recovery"]["moving_groups"] == 0 && raw_bytes.contains(&raw)
@@ -40,7 +40,7 @@ fn settle(cli: &Cli, raw_bytes: Range<u64>) {
 }
 
 /// The raw bytes of `length` bytes of data in shards with half as much parity, or with a short last block replicated.
-fn coded(length: u64) -> Range<u64> {
+pub fn coded(length: u64) -> Range<u64> {
     length * 3 / 2..length * 16 / 10
 }
 

@@ -5,6 +5,7 @@ use std::fs;
 use sim::cluster::{Cluster, simulate};
 use sim::disk::{Device, Timing};
 
+use super::erasure::{SHORT_TICKS, coded, settle};
 use crate::support::write_random;
 
 #[test]
@@ -28,6 +29,37 @@ fn reader_uses_several_disks_with_few_seeks() {
         let counts: Vec<_> = devices.iter().map(Device::counts).collect();
         assert!(counts.iter().filter(|disk| disk.read_bytes >= 8 << 20).count() >= 2, "{counts:?}");
         assert!(counts.iter().map(|disk| disk.read_bytes).sum::<u64>() < 50 << 20, "{counts:?}");
+        assert!(counts.iter().map(|disk| disk.seeks).sum::<u64>() <= 16, "{counts:?}");
+        assert!(fs::read(cluster.path("copy")).unwrap() == fs::read(cluster.path("file")).unwrap());
+    });
+}
+
+#[test]
+fn nodes_read_the_shards_of_a_stream_together() {
+    simulate(|| {
+        let mut devices = Vec::new();
+        let cluster = Cluster::start_prepared(3, |node| {
+            node.configure(SHORT_TICKS).unwrap();
+            devices.push(node.machine().device("volume"));
+        })
+        .unwrap();
+        let cli = cluster.cli(1);
+        cli.json("cluster init --bootstrap-expect 3");
+        (2..=3).for_each(|node| cluster.join(node, 1).unwrap());
+        cluster.wait_until_ready().unwrap();
+        write_random(&cluster.path("file"), 15 << 20);
+        cli.all_ok(&[
+            "fs put DIR/file /file",
+            "pool set default --erasure 2+1 --erasure-without-backup --erasure-after 0s",
+        ]);
+        settle(&cli, coded(15 << 20));
+        for device in &devices {
+            device.set_timing(Timing::HDD);
+            device.take_counts();
+        }
+        cli.ok("fs get /file DIR/copy");
+        let counts: Vec<_> = devices.iter().map(Device::counts).collect();
+        assert!(counts.iter().map(|disk| disk.read_bytes).sum::<u64>() < 17 << 20, "{counts:?}");
         assert!(counts.iter().map(|disk| disk.seeks).sum::<u64>() <= 16, "{counts:?}");
         assert!(fs::read(cluster.path("copy")).unwrap() == fs::read(cluster.path("file")).unwrap());
     });

@@ -45,7 +45,11 @@ impl Replicas for ReplicasService {
     async fn get(&self, request: Request<peer::GetRequest>) -> RpcResult<peer::GetResponse> {
         calling_node(&request)?;
         let member = self.daemon.member()?;
-        let peer::GetRequest { ids, ranges, background, urgent } = request.into_inner();
+        let peer::GetRequest { ids, ranges, background, urgent, read_ahead } = request.into_inner();
+        if !read_ahead.is_empty() {
+            let announced = block_parts(read_ahead, Vec::new())?.iter().map(|part| part.id).collect();
+            member.files.reader.read_ahead_locally(announced).await?;
+        }
         if background {
             let ids: Vec<_> = block_parts(ids, ranges)?.iter().map(|part| part.id).collect();
             let requester = if urgent { Requester::Urgent } else { Requester::Background };
