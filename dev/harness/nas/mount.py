@@ -421,7 +421,11 @@ def benchmark(system, source, arguments):
         for path in create_files(mount.path / "first", 8):
             fsync(path)
         workloads, rates, seeks = MountWorkloads(mount, disks, source, arguments), {}, {}
-        for name in with_prerequisites(ROWS, arguments.rows):
+        names = with_prerequisites(ROWS, arguments.rows)
+        if disks:
+            # After a sequential read, Ceph's servers would answer most random reads from their memory.
+            names.sort(key=lambda name: name not in ("write", "random-read"))
+        for name in names:
             rates[name] = workloads.measure(name)
             seeks[name] = workloads.seeks
         if arguments.keep:
