@@ -15,6 +15,9 @@ use crate::format::segment::{SEGMENT_HEADER_LENGTH, SegmentHeader};
 use crate::index::{Changes, Index, LogPosition, Row};
 use crate::segments::{ActiveSegment, SegmentFiles};
 
+/// Bounds the segments whose headers are replayed after a crash. A flush of the index costs a hard disk about eight seeks.
+const SEGMENTS_PER_FLUSH: u64 = 4;
+
 pub(crate) struct Log {
     segments: Arc<SegmentFiles>,
     active: ActiveSegment,
@@ -84,8 +87,10 @@ impl Log {
         let header = SegmentHeader { id, previous_length: if id.number == closed.next() { length } else { 0 } };
         let segment = self.segments.create(header).map_err(|error| self.fail(&error, SEGMENT_HEADER_LENGTH))?;
         self.active = ActiveSegment::new(segment, SEGMENT_HEADER_LENGTH);
-        // Flushing now saves replaying the closed segment after a crash.
-        index.begin_flush().map_err(|error| self.fail_index(&error))
+        if closed.0.is_multiple_of(SEGMENTS_PER_FLUSH) {
+            index.begin_flush().map_err(|error| self.fail_index(&error))?;
+        }
+        Ok(())
     }
 
     /// Switches to a new segment, or makes the log read-only. An unlinked file still accepts writes, which would be

@@ -261,7 +261,7 @@ async fn reopen_recovers_failed_index() {
     let mut stored = vec![noisy_block(0, 40_000)];
     store.put(stored.clone()).await.unwrap();
     dir.files.rename(&index, &moved).unwrap();
-    // Every other put starts a new segment, which flushes the index.
+    // Every other put starts a new segment, and some segments flush the index.
     let failed = loop {
         let block = noisy_block(stored.len() as u64, 40_000);
         match store.put(vec![block.clone()]).await {
