@@ -138,7 +138,9 @@ impl Writer {
         let mut waiting = Vec::new();
         let mut intake = Intake::default();
         intake.admit(first);
-        while let Some(put) = intake.next_put(queue, self.options.batch_bytes) {
+        // A failure lasts until the end of the batch, so a retry must wait for the next one.
+        while let Some(put) = intake.next_put(queue, if self.log.is_read_only() { 0 } else { self.options.batch_bytes })
+        {
             match self.append_put(put.records, put.priority, &mut batch) {
                 Ok(()) => waiting.push((put.reply, put.permit)),
                 Err(error) => put.reply.send(Err(error)),
