@@ -128,8 +128,9 @@ async fn with_a_replaced_node() -> Daemons {
     daemons.form_of(3).await;
     let client = daemons.client(0).await;
     let token = client.create_tokens(1).await.unwrap().remove(0);
-    daemons.join(3, &token).await;
+    // A write that meets the move of its group is repeated, and leaves an orphan that outlasts the test in quarantine.
     put_all(&daemons).await;
+    daemons.join(3, &token).await;
     daemons.kill(2).await;
     replace_third_by_fourth(&daemons).await;
     daemons
