@@ -42,6 +42,15 @@ fn stored(cli: &Cli, dir: &str) -> usize {
     disk(cli, dir)["block_bytes"].as_u64().unwrap() as usize
 }
 
+/// Asserts that no node has a file open in `dir`, which would keep it from being unmounted.
+#[track_caller]
+fn assert_closed(cli: &Cli, dir: &str) {
+    let dir = cli.dir().join(dir);
+    let files = fs::read_dir("/proc/self/fd").unwrap().filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
+    let open: Vec<_> = files.filter(|file| file.starts_with(&dir)).collect();
+    assert!(open.is_empty(), "{open:?}");
+}
+
 fn device(cluster: &mut Cluster, node: usize, dir: &str) -> Device {
     let dir = cluster.path(&format!("n{node}/{dir}"));
     cluster.node(node).machine().device(dir)
@@ -99,6 +108,7 @@ fn dead_disk_is_replaced_by_a_directory_that_its_node_accepts() {
         assert_eq!(fs::read_dir(cluster.path("n2/new")).unwrap().count(), 0);
 
         assert_eq!(cluster.cli(2).json(replace)["state"], "succeeded");
+        assert_closed(&cli, "n2/volume");
         assert!(disk(&cli, "n2/volume").is_null() && stored(&cli, "n2/new") >= MIB, "{}", cli.ok("disk list"));
         eventually("health", || cli.run_json("cluster status").last_row()["health"] == "healthy");
     });
@@ -200,6 +210,51 @@ fn replacement_that_is_too_small_or_would_drop_held_blocks_changes_nothing() {
 }
 
 #[test]
+fn replacement_of_a_disk_that_is_out_needs_room_for_what_it_had() {
+    simulate(|| {
+        const FILE_BYTES: usize = 320 << 10;
+        let cluster = Cluster::formed_with(3, "[blocks]\ncapacity_mib = 8\n").unwrap();
+        let cli = cluster.cli(2);
+        put_tree(&cli, "data", 12, FILE_BYTES);
+        cli.ok("pool set default --down-timeout 1s");
+        fs::remove_file(cluster.path("n2/volume/volume")).unwrap();
+        eventually("the disk to be out", || disk(&cli, "n2/volume")["state"] == "out");
+        for dir in ["n2/second", "n2/third", "n2/new"] {
+            fs::create_dir(cluster.path(dir)).unwrap();
+        }
+        cli.all_ok(&["disk add DIR/n2/second", "disk add DIR/n2/third"]);
+        eventually("the rebuild", || stored(&cli, "n2/second") + stored(&cli, "n2/third") >= 12 * FILE_BYTES);
+        cli.fails("disk replace n2 DIR/n2/volume DIR/n2/new", "it is too small");
+        assert_eq!(fs::read_dir(cluster.path("n2/new")).unwrap().count(), 0);
+        assert!(cli.rows("job list").is_empty());
+
+        cluster.cli(1).ok("disk remove n2 DIR/n2/volume");
+        assert_closed(&cli, "n2/volume");
+    });
+}
+
+#[test]
+fn hold_keeps_the_old_disk_of_a_running_replacement() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        put_tree(&cli, "data", 12, MIB / 4);
+        fs::create_dir(cluster.path("n1/new")).unwrap();
+        let new = device(&mut cluster, 1, "new");
+        new.set_timing(Timing::HDD.with_rate(200 << 10));
+        cli.ok("disk replace n1 DIR/n1/volume DIR/n1/new --detach");
+        super::holds::hold(&mut cluster);
+        new.set_timing(Timing::SSD);
+        eventually("the job to wait", || cli.ok("job show disk-replace-1").contains("`holdfast cluster holds`"));
+        sleep(Duration::from_secs(10));
+        assert_eq!(disk(&cli, "n1/volume")["state"], "retiring");
+        super::rollbacks::release(&cli, "metadata_repaired");
+        cli.ok("job wait disk-replace-1");
+        assert_closed(&cli, "n1/volume");
+    });
+}
+
+#[test]
 fn classes_and_replacements_wait_for_the_format_level() {
     simulate(|| {
         let cluster = Cluster::start_prepared(1, |node| node.set_variable("HOLDFAST_TEST_FORMAT_LEVEL", "2")).unwrap();
@@ -213,6 +268,10 @@ fn classes_and_replacements_wait_for_the_format_level() {
             cli.fails(line, "it needs format level 3");
         }
         cli.ok("disk add DIR/new");
+        fs::remove_file(cluster.path("new/volume")).unwrap();
+        eventually("the disk to fail", || disk(&cli, "/new")["state"] == "failed");
+        let status = cli.run_json("cluster status").last_row().to_string();
+        assert!(status.contains("`holdfast disk remove`") && !status.contains("disk replace"), "{status}");
     });
 }
 
