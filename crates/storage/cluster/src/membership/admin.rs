@@ -135,7 +135,8 @@ impl NodeAdmin<'_> {
             return refuse(format!("the directory {} is taken: mount the new disk on another", dir.display()));
         }
         let accept_loss = !self.check_data_can_move(&cluster, &[old], accept_loss).await?.is_empty();
-        let needed_bytes = observe(self.state, self.survey).await?.room_to_replace(old);
+        let former_bytes = if state.lost.contains(&old) { state.disk(old).bytes_when_lost } else { 0 };
+        let needed_bytes = observe(self.state, self.survey).await?.room_to_replace(old, former_bytes);
         let new = add(needed_bytes).await?;
         let id = old.to_string();
         let old_dir = volumes.iter().find(|volume| volume.volume == id).map_or(&id, |volume| &volume.dir);

@@ -45,6 +45,8 @@ pub struct Disk {
     pub serial_number: String,
     /// Whether its latency has stayed far above that of its class.
     pub is_slow: bool,
+    /// The bytes of its placement groups, before compression, when it was last marked as lost.
+    pub bytes_when_lost: u64,
 }
 
 impl Disk {

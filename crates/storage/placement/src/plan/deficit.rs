@@ -43,11 +43,11 @@ impl Topology {
         added.saturating_sub(freed).saturating_sub(total_room).max(unplaceable)
     }
 
-    /// Returns the room for background work, in bytes, with which one volume can take all replicas of `volume`.
-    pub fn room_to_replace(&self, volume: VolumeId) -> u64 {
+    /// Returns the bytes of background room that the replicas of `volume` need, or its uncompressed `former_bytes` if more.
+    pub fn room_to_replace(&self, volume: VolumeId, former_bytes: u64) -> u64 {
         let projection = Projection::new(self);
         let mut moved = 0;
-        let mut needed = 0;
+        let mut needed = projection.stored(former_bytes as f64) as u64;
         for group in projection.groups.iter().filter(|group| group.replicas.iter().any(|on| on.volume == volume)) {
             let bytes = group.usage.live.bytes;
             let stored = projection.stored(bytes as f64) as u64;

@@ -99,7 +99,7 @@ fn replacement_copies_each_replica_once() {
         cluster.settle();
         let bytes = cluster.bytes_on(volume(1));
         cluster.set(volume(1), disposition);
-        assert!((bytes..bytes + GIB).contains(&cluster.topology.room_to_replace(volume(1))));
+        assert!((bytes..bytes + GIB).contains(&cluster.topology.room_to_replace(volume(1), 0)));
         let new = cluster.add_volume(NodeId(1), 1000, Labels::default());
         cluster.topology.successors.insert(volume(1), new);
         assert_eq!((cluster.settle(), cluster.bytes_on(new)), (bytes, bytes));
