@@ -178,7 +178,7 @@ pub async fn cluster_status(
         Scope::ThisNode => vec![survey.query_local(records.nodes.iter().find(|node| node.id == state.node)).await?],
         Scope::AllNodes => survey.query(&records.nodes).await?,
     };
-    nodes.iter_mut().for_each(|status| records.annotate(status));
+    nodes.iter_mut().for_each(|status| records.annotate(status, scope));
     let time_jump =
         |jump: TimeJump| v1::TimeJump { from: Some(jump.from.into()), shown: Some(jump.leader_clock.into()) };
     let mut status = v1::ClusterStatus {
@@ -252,7 +252,7 @@ impl Records {
     }
 
     /// Adds what the replicated state knows about a node, even an offline one.
-    fn annotate(&self, status: &mut v1::NodeStatus) {
+    fn annotate(&self, status: &mut v1::NodeStatus, scope: Scope) {
         let node = node_id(status);
         let backlog = self.backlogs.iter().find(|backlog| backlog.node == node);
         status.missing_replicas = backlog.map_or(0, |backlog| backlog.replicas);
@@ -266,7 +266,10 @@ impl Records {
         let state = self.states.of(node);
         status.set_mode(state.mode.into());
         status.set_health(state.health.into());
-        status.volumes = self.volumes(node, &status.volumes);
+        let known = self.volumes(node, &status.volumes);
+        // A peer also learns of removed volumes that are still open.
+        status.volumes.retain(|open| scope == Scope::ThisNode && known.iter().all(|other| other.volume != open.volume));
+        status.volumes.extend(known);
     }
 
     /// Returns the registered volumes of a node, with what it has `reported` about them.

@@ -118,7 +118,7 @@ fn start(member: &Arc<Member>, incarnation: Incarnation, restorer: Restorer, dir
         .register::<Recall>(tiering)
         .register::<crate::rotation::Rotation>(Arc::clone(member))
         .register::<crate::scrub::Scrub>(Arc::clone(member))
-        .register::<cluster::membership::Replacement>(member.state.clone())
+        .register::<cluster::membership::Replacement>(member.survey.clone())
         .register::<exports::EditTree>(Arc::clone(&member.exports))
         .register::<Rollback>(member.snapshot_restorer())
         .register::<SnapshotRestore>(member.snapshot_restorer());

@@ -149,8 +149,8 @@ impl Volumes {
     /// Closes a volume and forgets it. Its files stay.
     pub async fn detach(&self, volume: VolumeId) {
         let Ok(found) = self.volume(volume) else { return };
-        self.volumes.write().retain(|other| other.id != volume);
         self.close_volume(&found).await;
+        self.volumes.write().retain(|other| other.id != volume);
     }
 
     /// Writes blocks to a volume and returns once they are durable.

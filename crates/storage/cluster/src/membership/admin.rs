@@ -366,11 +366,11 @@ fn refusal(code: ErrorCode, message: String) -> ClusterError {
 
 /// Reports what still depends on a node, or on one of its volumes.
 pub async fn drain_progress(
-    state: &ReplicatedState,
+    survey: &Survey,
     id: NodeId,
     volume: Option<VolumeId>,
 ) -> Result<v1::DrainProgress, ClusterError> {
-    let consensus = state.consensus.clone();
+    let consensus = survey.state.consensus.clone();
     let read = move |view: View| {
         let node = view.nodes()?.into_iter().find(|node| node.id == id);
         let mut volumes = node.map(|node| node.volumes).unwrap_or_default();
@@ -390,5 +390,8 @@ pub async fn drain_progress(
             queued_replicas: view.backlogs()?.iter().map(|backlog| backlog.replicas).sum(),
         })
     };
-    state.read(read).await
+    let progress = survey.state.read(read).await?;
+    let Some(removed) = volume.filter(|_| progress.removed) else { return Ok(progress) };
+    let is_open = survey.has_open(id, removed).await?;
+    Ok(v1::DrainProgress { removed: !is_open, draining: progress.draining || is_open, ..progress })
 }

@@ -13,6 +13,7 @@ use types::{Action, ErrorKind, NodeId, VolumeId};
 use wire::{ErrorCode, Failure};
 
 use super::{NodeState, NodeStates};
+use crate::net::Survey;
 use crate::repair::Uncopied;
 use crate::{ClusterError, ReplicatedState};
 
@@ -38,15 +39,15 @@ impl JobKind for Replacement {
     const ACTION: Action = Action::RetireVolume;
     const IS_EXCLUSIVE: bool = true;
 
-    type Context = ReplicatedState;
+    type Context = Survey;
     type Report = ();
 
     fn subject(&self) -> String {
         self.subject.clone()
     }
 
-    async fn run(&self, state: &ReplicatedState, progress: &Progress) -> Result<(), JobError> {
-        Ok(self.follow(state, progress).await.map_err(Failure::from)?)
+    async fn run(&self, survey: &Survey, progress: &Progress) -> Result<(), JobError> {
+        Ok(self.follow(survey, progress).await.map_err(Failure::from)?)
     }
 }
 
@@ -66,14 +67,19 @@ impl Replacement {
     }
 
     #[runtime::boxed]
-    async fn follow(&self, state: &ReplicatedState, progress: &Progress) -> Result<(), ClusterError> {
+    async fn follow(&self, survey: &Survey, progress: &Progress) -> Result<(), ClusterError> {
+        let state = &survey.state;
         self.begin(state).await?;
         // Later reads are local, so that elections do not use up the attempts of a job that takes days.
         state.latest().await?;
         let mut total = 0_u64;
         loop {
             let this = self.clone();
-            let Some(left) = state.read_local(move |view| this.bytes_left(&view)).await? else { return Ok(()) };
+            let left = state.read_local(move |view| this.bytes_left(&view)).await?;
+            if left.is_none() && !survey.has_open(self.node, self.old).await? {
+                return Ok(());
+            }
+            let left = left.unwrap_or_default();
             total = left.max(total);
             let uncopied = state.peek(|view| view.record::<Uncopied>(&self.new.to_string()))?;
             let phase =

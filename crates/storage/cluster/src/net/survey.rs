@@ -26,7 +26,7 @@ pub trait LocalStatus: Send + Sync {
 /// Queries the status of all nodes.
 #[derive(Clone)]
 pub struct Survey {
-    state: ReplicatedState,
+    pub(crate) state: ReplicatedState,
     peers: Peers,
     local: Arc<dyn LocalStatus>,
     /// The last answer of each peer that has been queried, or its unreachable status if it has never answered.
@@ -42,6 +42,12 @@ impl Survey {
     /// Returns the status of every registered node, ordered by ID. Works without a leader.
     pub async fn nodes(&self) -> Result<Vec<v1::NodeStatus>, ClusterError> {
         self.query(&self.state.read_local(|view| view.nodes()).await?).await
+    }
+
+    /// Returns whether a node responds and still reports a volume, as it does until it has closed a removed one.
+    pub(crate) async fn has_open(&self, node: NodeId, volume: VolumeId) -> Result<bool, ClusterError> {
+        let status = self.nodes().await?.into_iter().find(|status| node_id(status) == node);
+        Ok(status.is_some_and(|status| status.volumes.iter().any(|open| open.volume == volume.to_string())))
     }
 
     /// Returns this node's status, and the last that each peer reported. The health monitor queries them every few seconds,

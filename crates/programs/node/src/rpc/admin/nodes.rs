@@ -66,7 +66,7 @@ impl Nodes for AdminService {
         let v1::DrainProgressRequest { node, volume } = request.into_inner();
         let volume = if volume.is_empty() { None } else { Some(VolumeId(wire::uuid("volume", &volume)?)) };
         let member = self.daemon.member()?;
-        Ok(Response::new(drain_progress(&member.state, NodeId(node), volume).await?))
+        Ok(Response::new(drain_progress(&member.survey, NodeId(node), volume).await?))
     }
 
     async fn add_volume(&self, request: Request<v1::AddVolumeRequest>) -> RpcResult<v1::AddVolumeResponse> {
