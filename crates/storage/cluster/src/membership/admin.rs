@@ -229,7 +229,7 @@ impl ClusterView {
         if !self.is_held || accept_loss || !self.working_volumes().iter().any(|volume| volumes.contains(volume)) {
             return Ok(());
         }
-        let advice = "see `holdfast cluster holds`, or use --accept-loss and keep the old disk";
+        let advice = "see `holdfast cluster holds`, or use --accept-loss to copy the rest before its release";
         Err(refusal(ErrorCode::LastReplicas, format!("a hold keeps blocks that would not be copied: {advice}")))
     }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use control::Task;
+use control::hold::Hold;
 use namespace::View;
 use runtime::{Clock, blocking};
 use tokio::time::Instant;
@@ -14,7 +15,7 @@ use types::{Condition, Distances, Labels, Node, NodeId, Operation, RecordUpdate,
 use wire::v1;
 
 use super::plan::{Observation, PLACEMENT_GROUPS, RaftMember, Step, next_step};
-use super::{Disposition, NodeState, NodeStates};
+use super::{Disposition, Health, Mode, NodeState, NodeStates};
 use crate::net::{Peers, Survey, node_id, reliable_volumes, working_volumes};
 use crate::{ClusterError, ReplicatedState};
 
@@ -162,12 +163,17 @@ impl MembershipController {
 }
 
 /// Returns the volumes that cannot be unregistered yet. A volume that has left its placement groups is still needed until
-/// their new replicas are complete, unless its data has been given up, in which case they may never be.
+/// their new replicas are complete, unless its data has been given up, in which case they may never be. A working
+/// volume is also needed during a hold, because held blocks are not copied.
 pub(super) fn volumes_needed(view: &View) -> Result<BTreeSet<VolumeId>, ClusterError> {
     let mut needed = view.volumes_in_use()?;
     let states = NodeStates::read(view)?;
+    let is_held = Hold::widest(view)?.is_some();
     for node in view.nodes()? {
-        needed.retain(|volume| states.of(node.id).disposition(*volume) != Disposition::Abandoned);
+        let state = states.of(node.id);
+        let waits = |id| if state.mode == Mode::Removing { state.health == Health::Up } else { state.is_retiring(id) };
+        needed.extend(node.volumes.iter().copied().filter(|id| is_held && waits(*id) && !state.lost.contains(id)));
+        needed.retain(|volume| state.disposition(*volume) != Disposition::Abandoned);
     }
     needed.extend(view.placement_groups()?.iter().flat_map(|group| &group.replicas).map(|replica| replica.volume));
     Ok(needed)

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use control::By;
+use control::hold::Hold;
 use control::job::{self, JobError, JobKind, Progress};
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
@@ -84,6 +85,8 @@ impl Replacement {
             let uncopied = state.peek(|view| view.record::<Uncopied>(&self.new.to_string()))?;
             let phase =
                 uncopied.map_or("copying", |_| "copying, but held up by bad blocks (see `holdfast fs damaged`)");
+            let is_held = left == 0 && state.read_local(|view| Hold::widest(&view)).await?.is_some();
+            let phase = if is_held { "waiting for a hold (see `holdfast cluster holds`)" } else { phase };
             progress.begin_transfer(phase, total);
             progress.set_bytes(total - left);
             state.clock.sleep(POLL_INTERVAL).await;
