@@ -94,24 +94,7 @@ impl ImportContext {
         let running: Vec<_> =
             jobs.iter().filter(|old| old.is_open && !old.value.has_ended()).map(|old| &old.value).collect();
         let job = match running.iter().find(|other| other.is_like(&job)) {
-            Some(equal) if equal.site.id != SiteId(0) && equal.site.url != job.site.url => {
-                let message =
-                    format!("job {} has already added the site at {}", JobName::restore(equal.id), equal.site.url);
-                return Err(ImportError::rejected(ErrorKind::Conflict, message));
-            }
-            Some(equal) => {
-                let relocate = |equal: &mut Job| {
-                    equal.download = download;
-                    let before = equal.site.clone();
-                    (equal.site.url, equal.site.settings) = (job.site.url.clone(), job.site.settings.clone());
-                    prepare::inherit_checksum(&mut equal.site, before.settings.checksum.clone());
-                    if let Some(standby) = equal.standby.as_mut().filter(|_| equal.site != before) {
-                        (standby.caught_up, equal.problem) = (None, None);
-                    }
-                    equal.standby.iter_mut().for_each(|standby| standby.damage = None);
-                };
-                self.update(equal.id, relocate).await?.0
-            }
+            Some(equal) => self.join(equal, &job).await?,
             None => {
                 check_exclusion(&job, &running)?;
                 if let Some(wanted) = &job.standby {
@@ -127,6 +110,26 @@ impl ImportContext {
             self.host.distribute(SharedSecret::Grant(job.id), grant.encode()).await?;
         }
         Ok(JobName::restore(job.id))
+    }
+
+    /// Gives the `running` job the location, settings and limits of an equal job that was `requested`.
+    async fn join(&self, running: &Job, requested: &Job) -> Result<Job, ImportError> {
+        if running.site.id != SiteId(0) && running.site.url != requested.site.url {
+            let name = JobName::restore(running.id);
+            let message = format!("job {name} has already added the site at {}", running.site.url);
+            return Err(ImportError::rejected(ErrorKind::Conflict, message));
+        }
+        let relocate = |job: &mut Job| {
+            job.download = requested.download;
+            let before = job.site.clone();
+            (job.site.url, job.site.settings) = (requested.site.url.clone(), requested.site.settings.clone());
+            prepare::inherit_checksum(&mut job.site, before.settings.checksum.clone());
+            if let Some(standby) = job.standby.as_mut().filter(|_| job.site != before) {
+                (standby.caught_up, job.problem) = (None, None);
+            }
+            job.standby.iter_mut().for_each(|standby| standby.damage = None);
+        };
+        Ok(self.update(running.id, relocate).await?.0)
     }
 
     /// Builds the grant for one of the cluster's sites, with the key in the request.
