@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use cluster::ClusterError;
 use cluster::balance::{Topology, observe};
 use cluster::data::{PreviousBlocks, Put};
@@ -10,7 +11,7 @@ use cluster::secrets::Keyring;
 use control::secrets::SharedSecret;
 use futures::future::BoxFuture;
 use service::FileContext;
-use types::{Constraint, Lin, NodeId, Principal, ReplicaSet, WritePriority};
+use types::{Constraint, Extent, Lin, NodeId, Principal, ReplicaSet, WritePriority};
 
 /// The parts of the node that restore jobs use.
 pub struct ImportHost {
@@ -22,6 +23,11 @@ pub struct ImportHost {
 impl import::Host for ImportHost {
     fn store(&self, put: Put, priority: WritePriority) -> BoxFuture<'_, Result<ReplicaSet, ClusterError>> {
         Box::pin(self.files.writer.store(put, priority))
+    }
+
+    fn read_block(&self, extent: Extent) -> BoxFuture<'_, Result<Bytes, ClusterError>> {
+        let reader = self.files.reader.expecting(extent.digest);
+        Box::pin(async move { Ok(reader.read(extent.pg, extent.block.into()).await?.stored) })
     }
 
     fn topology(&self) -> BoxFuture<'_, Result<Topology, ClusterError>> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use auth::Keystore;
+use bytes::Bytes;
 use cluster::ClusterError;
 use cluster::data::{PreviousBlocks, Put};
 use control::job::Jobs;
@@ -13,8 +14,8 @@ use namespace::View;
 use placement::Topology;
 use runtime::{Clock, Files, Seed};
 use types::{
-    Change, ClusterId, Constraint, ErrorKind, Import, ImportStep, Lin, NodeId, Operation, OperationError, Outcome,
-    ReplicaSet, SnapshotId, WritePriority,
+    Change, ClusterId, Constraint, ErrorKind, Extent, Import, ImportStep, Lin, NodeId, Operation, OperationError,
+    Outcome, ReplicaSet, SnapshotId, WritePriority,
 };
 
 use crate::ImportError;
@@ -24,6 +25,9 @@ use crate::job::Job;
 pub trait Host: Send + Sync + 'static {
     /// See [`cluster::data::BlockWriter::store`].
     fn store(&self, put: Put, priority: WritePriority) -> BoxFuture<'_, Result<ReplicaSet, ClusterError>>;
+
+    /// Reads the whole block of an extent, in its stored encoding.
+    fn read_block(&self, extent: Extent) -> BoxFuture<'_, Result<Bytes, ClusterError>>;
 
     /// Returns the pools, and the space on the volumes.
     fn topology(&self) -> BoxFuture<'_, Result<Topology, ClusterError>>;

@@ -60,6 +60,10 @@ impl Host for Node {
         Box::pin(async { Ok(ReplicaSet(1)) })
     }
 
+    fn read_block(&self, extent: Extent) -> BoxFuture<'_, Result<Bytes, ClusterError>> {
+        Box::pin(async move { Ok(self.blocks.lock()[&extent.block].clone()) })
+    }
+
     fn check_growth(&self) -> Result<(), ClusterError> {
         Ok(())
     }

@@ -35,6 +35,8 @@ pub async fn fetch(
     let (payloads, outcome) = Box::pin(reader.collect(blocks, convert)).await?;
     let outside = || PathFailure::Damaged("an extent lies outside its block: the tables are damaged".to_owned());
     let mut fetched: Vec<_> = payloads.into_iter().map(|payload| payload.flatten().ok_or_else(outside)).collect();
+    let archived = outcome.lost.iter().filter_map(|(error, _)| error.archived_object());
+    let archived_objects = archived.map(str::to_owned).collect();
     for (error, indices) in outcome.lost {
         for index in indices {
             fetched.get_mut(index).into_iter().for_each(|lost| *lost = Err(PathFailure::from(&error)));
@@ -44,6 +46,7 @@ pub async fn fetch(
         requests: outcome.requests,
         bytes_fetched: outcome.bytes_fetched,
         extents_recovered: outcome.recovered,
+        archived_objects,
         ..Report::default()
     };
     Ok((fetched, costs))

@@ -7,6 +7,7 @@ pub mod fetch;
 mod postponed;
 mod reuse;
 pub mod session;
+mod versions;
 
 use std::collections::BTreeSet;
 
@@ -137,7 +138,7 @@ impl Copier<'_> {
                 deferred => Ok(Content::Extents(deferred?)),
             });
         }
-        let (fetched, costs) = Box::pin(self.reuse_or_fetch(wanted)).await?;
+        let (fetched, costs) = Box::pin(self.reuse_or_fetch(parts, wanted)).await?;
         self.costs.lock().add(&costs);
         let mut fetched = fetched.into_iter();
         let mut blocks = Vec::new();
@@ -244,10 +245,11 @@ impl Copier<'_> {
         let is_archived = |(_, failure): &(&Item, &Option<PathFailure>)| **failure == Some(PathFailure::Archived);
         let archived: Vec<_> = items.iter().zip(&failures).filter(is_archived).map(|(item, _)| item).collect();
         let mut needed = restore::Summary::default();
-        postponed::add_downloads(&mut needed, self.job, self.backup, archived).await?;
+        postponed::add_downloads(&mut needed, self.context, self.job, self.backup, archived).await?;
         let offline = restore::archive::offline(self.backup.site(), needed.objects).await.map_err(RepoError::from)?;
-        let archived_objects = offline.into_keys().collect();
-        let mut report = Report { archived_objects, ..self.costs.lock().clone() };
+        // The costs name those that are needed only because a block in the cluster was unreadable.
+        let mut report = self.costs.lock().clone();
+        report.archived_objects.extend(offline.into_keys());
         let mut changed = BTreeSet::new();
         for (item, failure) in items.iter().zip(failures) {
             let Some(failure) = failure else {

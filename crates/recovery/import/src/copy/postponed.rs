@@ -7,7 +7,7 @@ use repo::{Backup, BlockAddress, BlockRow, ExtentRecord, ObjectRow, RepoError};
 use restore::Summary;
 use types::{CloudCopy, Extent, NewExtent, PgId, PgVersion, ReplicaSet};
 
-use super::{Copier, Found, find, next_part, read_options};
+use super::{Copier, Found, Part, find, next_part, read_options, versions};
 use crate::job::Job;
 use crate::plan::{Data, Item, Plan};
 use crate::{ImportContext, ImportError};
@@ -57,7 +57,7 @@ pub async fn remaining(
         let missing =
             items.iter().zip(found).filter(|(_, found)| job.lin_offset.is_none() || *found != Found::Complete);
         let missing = missing.map(|(item, _)| item).collect();
-        add_downloads(&mut summary, job, backup, missing).await?;
+        add_downloads(&mut summary, context, job, backup, missing).await?;
     }
     Ok(summary)
 }
@@ -65,21 +65,37 @@ pub async fn remaining(
 /// Adds the requests and objects that some items of one unit need.
 pub(super) async fn add_downloads(
     summary: &mut Summary,
+    context: &ImportContext,
     job: &Job,
     backup: &Backup,
     items: Vec<&Item>,
 ) -> Result<(), ImportError> {
-    let blocks =
-        |extents: &[(u64, ExtentRecord)]| Vec::from_iter(extents.iter().map(|(_, extent)| BlockRow::from(extent)));
     let mut listed = Vec::new();
     for item in items {
-        listed.extend(blocks(item.extents()));
+        listed.push((item, item.extents()));
         if let Data::Large(source) = item.data {
             let mut rows = backup.extents_of(source).await?;
             while let Some(part) = next_part(&mut rows, 0, &job.scope).await? {
-                summary.add_read(backup, &blocks(&part), &read_options()).await?;
+                add_parts(summary, context, backup, &[(item, &part)]).await?;
             }
         }
     }
-    Ok(summary.add_read(backup, &listed, &read_options()).await?)
+    add_parts(summary, context, backup, &listed).await
+}
+
+/// Adds what it takes to download together those extents of `parts` that the cluster lacks.
+async fn add_parts(
+    summary: &mut Summary,
+    context: &ImportContext,
+    backup: &Backup,
+    parts: &[Part<'_>],
+) -> Result<(), ImportError> {
+    let found = versions::find(context, backup, parts).await?;
+    let mut blocks = Vec::new();
+    for (position, (_, extent)) in parts.iter().flat_map(|(_, extents)| *extents).enumerate() {
+        if !found.contains_key(&position) {
+            blocks.push(BlockRow::from(extent));
+        }
+    }
+    Ok(summary.add_read(backup, &blocks, &read_options()).await?)
 }

@@ -11,24 +11,30 @@ use futures::{StreamExt as _, stream};
 use repo::Block;
 use types::{Content, Digest, ImportStep, NewExtent, NewInode, NodeId, OperationError};
 
-use super::Copier;
 use super::fetch::{Payload, Wanted, fetch, payload};
-use crate::job::{Job, PathFailure, Report, Scope};
+use super::{Copier, Part, versions};
+use crate::job::{Job, PathFailure, Report};
 use crate::{ImportContext, ImportError};
 
 /// Blocks of up to 4 MiB that are read at once.
-const READS_IN_FLIGHT: usize = 4;
+pub const READS_IN_FLIGHT: usize = 4;
 
 /// The extents that use one block, each with its position among all wanted extents.
-type Uses = Vec<(usize, Wanted)>;
+pub type Uses = Vec<(usize, Wanted)>;
 
 impl Copier<'_> {
-    /// Like [`fetch`], but downloads only what no previous volume has.
+    /// Like [`fetch`], but downloads only what the cluster lacks. `wanted` has the extents of `parts` that are not deferred.
     pub(super) async fn reuse_or_fetch(
         &self,
+        parts: &[Part<'_>],
         wanted: Vec<Wanted>,
     ) -> Result<(Vec<Result<Payload, PathFailure>>, Report), ImportError> {
-        let mut reused = self.reuse(&wanted).await?;
+        let mut reused = if self.job.scope.is_recovery() {
+            self.reuse(&wanted).await?
+        } else {
+            let found = versions::find(self.context, self.backup, parts).await?;
+            versions::read(self.context, found, &wanted).await
+        };
         let count = wanted.len();
         let rest = wanted.into_iter().enumerate().filter(|(index, _)| !reused.contains_key(index));
         let rest: Vec<Wanted> = rest.map(|(_, wanted)| wanted).collect();
@@ -40,8 +46,7 @@ impl Copier<'_> {
 
     /// Returns the data that previous volumes have, by position in `wanted`.
     async fn reuse(&self, wanted: &[Wanted]) -> Result<BTreeMap<usize, Payload>, ImportError> {
-        let is_recovery = matches!(self.job.scope, Scope::Cluster { .. });
-        let Some(previous) = self.context.host.previous_blocks().filter(|_| is_recovery) else {
+        let Some(previous) = self.context.host.previous_blocks() else {
             return Ok(BTreeMap::new());
         };
         let mut blocks = BTreeMap::<Digest, Uses>::new();
@@ -61,7 +66,11 @@ impl Copier<'_> {
 
 async fn read(previous: &PreviousBlocks, digest: Digest, holders: Vec<NodeId>, uses: Uses) -> Vec<(usize, Payload)> {
     let Some(ReusedBlock { plain, stored }) = previous.read(digest, &holders).await else { return Vec::new() };
-    let block = Block { plain, stored: Some(stored) };
+    payloads(Block { plain, stored: Some(stored) }, uses).await
+}
+
+/// Returns the data of the extents that use a block, each with its position.
+pub async fn payloads(block: Block, uses: Uses) -> Vec<(usize, Payload)> {
     let convert = move || -> Vec<(usize, Payload)> {
         uses.into_iter().filter_map(|(index, wanted)| Some((index, payload(&wanted, &block)?))).collect()
     };

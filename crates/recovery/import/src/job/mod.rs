@@ -210,6 +210,12 @@ impl Scope {
         matches!(self, Self::Path { mode: Mode::Overwrite | Mode::DryRun, .. })
     }
 
+    /// Returns whether a path is restored to where it was backed up from.
+    pub fn is_to_own_path(&self) -> bool {
+        let Self::Path { path, destination, .. } = self else { return false };
+        types::path_components(path).eq(types::path_components(destination))
+    }
+
     pub const fn is_instant(&self) -> bool {
         matches!(self, Self::Cluster { instant: true, .. })
     }

@@ -20,6 +20,16 @@ pub struct Item {
     pub bytes: u64,
     /// The estimated size of one replica of its blocks.
     pub stored_bytes: u64,
+    pub versions: Versions,
+}
+
+/// The inodes in the cluster that may have some of a file's data. These LINs are not relative.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Versions {
+    /// The file that was backed up, if it is restored to its own path.
+    pub original: Option<Lin>,
+    /// The file that it overwrites.
+    pub replaced: Option<Lin>,
 }
 
 /// The data of an inode.
@@ -62,6 +72,7 @@ impl Item {
             data: Data::Listed(Vec::new()),
             bytes: 0,
             stored_bytes: 0,
+            versions: Versions::default(),
         }
     }
 

@@ -9,7 +9,7 @@ use namespace::View;
 use repo::{Backup, BackupInfo, InodeRecord, Listed, Repository};
 use restore::sites::is_before;
 use types::encoding::Feature;
-use types::{AccessLists, FileKind, Lin, Name, Timestamp, path_components};
+use types::{AccessLists, FileKind, Lin, Name, Timestamp};
 
 use crate::ImportError;
 use crate::configure::{apply_withdrawals, saved_directory, saved_records};
@@ -67,14 +67,13 @@ impl Later {
                 let opened = Box::pin(this.open_backups(repository, backup, *at)).await;
                 this.unless_damaged(opened)?;
             }
-            Scope::Path { path, destination, interval, .. } => {
+            Scope::Path { interval, .. } => {
                 let divergent = view.record::<DivergentBackups>(&repository.id().to_string())?;
                 this.has_same_lins = view.sites()?.iter().any(|site| site.repository == repository.id())
                     && divergent.is_none_or(|divergent| !divergent.value.epochs.contains(&backup.epoch));
                 let time = interval.unwrap_or(backup.snapshot_time);
                 let present = Present::new(view.clone(), may_widen, |snapshot| snapshot.created > time)?;
-                let is_elsewhere = path_components(path).ne(path_components(destination));
-                this.present = Some(Present { is_elsewhere, ..present });
+                this.present = Some(Present { is_elsewhere: !job.scope.is_to_own_path(), ..present });
             }
         }
         Ok(Some(this))

@@ -23,7 +23,7 @@ use types::ErrorKind;
 
 use self::coverage::Coverage;
 use self::existing::Existing;
-pub use self::item::{Data, Item};
+pub use self::item::{Data, Item, Versions};
 use self::later::Later;
 use self::newer::Newer;
 use self::walk::Walk;
@@ -155,7 +155,8 @@ impl UnitWriter {
         self.plan.stored_bytes = self.plan.stored_bytes.saturating_add(item.stored_bytes);
         self.hasher.update(&item.lin.0.to_be_bytes());
         let data = item.extents().iter().map(|(_, extent)| self.scope.download_length(extent));
-        let bytes = item.memory_size() as u64 + data.sum::<u64>();
+        // Release 0.3.0, whose items have no versions, must arrive at the same units.
+        let bytes = (item.memory_size() - size_of::<Versions>()) as u64 + data.sum::<u64>();
         self.bytes += bytes;
         self.rows += item.extents().len().max(1);
         self.items.push(item);

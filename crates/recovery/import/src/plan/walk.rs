@@ -15,7 +15,7 @@ use super::coverage::Candidate;
 use super::existing::{ContentHash, Existing, Place};
 use super::later::{Destination, Later};
 use super::newer::{Newer, Origin};
-use super::{Data, Item, Plan, UNIT_BYTES, UNIT_ROWS, UnitWriter, components};
+use super::{Data, Item, Plan, UNIT_BYTES, UNIT_ROWS, UnitWriter, Versions, components};
 use crate::ImportError;
 use crate::job::Scope;
 use crate::space::stored_bytes;
@@ -342,6 +342,8 @@ impl Walk {
             }
             self.narrow(&mut item, source, &path, places.first()).await?;
             item.lin = self.new_lin(source, &item.inode)?;
+            let replaced = places.first().and_then(|place| place.inode);
+            item.versions = Versions { original: self.scope.is_to_own_path().then_some(source), replaced };
             if self.scope.is_instant() {
                 self.units.push(item)?;
             } else {

@@ -12,7 +12,7 @@
 mod apply;
 mod difference;
 pub mod follower;
-mod local;
+pub mod local;
 mod requests;
 pub mod snapshots;
 mod unsent;

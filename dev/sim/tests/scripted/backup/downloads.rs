@@ -8,6 +8,7 @@ use sim::cluster::{Cli, Cluster, eventually, patient, simulate, sleep, world};
 use site::Operation;
 
 use super::bucket::{Bucket, Refusal};
+use crate::cluster::runbooks::corrupt_replica;
 use crate::support::{assert_same, nodes_with_clocks, write_random};
 
 const RESTORE: &str = "restore --kit DIR/kit --path /data";
@@ -103,6 +104,67 @@ fn restores_renew_their_thawed_copies() {
         cli.ok(&command);
         assert!(thaws(&bucket).iter().all(|name| *name == object));
         assert_same(&expected, &cli.download("fs get -r /copy"));
+    });
+}
+
+/// Restores `/data` in place, checks that the dry run was right, and returns the bytes of data that were downloaded.
+fn restore_in_place(cli: &Cli, options: &str) -> u64 {
+    let command = format!("{RESTORE} --credentials-file DIR/credentials --to-cluster /data {options}");
+    let plan = cli.json(&format!("{command} --dry-run"));
+    let report = cli.json(&command);
+    assert_eq!(plan["total_bytes_fetched"], report["bytes_fetched"], "{plan} {report}");
+    report["bytes_fetched"].as_u64().unwrap()
+}
+
+#[test]
+fn restore_downloads_only_the_blocks_that_the_cluster_lacks() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let (cli, _) = back_up(&cluster, "");
+        write_random(&cluster.path("image"), 17 << 20);
+        write_random(&cluster.path("inline"), 100);
+        cli.all_ok(&["fs put DIR/image /data/image", "fs put DIR/inline /data/inline", "backup run p"]);
+        let expected = cli.download("fs get -r /data");
+        cli.ok("fs rm -r /data");
+        assert_eq!(restore_in_place(&cli, "--backup 3"), 0, "the policy's snapshot has everything");
+        assert_same(&expected, &cli.download("fs get -r /data"));
+
+        // The next backup deletes that snapshot, so only the file that is overwritten has some blocks.
+        let mut image = fs::read(cluster.path("image")).unwrap();
+        image[0] ^= 1;
+        fs::write(cluster.path("image"), image).unwrap();
+        cli.all_ok(&["fs put DIR/image /data/image", "backup run p"]);
+        let downloaded = restore_in_place(&cli, "--backup 3 --overwrite");
+        assert!((1..5 << 20).contains(&downloaded), "{downloaded}");
+        assert_same(&expected, &cli.download("fs get -r /data"));
+    });
+}
+
+#[test]
+fn restore_thaws_only_the_object_of_a_block_that_is_corrupt_in_the_snapshot() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let (cli, bucket) = back_up(&cluster, "");
+        corrupt_replica(&cluster, 1, "a");
+        cli.ok("fs rm -r /data");
+        bucket.objects().archive("objects/");
+        thaw_at_once(&bucket);
+        cli.ok(&format!("{RESTORE} --credentials-file DIR/credentials --to-cluster /data --thaw"));
+        assert_eq!(thaws(&bucket).len(), 1);
+        for name in ["a", "b"] {
+            assert!(cli.bytes(&format!("fs cat /data/{name}")) == fs::read(cluster.path(name)).unwrap());
+        }
+    });
+}
+
+#[test]
+fn restore_downloads_tiered_blocks_itself() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let (cli, _) = back_up(&cluster, "");
+        cli.all_ok(&["fs tier /data/a --kit DIR/kit", "fs rm -r /data"]);
+        let downloaded = restore_in_place(&cli, "--backup 2");
+        assert!((256 << 10..300 << 10).contains(&downloaded), "{downloaded}");
     });
 }
 

@@ -21,7 +21,7 @@ mod placement;
 mod power;
 mod rebuild;
 mod rollbacks;
-mod runbooks;
+pub mod runbooks;
 mod scrub;
 mod space;
 mod status;

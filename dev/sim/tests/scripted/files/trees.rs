@@ -528,11 +528,13 @@ fn overwrite_keeps_the_files_if_a_quota_is_too_small_or_the_backup_is_damaged() 
         assert_tree(&cluster, "old", "restored");
 
         cli.ok(&["snapshot", "rollback", done["undo_snapshot"].as_str().unwrap(), "/tree"]);
+        // This deletes the snapshot of the first backup, from which the restore would take the data.
+        cli.ok("backup run daily");
         shell(
             &cluster,
             "for object in $(find bucket/objects -type f); do chmod u+w $object; shred -x -n 1 $object; done",
         );
-        cli.run(OVERWRITE).assert_code(7);
+        cli.run(&format!("{OVERWRITE} --backup 1")).assert_code(7);
         for name in ["a", "b"] {
             assert!(cli.bytes(&format!("fs cat /tree/{name}")) == fs::read(cluster.path("new").join(name)).unwrap());
         }
