@@ -203,7 +203,11 @@ async fn restore(
 async fn warn_about_contents(repository: &Repository<Listed>, backup: &BackupInfo, output: &Output) {
     if backup.is_unfinished() {
         let rest = backup.base.map_or_else(|| "missing".to_owned(), |base| format!("as in backup {base}"));
-        warn(output.format(), &format!("this backup is unfinished: the files that it had not completed are {rest}"));
+        let warning = format!(
+            "this backup is unfinished: the files that it had not completed are {rest}. Deleted files may return, and a \
+             renamed file may have its old name, or be missing if another file has taken that"
+        );
+        warn(output.format(), &warning);
     }
     let now = Timestamp { seconds: Clock::real().wall().seconds, nanoseconds: 0 };
     let age = age_warning(repository, backup, backup.snapshot_time, now);
