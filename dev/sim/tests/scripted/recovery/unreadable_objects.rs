@@ -119,12 +119,13 @@ fn nothing_expires_until_a_restore_is_complete_and_the_policy_is_resumed() {
         let objects = back_up(&cli, "file");
         cli.ok("fs rm -r /d/sub");
         hide(&objects);
-        let restore = "restore --kit DIR/kit --backup 1 --path /d/sub --to-cluster /d/sub";
+        // At its own path, the file would come from the snapshot of the backup.
+        let restore = "restore --kit DIR/kit --backup 1 --path /d/sub --to-cluster /d/copy";
         cli.exits(7, restore);
         put_back(&objects);
         assert_eq!(retained(&cli), 2);
         cli.finds("status", "--overwrite");
-        cli.all_ok(&[&format!("{restore} --overwrite"), "fs stat /d/sub/file", "policy pause p"]);
+        cli.all_ok(&[&format!("{restore} --overwrite"), "fs stat /d/copy/file", "policy pause p"]);
         assert_eq!(retained(&cli), 3);
         cli.ok("policy resume p");
         assert_eq!(retained(&cli), 1);
