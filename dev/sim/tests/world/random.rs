@@ -16,6 +16,12 @@ fn fixed_seeds_pass() {
 }
 
 #[test]
+fn brief_random_run_passes() {
+    let (has_passed, report) = simulate("--scenario brief --seed 116");
+    assert!(has_passed, "{report}");
+}
+
+#[test]
 fn random_run_has_equal_traces() {
     let (has_passed, report) = simulate("--scenario brief --seed 116 --twice");
     assert!(has_passed, "{report}");
@@ -36,9 +42,13 @@ fn status_overstates_the_survival_after_an_unnoticed_clone() {
 }
 
 #[test]
-fn backups_restore_unless_a_prune_overlooks_one() {
+fn retained_backups_restore() {
     let (has_passed, report) = simulate("--scenario backups --seed 4");
     assert!(has_passed && report.contains("restored-backup"), "{report}");
+}
+
+#[test]
+fn prune_that_overlooks_a_backup_is_found() {
     let (has_passed, report) = simulate("--scenario backups --seed 4 --plant unmarked-backup");
     assert!(!has_passed && report.contains("failed: restorable"), "{report}");
 }
