@@ -34,7 +34,7 @@ impl Cleanup {
         if importing.contains(&id) {
             return Ok(());
         }
-        if role.is_none() && job.is_some_and(|job| job.standby.is_some()) {
+        if role.is_none() && job.is_some_and(|job| job.standby().is_some()) {
             snapshots::delete_working(&self.context, |_| true).await?;
         }
         let keystore = self.context.keystore.clone();

@@ -19,7 +19,7 @@ use types::{
 };
 
 use crate::ImportError;
-use crate::job::Job;
+use crate::job::{Job, Recovery, Scope};
 
 /// The services of a node that involve other nodes or its disks.
 pub trait Host: Send + Sync + 'static {
@@ -119,8 +119,8 @@ impl ImportContext {
         let now = jobs.now();
         let change = |job: &mut Job| {
             let result = change(job);
-            if job.is_serving {
-                job.recall_started.get_or_insert(now);
+            if let Scope::Cluster(Recovery { is_serving: true, recall_started, .. }) = &mut job.scope {
+recall_started.get_or_insert(now);
             }
             result
         };

@@ -26,7 +26,7 @@ pub enum ImportError {
     /// The cluster is unavailable or rejected an operation.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// The job engine has refused to start the job.
+    /// The request has failed with an error that is in its wire form already.
     #[error(transparent)]
     Start(Failure),
     /// A prune has moved data since the plan was made.
@@ -72,6 +72,12 @@ impl ImportError {
             Self::NoGrant => (ErrorKind::Unavailable, ErrorCode::NoGrant),
         };
         Failure::new(kind, code, self.to_string())
+    }
+}
+
+impl From<roles::Refusal> for ImportError {
+    fn from(refusal: roles::Refusal) -> Self {
+        Self::rejected(ErrorKind::Conflict, refusal.to_string())
     }
 }
 

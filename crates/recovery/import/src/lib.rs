@@ -51,4 +51,4 @@ pub use error::ImportError;
 pub use job::{alerts, describe, is_recovered, is_recovering};
 pub use runner::Restorer;
 pub use settings::{Provenance, RestoredTree, orphaned_exports};
-pub use standby::awaiting_policies;
+pub use standby::{awaiting_policies, role};

@@ -11,7 +11,7 @@ use repo::{InodeRecord, Listed, RepoError, Repository};
 use types::{AttributeChanges, Change, ErrorKind, Lin, Operation, OperationError, Outcome, XattrMode};
 
 use crate::in_place::{Findings, undo_snapshot_name};
-use crate::job::{Job, Mode, Scope, Undo};
+use crate::job::{Job, Mode, PathRestore, Scope, Undo};
 use crate::plan::Plan;
 use crate::runner::no_source;
 use crate::{ImportContext, ImportError, copy, parents};
@@ -23,17 +23,20 @@ pub async fn compare(
     job: &mut Job,
     repository: &Repository<Listed>,
 ) -> Result<(), ImportError> {
-    let Scope::Path { path, names, mode, .. } = job.scope.clone() else { return Ok(()) };
+    let Scope::Path(PathRestore { path, names, mode, .. }) = job.scope.clone() else { return Ok(()) };
     let source = job.sources.first().ok_or_else(no_source)?;
     let backup = repository.at(source.set, source.epoch)?;
     let plan = Plan::build(context, scratch, job, 0, repository).await?;
+    let mut estimate = None;
     if mode == Mode::DryRun {
         let summary = Box::pin(copy::remaining(context, job, &backup, &plan)).await?;
         let archived = summary.archived(backup.site()).await.map_err(RepoError::from)?;
-        job.estimate = Some(summary.estimate(backup.site(), &archived, job.download.limit).await);
+        estimate = Some(summary.estimate(backup.site(), &archived, job.download.limit).await);
     }
     let Plan { changes: findings, warnings, .. } = plan;
     warnings.into_iter().for_each(|warning| job.warn(warning));
+    let Scope::Path(restore) = &mut job.scope else { return Ok(()) };
+    restore.estimate = estimate;
     let Some(Findings { mut differences, growth, .. }) = findings else { return Ok(()) };
     let view = context.view().await?;
     match runtime::blocking(move || growth.check(&view, "restore")).await.map_err(wire::Failure::from) {
@@ -45,10 +48,10 @@ pub async fn compare(
     if mode == Mode::Overwrite && !differences.is_empty() {
         // The record is rewritten for each work unit.
         differences.listed.clear();
-        job.undo = Some(take_snapshot(context).await?);
-        job.parent = Box::pin(parents::create(context, &names, &backup, &path)).await?;
+        restore.undo = Some(take_snapshot(context).await?);
+        restore.parent = Box::pin(parents::create(context, &names, &backup, &path)).await?;
     }
-    job.differences = Some(differences);
+    restore.differences = Some(differences);
     Ok(())
 }
 

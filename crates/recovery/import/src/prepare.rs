@@ -12,12 +12,12 @@ use control::optional;
 use namespace::View;
 use repo::{BackupInfo, CommitKind, Listed, NewCommit, Omission, RepoError, Repository, Writer};
 use restore::sites::is_before;
-use types::{CommitReference, ErrorKind, Generation, Incarnation, SiteState, Timestamp};
+use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, SiteState, Timestamp};
 
 use crate::grant::Grant;
 use crate::job::{Job, SPARE_LINS, Source};
 use crate::journal::{self, Promoted};
-use crate::{ImportContext, ImportError, configure, repeat, space, standby};
+use crate::{ImportContext, ImportError, configure, repeat, space};
 
 /// What to do about a recovery into a cluster that is not empty.
 pub const RECOVERY_ADVICE: &str = "recover into a new cluster, or use `holdfast restore --to-cluster`";
@@ -27,13 +27,14 @@ pub const REFETCH_COMMAND: &str = "holdfast restore --kit KIT --backup NUMBER --
 const SKIPPED_LINS: u64 = 1 << 40;
 
 /// Checks that the accounts and the data fit, adopts the repository if the job asks for it, chooses the backups and reserves their LINs.
+/// Returns the commit of the adoption.
 pub async fn run(
     context: &ImportContext,
     scratch: &Path,
     job: &mut Job,
     grant: &Grant,
     mut repository: Repository<Listed>,
-) -> Result<(), ImportError> {
+) -> Result<Option<CommitTicket>, ImportError> {
     // The request checked this too, but only since then are clients unable to write.
     let view = context.view().await?;
     runtime::blocking(move || check_empty(&view, RECOVERY_ADVICE)).await?;
@@ -75,8 +76,9 @@ pub async fn run(
     job.commit = repository.head().map(|head| head.number);
     describe_sources(job, &configuration);
     let promoted = Box::pin(journal::extend_sources(context, scratch, &repository, job, &mut configuration)).await?;
+    let mut adoption = None;
     if !job.site.is_read_only() {
-        Box::pin(prepare_adoption(context, job, &repository, promoted, &configuration)).await?;
+        adoption = Some(Box::pin(prepare_adoption(context, job, &repository, promoted, &configuration)).await?);
     }
     restore::sites::unfinished_warnings(&repository, None).await.into_iter().for_each(|warning| job.warn(warning));
     for suspect in repository.suspects() {
@@ -86,19 +88,16 @@ pub async fn run(
     let highest = configure::highest_lin(&configuration);
     let before = context.reserve_lins(job, highest.saturating_add(spare)).await?;
     (job.lin_offset, job.lins_end) = (Some(0), before + highest + 1);
-    repeat::enable(context, job).await
+    repeat::enable(context, job).await.map(|()| adoption)
 }
 
-/// Prepares the first copy of a standby, or turns a former primary into one.
+/// Prepares the first copy of a standby.
 pub async fn follow(
     context: &ImportContext,
     job: &mut Job,
     repository: &Repository<Listed>,
 ) -> Result<(), ImportError> {
-    let standby = job.standby.clone().unwrap_or_default();
-    if let Some(unsent) = standby.unsent {
-        return Box::pin(standby::step_down(context, job, unsent)).await;
-    }
+    let standby = job.standby().cloned().unwrap_or_default();
     let view = context.view().await?;
     runtime::blocking(move || check_empty(&view, "only a new cluster can follow")).await?;
     job.sources = vec![Source::of(standby.newest_backup(repository)?)];
@@ -116,8 +115,8 @@ pub async fn promote(
     context: &ImportContext,
     job: &mut Job,
     repository: &Repository<Listed>,
-) -> Result<(), ImportError> {
-    let standby = job.standby.clone().unwrap_or_default();
+) -> Result<CommitTicket, ImportError> {
+    let standby = job.standby().cloned().unwrap_or_default();
     let backup = standby.newest_backup(repository)?;
     let snapshot = standby.base.filter(|base| base.epoch == backup.epoch).map(|base| base.snapshot);
     let snapshot = match snapshot {
@@ -143,9 +142,9 @@ pub async fn promote(
         job.omit(omission, &format!("later changes were left out ({problem})"));
     }
     Box::pin(inherit_omissions(job, repository)).await?;
-    Box::pin(prepare_adoption(context, job, repository, Promoted::default(), &configuration)).await?;
+    let adoption = Box::pin(prepare_adoption(context, job, repository, Promoted::default(), &configuration)).await?;
     let behind = configuration.revision.0.saturating_sub(context.view().await?.revision().0);
-    context.reserve_lins(job, behind.saturating_add(SKIPPED_LINS)).await.map(drop)
+    context.reserve_lins(job, behind.saturating_add(SKIPPED_LINS)).await.map(|_| adoption)
 }
 
 /// Writes this cluster's owner object, which fences the former owner. Returns the new generation.
@@ -276,18 +275,18 @@ pub fn writer(context: &ImportContext, site: &types::Site) -> Writer {
     }
 }
 
-/// Builds the commit that adopts the repository, and records it in the job.
+/// Builds the commit that adopts the repository, and makes it the head of the job's site.
 async fn prepare_adoption(
     context: &ImportContext,
     job: &mut Job,
     repository: &Repository<Listed>,
     promoted: Promoted,
     configuration: &Configuration,
-) -> Result<(), ImportError> {
+) -> Result<CommitTicket, ImportError> {
     let writer = writer(context, &job.site);
     let time = context.view().await?.state_time();
     let mut commit = NewCommit::after(repository.head_state(), repository.id(), writer, CommitKind::Adopt, time);
-    if job.standby.is_some() {
+    if job.standby().is_some() {
         commit.manifest.promotion = Some(job.site.generation);
     }
     // The next backups build on them.
@@ -303,13 +302,11 @@ async fn prepare_adoption(
     let ticket = commit.prepare(repository.site(), repository.keys(), &context.seed).await?;
     job.commit = Some(ticket.commit.number);
     job.site.state.head = Some(ticket.commit.clone());
-    job.adoption = Some(ticket);
-    Ok(())
+    Ok(ticket)
 }
 
 /// Uploads the commit that [`run`] has prepared.
-pub async fn upload_adoption(job: &Job, repository: &Repository<Listed>) -> Result<(), RepoError> {
-    let Some(ticket) = &job.adoption else { return Ok(()) };
+pub async fn upload_adoption(job: &Job, ticket: &CommitTicket, repository: &Repository<Listed>) -> Result<(), RepoError> {
     repo::check_owner(repository.site(), repository.id(), job.site.generation).await?;
     Ok(repo::mirror::put(repository.site(), &ticket.commit.name, ticket.bytes.clone()).await?)
 }

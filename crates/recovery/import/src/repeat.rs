@@ -12,7 +12,7 @@ use types::encoding::Feature;
 use types::{Change, ErrorKind, Lin, NAME_LENGTH_MAX, Name, Operation, SnapshotId, SnapshotState};
 use wire::JobName;
 
-use crate::job::{Job, Report, Scope, Source, Stage};
+use crate::job::{Job, Recovery, Report, Scope, Source, Stage};
 use crate::plan::{Data, Item};
 use crate::prepare::REFETCH_COMMAND;
 use crate::{ImportContext, ImportError};
@@ -35,9 +35,11 @@ pub struct Attempts {
 
 /// Makes a recovery that has chosen its sources repeatable, if the format level allows that.
 pub async fn enable(context: &ImportContext, job: &mut Job) -> Result<(), ImportError> {
-    if context.state.read(|view| view.has_feature(Feature::RepeatedRecovery)).await? {
-        job.attempts =
-            Some(Attempts { recalls: job.scope.is_instant(), lasting: job.report.clone(), ..Attempts::default() });
+    if context.state.read(|view| view.has_feature(Feature::RepeatedRecovery)).await?
+        && let Scope::Cluster(recovery) = &mut job.scope
+    {
+        recovery.attempts =
+            Some(Attempts { recalls: recovery.instant, lasting: job.report.clone(), ..Attempts::default() });
     }
     Ok(())
 }
@@ -45,7 +47,7 @@ pub async fn enable(context: &ImportContext, job: &mut Job) -> Result<(), Import
 /// Takes a snapshot of what has been restored: after the copy stages if they have left something out, and before those of a
 /// repetition whose predecessor has stopped early.
 pub async fn take_snapshot(context: &ImportContext, job: &mut Job) -> Result<(), ImportError> {
-    let Some(attempts) = &mut job.attempts else { return Ok(()) };
+    let Scope::Cluster(Recovery { attempts: Some(attempts), .. }) = &mut job.scope else { return Ok(()) };
     if job.stage == Stage::Prepare || job.report.failed > attempts.lasting.failed {
         let name = match attempts.snapshots.len() {
             0 => SNAPSHOT_NAME.to_owned(),
@@ -79,7 +81,7 @@ pub async fn repetition(context: &ImportContext, last: &Job, wanted: Job) -> Res
             last.site.url
         ));
     }
-    let mut attempts = last.attempts.clone().unwrap_or_default();
+    let mut attempts = last.attempts().cloned().unwrap_or_default();
     for id in attempts.snapshots.clone() {
         if context.state.read(move |view| optional(view.at(id))).await?.is_none() {
             return conflict(format!(
@@ -98,13 +100,13 @@ pub async fn repetition(context: &ImportContext, last: &Job, wanted: Job) -> Res
         omissions: last.omissions.clone(),
         ..Job::new(last.scope.clone(), site)
     };
-    // A prune can run now, and would miss blocks that are being imported as tiered.
-    if let Scope::Cluster { instant, .. } = &mut job.scope {
-        *instant = false;
-    }
     attempts.repetitions += 1;
     let has_all_inodes = attempts.snapshots.is_empty();
-    job.attempts = Some(attempts);
+    if let Scope::Cluster(recovery) = &mut job.scope {
+        // It is not instant, because a prune can run now, and would miss blocks that are being imported as tiered.
+        *recovery =
+            Recovery { instant: false, is_serving: false, recall_started: None, attempts: Some(attempts), ..*recovery };
+    }
     if has_all_inodes {
         job.stage = Stage::Configure;
         job.advance();
@@ -173,7 +175,7 @@ fn unneeded_snapshots(view: &View) -> Result<Vec<SnapshotId>, namespace::Failure
     if jobs.iter().any(|job| job.is_open || job.needs_attention) {
         return Ok(Vec::new());
     }
-    let taken = jobs.into_iter().find_map(|job| job.value.attempts).unwrap_or_default().snapshots;
+    let taken = jobs.into_iter().find_map(|job| job.value.attempts().cloned()).unwrap_or_default().snapshots;
     let mut snapshots = view.snapshots()?;
     snapshots.retain(|snapshot| {
         taken.contains(&snapshot.id) && snapshot.state == SnapshotState::Live && snapshot.locked_until.is_none()

@@ -10,6 +10,7 @@ use control::secrets::SharedSecret;
 use control::{By, optional};
 use namespace::View;
 use repo::{Interval, Listed, Omission, PrivateKey, Repository, Secret};
+use roles::{Event, Refusal, Role};
 use site::Credentials;
 use types::encoding::Feature;
 use types::{Action, Epoch, ErrorKind, Generation, Lin, Name, Principal, Site, SiteId, UseKind};
@@ -18,7 +19,7 @@ use wire::{InvalidMessage, JobName, RequestId, v1};
 
 use crate::download::Download;
 use crate::grant::{Access, Grant};
-use crate::job::{Job, Mode, Scope, Source, Stage};
+use crate::job::{Job, Mode, PathRestore, Recovery, Scope, Source, Stage};
 use crate::plan::components;
 use crate::prepare::REFETCH_COMMAND;
 use crate::standby::{self, Standby};
@@ -57,7 +58,7 @@ impl ImportContext {
         };
         // Opened as a rehearsal, which cannot write.
         let rehearsal = Job::new(
-            Scope::Cluster { adopt: false, instant: false, at: None, new_authority: false, deleted: false },
+            Scope::Cluster(Recovery::default()),
             site.clone(),
         );
         let repository = grant.open(&rehearsal, self).await?;
@@ -74,11 +75,12 @@ impl ImportContext {
                 let at = at.map(types::Timestamp::try_from).transpose()?;
                 prepare::choose_sources(&repository, at)?;
                 site.state.kit_exported = has_kit;
-                Job::new(Scope::Cluster { adopt, instant, at, new_authority, deleted }, site)
+                let recovery = Recovery { adopt, instant, at, new_authority, deleted, ..Recovery::default() };
+Job::new(Scope::Cluster(recovery), site)
             }
             Requested::Follow(v1::FollowRepository { has_kit, policy }) => {
                 site.state.kit_exported = has_kit;
-                Job { standby: Some(Standby { policy, ..Standby::default() }), ..Job::new(rehearsal.scope, site) }
+                Job::new(Scope::Standby(Box::new(Standby { policy, ..Standby::default() })), site)
             }
             Requested::Path(path) => self.path_job(path, site, &repository.clone().with_deleted()).await?,
         };
@@ -97,8 +99,8 @@ impl ImportContext {
             Some(equal) => self.join(equal, &job).await?,
             None => {
                 check_exclusion(&job, &running)?;
-                if let Some(wanted) = &job.standby {
-                    job.standby = Some(Box::pin(standby::admit(self, &principal, &repository, &wanted.policy)).await?);
+                if let Some(wanted) = job.standby_mut() {
+                    *wanted = Box::pin(standby::admit(self, &principal, &repository, &wanted.policy)).await?;
                     // The job replaces these settings, so its first record must have them.
                     job.warnings = Box::pin(standby::unsent_settings(self, &repository)).await?;
                 }
@@ -120,16 +122,21 @@ impl ImportContext {
             return Err(ImportError::rejected(ErrorKind::Conflict, message));
         }
         let relocate = |job: &mut Job| {
+            job.apply(&Event::Follow)?;
             job.download = requested.download;
             let before = job.site.clone();
             (job.site.url, job.site.settings) = (requested.site.url.clone(), requested.site.settings.clone());
             prepare::inherit_checksum(&mut job.site, before.settings.checksum.clone());
-            if let Some(standby) = job.standby.as_mut().filter(|_| job.site != before) {
-                (standby.caught_up, job.problem) = (None, None);
+            if let Scope::Standby(standby) = &mut job.scope {
+                standby.damage = None;
+                if job.site != before {
+                    (standby.caught_up, job.problem) = (None, None);
+                }
             }
-            job.standby.iter_mut().for_each(|standby| standby.damage = None);
+            Ok::<_, Refusal>(())
         };
-        Ok(self.update(running.id, relocate).await?.0)
+        let (job, joined) = self.update(running.id, relocate).await?;
+        Ok(joined.map(|()| job)?)
     }
 
     /// Builds the grant for one of the cluster's sites, with the key in the request.
@@ -163,7 +170,7 @@ impl ImportContext {
         let view = self.view().await?;
         let recovered = jobs.iter().find(|old| old.value.scope.is_recovery() && old.value.stage == Stage::Finished);
         if let Some(old) = recovered.filter(|_| {
-            job.scope.is_recovery() && job.standby.is_none() && !job.is_repetition() && view.usage().inodes > 1
+            job.scope.is_recovery() && job.standby().is_none() && !job.is_repetition() && view.usage().inodes > 1
         }) {
             let name = JobName::restore(old.value.id);
             let message = format!(
@@ -217,15 +224,13 @@ impl ImportContext {
         if let Some(parent) = parent.filter(|_| dry_run && !overwrite) {
             check_absent(&self.view().await?, parent, &names, &destination)?;
         }
-        let scope = Scope::Path { backup: info.epoch, interval: source.time, path, destination, names, mode };
+        let scope = Scope::Path(PathRestore { backup: info.epoch, interval: source.time, path, destination, names, mode, parent: parent.unwrap_or(Lin::ROOT), restores_permissions: restore_permissions, ..PathRestore::default() });
         let commit = repository.head().map(|head| head.number);
         let time = source.time.unwrap_or(info.snapshot_time);
         let age = restore::sites::age_warning(repository, info, time, control::wall_time(&self.clock)).await;
         Ok(Job {
             sources: vec![source],
             commit,
-            parent: parent.unwrap_or(Lin::ROOT),
-            restores_permissions: restore_permissions,
             warnings: repository.omissions(info).await?.iter().map(Omission::warning).chain(age).collect(),
             ..Job::new(scope, site)
         })
@@ -289,7 +294,7 @@ fn check_exclusion(job: &Job, running: &[&Job]) -> Result<(), ImportError> {
     let running: Vec<_> = running.iter().copied().filter(|job| job.is_importing()).collect();
     let has_recovery = running.iter().chain([&job]).any(|job| job.scope.is_recovery());
     match running.last() {
-        Some(Job { standby: Some(standby), site, .. }) if standby.has_files() => {
+        Some(Job { scope: Scope::Standby(standby), site, .. }) if standby.role != Role::Copying => {
             let message = format!(
                 "this cluster is a standby, and follows policy {:?} at {}: promote it first",
                 standby.policy, site.url
@@ -307,24 +312,20 @@ fn check_exclusion(job: &Job, running: &[&Job]) -> Result<(), ImportError> {
 
 /// Fails if the job would overwrite something without being asked to. Otherwise returns the action and resource for the audit log.
 fn check_destination(view: &View, job: &Job) -> Result<(Action, String), ImportError> {
-    if job.standby.is_some() {
-        return Ok((Action::FollowRepository, job.site.url.clone()));
-    }
-    if view.role()?.is_some() {
-        return Err(ImportError::rejected(ErrorKind::Conflict, UseKind::NotPrimary.to_string()));
-    }
     match &job.scope {
-        Scope::Cluster { .. } => {
+        Scope::Standby(_) => Ok((Action::FollowRepository, job.site.url.clone())),
+        _ if view.role()?.is_some() => Err(ImportError::rejected(ErrorKind::Conflict, UseKind::NotPrimary.to_string())),
+        Scope::Cluster(_) => {
             if !job.is_repetition() {
                 prepare::check_empty(view, prepare::RECOVERY_ADVICE)?;
             }
             Ok((Action::RecoverCluster, job.site.url.clone()))
         }
-        Scope::Path { destination, names, mode: Mode::Create, .. } => {
-            check_absent(view, job.parent, names, destination)?;
+        Scope::Path(PathRestore { destination, names, parent, mode: Mode::Create, .. }) => {
+            check_absent(view, *parent, names, destination)?;
             Ok((Action::StartRestore, job.scope.subject()))
         }
-        Scope::Path { .. } => Ok((Action::OverwriteFiles, job.scope.subject())),
+        Scope::Path(_) => Ok((Action::OverwriteFiles, job.scope.subject())),
     }
 }
 

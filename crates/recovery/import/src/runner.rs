@@ -5,16 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backup::sites::SiteHead;
-use control::job::{self, JobError, JobKind, Progress};
+use control::job::{self, JobError, JobKind, Progress, shared};
 use futures::future::{join_all, try_join_all};
 use repo::{Backup, Fallback, Listed, RepoError, Repository};
 use restore::archive::{self, RENEW_AFTER, RENEW_POLL};
+use roles::Role;
 use runtime::{Shutdown, blocking};
-use types::{Action, ErrorKind, path_components};
+use types::{Action, CommitTicket, ErrorKind, path_components};
 use wire::{ErrorCode, Failure, JobName, v1};
 
 use crate::grant::Grant;
-use crate::job::{Job, Mode, Queue, Report, Scope, Stage, Worker};
+use crate::job::{Cause, Job, Mode, PathRestore, Queue, Report, Scope, Stage, Worker};
 use crate::plan::Plan;
 use crate::settings::{Provenance, RestoredTree};
 use crate::{ImportContext, ImportError, configure, copy, journal, overwrite, prepare, recall, repeat, space, standby};
@@ -65,7 +66,7 @@ impl JobKind for Job {
     }
 
     fn is_dry_run(&self) -> bool {
-        matches!(self.scope, Scope::Path { mode: Mode::DryRun, .. })
+        matches!(self.scope, Scope::Path(PathRestore { mode: Mode::DryRun, .. }))
     }
 
     fn is_partial(report: &v1::RestoreJob) -> bool {
@@ -81,8 +82,8 @@ impl JobKind for Job {
             failed: Shutdown::new(),
         };
         let job = Box::pin(runner.run()).await;
-        let Stage::Failed(reason) = job.stage else { return Ok(job.into()) };
-        let kind = if job.is_over_quota { ErrorKind::OverQuota } else { ErrorKind::Internal };
+        let Stage::Failed(Cause { reason, is_over_quota }) = job.stage else { return Ok(job.into()) };
+        let kind = if is_over_quota { ErrorKind::OverQuota } else { ErrorKind::Internal };
         Err(JobError::Failed(Failure::new(kind, ErrorCode::Job, reason)))
     }
 }
@@ -111,7 +112,13 @@ impl Runner {
                     continue;
                 }
             };
-            match Box::pin(self.run_stage(&job)).await {
+            let context = self.context.clone();
+            let result = tokio::select! {
+                biased;
+                result = Box::pin(self.run_stage(&job)) => result,
+                () = overruled(&context, &job), if job.never_fails() => Ok(()),
+            };
+            match result {
                 Ok(()) | Err(ImportError::Superseded) => {}
                 Err(error) => {
                     if !self.report(&job, &error).await {
@@ -128,12 +135,19 @@ impl Runner {
         let node = self.context.node;
         let is_permanent = error.is_permanent() && !seen.never_fails();
         let advice = Box::pin(space::advice(&self.context, seen, error)).await.unwrap_or_default();
-        let reason = format!("{error}{advice}");
+        let way_out = match seen.role() {
+            Some(role @ Role::Promoting(_)) => {
+                format!("; repeat `holdfast cluster promote` with other credentials or --force, {}", role.advice())
+            }
+            Some(role @ Role::Returning) => format!("; {}", role.advice()),
+            _ => String::new(),
+        };
+        let reason = format!("{error}{advice}{way_out}");
         let is_damage = error.is_damage();
         let record = |job: &mut Job| match job.stage == seen.stage {
             true if is_permanent => {
-                job.is_over_quota = matches!(error, ImportError::Rejected { kind: ErrorKind::OverQuota, .. });
-                job.fail(&reason, is_damage);
+                let is_over_quota = matches!(error, ImportError::Rejected { kind: ErrorKind::OverQuota, .. });
+                job.fail(Cause { reason: reason.clone(), is_over_quota }, is_damage);
             }
             true => {
                 job.queue.release(node);
@@ -173,55 +187,60 @@ impl Runner {
             }
             _ => {
                 let mut next = job.clone();
-                Box::pin(self.run_alone(&mut next)).await?;
-                next.advance();
+                let adoption = Box::pin(self.run_alone(&mut next)).await?;
+                next.advance_with(adoption);
                 self.update(job, |job| *job = Job { download: job.download, ..next.clone() }).await.map(drop)
             }
         }
     }
 
-    /// Runs a stage that has a single unit.
-    async fn run_alone(&self, job: &mut Job) -> Result<(), ImportError> {
+    /// Runs a stage that has a single unit. Returns the commit of an adoption, if it has prepared one.
+    async fn run_alone(&self, job: &mut Job) -> Result<Option<CommitTicket>, ImportError> {
         let context = &self.context;
         match job.stage {
-            Stage::Snapshot(_) if job.is_repetition() => return Ok(()),
-            Stage::Prepare | Stage::Configure if job.is_repetition() => {
-                return repeat::take_snapshot(context, job).await;
-            }
+            Stage::Snapshot(_) if job.is_repetition() => {}
+            Stage::Prepare | Stage::Configure if job.is_repetition() => repeat::take_snapshot(context, job).await?,
+            Stage::Prepare if job.role() == Some(&Role::Returning) => Box::pin(standby::step_down(context, job)).await?,
             Stage::Snapshot(index) => {
-                return configure::snapshot(context, job.sources.get_mut(index).ok_or_else(no_source)?).await;
+                configure::snapshot(context, job.sources.get_mut(index).ok_or_else(no_source)?).await?;
             }
-            Stage::RecallRest => return Box::pin(recall::rest(context, &job.site)).await,
-            _ => {}
+            Stage::RecallRest => Box::pin(recall::rest(context, &job.site)).await?,
+            _ => return Box::pin(self.run_with_repository(job)).await,
         }
+        Ok(None)
+    }
+
+    async fn run_with_repository(&self, job: &mut Job) -> Result<Option<CommitTicket>, ImportError> {
+        let context = &self.context;
         let grant = self.grant(job).await?;
         let repository = grant.open(job, context).await?;
-        match job.stage {
-            Stage::Prepare if job.standby.is_some() => Box::pin(prepare::follow(context, job, &repository)).await,
-            Stage::Promote => Box::pin(prepare::promote(context, job, &repository)).await,
-            Stage::Prepare => Box::pin(prepare::run(context, &self.scratch, job, &grant, repository))
-                .await
-                .map_err(prepare::end_if_misconfigured),
-            Stage::Adopt => {
-                prepare::upload_adoption(job, &repository)
-                    .await
-                    .map_err(|error| prepare::end_if_misconfigured(error.into()))?;
-                if let Some(ticket) = &job.adoption {
+        match job.stage.clone() {
+            Stage::Prepare if job.standby().is_some() => Box::pin(prepare::follow(context, job, &repository)).await?,
+            Stage::Promote => return Box::pin(prepare::promote(context, job, &repository)).await.map(Some),
+            Stage::Prepare => {
+                let prepared = Box::pin(prepare::run(context, &self.scratch, job, &grant, repository)).await;
+                return prepared.map_err(prepare::end_if_misconfigured);
+            }
+            Stage::Adopt(adoption) => {
+                if let Some(ticket) = &adoption {
+                    let uploaded = prepare::upload_adoption(job, ticket, &repository).await;
+                    uploaded.map_err(|error| prepare::end_if_misconfigured(error.into()))?;
                     let head = SiteHead::new(&*context.state, &job.site, repository.site(), repository.keys());
                     head.save::<ImportError>(ticket).await?;
                 }
-                Box::pin(configure::attach_early(context, job, &grant)).await
+                Box::pin(configure::attach_early(context, job, &grant)).await?;
             }
             Stage::Compare => {
                 let repository = self.with_journal(job, 0, &repository).await?;
-                Box::pin(overwrite::compare(context, self.scratch.clone(), job, &repository)).await
+                Box::pin(overwrite::compare(context, self.scratch.clone(), job, &repository)).await?;
             }
             Stage::Configure => {
                 Box::pin(configure::run(context, job, &grant, &repository)).await?;
-                repeat::take_snapshot(context, job).await
+                repeat::take_snapshot(context, job).await?;
             }
-            _ => Ok(()),
+            _ => {}
         }
+        Ok(None)
     }
 
     async fn recall(&self, worker: Worker, job: &Job) -> Result<(), ImportError> {
@@ -235,7 +254,7 @@ impl Runner {
     /// A node that has missed the credentials of a promotion leaves the job to the others.
     async fn grant(&self, job: &Job) -> Result<Grant, ImportError> {
         let grant = Grant::load(&self.context, self.id).await?;
-        let wanted = job.standby.as_ref().and_then(|standby| standby.promotion);
+        let wanted = job.role().and_then(Role::promotion).map(|promotion| promotion.grant);
         if wanted.is_none_or(|wanted| wanted == grant.fingerprint()) { Ok(grant) } else { Err(ImportError::NoGrant) }
     }
 
@@ -454,9 +473,23 @@ impl Runner {
     }
 }
 
+/// Returns once a command has made the stage in which a standby was `seen` pointless. The stage may be waiting for a site that
+/// is lost. The follower notices a promotion by itself, and first finishes its downloads.
+async fn overruled(context: &ImportContext, seen: &Job) {
+    loop {
+        context.clock.sleep(RETRY_DELAY).await;
+        if let Ok(Some(job)) = context.state.peek(|view| shared::value::<Job>(&view, seen.id))
+            && job.role() != seen.role()
+            && (job.stage != Stage::Follow || seen.stage != Stage::Follow)
+        {
+            return;
+        }
+    }
+}
+
 /// Returns `None` unless the job restores a path to its own place.
 fn restored_tree(job: &Job) -> Option<RestoredTree> {
-    let Scope::Path { path, destination, .. } = &job.scope else { return None };
+    let Scope::Path(PathRestore { path, destination, .. }) = &job.scope else { return None };
     let (offset, plan) = job.lin_offset.zip(job.queue.plan)?;
     let provenance = Provenance::Created(offset + 1..=offset + plan.counts.inodes());
     path_components(path).eq(path_components(destination)).then(|| RestoredTree { path: path.to_vec(), provenance })

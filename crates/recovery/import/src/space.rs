@@ -61,7 +61,7 @@ pub fn stored_bytes(file: &InodeRecord, extent: &ExtentRecord) -> u64 {
 
 /// Fails if the restore of a path has not begun, and cannot fit.
 pub async fn check_restore(context: &ImportContext, job: &Job, plan: &Plan) -> Result<(), ImportError> {
-    if !matches!(job.scope, Scope::Path { .. }) || job.queue.plan.is_some() || plan.stored_bytes == 0 {
+    if !matches!(job.scope, Scope::Path(_)) || job.queue.plan.is_some() || plan.stored_bytes == 0 {
         return Ok(());
     }
     let room = assume_offline_room(context.host.topology().await?).background_room().unwrap_or(u64::MAX);

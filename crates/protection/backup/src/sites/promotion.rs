@@ -3,6 +3,7 @@
 use control::{By, StateError};
 use namespace::{StoreError, View};
 use repo::{Repository, Unlock};
+use roles::{Event, Role, Takeover};
 use types::{Action, ClusterId, ClusterRole, Condition, RecordUpdate, SiteId, Stored};
 
 use super::maintenance::MaintenanceError;
@@ -31,11 +32,12 @@ async fn check(
     }
     let read =
         |view: &View| Ok::<_, StoreError>((view.is_recovering()?, view.record::<ClusterRole>(ClusterRole::NAME)?));
-    let superseded = ClusterRole::Superseded { site: record.name.clone(), owner };
+    let event = Event::Supersede(Takeover { site: record.name.clone(), owner });
     let plan = |(is_locked, role): (bool, Option<Stored<ClusterRole>>)| {
-        let lock = match role.as_ref().map(|role| &role.value) {
-            None if !is_locked => Condition::Absent,
-            Some(ClusterRole::Demoting) => Condition::Any,
+        let next = Role::from(role.as_ref().map(|role| role.value.clone())).after(&event);
+        let (superseded, lock) = match (next.ok().and_then(Role::record), &role) {
+            (Some(next), None) if !is_locked => (next, Condition::Absent),
+            (Some(next), Some(_)) => (next, Condition::Any),
             _ => return Ok::<_, StateError>((RecordUpdate::default(), true)),
         };
         let update = superseded.assume(lock, Condition::as_read(role.as_ref()));

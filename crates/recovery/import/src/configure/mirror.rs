@@ -52,7 +52,7 @@ pub async fn mirror(
         }
     }
     // The primary has no say over the users of a standby that was never its predecessor, nor over its own admins.
-    let was_primary = job.standby.as_ref().is_some_and(|standby| standby.unsent.is_some());
+    let was_primary = job.standby().is_some_and(|standby| standby.unsent.is_some());
     let mut writes = if was_primary { local.revocations(saved, context.cluster).writes } else { Vec::new() };
     let admins = Box::pin(own_admins(context, saved)).await?;
     writes.retain(|write| !admins.contains(&write.name));

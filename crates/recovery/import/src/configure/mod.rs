@@ -33,7 +33,7 @@ pub use self::records::{needs_access_lists, saved_records};
 pub use self::withdrawals::{apply_withdrawals, highest_lin, report_withdrawals, spare_own_admins};
 use crate::context::import;
 use crate::grant::Grant;
-use crate::job::{Job, Scope, Source};
+use crate::job::{Job, Source};
 use crate::prepare::{has_last_backup, read_configuration};
 use crate::standby::snapshots;
 use crate::{ImportContext, ImportError};
@@ -79,7 +79,7 @@ pub async fn add_placement_early(
     job: &Job,
     repository: &Repository<Listed>,
 ) -> Result<(), ImportError> {
-    if !matches!(job.scope, Scope::Cluster { instant: false, .. }) || job.is_repetition() {
+    if !job.scope.is_recovery() || job.scope.is_instant() || job.is_repetition() {
         return Ok(());
     }
     let saved = read_configuration(repository, &job.sources).await?;
@@ -104,7 +104,7 @@ pub async fn run(
         // A node that lagged has rejected it the first time, and must have it before clients come.
         send_read_key(context, job, grant).await?;
     }
-    if job.standby.is_some() {
+    if job.standby().is_some() {
         // The steps below replace nothing, and the standby may not have taken a step to this backup.
         Box::pin(mirror(context, job, &saved, repository, grant)).await?;
     }
@@ -126,7 +126,7 @@ pub async fn run(
         }
     }
     configurer.delete_unused_snapshots().await?;
-    if job.standby.is_some() { snapshots::delete_working(context, |_| true).await } else { Ok(()) }
+    if job.standby().is_some() { snapshots::delete_working(context, |_| true).await } else { Ok(()) }
 }
 
 struct Configurer<'a> {
@@ -202,7 +202,7 @@ impl Configurer<'_> {
         let state = &self.context.state;
         let name = spec.name.clone();
         spec.schedule.paused |= site.is_read_only();
-        if self.job.standby.as_ref().is_some_and(|standby| standby.policy != name) {
+        if self.job.standby().is_some_and(|standby| standby.policy != name) {
             // Its backups would lack its files, and retention would expire the ones that have them.
             spec.schedule.paused = true;
             self.job.warn(format!(

@@ -138,7 +138,7 @@ impl Configurer<'_> {
     fn choose_addresses<'a>(&mut self, saved: &'a Configuration) -> BTreeSet<&'a str> {
         let mut names = BTreeSet::new();
         // A standby has addresses of its own.
-        if self.job.standby.is_some() {
+        if self.job.standby().is_some() {
             return names;
         }
         for (name, address) in saved_records::<FloatingAddress>(saved) {

@@ -20,7 +20,7 @@ use types::{
 use wire::{ErrorCode, Failure};
 
 use super::reuse;
-use crate::job::{Job, Scope};
+use crate::job::Job;
 use crate::{ImportContext, ImportError};
 
 /// Placement groups tried for each request, when some lack a quorum or space.
@@ -142,7 +142,7 @@ impl<'a> Publisher<'a> {
         let owners = blocks.iter().map(|block| block.key.owner).collect();
         let targets = self.context.state.read_local(move |view| Targets::read(&view, owners)).await?;
         // The backup that is being recovered is the one that a single parity shard requires.
-        let may_code = matches!(self.job.scope, Scope::Cluster { .. }) && !self.job.is_repetition();
+        let may_code = self.job.scope.is_recovery() && !self.job.is_repetition();
         let requests = requests(blocks, &targets, may_code);
         let puts: Vec<_> = requests.iter().map(|request| self.put_anywhere(&targets, request)).collect();
         let mut extents: Vec<_> = try_join_all(puts).await?.into_iter().flatten().collect();

@@ -8,7 +8,7 @@ use wire::v1::job_progress::Unit;
 use wire::v1::{self, JobState, RestorePhase, restore_job};
 use wire::{AlertCode, JobDetails as _, JobName};
 
-use super::{Counts, Job, Mode, Report, Scope, Source, Stage};
+use super::{Counts, Job, Mode, PathRestore, Recovery, Report, Scope, Source, Stage};
 use crate::prepare::REFETCH_COMMAND;
 use crate::standby::{OUTDATED, Standby};
 
@@ -24,7 +24,7 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError>
         Some(ClusterRole::Standby { .. }) => {
             let jobs = control::job::open_values::<Job>(view, JobName::RESTORE)?;
             let summary =
-                |job: &Job| Some(format!("This cluster is a standby, {}.", following(job.standby.as_ref()?, now)));
+                |job: &Job| Some(format!("This cluster is a standby, {}.", following(job.standby()?, now)));
             let standby = jobs.iter().find_map(summary).map(|summary| AlertCode::ClusterStandby.alert("", summary));
             let is_outdated = jobs.iter().flat_map(|job| &job.warnings).any(|warning| warning == OUTDATED);
             let outdated =
@@ -43,7 +43,7 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError>
 }
 
 fn lag_alert(job: &Job, now: Timestamp) -> Option<v1::Alert> {
-    let caught_up = job.standby.as_ref().filter(|_| job.stage == Stage::Follow)?.caught_up?;
+    let caught_up = job.standby().filter(|_| job.stage == Stage::Follow)?.caught_up?;
     let summary = format!("The standby was last up to date at {}.", policy::schedule::utc(caught_up));
     let alert = AlertCode::StandbyLagging.alert(&JobName::restore(job.id).to_string(), summary);
     (now.seconds_after(caught_up) > LAG_SECONDS_MAX).then_some(alert)
@@ -52,7 +52,7 @@ fn lag_alert(job: &Job, now: Timestamp) -> Option<v1::Alert> {
 /// Describes the progress of a standby.
 fn following(standby: &Standby, now: Timestamp) -> String {
     let Some(served) = standby.served_time() else { return "catching up".to_owned() };
-    let verb = if standby.promotion.is_some() { "promoting" } else { "following" };
+    let verb = if standby.role.promotion().is_some() { "promoting" } else { "following" };
     let checked = standby.caught_up.map(|time| format!("; up to date {} s ago", now.seconds_after(time)));
     format!("{verb}: the files are as of {} s ago{}", now.seconds_after(served), checked.unwrap_or_default())
 }
@@ -99,19 +99,19 @@ pub fn describe(view: &View, listed: &mut v1::Job, now: Timestamp) -> Result<(),
 fn remedy(job: &Job, details: &v1::RestoreJob) -> String {
     let incomplete = format!("the recovery is incomplete: see `holdfast job show {}`", JobName::restore(job.id));
     match job.scope {
-        Scope::Path { mode: Mode::Create, .. } if job.lin_offset.is_some() => {
+        Scope::Path(PathRestore { mode: Mode::Create, .. }) if job.lin_offset.is_some() => {
             "run it again from the same backup with --overwrite, after checking with --dry-run what that replaces"
                 .to_owned()
         }
-        Scope::Path { .. } => "run it again from the same backup".to_owned(),
-        Scope::Cluster { .. } if !details.incomplete => "run it again".to_owned(),
-        Scope::Cluster { .. } if job.stage == Stage::Finished && details.failed == job.omissions.len() as u64 => {
+        Scope::Path(_) => "run it again from the same backup".to_owned(),
+        _ if !details.incomplete => "run it again".to_owned(),
+        _ if job.stage == Stage::Finished && details.failed == job.omissions.len() as u64 => {
             format!("{incomplete}, fetch the missing files as it says, and then dismiss it")
         }
-        Scope::Cluster { .. } if job.is_repeatable() => {
+        _ if job.is_repeatable() => {
             format!("{incomplete}, and repeat `holdfast cluster recover` to fetch what has become readable")
         }
-        Scope::Cluster { .. } => format!(
+        _ => format!(
             "{incomplete}, and fetch what has become readable with `{REFETCH_COMMAND}` (with `--at TIME` instead of \
              `--backup` if the job says \"as of TIME\")"
         ),
@@ -120,19 +120,19 @@ fn remedy(job: &Job, details: &v1::RestoreJob) -> String {
 
 fn progress(job: &Job, details: &v1::RestoreJob, started: Timestamp, now: Timestamp) -> v1::JobProgress {
     let restored = details.restored.unwrap_or_default().bytes;
-    match (details.phase(), &job.standby) {
+    match (details.phase(), &job.scope) {
         (RestorePhase::Preparing, _) => v1::JobProgress::in_phase("preparing"),
         (RestorePhase::Copying, _) => {
             let total = details.total.unwrap_or_default().bytes;
             v1::JobProgress::counted("copying", restored, total, Unit::Bytes, started, now)
         }
         (RestorePhase::Configuring, _) => v1::JobProgress::in_phase("configuring"),
-        (RestorePhase::Recalling, _) => {
+        (RestorePhase::Recalling, Scope::Cluster(recovery)) => {
             let total = restored.max(details.tiered_bytes);
-            let since = job.recall_started.unwrap_or(started);
+            let since = recovery.recall_started.unwrap_or(started);
             v1::JobProgress::counted("recalling", total - details.tiered_bytes, total, Unit::Bytes, since, now)
         }
-        (RestorePhase::Following, Some(standby)) => v1::JobProgress::in_phase(&following(standby, now)),
+        (RestorePhase::Following, Scope::Standby(standby)) => v1::JobProgress::in_phase(&following(standby, now)),
         _ => v1::JobProgress::in_phase("finishing"),
     }
 }
@@ -140,32 +140,29 @@ fn progress(job: &Job, details: &v1::RestoreJob, started: Timestamp, now: Timest
 /// The result lacks what only [`describe`] knows.
 impl From<Job> for v1::RestoreJob {
     fn from(job: Job) -> Self {
-        let waiting = job.problem.clone().or_else(|| thaw_advice(&job)).or_else(|| job.standby.as_ref()?.problem());
-        let standby = job.standby.as_ref().map(|standby| v1::StandbyStatus {
+        let waiting = job.problem.clone().or_else(|| thaw_advice(&job)).or_else(|| job.standby()?.problem());
+        let standby = job.standby().map(|standby| v1::StandbyStatus {
             served_time: standby.served_time().map(Into::into),
             caught_up_time: standby.caught_up.map(Into::into),
             unsent_snapshot: standby.unsent.clone().unwrap_or_default(),
         });
-        let changes = match (&job.scope, job.differences.clone()) {
-            (Scope::Path { destination, mode, .. }, Some(differences)) => {
-                let undo_snapshot = job.undo.clone().map(|undo| undo.name).unwrap_or_default();
-                Some(differences.describe(destination, *mode == Mode::DryRun, undo_snapshot))
-            }
-            _ => None,
-        };
+        let changes = job.scope.path().and_then(|PathRestore { destination, mode, differences, undo, .. }| {
+            let undo_snapshot = undo.clone().map(|undo| undo.name).unwrap_or_default();
+            Some(differences.clone()?.describe(destination, *mode == Mode::DryRun, undo_snapshot))
+        });
         let mut total = job.report.restored;
         let mut report = job.report;
         total.add(job.queue.plan.unwrap_or_default().counts);
         report.add(&job.queue.report);
         report.restored.bytes = report.restored.bytes.saturating_add(job.queue.partial_bytes());
         let (phase, problem) = match job.stage {
-            Stage::Prepare | Stage::Adopt | Stage::Compare => (RestorePhase::Preparing, waiting),
+            Stage::Prepare | Stage::Adopt(_) | Stage::Compare => (RestorePhase::Preparing, waiting),
             Stage::Copy(_) | Stage::Snapshot(_) => (RestorePhase::Copying, waiting),
-            Stage::Configure | Stage::Revert | Stage::Promote => (RestorePhase::Configuring, waiting),
-            Stage::Follow => (RestorePhase::Following, waiting),
+            Stage::Configure | Stage::Revert | Stage::Promote | Stage::EndTest => (RestorePhase::Configuring, waiting),
+            Stage::Follow | Stage::Test => (RestorePhase::Following, waiting),
             Stage::RecallFiles | Stage::RecallRest => (RestorePhase::Recalling, waiting),
             Stage::Finished => (RestorePhase::Finished, None),
-            Stage::Failed(reason) => (RestorePhase::Failed, Some(reason)),
+            Stage::Failed(cause) => (RestorePhase::Failed, Some(cause.reason)),
         };
         let source = |Source { policy, epoch, time, taken, .. }| v1::RestoreSource {
             policy,
@@ -179,7 +176,7 @@ impl From<Job> for v1::RestoreJob {
         Self {
             id: job.id,
             url: job.site.url,
-            scope: Some(job.scope.into()),
+            scope: Some(job.scope.request()),
             phase: phase.into(),
             problem: problem.unwrap_or_default(),
             sources: job.sources.into_iter().map(source).collect(),
@@ -200,7 +197,7 @@ impl From<Job> for v1::RestoreJob {
             configuration_time: job.configuration_time.map(Into::into),
             incomplete: false,
             changes,
-            estimate: job.estimate.map(estimate),
+            estimate: job.scope.path().and_then(|restore| restore.estimate).map(estimate),
             standby,
         }
     }
@@ -216,25 +213,24 @@ fn thaw_advice(job: &Job) -> Option<String> {
     Some(format!("files are waiting for archived objects: repeat the restore with --thaw, or thaw {what}"))
 }
 
-impl From<Scope> for restore_job::Scope {
-    fn from(scope: Scope) -> Self {
-        match scope {
-            Scope::Cluster { adopt, instant, at, new_authority, deleted } => Self::Cluster(v1::RecoverCluster {
-                adopt,
-                instant,
-                at: at.map(Into::into),
-                has_kit: false,
-                new_authority,
-                deleted,
-            }),
-            Scope::Path { backup, interval, path, destination, mode, .. } => Self::Path(v1::RestorePath {
-                backup: backup.0,
-                interval: interval.map(Into::into),
-                path,
-                destination,
-                overwrite: mode != Mode::Create,
-                dry_run: mode == Mode::DryRun,
-                restore_permissions: false,
+impl Scope {
+    /// Returns what the job was asked to do, without its progress.
+    pub(super) fn request(&self) -> restore_job::Scope {
+        match self {
+            Self::Standby(standby) => Self::Cluster(Recovery::of(&standby.role)).request(),
+            &Self::Cluster(Recovery { adopt, instant, at, new_authority, deleted, .. }) => {
+                let at = at.map(Into::into);
+                let request = v1::RecoverCluster { adopt, instant, at, has_kit: false, new_authority, deleted };
+                restore_job::Scope::Cluster(request)
+            }
+            Self::Path(restore) => restore_job::Scope::Path(v1::RestorePath {
+                backup: restore.backup.0,
+                interval: restore.interval.map(Into::into),
+                path: restore.path.clone(),
+                destination: restore.destination.clone(),
+                overwrite: restore.mode != Mode::Create,
+                dry_run: restore.mode == Mode::DryRun,
+                restore_permissions: restore.restores_permissions,
             }),
         }
     }

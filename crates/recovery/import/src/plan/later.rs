@@ -13,7 +13,7 @@ use types::{AccessLists, FileKind, Lin, Name, Timestamp};
 
 use crate::ImportError;
 use crate::configure::{apply_withdrawals, saved_directory, saved_records};
-use crate::job::{Job, Scope};
+use crate::job::{Job, PathRestore, Recovery, Scope};
 use crate::permissions::{Decision, Inode, Notes, PermissionCheck, Present};
 use crate::prepare::{choose_sources, read_configuration};
 
@@ -51,7 +51,7 @@ impl Later {
         backup: &BackupInfo,
     ) -> Result<Option<Self>, ImportError> {
         // A node of the previous release must arrive at the same plan.
-        let may_widen = job.restores_permissions || !view.has_feature(Feature::AccessLists)?;
+        let may_widen = job.scope.path().is_some_and(|restore| restore.restores_permissions) || !view.has_feature(Feature::AccessLists)?;
         let mut this = Self {
             check: PermissionCheck::new(view, may_widen)?,
             present: None,
@@ -62,12 +62,12 @@ impl Later {
             damage: None,
         };
         match &job.scope {
-            Scope::Cluster { at: None, .. } => return Ok(None),
-            Scope::Cluster { at: Some(at), .. } => {
+            Scope::Cluster(Recovery { at: None, .. }) | Scope::Standby(_) => return Ok(None),
+            Scope::Cluster(Recovery { at: Some(at), .. }) => {
                 let opened = Box::pin(this.open_backups(repository, backup, *at)).await;
                 this.unless_damaged(opened)?;
             }
-            Scope::Path { interval, .. } => {
+            Scope::Path(PathRestore { interval, .. }) => {
                 let divergent = view.record::<DivergentBackups>(&repository.id().to_string())?;
                 this.has_same_lins = view.sites()?.iter().any(|site| site.repository == repository.id())
                     && divergent.is_none_or(|divergent| !divergent.value.epochs.contains(&backup.epoch));

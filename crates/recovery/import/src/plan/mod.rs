@@ -67,9 +67,9 @@ impl Plan {
         for newer in restored.iter().filter(|newer| !newer.is_skipped) {
             coverage.push(Coverage::new(repository.at(newer.set, newer.epoch)?.info(), newer.definition.clone())?);
         }
-        let attempts = job.attempts.as_ref().map(|attempts| attempts.snapshots.clone()).unwrap_or_default();
+        let attempts = job.attempts().map(|attempts| attempts.snapshots.clone()).unwrap_or_default();
         let snapshot = attempts.first().copied().or(restored.last().and_then(|previous| previous.snapshot));
-        let undo = job.undo.as_ref().map(|undo| undo.snapshot);
+        let undo = job.scope.path().and_then(|restore| restore.undo.as_ref()).map(|undo| undo.snapshot);
         let view = context.view().await?;
         let scope = job.scope.clone();
         let files = context.files.clone();

@@ -17,7 +17,7 @@ use super::later::{Destination, Later};
 use super::newer::{Newer, Origin};
 use super::{Data, Item, Plan, UNIT_BYTES, UNIT_ROWS, UnitWriter, Versions, components};
 use crate::ImportError;
-use crate::job::Scope;
+use crate::job::{PathRestore, Scope};
 use crate::space::stored_bytes;
 
 /// Memory of each of the three sorters that exist at a time.
@@ -127,7 +127,7 @@ impl Walk {
     }
 
     async fn top(&mut self) -> Result<(Link, FileKind), ImportError> {
-        let Scope::Path { path, names, .. } = &self.scope else {
+        let Scope::Path(PathRestore { path, names, .. }) = &self.scope else {
             return Ok((
                 Link { source: Lin::ROOT, entry: None, ancestor: None, origin: None, place: None, path: String::new() },
                 FileKind::Directory,
@@ -307,8 +307,8 @@ impl Walk {
         let mut reader = links.read().await?;
         let mut items = Sorter::new(&self.spill, SORT_BYTES);
         let mut rows = match self.scope {
-            Scope::Cluster { .. } => FileRows::scan(&self.backup).await?,
-            Scope::Path { .. } => FileRows::lookup(&self.backup),
+            Scope::Cluster(_) | Scope::Standby(_) => FileRows::scan(&self.backup).await?,
+            Scope::Path(_) => FileRows::lookup(&self.backup),
         };
         while let Some(Link { source, entry, place, path, .. }) = reader.next().await? {
             let mut names = Vec::from_iter(entry);
@@ -375,7 +375,7 @@ impl Walk {
             self.is_exact = false;
             return newer.spare_lin();
         }
-        Ok(if matches!(self.scope, Scope::Cluster { .. }) { source } else { Lin(self.count) })
+        Ok(if self.scope.is_recovery() { source } else { Lin(self.count) })
     }
 
     /// In an overwrite, returns the hash of the data, unless the backup lacks that.

@@ -95,7 +95,7 @@ struct Write {
 
 impl<'a> Applier<'a> {
     async fn open(context: &'a ImportContext, job: &'a Job, spill: &'a Arc<SpillDir>) -> Result<Self, ImportError> {
-        let salt = job.standby.as_ref().map_or(0, |standby| standby.salt);
+        let salt = job.standby().map_or(0, |standby| standby.salt);
         Ok(Self { context, spill, salt, session: Publisher::open(context, job).await? })
     }
 

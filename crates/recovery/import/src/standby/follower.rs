@@ -10,12 +10,13 @@ use control::{CancelOnDrop, optional};
 use repo::names::Writer;
 use repo::sort::SpillDir;
 use repo::{Backup, BackupInfo, Interval, JournalCursor, Journals, Listed, RepoError, Repository};
+use roles::{Event, Role};
 use runtime::blocking_future;
 use types::encoding::Feature;
 use types::{Epoch, ErrorKind, Revision, Timestamp};
 
 use super::difference::{Difference, Earlier};
-use super::{Base, Damage, OUTDATED, Point, Served, Standby, Step, apply, snapshots};
+use super::{Base, Damage, Head, OUTDATED, Point, Served, Standby, Step, apply, snapshots};
 use crate::grant::Grant;
 use crate::job::{Job, Report, Source, Stage, Worker};
 use crate::prepare::read_configuration;
@@ -73,9 +74,10 @@ pub async fn run(
     job: &Job,
 ) -> Result<(), ImportError> {
     let repository = grant.open(job, context).await?;
-    let standby = job.standby.clone().unwrap_or_default();
+    let standby = job.standby().cloned().unwrap_or_default();
     let commits_listed = context.clock.now();
     let is_policy_deleted = is_policy_deleted(&repository, &standby.policy).await?;
+    let is_forced = standby.role.promotion().is_some_and(|promotion| promotion.is_forced);
     let job = job.clone();
     let mut follower = Follower {
         context,
@@ -96,7 +98,7 @@ pub async fn run(
         match Box::pin(follower.poll()).await {
             Err(ImportError::Superseded) => return Ok(()),
             // The problem is that of the previous attempt, so one passing failure loses nothing.
-            Err(error) if follower.standby.is_forced && follower.job.problem.is_some() => {
+            Err(error) if is_forced && follower.job.problem.is_some() => {
                 return follower.give_up(error.to_string()).await;
             }
             result => result?,
@@ -125,7 +127,7 @@ impl Follower<'_> {
                 && backup.snapshot_time >= pending.time
                 && backup.unreadable.is_empty()
         };
-        let step = match self.standby.pending {
+        let step = match self.standby.head.pending() {
             Some(pending) if self.job.problem.is_some() && is_overtaken(pending) => Some(Step::Backup),
             Some(pending) => Some(Step::Journal(pending)),
             None => self.standby.choose(&backup, listed),
@@ -192,7 +194,7 @@ impl Follower<'_> {
                 self.is_policy_deleted = is_policy_deleted(&self.repository, &self.standby.policy).await?;
             }
         }
-        let Some(Point { cursor, .. }) = self.standby.head else { return Ok(None) };
+        let Some(Point { cursor, .. }) = self.standby.head.point() else { return Ok(None) };
         Ok(Some(self.repository.journals_after(&cursor).await?))
     }
 
@@ -201,16 +203,20 @@ impl Follower<'_> {
         let known = &self.standby;
         let worker = self.worker;
         let update = |job: &mut Job| {
-            let mut standby = job.standby.clone().filter(|standby| standby.attempt == known.attempt)?;
+            let mut standby = job.standby().cloned().filter(|standby| standby.attempt == known.attempt)?;
             if job.stage != Stage::Follow || job.site != self.job.site || job.queue.claim(worker, |_| true).is_none() {
                 return None;
             }
             change(job, &mut standby);
-            job.standby = Some(standby.clone());
-            Some(standby)
+            let has_arrived = matches!(standby.role, Role::Copying | Role::Returning) && standby.served_time().is_some();
+            *job.standby_mut()? = standby;
+            if has_arrived {
+                job.apply(&Event::Done).ok()?;
+            }
+            job.standby().cloned()
         };
         let (job, standby) = self.context.update(self.job.id, update).await?;
-        self.standby = standby.filter(|standby| standby.promotion == known.promotion).ok_or(ImportError::Superseded)?;
+        self.standby = standby.filter(|standby| standby.role.promotion() == known.role.promotion()).ok_or(ImportError::Superseded)?;
         self.job = job;
         Ok(())
     }
@@ -232,11 +238,10 @@ impl Follower<'_> {
             standby.attempt += 1;
             standby.is_settled = false;
             // A repeated step must find the temporary names of the first attempt.
-            if pending.is_none() || standby.pending != pending {
+            if pending.is_none() || standby.head.pending() != pending {
                 standby.salt = salt;
             }
-            standby.pending = pending;
-            standby.head = standby.head.filter(|_| pending.is_some());
+            standby.head = standby.head.point().zip(pending).map_or(Head::Unknown, |(from, to)| Head::Stepping { from, to });
         })
         .await
     }
@@ -261,7 +266,7 @@ impl Follower<'_> {
         let warnings: Vec<_> =
             others.map(|other| format!("the files of policy {:?} are not followed", other.policy)).collect();
         self.record(|job, standby| {
-            standby.head = Some(Point { set: info.set, cursor: JournalCursor::at(info) });
+            standby.head = Head::At(Point { set: info.set, cursor: JournalCursor::at(info) });
             standby.base = Some(Base { set: info.set, epoch: info.epoch, snapshot });
             standby.damage.take_if(|damage| damage.journal.anchor != info.epoch);
             standby.served.get_or_insert(Served { snapshot, time: Some(info.snapshot_time) });
@@ -301,7 +306,7 @@ impl Follower<'_> {
         listed: Timestamp,
     ) -> Result<(), ImportError> {
         let Err(error) = Box::pin(self.apply_entries(journals, last, listed)).await else { return Ok(()) };
-        let first = self.standby.head.map_or(0, |head| head.cursor.interval.number) + 1;
+        let first = self.standby.head.point().map_or(0, |head| head.cursor.interval.number) + 1;
         let number = match &error {
             ImportError::Repository(RepoError::JournalGap { number, .. }) => *number,
             ImportError::Rejected { kind: ErrorKind::Corrupt, .. } => first,
@@ -314,8 +319,8 @@ impl Follower<'_> {
             standby.damage =
                 Some(standby.damage.take().map_or_else(|| damage.clone(), |known| known.and(damage.clone())));
             // A step that has begun cannot be undone, except by starting over at the backup.
-            if standby.pending.take().is_some() {
-                standby.head = None;
+            if standby.head.pending().is_some() {
+                standby.head = Head::Unknown;
             }
         })
         .await
@@ -327,7 +332,7 @@ impl Follower<'_> {
         last: Interval,
         listed: Timestamp,
     ) -> Result<(), ImportError> {
-        let Some(Point { set, cursor: from }) = self.standby.head else { return Ok(()) };
+        let Some(Point { set, cursor: from }) = self.standby.head.point() else { return Ok(()) };
         let (mut chain, mut cursor) = journals.read_after(&from, last).await?;
         if chain.last_complete != last.number {
             let is_complete =
@@ -346,7 +351,7 @@ impl Follower<'_> {
         self.last_step = self.context.clock.now();
         let point = Point { set, cursor };
         if self.standby.damage.as_ref().is_some_and(|damage| damage.through >= last.journal) && self.is_behind(point) {
-            return self.record(|_, standby| (standby.head, standby.pending) = (Some(point), None)).await;
+            return self.record(|_, standby| standby.head = Head::At(point)).await;
         }
         Box::pin(self.publish(point, |job, standby| {
             standby.damage.take_if(|damage| damage.through < last.journal);
@@ -386,7 +391,7 @@ impl Follower<'_> {
         snapshots::extend_history(self.context, &self.job).await?;
         let snapshot = snapshots::take(self.context, &self.job).await?;
         self.record(|job, standby| {
-            (standby.head, standby.pending, standby.is_settled) = (Some(point), None, true);
+            (standby.head, standby.is_settled) = (Head::At(point), true);
             standby.served = Some(Served { snapshot, time: Some(point.cursor.time()) });
             job.problem = None;
             also(job, standby);
@@ -399,11 +404,11 @@ impl Follower<'_> {
 
     /// Handles a listing without a step to take. `partial` names a newer recovery point that lacks data.
     async fn rest(&mut self, partial: Option<String>, listed: Timestamp) -> Result<(), ImportError> {
-        let is_promoted = self.standby.promotion.is_some();
+        let is_promoted = self.standby.role.promotion().is_some();
         // Without a known obstacle, an earlier time means that the primary's clock was set back.
         let is_blocked = self.standby.damage.is_some() || partial.is_some();
         if let Some(head) =
-            self.standby.head.filter(|head| !(self.standby.is_settled || is_blocked && self.is_behind(*head)))
+            self.standby.head.point().filter(|head| !(self.standby.is_settled || is_blocked && self.is_behind(*head)))
         {
             Box::pin(self.publish(head, |_, _| {})).await?;
         }
@@ -439,8 +444,7 @@ impl Follower<'_> {
         while self.context.clock.now() < end {
             self.context.clock.sleep(PROMOTION_POLL).await;
             let job = self.context.state.peek(|view| shared::value::<Job>(&view, id))?;
-            let promotion = job.filter(|job| job.stage == Stage::Follow).and_then(|job| Some(job.standby?.promotion));
-            if promotion != Some(self.standby.promotion) {
+            if job.is_none_or(|job| !job.has_same_units(&self.job)) {
                 break;
             }
         }

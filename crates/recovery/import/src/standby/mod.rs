@@ -22,12 +22,13 @@ use std::path::Path;
 use namespace::{StoreError, View};
 use repo::sort::SpillDir;
 use repo::{BackupInfo, Interval, JournalCursor, JournalId, Listed, Repository};
+use roles::Role;
 use serde::{Deserialize, Serialize};
 use types::{Epoch, ErrorKind, SetId, SnapshotId, Timestamp};
 
 pub use self::requests::{admit, step_down};
 pub use self::unsent::unsent_settings;
-use crate::job::{Job, Stage, running};
+use crate::job::{Job, Scope, Stage, running};
 use crate::{ImportContext, ImportError};
 
 /// The warning of a standby whose format level is too low for its primary's exports. It also raises an alert.
@@ -35,14 +36,19 @@ pub const OUTDATED: &str = "no exports are served, because the primary's access 
 
 /// Returns the names of the policies that a promotion of this cluster would bring back. Blocks.
 pub fn awaiting_policies(view: &View) -> Result<Vec<String>, StoreError> {
-    Ok(running(view)?.into_iter().filter_map(|job| job.standby).flat_map(|standby| standby.policies).collect())
+    Ok(running(view)?.iter().filter_map(Job::standby).flat_map(|standby| standby.policies.clone()).collect())
+}
+
+/// Returns the role of the cluster. Performs blocking I/O.
+pub fn role(view: &View) -> Result<Role, StoreError> {
+    Ok(running(view)?.iter().find_map(Job::role).cloned().unwrap_or(view.role()?.into()))
 }
 
 /// Runs [`Stage::Revert`], which makes the head equal to what clients read.
 pub async fn revert(context: &ImportContext, scratch: &Path, id: u64) -> Result<(), ImportError> {
     let salt = context.seed.u64();
     let begin = |job: &mut Job| {
-        let standby = job.standby.as_mut().filter(|_| job.stage == Stage::Revert)?;
+        let (Scope::Standby(standby), Stage::Revert) = (&mut job.scope, &job.stage) else { return None };
         standby.attempt += 1;
         standby.salt = salt;
         Some(standby.clone())
@@ -53,7 +59,7 @@ pub async fn revert(context: &ImportContext, scratch: &Path, id: u64) -> Result<
         Box::pin(apply::revert(context, &job, served.snapshot, &spill)).await?;
     }
     let finish = |job: &mut Job| {
-        if let Some(current) = job.standby.as_mut().filter(|current| current.attempt == standby.attempt) {
+        if let (Scope::Standby(current), Stage::Revert) = (&mut job.scope, &job.stage) && current.attempt == standby.attempt {
             // That rejects the delayed steps of this attempt.
             current.attempt += 1;
             current.is_settled = true;
@@ -66,15 +72,16 @@ pub async fn revert(context: &ImportContext, scratch: &Path, id: u64) -> Result<
 /// The part of a job's value that only a standby has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standby {
+    /// The role of the cluster. Only [`Job::apply`] changes it.
+    #[serde(skip)]
+    pub role: Role,
     /// The policy whose backups it follows.
     pub policy: String,
     /// The policies that a promotion brings back.
     #[serde(default)]
     pub policies: Vec<String>,
-    /// What the head holds, apart from a pending step; `None` if that is unknown.
-    pub head: Option<Point>,
-    /// The target of a step along the journal that has begun to change the head.
-    pub pending: Option<Interval>,
+    #[serde(skip)]
+    pub head: Head,
     /// Counts the attempts at steps. Each has a lock of its own.
     pub attempt: u64,
     /// Makes the temporary names of the current step unique.
@@ -90,11 +97,29 @@ pub struct Standby {
     pub caught_up: Option<Timestamp>,
     /// Of a former primary: the name of the snapshot with the files that it had.
     pub unsent: Option<String>,
-    /// Once a promotion is requested: the fingerprint of the grant whose credentials may write.
-    pub promotion: Option<[u8; 32]>,
-    /// Whether the promotion gives up a step that keeps failing.
-    #[serde(default)]
-    pub is_forced: bool,
+}
+
+/// What the head of the namespace holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Head {
+    /// Anything, so the next step compares it with a backup.
+    #[default]
+    Unknown,
+    At(Point),
+    /// A step along the journal has begun to change it.
+    Stepping { from: Point, to: Interval },
+}
+
+impl Head {
+    /// Returns the last recovery point that it has reached.
+    pub const fn point(self) -> Option<Point> {
+        if let Self::At(point) | Self::Stepping { from: point, .. } = self { Some(point) } else { None }
+    }
+
+    /// Returns the target of an incomplete step along the journal.
+    pub const fn pending(self) -> Option<Interval> {
+        if let Self::Stepping { to, .. } = self { Some(to) } else { None }
+    }
 }
 
 /// A recovery point.
@@ -161,11 +186,6 @@ impl Standby {
         self.served?.time
     }
 
-    /// Returns whether the cluster has, or had as a primary, a consistent set of files.
-    pub const fn has_files(&self) -> bool {
-        self.served.is_some() || self.unsent.is_some()
-    }
-
     /// Returns why the standby cannot reach the newest recovery point.
     pub fn problem(&self) -> Option<String> {
         let damage = self.damage.as_ref().map(|Damage { reason, .. }| {
@@ -189,7 +209,7 @@ impl Standby {
 
     /// Chooses the next step. `listed` are the intervals after the head's position, in order.
     fn choose(&self, backup: &BackupInfo, listed: &[Interval]) -> Option<Step> {
-        let Some(Point { cursor, .. }) = self.head else { return Some(Step::Backup) };
+        let Some(Point { cursor, .. }) = self.head.point() else { return Some(Step::Backup) };
         let is_usable = |interval: &&Interval| self.damage.as_ref().is_none_or(|damage| !damage.includes(**interval));
         let usable = || listed.iter().filter(is_usable).copied();
         let is_complete = backup.unreadable.is_empty();
@@ -230,7 +250,7 @@ mod tests {
     fn at(interval: Interval) -> Standby {
         let mut cursor = JournalCursor::at(&backup(1, 0));
         cursor.interval = interval;
-        Standby { head: Some(Point { set: SetId(1), cursor }), ..Standby::default() }
+        Standby { head: Head::At(Point { set: SetId(1), cursor }), ..Standby::default() }
     }
 
     #[test]

@@ -1,10 +1,13 @@
 //! Changes the role of the cluster on behalf of an administrator.
 
+use std::time::Duration;
+
 use backup::sites::site_credentials;
 use control::By;
 use control::secrets::SharedSecret;
 use namespace::{Failure, StoreError, View};
 use repo::{Listed, RepoError, Repository};
+use roles::{Event, Promotion, Refusal, Role, Takeover};
 use site::Config;
 use types::{
     Action, ClusterRole, Condition, ErrorKind, Generation, ImportLock, Operation, Principal, RecordUpdate,
@@ -12,12 +15,19 @@ use types::{
 };
 use wire::{JobName, v1};
 
-use super::{Served, Standby, Step};
+use super::{Served, Standby, Step, role};
 use crate::configure::UserCredentials;
 use crate::grant::{Grant, connect};
-use crate::job::{Job, Scope, Stage, running};
+use crate::job::{Job, Stage, running};
 use crate::prepare::{self, choose_sources};
 use crate::{ImportContext, ImportError};
+
+/// How long a promotion waits for its first answer from a site. The client must still be listening for the advice.
+const SITE_TIMEOUT: Duration = Duration::from_mins(2);
+
+fn site_is_silent() -> ImportError {
+    conflict("the site does not answer")
+}
 
 fn conflict(message: impl Into<String>) -> ImportError {
     ImportError::rejected(ErrorKind::Conflict, message)
@@ -53,11 +63,11 @@ pub async fn admit(
     let unsent = format!("before-follow-{}", policy::schedule::utc(Timestamp { nanoseconds: 0, ..view.state_time() }));
     let standby = runtime::blocking(move || {
         let Some(site) = view.sites()?.into_iter().find(|site| site.repository == id) else {
-            return prepare::check_empty(&view, "only a new cluster or the former primary can follow")
-                .map(|()| standby);
+            prepare::check_empty(&view, "only a new cluster or the former primary can follow")?;
+            return Ok::<_, ImportError>(Standby { role: role(&view)?.after(&Event::Follow)?, ..standby });
         };
-        check_former_primary(&view, &site, owner, promotion, covers_all)
-            .map(|()| Standby { unsent: Some(unsent), ..standby })
+        check_former_primary(&view, &site, owner, promotion, covers_all)?;
+        Ok(Standby { role: role(&view)?.after(&Event::Return)?, unsent: Some(unsent), ..standby })
     })
     .await?;
     if standby.unsent.is_some() {
@@ -109,12 +119,12 @@ fn check_former_primary(
 
 /// The first stage on a former primary. It keeps the files in a snapshot, and deletes the users' credentials, the site and
 /// its policies. A promotion brings those back from the repository.
-pub async fn step_down(context: &ImportContext, job: &mut Job, unsent: String) -> Result<(), ImportError> {
+pub async fn step_down(context: &ImportContext, job: &mut Job) -> Result<(), ImportError> {
+    let Some(Standby { unsent: Some(unsent), served, .. }) = job.standby_mut() else { return Ok(()) };
     let state = &context.state;
     // The new primary accepts them too, and whoever steals one there must not be able to delete this cluster's history.
     Box::pin(UserCredentials::All.withdraw(context)).await?;
-    let snapshot = context.ensure_snapshot(unsent).await?;
-    job.standby.iter_mut().for_each(|standby| standby.served = Some(Served { snapshot, time: None }));
+    *served = Some(Served { snapshot: context.ensure_snapshot(unsent.clone()).await?, time: None });
     let repository = job.site.repository;
     if let Some(site) = state.read(|view| view.sites()).await?.into_iter().find(|site| site.repository == repository) {
         for policy in state.read(|view| view.policies()).await? {
@@ -134,7 +144,7 @@ impl ImportContext {
     }
 
     async fn standby_job(&self) -> Result<Option<Job>, ImportError> {
-        Ok(self.state.read(|view| running(&view)).await?.into_iter().find(|job| job.standby.is_some()))
+        Ok(self.state.read(|view| running(&view)).await?.into_iter().find(|job| job.standby().is_some()))
     }
 
     /// Starts the promotion of a standby, or makes a demoted cluster writable again. The response lacks the job.
@@ -147,33 +157,43 @@ impl ImportContext {
         request: v1::PromoteRequest,
     ) -> Result<v1::PromoteResponse, ImportError> {
         let job = self.standby_job().await?;
-        let can_reject_certificates = |job: &Job| job.stage == Stage::Follow || job.scope.has_new_authority();
-        if request.new_authority && !job.as_ref().is_some_and(can_reject_certificates) {
-            return Err(conflict(
-                "--new-authority applies only to a standby that is following: once this cluster is the primary, reject \
-                 certificates with `holdfast user revoke` and `holdfast cluster rotate-ca`",
-            ));
-        }
-        let Some(mut job) = job else {
+        check_new_authority(job.as_ref(), &request)?;
+        let Some(job) = job else {
             return Box::pin(self.resume(principal, &request)).await.map(|()| v1::PromoteResponse::default());
         };
-        let standby = job.standby.clone().unwrap_or_default();
-        let name = JobName::restore(job.id);
+        job.clone().apply(&event(&request, [0; 32]))?;
         if request.no_adopt {
-            return Box::pin(self.detach(principal, job, request.dry_run)).await;
+            return Box::pin(self.detach(principal, job, &request)).await;
         }
-        let served = standby.served_time().ok_or_else(|| {
-            conflict(format!("the standby has no complete recovery point yet: see `holdfast job show {name}`"))
-        })?;
+        Box::pin(self.promote_with_site(principal, job, request)).await.map_err(advise_no_adopt)
+    }
+
+    async fn promote_with_site(
+        &self,
+        principal: Principal,
+        mut job: Job,
+        request: v1::PromoteRequest,
+    ) -> Result<v1::PromoteResponse, ImportError> {
+        let standby = job.standby().cloned().unwrap_or_default();
+        let served = standby.served_time().unwrap_or_default();
         let mut grant = Grant::load(self, job.id).await?;
         if let Some(credentials) = request.credentials.clone().map(site::Credentials::from) {
             let proxy_login = credentials.proxy_login.or(grant.credentials.proxy_login);
             grant.credentials = site::Credentials { proxy_login, ..credentials };
         }
-        let repository = grant.open(&job, self).await?;
+        let opened = self.clock.timeout(SITE_TIMEOUT, Box::pin(grant.open(&job, self))).await;
+let repository = opened.map_err(|_| site_is_silent())??;
         repository.check_not_moved().await?;
-        let newest = match Box::pin(newest_point(&standby, job.problem.clone(), &repository)).await {
-            Err(ImportError::Rejected { .. }) if request.force => served,
+        if let Some(error) = standby.newest_backup(&repository).err().filter(|_| request.force) {
+            wire::warning::add(&format!("{error}, so this is a promotion with --no-adopt, which does not fence the primary"));
+            return Box::pin(self.detach(principal, job, &v1::PromoteRequest { no_adopt: true, ..request })).await;
+        }
+        // A repeated request may bring the credentials that the job lacks.
+        let earlier = standby.role.promotion();
+        let is_forced = request.force || earlier.is_some_and(|earlier| earlier.is_forced);
+        let failure = job.problem.clone().filter(|_| earlier.is_none());
+        let newest = match Box::pin(newest_point(&standby, failure, &repository)).await {
+            Err(ImportError::Rejected { .. }) if is_forced => served,
             newest => newest?,
         };
         for policy in standby.policies.iter().filter(|policy| **policy != standby.policy) {
@@ -185,7 +205,7 @@ impl ImportContext {
             Box::pin(self.take_over(principal, &request, &mut job, &grant, &repository)).await?;
         }
         Ok(v1::PromoteResponse {
-            job: name.to_string(),
+            job: JobName::restore(job.id).to_string(),
             url: job.site.url,
             served_time: Some(served.into()),
             newest_time: Some(newest.into()),
@@ -193,30 +213,19 @@ impl ImportContext {
     }
 
     /// Makes a standby writable with the files that its clients read, and does not contact the site.
-    async fn detach(&self, principal: Principal, job: Job, dry_run: bool) -> Result<v1::PromoteResponse, ImportError> {
+    async fn detach(&self, principal: Principal, job: Job, request: &v1::PromoteRequest) -> Result<v1::PromoteResponse, ImportError> {
         let name = JobName::restore(job.id);
         let by = By::user(principal, Action::PromoteCluster, format!("without adopting {}", job.site.url));
         let detach = |job: &mut Job| {
-            let is_following = job.stage == Stage::Follow || (job.stage == Stage::Revert && !job.scope.adopts());
-            let standby = job.standby.as_mut().filter(|_| is_following)?;
-            let served = standby.served?;
-            if !dry_run && job.stage == Stage::Follow {
-                standby.promotion = None;
-                if let Scope::Cluster { adopt, .. } = &mut job.scope {
-                    *adopt = false;
-                }
-                job.site.generation = Generation::READ_ONLY;
-                job.enter(Stage::Revert);
-            }
-            Some(served)
+            check_new_authority(Some(job), request)?;
+            job.apply(&event(request, [0; 32]))?;
+            job.site.generation = Generation::READ_ONLY;
+            Ok::<_, ImportError>(())
         };
-        let (job, served) = self.update_by(by, job.id, detach).await?;
-        let busy = || {
-            conflict(format!(
-                "the standby has no complete recovery point, or is being promoted: see `holdfast job show {name}`"
-            ))
-        };
-        let time = Some(served.ok_or_else(busy)?.time.unwrap_or(self.view().await?.state_time()).into());
+        if !request.dry_run {
+            self.update_by(by, job.id, detach).await?.1?;
+        }
+        let time = Some(job.standby().and_then(Standby::served_time).unwrap_or(self.view().await?.state_time()).into());
         Ok(v1::PromoteResponse { job: name.to_string(), url: job.site.url, served_time: time, newest_time: time })
     }
 
@@ -224,12 +233,7 @@ impl ImportContext {
     /// possibly in the middle of a step.
     pub async fn check_cancellable(&self, name: &JobName) -> Result<(), ImportError> {
         match self.standby_job().await? {
-            Some(job) if *name == JobName::restore(job.id) && job.standby.as_ref().is_some_and(Standby::has_files) => {
-                Err(conflict(
-                    "the job of a standby cannot be cancelled: `holdfast cluster promote --no-adopt` ends it, and makes the cluster \
-                 writable without affecting the primary",
-                ))
-            }
+            Some(mut job) if *name == JobName::restore(job.id) => Ok(job.apply(&Event::Cancel)?),
             _ => Ok(()),
         }
     }
@@ -243,8 +247,15 @@ impl ImportContext {
         grant: &Grant,
         repository: &Repository<Listed>,
     ) -> Result<(), ImportError> {
-        if let Scope::Cluster { adopt: adopt @ false, .. } = &mut job.scope {
-            *adopt = true;
+        // Another cluster may have adopted the repository since an earlier request.
+        let is_owner = job.scope.adopts()
+            && match repo::check_owner(repository.site(), repository.id(), job.site.generation).await {
+                Err(RepoError::Fenced { .. }) => job.stage == Stage::Configure,
+                checked => checked.map(|()| true)?,
+            };
+        let event = event(request, grant.fingerprint());
+        job.apply(&event)?;
+        if !is_owner {
             let checksum = prepare::saved_checksum(repository).await?;
             prepare::inherit_checksum(&mut job.site, checksum);
             let repository = grant.open(job, self).await?;
@@ -253,36 +264,40 @@ impl ImportContext {
                 ImportError::rejected(error.kind(), format!("cannot take over the repository: {error}{advice}"))
             })?;
         }
-        if let Scope::Cluster { new_authority, .. } = &mut job.scope {
-            *new_authority |= request.new_authority;
-        }
         self.host.distribute(SharedSecret::Grant(job.id), grant.encode()).await?;
         let promote = |current: &mut Job| {
-            if current.stage == Stage::Follow {
-                (current.scope, current.site) = (job.scope.clone(), job.site.clone());
+            check_new_authority(Some(current), request)?;
+            current.apply(&event)?;
+            if current.site.generation < job.site.generation {
+                (current.site, current.commit) = (job.site.clone(), None);
+                if matches!(current.stage, Stage::Promote | Stage::Adopt(_)) {
+                    current.enter(Stage::Follow);
+                }
             }
-            if let Some(standby) = current.standby.as_mut().filter(|_| current.scope.adopts()) {
-                standby.promotion = Some(grant.fingerprint());
-                standby.is_forced |= request.force;
-            }
+            Ok::<_, ImportError>(())
         };
-        self.update_by(By::user(principal, Action::PromoteCluster, job.site.url.clone()), job.id, promote)
-            .await
-            .map(drop)
+        self.update_by(By::user(principal, Action::PromoteCluster, job.site.url.clone()), job.id, promote).await?.1
     }
 
     /// Makes a demoted cluster writable, if it still owns its repositories.
     async fn resume(&self, principal: Principal, request: &v1::PromoteRequest) -> Result<(), ImportError> {
-        let read = |view: View| Ok::<_, StoreError>((view.record::<ClusterRole>(ClusterRole::NAME)?, view.sites()?));
-        let (role, sites) = self.state.read(read).await?;
-        let role = role.filter(|role| !matches!(role.value, ClusterRole::Standby { .. }));
-        let role = role.ok_or_else(|| conflict("this cluster is not a standby: it is the primary already"))?;
-        for site in sites.into_iter().filter(|site| !site.is_read_only() && !request.force) {
-            Box::pin(self.check_owner(site)).await?;
+        let read = |view: View| {
+            Ok::<_, StoreError>((role(&view)?, view.record::<ClusterRole>(ClusterRole::NAME)?, view.sites()?))
+        };
+        let (role, record, sites) = self.state.read(read).await?;
+        match role.after(&event(request, [0; 32]))? {
+            Role::Primary => {
+                for site in sites.into_iter().filter(|site| !site.is_read_only()) {
+                    Box::pin(self.check_owner(site)).await?;
+                }
+            }
+            Role::Detached => {}
+            // The cluster has become a standby since the request arrived.
+            _ => return Err(ImportError::Superseded),
         }
         if !request.dry_run {
             let update = RecordUpdate::default()
-                .delete::<ClusterRole>(ClusterRole::NAME, Condition::Unchanged(role.modified))
+                .delete::<ClusterRole>(ClusterRole::NAME, Condition::as_read(record.as_ref()))
                 .delete::<ImportLock>(ImportLock::RECOVERY, Condition::Any);
             self.state.propose_for(principal, update.audited(Action::PromoteCluster, String::new()).into()).await?;
         }
@@ -298,50 +313,72 @@ impl ImportContext {
             let site = connect(&record.url, config, &self.clock).await?;
             repo::check_owner(&site, record.repository, record.generation).await
         };
-        Box::pin(checked).await.map_err(|error| match error {
-            RepoError::Fenced { cluster, .. } => conflict(format!(
-                "cluster {cluster} has taken over site {:?}: run `holdfast cluster follow` here first, or pass --force to \
-                 let both clusters accept changes",
-                record.name
-            )),
-            error => ImportError::Open(error),
+        let checked = self.clock.timeout(SITE_TIMEOUT, Box::pin(checked)).await;
+checked.map_err(|_| advise_no_adopt(site_is_silent()))?.map_err(|error| match error {
+            RepoError::Fenced { cluster: owner, .. } => {
+                Refusal { role: Role::Superseded(Takeover { site: record.name.clone(), owner }), job: None }.into()
+            }
+            error => advise_no_adopt(ImportError::Open(error)),
         })
     }
 
-    /// Takes a step of a demotion: to [`ClusterRole::Demoting`], and then to [`ClusterRole::Demoted`]. It is skipped if the
-    /// cluster is further already.
+    /// Takes a step of a demotion: [`Event::Demote`], and then [`Event::Done`]. It is skipped if the cluster is further already.
     ///
     /// # Errors
     /// The cluster has no policy that is not paused, is not the primary, or is restoring files.
-    pub async fn demote(&self, principal: Principal, next: ClusterRole) -> Result<(), ImportError> {
+    pub async fn demote(&self, principal: Principal, event: Event) -> Result<(), ImportError> {
         let read = |view: &View| {
-            let role = view.record::<ClusterRole>(ClusterRole::NAME)?;
+            let record = view.record::<ClusterRole>(ClusterRole::NAME)?;
             let policies = view.policies()?.iter().filter(|policy| !policy.spec.schedule.paused).count();
-            Ok::<_, Failure>((role, view.records::<ImportLock>()?.len(), policies))
+            Ok::<_, Failure>((role(view)?, record, view.records::<ImportLock>()?.len(), policies))
         };
-        let plan = |(role, locks, policies): (Option<Stored<ClusterRole>>, usize, usize)| {
-            let update = match role.as_ref().map(|role| &role.value) {
-                Some(ClusterRole::Standby { .. } | ClusterRole::Superseded { .. }) => {
-                    return Err(conflict("this cluster is not the primary"));
-                }
-                Some(ClusterRole::Demoting) if next == ClusterRole::Demoted => {
-                    next.assume(Condition::Present, Condition::as_read(role.as_ref()))
-                }
-                Some(_) => RecordUpdate::default(),
-                None if next == ClusterRole::Demoted => return Err(conflict("the cluster was promoted meanwhile")),
-                None if locks > 0 => return Err(conflict("a restore is running: see `holdfast job list`")),
-                None if policies == 0 => {
+        let plan = |(role, record, locks, policies): (Role, Option<Stored<ClusterRole>>, usize, usize)| {
+            let next = if role == Role::Demoted { None } else { role.after(&event)?.record() };
+            let update = match (next, &record) {
+                (None, _) => RecordUpdate::default(),
+                (Some(next), Some(_)) => next.assume(Condition::Present, Condition::as_read(record.as_ref())),
+                _ if locks > 0 => return Err(conflict("a restore is running: see `holdfast job list`")),
+                _ if policies == 0 => {
                     return Err(conflict(
                         "the cluster has no backup policy, or only paused ones, so no standby would get its last \
                          changes: see `holdfast policy list`",
                     ));
                 }
-                None => next.assume(Condition::Absent, Condition::Absent).audited(Action::DemoteCluster, String::new()),
+                (Some(next), None) => {
+                    next.assume(Condition::Absent, Condition::Absent).audited(Action::DemoteCluster, String::new())
+                }
             };
             Ok((update, ()))
         };
         self.state.transact(By::principal(principal), read, plan).await
     }
+}
+
+/// Returns the event that a request causes. `grant` is the fingerprint of its credentials, once they are known.
+const fn event(request: &v1::PromoteRequest, grant: [u8; 32]) -> Event {
+    let v1::PromoteRequest { force: is_forced, new_authority, .. } = *request;
+    match request.no_adopt {
+        true => Event::Detach { new_authority },
+        false => Event::Promote(Promotion { grant, is_forced, new_authority }),
+    }
+}
+
+/// Fails if a request has `--new-authority`, but the cluster may accept the primary's certificates already.
+fn check_new_authority(job: Option<&Job>, request: &v1::PromoteRequest) -> Result<(), ImportError> {
+    if !request.new_authority || job.is_some_and(|job| job.stage != Stage::Configure || job.scope.has_new_authority()) {
+        return Ok(());
+    }
+    Err(conflict(
+        "--new-authority applies only to a standby that has not begun to restore the primary's users: promote without it, \
+         and then reject certificates with `holdfast user revoke` and `holdfast cluster rotate-ca`",
+    ))
+}
+
+/// Adds the way out that needs no site to the error of a promotion.
+fn advise_no_adopt(error: ImportError) -> ImportError {
+    let mut failure = error.into_failure();
+    failure.message.push_str("; `holdfast cluster promote --no-adopt` makes the cluster writable without its sites");
+    ImportError::Start(failure)
 }
 
 /// Returns the time of the repository's newest recovery point, and fails if the standby is known to be unable to reach it.
@@ -361,7 +398,7 @@ async fn newest_point(
         return Err(refuse(problem));
     }
     let backup = standby.newest_backup(repository)?;
-    let mut cursor = standby.head.map_or_else(|| repo::JournalCursor::at(backup), |head| head.cursor);
+    let mut cursor = standby.head.point().map_or_else(|| repo::JournalCursor::at(backup), |head| head.cursor);
     let mut journals = repository.journals_after(&cursor).await?;
     let last = match standby.choose(backup, journals.intervals()) {
         None => None,

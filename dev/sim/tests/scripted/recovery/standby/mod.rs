@@ -1,6 +1,7 @@
 //! A standby follows the primary through the bucket, takes over, and hands back.
 
 mod credentials;
+mod dead_ends;
 mod obstacles;
 mod random;
 mod withdrawals;

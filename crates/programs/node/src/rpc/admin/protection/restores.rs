@@ -2,8 +2,9 @@
 
 use cluster::leases::Holders;
 use import::ImportError;
+use roles::Event;
 use tonic::{Request, Response};
-use types::{ClusterRole, ErrorKind};
+use types::ErrorKind;
 use wire::v1::restores_server::Restores;
 use wire::v1::start_restore_request::Scope;
 use wire::{ErrorCode, Failure, RpcResult, v1};
@@ -60,9 +61,9 @@ impl Restores for AdminService {
         let imports = member.imports();
         // A recall ends in a revocation, after which nothing shows that the holder has changes. A flush does not.
         check_answered(&Box::pin(member.state.silent_holders(Holders::ALL)).await?, force)?;
-        Box::pin(imports.demote(principal.clone(), ClusterRole::Demoting)).await.map_err(ImportError::into_failure)?;
+        Box::pin(imports.demote(principal.clone(), Event::Demote)).await.map_err(ImportError::into_failure)?;
         check_answered(&Box::pin(member.state.recall_all_leases()).await?, force)?;
-        Box::pin(imports.demote(principal, ClusterRole::Demoted)).await.map_err(ImportError::into_failure)?;
+        Box::pin(imports.demote(principal, Event::Done)).await.map_err(ImportError::into_failure)?;
         Ok(Response::new(v1::DemoteResponse {}))
     }
 

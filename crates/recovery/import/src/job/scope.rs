@@ -1,0 +1,149 @@
+//! The kinds of restore jobs, each with its request and the state that only it has.
+
+use bytes::Bytes;
+use repo::ExtentRecord;
+use roles::Role;
+use serde::{Deserialize, Serialize};
+use types::{Epoch, Lin, Name, SnapshotId, Timestamp};
+
+use crate::in_place::{self, Differences};
+use crate::repeat::Attempts;
+use crate::standby::Standby;
+
+/// What a job restores.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Scope {
+    Cluster(Recovery),
+    Path(PathRestore),
+    #[serde(skip)]
+    Standby(Box<Standby>),
+}
+
+/// The restore of the files of all policies under their original LINs, and of the configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recovery {
+    pub adopt: bool,
+    pub instant: bool,
+    pub at: Option<Timestamp>,
+    pub new_authority: bool,
+    pub deleted: bool,
+    /// Whether an instant recovery has made the cluster writable.
+    #[serde(skip)]
+    pub is_serving: bool,
+    /// When an instant recovery began to recall.
+    #[serde(skip)]
+    pub recall_started: Option<Timestamp>,
+    /// What a repetition needs; `None` if there can be none.
+    #[serde(skip)]
+    pub attempts: Option<Attempts>,
+}
+
+/// The restore of one file or directory of a backup as `destination`, whose components are `names`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PathRestore {
+    pub backup: Epoch,
+    pub interval: Option<Timestamp>,
+    pub path: Bytes,
+    pub destination: Bytes,
+    pub names: Vec<Name>,
+    pub mode: Mode,
+    /// The directory that contains the destination.
+    #[serde(skip)]
+    pub parent: Lin,
+    /// Whether permissions are restored even where that widens access.
+    #[serde(skip)]
+    pub restores_permissions: bool,
+    /// The result of the comparison with which an overwrite begins.
+    #[serde(skip)]
+    pub differences: Option<Differences>,
+    #[serde(skip)]
+    pub undo: Option<Undo>,
+    /// What a dry run has found that the restore would download.
+    #[serde(skip)]
+    pub estimate: Option<restore::Estimate>,
+}
+
+/// What the restore of a path does with existing files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Mode {
+    /// There must be none.
+    #[default]
+    Create,
+    Overwrite,
+    /// It only reports what an overwrite would change.
+    DryRun,
+}
+
+/// The snapshot that an overwrite took before its first change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Undo {
+    pub snapshot: SnapshotId,
+    pub name: String,
+}
+
+impl Recovery {
+    /// Returns the recovery as which the job of a standby in this role is stored and listed.
+    pub fn of(role: &Role) -> Self {
+        Self { adopt: role.promotion().is_some(), new_authority: role.has_new_authority(), ..Self::default() }
+    }
+}
+
+impl Scope {
+    /// Returns what is written to, for people.
+    pub fn subject(&self) -> String {
+        match self {
+            Self::Path(PathRestore { destination, mode, .. }) => in_place::subject(destination, *mode == Mode::DryRun),
+            Self::Cluster(_) | Self::Standby(_) => "the whole cluster".to_owned(),
+        }
+    }
+
+    pub const fn path(&self) -> Option<&PathRestore> {
+        if let Self::Path(restore) = self { Some(restore) } else { None }
+    }
+
+    pub const fn is_recovery(&self) -> bool {
+        matches!(self, Self::Cluster(_) | Self::Standby(_))
+    }
+
+    pub fn adopts(&self) -> bool {
+        matches!(self, Self::Cluster(Recovery { adopt: true, .. })) || matches!(self, Self::Standby(standby) if standby.role.promotion().is_some())
+    }
+
+    pub const fn overwrites(&self) -> bool {
+        matches!(self, Self::Path(PathRestore { mode: Mode::Overwrite | Mode::DryRun, .. }))
+    }
+
+    /// Returns whether a path is restored to where it was backed up from.
+    pub fn is_to_own_path(&self) -> bool {
+        let Self::Path(PathRestore { path, destination, .. }) = self else { return false };
+        types::path_components(path).eq(types::path_components(destination))
+    }
+
+    pub const fn is_instant(&self) -> bool {
+        matches!(self, Self::Cluster(Recovery { instant: true, .. }))
+    }
+
+    pub const fn uses_deleted(&self) -> bool {
+        matches!(self, Self::Cluster(Recovery { deleted: true, .. }))
+    }
+
+    pub fn has_new_authority(&self) -> bool {
+        matches!(self, Self::Cluster(Recovery { new_authority: true, .. })) || matches!(self, Self::Standby(standby) if standby.role.has_new_authority())
+    }
+
+    /// Returns the time to recover to, unless it is the latest.
+    pub const fn until(&self) -> Option<Timestamp> {
+        if let Self::Cluster(Recovery { at, .. }) = self { *at } else { None }
+    }
+
+    /// Returns whether an extent's block is imported as tiered. A prune would not keep one that only a journal has.
+    pub fn defers(&self, extent: &ExtentRecord) -> bool {
+        self.is_instant() && !extent.location.object.is_replayed()
+    }
+
+    /// Returns the uncompressed bytes that the copy stage downloads for an extent.
+    pub fn download_length(&self, extent: &ExtentRecord) -> u64 {
+        if self.defers(extent) { 0 } else { extent.length.into() }
+    }
+}
+
