@@ -76,6 +76,8 @@ enum Scenario {
     Backups,
     /// Change permissions at random, and compare what users can read and write with a model
     Access,
+    /// Promote, test, demote and recover clusters that share their sites, with a fault in the middle of each command
+    Roles,
     /// Store and read 200 small files
     Store,
     /// Leave a cluster idle for a minute
@@ -93,6 +95,7 @@ impl Scenario {
             Self::Images => sim::images(world, bug),
             Self::Backups => sim::backups(world, bug),
             Self::Access => sim::access(world),
+            Self::Roles => sim::roles(world),
             Self::Store => scenarios::store(world),
             Self::Idle => scenarios::idle(world),
             Self::Restart => scenarios::restart(world),

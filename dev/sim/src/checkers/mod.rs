@@ -4,6 +4,7 @@ pub mod consistent;
 pub(crate) mod durable;
 pub(crate) mod exclusive;
 pub(crate) mod linearizable;
+pub(crate) mod ownership;
 pub mod replicas;
 pub(crate) mod restorable;
 pub(crate) mod shared;

@@ -7,4 +7,5 @@ mod sites;
 
 pub use self::addresses::Kernels;
 pub use self::inbox::Inbox;
+pub(crate) use self::sites::{Gate, Passage};
 pub use self::sites::{SiteFault, SiteProblem, Sites, Store};

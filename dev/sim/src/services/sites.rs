@@ -11,6 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use runtime::{Clock, Seed};
 use site::{Backend, Connector, Listed, Location, Memory, Operation, Put, Reply, SiteError, ThawTier};
+use types::ErrorKind;
 
 use super::directory;
 use crate::interpose::EPOCH;
@@ -146,8 +147,46 @@ impl Sites {
     }
 }
 
+/// Sees the requests of some machines when they reach a bucket, and decides what happens to them.
+pub(crate) trait Gate: Send + Sync {
+    /// `name` is that of the object, or the prefix of a listing.
+    fn pass(&self, url: &str, operation: Operation, name: &str) -> Passage;
+}
+
+/// What a [`Gate`] does with a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Passage {
+    Open,
+    /// The request has no effect, and fails with this kind of error.
+    Refused(ErrorKind),
+    /// The request takes effect, but fails.
+    LostReply,
+}
+
+struct GatedSites {
+    sites: Sites,
+    gate: Arc<dyn Gate>,
+}
+
+impl Connector for GatedSites {
+    fn connect(&self, location: &Location) -> Result<Arc<dyn Backend>, SiteError> {
+        self.sites.open(location, Some(Arc::clone(&self.gate)))
+    }
+}
+
 impl Connector for Sites {
     fn connect(&self, location: &Location) -> Result<Arc<dyn Backend>, SiteError> {
+        self.open(location, None)
+    }
+}
+
+impl Sites {
+    /// Returns a connector to these sites for [`World::provide`], whose requests pass through `gate`.
+    pub(crate) fn behind(&self, gate: Arc<dyn Gate>) -> Arc<dyn Connector> {
+        Arc::new(GatedSites { sites: self.clone(), gate })
+    }
+
+    fn open(&self, location: &Location, gate: Option<Arc<dyn Gate>>) -> Result<Arc<dyn Backend>, SiteError> {
         let url = location.to_string();
         let store = Arc::clone(self.0.stores.lock().entry(url.clone()).or_default());
         let backend: Arc<dyn Backend> = match location {
@@ -155,7 +194,7 @@ impl Connector for Sites {
             Location::Bucket(_) => Arc::<Memory>::clone(&store.objects),
         };
         let is_directory = matches!(location, Location::File(_));
-        Ok(Arc::new(Connection { url, shared: Arc::clone(&self.0), store, backend, is_directory }))
+        Ok(Arc::new(Connection { url, shared: Arc::clone(&self.0), store, backend, is_directory, gate }))
     }
 }
 
@@ -167,6 +206,7 @@ struct Connection {
     store: Arc<Store>,
     backend: Arc<dyn Backend>,
     is_directory: bool,
+    gate: Option<Arc<dyn Gate>>,
 }
 
 impl Connection {
@@ -178,13 +218,23 @@ impl Connection {
                 return directory::complete(request);
             }
             self.inject(SiteProblem::Error, operation, name)?;
-            let result = request.await;
+            let result = self.pass_gate(operation, name, request).await;
             self.travel().await;
             if matches!(operation, Operation::Put | Operation::Delete) {
                 self.inject(SiteProblem::LostReply, operation, name)?;
             }
             result
         })
+    }
+
+    async fn pass_gate<T>(&self, operation: Operation, name: &str, request: Reply<'_, T>) -> Result<T, SiteError> {
+        let kind = match self.gate.as_ref().map_or(Passage::Open, |gate| gate.pass(&self.url, operation, name)) {
+            Passage::Open => return request.await,
+            Passage::Refused(kind) => kind,
+            Passage::LostReply => request.await.map(|_| ErrorKind::Unavailable)?,
+        };
+        let reason = "injected fault".to_owned();
+        Err(SiteError::Request { site: self.url.clone(), name: name.to_owned(), operation, kind, reason })
     }
 
     async fn travel(&self) {

@@ -64,6 +64,12 @@ fn access_agrees_with_its_model() {
 }
 
 #[test]
+fn clusters_change_roles() {
+    let (has_passed, report) = simulate("--scenario roles --seed 5");
+    assert!(has_passed && report.contains("checked a standby") && report.contains("fault during"), "{report}");
+}
+
+#[test]
 fn scenario_that_cannot_plant_a_bug_refuses_it() {
     let (has_passed, report) = simulate("--scenario idle --seed 117 --plant early-ack");
     assert!(!has_passed && report.contains("--plant needs"), "{report}");

@@ -32,7 +32,7 @@ const LIMIT: &str = "site update cloud --bandwidth-limit";
 /// A low limit makes jobs long enough to overlap.
 const LIMITS: [&str; 4] = ["off", "off", "256KiB/s", "64KiB/s"];
 const DATA_OBJECTS: &str = "objects/";
-const CREDENTIALS: &str = "[default]\naws_access_key_id = simulated\naws_secret_access_key = simulated\n";
+pub(crate) const CREDENTIALS: &str = "[default]\naws_access_key_id = simulated\naws_secret_access_key = simulated\n";
 
 /// The workload. It needs [`Sites`], and can continue after a check.
 pub struct Backups {
