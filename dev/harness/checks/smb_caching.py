@@ -1,5 +1,6 @@
 """Checks that SMB clients get leases and durable handles, and lose them when something else can change their files."""
 
+import fcntl
 import json
 import os
 import re
@@ -81,6 +82,13 @@ class Handle:
         cause()
         wait_until(lambda: self.is_broken, f"the break of the lease on {self.name}", 20)
 
+    def write_at_break(self, cause, data, offset):
+        """Sends a cached write once `cause` has broken the lease, and gives the lease up by closing the file."""
+        with ThreadPoolExecutor(1) as pool:
+            self.expect_break(lambda: pool.submit(cause))
+            self.file.write(data, offset)
+            self.file.close()
+
 
 def check_durable_handles(cluster, directory):
     # The first file exists, and the second is new.
@@ -104,9 +112,6 @@ def check_durable_handles(cluster, directory):
 
 
 def check_breaks(cluster, directory):
-    untouched = Handle("untouched")
-    untouched.file.write(b"its own change")
-    untouched.file.flush()
     (directory / "written").write_text("original")
     time.sleep(2)
     # The file audit merges these writes into the event of the creation, which has been announced by now.
@@ -117,9 +122,46 @@ def check_breaks(cluster, directory):
         handle.file.close()
     (directory / "new").write_text("new")
     Handle("replaced").expect_break(lambda: (directory / "new").rename(directory / "replaced"))
-    untouched.expect_break(lambda: cluster.cli("export", "create", "above", "/", "--nfs", "--clients", "192.0.2.0/24"))
+    Handle("overlapped").expect_break(lambda: cluster.cli("export", "create", "above", "/", "--nfs", "--clients", "192.0.2.0/24"))
     assert not Handle("shared").lease
     cluster.cli("export", "delete", "above")
+
+
+def check_order(cluster, directory):
+    """A mount's append and its lock wait for the writes that a client has cached, also after a restart of the node."""
+    log = directory / "log"
+
+    def append():
+        with log.open("ab", buffering=0) as file:
+            file.write(b"+")
+            os.fsync(file)
+
+    (directory / "elsewhere").mkdir()
+    (directory / "elsewhere").chmod(0o777)
+    append()
+    log.chmod(0o666)
+    cluster.stop()
+    cluster.daemons[0] = cluster.launch(1)
+    wait_until(lambda: smbclient(f"cacher%{PASSWORD}", "cached", "ls"), "the share")
+    untouched = Handle(r"elsewhere\untouched")
+    untouched.file.write(b"its own change")
+    untouched.file.flush()
+    for offset in 1, 3:
+        Handle("log").write_at_break(append, b"c", offset)
+    assert log.read_bytes() == b"+c+c+", log.read_bytes()
+    assert not untouched.is_broken
+    untouched.file.close()
+
+    def grants_leases():
+        probe = Handle("log")
+        probe.file.close()
+        return probe.lease
+
+    with log.open("r+b") as file:
+        Handle("log").write_at_break(lambda: fcntl.lockf(file, fcntl.LOCK_EX), b"c", 5)
+        assert file.read() == b"+c+c+c"
+        wait_until(lambda: not grants_leases(), "caching to end beside a lock", 20)
+    wait_until(grants_leases, "caching to resume", 20)
 
 
 def check_no_caching(cluster):
@@ -205,6 +247,7 @@ def create_share(cluster):
 def check(cluster):
     create_share(cluster)
     with cluster.mounted(cluster.directory / "admin") as (mount, _):
+        check_order(cluster, mount / "cached")
         check_durable_handles(cluster, mount / "cached")
         check_failed_break(cluster, mount / "cached")
         check_breaks(cluster, mount / "cached")

@@ -159,7 +159,7 @@ pub fn is_session_label(label: &str) -> bool {
 
 /// Returns the label of a session that serves only the clients of one address, so that the move of another does not fence it.
 pub fn address_session_label(node: NodeId, ip: IpAddr) -> String {
-    format!("{}: server at {ip}", session_label(node))
+    format!("{}{}{ip}", session_label(node), namespace::SMB_SERVER_LABEL)
 }
 
 /// Returns the sessions of a node's gateway that can still make changes, except those that serve only one of the `kept` addresses.

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use cluster::ClusterError;
 use namespace::View;
 use serde::{Deserialize, Serialize};
-use types::{EventPlace, Export, FileAction, FileEvent, FileKind, ImportLock, Lin, Protocol, Revision};
+use types::{EventPlace, Export, FileAction, FileEvent, FileEventFilter, FileKind, Lin, Protocol, Revision};
 
 use crate::{leases, names, settings};
 
@@ -106,17 +106,19 @@ pub struct Feed {
     position: Option<Revision>,
     /// The events into which the audit may merge further changes, each with the revision up to which those have been reported.
     merging: VecDeque<FileEvent>,
-    /// Whether a restore from a repository may be replacing files. That leaves no events.
-    is_overwriting: bool,
 }
 
 impl Feed {
     /// Returns the changes since the previous call.
     pub fn read(&mut self, view: &View, shares: &[Export]) -> Result<Changes, ClusterError> {
         let mut changes = Changes::default();
-        self.is_overwriting |= self.position.is_none();
+        if self.position.is_none() {
+            // Later changes may be merged into events from before the start.
+            let latest = view.file_events(&FileEventFilter::default(), None, MERGING_EVENTS)?.events;
+            self.select(view, latest.into_iter().rev().collect())?;
+        }
         let after = self.position.replace(view.revision()).unwrap_or(view.revision());
-        if self.follow_restores(view, after)? || view.file_audit()?.complete_after > after {
+        if view.file_audit()?.complete_after > after {
             changes.roots.extend(shares.iter().map(|share| share.root));
         }
         if view.last_change() <= after {
@@ -132,15 +134,6 @@ impl Feed {
             changes.add(&event, &located);
         }
         Ok(changes)
-    }
-
-    /// Returns whether a restore may have replaced files after a revision.
-    fn follow_restores(&mut self, view: &View, after: Revision) -> Result<bool, ClusterError> {
-        let actions = view.audit_log_after(after, EVENTS_MAX)?;
-        let has_started = actions.iter().any(|(_, record)| record.event.action == types::Action::OverwriteFiles);
-        let was_overwriting = self.is_overwriting || has_started;
-        self.is_overwriting = was_overwriting && !view.records::<ImportLock>()?.is_empty();
-        Ok(was_overwriting && view.last_change() > after)
     }
 
     /// Returns the changes among `events` that are news to Samba, and a write for each file that has changed without an event.

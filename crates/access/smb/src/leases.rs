@@ -15,6 +15,9 @@ use crate::{POLL_INTERVAL, Problem, cannot, messages, settings};
 
 /// It leaves time for a flush before a recalled address moves.
 const BREAK_TIMEOUT: Duration = Duration::from_secs(2);
+const RECALL_INTERVAL: Duration = Duration::from_millis(50);
+/// How many of a mount's locked files are examined in each check.
+const LOCKED_FILES_MAX: usize = 256;
 
 /// Returns the current path of an export with a final slash, or `None` if its directory has been removed.
 pub fn prefix_of(view: &View, export: &Export) -> Result<Option<Vec<u8>>, ClusterError> {
@@ -34,7 +37,15 @@ pub fn caching_roots(view: &View, shares: &[Export]) -> Result<BTreeSet<Lin>, Cl
     for stored in view.records::<Export>()? {
         exports.extend(prefix_of(view, &stored.value)?.map(|prefix| (stored.value, prefix)));
     }
-    Ok(shares.iter().filter(|share| may_cache(share, &exports, &granted)).map(|share| share.root).collect())
+    let caching = shares.iter().filter(|share| may_cache(share, &exports, &granted));
+    let mut roots: BTreeSet<_> = caching.map(|share| share.root).collect();
+    // A client that got a lease on a locked file would grant locks on it by itself.
+    for mount in view.find_sessions(|it| it.locks > 0 && !it.has_expired && it.label.starts_with(vfs::MOUNT_LABEL))? {
+        for file in view.locked_by(mount.id)?.into_iter().take(LOCKED_FILES_MAX) {
+            roots.retain(|root| !view.is_beneath(file, *root).unwrap_or(false));
+        }
+    }
+    Ok(roots)
 }
 
 /// Returns whether only admins can reach a share's files in another way. `exports` has the result of [`prefix_of`] for each, and `granted`
@@ -98,21 +109,32 @@ pub async fn wait_for_cached_writes() {
     }
 }
 
-/// Breaks the leases on some files, and all leases in the shares with some roots. Does not wait for the clients.
-pub async fn break_leases(files: &BTreeSet<Lin>, roots: &BTreeSet<Lin>) -> Result<(), Problem> {
+/// Breaks the leases on some files, and waits until no client may cache writes to them. The caller limits the time.
+pub async fn recall(files: BTreeSet<Lin>) {
+    while break_leases(&files, &BTreeSet::new()).await != Ok(false) {
+        Clock::real().sleep(RECALL_INTERVAL).await;
+    }
+}
+
+/// Breaks the leases on some files, and all leases in the shares with some roots. Does not wait for the clients, and returns
+/// whether one of them may still have cached writes.
+pub async fn break_leases(files: &BTreeSet<Lin>, roots: &BTreeSet<Lin>) -> Result<bool, Problem> {
     if files.is_empty() && roots.is_empty() {
-        return Ok(());
+        return Ok(false);
     }
     let status = list().await?;
     let is_selected = |file: &File| {
         files.contains(&Lin(file.fileid.inode.cast_unsigned()))
             || settings::split_mount_point(&file.service_path).is_some_and(|(root, _)| roots.contains(&root))
     };
+    let mut opens = status.open_files.values().filter(|file| is_selected(file)).flat_map(|file| file.opens.values());
+    let has_writer = opens.any(|open| open.caching.write && open.server_id.pid.parse::<u32>().is_ok());
     let handles = handles_by_process(status.open_files.into_values().filter(is_selected));
     // A process that is stuck must not keep the others from getting their messages.
     let send = move || handles.iter().map(|(process, handles)| messages::break_leases(*process, handles)).collect();
     let results: Vec<_> = blocking(send).await;
-    results.into_iter().try_for_each(|result| result.map_err(cannot("break a lease")))
+    results.into_iter().try_for_each(|result| result.map_err(cannot("break a lease")))?;
+    Ok(has_writer)
 }
 
 /// Leaves out the durable handles of disconnected clients, which Samba does not resume if their files have changed.

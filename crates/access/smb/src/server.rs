@@ -167,6 +167,9 @@ impl Server {
         }
         windows_acl::install(&self.vfs, &settings);
         self.audit.set_shares(&settings.shares);
+        let caching = settings.shares.iter().filter(|share| settings.caching.contains(&share.root));
+        let caching = caching.map(|share| share.name.clone()).collect();
+        self.vfs.allow_client_caches(caching, Arc::new(|files| Box::pin(leases::recall(files))));
         for share in &settings.shares {
             let path = settings::mount_point(share);
             if !self.mounts.contains_key(&path) {

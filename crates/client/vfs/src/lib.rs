@@ -61,6 +61,7 @@ pub use error::{Error, Result};
 pub use fail_stop::check_rescue_directory;
 pub use file::{Fallocate, FileHandle, OpenMode, WriteMode};
 pub use front_end::FrontEnd;
+pub use lease::client_caches::BreakLeases;
 pub use namespace::{NewFile, Renamed};
 pub use node::{Node, SNAPSHOT_DIRECTORY, View};
 pub use session::MOUNT_LABEL;
@@ -76,13 +77,14 @@ use crate::cache::AttributeCache;
 use crate::fail_stop::FailStop;
 use crate::file::{BlockCache, ExtentCache, Fragments, LockShares, OpenFile};
 use crate::lease::Local;
+use crate::lease::client_caches::ClientCaches;
 use crate::log::Signals;
 use crate::prefetch::ListedFiles;
 use crate::session::Sessions;
 
 /// One client's view of the file system. Caches and write buffers together stay below about 400 MiB.
 ///
-/// Locks are taken in this order: `open_files`, a file's own state, `local`, any other.
+/// Locks are taken in this order: `client_caches`, `open_files`, a file's own state, `local`, any other.
 pub struct Vfs {
     client: Client,
     sessions: Sessions,
@@ -93,6 +95,7 @@ pub struct Vfs {
     temporary: Cache<Lin, u64>,
     /// A server's latest answers of [`Self::stat_fs`], each with the time at which it expires.
     recent_usage: Cache<Node, (Instant, StatFs)>,
+    client_caches: OnceLock<ClientCaches>,
     local: Mutex<Local>,
     signals: Signals,
     allowance: Allowance,
@@ -138,6 +141,7 @@ impl Vfs {
             front_end,
             temporary: Cache::new(server::TEMPORARY_DIRECTORIES_MAX),
             recent_usage: Cache::new(server::USAGES_MAX),
+            client_caches: OnceLock::new(),
             local: Mutex::new(local),
             signals: Signals::new(),
             allowance: Allowance::default(),

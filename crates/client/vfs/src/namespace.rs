@@ -109,7 +109,7 @@ impl Vfs {
         let stored = self.unaliased(parent, name.clone()).await?;
         let entry = self.lookup_entry(parent, &stored).await;
         if name.as_bytes() != SNAPSHOT_DIRECTORY {
-            return entry;
+            return entry.inspect(|found| self.note_parent(found.node.lin, parent));
         }
         // The lookup has checked that the parent is a directory that the caller may search.
         match entry.map(drop) {
@@ -410,6 +410,7 @@ impl Vfs {
                 && self.own_entry(to_parent, target).await
                 && self.log_change(&change).is_some()
             {
+                source.inspect(|lin| self.note_parent(*lin, to.0));
                 return Ok(Renamed { source, target });
             }
             // Asking for leases may have sent the log, and lost the source's data.
@@ -434,6 +435,7 @@ impl Vfs {
                 self.forget_directory(replaced);
             }
             if from_parent != to_parent {
+                source.filter(|_| result.is_ok()).inspect(|lin| self.note_parent(*lin, to.0));
                 source.into_iter().chain(target).for_each(|lin| self.forget_place_of(lin));
             }
             // The leased directories below one that moves may get other quotas.

@@ -71,6 +71,7 @@ pub use schema::family::Family;
 pub use schema::rows::{FinalPermissions, HeldLeases, LastConsistencyCheck, LeaseCounts, Usage};
 pub use schema::time::{CLOCK_SKEW_MAX, TIME_SLACK, TimeJump};
 pub use session::LEASE_TICKS;
+pub use session::leases::SMB_SERVER_LABEL;
 pub use storage::budget::{is_bounded_by_size, is_quick};
 #[doc(hidden)]
 pub use storage::damage;

@@ -13,6 +13,8 @@ pub enum Feature {
     BlockDigests,
     /// A change of the mode also updates the file's ACL, in the same operation.
     AtomicChmod,
+    /// Shared leases of SMB servers that a lock recalls, and that need not wait for a cooldown.
+    SmbLeases,
     /// Backup jobs that move to a fresh snapshot, and intervals of journals that record their progress.
     LongBackups,
     /// Records of the progress of prunes and lock extensions, and verification by presence.

@@ -29,7 +29,6 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::sync::watch;
-use tokio::time::Instant;
 use types::{Attributes, Change, INLINE_LENGTH_MAX, LOCK_LEASE, Lin, Name, SessionId};
 
 pub use extents::ExtentCache;
@@ -191,6 +190,7 @@ impl Vfs {
                     Box::pin(self.detect_revocation(lin)).await?;
                     self.own(lin).await;
                 }
+                self.protect_client_cache(lin).await;
                 let pending = file.pending();
                 let attributes = match self.attributes_while_covered(lin) {
                     Some(attributes) => attributes,
@@ -263,13 +263,23 @@ impl Vfs {
                 let file = self.add_handle(stat.node.lin, true);
                 // The lease may have been recalled just now.
                 self.register_unless_covered(&file);
-                return Ok(created(stat, parent, file, self.clock.now()));
+                return Ok(self.open_created(stat, parent, file).await);
             }
             let stat = Box::pin(self.commit_create(create)).await?;
             let file = self.add_handle(stat.node.lin, true);
             *file.registered_in.lock() = Some(self.sessions.id());
-            Ok(created(stat, parent, file, self.clock.now()))
+            Ok(self.open_created(stat, parent, file).await)
         })
+    }
+
+    async fn open_created(&self, stat: Stat, parent: Node, file: Arc<OpenFile>) -> (Stat, FileHandle) {
+        self.note_parent(file.lin, parent);
+        self.protect_client_cache(file.lin).await;
+        file.writes.lock().note_creation(parent.lin, self.clock.now());
+        file.is_new.store(true, Ordering::SeqCst);
+        let mut handle = FileHandle { is_creator: true, ..FileHandle::new(stat.node, Some(file)) };
+        handle.allow_mappings();
+        (stat, handle)
     }
 
     /// Releases a handle and its locks. Call [`Vfs::flush`] first to learn about write errors.
@@ -394,12 +404,4 @@ impl Vfs {
     pub(crate) fn open_file(&self, node: Node) -> Option<Arc<OpenFile>> {
         self.open_files.lock().get(&node.writable().ok()?).filter(|file| !file.is_idle()).cloned()
     }
-}
-
-fn created(stat: Stat, parent: Node, file: Arc<OpenFile>, now: Instant) -> (Stat, FileHandle) {
-    file.writes.lock().note_creation(parent.lin, now);
-    file.is_new.store(true, Ordering::SeqCst);
-    let mut handle = FileHandle { is_creator: true, ..FileHandle::new(stat.node, Some(file)) };
-    handle.allow_mappings();
-    (stat, handle)
 }

@@ -10,6 +10,7 @@
 #[cfg(test)]
 mod agreement_tests;
 mod apply;
+pub mod client_caches;
 mod permissions;
 mod recall;
 #[cfg(test)]

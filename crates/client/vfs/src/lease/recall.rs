@@ -25,13 +25,14 @@ impl Vfs {
                 if !Box::pin(self.renew_leases()).await {
                     self.clock.sleep(RETRY_DELAY).await;
                 }
+                self.end_unprotected_caches().await;
             }
         };
         let _: Option<()> = self.tasks.shutdown().unless_cancelled(rounds).await;
     }
 
     /// Polls once, and extends the validity of the leases if all recalls could be answered. Returns whether it did.
-    async fn renew_leases(&self) -> bool {
+    async fn renew_leases(self: &Arc<Self>) -> bool {
         let Some(epoch) = self.local.lock().epoch else { return false };
         let sent = self.moment();
         let recalls = match self.poll(epoch).await {
@@ -92,10 +93,11 @@ impl Vfs {
         Ok((number == epoch.number).then_some(recalls))
     }
 
-    async fn give_back(&self, recalls: Vec<Recall>) -> Result<()> {
+    async fn give_back(self: &Arc<Self>, recalls: Vec<Recall>) -> Result<()> {
         if recalls.is_empty() {
             return Ok(());
         }
+        self.end_recalled_caches(&recalls).await;
         let open_files: Vec<_> = self.open_files.lock().keys().copied().collect();
         let names_expire = {
             let mut local = self.local.lock();
@@ -107,6 +109,7 @@ impl Vfs {
         };
         if recalls.iter().any(|recall| recall.directory.is_some() && !recall.keep_shared) {
             self.clock.sleep_until(names_expire).await;
+            self.end_unprotected_caches().await;
             self.register_open_files();
         }
         {

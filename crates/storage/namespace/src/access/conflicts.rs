@@ -90,12 +90,27 @@ impl Transaction<'_> {
         let accessor = Accessor { session: self.caller, root: subject.map(|subject| subject.root) };
         self.check_targets(accessor, modified_by(change), false)?;
         let read = match *change {
+            // An SMB client that caches a file grants locks on it by itself.
+            Change::Lock { lin, .. } if self.is_leased_to_smb_server(lin)? => {
+                return self.check_targets(accessor, vec![(lin, None)], false);
+            }
             Change::OpenHandle { lin }
             | Change::Lock { lin, .. }
             | Change::Clone(CloneRange { from: lin, snapshot: None, .. }) => vec![(lin, None)],
             _ => Vec::new(),
         };
         self.check_targets(accessor, read, true)
+    }
+
+    fn is_leased_to_smb_server(&self, lin: Lin) -> Result<bool, Failure> {
+        for directory in covering_directories(self, lin)? {
+            for holder in self.row::<Leases>(&directory)?.into_iter().flat_map(|lease| lease.holders) {
+                if Some(holder) != self.caller && self.is_smb_server(holder)? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Fails if a step of a restore has to wait for a lease.

@@ -18,6 +18,8 @@ use crate::storage::history::{ReadPoint, version};
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
+/// The part of a session's label that marks a node's SMB server.
+pub const SMB_SERVER_LABEL: &str = ": server at ";
 /// The most sessions with a lease on one directory.
 pub const HOLDERS_MAX: usize = 256;
 /// The most leases of a session, with those on directories that it created. It counts on these before it sends the `mkdir`,
@@ -136,8 +138,19 @@ impl Transaction<'_> {
             LeaseMode::Shared => is_cooling_down(cooldown.shared_from, self.now()),
             LeaseMode::Exclusive => is_cooling_down(cooldown.exclusive_from, self.now()),
         });
+        // An SMB server cannot keep a client from caching a file, so it needs the lease for every open.
+        let reader = self.caller.filter(|_| mode == LeaseMode::Shared);
+        let must_wait = must_wait && !reader.map_or(Ok(false), |session| self.is_smb_server(session))?;
         let inode = version::<Inodes>(self, ReadPoint::Head, &directory)?;
         Ok(!must_wait && inode.is_some_and(|inode| inode.row.kind == FileKind::Directory && inode.row.nlink > 0))
+    }
+
+    /// Returns whether a session's leases also protect the caches of SMB clients. Any client can choose the label, so the owner counts too.
+    pub fn is_smb_server(&self, session: SessionId) -> Result<bool, StoreError> {
+        let is_server = self.row::<Sessions>(&session)?.is_some_and(|row| {
+            matches!(row.owner, Some(types::Principal::User(_))) && row.label.contains(SMB_SERVER_LABEL)
+        });
+        Ok(is_server && self.format_level()? >= types::encoding::Feature::SmbLeases.level())
     }
 
     /// Grants the calling session an exclusive lease on a directory that it has just created.

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use runtime::{Clock, Tasks};
 use rustix::io::Errno;
 use types::{
-    AttributeChanges, Credentials, FileKind, FileOwner, Lin, LogPosition, Protocol, Removal, Timestamp, XattrMode,
+    AttributeChanges, Change, Credentials, FileKind, FileOwner, Lin, Lock, LockKind, LockMode, LockRange, LogPosition,
+    Protocol, Removal, Timestamp, XattrMode,
 };
 use vfs::{DirectoryReader, FileHandle, FrontEnd, NewFile, Node, Vfs, WriteMode};
 use wire::{Endpoint, ErrorCode, Relay, Requester, v1};
@@ -24,8 +25,8 @@ const DATA: &[u8] = b"data";
 async fn serve(office: &Office) -> Arc<Vfs> {
     let client = office.daemons.client(0).await;
     let front_end = FrontEnd::SmbServer;
-    let vfs =
-        Box::pin(Vfs::new(client, "test".to_owned(), front_end, Clock::real(), Tasks::new("test"))).await.unwrap();
+    let label = format!("test{}192.0.2.1", namespace::SMB_SERVER_LABEL);
+    let vfs = Box::pin(Vfs::new(client, label, front_end, Clock::real(), Tasks::new("test"))).await.unwrap();
     vfs.forbid_new_sessions();
     vfs
 }
@@ -116,6 +117,59 @@ fn file_takes_one_commit_again_soon_after_another_clients_visit() {
         let before = calls(&office, "Namespace/Execute").await;
         close(&vfs, copy_in(&vfs, ANN, "second").await).await.unwrap();
         assert_eq!(calls(&office, "Namespace/Execute").await - before, 0);
+    });
+}
+
+/// Opens a file for a client that keeps `data` in its cache until its lease is broken, and runs `conflict`.
+async fn cache_during(
+    vfs: &Arc<Vfs>,
+    breaks: &mut tokio::sync::mpsc::UnboundedReceiver<tokio::sync::oneshot::Sender<()>>,
+    data: &[u8],
+    conflict: impl Future<Output = ()>,
+) {
+    let node = vfs.lookup(ROOT, &name("cached")).await.unwrap().node;
+    let (stat, file) = client(ANN).scope(vfs.open(node, vfs::OpenMode::Write)).await.unwrap();
+    let answer_breaks = async {
+        while let Some(_acknowledgement) = breaks.recv().await {
+            vfs.write(&file, WriteMode::At(stat.attributes.size), data).await.unwrap();
+        }
+    };
+    tokio::select! {
+        biased;
+        () = Box::pin(conflict) => {}
+        () = Box::pin(answer_breaks) => {}
+    }
+    close(vfs, file).await.unwrap();
+}
+
+#[test]
+fn clients_cache_ends_before_another_session_changes_or_locks_the_file() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let vfs = serve(&office).await;
+        let file = copy_in(&vfs, ANN, "cached").await;
+        let lin = file.node().lin;
+        close(&vfs, file).await.unwrap();
+        let (sender, mut breaks) = tokio::sync::mpsc::unbounded_channel();
+        let break_leases: vfs::BreakLeases = Arc::new(move |_| {
+            let (acknowledgement, acknowledged) = tokio::sync::oneshot::channel();
+            let _ = sender.send(acknowledgement);
+            Box::pin(async move { acknowledged.await.unwrap_or_default() })
+        });
+        vfs.allow_client_caches([client(ANN).export].into(), break_leases);
+
+        // From the second round on, the directory has just been recalled.
+        let other = office.admin.open_session("other").await.unwrap();
+        for data in [b"1", b"2"] {
+            let append = async { other.append(lin, Bytes::from_static(b"+")).await.map(drop).unwrap() };
+            Box::pin(cache_during(&vfs, &mut breaks, data, append)).await;
+        }
+        let lock = Lock { kind: LockKind::Range, owner: 1, range: LockRange::ALL, mode: LockMode::Exclusive };
+        let read_under_lock = async {
+            other.execute_one("lock", Change::Lock { lin, lock }).await.unwrap();
+            assert_eq!(get(&office.admin, "cached").await.unwrap(), b"data1+2+3".as_slice());
+        };
+        Box::pin(cache_during(&vfs, &mut breaks, b"3", read_under_lock)).await;
     });
 }
 
