@@ -10,8 +10,8 @@ use runtime::blocking;
 use tonic::{Request, Response, Status};
 use types::encoding::Feature;
 use types::{
-    Change, Errno, ErrorKind, FileKind, Lin, Lock, Name, NewExtent, Operation, Outcome, RenameMode, RequestKey,
-    Revision, Seek, SessionId, SnapshotId, Subject,
+    Change, ClusterRole, EndedTest, Errno, ErrorKind, FileKind, Lin, Lock, Name, NewExtent, Operation, Outcome,
+    RenameMode, RequestKey, Revision, Seek, SessionId, SnapshotId, Subject,
 };
 use wire::v1::namespace_server::Namespace;
 use wire::v1::seek_file_response::Found;
@@ -111,7 +111,9 @@ impl Namespace for NamespaceService {
                 let lease = context.session_lease.try_into().ok();
                 let session = session.0;
                 let gear_seed = context.gear_seed;
-                Ok(Response::new(v1::OpenSessionResponse { session, gear_seed, lease }))
+                let ended = context.state.read(|view| view.record::<EndedTest>(ClusterRole::NAME)).await?;
+                let discarded_before = ended.map_or(0, |ended| ended.modified.0);
+                Ok(Response::new(v1::OpenSessionResponse { session, gear_seed, lease, discarded_before }))
             }
             other => Err(ClusterError::unexpected("OpenSession", &other).into()),
         }

@@ -50,7 +50,7 @@ pub use backup::schedule::{
     ScheduledRun, ScheduledTask, SnapshotSchedule,
 };
 pub use backup::site::{Site, SiteSettings, SiteState};
-pub use backup::standby::{ClusterRole, StandbyStep};
+pub use backup::standby::{ClusterRole, EndedTest, StandbyStep};
 pub use cluster::address::{FloatingAddress, InvalidAddress};
 pub use cluster::consistency::{ConsistencyCheck, Divergence};
 pub use cluster::distance::{Distances, RoundTrips};

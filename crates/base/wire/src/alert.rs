@@ -171,6 +171,9 @@ alert_codes! {
     ClusterDemoted = "cluster_demoted", Warning,
         "Files cannot be changed here.",
         "Promote the standby and run `holdfast cluster follow` here, or undo this with `holdfast cluster promote`.";
+    StandbyTesting = "standby_testing", Warning,
+        "Changes made here will be discarded. The primary's changes and withdrawals of access do not arrive.",
+        "End the test with `holdfast cluster follow`, or take over with `holdfast cluster promote`.";
     DiskSlow = "disk_slow", Warning,
         "The disk may be about to fail. It is read last and avoided for new placement groups, but keeps its data.",
         "Check it with `smartctl`, and replace it with `holdfast disk replace`. If it is a hard disk of the class ssd, \

@@ -36,7 +36,7 @@ struct Uncovered {
 impl AlertCache {
     fn uncovered_files(&self, view: &View) -> Result<Option<v1::Alert>, Failure> {
         // The files of a standby are those of the primary's backups.
-        if matches!(view.role()?, Some(types::ClusterRole::Standby { .. })) {
+        if matches!(view.role()?, Some(types::ClusterRole::Standby { .. } | types::ClusterRole::Testing { .. })) {
             return Ok(None);
         }
         let roots: Vec<_> = view.policies()?.into_iter().flat_map(|policy| policy.spec.definition.paths).collect();

@@ -92,6 +92,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("cluster role", Recovery::Dropped),
     ("console password", Recovery::Dropped),
     ("ended log", Recovery::Dropped),
+    ("ended test", Recovery::Dropped),
     ("erasure check", Recovery::Dropped),
     ("format level", Recovery::Dropped),
     ("import lock", Recovery::Dropped),

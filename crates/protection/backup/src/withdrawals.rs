@@ -202,7 +202,10 @@ pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, Failure> {
 }
 
 fn destinations(view: &View) -> Result<Vec<Destination>, Failure> {
-    if matches!(view.role()?, Some(ClusterRole::Standby { .. } | ClusterRole::Superseded { .. })) {
+    if matches!(
+        view.role()?,
+        Some(ClusterRole::Standby { .. } | ClusterRole::Testing { .. } | ClusterRole::Superseded { .. })
+    ) {
         return Ok(Vec::new());
     }
     let targets: Vec<Target> = view.policies()?.into_iter().flat_map(|policy| policy.targets).collect();

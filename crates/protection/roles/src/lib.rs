@@ -113,7 +113,9 @@ impl Role {
             (Demoting, Done) | (Demoted, Demote) => Demoted,
             (Primary | Detached | Demoting | Demoted, Supersede(takeover)) => Superseded(takeover.clone()),
             (Demoting | Demoted, Promote(Promotion { is_forced: false, .. })) => Primary,
-            (Demoting | Demoted | Superseded(_), Promote(Promotion { is_forced: true, .. }) | Detach { .. }) => Detached,
+            (Demoting | Demoted | Superseded(_), Promote(Promotion { is_forced: true, .. }) | Detach { .. }) => {
+                Detached
+            }
 
             (Primary | Copying, Follow) => Copying,
             (Primary | Detached | Demoting | Demoted | Superseded(_), Return) | (Returning, Follow) => Returning,
@@ -179,6 +181,7 @@ impl From<Option<ClusterRole>> for Role {
         match record {
             None => Self::Primary,
             Some(ClusterRole::Standby { .. }) => Self::Following,
+            Some(ClusterRole::Testing { .. }) => Self::Testing,
             Some(ClusterRole::Demoting) => Self::Demoting,
             Some(ClusterRole::Demoted) => Self::Demoted,
             Some(ClusterRole::Superseded { site, owner }) => Self::Superseded(Takeover { site, owner }),

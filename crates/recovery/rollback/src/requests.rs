@@ -78,7 +78,7 @@ impl SnapshotRestorer {
     /// Fails on a standby or a demoted cluster, whose files are read-only.
     async fn check_primary(&self) -> Result<(), Failure> {
         match self.state.read(|view| view.role()).await? {
-            None => Ok(()),
+            None | Some(types::ClusterRole::Testing { .. }) => Ok(()),
             Some(_) => Err(Failure::new(ErrorKind::Conflict, ErrorCode::Restore, UseKind::NotPrimary.to_string())),
         }
     }

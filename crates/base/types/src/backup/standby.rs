@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     AccessLists, AccountHistory, Blocklist, ClusterId, Condition, Content, Export, FormerId, ImportLock, Lin,
-    LocalGroup, LocalUser, Name, Record, RecordUpdate, SnapshotId, Timestamp,
+    LocalGroup, LocalUser, Name, Record, RecordUpdate, Revision, SnapshotId, Timestamp,
 };
 
 /// The role of a cluster that is not a primary. The record exists only together with [`ImportLock::RECOVERY`], and needs
@@ -30,6 +30,11 @@ pub enum ClusterRole {
         site: String,
         /// The cluster that owns that site's repository.
         owner: ClusterId,
+    },
+    /// It is a standby that accepts changes, and will discard them. Needs format level 3.
+    Testing {
+        /// The revision at which the test began. Older snapshots cannot be deleted.
+        since: Revision,
     },
 }
 
@@ -56,6 +61,14 @@ impl ClusterRole {
     pub fn assume(&self, lock: Condition, role: Condition) -> RecordUpdate {
         RecordUpdate::default().put(ImportLock::RECOVERY, &ImportLock, lock).put(Self::NAME, self, role)
     }
+}
+
+/// Written when a standby's test ends, before its sessions are closed. The record has the name [`ClusterRole::NAME`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct EndedTest;
+
+impl Record for EndedTest {
+    const KIND: &'static str = "ended test";
 }
 
 /// A change that only a standby imports. It changes no timestamp that it does not name, and can be repeated.

@@ -23,6 +23,8 @@ pub enum Feature {
     DistributedCoding,
     /// Jobs that fetch what an earlier recovery has left out.
     RepeatedRecovery,
+    /// Tests of a standby, in which it is writable.
+    StandbyTests,
     /// Access lists that are stored apart from the ACLs of files.
     AccessLists,
     /// Records of who created each account or set its password.

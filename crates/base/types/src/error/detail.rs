@@ -252,6 +252,8 @@ numbered! {
     Following = 11, "following", "the standby is applying changes; retry shortly";
     /// The clients of a standby read the snapshot.
     Served = 12, "served", "the clients of this standby read it";
+    /// A standby is under test, and could not undo the change.
+    Test = 13, "test", "the end of the standby's test could not undo that: end it first with `holdfast cluster follow`";
 }
 
 impl UseKind {
@@ -270,6 +272,7 @@ impl UseKind {
             | Self::NotPrimary
             | Self::Following
             | Self::Served
+            | Self::Test
             | Self::Locked => self.to_string(),
         }
     }

@@ -23,6 +23,15 @@ impl Client {
         call_or_locally!(self, "promote the cluster", restores.promote(request), Long).await
     }
 
+    /// Makes a standby discard the changes of its test, and follow again. Returns its job.
+    ///
+    /// # Errors
+    /// `Conflict` if the cluster is not a standby, or is being promoted.
+    pub async fn end_test(&self) -> Result<v1::Job, ClientError> {
+        let request = v1::EndTestRequest {};
+        call_or_locally!(self, "end the test", restores.end_test(request), Long).await
+    }
+
     /// Starts a job that makes `path` equal to its version in a snapshot. `options` has the other fields of the request.
     ///
     /// # Errors

@@ -51,6 +51,7 @@ struct Shared {
     client: Client,
     id: SessionId,
     gear_seed: u64,
+    discarded_before: SessionId,
     numbers: Mutex<Sequences>,
     completed: Notify,
     blocks: Arc<BlockIds>,
@@ -149,6 +150,7 @@ impl Client {
             client: self.clone(),
             id: SessionId(opened.session),
             gear_seed: opened.gear_seed,
+            discarded_before: SessionId(opened.discarded_before),
             numbers: Mutex::new(Sequences { next: 1, in_flight: BTreeSet::new() }),
             completed: Notify::new(),
             blocks: BlockIds::new(SessionId(opened.session)),
@@ -180,6 +182,11 @@ impl Client {
 }
 
 impl Session {
+    /// Returns whether an earlier session has ended with the test of a standby, which discarded its changes.
+    pub fn has_discarded(&self, earlier: SessionId) -> bool {
+        earlier < self.shared.discarded_before
+    }
+
     /// Returns the session ID.
     pub fn id(&self) -> SessionId {
         self.shared.id

@@ -17,7 +17,7 @@ use repo::WriterKeys;
 use runtime::{Clock, blocking};
 use site::{Config, Credentials, Operation, Site, SiteError, Veto};
 use tokio::time::Instant;
-use types::{ErrorKind, RepositoryId};
+use types::{ClusterRole, ErrorKind, RepositoryId};
 use wire::{ErrorCode, Failure};
 
 use super::revert::ProbedStore;
@@ -52,6 +52,11 @@ impl Secrets {
     /// Returns the credentials that were replaced, whose site was removed, or that were never committed, and the
     /// repositories whose read keys are no longer granted. Blocks.
     fn unused(&self, view: &View) -> Result<(Vec<u64>, Vec<RepositoryId>), Failure> {
+        // The end of a standby's test brings back records that refer to earlier passwords. The standby is unsettled until then.
+        let role = view.role().map_err(StateError::from)?;
+        if matches!(role, Some(ClusterRole::Testing { .. } | ClusterRole::Standby { is_settled: false, .. })) {
+            return Ok((Vec::new(), Vec::new()));
+        }
         let sites = view.sites().map_err(StateError::from)?;
         let others = [configured_secrets(view)?, tiering_keys(view)?, Move::credentials(view)?].concat();
         let now = self.clock.now();

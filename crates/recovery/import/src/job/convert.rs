@@ -23,14 +23,16 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError>
         None => None,
         Some(ClusterRole::Standby { .. }) => {
             let jobs = control::job::open_values::<Job>(view, JobName::RESTORE)?;
-            let summary =
-                |job: &Job| Some(format!("This cluster is a standby, {}.", following(job.standby()?, now)));
+            let summary = |job: &Job| Some(format!("This cluster is a standby, {}.", following(job.standby()?, now)));
             let standby = jobs.iter().find_map(summary).map(|summary| AlertCode::ClusterStandby.alert("", summary));
             let is_outdated = jobs.iter().flat_map(|job| &job.warnings).any(|warning| warning == OUTDATED);
             let outdated =
                 is_outdated.then(|| AlertCode::StandbyOutdated.alert("", format!("On this standby, {OUTDATED}.")));
             let lagging = jobs.iter().filter_map(|job| lag_alert(job, view.state_time()));
             return Ok(lagging.chain(outdated).chain(standby).collect());
+        }
+        Some(ClusterRole::Testing { .. }) => {
+            Some(AlertCode::StandbyTesting.alert("", "This standby is under test, and has stopped following."))
         }
         Some(ClusterRole::Demoting) => Some(AlertCode::ClusterDemoted.alert("", "The cluster is being demoted.")),
         Some(ClusterRole::Demoted) => Some(AlertCode::ClusterDemoted.alert("", "The cluster has been demoted.")),
@@ -126,6 +128,7 @@ fn progress(job: &Job, details: &v1::RestoreJob, started: Timestamp, now: Timest
             let total = details.total.unwrap_or_default().bytes;
             v1::JobProgress::counted("copying", restored, total, Unit::Bytes, started, now)
         }
+        (RestorePhase::Testing, _) => v1::JobProgress::in_phase("testing"),
         (RestorePhase::Configuring, _) => v1::JobProgress::in_phase("configuring"),
         (RestorePhase::Recalling, Scope::Cluster(recovery)) => {
             let total = restored.max(details.tiered_bytes);
@@ -145,6 +148,7 @@ impl From<Job> for v1::RestoreJob {
             served_time: standby.served_time().map(Into::into),
             caught_up_time: standby.caught_up.map(Into::into),
             unsent_snapshot: standby.unsent.clone().unwrap_or_default(),
+            test_snapshot: standby.test_snapshot.clone().unwrap_or_default(),
         });
         let changes = job.scope.path().and_then(|PathRestore { destination, mode, differences, undo, .. }| {
             let undo_snapshot = undo.clone().map(|undo| undo.name).unwrap_or_default();
@@ -159,7 +163,8 @@ impl From<Job> for v1::RestoreJob {
             Stage::Prepare | Stage::Adopt(_) | Stage::Compare => (RestorePhase::Preparing, waiting),
             Stage::Copy(_) | Stage::Snapshot(_) => (RestorePhase::Copying, waiting),
             Stage::Configure | Stage::Revert | Stage::Promote | Stage::EndTest => (RestorePhase::Configuring, waiting),
-            Stage::Follow | Stage::Test => (RestorePhase::Following, waiting),
+            Stage::Follow => (RestorePhase::Following, waiting),
+            Stage::Test => (RestorePhase::Testing, None),
             Stage::RecallFiles | Stage::RecallRest => (RestorePhase::Recalling, waiting),
             Stage::Finished => (RestorePhase::Finished, None),
             Stage::Failed(cause) => (RestorePhase::Failed, Some(cause.reason)),

@@ -208,7 +208,8 @@ impl Follower<'_> {
                 return None;
             }
             change(job, &mut standby);
-            let has_arrived = matches!(standby.role, Role::Copying | Role::Returning) && standby.served_time().is_some();
+            let has_arrived =
+                matches!(standby.role, Role::Copying | Role::Returning) && standby.served_time().is_some();
             *job.standby_mut()? = standby;
             if has_arrived {
                 job.apply(&Event::Done).ok()?;
@@ -216,7 +217,9 @@ impl Follower<'_> {
             job.standby().cloned()
         };
         let (job, standby) = self.context.update(self.job.id, update).await?;
-        self.standby = standby.filter(|standby| standby.role.promotion() == known.role.promotion()).ok_or(ImportError::Superseded)?;
+        self.standby = standby
+            .filter(|standby| standby.role.promotion() == known.role.promotion())
+            .ok_or(ImportError::Superseded)?;
         self.job = job;
         Ok(())
     }
@@ -241,7 +244,8 @@ impl Follower<'_> {
             if pending.is_none() || standby.head.pending() != pending {
                 standby.salt = salt;
             }
-            standby.head = standby.head.point().zip(pending).map_or(Head::Unknown, |(from, to)| Head::Stepping { from, to });
+            standby.head =
+                standby.head.point().zip(pending).map_or(Head::Unknown, |(from, to)| Head::Stepping { from, to });
         })
         .await
     }

@@ -59,7 +59,9 @@ pub async fn revert(context: &ImportContext, scratch: &Path, id: u64) -> Result<
         Box::pin(apply::revert(context, &job, served.snapshot, &spill)).await?;
     }
     let finish = |job: &mut Job| {
-        if let (Scope::Standby(current), Stage::Revert) = (&mut job.scope, &job.stage) && current.attempt == standby.attempt {
+        if let (Scope::Standby(current), Stage::Revert) = (&mut job.scope, &job.stage)
+            && current.attempt == standby.attempt
+        {
             // That rejects the delayed steps of this attempt.
             current.attempt += 1;
             current.is_settled = true;
@@ -97,6 +99,12 @@ pub struct Standby {
     pub caught_up: Option<Timestamp>,
     /// Of a former primary: the name of the snapshot with the files that it had.
     pub unsent: Option<String>,
+    /// The revision at which the cluster became writable for a test, until its changes have been discarded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub test_start: Option<types::Revision>,
+    /// The name of the snapshot with the files of a test that a promotion has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub test_snapshot: Option<String>,
 }
 
 /// What the head of the namespace holds.
@@ -107,7 +115,10 @@ pub enum Head {
     Unknown,
     At(Point),
     /// A step along the journal has begun to change it.
-    Stepping { from: Point, to: Interval },
+    Stepping {
+        from: Point,
+        to: Interval,
+    },
 }
 
 impl Head {

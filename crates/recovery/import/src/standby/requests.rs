@@ -182,10 +182,12 @@ impl ImportContext {
             grant.credentials = site::Credentials { proxy_login, ..credentials };
         }
         let opened = self.clock.timeout(SITE_TIMEOUT, Box::pin(grant.open(&job, self))).await;
-let repository = opened.map_err(|_| site_is_silent())??;
+        let repository = opened.map_err(|_| site_is_silent())??;
         repository.check_not_moved().await?;
         if let Some(error) = standby.newest_backup(&repository).err().filter(|_| request.force) {
-            wire::warning::add(&format!("{error}, so this is a promotion with --no-adopt, which does not fence the primary"));
+            wire::warning::add(&format!(
+                "{error}, so this is a promotion with --no-adopt, which does not fence the primary"
+            ));
             return Box::pin(self.detach(principal, job, &v1::PromoteRequest { no_adopt: true, ..request })).await;
         }
         // A repeated request may bring the credentials that the job lacks.
@@ -209,11 +211,17 @@ let repository = opened.map_err(|_| site_is_silent())??;
             url: job.site.url,
             served_time: Some(served.into()),
             newest_time: Some(newest.into()),
+            checks: Vec::new(),
         })
     }
 
     /// Makes a standby writable with the files that its clients read, and does not contact the site.
-    async fn detach(&self, principal: Principal, job: Job, request: &v1::PromoteRequest) -> Result<v1::PromoteResponse, ImportError> {
+    async fn detach(
+        &self,
+        principal: Principal,
+        job: Job,
+        request: &v1::PromoteRequest,
+    ) -> Result<v1::PromoteResponse, ImportError> {
         let name = JobName::restore(job.id);
         let by = By::user(principal, Action::PromoteCluster, format!("without adopting {}", job.site.url));
         let detach = |job: &mut Job| {
@@ -226,7 +234,26 @@ let repository = opened.map_err(|_| site_is_silent())??;
             self.update_by(by, job.id, detach).await?.1?;
         }
         let time = Some(job.standby().and_then(Standby::served_time).unwrap_or(self.view().await?.state_time()).into());
-        Ok(v1::PromoteResponse { job: name.to_string(), url: job.site.url, served_time: time, newest_time: time })
+        Ok(v1::PromoteResponse {
+            job: name.to_string(),
+            url: job.site.url,
+            served_time: time,
+            newest_time: time,
+            checks: Vec::new(),
+        })
+    }
+
+    /// Makes a standby end its test, if it has one, and follow again. Returns the name of its job.
+    ///
+    /// # Errors
+    /// The cluster is not a standby, or is being promoted.
+    pub async fn end_test(&self, principal: Principal) -> Result<JobName, ImportError> {
+        let advice =
+            "this cluster is not a standby, so it has no test to end: to follow a repository, give its kit with --kit";
+        let job = self.standby_job().await?.ok_or_else(|| conflict(advice))?;
+        let by = By::user(principal, Action::FollowRepository, job.site.url);
+        self.update_by(by, job.id, |job| job.apply(&Event::Follow)).await?.1?;
+        Ok(JobName::restore(job.id))
     }
 
     /// Fails if the job makes this cluster a standby that has files to serve. Cancelling it would make the cluster writable,
@@ -314,7 +341,7 @@ let repository = opened.map_err(|_| site_is_silent())??;
             repo::check_owner(&site, record.repository, record.generation).await
         };
         let checked = self.clock.timeout(SITE_TIMEOUT, Box::pin(checked)).await;
-checked.map_err(|_| advise_no_adopt(site_is_silent()))?.map_err(|error| match error {
+        checked.map_err(|_| advise_no_adopt(site_is_silent()))?.map_err(|error| match error {
             RepoError::Fenced { cluster: owner, .. } => {
                 Refusal { role: Role::Superseded(Takeover { site: record.name.clone(), owner }), job: None }.into()
             }

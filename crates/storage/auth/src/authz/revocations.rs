@@ -1,7 +1,7 @@
 //! The local copy of the user records, which decide whether a certificate is valid
 //! (docs/protocols/storage-cluster.md#registered-keys).
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -58,6 +58,13 @@ impl Revocations {
                 known.insert(user.name.clone(), user);
             }
         }
+    }
+
+    /// Like [`Self::extend`], given all records at `revision`. It forgets the deleted ones, as after the test of a standby.
+    pub fn replace(&self, revision: Revision, users: Vec<Stored<User>>) {
+        let names: HashSet<_> = users.iter().map(|user| &user.name).collect();
+        self.users.write().retain(|name, user| user.modified > revision || names.contains(name));
+        self.extend(users);
     }
 
     /// Stores the blocklist as it was at `revision`, unless a later one is known.

@@ -175,6 +175,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Sites/ReadKeyObjects", Access::Admin),
     rule("/holdfast.v1.Sites/KitExported", Access::Admin),
     rule("/holdfast.v1.Restores/Demote", Access::Admin),
+    rule("/holdfast.v1.Restores/EndTest", Access::Admin),
     rule("/holdfast.v1.Restores/Promote", Access::Admin),
     rule("/holdfast.v1.Restores/Start", Access::Admin),
     rule("/holdfast.v1.Restores/StartFromSnapshot", Access::Admin),

@@ -50,7 +50,7 @@ impl RevocationSync {
 
 fn copy_users(view: &View, list: &Revocations) -> Result<(), ClusterError> {
     list.set_blocklist(view.revision(), blocklist(view)?);
-    list.extend(view.records::<User>()?);
+    list.replace(view.revision(), view.records::<User>()?);
     Ok(())
 }
 

@@ -179,6 +179,10 @@ pub fn run_deferred_work(tx: &mut Transaction<'_>) -> Result<(), StoreError> {
 }
 
 fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -> Result<Outcome, Failure> {
+    use Registration::{CreatePolicy, DeletePolicy, RemoveSite, UpdatePolicy};
+    if matches!(registration, CreatePolicy(_) | UpdatePolicy { .. } | DeletePolicy { .. } | RemoveSite { .. }) {
+        crate::fs::standby::reject_in_test(tx, types::RecordKind::File, "/")?;
+    }
     match registration {
         Registration::AddNode(node) => registry::add_node(tx, node),
         Registration::StartNode { node, name, address } => registry::start_node(tx, *node, name, address),

@@ -158,7 +158,9 @@ fn rotate_snapshots(
 ) -> Result<(), Failure> {
     for old in expired {
         // A locked one expires in the first run after its lock has ended.
-        if tx.row::<Snapshots>(old)?.is_some_and(|row| row.schedule == Some(id) && !row.is_locked(&tx.progress.time)) {
+        if tx.row::<Snapshots>(old)?.is_some_and(|row| row.schedule == Some(id) && !row.is_locked(&tx.progress.time))
+            && !crate::fs::standby::predates_test(tx, *old)?
+        {
             snapshot::release(tx, *old)?;
         }
     }

@@ -77,6 +77,7 @@ pub fn check_writable(tx: &Transaction<'_>) -> Result<(), Failure> {
 
 /// Like [`check_writable`], for backups and the maintenance of sites, which a former primary still runs.
 pub fn reject_during_recovery(tx: &Transaction<'_>) -> Result<(), Failure> {
+    standby::reject_in_test(tx, RecordKind::File, "/")?;
     reject_if_locked(tx, |role| !matches!(role, ClusterRole::Standby { .. }))
 }
 
@@ -92,8 +93,9 @@ fn reject_if_locked(tx: &Transaction<'_>, is_exempt: fn(&ClusterRole) -> bool) -
     Err(in_use(RecordKind::File, "/", by).into())
 }
 
-pub fn is_recovering(tx: &Transaction<'_>) -> Result<bool, StoreError> {
-    has_lock(tx, ImportLock::RECOVERY)
+/// Returns whether the recovery's lock is in force. A standby's test suspends it.
+pub fn is_recovering(tx: &Transaction<'_>) -> Result<bool, Failure> {
+    Ok(has_lock(tx, ImportLock::RECOVERY)? && standby::test_start(tx)?.is_none())
 }
 
 fn has_lock(tx: &Transaction<'_>, name: &str) -> Result<bool, StoreError> {

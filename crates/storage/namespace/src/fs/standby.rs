@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use types::{
     ClusterRole, Content, FileKind, Lin, Name, NewExtent, OperationError, Outcome, Quantity, RecordKind, Rename,
-    RenameMode, SnapshotId, StandbyStep, Timestamp, UseKind, XattrMode,
+    RenameMode, Revision, SnapshotId, StandbyStep, Timestamp, UseKind, XattrMode,
 };
 
 use super::extents::FileRange;
@@ -67,6 +67,21 @@ pub fn served(rows: &dyn Rows) -> Result<Option<SnapshotId>, Failure> {
         Some(ClusterRole::Standby { served, .. }) => served,
         _ => None,
     })
+}
+
+/// Returns the revision at which the standby's test began, if one is running.
+pub fn test_start(rows: &dyn Rows) -> Result<Option<Revision>, Failure> {
+    Ok(if let Some(ClusterRole::Testing { since }) = role(rows)? { Some(since) } else { None })
+}
+
+/// Returns whether a running test keeps a snapshot from being deleted, because it is older than the test.
+pub fn predates_test(rows: &dyn Rows, snapshot: SnapshotId) -> Result<bool, Failure> {
+    Ok(test_start(rows)?.is_some_and(|since| snapshot.0 <= since.0))
+}
+
+/// Fails during a test. It guards the changes that the test's end could not undo.
+pub fn reject_in_test(rows: &dyn Rows, kind: RecordKind, name: &str) -> Result<(), Failure> {
+    test_start(rows)?.map_or(Ok(()), |_| Err(in_use(kind, name, UseKind::Test).into()))
 }
 
 /// Fails while the extended attributes of a removed inode with this LIN are still being dropped.

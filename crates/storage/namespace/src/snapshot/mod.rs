@@ -47,6 +47,9 @@ pub fn delete(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<Outcome, Failu
     if row.is_locked(&tx.progress.time) {
         return Err(in_use(RecordKind::Snapshot, row.snapshot.name, UseKind::Locked).into());
     }
+    if standby::predates_test(tx, id)? {
+        return Err(in_use(RecordKind::Snapshot, row.snapshot.name, UseKind::Test).into());
+    }
     if standby::served(tx)? == Some(id) {
         return Err(in_use(RecordKind::Snapshot, row.snapshot.name, UseKind::Served).into());
     }
@@ -66,7 +69,7 @@ pub fn delete(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<Outcome, Failu
 /// Locks a snapshot for `period` from now, unless that would shorten its lock
 /// (docs/protocols/storage-data.md#snapshot-locks).
 pub fn lock(tx: &mut Transaction<'_>, id: SnapshotId, period: Duration) -> Result<(), Failure> {
-    live(tx, id)?;
+    standby::reject_in_test(tx, RecordKind::Snapshot, &live(tx, id)?.name)?;
     let row = existing(tx, id)?;
     let lock_end = tx.progress.time.measured_after(period.min(Snapshot::LOCK_MAX));
     if lock_end < row.lock_end {

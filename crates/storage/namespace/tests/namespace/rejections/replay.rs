@@ -38,7 +38,7 @@ const TOO_EXPENSIVE: [&str; 7] = [
 
 /// Reason codes that are too expensive to trigger, or occur only in reads or a corrupt state. `standby.rs` covers those of
 /// a standby.
-const UNCOVERED_CODES: [(&str, &str); 10] = [
+const UNCOVERED_CODES: [(&str, &str); 11] = [
     ("Quantity", "too_many_extents_replaced"),
     ("Quantity", "too_many_snapshots"),
     ("Quantity", "base_too_new"),
@@ -48,6 +48,7 @@ const UNCOVERED_CODES: [(&str, &str); 10] = [
     ("UseKind", "not_primary"),
     ("UseKind", "following"),
     ("UseKind", "served"),
+    ("UseKind", "test"),
     ("CommitPart", "base"),
 ];
 

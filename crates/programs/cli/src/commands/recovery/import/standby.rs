@@ -85,7 +85,9 @@ pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<
     let followed = restores.find(|job| job.standby.is_some());
     let credentials = followed.map(|job| arguments.credentials(&job.url)).transpose()?.flatten();
     let Promote { dry_run, force, no_adopt, new_authority, .. } = arguments;
-    let response = client.promote(v1::PromoteRequest { dry_run, force, credentials, no_adopt, new_authority }).await?;
+    let response = client
+        .promote(v1::PromoteRequest { dry_run, force, credentials, no_adopt, new_authority, ..Default::default() })
+        .await?;
     let output = &mut invocation.output;
     let (Some(served), Some(newest)) = (text::time_of(response.served_time), text::time_of(response.newest_time))
     else {

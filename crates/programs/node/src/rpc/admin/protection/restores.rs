@@ -56,6 +56,14 @@ impl Restores for AdminService {
         Ok(Response::new(promoted.map_err(ImportError::into_failure)?))
     }
 
+    async fn end_test(&self, request: Request<v1::EndTestRequest>) -> RpcResult<v1::Job> {
+        let (member, principal, _) = self.unpack(request)?;
+        // Otherwise mounts would move their buffered changes to their rescue directories, and stop.
+        Box::pin(member.state.silent_holders(Holders::ALL)).await?;
+        let name = Box::pin(member.imports().end_test(principal)).await.map_err(ImportError::into_failure)?;
+        read_job(member, name).await.map(Response::new)
+    }
+
     async fn demote(&self, request: Request<v1::DemoteRequest>) -> RpcResult<v1::DemoteResponse> {
         let (member, principal, v1::DemoteRequest { force }) = self.unpack(request)?;
         let imports = member.imports();
