@@ -59,6 +59,11 @@ fn standby_never_accepts_the_credentials_of_the_primary() {
         assert_only_primary_accepts(&first_site, &second_site);
         switch(&first, &second);
         assert_only_primary_accepts(&second_site, &first_site);
+
+        let key = || fs::read(first.dir().join("stolen/stolen/user.key")).unwrap();
+        let stolen = key();
+        first.ok("user renew stolen --output DIR/stolen");
+        assert!(key() != stolen, "the standby has certified a key that the primary accepts");
     });
 }
 

@@ -2,6 +2,7 @@
 
 mod credentials;
 mod dead_ends;
+mod following;
 mod obstacles;
 mod random;
 mod withdrawals;

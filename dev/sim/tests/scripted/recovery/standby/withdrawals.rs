@@ -90,12 +90,15 @@ fn standby_applies_withdrawals_without_a_backup() {
         let standby = site.cli(1).in_dir(primary.cli.dir());
         standby.ok(FOLLOW);
         assert_eq!(publishers(&standby), ["client honest", "client stolen"]);
+        // The primary never learns of this block.
+        standby.ok("user block ann");
         primary.withdraw();
         let has_arrived = || (publishers(&standby).len() == 1).then_some(()).ok_or("two links are active");
         wait_for("the withdrawals", DEADLINE, has_arrived).unwrap();
         assert_withdrawn(&site);
         standby.exits(0, "cluster promote").assert_stderr("`holdfast user unblock`: ");
         assert_withdrawn(&site);
+        assert_eq!(standby.json("user show ann")["blocked"], true);
     });
 }
 
