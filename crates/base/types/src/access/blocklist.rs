@@ -1,5 +1,7 @@
 //! The users who may not access files.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{Record, Timestamp};
@@ -9,6 +11,10 @@ use crate::{Record, Timestamp};
 pub struct Blocklist {
     /// Only a cascading revocation or a recovery adds users beyond [`Self::USERS_MAX`].
     pub users: Vec<BlockedUser>,
+    /// The names that this cluster's own admins have blocked. A standby keeps those blocks when it takes over its primary's.
+    /// Release 0.3.0 may drop the field.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub own: BTreeSet<String>,
 }
 
 /// A user who may not access files.
@@ -66,7 +72,7 @@ mod tests {
     #[test]
     fn user_is_found_by_certificate_or_uid() {
         let user = |name: &str, uid| BlockedUser { name: name.to_owned(), uid, since: Timestamp::default() };
-        let list = Blocklist { users: vec![user("bob", Some(7)), user("laptop", None)] };
+        let list = Blocklist { users: vec![user("bob", Some(7)), user("laptop", None)], own: BTreeSet::new() };
         let find = |uid, client| list.find(uid, client).map(|user| user.name.as_str());
         assert_eq!(find(Some(7), None), Some("bob"));
         assert_eq!(find(Some(8), Some("bob")), Some("bob"));

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AccessLists, AccountHistory, Blocklist, ClusterId, Condition, Content, Export, FormerId, ImportLock, Lin,
-    LocalGroup, LocalUser, Name, Record, RecordUpdate, Revision, SnapshotId, Timestamp,
+    AccessLists, AccountHistory, Blocklist, CloneRange, ClusterId, Condition, Content, Export, FormerId, ImportLock,
+    Lin, LocalGroup, LocalUser, Name, Record, RecordUpdate, Revision, SnapshotId, Timestamp,
 };
 
 /// The role of a cluster that is not a primary. The record exists only together with [`ImportLock::RECOVERY`], and needs
@@ -150,4 +150,6 @@ pub enum StandbyStep {
         /// Its length in bytes.
         length: u32,
     },
+    /// Like [`Self::Write`], with one block extent of another file. The range need not be aligned. It needs format level 3.
+    CloneExtent(CloneRange),
 }

@@ -23,6 +23,8 @@ pub enum Feature {
     DistributedCoding,
     /// Jobs that fetch what an earlier recovery has left out.
     RepeatedRecovery,
+    /// A standby shares the blocks of clones, and follows recovery points that lack the data of some files.
+    StandbyFiles,
     /// Tests of a standby, in which it is writable.
     StandbyTests,
     /// Access lists that are stored apart from the ACLs of files.

@@ -149,7 +149,7 @@ mod tests {
     fn block_ends_the_sessions_of_its_certificate_and_of_pinned_clients() {
         let now = Timestamp::default();
         let blocked = |name: &str, uid| BlockedUser { name: name.to_owned(), uid: Some(uid), since: now };
-        let list = Blocklist { users: vec![blocked("bob", 7), blocked("ada", 8)] };
+        let list = Blocklist { users: vec![blocked("bob", 7), blocked("ada", 8)], ..Blocklist::default() };
         let mut update = RecordUpdate::default().put(Blocklist::NAME, &list, Condition::Any);
         for (name, role, uid) in [
             ("bob", UserRole::Client, None),

@@ -136,6 +136,7 @@ impl Transaction<'_> {
                 | StandbyStep::Write { lin, .. } => {
                     vec![(lin, None)]
                 }
+                StandbyStep::CloneExtent(ref clone) => vec![(clone.to, None)],
                 StandbyStep::Snapshot { .. } => Vec::new(),
             },
             // No lease covers a file without a name.

@@ -55,25 +55,16 @@ pub fn clone(tx: &mut Transaction<'_>, clone: &CloneRange) -> Result<Outcome, Fa
     Ok(Outcome::Remaining(clone.length - done))
 }
 
-/// Makes one block extent of a file what it is in a snapshot. The range need not be aligned, and no timestamp changes.
-pub fn restore(tx: &mut Transaction<'_>, lin: Lin, snapshot: SnapshotId, range: FileRange) -> Result<(), Failure> {
-    let point = point(tx, Some(snapshot))?;
-    let not_in_blocks = OperationError::NotInBlocks { lin, offset: range.start };
+/// Clones one block extent into a file that has its final length. The range need not be aligned, and no timestamp changes.
+pub fn clone_extent(tx: &mut Transaction<'_>, clone: &CloneRange) -> Result<(), Failure> {
+    let &CloneRange { from: lin, from_offset: offset, length, .. } = clone;
+    let point = point(tx, clone.snapshot)?;
+    let not_in_blocks = OperationError::NotInBlocks { lin, offset };
     let Body::Extents(since) = tree::file(tx, point, lin)?.body else { return Err(not_in_blocks.into()) };
-    let length = range.end - range.start;
-    let offset = range.start;
-    let clone = CloneRange {
-        from: lin,
-        snapshot: Some(snapshot),
-        from_offset: offset,
-        to: lin,
-        to_offset: offset,
-        length,
-        mtime: None,
-    };
-    let mut target = tx.file(lin)?;
+    let mut target = tx.file(clone.to)?;
+    let range = FileRange { start: offset, end: offset.saturating_add(length) };
     let source = Source { point, content: Some(ContentKey { lin, since }), range };
-    if range.end > target.row.size || share(tx, &clone, &mut target, &source)? < length {
+    if clone.to_offset.saturating_add(length) > target.row.size || share(tx, clone, &mut target, &source)? < length {
         return Err(not_in_blocks.into());
     }
     Ok(tx.save_without_ctime(target, ChangeFlags::CONTENT).map(drop)?)

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use types::{
-    ClusterRole, Content, FileKind, Lin, Name, NewExtent, OperationError, Outcome, Quantity, RecordKind, Rename,
-    RenameMode, Revision, SnapshotId, StandbyStep, Timestamp, UseKind, XattrMode,
+    CloneRange, ClusterRole, Content, FileKind, Lin, Name, NewExtent, OperationError, Outcome, Quantity, RecordKind,
+    Rename, RenameMode, Revision, SnapshotId, StandbyStep, Timestamp, UseKind, XattrMode,
 };
 
 use super::extents::FileRange;
@@ -50,7 +50,21 @@ pub fn perform(tx: &mut Transaction<'_>, step: &StandbyStep) -> Result<Outcome, 
         StandbyStep::SetXattrs { lin, xattrs } => keeping_times(tx, &[*lin], |tx| set_xattrs(tx, *lin, xattrs)),
         StandbyStep::Write { lin, dropped, content } => replace_extents(tx, *lin, dropped, content),
         &StandbyStep::RestoreExtent { lin, snapshot, offset, length } => {
-            clone::restore(tx, lin, snapshot, FileRange { start: offset, end: offset.saturating_add(length.into()) })
+            let (snapshot, length, from_offset, to_offset) = (Some(snapshot), length.into(), offset, offset);
+            let clone = CloneRange { from: lin, snapshot, from_offset, to: lin, to_offset, length, mtime: None };
+            clone::clone_extent(tx, &clone)
+        }
+        StandbyStep::CloneExtent(clone) => {
+            if let Body::Extents(since) = tx.file(clone.to)?.row.body {
+                let content = ContentKey { lin: clone.to, since };
+                let end = ExtentKey { content, offset: clone.to_offset.saturating_add(clone.length) };
+                let truncations = tx.truncations(content)?;
+                let found = tree::extent_across(&*tx, ReadPoint::Head, end)?;
+                drop_whole(tx, &truncations, found)?;
+            }
+            clone::clone_extent(tx, clone)?;
+            tx.check_placement_later(clone.to)?;
+            Ok(tx.convert_clone(clone.to)?)
         }
     }?;
     Ok(Outcome::Done)
