@@ -50,6 +50,7 @@ impl Catalog {
         let user = self.blocked_user(name)?;
         self.check_other_admin(&user.name)?;
         let mut list = self.blocklist.clone();
+        list.own.insert(user.name.clone());
         if list.add(user.clone()) && list.users.len() > Blocklist::USERS_MAX {
             let text = format!("at most {} users can be blocked: unblock one first", Blocklist::USERS_MAX);
             return Err(invalid(text));
@@ -84,6 +85,7 @@ impl Catalog {
         let user = listed.map_or_else(|| self.blocked_user(name), Ok)?;
         let mut list = self.blocklist.clone();
         list.users.retain(|other| other.name != user.name && (user.uid.is_none() || other.uid != user.uid));
+        list.own.retain(|name| list.users.iter().any(|other| other.name == *name));
         Ok(list)
     }
 

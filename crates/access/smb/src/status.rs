@@ -197,7 +197,11 @@ impl ShareStatus {
             return failed("its directory has been removed: restore it, or delete the export".to_owned());
         }
         match server(view, ip)? {
-            None => failed(format!("no node has the address {ip}: see `holdfast address list`")),
+            None => failed(format!(
+                "no node has the address {ip}: see `holdfast address list`, or choose another with \
+                 `holdfast export update {} --address IP`",
+                export.name
+            )),
             Some((_, None)) => Ok(Self::default()),
             Some((node, Some(Report { applied, problem, samba }))) => Ok(Self {
                 warning: samba.and_then(|version| warning(&node.name, &version)),

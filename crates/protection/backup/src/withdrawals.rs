@@ -72,6 +72,9 @@ pub struct LastBackup {
     site: SiteId,
     generation: Generation,
     epoch: Epoch,
+    /// Whether no policy backs up to the site any more. It then gets one last upload, from which a standby learns that.
+    #[serde(default)]
+    is_final: bool,
 }
 
 /// A site that this cluster backs up to.
@@ -115,6 +118,13 @@ struct Uploader {
 impl Uploader {
     async fn run(self) -> Result<(), MaintenanceError> {
         let BackupContext { state, clock, .. } = &self.context;
+        if self.to.backup.is_final {
+            // A site is often left because it has failed, so that raises no alert.
+            while Box::pin(self.save(self.to.revision)).await.is_err() {
+                clock.sleep(DELAY_MAX).await;
+            }
+            return Ok(());
+        }
         let mut position = self.to.revision;
         let mut withdrawal = position;
         let mut delays = BTreeMap::new();
@@ -211,12 +221,19 @@ fn destinations(view: &View) -> Result<Vec<Destination>, Failure> {
     let targets: Vec<Target> = view.policies()?.into_iter().flat_map(|policy| policy.targets).collect();
     let records = view.records::<SavedWithdrawals>()?;
     let with_backup = |site: Site| {
+        let stored = records.iter().find(|stored| stored.name == site.id.to_string());
+        let saved = stored.map(|stored| stored.value).unwrap_or_default();
+        // The first backup sets the time of the last prune.
+        if site.state.pruned.is_some() && targets.iter().all(|target| target.site != site.id) {
+            let backup =
+                LastBackup { site: site.id, generation: site.generation, epoch: site.state.epoch, is_final: true };
+            let to = Destination { site, backup, revision: saved.uploaded, is_overdue: false };
+            return (saved.backup != Some(backup)).then_some(to);
+        }
         let last = targets.iter().filter(|target| target.site == site.id).max_by_key(|target| target.base)?;
         // The ID of a snapshot is the revision that took it.
         let snapshot = last.base_snapshot.or(last.released.map(|base| base.snapshot))?;
-        let backup = LastBackup { site: site.id, generation: site.generation, epoch: last.base? };
-        let stored = records.iter().find(|stored| stored.name == site.id.to_string());
-        let saved = stored.map(|stored| stored.value).unwrap_or_default();
+        let backup = LastBackup { site: site.id, generation: site.generation, epoch: last.base?, is_final: false };
         let revision = if saved.backup == Some(backup) { saved.uploaded } else { Revision(snapshot.0) };
         Some(Destination { site, backup, revision, is_overdue: saved.overdue > Some(revision) })
     };

@@ -25,6 +25,8 @@ pub const RECOVERY_ADVICE: &str = "recover into a new cluster, or use `holdfast 
 pub const REFETCH_COMMAND: &str = "holdfast restore --kit KIT --backup NUMBER --path PATH --to-cluster PATH";
 /// The LINs that a promotion leaves to the former primary, which may go on creating files until it notices.
 const SKIPPED_LINS: u64 = 1 << 40;
+/// The LINs that a recovery skips if it leaves out the end of a journal. A standby may have files with them.
+const JOURNAL_LINS: u64 = 1 << 30;
 
 /// Checks that the accounts and the data fit, adopts the repository if the job asks for it, chooses the backups and reserves their LINs.
 /// Returns the commit of the adoption.
@@ -86,7 +88,8 @@ pub async fn run(
     }
     let spare = (job.sources.len() as u64).saturating_sub(1) * SPARE_LINS;
     let highest = configure::highest_lin(&configuration);
-    let before = context.reserve_lins(job, highest.saturating_add(spare)).await?;
+    let skipped = if job.scope.until().is_some() || job.report.failed > 0 { JOURNAL_LINS } else { 0 };
+    let before = context.reserve_lins(job, highest.saturating_add(spare + skipped)).await?;
     (job.lin_offset, job.lins_end) = (Some(0), before + highest + 1);
     repeat::enable(context, job).await.map(|()| adoption)
 }
@@ -306,7 +309,11 @@ async fn prepare_adoption(
 }
 
 /// Uploads the commit that [`run`] has prepared.
-pub async fn upload_adoption(job: &Job, ticket: &CommitTicket, repository: &Repository<Listed>) -> Result<(), RepoError> {
+pub async fn upload_adoption(
+    job: &Job,
+    ticket: &CommitTicket,
+    repository: &Repository<Listed>,
+) -> Result<(), RepoError> {
     repo::check_owner(repository.site(), repository.id(), job.site.generation).await?;
     Ok(repo::mirror::put(repository.site(), &ticket.commit.name, ticket.bytes.clone()).await?)
 }

@@ -18,6 +18,7 @@ use crate::copy::PARTS_IN_FLIGHT;
 use crate::job::{Job, Scope};
 use crate::plan::{Plan, UNIT_BYTES};
 use crate::runner::WORKERS;
+use crate::standby::clones::{BlockIndex, Position};
 use crate::{ImportContext, ImportError};
 
 /// Blocks that are looked up on the previous volumes at a time.
@@ -95,7 +96,12 @@ pub async fn check_recovery(
     if released.is_some() && job.scope.is_instant() {
         return Err(cannot_reuse_instantly(previous_bytes));
     }
-    let mut reuse = Reuse { previous: released, pending: Vec::new(), bytes: 0 };
+    let mut reuse = Reuse {
+        previous: released,
+        pending: Vec::new(),
+        bytes: 0,
+        clones: job.standby().map(|_| BlockIndex::default()),
+    };
     let demand = match Box::pin(measure(recovered_backups(job, repository, saved)?, &mut reuse)).await {
         // The copy stage reports the damage, and recovers the other policies.
         Err(error) if error.is_damage() => return Ok(()),
@@ -197,6 +203,8 @@ struct Reuse<'a> {
     pending: Vec<Digest>,
     /// The size of their replicas and shards. A block that files share counts for each, so this errs on the high side.
     bytes: u64,
+    /// The blocks counted so far, for a standby, which stores each only once.
+    clones: Option<BlockIndex>,
 }
 
 impl Reuse<'_> {
@@ -279,7 +287,10 @@ impl<'a> Files<'a> {
 
     async fn count(&mut self, row: InodeRow, demand: &mut Demand, reuse: &mut Reuse<'_>) -> Result<(), ImportError> {
         let Some(file) = row.inode.filter(|inode| inode.kind == FileKind::File) else { return Ok(()) };
-        while let Some((_, extent)) = self.rows.extent(row.lin).await? {
+        while let Some((offset, extent)) = self.rows.extent(row.lin).await? {
+            if reuse.clones.as_mut().is_some_and(|seen| seen.is_repeated(&extent, Position { lin: row.lin, offset })) {
+                continue;
+            }
             let is_large = extent.length >= ErasurePolicy::BLOCK_LENGTH_MIN;
             let total = if is_large { &mut demand.large } else { &mut demand.small };
             let bytes = stored_bytes(&file, &extent);

@@ -50,8 +50,6 @@ pub struct Chain {
     pub last: JournalEntry,
     /// The objects of all entries in order, each with the number of its entry.
     pub(crate) objects: Vec<(u64, ObjectSummary)>,
-    /// The number of the newest entry that lists no unreadable extent, or 0.
-    pub last_complete: u64,
     length: u64,
     hash: Option<[u8; 32]>,
 }
@@ -258,9 +256,6 @@ impl Chain {
     fn push(&mut self, mut entry: JournalEntry, hash: [u8; 32]) {
         let number = self.length + 1;
         self.objects.extend(std::mem::take(&mut entry.objects).into_iter().map(|object| (number, object)));
-        if entry.unreadable.is_empty() {
-            self.last_complete = number;
-        }
         (self.last, self.length, self.hash) = (entry, number, Some(hash));
     }
 }

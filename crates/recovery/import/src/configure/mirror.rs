@@ -9,13 +9,13 @@ use repo::{Listed, Repository};
 use serde_json::Value;
 use types::encoding::Feature;
 use types::{
-    AccessLists, ClusterId, ClusterRole, Condition, Export, Issuance, LocalUser, Operation, Quota, QuotaOperation,
-    Record, RecordUpdate, RecordWrite, Stored, User,
+    AccessLists, Blocklist, ClusterId, ClusterRole, Condition, Export, Issuance, LocalUser, Operation, Quota,
+    QuotaOperation, Record, RecordUpdate, RecordWrite, Stored, User,
 };
 
 use super::links;
 use super::records::{needs_access_lists, saved_records};
-use super::withdrawals::own_admins;
+use super::withdrawals::{blocklist, own_admins};
 use crate::grant::Grant;
 use crate::job::Job;
 use crate::settings::recovered_lists;
@@ -108,23 +108,41 @@ async fn mirror_quotas(context: &ImportContext, saved: &Configuration) -> Result
 }
 
 /// The records of this cluster that influence what is written.
+#[derive(Default)]
 struct Local {
     has_access_lists: bool,
     exports: Vec<Stored<Export>>,
     accounts: Vec<Stored<LocalUser>>,
     users: Vec<Stored<User>>,
+    blocklist: Blocklist,
 }
 
 impl Local {
     fn read(view: &View) -> Result<Self, StoreError> {
         let has_access_lists = view.has_feature(Feature::AccessLists)?;
-        Ok(Self { has_access_lists, exports: view.records()?, accounts: view.records()?, users: view.records()? })
+        let blocklist = view.record::<Blocklist>(Blocklist::NAME)?.map(|stored| stored.value).unwrap_or_default();
+        Ok(Self {
+            has_access_lists,
+            blocklist,
+            exports: view.records()?,
+            accounts: view.records()?,
+            users: view.records()?,
+        })
     }
 
-    /// Returns the documents of a kind by name. An export keeps the SMB address that it has in this cluster.
+    /// Returns the documents of a kind by name. A share keeps the SMB address that it has in this cluster. Until it has one, it
+    /// gets the primary's, which no node has, so that an alert names it.
     fn wanted(&self, saved: &Configuration, kind: &str) -> BTreeMap<String, Value> {
         if matches!(kind, AccessLists::KIND | Export::KIND) && !self.has_access_lists && needs_access_lists(saved) {
             return BTreeMap::new();
+        }
+        if kind == Blocklist::KIND {
+            let mut list = Blocklist { own: self.blocklist.own.clone(), ..blocklist(saved) };
+            for user in self.blocklist.users.iter().filter(|user| self.blocklist.own.contains(&user.name)) {
+                list.add(user.clone());
+            }
+            let is_needed = saved_records::<Blocklist>(saved).next().is_some() || !list.users.is_empty();
+            return BTreeMap::from_iter(is_needed.then(|| (Blocklist::NAME.to_owned(), serde_json::json!(list))));
         }
         if kind != Export::KIND {
             let records = saved.records.iter().filter(|record| record.kind == kind);
@@ -133,8 +151,8 @@ impl Local {
             return if kind == SHARE_LINK { links::servable(saved, documents) } else { documents };
         }
         let localize = |(name, export): (&str, Export)| {
-            let own = self.exports.iter().find(|own| own.value.id == export.id);
-            let export = Export { smb_address: own.and_then(|own| own.value.smb_address), ..export };
+            let own = self.exports.iter().find(|own| own.value.id == export.id).and_then(|own| own.value.smb_address);
+            let export = Export { smb_address: export.smb_address.map(|primary| own.unwrap_or(primary)), ..export };
             Some((name.to_owned(), serde_json::to_value(export).ok()?))
         };
         saved_records(saved).filter_map(localize).collect()
@@ -168,5 +186,26 @@ impl Local {
             }
         }
         update
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn export_is_a_share_exactly_if_it_is_one_on_the_primary() {
+        let empty = r#"{"version": 1, "revision": 1, "sites": [], "policies": [], "snapshot_schedules": [], "records": [],
+                        "quotas": [], "quotas_left_out": 0}"#;
+        let mut saved: Configuration = serde_json::from_str(empty).unwrap();
+        let export =
+            |host: Option<u8>| Export { smb_address: host.map(|host| [192, 0, 2, host].into()), ..Export::default() };
+        for (primary, own, wanted) in [(Some(1), Some(2), Some(2)), (Some(1), None, Some(1)), (None, Some(2), None)] {
+            saved.put("data", &export(primary));
+            let own =
+                Stored { name: String::new(), created: saved.revision, modified: saved.revision, value: export(own) };
+            let local = Local { exports: vec![own], ..Local::default() };
+            assert_eq!(local.wanted(&saved, Export::KIND)["data"], serde_json::json!(export(wanted)));
+        }
     }
 }

@@ -30,7 +30,9 @@ pub use self::ids::{FirstId, check_ids};
 pub use self::links::saved_directory;
 pub use self::mirror::mirror;
 pub use self::records::{needs_access_lists, saved_records};
-pub use self::withdrawals::{apply_withdrawals, highest_lin, report_withdrawals, spare_own_admins};
+pub use self::withdrawals::{
+    apply_withdrawals, highest_lin, narrow, newest_configuration, policies_at, report_withdrawals, spare_own_admins,
+};
 use crate::context::import;
 use crate::grant::Grant;
 use crate::job::{Job, Source};

@@ -11,7 +11,8 @@ use namespace::{StoreError, View};
 use repo::{Listed, Repository};
 use types::{
     AUTHENTICATED_GID, AccessList, AccessLists, BlockedUser, Blocklist, ClusterId, Credentials, DomainMember, Export,
-    Grant, LocalUser, Login, Network, Record, SignInPolicy, Timestamp, Trustee, USERS_GID, User, UserRole,
+    Grant, LocalUser, Login, Network, Record, RepositoryId, SignInPolicy, Timestamp, Trustee, USERS_GID, User,
+    UserRole,
 };
 
 use super::links::SavedLink;
@@ -44,16 +45,31 @@ pub async fn apply_withdrawals(
     repository: &Repository<Listed>,
     saved: &mut Configuration,
 ) -> Result<Vec<String>, ImportError> {
-    let mut newest = latest_configuration(repository).await?;
+    let (newest, warnings) = newest_configuration(repository).await?;
+    Ok([warnings, narrow(saved, &newest)].concat())
+}
+
+/// Returns the names of the policies that back up to a repository.
+pub fn policies_at(saved: &Configuration, repository: RepositoryId) -> Vec<String> {
+    let site = saved.sites.iter().find(|site| site.repository == repository);
+    let specs = saved.policies.iter().map(|policy| &policy.spec);
+    specs.filter(|spec| site.is_some_and(|site| spec.sites.contains(&site.id))).map(|spec| spec.name.clone()).collect()
+}
+
+/// Reads the repository's newest intact configuration, which may be an interim one. Returns it with warnings about damage.
+#[runtime::boxed]
+pub async fn newest_configuration(
+    repository: &Repository<Listed>,
+) -> Result<(Configuration, Vec<String>), ImportError> {
+    let newest = latest_configuration(repository).await?;
     let mut warnings = Vec::new();
     let mut interim = repository.interim_states().await?;
     interim.retain(|writer| writer.sequence > newest.revision.0);
     for writer in interim {
-        match repository.read_state_of(writer).await.map(|json| serde_json::from_slice(&json)) {
-            Ok(Ok(configuration)) => {
-                newest = configuration;
-                break;
-            }
+        match repository.read_state_of(writer).await.map(|json| serde_json::from_slice::<Configuration>(&json)) {
+            // A cluster that has only adopted the site knows nothing of the accounts in its backups.
+            Ok(Ok(other)) if other.cluster != newest.cluster && policies_at(&other, repository.id()).is_empty() => {}
+            Ok(Ok(configuration)) => return Ok((configuration, warnings)),
             Err(error) if !error.is_damage() => return Err(error.into()),
             _ => {
                 warnings =
@@ -61,8 +77,7 @@ pub async fn apply_withdrawals(
             }
         }
     }
-    warnings.extend(narrow(saved, &newest));
-    Ok(warnings)
+    Ok((newest, warnings))
 }
 
 /// Returns a bound on the LINs that `saved` refers to. [`apply_withdrawals`] adds the access lists of directories that are newer
@@ -78,7 +93,8 @@ pub fn report_withdrawals(job: &mut Job, warnings: &[String]) {
     warnings.iter().for_each(|warning| job.warn(warning.clone()));
 }
 
-fn narrow(saved: &mut Configuration, later: &Configuration) -> Vec<String> {
+/// Takes from `saved` what `later` no longer grants. Returns warnings that name it.
+pub fn narrow(saved: &mut Configuration, later: &Configuration) -> Vec<String> {
     let mut narrowing = Narrowing { blocklist: blocklist(saved), saved, later, names: BTreeMap::new() };
     for user in blocklist(later).users {
         narrowing.block(user);

@@ -45,10 +45,14 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError>
 }
 
 fn lag_alert(job: &Job, now: Timestamp) -> Option<v1::Alert> {
-    let caught_up = job.standby().filter(|_| job.stage == Stage::Follow)?.caught_up?;
-    let summary = format!("The standby was last up to date at {}.", policy::schedule::utc(caught_up));
-    let alert = AlertCode::StandbyLagging.alert(&JobName::restore(job.id).to_string(), summary);
-    (now.seconds_after(caught_up) > LAG_SECONDS_MAX).then_some(alert)
+    let standby = job.standby().filter(|_| job.stage == Stage::Follow)?;
+    let overdue = standby.caught_up.filter(|time| now.seconds_after(*time) > LAG_SECONDS_MAX);
+    let summary = match (&standby.obstacle, overdue.map(policy::schedule::utc)) {
+        (Some(obstacle), None) => format!("The standby is behind: {obstacle}."),
+        (Some(obstacle), Some(time)) => format!("The standby was last up to date at {time}: {obstacle}."),
+        (None, time) => format!("The standby was last up to date at {}.", time?),
+    };
+    Some(AlertCode::StandbyLagging.alert(&JobName::restore(job.id).to_string(), summary))
 }
 
 /// Describes the progress of a standby.

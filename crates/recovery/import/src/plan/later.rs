@@ -51,7 +51,8 @@ impl Later {
         backup: &BackupInfo,
     ) -> Result<Option<Self>, ImportError> {
         // A node of the previous release must arrive at the same plan.
-        let may_widen = job.scope.path().is_some_and(|restore| restore.restores_permissions) || !view.has_feature(Feature::AccessLists)?;
+        let may_widen = job.scope.path().is_some_and(|restore| restore.restores_permissions)
+            || !view.has_feature(Feature::AccessLists)?;
         let mut this = Self {
             check: PermissionCheck::new(view, may_widen)?,
             present: None,

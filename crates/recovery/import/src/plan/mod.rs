@@ -20,6 +20,7 @@ use repo::sort::SpillDir;
 use repo::{Listed, Repository};
 use runtime::{File, FileError, blocking, blocking_future};
 use types::ErrorKind;
+use types::encoding::Feature;
 
 use self::coverage::Coverage;
 use self::existing::Existing;
@@ -71,6 +72,7 @@ impl Plan {
         let snapshot = attempts.first().copied().or(restored.last().and_then(|previous| previous.snapshot));
         let undo = job.scope.path().and_then(|restore| restore.undo.as_ref()).map(|undo| undo.snapshot);
         let view = context.view().await?;
+        let shares_clones = job.standby().is_some() && view.has_feature(Feature::StandbyFiles)?;
         let scope = job.scope.clone();
         let files = context.files.clone();
         let name = context.seed.uuid().to_string();
@@ -101,7 +103,9 @@ impl Plan {
                 recreated: BTreeMap::new(),
             });
             let units = UnitWriter::new(file, scope.clone());
-            let walk = Walk::new(backup, scope, newer, existing, later, SpillDir::new(&files, &dir.join(name)), units);
+            let mut walk =
+                Walk::new(backup, scope, newer, existing, later, SpillDir::new(&files, &dir.join(name)), units);
+            walk.blocks = shares_clones.then(Default::default);
             let cancelled = || Err(ImportError::rejected(ErrorKind::Unavailable, "planning was cancelled"));
             stopped.unless_cancelled(Box::pin(walk.run())).await.unwrap_or_else(cancelled)
         });

@@ -19,6 +19,7 @@ use super::{Data, Item, Plan, UNIT_BYTES, UNIT_ROWS, UnitWriter, Versions, compo
 use crate::ImportError;
 use crate::job::{PathRestore, Scope};
 use crate::space::stored_bytes;
+use crate::standby::clones::{BlockIndex, Position};
 
 /// Memory of each of the three sorters that exist at a time.
 const SORT_BYTES: usize = 24 << 20;
@@ -75,6 +76,10 @@ pub struct Walk {
     /// Inodes planned so far.
     count: u64,
     is_exact: bool,
+    /// The blocks of a standby's first copy. That leaves out the files that repeat one, for the follower to clone.
+    pub blocks: Option<BlockIndex>,
+    /// The last such file.
+    last_clone: Option<Lin>,
 }
 
 impl Walk {
@@ -88,7 +93,20 @@ impl Walk {
         units: UnitWriter,
     ) -> Self {
         let files = Sorter::new(&spill, SORT_BYTES);
-        Self { backup, scope, newer, existing, later, files, spill, units, count: 0, is_exact: true }
+        Self {
+            backup,
+            scope,
+            newer,
+            existing,
+            later,
+            files,
+            spill,
+            units,
+            count: 0,
+            is_exact: true,
+            blocks: None,
+            last_clone: None,
+        }
     }
 
     pub async fn run(mut self) -> Result<Plan, ImportError> {
@@ -335,6 +353,10 @@ impl Walk {
                 continue;
             }
             let content = self.add_data(&mut item, source, &mut rows).await?;
+            if self.last_clone == Some(source) {
+                self.is_exact = false;
+                continue;
+            }
             if let Some(existing) = &mut self.existing
                 && existing.keep_file(&places, &item.inode, content.as_ref())?
             {
@@ -380,7 +402,7 @@ impl Walk {
 
     /// In an overwrite, returns the hash of the data, unless the backup lacks that.
     async fn add_data(
-        &self,
+        &mut self,
         item: &mut Item,
         source: Lin,
         rows: &mut FileRows,
@@ -396,6 +418,10 @@ impl Walk {
         {
             if let Some(hash) = &mut hash {
                 hash.add(offset, extent.length.into(), &extent.digest, extent.block_offset);
+            }
+            if self.blocks.as_mut().is_some_and(|blocks| blocks.is_repeated(&extent, Position { lin: source, offset }))
+            {
+                self.last_clone = Some(source);
             }
             if item.bytes == 0 {
                 item.position = (extent.location.object, extent.location.slot_offset);

@@ -3,22 +3,24 @@
 //! Each phase reads the head before it changes it, so the same difference can be applied again after any interruption.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use backup::{Item, Piece, Pieces};
 use bytes::Bytes;
 use control::optional;
 use namespace::{StoredContent, View};
+use parking_lot::Mutex;
 use repo::sort::{Sortable, Sorted, SortedReader, SpillDir};
 use repo::{Backup, BlockReader, ExtentRecord, InodeRecord, WriterKeys};
 use restore::Keyed;
 use runtime::FileError;
 use types::{
-    Anchor, Attributes, Content, ErrorKind, Extent, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, Name, NewExtent,
-    OperationError, SnapshotId, StandbyStep, Tail,
+    Anchor, Attributes, CloneRange, Content, ErrorKind, Extent, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, Name,
+    NewExtent, OperationError, SnapshotId, StandbyStep, Tail,
 };
 
+use super::clones::{BlockIndex, Position, has_block, is_shareable};
 use super::difference::{Difference, EntryChange, ExtentChange, FileChange, InodeChange, sorter};
 use super::local::{has_attributes, is_same, piece_at, xattrs};
 use crate::copy::fetch::{Payload, Wanted, fetch, read_options};
@@ -33,14 +35,16 @@ use crate::{ImportContext, ImportError};
 type Planner<T> = fn(&View, &T, u64) -> Result<Vec<ImportStep>, ImportError>;
 
 /// Makes the head equal to the target of `difference`, whose blocks `source` has. Returns the bytes that it has downloaded.
+/// With an `index`, it clones the blocks that the cluster has already.
 pub async fn run(
     context: &ImportContext,
     job: &Job,
     source: &Backup,
     difference: &Difference,
+    index: Option<Arc<Mutex<BlockIndex>>>,
     spill: &Arc<SpillDir>,
 ) -> Result<u64, ImportError> {
-    let applier = Applier::open(context, job, spill).await?;
+    let applier = Applier { index, ..Applier::open(context, job, spill).await? };
     let result = Box::pin(applier.apply(difference, source)).await;
     applier.session.close().await;
     result
@@ -68,6 +72,9 @@ struct Applier<'a> {
     spill: &'a Arc<SpillDir>,
     salt: u64,
     session: Publisher<'a>,
+    /// The snapshot that clients read.
+    served: Option<SnapshotId>,
+    index: Option<Arc<Mutex<BlockIndex>>>,
 }
 
 /// The changes of a pass that the cluster has rejected.
@@ -96,7 +103,8 @@ struct Write {
 impl<'a> Applier<'a> {
     async fn open(context: &'a ImportContext, job: &'a Job, spill: &'a Arc<SpillDir>) -> Result<Self, ImportError> {
         let salt = job.standby().map_or(0, |standby| standby.salt);
-        Ok(Self { context, spill, salt, session: Publisher::open(context, job).await? })
+        let served = job.standby().and_then(|standby| Some(standby.served?.snapshot));
+        Ok(Self { context, spill, salt, served, index: None, session: Publisher::open(context, job).await? })
     }
 
     /// Applies everything but the extents.
@@ -117,20 +125,26 @@ impl<'a> Applier<'a> {
         let mut files = files.read().await?;
         let mut steps = Vec::new();
         while let Some(Keyed { key: lin, .. }) = files.next().await? {
-            let mut from = Some(0);
-            while let Some(offset) = from {
-                let saved = saved.clone();
-                let page = runtime::blocking(move || SavedData::read(&saved, snapshot, lin, offset)).await?;
-                from = page.next;
-                steps.extend(page.steps);
-                let extents = self.session.put(page.tails).await?;
-                steps.extend((!extents.is_empty()).then(|| Write { extents, ..Write::default() }.into_step(lin)));
-                if steps.len() >= UNIT_ROWS {
-                    self.apply_all(vec![std::mem::take(&mut steps)]).await?;
-                }
-            }
+            self.restore(Version { saved: saved.clone(), snapshot, source: lin }, lin, &mut steps).await?;
         }
         self.apply_all(vec![steps]).await
+    }
+
+    /// Gives the file `lin` the data of a version. The caller applies the last `steps`.
+    async fn restore(&self, version: Version, lin: Lin, steps: &mut Vec<ImportStep>) -> Result<(), ImportError> {
+        let mut from = Some(0);
+        while let Some(offset) = from {
+            let version = version.clone();
+            let page = runtime::blocking(move || SavedData::read(&version, lin, offset)).await?;
+            from = page.next;
+            steps.extend(page.steps);
+            let extents = self.session.put(page.tails).await?;
+            steps.extend((!extents.is_empty()).then(|| Write { extents, ..Write::default() }.into_step(lin)));
+            if steps.len() >= UNIT_ROWS {
+                self.apply_all(vec![std::mem::take(steps)]).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Fails if any step is rejected.
@@ -141,6 +155,13 @@ impl<'a> Applier<'a> {
 
     async fn apply(&self, difference: &Difference, source: &Backup) -> Result<u64, ImportError> {
         Box::pin(self.arrange(difference)).await?;
+        if let (Some(saved), Some(snapshot)) = (&difference.lag.served, self.served) {
+            let mut steps = Vec::new();
+            for (&lin, &source) in &difference.lag.versions {
+                Box::pin(self.restore(Version { saved: saved.clone(), snapshot, source }, lin, &mut steps)).await?;
+            }
+            self.apply_all(vec![steps]).await?;
+        }
         let mut extents = difference.extents.read().await?;
         let mut fetched = 0;
         loop {
@@ -199,7 +220,13 @@ impl<'a> Applier<'a> {
     async fn write(&self, page: Vec<ExtentChange>, source: &Backup) -> Result<u64, ImportError> {
         let view = self.context.view().await?;
         let keys = source.keys().clone();
-        let (mut writes, missing) = runtime::blocking(move || compare_extents(&view, &page, &keys)).await?;
+        let (index, served) = (self.index.clone(), self.served);
+        let compare = move || {
+            let (writes, mut missing) = compare_extents(&view, &page, &keys)?;
+            let clones = index.map(|index| take_clones(&mut missing, &mut index.lock(), &page, &view, served, &keys));
+            Ok::<_, ImportError>((writes, missing, clones.transpose()?))
+        };
+        let (mut writes, missing, clones) = runtime::blocking(compare).await?;
         let reader = BlockReader::new(source.clone(), Vec::new(), read_options());
         let (payloads, costs) = fetch(&reader, missing.iter().map(|missing| missing.wanted).collect()).await?;
         let mut blocks = Vec::new();
@@ -216,9 +243,17 @@ impl<'a> Applier<'a> {
         for (lin, extent) in owners.into_iter().zip(self.session.put(blocks).await?) {
             writes.entry(lin).or_default().extents.push(extent);
         }
-        let steps = writes.into_iter().map(|(lin, write)| vec![write.into_step(lin)]).collect();
+        let steps = writes.into_iter().map(|(lin, write)| vec![write.into_step(lin)]).chain(clones).collect();
         self.apply_all(steps).await.map(|()| costs.bytes_fetched)
     }
+}
+
+/// The file `source` in a snapshot, whose view is `saved`.
+#[derive(Clone)]
+struct Version {
+    saved: View,
+    snapshot: SnapshotId,
+    source: Lin,
 }
 
 /// Some of the data that a file has in a snapshot.
@@ -234,18 +269,23 @@ struct SavedData {
 
 impl SavedData {
     /// Performs blocking I/O.
-    fn read(saved: &View, snapshot: SnapshotId, lin: Lin, from: u64) -> Result<Self, ImportError> {
-        let Attributes { mode, uid, gid, size, atime, mtime, ctime, .. } = saved.attributes(lin)?;
+    fn read(version: &Version, lin: Lin, from: u64) -> Result<Self, ImportError> {
+        let &Version { ref saved, snapshot, source } = version;
+        let Attributes { mode, uid, gid, size, atime, mtime, ctime, .. } = saved.attributes(source)?;
         let mut page = Self::default();
         if from == 0 {
             let resize =
                 |size| ImportStep::Standby(StandbyStep::Update { lin, mode, uid, gid, size, atime, mtime, ctime });
             page.steps.extend([0, size].map(resize));
         }
-        let mut pieces = Pieces::new(saved, Item { lin, from, until: None })?;
+        let mut pieces = Pieces::new(saved, Item { lin: source, from, until: None })?;
         for _ in 0..UNIT_ROWS {
             match pieces.take()? {
                 None => return Ok(page),
+                Some(Piece::Block(Extent { offset, length, .. })) if source != lin => {
+                    let [from, to] = [source, lin].map(|lin| Position { lin, offset });
+                    page.steps.push(clone_step(Some(snapshot), from, to, length));
+                }
                 Some(Piece::Block(Extent { offset, length, .. })) => {
                     page.steps.push(ImportStep::Standby(StandbyStep::RestoreExtent { lin, snapshot, offset, length }));
                 }
@@ -348,7 +388,10 @@ fn update(view: &View, local: &namespace::File, record: &InodeRecord) -> Result<
     let lin = local.attributes.lin;
     let has_other_target = matches!(&local.content, StoredContent::Target(target) if *target != record.target);
     if local.attributes.kind != record.kind || has_other_target {
-        let message = format!("inode {lin} is another file in the repository: follow it with an empty cluster");
+        let message = format!(
+            "the primary has gone back in time, and has given inode {lin} to another file: run `holdfast cluster follow` on a \
+             new cluster; `holdfast cluster promote --no-adopt` makes this one writable with its files and history"
+        );
         return Err(ImportError::rejected(ErrorKind::Conflict, message));
     }
     let mut steps = Vec::new();
@@ -389,6 +432,52 @@ fn compare_extents(
         }
     }
     Ok((writes, missing))
+}
+
+/// Removes from `missing` the extents whose blocks the cluster has, or gets with the others. Returns the steps that clone them
+/// after the writes of `page`. Performs blocking I/O.
+fn take_clones(
+    missing: &mut Vec<Missing>,
+    index: &mut BlockIndex,
+    page: &[ExtentChange],
+    head: &View,
+    snapshot: Option<SnapshotId>,
+    keys: &WriterKeys,
+) -> Result<Vec<ImportStep>, ImportError> {
+    let served = snapshot.map(|snapshot| head.at(snapshot)).transpose()?;
+    let changing = BTreeSet::from_iter(page.iter().map(|change| change.key.0));
+    // The page may overwrite any other extent of the head before it is cloned.
+    let is_stable =
+        |at: Position| !changing.contains(&at.lin) || page.first().is_some_and(|first| (at.lin, at.offset) < first.key);
+    let mut downloads = BTreeMap::new();
+    let mut steps = Vec::new();
+    'extents: for one in std::mem::take(missing) {
+        let (extent, to) = (one.wanted.extent, Position { lin: one.lin, offset: one.offset });
+        if is_shareable(&extent) && !one.wanted.is_inline {
+            index.scan(served.as_ref().unwrap_or(head), keys)?;
+            for from in index.candidates(&extent.digest, to.offset) {
+                let is_served = served.as_ref().map_or(Ok(false), |served| has_block(served, from, &extent, keys))?;
+                let is_present = is_served
+                    || downloads.get(&from) == Some(&extent.digest)
+                    || (is_stable(from) && has_block(head, from, &extent, keys)?);
+                if is_present && head.pool_for(from.lin)? == head.pool_for(to.lin)? {
+                    steps.push(clone_step(snapshot.filter(|_| is_served), from, to, extent.length));
+                    index.last_source = Some(from.lin);
+                    continue 'extents;
+                }
+            }
+            index.insert(extent.digest, to);
+            downloads.insert(to, extent.digest);
+        }
+        missing.push(one);
+    }
+    Ok(steps)
+}
+
+fn clone_step(snapshot: Option<SnapshotId>, from: Position, to: Position, length: u32) -> ImportStep {
+    let (from_offset, to_offset, length) = (from.offset, to.offset, length.into());
+    let clone = CloneRange { from: from.lin, snapshot, from_offset, to: to.lin, to_offset, length, mtime: None };
+    ImportStep::Standby(StandbyStep::CloneExtent(clone))
 }
 
 fn is_entire_small_file(extent: &ExtentRecord, size: u64) -> bool {

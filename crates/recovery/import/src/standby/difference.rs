@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use types::{FileKind, Lin, Name, SnapshotId};
 
 use super::Base;
+use super::lagging::Lag;
 use super::local::{LocalEntries, PAGE, has_attributes, is_same, piece_at, xattrs};
 use crate::ImportError;
 use crate::in_place::lookup;
@@ -53,6 +54,7 @@ pub struct Difference {
     pub entries: Sorted<EntryChange>,
     pub inodes: Sorted<InodeChange>,
     pub extents: Sorted<ExtentChange>,
+    pub lag: Lag,
 }
 
 /// A snapshot that equals an earlier backup of the same set.
@@ -70,7 +72,7 @@ impl Earlier {
     async fn changed(&self, backup: &Backup, head: &View) -> Result<Option<Vec<Lin>>, ImportError> {
         let limit =
             usize::try_from(head.usage().inodes / ROWS_PER_LOOKUP).unwrap_or(usize::MAX).clamp(PAGE, CHANGED_MAX);
-        if !self.is_retained {
+        if !self.is_retained || !backup.info().unreadable.is_empty() {
             return Ok(None);
         }
         let Some(mut lins) = backup.changed_after(self.base.epoch, limit).await? else { return Ok(None) };
@@ -88,9 +90,9 @@ impl Earlier {
 }
 
 impl Difference {
-    /// Collects the rows of some entries of a journal.
-    pub async fn of_journal(rows: &Backup, spill: &Arc<SpillDir>) -> Result<Self, ImportError> {
-        let mut builder = Builder::new(spill);
+    /// Collects the rows of some entries of a journal. Performs blocking I/O between its reads of the repository.
+    pub async fn of_journal(rows: &Backup, lag: Lag, spill: &Arc<SpillDir>) -> Result<Self, ImportError> {
+        let mut builder = Builder::new(spill, lag);
         let mut inodes = rows.inodes().await?;
         while let Some(mut versions) = inodes.next_versions().await? {
             if let Some((lin, record)) = versions.pop().and_then(|row| Some((row.lin, row.inode?))) {
@@ -109,7 +111,26 @@ impl Difference {
                 builder.extent(row.lin, row.offset, row.extent).await?;
             }
         }
-        Ok(builder.finish(spill).await?)
+        builder.finish(spill).await
+    }
+
+    /// Compares some files of a backup with `view`, and gives them all their names. `lins` must be sorted. Performs blocking
+    /// I/O between its reads of the repository.
+    pub async fn of_files(
+        backup: &Backup,
+        view: &View,
+        lins: &[Lin],
+        spill: &Arc<SpillDir>,
+    ) -> Result<Self, ImportError> {
+        let mut comparison = Comparison { backup, view, earlier: None, builder: Builder::new(spill, Lag::default()) };
+        Box::pin(comparison.only(lins)).await?;
+        let mut entries = backup.entries().await?;
+        while let Some(row) = entries.next().await? {
+            if row.entry.is_some_and(|entry| lins.binary_search(&entry.lin).is_ok()) {
+                comparison.builder.entry(row.parent, row.name, row.entry).await?;
+            }
+        }
+        comparison.builder.finish(spill).await
     }
 
     /// Compares `head` with one of its snapshots. The result has no extents, and comes with the files whose data
@@ -120,7 +141,7 @@ impl Difference {
         spill: &Arc<SpillDir>,
     ) -> Result<(Self, Sorted<FileChange>), ImportError> {
         let saved = head.at(snapshot)?;
-        let mut builder = Builder::new(spill);
+        let mut builder = Builder::new(spill, Lag::default());
         let mut files = sorter(spill);
         let mut after = None;
         loop {
@@ -149,13 +170,14 @@ impl Difference {
         backup: &Backup,
         view: &View,
         earlier: Option<&Earlier>,
+        lag: Lag,
         spill: &Arc<SpillDir>,
     ) -> Result<Self, ImportError> {
         let changed = match earlier {
             Some(earlier) => Box::pin(earlier.changed(backup, view)).await?,
             None => None,
         };
-        let mut comparison = Comparison { backup, view, earlier, builder: Builder::new(spill) };
+        let mut comparison = Comparison { backup, view, earlier, builder: Builder::new(spill, lag) };
         if let Some(lins) = changed {
             Box::pin(comparison.only(&lins)).await?;
         } else {
@@ -163,7 +185,7 @@ impl Difference {
             Box::pin(comparison.all_inodes()).await?;
             comparison.entries(backup.entries().await?, LocalEntries::all(view)).await?;
         }
-        Ok(comparison.builder.finish(spill).await?)
+        comparison.builder.finish(spill).await
     }
 }
 
@@ -172,26 +194,32 @@ struct Builder {
     /// An inode has one item for its attributes, and one for each name.
     inodes: Sorter<InodeChange>,
     extents: Sorter<ExtentChange>,
+    lag: Lag,
 }
 
 impl Builder {
-    fn new(spill: &Arc<SpillDir>) -> Self {
-        Self { entries: sorter(spill), inodes: sorter(spill), extents: sorter(spill) }
+    fn new(spill: &Arc<SpillDir>, lag: Lag) -> Self {
+        Self { entries: sorter(spill), inodes: sorter(spill), extents: sorter(spill), lag }
     }
 
     async fn inode(&mut self, lin: Lin, record: InodeRecord) -> Result<(), FileError> {
+        if self.lag.files.contains(&lin) {
+            return Ok(());
+        }
         let key = (record.kind != FileKind::Directory, lin);
         let heap = record.variable_length();
         self.inodes.push(Keyed { key, value: Inode { record: Some(record), links: Vec::new() }, heap }).await
     }
 
-    async fn entry(&mut self, parent: Lin, name: Name, entry: Option<EntryRecord>) -> Result<(), FileError> {
+    async fn entry(&mut self, parent: Lin, name: Name, entry: Option<EntryRecord>) -> Result<(), ImportError> {
+        let may_link = entry.map_or(Ok(false), |entry| self.lag.may_link(entry.lin, parent, &name))?;
+        let entry = entry.filter(|_| may_link);
         let heap = size_of::<(Lin, Name)>() + name.as_bytes().len();
         if let Some(EntryRecord { lin, kind }) = entry {
             let value = Inode { record: None, links: vec![(parent, name.clone())] };
             self.inodes.push(Keyed { key: (kind != FileKind::Directory, lin), value, heap }).await?;
         }
-        self.entries.push(Keyed { key: (Reverse(parent), name), value: entry, heap }).await
+        Ok(self.entries.push(Keyed { key: (Reverse(parent), name), value: entry, heap }).await?)
     }
 
     /// Adds the entries in which a directory differs between two views. It may be missing in either, or be a file.
@@ -213,10 +241,20 @@ impl Builder {
     }
 
     async fn extent(&mut self, lin: Lin, offset: u64, extent: Option<ExtentRecord>) -> Result<(), FileError> {
+        if self.lag.files.contains(&lin) {
+            return Ok(());
+        }
         self.extents.push(Keyed { key: (lin, offset), value: extent, heap: 0 }).await
     }
 
-    async fn finish(self, spill: &Arc<SpillDir>) -> Result<Difference, FileError> {
+    async fn finish(mut self, spill: &Arc<SpillDir>) -> Result<Difference, ImportError> {
+        let lag = std::mem::take(&mut self.lag);
+        if let Some(served) = &lag.served {
+            for (&lin, &version) in &lag.versions {
+                let file = served.file(version)?;
+                self.inode(lin, inode_record(&file, xattrs(served, &file.attributes)?)).await?;
+            }
+        }
         let parts = self.inodes.finish();
         let mut parts = parts.read().await?;
         let mut inodes = sorter(spill);
@@ -228,7 +266,7 @@ impl Builder {
             }
             inodes.push(inode).await?;
         }
-        Ok(Difference { entries: self.entries.finish(), inodes: inodes.finish(), extents: self.extents.finish() })
+        Ok(Difference { entries: self.entries.finish(), inodes: inodes.finish(), extents: self.extents.finish(), lag })
     }
 }
 
@@ -375,7 +413,7 @@ impl Comparison<'_> {
                 }
             }
             let Some(row) = row else { return Ok(()) };
-            if !is_equal {
+            if !is_equal || row.entry.is_some_and(|entry| self.builder.lag.files.contains(&entry.lin)) {
                 self.builder.entry(row.parent, row.name, row.entry).await?;
             }
         }

@@ -7,15 +7,18 @@ use std::time::Duration;
 use backup::Configuration;
 use control::job::shared;
 use control::{CancelOnDrop, optional};
+use parking_lot::Mutex;
 use repo::names::Writer;
 use repo::sort::SpillDir;
 use repo::{Backup, BackupInfo, Interval, JournalCursor, Journals, Listed, RepoError, Repository};
 use roles::{Event, Role};
 use runtime::blocking_future;
 use types::encoding::Feature;
-use types::{Epoch, ErrorKind, Revision, Timestamp};
+use types::{Epoch, ErrorKind, Revision, SnapshotId, Timestamp};
 
+use super::clones::BlockIndex;
 use super::difference::{Difference, Earlier};
+use super::lagging::{self, Lag, LaggingFiles};
 use super::{Base, Damage, Head, OUTDATED, Point, Served, Standby, Step, apply, snapshots};
 use crate::grant::Grant;
 use crate::job::{Job, Report, Source, Stage, Worker};
@@ -32,6 +35,8 @@ const PROMOTION_POLL: Duration = Duration::from_millis(100);
 /// How often an idle standby looks for a new backup. For as long after a step it does so with every listing, because a backup ends
 /// the journal that it follows.
 const COMMIT_POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest pause between two listings of the withdrawals of access. Each costs two requests.
+const WITHDRAWAL_POLL_MAX: Duration = Duration::from_secs(10);
 /// How often an idle standby records that it is still up to date.
 const IDLE_REPORT_SECONDS: u64 = 10;
 
@@ -50,8 +55,9 @@ pub struct Follower<'a> {
     last_step: tokio::time::Instant,
     /// When it last found a step of any kind to take.
     last_news: tokio::time::Instant,
-    /// Whether the newest backup, which is of another policy, shows that the followed one has been deleted.
-    is_policy_deleted: bool,
+    /// Whether the newest configuration shows that the policy no longer backs up to this repository.
+    is_abandoned: bool,
+    index: Arc<Mutex<BlockIndex>>,
     /// The configurations whose withdrawals it has applied, unless it has just started.
     applied: Option<Configurations>,
     configurations_listed: tokio::time::Instant,
@@ -65,6 +71,13 @@ struct Configurations {
     interim: Vec<Writer>,
 }
 
+/// The result of applying a difference.
+#[derive(Default)]
+struct Applied {
+    bytes_fetched: u64,
+    lagging: LaggingFiles,
+}
+
 /// Follows until the job is promoted or ends, or another node has taken over.
 pub async fn run(
     context: &ImportContext,
@@ -76,7 +89,9 @@ pub async fn run(
     let repository = grant.open(job, context).await?;
     let standby = job.standby().cloned().unwrap_or_default();
     let commits_listed = context.clock.now();
-    let is_policy_deleted = is_policy_deleted(&repository, &standby.policy).await?;
+    let mut index = BlockIndex::default();
+    // The time of a promotion must not depend on the number of files.
+    index.needs_scan = standby.role.promotion().is_none();
     let is_forced = standby.role.promotion().is_some_and(|promotion| promotion.is_forced);
     let job = job.clone();
     let mut follower = Follower {
@@ -90,7 +105,8 @@ pub async fn run(
         commits_listed,
         last_step: commits_listed,
         last_news: commits_listed,
-        is_policy_deleted,
+        is_abandoned: false,
+        index: Arc::new(Mutex::new(index)),
         applied: None,
         configurations_listed: commits_listed,
     };
@@ -106,12 +122,6 @@ pub async fn run(
     }
 }
 
-async fn is_policy_deleted(repository: &Repository<Listed>, policy: &str) -> Result<bool, RepoError> {
-    let Some(newest) = repository.backups().first().filter(|newest| newest.policy != policy) else { return Ok(false) };
-    let configuration = read_configuration(repository, &[Source::of(newest)]).await?;
-    Ok(configuration.policies.iter().all(|saved| saved.spec.name != policy))
-}
-
 impl Follower<'_> {
     async fn poll(&mut self) -> Result<(), ImportError> {
         // This also reads what others have changed.
@@ -119,13 +129,12 @@ impl Follower<'_> {
         let now = self.context.state.view()?.state_time();
         let journals = Box::pin(self.list()).await?;
         let backup = self.standby.newest_backup(&self.repository)?.clone();
-        Box::pin(self.follow_withdrawals(&backup)).await?;
+        Box::pin(self.follow_withdrawals(WITHDRAWAL_POLL_MAX)).await?;
+        let is_applicable = self.may_lag(backup.unreadable.len())?;
         let listed = journals.as_ref().map_or(&[][..], Journals::intervals);
         // The obstacle of a step may be gone in a later backup, such as a file that did not fit.
         let is_overtaken = |pending: Interval| {
-            backup.epoch > pending.journal.anchor
-                && backup.snapshot_time >= pending.time
-                && backup.unreadable.is_empty()
+            backup.epoch > pending.journal.anchor && backup.snapshot_time >= pending.time && is_applicable
         };
         let step = match self.standby.head.pending() {
             Some(pending) if self.job.problem.is_some() && is_overtaken(pending) => Some(Step::Backup),
@@ -134,30 +143,33 @@ impl Follower<'_> {
         };
         match (step, journals) {
             (Some(Step::Journal(last)), Some(journals)) => Box::pin(self.follow_journal(&journals, last, now)).await,
-            (Some(_), _) if backup.unreadable.is_empty() => Box::pin(self.follow_backup(&backup)).await,
-            _ => {
-                let is_partial = !backup.unreadable.is_empty();
-                Box::pin(self.rest(is_partial.then(|| format!("backup {}", backup.epoch)), now)).await
-            }
+            (Some(_), _) if is_applicable => Box::pin(self.follow_backup(&backup)).await,
+            _ => Box::pin(self.rest((!is_applicable).then(|| format!("backup {}", backup.epoch)), now)).await,
         }
     }
 
-    /// Applies the withdrawals that the primary has uploaded since `backup`. They do not wait for the files.
-    async fn follow_withdrawals(&mut self, backup: &BackupInfo) -> Result<(), ImportError> {
+    /// Returns whether the standby can follow a recovery point that lacks the data of so many files.
+    fn may_lag(&self, files: usize) -> Result<bool, ImportError> {
+        Ok(files == 0 || (files <= lagging::FILES_MAX && self.has_feature(Feature::StandbyFiles)?))
+    }
+
+    /// Applies the withdrawals that the primary has uploaded since its last backup, unless it has looked within `interval`.
+    /// They do not wait for the files.
+    async fn follow_withdrawals(&mut self, interval: Duration) -> Result<(), ImportError> {
         let now = self.context.clock.now();
-        let is_due = self.applied.is_none() || now - self.configurations_listed >= COMMIT_POLL_INTERVAL;
-        if !is_due || self.standby.base.is_none() {
+        let is_due = self.applied.is_none() || now - self.configurations_listed >= interval;
+        if !is_due || self.standby.served_time().is_none() {
             return Ok(());
         }
         self.configurations_listed = now;
-        self.repository.check_not_moved().await.map_err(ImportError::Open)?;
+        let backup = &self.standby.newest_backup(&self.repository)?.clone();
         let other_backup =
             self.repository.backups().first().map(|newest| newest.epoch).filter(|epoch| *epoch != backup.epoch);
         let found = Configurations { other_backup, interim: self.repository.interim_states().await? };
         let has_news =
             self.applied.as_ref() != Some(&found) && (found.other_backup.is_some() || !found.interim.is_empty());
         let has_been_raised =
-            self.job.warnings.iter().any(|warning| warning == OUTDATED) && self.has_access_lists().await?;
+            self.job.warnings.iter().any(|warning| warning == OUTDATED) && self.has_feature(Feature::AccessLists)?;
         if has_news || has_been_raised {
             let mut configuration = read_configuration(&self.repository, &[Source::of(backup)]).await?;
             Box::pin(self.mirror(&mut configuration)).await?;
@@ -168,9 +180,11 @@ impl Follower<'_> {
 
     /// Takes over the settings of a backup, less what has been withdrawn since. The job's warnings name that.
     async fn mirror(&mut self, saved: &mut Configuration) -> Result<(), ImportError> {
-        let warnings = configure::apply_withdrawals(&self.repository, saved).await?;
+        let (newest, mut warnings) = configure::newest_configuration(&self.repository).await?;
+        warnings.extend(configure::narrow(saved, &newest));
+        self.is_abandoned = !configure::policies_at(&newest, self.repository.id()).contains(&self.standby.policy);
         configure::spare_own_admins(self.context, saved).await?;
-        let is_outdated = configure::needs_access_lists(saved) && !self.has_access_lists().await?;
+        let is_outdated = configure::needs_access_lists(saved) && !self.has_feature(Feature::AccessLists)?;
         Box::pin(configure::mirror(self.context, &self.job, saved, &self.repository, &self.grant)).await?;
         self.record(|job, _| {
             job.warnings.retain(|warning| warning != OUTDATED);
@@ -180,18 +194,20 @@ impl Follower<'_> {
         .await
     }
 
-    async fn has_access_lists(&self) -> Result<bool, ImportError> {
-        Ok(self.context.state.read(|view| view.has_feature(Feature::AccessLists)).await?)
+    fn has_feature(&self, feature: Feature) -> Result<bool, ImportError> {
+        Ok(self.context.state.peek(|view| view.has_feature(feature))?)
     }
 
     /// Brings the repository up to date, and lists the intervals after the head's.
     async fn list(&mut self) -> Result<Option<Journals>, ImportError> {
         let now = self.context.clock.now();
+        if now - self.commits_listed >= COMMIT_POLL_INTERVAL || self.applied.is_none() {
+            self.repository.check_not_moved().await.map_err(ImportError::Open)?;
+        }
         if now - self.commits_listed >= COMMIT_POLL_INTERVAL || now - self.last_step < COMMIT_POLL_INTERVAL {
             self.commits_listed = now;
             if self.repository.may_be_outdated().await? {
                 self.repository = self.grant.open(&self.job, self.context).await?;
-                self.is_policy_deleted = is_policy_deleted(&self.repository, &self.standby.policy).await?;
             }
         }
         let Some(Point { cursor, .. }) = self.standby.head.point() else { return Ok(None) };
@@ -236,6 +252,9 @@ impl Follower<'_> {
     /// Fences all earlier attempts. Without `pending`, nothing is known about the head from now on.
     async fn begin(&mut self, pending: Option<Interval>) -> Result<(), ImportError> {
         self.last_news = self.context.clock.now();
+        if self.standby.is_settled {
+            snapshots::extend_history(self.context, &self.job).await?;
+        }
         let salt = self.context.seed.u64();
         self.record(|_, standby| {
             standby.attempt += 1;
@@ -257,12 +276,12 @@ impl Follower<'_> {
         let mut configuration = read_configuration(&self.repository, std::slice::from_ref(&source)).await?;
         Box::pin(configure::UserCredentials::of(&configuration).withdraw(self.context)).await?;
         self.begin(None).await?;
-        let mut fetched = 0;
+        let mut applied = Applied::default();
         if !is_copied {
             let backup = self.repository.at(info.set, info.epoch)?;
             let spill = self.spill();
             let difference = self.compare(&backup, &spill).await?;
-            fetched = self.apply(&backup, &difference, configuration.revision, &spill).await?;
+            applied = self.apply(&backup, &difference, configuration.revision, &spill).await?;
         }
         Box::pin(self.mirror(&mut configuration)).await?;
         let snapshot = snapshots::take(self.context, &self.job).await?;
@@ -271,12 +290,15 @@ impl Follower<'_> {
             others.map(|other| format!("the files of policy {:?} are not followed", other.policy)).collect();
         self.record(|job, standby| {
             standby.head = Head::At(Point { set: info.set, cursor: JournalCursor::at(info) });
-            standby.base = Some(Base { set: info.set, epoch: info.epoch, snapshot });
+            standby.lagging.clone_from(&applied.lagging);
+            if applied.lagging.is_empty() {
+                standby.base = Some(Base { set: info.set, epoch: info.epoch, snapshot });
+            }
             standby.damage.take_if(|damage| damage.journal.anchor != info.epoch);
             standby.served.get_or_insert(Served { snapshot, time: Some(info.snapshot_time) });
             // Whatever the first copy had to leave out is here now.
             let Report { restored, bytes_fetched, .. } = job.report;
-            job.report = Report { restored, bytes_fetched: bytes_fetched + fetched, ..Report::default() };
+            job.report = Report { restored, bytes_fetched: bytes_fetched + applied.bytes_fetched, ..Report::default() };
             job.sources = vec![source.clone()];
             standby.policies = configuration.policies.iter().map(|policy| policy.spec.name.clone()).collect();
             warnings.iter().for_each(|warning| job.warn(warning.clone()));
@@ -289,6 +311,14 @@ impl Follower<'_> {
         let base = self.standby.base.filter(|base| base.set == backup.info().set && base.epoch <= backup.info().epoch);
         let is_retained = |base: &Base| self.repository.at(base.set, base.epoch).is_ok();
         let is_retained = base.as_ref().is_some_and(is_retained);
+        // The first copy may have left files out, but the extents that it has written equal those of its backup.
+        let is_first = |copied: &&Source| self.standby.attempt == 1 && copied.epoch == backup.info().epoch;
+        let copied = self.job.sources.iter().find(is_first).map(|&Source { set, epoch, .. }| Earlier {
+            view: view.clone(),
+            base: Base { set, epoch, snapshot: SnapshotId(0) },
+            is_retained: false,
+        });
+        let lag = self.lag(backup, LaggingFiles::new()).await?;
         let backup = backup.clone();
         let spill = Arc::clone(spill);
         let stop = CancelOnDrop::default();
@@ -296,11 +326,37 @@ impl Follower<'_> {
         // Mostly CPU-bound, with blocking reads of the state in between.
         blocking_future(move || async move {
             let open = |base: Base| optional(view.at(base.snapshot).map(|view| Earlier { view, base, is_retained }));
-            let earlier = base.map(open).transpose()?.flatten();
-            let comparison = Box::pin(Difference::of_backup(&backup, &view, earlier.as_ref(), &spill));
+            let earlier = base.map(open).transpose()?.flatten().or(copied);
+            let comparison = Box::pin(Difference::of_backup(&backup, &view, earlier.as_ref(), lag, &spill));
             stopped.unless_cancelled(comparison).await.unwrap_or(Err(ImportError::Superseded))
         })
         .await
+    }
+
+    /// Prepares a step to `target` for the files that it lacks. The head has the served versions of those that are `known`.
+    async fn lag(&self, target: &Backup, known: LaggingFiles) -> Result<Lag, ImportError> {
+        let (files, served) = (target.info().unreadable.clone(), self.standby.served);
+        let read = move |view: namespace::View| {
+            Lag::new(files, served.map(|served| view.at(served.snapshot)).transpose()?, &known)
+        };
+        Ok(self.context.state.read_local(read).await?)
+    }
+
+    /// Brings the files up to date that lag, but are readable at `last`. The new `rows` have only their latest changes.
+    async fn catch_up(&self, rows: &Backup, last: Interval, spill: &Arc<SpillDir>) -> Result<(), ImportError> {
+        let lins =
+            Vec::from_iter(self.standby.lagging.keys().copied().filter(|lin| !rows.info().unreadable.contains(lin)));
+        if lins.is_empty() {
+            return Ok(());
+        }
+        let journals = self.repository.journals().await?;
+        let options = journal::options(self.context, &self.scratch);
+        let (replayed, _) = Box::pin(journals.replay(&self.repository, last, &options)).await?;
+        let backup = replayed.at(rows.info().set, last.journal.anchor)?;
+        let (all, view, dir) = (backup.clone(), self.context.view().await?, Arc::clone(spill));
+        let compare = move || async move { Box::pin(Difference::of_files(&all, &view, &lins, &dir)).await };
+        let difference = blocking_future(compare).await?;
+        self.apply(&backup, &difference, Revision(0), spill).await.map(drop)
     }
 
     async fn follow_journal(
@@ -337,32 +393,34 @@ impl Follower<'_> {
         listed: Timestamp,
     ) -> Result<(), ImportError> {
         let Some(Point { set, cursor: from }) = self.standby.head.point() else { return Ok(()) };
-        let (mut chain, mut cursor) = journals.read_after(&from, last).await?;
-        if chain.last_complete != last.number {
-            let is_complete =
-                |interval: &&Interval| (interval.journal, interval.number) == (last.journal, chain.last_complete);
-            let Some(&complete) = journals.intervals().iter().find(is_complete) else {
-                return Box::pin(self.rest(Some("the journal".to_owned()), listed)).await;
-            };
-            (chain, cursor) = journals.read_after(&from, complete).await?;
+        let (chain, cursor) = journals.read_after(&from, last).await?;
+        if !self.may_lag(chain.last.unreadable.len())? {
+            return Box::pin(self.rest(Some("the journal".to_owned()), listed)).await;
         }
         let options = journal::options(self.context, &self.scratch);
         let rows = Box::pin(journals.changes(&self.repository, set, cursor.interval, &chain, &options)).await?;
         let spill = self.spill();
-        let difference = Box::pin(Difference::of_journal(&rows, &spill)).await?;
+        let lag = self.lag(&rows, self.standby.lagging.clone()).await?;
+        let (changes, dir) = (rows.clone(), Arc::clone(&spill));
+        let difference =
+            blocking_future(move || async move { Box::pin(Difference::of_journal(&changes, lag, &dir)).await }).await?;
         self.begin(Some(cursor.interval)).await?;
-        let fetched = self.apply(&rows, &difference, chain.last.revision, &spill).await?;
+        let Applied { bytes_fetched, lagging } = self.apply(&rows, &difference, chain.last.revision, &spill).await?;
+        Box::pin(self.catch_up(&rows, last, &spill)).await?;
         self.last_step = self.context.clock.now();
         let point = Point { set, cursor };
         if self.standby.damage.as_ref().is_some_and(|damage| damage.through >= last.journal) && self.is_behind(point) {
-            return self.record(|_, standby| standby.head = Head::At(point)).await;
+            return self
+                .record(|_, standby| (standby.head, standby.lagging) = (Head::At(point), lagging.clone()))
+                .await;
         }
         Box::pin(self.publish(point, |job, standby| {
             standby.damage.take_if(|damage| damage.through < last.journal);
-            if standby.damage.is_none() && cursor.interval == last {
-                (standby.caught_up, standby.obstacle) = (Some(listed), None);
+            if standby.damage.is_none() {
+                (standby.caught_up, standby.obstacle) = (Some(listed), lagging::describe(&lagging));
             }
-            job.report.bytes_fetched += fetched;
+            standby.lagging.clone_from(&lagging);
+            job.report.bytes_fetched += bytes_fetched;
         }))
         .await
     }
@@ -374,11 +432,16 @@ impl Follower<'_> {
         difference: &Difference,
         revision: Revision,
         spill: &Arc<SpillDir>,
-    ) -> Result<u64, ImportError> {
+    ) -> Result<Applied, ImportError> {
         if let Some(missing) = revision.0.checked_sub(self.context.view().await?.revision().0) {
             self.context.reserve_lins(&self.job, missing).await?;
         }
-        Box::pin(apply::run(self.context, &self.job, source, difference, spill)).await
+        let index = self.has_feature(Feature::StandbyFiles)?.then(|| Arc::clone(&self.index));
+        let bytes_fetched = Box::pin(apply::run(self.context, &self.job, source, difference, index, spill)).await?;
+        let (lag, lins, before) =
+            (difference.lag.clone(), source.info().unreadable.clone(), self.standby.lagging.clone());
+        let lagging = self.context.state.read(move |head| lag.list(&head, &lins, &before)).await?;
+        Ok(Applied { bytes_fetched, lagging })
     }
 
     /// Returns whether clients read something newer. The head may go back to a backup, and then find the way forward damaged.
@@ -406,7 +469,7 @@ impl Follower<'_> {
         snapshots::delete_working(self.context, |id| id < snapshot && Some(id) != base).await
     }
 
-    /// Handles a listing without a step to take. `partial` names a newer recovery point that lacks data.
+    /// Handles a listing without a step to take. `partial` names a newer recovery point that lacks too much data.
     async fn rest(&mut self, partial: Option<String>, listed: Timestamp) -> Result<(), ImportError> {
         let is_promoted = self.standby.role.promotion().is_some();
         // Without a known obstacle, an earlier time means that the primary's clock was set back.
@@ -419,12 +482,17 @@ impl Follower<'_> {
         let obstacle = partial
             .map(|what| format!("{what} lacks data that the primary cannot read: see `holdfast fs damaged` there"));
         let policy = &self.standby.policy;
-        let deleted = || format!("the primary has deleted policy {policy:?}: follow another one with a new cluster");
-        let obstacle = obstacle.or_else(|| self.is_policy_deleted.then(deleted));
+        let abandoned = || {
+            format!(
+                "the primary has deleted policy {policy:?}, or has moved it to another site: undo that, or follow its backups \
+                 with a new cluster"
+            )
+        };
+        let obstacle = obstacle.or_else(|| self.is_abandoned.then(abandoned));
         self.record(|job, standby| {
-            standby.obstacle.clone_from(&obstacle);
+            standby.obstacle = obstacle.clone().or_else(|| lagging::describe(&standby.lagging));
             let is_due = standby.caught_up.is_none_or(|last| listed.seconds_after(last) >= IDLE_REPORT_SECONDS);
-            if is_due && standby.problem().is_none() {
+            if is_due && standby.damage.is_none() && obstacle.is_none() {
                 standby.caught_up = Some(listed);
             }
             job.problem = None;
@@ -441,7 +509,7 @@ impl Follower<'_> {
         self.pause().await
     }
 
-    async fn pause(&self) -> Result<(), ImportError> {
+    async fn pause(&mut self) -> Result<(), ImportError> {
         let now = self.context.clock.now();
         let end = now + ((now - self.last_news) / BACKOFF_DIVISOR).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX);
         let id = self.job.id;
@@ -451,6 +519,7 @@ impl Follower<'_> {
             if job.is_none_or(|job| !job.has_same_units(&self.job)) {
                 break;
             }
+            Box::pin(self.follow_withdrawals((end - now).min(WITHDRAWAL_POLL_MAX))).await?;
         }
         Ok(())
     }

@@ -10,8 +10,10 @@
 //! If a promotion cannot wait for that, the job [reverts](revert) the head to what clients read.
 
 mod apply;
+pub mod clones;
 mod difference;
 pub mod follower;
+mod lagging;
 pub mod local;
 mod requests;
 pub mod snapshots;
@@ -93,7 +95,10 @@ pub struct Standby {
     pub served: Option<Served>,
     pub base: Option<Base>,
     pub damage: Option<Damage>,
-    /// Why the newest recovery point is not applied although it is intact.
+    /// The files in which the head differs from its recovery point, because that lacks their data.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub lagging: lagging::LaggingFiles,
+    /// Why the newest recovery point is not applied, or not to all files, although it is intact.
     pub obstacle: Option<String>,
     /// When the repository last had nothing that is not applied by now, in this cluster's time.
     pub caught_up: Option<Timestamp>,
@@ -223,11 +228,8 @@ impl Standby {
         let Some(Point { cursor, .. }) = self.head.point() else { return Some(Step::Backup) };
         let is_usable = |interval: &&Interval| self.damage.as_ref().is_none_or(|damage| !damage.includes(**interval));
         let usable = || listed.iter().filter(is_usable).copied();
-        let is_complete = backup.unreadable.is_empty();
-        match usable().rfind(|interval| interval.journal.anchor == backup.epoch) {
-            Some(newest) if cursor.leads_to(newest) => return Some(Step::Journal(newest)),
-            Some(_) if is_complete => return Some(Step::Backup),
-            _ => {}
+        if let Some(newest) = usable().rfind(|interval| interval.journal.anchor == backup.epoch) {
+            return Some(if cursor.leads_to(newest) { Step::Journal(newest) } else { Step::Backup });
         }
         let continued = usable().rfind(|interval| cursor.leads_to(*interval));
         let reached = continued.unwrap_or(cursor.interval);
@@ -235,13 +237,13 @@ impl Standby {
         let is_comparable = !backup.circumstances.is_time_uncertain
             && JournalCursor::at(backup).interval.journal.generation == reached.journal.generation;
         let is_ahead = reached.journal.anchor >= backup.epoch || (is_comparable && reached.time > backup.snapshot_time);
-        if is_ahead || !is_complete { continued.map(Step::Journal) } else { Some(Step::Backup) }
+        if is_ahead { continued.map(Step::Journal) } else { Some(Step::Backup) }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use types::{Generation, Lin};
+    use types::Generation;
 
     use super::*;
 
@@ -296,12 +298,10 @@ mod tests {
     }
 
     #[test]
-    fn damaged_entries_and_partial_backups_are_left_out() {
+    fn damaged_entries_are_left_out() {
         let [fourth, fifth] = [interval(1, 7, 4, 40), interval(1, 7, 5, 50)];
         let damage = Some(Damage { journal: fifth.journal, number: 5, through: fifth.journal, reason: String::new() });
         let standby = Standby { damage, ..at(interval(1, 7, 3, 30)) };
         assert_eq!(standby.choose(&backup(1, 0), &[fourth, fifth]), Some(Step::Journal(fourth)));
-        let partial = BackupInfo { unreadable: [Lin(5)].into(), ..backup(2, 60) };
-        assert_eq!(standby.choose(&partial, &[interval(2, 9, 1, 70)]), None);
     }
 }

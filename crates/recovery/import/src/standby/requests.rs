@@ -124,6 +124,8 @@ pub async fn step_down(context: &ImportContext, job: &mut Job) -> Result<(), Imp
     let state = &context.state;
     // The new primary accepts them too, and whoever steals one there must not be able to delete this cluster's history.
     Box::pin(UserCredentials::All.withdraw(context)).await?;
+    // The new primary decides when the blocks end that it has taken over.
+    state.update(types::Blocklist::NAME, By::NODE, |list: &mut types::Blocklist| list.own.clear()).await?;
     *served = Some(Served { snapshot: context.ensure_snapshot(unsent.clone()).await?, time: None });
     let repository = job.site.repository;
     if let Some(site) = state.read(|view| view.sites()).await?.into_iter().find(|site| site.repository == repository) {

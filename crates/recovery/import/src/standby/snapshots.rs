@@ -13,7 +13,7 @@ use crate::{ImportContext, ImportError};
 const HISTORY_PREFIX: &str = "standby-";
 const HOUR_LENGTH: usize = "2027-01-05T10".len();
 const DAY_LENGTH: usize = "2027-01-05".len();
-/// The history has the first recovery point of this many hours, and of this many days, in which anything changed.
+/// The history has the last recovery point before the changes of this many hours, and of this many days.
 const HOURS_KEPT: usize = 24;
 const DAYS_KEPT: usize = 30;
 
@@ -34,8 +34,9 @@ pub async fn take(context: &ImportContext, job: &Job) -> Result<SnapshotId, Impo
 /// Adds the head to the history, unless that has this hour already, and deletes what expires. This cluster's clock decides,
 /// so the primary cannot displace anything.
 pub async fn extend_history(context: &ImportContext, job: &Job) -> Result<(), ImportError> {
-    let read = |view: namespace::View| view.snapshots().map(|snapshots| (snapshots, view.state_time()));
-    let (snapshots, now) = context.state.read_local(read).await?;
+    let snapshots = context.state.read_local(|view| view.snapshots()).await?;
+    // State time would stay behind after an outage. A wrong date does no harm, because expiry only counts snapshots.
+    let now = control::wall_time(&context.clock);
     let hour: String = policy::schedule::utc(now).to_string().chars().take(HOUR_LENGTH).collect();
     let name = format!("{HISTORY_PREFIX}{hour}");
     if snapshots.iter().any(|snapshot| snapshot.name == name) {

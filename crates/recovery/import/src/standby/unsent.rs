@@ -16,7 +16,7 @@ const REPORTED_MAX: usize = 20;
 /// Characters of one setting's values in a warning.
 const VALUES_LENGTH_MAX: usize = 2000;
 /// Fields that differ between two clusters although nobody has changed them.
-const LOCAL_FIELDS: [&str; 2] = ["sites", "smb_address"];
+const LOCAL_FIELDS: [&str; 3] = ["own", "sites", "smb_address"];
 
 /// A policy, a quota or a record.
 struct Setting {

@@ -1,7 +1,7 @@
 //! Range clones (reflinks) that share blocks, as in Linux `FICLONERANGE`.
 
 use bytes::{Bytes, BytesMut};
-use types::{CLONE_ALIGNMENT, CloneFault, CloneRange, Lin, OperationError, Outcome, SnapshotId};
+use types::{CLONE_ALIGNMENT, CloneFault, CloneRange, OperationError, Outcome, SnapshotId};
 
 use super::write::inline_body;
 use crate::blocks::publish::check_length;

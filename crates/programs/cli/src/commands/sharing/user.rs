@@ -449,8 +449,9 @@ async fn renew(
             return Err(CliError::usage("the admin socket has no certificate: name a user"));
         }
     };
-    // With the key unchanged, replacing the certificate is one atomic step.
-    let key = match target.options.private_key(&target.context)? {
+    // With the key unchanged, replacing the certificate is one atomic step. But only a caller that renews its own proves that the
+    // key is still valid. Another may have been withdrawn because it was stolen.
+    let key = match target.options.private_key(&target.context)?.filter(|_| name.is_none()) {
         Some(pem) => NodeKey::from_pem(&SecretText::new(pem.to_string()))?,
         None => NodeKey::generate()?,
     };

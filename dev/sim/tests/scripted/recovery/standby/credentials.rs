@@ -3,8 +3,10 @@
 use std::fs;
 use std::time::Duration;
 
+use auth::{NodeKey, SecretText};
+use client::{Client, Options};
 use sim::cluster::patient::wait_for;
-use sim::cluster::{Cli, Cluster, simulate, sleep};
+use sim::cluster::{Cli, Cluster, Runtime, simulate, sleep};
 
 use super::{DEADLINE, FOLLOW, start_primary};
 use crate::support::snapshots;
@@ -24,6 +26,22 @@ fn connect_as(user: &str, site: &Cluster, cli: &Cli) -> Cli {
 /// Waits until the nodes have read the users' records again.
 fn settle() {
     sleep(Duration::from_secs(1));
+}
+
+/// Makes `site` certify for its user `both` the key that another cluster has saved in `DIR/directory`.
+fn certify_too(site: &Cluster, directory: &str) {
+    let pem = fs::read_to_string(site.path(directory).join("both/user.key")).unwrap();
+    let node = &site.nodes()[0];
+    let endpoints = vec![wire::Endpoint::Unix(node.socket())];
+    Runtime::on(node.machine()).block_on(async {
+        let certificate_request_pem = NodeKey::from_pem(&SecretText::new(pem)).unwrap().signing_request().unwrap();
+        let client = Client::connect(Options::new(endpoints, runtime::Tasks::new("test"))).await.unwrap();
+        client
+            .renew_user(wire::v1::RenewUserRequest { name: "both".to_owned(), certificate_request_pem })
+            .await
+            .unwrap();
+    });
+    site.cli(1).ok("backup run p");
 }
 
 fn switch(from: &Cli, to: &Cli) {
@@ -98,20 +116,28 @@ fn new_authority_rejects_the_certificates_from_before_a_switch() {
 }
 
 #[test]
-fn standby_drops_a_key_that_the_primary_has_certified_too() {
+fn standby_and_new_authority_drop_a_key_that_the_primary_has_certified_too() {
     simulate(|| {
-        let (_first_site, first, _bucket) = start_primary();
+        let (first_site, first, _bucket) = start_primary();
         let second_site = Cluster::formed(1).unwrap();
         let second = second_site.cli(1).in_dir(first.dir());
         second.all_ok(&[FOLLOW, "user create both --role admin --output DIR/both"]);
         connect_as("both", &second_site, &first).ok("user list");
-        // `user renew` certifies the key that it finds in the directory.
         first.ok("user create both --role admin --output DIR/copy");
-        fs::copy(first.dir().join("both/both/user.key"), first.dir().join("copy/both/user.key")).unwrap();
-        first.all_ok(&["user renew both --output DIR/copy", "backup run p"]);
+        certify_too(&first_site, "both");
         let both = connect_as("both", &second_site, &first);
         let is_refused = || both.try_ok("user list").err().ok_or("it is still accepted");
         wait_for("the key to be dropped", DEADLINE, is_refused).unwrap();
         both.exits(DENIED, "user list");
+
+        drop(second_site);
+        let third_site = Cluster::formed(1).unwrap();
+        let third = third_site.cli(1).in_dir(first.dir());
+        third.ok("user create both --role admin --output DIR/third");
+        certify_too(&first_site, "third");
+        connect_as("third", &third_site, &first).ok("user list");
+        third.ok("cluster recover --kit DIR/kit --credentials-file DIR/credentials --new-authority");
+        settle();
+        connect_as("third", &third_site, &first).exits(DENIED, "user list");
     });
 }

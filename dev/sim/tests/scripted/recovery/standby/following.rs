@@ -8,7 +8,7 @@ use sim::cluster::patient::wait_for;
 use sim::cluster::{Cli, Cluster, simulate, sleep};
 use types::{AttributeChanges, Change};
 
-use super::{DEADLINE, FOLLOW, assert_continues_backups, start_primary, wait_until_equal, wait_until_protected};
+use super::{DEADLINE, FOLLOW, start_primary, wait_until_equal, wait_until_protected};
 use crate::support::{Holder, PROMPT_ALERTS, files_under, snapshots, write_random};
 
 const NANOSECONDS_PER_DAY: i64 = 86_400_000_000_000;
@@ -72,6 +72,10 @@ fn only_the_files_that_the_primary_cannot_read_lag() {
         primary.all_ok(&["fs mkdir /outside", "fs put DIR/start /outside/new"]);
         primary.with_input(&local("rotten")).ok("fs append /outside/new");
         primary.ok("fs clone /outside/new /outside/saved");
+        // The restart empties the node's cache of blocks.
+        primary_site.node(1).kill().unwrap();
+        primary_site.node(1).start().unwrap();
+        primary_site.wait_until_ready().unwrap();
         corrupt(&mut primary_site, "rotten");
         corrupt(&mut primary_site, "block");
         let assert_lag = |later: &str, paths: &[&str]| {
@@ -85,7 +89,7 @@ fn only_the_files_that_the_primary_cannot_read_lag() {
 
         primary.all_ok(&["fs mv /outside/new /data/new", "fs mv /outside/saved /data/saved"]);
         assert_lag("/data/second", &["standby_lagging", "/data/new", "/data/saved"]);
-        primary.exits(13, "backup run p --full");
+        primary.exits(13, "backup run p --full").assert_stderr("cannot read /data/first");
         assert_lag("/data/third", &["/data/first", "/data/new", "/data/saved"]);
         standby.fails("cluster promote", "/data/first");
 
@@ -119,12 +123,10 @@ fn clones_share_their_blocks() {
         wait_until_protected(&primary);
         standby_site.node(1).start().unwrap();
         wait_until_equal(&standby, &primary);
-        primary.all_ok(&["fs clone /data/new /data/last", "backup run p"]);
+        primary.all_ok(&["backup run p", "fs clone /data/new /data/last"]);
         wait_until_equal(&standby, &primary);
-        standby.ok("cluster promote");
-        assert_continues_backups(&standby);
-        let usage = standby.json("fs df");
-        assert!((600_000..800_000).contains(&usage["used_bytes"].as_u64().unwrap()), "{usage}");
+        standby.ok("fsck");
+        assert_eq!(standby.rows("pool list")[0]["blocks"], 2);
     });
 }
 

@@ -414,9 +414,13 @@ fn idle_standby_polls_less_often_but_is_promoted_with_everything() {
         sleep(Duration::from_secs(20));
         let polls = bucket.take_requests().iter().filter(|request| request.name == "journal/").count();
         assert!((1..=4).contains(&polls), "{polls}");
+        first.ok("export update data --read-only");
+        let has_arrived = || (second.json("export show data")["read_only"] == true).then_some(()).ok_or("writable");
+        wait_for("the withdrawal", Duration::from_secs(12), has_arrived).unwrap();
         first.ok("fs put DIR/note /data/last");
         wait_until_protected(&first);
         first_site.node(1).kill().unwrap();
-        second.all_ok(&["cluster promote", "fs stat /data/last"]);
+        assert!(second.ok("cluster promote").contains("the configuration is as of"));
+        second.ok("fs stat /data/last");
     });
 }

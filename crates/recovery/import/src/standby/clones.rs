@@ -1,0 +1,95 @@
+//! Finds the blocks that a standby has already, so that clones take no more space than on the primary
+//! (docs/protocols/protection-standby.md#clones).
+
+use std::collections::BTreeMap;
+
+use backup::{Item, Piece, Pieces};
+use namespace::{Failure, View};
+use repo::{ExtentRecord, KeyedDigest, WriterKeys};
+use types::{BlockLocation, FileKind, Lin};
+
+use super::local::{PAGE, is_same, piece_at};
+
+/// Blocks with fewer bytes are not worth an entry.
+const BLOCK_LENGTH_MIN: u32 = 32 << 10;
+/// The most entries, at about 80 bytes each.
+const ENTRIES_MAX: usize = 1 << 20;
+
+/// The start of an extent.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    pub lin: Lin,
+    pub offset: u64,
+}
+
+/// Where blocks have been seen, by digest. A full index keeps the lowest digests, which are a sample of every large file.
+#[derive(Default)]
+pub struct BlockIndex {
+    positions: BTreeMap<KeyedDigest, Position>,
+    /// Whether it has yet to learn of the files that clients read.
+    pub needs_scan: bool,
+    /// The file that was cloned last. It probably has the next blocks too, which the sample may lack.
+    pub last_source: Option<Lin>,
+}
+
+/// Returns whether an extent is all of a large block. A part is imported under another digest, and so cannot be found again.
+pub const fn is_shareable(extent: &ExtentRecord) -> bool {
+    extent.length >= BLOCK_LENGTH_MIN && extent.length == extent.location.plain_length
+}
+
+/// Returns whether `view` has the block of `extent` at a position. Performs blocking I/O.
+pub fn has_block(view: &View, at: Position, extent: &ExtentRecord, keys: &WriterKeys) -> Result<bool, Failure> {
+    let Some(Piece::Block(found)) = piece_at(view, at.lin, at.offset)?.filter(|piece| is_same(piece, extent, keys))
+    else {
+        return Ok(false);
+    };
+    Ok(!matches!(view.block_location(found.block)?, Some(BlockLocation::Lost)))
+}
+
+impl BlockIndex {
+    /// Records the position of a block, and returns its previous one.
+    pub fn insert(&mut self, digest: KeyedDigest, position: Position) -> Option<Position> {
+        if self.positions.len() >= ENTRIES_MAX {
+            self.positions.pop_last();
+        }
+        self.positions.insert(digest, position)
+    }
+
+    /// Records an extent, and returns whether another file has its block.
+    pub fn is_repeated(&mut self, extent: &ExtentRecord, position: Position) -> bool {
+        is_shareable(extent) && self.insert(extent.digest, position).is_some_and(|other| other.lin != position.lin)
+    }
+
+    /// Returns the positions that may have the block which a file needs at `offset`.
+    pub fn candidates(&self, digest: &KeyedDigest, offset: u64) -> Vec<Position> {
+        self.positions
+            .get(digest)
+            .copied()
+            .into_iter()
+            .chain(self.last_source.map(|lin| Position { lin, offset }))
+            .collect()
+    }
+
+    /// Adds the blocks of all files, if that is still needed. Performs blocking I/O.
+    pub fn scan(&mut self, view: &View, keys: &WriterKeys) -> Result<(), Failure> {
+        let mut after = None;
+        while self.needs_scan {
+            let lins = view.lins(after, PAGE)?;
+            (after, self.needs_scan) = (lins.last().copied(), !lins.is_empty());
+            let view = view.with_read_ahead(lins.iter().copied());
+            for lin in lins {
+                let file = view.file(lin)?;
+                if file.attributes.kind != FileKind::File || file.attributes.size < u64::from(BLOCK_LENGTH_MIN) {
+                    continue;
+                }
+                let mut pieces = Pieces::of_content(&view, Item::whole(lin), file.content);
+                while let Some(piece) = pieces.take()? {
+                    if let Piece::Block(extent) = piece {
+                        self.insert(keys.keyed(&extent.digest), Position { lin, offset: extent.offset });
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
