@@ -159,42 +159,8 @@ pub fn set_authors(context: &FileContext, attribution: &Attribution, requests: &
     let node = context.state.node;
     let principal = principal.clone().unwrap_or(Principal::Node(node));
     let author = Author { principal, node, request_id: None, origin: Some(*origin) };
-    let needs_author = |change: &Change| modifies_files(change) || matches!(change, Change::OpenHandle { .. });
+    let needs_author = |change: &Change| change.modifies_files() || matches!(change, Change::OpenHandle { .. });
     for request in requests.iter_mut().filter(|request| request.operation.change().is_some_and(needs_author)) {
         request.author = Some(author.clone());
-    }
-}
-
-/// Returns whether a change alters the names, data or attributes of files.
-pub const fn modifies_files(change: &Change) -> bool {
-    match change {
-        Change::Create(_)
-        | Change::Link { .. }
-        | Change::Remove { .. }
-        | Change::Rename(_)
-        | Change::SetAttributes { .. }
-        | Change::SetXattr { .. }
-        | Change::RemoveXattr { .. }
-        | Change::Write { .. }
-        | Change::WriteInline { .. }
-        | Change::Patch { .. }
-        | Change::ClearRange { .. }
-        | Change::Clone(_)
-        | Change::Append(_)
-        | Change::Rewrite(_) => true,
-        Change::CreateSnapshot { .. }
-        | Change::DeleteSnapshot { .. }
-        | Change::DropStep { .. }
-        | Change::AcknowledgeFreed { .. }
-        | Change::OpenHandle { .. }
-        | Change::CloseHandle { .. }
-        | Change::Lock { .. }
-        | Change::Unlock { .. }
-        | Change::PinSnapshot { .. }
-        | Change::UnpinSnapshot { .. }
-        | Change::ReserveLins { .. }
-        | Change::AcquireLeases { .. }
-        | Change::ReleaseLeases { .. }
-        | Change::MarkRead { .. } => false,
     }
 }

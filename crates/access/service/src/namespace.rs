@@ -452,7 +452,7 @@ async fn check_unblocked(
     admission: &Admission,
     requests: &[types::Request],
 ) -> Result<(), ClusterError> {
-    let needs_access = |change: &Change| attribution::modifies_files(change) || matches!(change, Change::Lock { .. });
+    let needs_access = |change: &Change| change.modifies_files() || matches!(change, Change::Lock { .. });
     let Some(first) = requests.iter().find(|request| request.operation.change().is_some_and(needs_access)) else {
         return Ok(());
     };

@@ -268,6 +268,12 @@ alert_codes! {
         "The former place gets no more backups, and its locks are no longer extended.",
         "If that was not intended, keep the former place, and find who did it with `holdfast audit`. This alert ends by \
          itself.";
+    SiteNotOwned = "site_not_owned", Warning,
+        "The site gets no backups of this cluster, and another cluster may still write to it.",
+        "If this cluster is the primary, run `holdfast site adopt SUBJECT --kit FILE`, which fences the other one.";
+    SiteOwnerUnknown = "site_owner_unknown", Warning,
+        "If a standby has been promoted, both clusters accept changes.",
+        "Run `holdfast site test SUBJECT`. If a standby has been promoted, keep clients away from this cluster.";
     KitOutdated = "kit_outdated", Warning,
         "After a disaster, the kit would not lead to the newest backups.",
         "Run `holdfast repo kit SUBJECT --output FILE`, replace every copy of the old kit, and repoint any standby.";

@@ -19,6 +19,8 @@ pub enum Feature {
     LongBackups,
     /// Records of the progress of prunes and lock extensions, and verification by presence.
     SiteUpkeep,
+    /// A standby's copy of the primary's configuration, for a promotion without the bucket.
+    KeptConfiguration,
     /// Every node converts blocks to shards, and not only the leader.
     DistributedCoding,
     /// Jobs that fetch what an earlier recovery has left out.

@@ -181,6 +181,40 @@ pub enum Change {
 }
 
 impl Change {
+    /// Returns whether the change alters the names, data or attributes of files.
+    pub const fn modifies_files(&self) -> bool {
+        match self {
+            Self::Create(_)
+            | Self::Link { .. }
+            | Self::Remove { .. }
+            | Self::Rename(_)
+            | Self::SetAttributes { .. }
+            | Self::SetXattr { .. }
+            | Self::RemoveXattr { .. }
+            | Self::Write { .. }
+            | Self::WriteInline { .. }
+            | Self::Patch { .. }
+            | Self::ClearRange { .. }
+            | Self::Clone(_)
+            | Self::Append(_)
+            | Self::Rewrite(_) => true,
+            Self::CreateSnapshot { .. }
+            | Self::DeleteSnapshot { .. }
+            | Self::DropStep { .. }
+            | Self::AcknowledgeFreed { .. }
+            | Self::OpenHandle { .. }
+            | Self::CloseHandle { .. }
+            | Self::Lock { .. }
+            | Self::Unlock { .. }
+            | Self::PinSnapshot { .. }
+            | Self::UnpinSnapshot { .. }
+            | Self::ReserveLins { .. }
+            | Self::AcquireLeases { .. }
+            | Self::ReleaseLeases { .. }
+            | Self::MarkRead { .. } => false,
+        }
+    }
+
     /// Returns the change that renames one directory entry to another. Each is given as its directory and its name.
     pub fn rename(from: (Lin, Name), to: (Lin, Name), mode: RenameMode) -> Self {
         Self::Rename(Rename { from_parent: from.0, from_name: from.1, to_parent: to.0, to_name: to.1, mode })
