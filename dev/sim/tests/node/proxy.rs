@@ -11,7 +11,8 @@ const LAST_BYTES: usize = 8 << 10;
 
 /// A proxy in front of one node.
 pub struct Proxy {
-    stalled: watch::Sender<bool>,
+    /// While it is stalled, the bytes that each connection may still send.
+    stalled: watch::Sender<Option<usize>>,
 }
 
 impl Proxy {
@@ -22,7 +23,7 @@ impl Proxy {
     pub fn to_socket(socket: PathBuf) -> (Self, PathBuf) {
         let front = socket.with_extension("slow");
         let (listener, _) = net::listen_unix(&front, 0o600).expect("the socket is free");
-        let (stalled, stalled_rx) = watch::channel(false);
+        let (stalled, stalled_rx) = watch::channel(None);
         tokio::spawn(async move {
             while let Ok(client) = listener.accept().await {
                 let node = net::connect_unix(&socket).await.expect("the node listens");
@@ -37,7 +38,7 @@ impl Proxy {
         let listener = net::listen(([127, 0, 0, 1], 0).into()).await.expect("a free port");
         let address = format!("127.0.0.1:{port}");
         let front = listener.local_addr().expect("local address").port();
-        let (stalled, stalled_rx) = watch::channel(false);
+        let (stalled, stalled_rx) = watch::channel(None);
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 // The node may have exited; drop the connection then.
@@ -50,16 +51,21 @@ impl Proxy {
 
     /// Stalls client traffic after a few more bytes.
     pub fn stall(&self) {
-        self.stalled.send_replace(true);
+        self.stalled.send_replace(Some(LAST_BYTES));
+    }
+
+    /// Stalls client traffic at once.
+    pub fn cut(&self) {
+        self.stalled.send_replace(Some(0));
     }
 
     /// Resumes client traffic.
     pub fn release(&self) {
-        self.stalled.send_replace(false);
+        self.stalled.send_replace(None);
     }
 }
 
-async fn relay<S>(client: S, node: S, stalled_rx: watch::Receiver<bool>)
+async fn relay<S>(client: S, node: S, stalled_rx: watch::Receiver<Option<usize>>)
 where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
@@ -79,7 +85,7 @@ where
 async fn relay_upstream(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
-    mut stalled_rx: watch::Receiver<bool>,
+    mut stalled_rx: watch::Receiver<Option<usize>>,
 ) -> std::io::Result<()> {
     let mut buffer = vec![0; 1 << 10];
     let mut passed = 0;
@@ -88,9 +94,10 @@ async fn relay_upstream(
         if read == 0 {
             return Ok(());
         }
-        passed = if *stalled_rx.borrow() { passed + read } else { 0 };
-        if passed > LAST_BYTES {
-            let _released = stalled_rx.wait_for(|stalled| !stalled).await;
+        let limit = *stalled_rx.borrow();
+        passed = if limit.is_some() { passed + read } else { 0 };
+        if limit.is_some_and(|limit| passed > limit) {
+            let _released = stalled_rx.wait_for(Option::is_none).await;
         }
         to.write_all(&buffer[..read]).await?;
     }

@@ -3,6 +3,7 @@
 mod appending;
 mod attribution;
 mod caching;
+mod conflicts;
 mod headroom;
 mod kinds;
 mod leases;

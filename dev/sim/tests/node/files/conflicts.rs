@@ -1,0 +1,331 @@
+//! A laptop makes changes just as it is cut off. A desktop works after the revocation, and then the laptop returns.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use client::Client;
+use runtime::{Clock, Tasks};
+use rustix::io::Errno;
+use types::{
+    AttributeChanges, FileKind, FileOwner, LeaseMode, Lin, Lock, LockKind, LockMode, LockRange, Name, Removal,
+    RenameMode,
+};
+use vfs::{FileHandle, FrontEnd, NewFile, Node, OpenMode, Vfs, WriteMode};
+use wire::{Endpoint, v1};
+
+use crate::harness::{Daemons, simulate};
+use crate::proxy::Proxy;
+
+const LOCK: Lock = Lock { kind: LockKind::Whole, owner: 1, range: LockRange::ALL, mode: LockMode::Exclusive };
+
+fn new(kind: FileKind) -> NewFile {
+    NewFile::new(kind, 0o755, FileOwner { uid: 0, gid: 0 })
+}
+
+/// A mount that runs commands like those of a shell, in one directory.
+struct Host {
+    vfs: Arc<Vfs>,
+    directory: Node,
+    open: RefCell<HashMap<String, FileHandle>>,
+}
+
+impl Host {
+    async fn mount(client: Client, lease: LeaseMode, directory: Node) -> Self {
+        let vfs = Vfs::new(client, "test".to_owned(), FrontEnd::Mount(lease), Clock::real(), Tasks::new("test"));
+        Self { vfs: Box::pin(vfs).await.unwrap(), directory, open: RefCell::default() }
+    }
+
+    async fn entry(&self, path: &str) -> vfs::Result<(Node, Name)> {
+        let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
+        Ok((self.node(parent).await?, Name::new(name.to_owned()).unwrap()))
+    }
+
+    async fn node(&self, path: &str) -> vfs::Result<Node> {
+        let mut node = self.directory;
+        for name in path.split_terminator('/') {
+            node = self.vfs.lookup(node, &Name::new(name.to_owned()).unwrap()).await?.node;
+        }
+        Ok(node)
+    }
+
+    async fn run(&self, script: &str) {
+        for command in script.split("; ") {
+            assert_eq!(Box::pin(self.execute(command)).await, Ok(()), "{command} in {script}");
+        }
+    }
+
+    async fn refuses(&self, script: &str) {
+        for command in script.split("; ") {
+            assert_eq!(Box::pin(self.execute(command)).await, Err(Errno::IO.into()), "{command}");
+        }
+    }
+
+    async fn execute(&self, command: &str) -> vfs::Result<()> {
+        let mut words = command.split(' ');
+        let [verb, path, argument] = [(); 3].map(|()| words.next().unwrap_or_default());
+        let vfs = &self.vfs;
+        if verb == "sync" {
+            return vfs.sync_directory(self.directory).await;
+        }
+        let (parent, name) = self.entry(path).await?;
+        match verb {
+            "mkdir" => vfs.create(parent, name, new(FileKind::Directory)).await.map(drop),
+            "rm" => vfs.remove(parent, name, Removal::NotDirectory).await,
+            "rmdir" => vfs.remove(parent, name, Removal::Directory).await,
+            "mv" => vfs.rename((parent, name), self.entry(argument).await?, RenameMode::Replace).await.map(drop),
+            "chmod" => {
+                let changes = AttributeChanges { mode: Some(0o700), ..AttributeChanges::default() };
+                vfs.set_attributes(self.node(path).await?, changes).await.map(drop)
+            }
+            "create" => {
+                let (_, file) = vfs.create_and_open(parent, name, new(FileKind::File)).await?;
+                self.write(file, WriteMode::At(0), argument).await
+            }
+            "write" | "append" => {
+                let (_, file) = vfs.open(self.node(path).await?, OpenMode::Write).await?;
+                self.write(file, if verb == "write" { WriteMode::At(0) } else { WriteMode::Append }, argument).await
+            }
+            "open" | "lock" => {
+                let (_, file) = vfs.open(self.node(path).await?, OpenMode::Read).await?;
+                if verb == "lock" {
+                    Box::pin(vfs.try_lock(&file, LOCK, 0)).await?;
+                }
+                self.open.borrow_mut().insert(path.to_owned(), file);
+                Ok(())
+            }
+            "close" => {
+                let file = self.open.borrow_mut().remove(path).unwrap();
+                self.close(file).await
+            }
+            _ => panic!("unknown command: {command}"),
+        }
+    }
+
+    async fn write(&self, file: FileHandle, mode: WriteMode, text: &str) -> vfs::Result<()> {
+        self.vfs.write(&file, mode, text.as_bytes()).await?;
+        self.close(file).await
+    }
+
+    async fn close(&self, file: FileHandle) -> vfs::Result<()> {
+        let flushed = self.vfs.flush(&file).await;
+        self.vfs.release(&file).await;
+        flushed
+    }
+
+    /// Describes a tree as `file=content directory(...)`. A `!` stands for a conflict suffix, and a `*` marks a private file.
+    async fn describe(&self, directory: Node) -> String {
+        let mut parts = Vec::new();
+        for entry in Box::pin(self.vfs.list(directory, None, 100)).await.unwrap().0 {
+            let attributes = self.vfs.lookup(directory, &entry.name).await.unwrap().attributes;
+            let name = entry.name.to_string();
+            let name = name.split_once(".conflict-").map_or(name.clone(), |(stem, _)| format!("{stem}!"));
+            if attributes.kind == FileKind::Directory {
+                parts.push(format!("{name}({})", Box::pin(self.describe(entry.node)).await));
+                continue;
+            }
+            let (_, file) = self.vfs.open(entry.node, OpenMode::Read).await.unwrap();
+            let content = Box::pin(self.vfs.read(&file, 0, 100)).await.unwrap().concat();
+            self.vfs.release(&file).await;
+            let mark = if attributes.mode & 0o77 == 0 { "*" } else { "" };
+            parts.push(format!("{name}{mark}={}", content.escape_ascii()));
+        }
+        parts.join(" ")
+    }
+}
+
+struct Case {
+    /// What the laptop has synced.
+    before: &'static str,
+    laptop: &'static str,
+    desktop: &'static str,
+    /// The tree after the replay.
+    after: &'static str,
+    /// Parts of the alert. There are none if the replay is uncontested.
+    alert: &'static [&'static str],
+}
+
+struct Network {
+    daemons: Daemons,
+    admin: Client,
+    proxy: Proxy,
+    socket: PathBuf,
+    cases: Cell<u32>,
+    /// Whether the laptop loses its session, and not only its leases.
+    evicts: bool,
+}
+
+impl Network {
+    async fn at_level(level: u32) -> Self {
+        let mut daemons = Daemons::prepare(1, "");
+        daemons.spawn_at_level(0, level);
+        Box::pin(daemons.form()).await;
+        let admin = Box::pin(daemons.client(0)).await;
+        let (proxy, socket) = Proxy::to_socket(daemons.node(0).socket());
+        Self { daemons, admin, proxy, socket, cases: Cell::new(0), evicts: false }
+    }
+
+    /// Runs a case in a new directory, and returns the laptop.
+    async fn check(&self, case: Case) -> Host {
+        let name = format!("case{}", self.cases.replace(self.cases.get() + 1));
+        let client = Box::pin(self.daemons.connect(vec![Endpoint::Unix(self.socket.clone())])).await;
+        let mut laptop = Host::mount(client, LeaseMode::Exclusive, Node::head(Lin::ROOT)).await;
+        laptop.run(&format!("mkdir {name}")).await;
+        laptop.directory = laptop.node(&name).await.unwrap();
+        laptop.vfs.stop_after_loss(name.clone(), self.daemons.home(0).join("rescue"));
+        laptop.run(&format!("{}; sync; {}", case.before, case.laptop)).await;
+        self.proxy.cut();
+        Box::pin(self.revoke(&laptop)).await;
+        let desktop = Host::mount(Box::pin(self.daemons.client(0)).await, LeaseMode::Shared, laptop.directory).await;
+        desktop.run(case.desktop).await;
+        self.proxy.release();
+
+        let synced = Box::pin(laptop.execute("sync")).await;
+        let tree = Box::pin(laptop.describe(laptop.directory)).await;
+        let story = format!("`{}` against `{}`", case.laptop, case.desktop);
+        assert_eq!((tree.as_str(), synced.is_ok()), (case.after, case.alert.is_empty()), "{story}");
+        laptop.run("create later 1; write later 2; rm later; sync").await;
+        let is_reported = || async {
+            let alerts = self.admin.alerts().await.unwrap();
+            let text: String = alerts.into_iter().map(|it| it.summary).filter(|it| it.contains(&name)).collect();
+            if case.alert.iter().all(|part| text.contains(part)) { Ok(()) } else { Err(text) }
+        };
+        Box::pin(self.daemons.until(&story, is_reported)).await;
+        laptop
+    }
+
+    async fn revoke(&self, laptop: &Host) {
+        let session = laptop.vfs.session_id().0;
+        let node = Endpoint::Unix(self.daemons.node(0).socket()).connect().await.unwrap();
+        if self.evicts {
+            node.namespace().close_session(v1::CloseSessionRequest { session }).await.unwrap();
+        } else {
+            node.leases().reset(v1::ResetLeasesRequest { session, ..Default::default() }).await.unwrap();
+        }
+    }
+}
+
+fn check_all<const N: usize>(level: u32, cases: [Case; N]) {
+    simulate(async move || {
+        let network = Network::at_level(level).await;
+        for case in cases {
+            network.check(case).await;
+        }
+    });
+}
+
+#[test]
+fn nothing_lands_inside_or_after_the_lock_of_another_client() {
+    let case = |desktop| Case {
+        before: "create lock x; create count 0",
+        laptop: "create early 1; lock lock; write count 1; create new 1; close lock",
+        desktop,
+        after: "count=0 count!=1 early=1 lock=x new!=1",
+        alert: &["/lock (lost lock)", "/count.conflict-", "/new.conflict-"],
+    };
+    let unrelated = Case { after: "count=1 early=1 lock=x new=1 z=2", alert: &[], ..case("create y 2; mv y z") };
+    check_all(3, [case("lock lock"), case("lock lock; close lock"), case("rm lock; create lock x"), unrelated]);
+}
+
+#[test]
+fn changes_under_the_lock_of_an_evicted_session_apply_unless_it_was_taken() {
+    simulate(async || {
+        let network = Network { evicts: true, ..Network::at_level(3).await };
+        let case = |laptop, desktop| Case {
+            before: "create lock x; create count 0; lock lock",
+            laptop,
+            desktop,
+            after: "count=0 count!=1 lock=x",
+            alert: &["/lock (lost lock)"],
+        };
+        network.check(case("write count 1", "lock lock; close lock")).await.refuses("close lock").await;
+        network.check(case("write count 1; close lock", "mv lock old; create lock x; rm old")).await;
+        network.check(Case { after: "count=1 lock=x", alert: &[], ..case("write count 1; close lock", "sync") }).await;
+    });
+}
+
+#[test]
+fn exclusive_create_that_has_lost_publishes_and_removes_nothing() {
+    simulate(async || {
+        let network = Network::at_level(3).await;
+        let case = |laptop, desktop, after| Case {
+            before: "create index 0; create ref 0",
+            laptop,
+            desktop,
+            after,
+            alert: &["/lock"],
+        };
+        let laptop = network.check(case("create lock 1", "create lock 2", "index=0 lock=2 lock!=1 ref=0")).await;
+        laptop.refuses("mv lock index; rm lock").await;
+        let pack = "create lock 1; mv lock index; rm ref";
+        network.check(case(pack, "create lock 2", "index=0 index!=1 lock=2 ref=0")).await;
+        network.check(case(pack, "create lock 2; rm lock", "index=0 index!=1 ref=0")).await.run(pack).await;
+    });
+}
+
+#[test]
+fn directory_of_the_winner_stays_until_the_alert_is_dismissed() {
+    simulate(async || {
+        let network = Network::at_level(3).await;
+        let desktop = "mkdir job; mkdir job/out; create job/out/result 2";
+        let case = |laptop, after| Case { before: "create a 0", laptop, desktop, after, alert: &["/job"] };
+        let laptop = network.check(case("mkdir job; create job/x 1", "a=0 job(out(result=2)) job!(x=1)")).await;
+        laptop.refuses("rm job/out/result; mv a job/out/result; rmdir job; mv job old").await;
+        let dismissal = v1::DismissAlertRequest { code: "changes_lost".to_owned(), ..Default::default() };
+        network.admin.dismiss_alert(dismissal).await.unwrap();
+        laptop.run("rm job/out/result; rmdir job/out; rmdir job").await;
+        network.check(case("mkdir job; create job/x 1; rm job/x; rmdir job", "a=0 job(out(result=2))")).await;
+    });
+}
+
+#[test]
+fn append_to_a_replaced_file_makes_a_conflict_copy() {
+    let case = |desktop, after| Case {
+        before: "create list a",
+        laptop: "open list; append list b",
+        desktop,
+        after,
+        alert: &["/list.conflict-"],
+    };
+    let replaced = case("open list; create new c; mv new list", "list=c list!=ab");
+    check_all(3, [replaced, case("append list c", "list=ac list!=acb")]);
+}
+
+#[test]
+fn files_of_a_moved_directory_stay() {
+    let case = |laptop, after, alert| Case {
+        before: "mkdir archive; mkdir shoot; mkdir shoot/raw; create shoot/raw/a 0",
+        laptop,
+        desktop: "mv shoot archive/shoot",
+        after,
+        alert,
+    };
+    let skipped: &[&str] = &["/raw/a (not removed)", "/shoot (not removed)"];
+    let removal = case("rm shoot/raw/a; rmdir shoot/raw; rmdir shoot", "archive(shoot(raw(a=0)))", skipped);
+    let secret = case("chmod shoot/raw/a; write shoot/raw/a 1", "archive(shoot(raw(a=0 a!*=1)))", &["(not changed)"]);
+    check_all(3, [removal, secret]);
+}
+
+const VIM: &str = "mv notes notes~; create notes 1; rm notes~";
+
+fn save(laptop: &'static str, desktop: &'static str) -> Case {
+    Case { before: "create notes 0", laptop, desktop, after: "notes=2 notes!=1", alert: &["/notes.conflict-"] }
+}
+
+#[test]
+fn save_by_renaming_leaves_the_other_version_its_name() {
+    let synced = Case { after: "new=1 notes=2 notes!=1", ..save("create new 1; sync; mv new notes", "write notes 2") };
+    check_all(3, [save(VIM, "write notes 2"), save("create new 1; mv new notes", "write notes 2"), synced]);
+}
+
+#[test]
+fn save_in_place_of_a_replaced_file_keeps_both_versions() {
+    let gone = Case { after: "notes=2 notes!*=1", ..save("write notes 1", "create new 2; mv new notes") };
+    check_all(3, [gone, save("write notes 1", "open notes; create new 2; mv new notes")]);
+}
+
+#[test]
+fn revoked_log_is_contested_from_its_start_at_format_level_2() {
+    check_all(2, [Case { after: "notes=0 notes!=1", ..save(VIM, "sync") }]);
+}
