@@ -10,6 +10,7 @@ use auth::Caller;
 use cluster::ClusterError;
 use namespace::{Lease, Need, View};
 use tonic::{Request, Response, Status};
+use types::encoding::Feature;
 use types::{
     FileOwner, Headroom, LeaseOperation, Lin, LogPosition, LoggedChange, Operation, Outcome, Precondition, ResumedLog,
     SessionId, Subject,
@@ -79,9 +80,9 @@ impl Leases for LeasesService {
             None => LeaseOperation::Reset { session, epoch },
         };
         match context.state.propose(Operation::Lease(reset)).await? {
-            Outcome::LeaseEpoch(epoch) => Ok(Response::new(v1::ResetLeasesResponse { epoch, applied: None })),
-            Outcome::ResumedLog(ResumedLog { epoch, applied }) => {
-                Ok(Response::new(v1::ResetLeasesResponse { epoch, applied }))
+            Outcome::LeaseEpoch(epoch) => Ok(Response::new(v1::ResetLeasesResponse { epoch, ..Default::default() })),
+            Outcome::ResumedLog(ResumedLog { epoch, applied, detects_contests }) => {
+                Ok(Response::new(v1::ResetLeasesResponse { epoch, applied, detects_contests }))
             }
             other => Err(ClusterError::unexpected("Reset", &other).into()),
         }
@@ -110,6 +111,11 @@ impl Leases for LeasesService {
     async fn report_loss(&self, request: Request<v1::ReportLossRequest>) -> RpcResult<v1::ReportLossResponse> {
         let context = self.0.context()?;
         let user = principal(&request)?;
+        let queried = request.get_ref().queried_mount.clone();
+        if !queried.is_empty() {
+            let read = move |view: View| mount_losses::is_dismissed(&view, &user, &queried);
+            return Ok(Response::new(v1::ReportLossResponse { dismissed: context.state.read(read).await? }));
+        }
         if request.get_ref().mount.is_empty() {
             return Err(InvalidMessage::Missing { field: "mount" }.into());
         }
@@ -118,7 +124,7 @@ impl Leases for LeasesService {
         let export = admit(context, &request).await.ok().and_then(|admission| Some(admission.export?.name));
         let loss = Loss::new(request.get_ref(), export, control::wall_time(&context.clock));
         mount_losses::record(&context.state, &user, loss).await.map_err(Failure::from)?;
-        Ok(Response::new(v1::ReportLossResponse {}))
+        Ok(Response::new(v1::ReportLossResponse::default()))
     }
 
     async fn list(&self, request: Request<v1::ListLeasesRequest>) -> RpcResult<v1::ListLeasesResponse> {
@@ -138,6 +144,10 @@ async fn admit_log(
 ) -> Result<(Admission, Vec<types::Request>), Status> {
     let session = SessionId(request.get_ref().session);
     let admission = admit_holder(context, &request, Some(session)).await?;
+    if request.get_ref().changes.iter().any(|change| change.precondition.as_ref().is_some_and(|it| it.uncontested)) {
+        let view = context.state.peek(Ok::<_, ClusterError>)?;
+        control::require_feature(&view, Feature::ContestedChanges, "this replay")?;
+    }
     let uses_allowances = request.get_ref().uses_allowances;
     // A mount learns only after a second that a user has left a group, and cannot take back what it has accepted until then. It
     // gains nothing by this, because a host that may assert groups may assert any UID.
@@ -184,9 +194,14 @@ fn split_by_requester(request: Request<v1::ApplyLogRequest>) -> Result<Vec<Reque
     Ok(parts)
 }
 
-fn precondition(v1::ReplayPrecondition { source, replaced, unchanged }: v1::ReplayPrecondition) -> Precondition {
-    let inode = |lin: u64| (lin != 0).then_some(Lin(lin));
-    Precondition { source: inode(source), replaced: inode(replaced), is_unchanged: unchanged }
+fn precondition(expected: v1::ReplayPrecondition) -> Result<Precondition, InvalidMessage> {
+    let v1::ReplayPrecondition { source, replaced, unchanged, uncontested, expired_locks } = expected;
+    if expired_locks.len() > if uncontested { Precondition::LOCKS_MAX } else { 0 } {
+        return Err(too_many("expired_locks", expired_locks.len()));
+    }
+    let [source, replaced] = [source, replaced].map(|lin| (lin != 0).then_some(Lin(lin)));
+    let expired_locks = expired_locks.into_iter().map(Lin).collect();
+    Ok(Precondition { source, replaced, is_unchanged: unchanged, is_uncontested: uncontested, expired_locks })
 }
 
 fn logged_requests(
@@ -204,7 +219,7 @@ fn logged_requests(
             time: timed.time.ok_or(InvalidMessage::Missing { field: "time" })?.try_into()?,
             subject: subject.cloned(),
             change: timed.change.ok_or(InvalidMessage::Missing { field: "change" })?.try_into()?,
-            precondition: timed.precondition.map(precondition),
+            precondition: timed.precondition.map(precondition).transpose()?,
         };
         Ok(types::Request { key: None, author: None, operation: Operation::Logged(Box::new(logged)) })
     };

@@ -12,6 +12,7 @@ use wire::{AlertCode, v1};
 /// flood the alerts nor displace one.
 const MOUNTS_PER_USER_MAX: usize = 16;
 const PATHS_MAX: usize = 8;
+const CONFLICTS_MAX: usize = 64;
 const TEXT_CHARACTERS_MAX: usize = 256;
 
 /// The reports from the mounts of one user. The record has that user's name.
@@ -57,7 +58,7 @@ impl Loss {
             path_count: report.path_count,
             time,
             rescue_directory: printable(&report.rescue_directory),
-            conflicts: report.conflicts.iter().take(PATHS_MAX).map(|path| printable(path)).collect(),
+            conflicts: report.conflicts.iter().take(CONFLICTS_MAX).map(|path| printable(path)).collect(),
             conflict_count: report.conflict_count,
         }
     }
@@ -108,6 +109,12 @@ pub async fn record(state: &(dyn State + 'static), user: &Principal, loss: Loss)
     let user = user.to_string();
     tracing::warn!("{}", loss.alert(&user).summary);
     state.update(&user, By::NODE, |losses: &mut Losses| losses.add(loss.clone())).await
+}
+
+/// Returns whether the report of a mount has been deleted. One that may not have found room does not count.
+pub fn is_dismissed(view: &View, user: &Principal, mount: &str) -> Result<bool, StoreError> {
+    let mounts = view.record::<Losses>(&user.to_string())?.map(|losses| losses.value.mounts).unwrap_or_default();
+    Ok(mounts.len() < MOUNTS_PER_USER_MAX && mounts.iter().all(|loss| loss.mount != printable(mount)))
 }
 
 /// Returns an alert for each mount that has reported a loss.

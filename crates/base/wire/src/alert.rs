@@ -142,7 +142,8 @@ alert_codes! {
          `holdfast backup undelete`: see docs/retention.md.";
     ChangesLost = "changes_lost", Error,
         "Programs were told that these changes had succeeded. After a rescue, the mount refuses further changes.",
-        "Merge the conflict copies. After a rescue, mount again and copy the rescued files back. Then run \
+        "Merge the conflict copies, and repeat what was skipped. After a rescue, mount again and copy the rescued files \
+         back. The mount cannot remove or rename what another client has won until you run \
          `holdfast status --dismiss changes_lost`. The mount's log lists all paths: see docs/semantics.md.";
     JobFailed = "job_failed", Error,
         "The job's work is not done.",

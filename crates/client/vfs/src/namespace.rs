@@ -358,6 +358,7 @@ impl Vfs {
                 self.local.lock().last_rmdir = Some(self.clock.now());
             }
             let removed = self.load_entry(parent, &name).await?;
+            self.check_not_lost(parent, Some(&name), removed).await?;
             self.commit_possible_copies(removed).await?;
             let _unlinking = removed.map(|lin| self.prepare_unlink(lin));
             let change = Change::Remove { parent, name: name.clone(), expect };
@@ -399,6 +400,10 @@ impl Vfs {
             self.commit_possible_copies(None).await?;
             let source = self.load_entry(from_parent, &from.1).await?;
             let target = self.load_entry(to_parent, &to.1).await?;
+            self.check_not_lost(from_parent, Some(&from.1), source).await?;
+            if target.is_some() {
+                self.check_not_lost(to_parent, (mode == RenameMode::Exchange).then_some(&to.1), target).await?;
+            }
             // A file must not be replaced by one whose data is still buffered, or could not be committed.
             if let Some(source) = source {
                 self.flush_intact(source).await.or_else(|error| if target.is_some() { Err(error) } else { Ok(()) })?;
@@ -488,6 +493,10 @@ impl Vfs {
     /// Records the result of a synchronous change of a name, which was sent at `sent`.
     pub(crate) fn replace_entry(&self, parent: Lin, name: &Name, sent: Stamp, result: Result<Entry>) {
         let mut local = self.local.lock();
+        if let Ok(entry) = result {
+            let created = if let Entry::Present { lin, .. } = entry { Some(lin) } else { None };
+            local.lost_names.regain(parent, name, created);
+        }
         match result {
             // The change may yet be applied.
             Err(error) if error.0 == Errno::IO => local.forget_lease(parent),

@@ -9,6 +9,8 @@ pub enum Feature {
     VolumeVersion,
     /// Records of the class, device and slowness of each disk; rules that name a class; jobs that replace a disk.
     DiskRecords,
+    /// Records of when each file was last locked, and of the names that each directory has lost last.
+    ContestedChanges,
     /// The digest of a block in its row.
     BlockDigests,
     /// A change of the mode also updates the file's ACL, in the same operation.

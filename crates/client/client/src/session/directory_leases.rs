@@ -43,6 +43,8 @@ impl ReplayedChange {
             source: expected.source.map_or(0, Lin::get),
             replaced: expected.replaced.map_or(0, Lin::get),
             unchanged: expected.is_unchanged,
+            uncontested: expected.is_uncontested,
+            expired_locks: expected.expired_locks.into_iter().map(Lin::get).collect(),
         });
         Ok(v1::TimedChange { time: Some(self.time.into()), change: Some(self.change.try_into()?), precondition })
     }
@@ -127,8 +129,9 @@ impl Session {
     pub async fn resume_log(&self, previous: SessionId, epoch: u64) -> Result<ResumedLog, ClientError> {
         let request = v1::ResetLeasesRequest { session: self.id().0, epoch, previous_session: Some(previous.0) };
         let response = call!(self.client(), "resume the change log", leases.reset(request)).await;
-        let v1::ResetLeasesResponse { epoch, applied } = response.map_err(|error| self.or_expired(error))?;
-        Ok(ResumedLog { epoch, applied })
+        let v1::ResetLeasesResponse { epoch, applied, detects_contests } =
+            response.map_err(|error| self.or_expired(error))?;
+        Ok(ResumedLog { epoch, applied, detects_contests })
     }
 
     /// Returns the outstanding recalls, waiting up to a second for one. The answer is no older than the call.
@@ -211,6 +214,12 @@ impl Client {
     /// Tells the cluster that a mount has rescued changes or had conflicts, which raises an alert.
     pub async fn report_loss(&self, report: v1::ReportLossRequest) -> Result<(), ClientError> {
         call!(self, "report the lost changes", leases.report_loss(report)).await.map(drop)
+    }
+
+    /// Returns whether the alert that [`Self::report_loss`] has raised for a mount has been dismissed.
+    pub async fn is_loss_dismissed(&self, mount: String) -> Result<bool, ClientError> {
+        let query = v1::ReportLossRequest { queried_mount: mount, ..Default::default() };
+        Ok(call!(self, "ask about the lost changes", leases.report_loss(query)).await?.dismissed)
     }
 
     /// Lists all directory leases, without recalling any.

@@ -13,6 +13,7 @@
 //! A gateway serves many clients and cannot be mounted again, so it neither rescues nor stops. It has no change log, and reports
 //! a failed write-back through the file concerned; see [`crate::log::Losses`]. Nor does a [file server](crate::server) rescue.
 
+mod lost_names;
 mod paths;
 mod rescue;
 
@@ -28,17 +29,23 @@ use runtime::{OnError, blocking};
 use rustix::io::Errno;
 use tokio::sync::watch;
 use types::{Change, ErrorKind, Lin, Timestamp};
-use wire::v1;
+use wire::{Requester, v1};
 
-use self::paths::{Location, Names, Resolver};
+pub use self::lost_names::LostNames;
+pub use self::paths::Location;
+use self::paths::{Names, Resolver};
 use self::rescue::Entry;
 pub use self::rescue::check_rescue_directory;
 use crate::lease::tree::LeasedTree;
-use crate::log::queue::{Body, Record};
+use crate::log::queue::{Body, Link, Record};
 use crate::{Error, Result, Vfs};
 
-/// The number of paths of each kind that the cluster's alert names.
-const REPORTED_PATHS_MAX: usize = 8;
+/// The most paths of each kind in a report.
+const REPORTED_PATHS_MAX: usize = 64;
+/// How often a mount asks whether its alert has been dismissed.
+const DISMISSAL_INTERVAL: Duration = Duration::from_secs(10);
+/// Follows the path of a file whose lock has been lost.
+pub const LOST_LOCK: &str = " (lost lock)";
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How long the end of a mount waits for its rescues to be reported.
 pub const FINAL_REPORT_WAIT: Duration = Duration::from_secs(15);
@@ -82,13 +89,12 @@ pub struct FailStop {
     state: watch::Sender<State>,
 }
 
-/// A change to rescue, or a conflict to report.
-struct Incident {
-    location: Location,
-    /// The user who gets the rescued change.
-    owner: u32,
-    /// `None` for a conflict.
-    change: Option<Unapplied>,
+/// What has happened at a path.
+enum Incident {
+    /// A change to rescue, with the user who gets it.
+    Rescue { owner: u32, change: Box<Unapplied> },
+    /// A conflict to report, with the words that follow its path.
+    Conflict(&'static str),
 }
 
 #[derive(Default)]
@@ -96,7 +102,7 @@ struct State {
     /// The error of the first rescue that has stopped the mount.
     error: Option<Error>,
     /// The mount stops if these cannot be saved, so the size of the log and of the write buffers bounds them.
-    incidents: Vec<Incident>,
+    incidents: Vec<(Location, Incident)>,
     is_saving: bool,
     /// Why the rescue directory cannot be written, for as long as that lasts.
     obstacle: Option<String>,
@@ -210,26 +216,36 @@ impl Vfs {
         let names = stop.names.lock();
         let incident = |change: Unapplied| {
             let record = &change.record;
-            let location = match record.body {
-                Body::Change(Change::Create(_)) => names.locate_inode(record),
-                _ => names.locate_entry(record),
-            };
-            let owner = record.affected.first().and_then(|lin| names.owners.get(lin).copied());
-            let owner = owner.or_else(|| record.user());
-            Incident { location, owner: owner.unwrap_or(rustix::process::geteuid().as_raw()), change: Some(change) }
+            // A new file is rescued under its latest name.
+            let is_new = matches!(record.body, Body::Change(Change::Create(_)));
+            let link = record.added_link().or(record.removed_link()).filter(|_| !is_new);
+            let location = names.locate(Location::new(record.lin(), link, record.requester.clone()));
+            let owner = names.owner_of(record.lin(), record.user());
+            (location, Incident::Rescue { owner, change: Box::new(change) })
         };
         stop.state.send_modify(|state| state.incidents.extend(changes.into_iter().map(incident)));
     }
 
-    /// Reports that a record has made a conflict copy, or has been skipped.
-    pub(crate) fn report_conflict(&self, record: &Record) {
-        if self.is_smb_server() {
-            tracing::warn!(inodes = ?record.affected, "conflict with another client");
-            self.record_loss(record, Errno::IO.into());
-        }
-        let Some(stop) = self.fail_stop.get() else { return };
-        let location = stop.names.lock().locate_entry(record);
-        stop.state.send_modify(|state| state.incidents.push(Incident { location, owner: 0, change: None }));
+    /// Returns the name and the owner that a file had when the leases ended.
+    pub(crate) fn former_link(&self, lin: Lin) -> Option<(Link, u32)> {
+        let names = self.fail_stop.get()?.names.lock();
+        let user = Requester::current().as_ref().and_then(Requester::user);
+        Some((names.links.get(&lin)?.clone(), names.owner_of(lin, user)))
+    }
+
+    /// Adds a path to the alert, followed by `remark`. That is empty for a conflict copy, whose path only the cluster knows.
+    pub(crate) fn report_conflict(&self, location: Location, remark: &'static str) {
+        let Some(stop) = self.fail_stop.get() else {
+            tracing::warn!(?location, "conflict with another client{remark}");
+            return;
+        };
+        let location = if remark.is_empty() { location } else { stop.names.lock().locate(location) };
+        stop.state.send_modify(|state| state.incidents.push((location, Incident::Conflict(remark))));
+    }
+
+    /// Adds a file whose lock has been lost to the alert.
+    pub(crate) fn report_lost_lock(&self, lin: Lin) {
+        self.report_conflict(Location::new(lin, None, Requester::current()), LOST_LOCK);
     }
 
     async fn save_incidents(&self, stop: &FailStop) {
@@ -249,19 +265,21 @@ impl Vfs {
     }
 
     /// Logs the paths of incidents and adds them to the report. Returns the changes to rescue, by their owner.
-    async fn announce(&self, stop: &FailStop, incidents: Vec<Incident>) -> BTreeMap<u32, Vec<Entry>> {
+    async fn announce(&self, stop: &FailStop, incidents: Vec<(Location, Incident)>) -> BTreeMap<u32, Vec<Entry>> {
         let mut resolver = Resolver::new(self);
         let mut report = stop.state.borrow().report.clone();
         let mut owners = BTreeMap::<u32, Vec<Entry>>::new();
         let mut rescued = BTreeSet::new();
-        for Incident { location, owner, change } in incidents {
+        for (location, incident) in incidents {
             let path = resolver.path_of(location).await;
             let text = format!("/{}", path.display());
-            let Some(change) = change else {
-                tracing::warn!(path = text, "conflict with another client");
-                report.conflict_count += 1;
-                report.conflicts.push(text);
-                continue;
+            let (owner, change) = match incident {
+                Incident::Rescue { owner, change } => (owner, *change),
+                Incident::Conflict(remark) => {
+                    tracing::error!(path = text, "conflict with another client{remark}");
+                    add_conflict(&mut report, text + remark);
+                    continue;
+                }
             };
             if rescued.insert(text.clone()) {
                 tracing::error!(path = text, cause = change.cause.text, "rescuing changes");
@@ -303,7 +321,10 @@ impl Vfs {
     /// Sends each new version of the report to the cluster, after any outage.
     async fn report_losses(&self, stop: &FailStop) {
         loop {
-            stop.wait_for(|state| state.reported < state.version).await;
+            let has_news = |state: &State| state.reported < state.version;
+            while self.clock.timeout(DISMISSAL_INTERVAL, stop.wait_for(has_news)).await.is_err() {
+                self.forget_dismissed().await;
+            }
             let version = stop.state.borrow().version;
             let mut report = stop.state.borrow().report.clone();
             let obstacle = stop.state.borrow().obstacle.clone();
@@ -326,12 +347,45 @@ impl Vfs {
         }
     }
 
+    /// Forgets the reported conflicts and the lost names, if their alert has been dismissed. Returns whether it has.
+    async fn forget_dismissed(&self) -> bool {
+        let Some(stop) = self.fail_stop.get() else { return false };
+        let reported = stop.state.borrow().reported;
+        let is_current = |state: &State| {
+            state.report.conflict_count > 0
+                && state.version == reported
+                && state.incidents.is_empty()
+                && !state.is_saving
+        };
+        let may_ask = is_current(&stop.state.borrow());
+        if !may_ask || !Box::pin(self.client.is_loss_dismissed(stop.mount.clone())).await.unwrap_or(false) {
+            return false;
+        }
+        let mut local = self.local.lock();
+        stop.state.send_if_modified(|state| {
+            let is_dismissed = is_current(state);
+            if is_dismissed {
+                state.report = v1::ReportLossRequest::default();
+                local.lost_names = LostNames::default();
+            }
+            is_dismissed
+        })
+    }
+
     /// Like [`Self::rescue_uncommitted`], and then waits up to `limit` for the cluster to hear of all rescues and conflicts.
     #[runtime::boxed]
     pub async fn rescue_and_report(&self, limit: Duration) {
         let Some(stop) = self.fail_stop.get() else { return };
         self.rescue_uncommitted().await;
         let _ = self.clock.timeout(limit, stop.wait_for(|state| state.reported == state.version)).await;
+    }
+}
+
+/// Lists a conflict once. Lost locks come first, so that a long list does not hide them.
+fn add_conflict(report: &mut v1::ReportLossRequest, text: String) {
+    if !report.conflicts.contains(&text) {
+        report.conflict_count += 1;
+        report.conflicts.insert(if text.ends_with(LOST_LOCK) { 0 } else { report.conflicts.len() }, text);
     }
 }
 

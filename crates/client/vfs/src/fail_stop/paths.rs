@@ -11,7 +11,7 @@ use wire::Requester;
 
 use crate::Vfs;
 use crate::lease::tree::{Entry, LeasedTree};
-use crate::log::queue::{Body, Record};
+use crate::log::queue::{Body, Link, Record};
 
 /// No path that fits in `PATH_MAX` is deeper.
 const DEPTH_MAX: usize = 2048;
@@ -30,10 +30,18 @@ pub struct Location {
     requester: Option<Requester>,
 }
 
+impl Location {
+    /// Returns the location of `link`, or of any name of the inode if there is none.
+    pub fn new(lin: Lin, link: Option<Link>, requester: Option<Requester>) -> Self {
+        let base = link.as_ref().map_or(lin, |link| link.parent);
+        Self { base, below: link.into_iter().map(|link| link.name).collect(), requester }
+    }
+}
+
 /// What the client knew about inodes when it lost its leases, so that a rescue needs no cluster.
 #[derive(Default)]
 pub struct Names {
-    links: HashMap<Lin, (Lin, Name)>,
+    pub links: HashMap<Lin, Link>,
     pub owners: HashMap<Lin, u32>,
 }
 
@@ -55,7 +63,7 @@ impl Names {
         for mut lin in records.iter().flat_map(|record| &record.affected).chain(others).copied() {
             self.owners.extend(tree.attributes(lin).map(|inode| (inode.lin, inode.uid)));
             while let Some((parent, name)) = cached.remove(&lin) {
-                self.links.insert(lin, (parent, name.clone()));
+                self.links.insert(lin, Link { parent, name: name.clone() });
                 lin = parent;
             }
         }
@@ -70,38 +78,21 @@ impl Names {
             Change::Remove { .. } if self.links.contains_key(&lin) => return,
             _ => {}
         }
-        self.links.extend(entry_of(record).map(|(parent, name)| (lin, (parent, name.clone()))));
+        self.links.extend(record.added_link().or(record.removed_link()).map(|link| (lin, link)));
     }
 
-    /// Locates the name that a record adds or removes, or else its inode.
-    pub fn locate_entry(&self, record: &Record) -> Location {
-        match entry_of(record) {
-            Some((parent, name)) => self.locate(record, parent, vec![name.clone()]),
-            None => self.locate_inode(record),
+    /// Returns the owner of an inode, or else the `user` who has changed it, or else the user who mounts.
+    pub fn owner_of(&self, lin: Lin, user: Option<u32>) -> u32 {
+        self.owners.get(&lin).copied().or(user).unwrap_or(rustix::process::geteuid().as_raw())
+    }
+
+    /// Extends a location upwards, by the latest names that are known.
+    pub fn locate(&self, mut location: Location) -> Location {
+        while let Some(link) = self.links.get(&location.base).filter(|_| location.below.len() < DEPTH_MAX) {
+            location.below.push(link.name.clone());
+            location.base = link.parent;
         }
-    }
-
-    /// Locates the inode of a record under its latest name.
-    pub fn locate_inode(&self, record: &Record) -> Location {
-        self.locate(record, record.affected.first().copied().unwrap_or_default(), Vec::new())
-    }
-
-    fn locate(&self, record: &Record, mut base: Lin, mut below: Vec<Name>) -> Location {
-        while let Some((parent, name)) = self.links.get(&base).filter(|_| below.len() < DEPTH_MAX) {
-            below.push(name.clone());
-            base = *parent;
-        }
-        Location { base, below, requester: record.requester.clone() }
-    }
-}
-
-/// Returns the directory and the name that a record adds or removes.
-fn entry_of(record: &Record) -> Option<(Lin, &Name)> {
-    match &record.body {
-        Body::Change(Change::Create(create)) => Some((create.parent, &create.name)),
-        Body::Change(Change::Link { parent, name, .. } | Change::Remove { parent, name, .. }) => Some((*parent, name)),
-        Body::Change(Change::Rename(rename)) => Some((rename.to_parent, &rename.to_name)),
-        _ => None,
+        location
     }
 }
 
@@ -180,8 +171,7 @@ mod tests {
         });
         let mut names = Names::default();
         names.learn(&LeasedTree::default(), &records, &[]);
-        let location = names.locate_inode(&records[1]);
+        let location = names.locate(Location::new(file, None, None));
         assert_eq!((location.base, location.below), (DIRECTORY, vec![name("f"), name("new")]));
-        assert_eq!(names.locate_entry(&records[1]).below, [name("f.part"), name("new")]);
     }
 }

@@ -28,6 +28,7 @@ use types::{Attributes, Change, Create, FileKind, LEASE_VALIDITY, LeaseMode, Lin
 
 use self::tree::{Entry, LeasedTree};
 use crate::cache::Stamp;
+use crate::fail_stop::LostNames;
 use crate::log::Losses;
 use crate::log::queue::{Body, Queue};
 use crate::{CACHE_TTL, Node, Vfs, View};
@@ -85,6 +86,7 @@ pub struct Local {
     pub tree: LeasedTree,
     pub log: Queue,
     pub losses: Losses,
+    pub lost_names: LostNames,
     /// The export's settings as of the last poll.
     pub attachment: Option<Attachment>,
     /// The files that are losing a name at the moment. They must not be opened without telling the cluster.
@@ -116,6 +118,7 @@ impl Local {
             tree: LeasedTree::default(),
             log: Queue::default(),
             losses: Losses::default(),
+            lost_names: LostNames::default(),
             attachment,
             unlinking: Vec::new(),
             last_rmdir: None,

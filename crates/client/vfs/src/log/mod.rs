@@ -93,6 +93,11 @@ impl Losses {
         self.inodes.extend(lost.affected.first().map(|lin| (*lin, Loss { error, is_reported: false })));
     }
 
+    /// Fails a user's next `fsync`, because a change has not been applied as it was made. None of its data is lost.
+    pub fn record_conflict(&mut self, user: Option<u32>) {
+        self.unreported.entry(user).or_insert(Errno::IO.into());
+    }
+
     /// Records a loss that only [`Self::of_user_since`] reports.
     pub fn record_for_user(&mut self, lost: &Record, error: Error) {
         if self.latest.len() >= LOSSES_MAX {
@@ -156,6 +161,10 @@ impl Vfs {
     /// Appends a record, ignoring its sequence number.
     pub(crate) fn append_record(&self, local: &mut Local, record: Record) {
         record.affected.iter().for_each(|lin| self.attributes.invalidate(*lin));
+        if let Some(link) = record.added_link() {
+            let created = matches!(record.body, Body::Change(Change::Create(_))).then(|| record.lin());
+            local.lost_names.regain(link.parent, &link.name, created);
+        }
         local.log.set_window(self.client.upload_window());
         let was_idle = local.log.age().is_none();
         let time = record.time;

@@ -5,7 +5,7 @@ use std::collections::{HashMap, VecDeque};
 use client::{FileUpdate, Published, StagedUpdate};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use types::{AttributeChanges, Change, Content, Create, INLINE_LENGTH_MAX, Lin, NewInode, Timestamp};
+use types::{AttributeChanges, Change, Content, Create, INLINE_LENGTH_MAX, Lin, Name, NewInode, Timestamp};
 use wire::Requester;
 
 /// The most records and bytes in one request.
@@ -38,13 +38,49 @@ pub struct Record {
     pub body: Body,
     pub time: Timestamp,
     pub requester: Option<Requester>,
-    /// The inodes that it changes. Empty for leases, reservations and handles, whose loss costs no data.
+    /// The inodes that it changes: the one that it concerns, then its directories, and last the one that a rename replaces.
+    /// Empty for leases, reservations and handles, whose loss costs no data.
     pub affected: Vec<Lin>,
     /// Whether it is a write with `O_APPEND`, whose offset is right only while no other client has changed the file.
     pub is_append: bool,
 }
 
+/// A name in a directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Link {
+    pub parent: Lin,
+    pub name: Name,
+}
+
 impl Record {
+    /// Returns the inode that it concerns, or 0 if it affects none.
+    pub fn lin(&self) -> Lin {
+        self.affected.first().copied().unwrap_or(Lin(0))
+    }
+
+    /// Returns the inode that a rename replaces.
+    pub fn replaced(&self) -> Option<Lin> {
+        self.affected.get(3).copied()
+    }
+
+    pub fn added_link(&self) -> Option<Link> {
+        match &self.body {
+            Body::Change(Change::Create(Create { parent, name, .. }) | Change::Link { parent, name, .. }) => {
+                Some(Link { parent: *parent, name: name.clone() })
+            }
+            Body::Change(Change::Rename(it)) => Some(Link { parent: it.to_parent, name: it.to_name.clone() }),
+            _ => None,
+        }
+    }
+
+    pub fn removed_link(&self) -> Option<Link> {
+        match &self.body {
+            Body::Change(Change::Remove { parent, name, .. }) => Some(Link { parent: *parent, name: name.clone() }),
+            Body::Change(Change::Rename(it)) => Some(Link { parent: it.from_parent, name: it.from_name.clone() }),
+            _ => None,
+        }
+    }
+
     /// Returns the UID of the user who made the change, if it is known.
     pub fn user(&self) -> Option<u32> {
         self.requester.as_ref()?.user()

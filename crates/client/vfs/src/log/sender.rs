@@ -212,7 +212,7 @@ impl Sender {
         self.vfs.log_probes();
         let replay = self.begin_replay();
         let replay = self.replay.insert(replay);
-        replay.run(error.code() == ErrorCode::NoSession).await;
+        replay.run(error.code()).await;
         self.session = replay.session.clone();
         self.position = replay.position;
         self.replay = None;

@@ -90,6 +90,8 @@ fn row(tx: &Transaction<'_>, new: &NewInode, body: Body, size: u64) -> InodeRow 
         extents: 0,
         rewritten_from: None,
         final_permissions: None,
+        locked: Default::default(),
+        removed_names: Default::default(),
         atime: new.atime.unwrap_or(tx.file_time()),
         mtime: new.mtime.unwrap_or(tx.file_time()),
         ctime: tx.file_time(),

@@ -171,6 +171,9 @@ impl Transaction<'_> {
     /// Removes a directory entry. The caller saves the target inode.
     pub fn remove_entry(&mut self, key: &EntryKey, entry: EntryRow) -> Result<(), Failure> {
         let mut parent = self.directory(key.parent)?;
+        if self.detects_contests()? {
+            parent.row.removed_names.add(&key.name, self.revision());
+        }
         parent.row.size = parent.row.size.saturating_sub(1);
         parent.row.nlink = parent.row.nlink.saturating_sub(subdirectory_links(entry.kind));
         parent.row.mtime = self.file_time();

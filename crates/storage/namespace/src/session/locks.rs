@@ -41,6 +41,7 @@ impl Transaction<'_> {
         if let Some(held) = conflict(&all, owner, range, mode, |id| has_locks(self, self.progress.ticks, id))? {
             return Err(OperationError::Locked { lin, held }.into());
         }
+        self.note_lock(lin, all.iter().map(|(key, _)| key.owner.session).collect())?;
         self.replace_locks(&all, owner, range, Some(mode))
     }
 

@@ -6,12 +6,14 @@
 //!
 //! Nothing is recorded below format level 2, so older entries apply as they always have.
 
+use std::collections::BTreeSet;
 use std::mem;
 
 use serde::{Deserialize, Serialize};
+use types::encoding::Feature;
 use types::{
-    Change, FileKind, Lin, LogPosition, OperationError, Precondition, Principal, Record, Rename, ResumedLog, Revision,
-    SessionId,
+    Change, Create, FileKind, Lin, LogPosition, Name, OperationError, Precondition, Principal, Record, Rename,
+    ResumedLog, Revision, SessionId,
 };
 
 use super::change_log::DURABLE_LOG_LEVEL;
@@ -19,11 +21,13 @@ use crate::access::modified_by;
 use crate::error::{Failure, StoreError};
 use crate::fs::inode::{entry_exists, entry_key};
 use crate::record;
-use crate::schema::rows::{InodeRow, ReplayRow, SessionRow};
-use crate::schema::tables::{Inodes, Sessions};
-use crate::storage::history::{ReadPoint, version};
+use crate::schema::keys::{Key as _, KeyRange};
+use crate::schema::rows::{InodeRow, RemovedNames, ReplayRow, SessionRow};
+use crate::schema::tables::{Inodes, Links, Sessions};
+use crate::storage::history::{ReadPoint, version, versions};
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
+use crate::storage::tree;
 
 /// The most sessions of one owner whose ended logs are remembered.
 const ENDED_LOGS_MAX: usize = 4096;
@@ -34,6 +38,8 @@ const OWN_RUNS_MAX: usize = 4096;
 /// Changes outside the log add no runs beyond this many. Only those that were in flight matter, and a session may make any
 /// number before it uses its log again.
 const UNLOGGED_RUNS_MAX: usize = 256;
+/// How many removed names a directory lists.
+const REMOVED_NAMES_MAX: usize = 8;
 
 /// The latest epoch of a session that applied changes. See [`log_name`] for the record's name.
 #[derive(Serialize, Deserialize)]
@@ -88,12 +94,67 @@ impl ReplayRow {
 
     /// Returns whether the version of an inode that `revision` wrote has no change of another client.
     fn knows(&self, inode: &InodeRow, revision: Revision) -> bool {
-        let revision = inode.rewritten_from.unwrap_or(revision);
+        self.accounts_for(inode.rewritten_from.unwrap_or(revision))
+    }
+
+    /// Returns whether a revision precedes the end of the leases, or is one of the session's own.
+    fn accounts_for(&self, revision: Revision) -> bool {
         revision <= self.since || self.own.iter().any(|&(start, end)| (start..end).contains(&revision.0))
     }
 }
 
+impl RemovedNames {
+    /// Lists a removal. Each operation forgets at most one other, so a replay sees every value of `forgotten` that it overwrites.
+    pub(crate) fn add(&mut self, name: &Name, revision: Revision) {
+        if let [(oldest, _), .., (newest, _)] = *self.recent.as_slice()
+            && self.recent.len() >= REMOVED_NAMES_MAX
+            && newest < revision
+        {
+            self.forgotten = oldest;
+            self.recent.retain(|(removed, _)| *removed > oldest);
+        }
+        self.recent.push((revision, Self::hash(name)));
+    }
+
+    fn hash(name: &Name) -> [u8; 3] {
+        blake3::hash(name.as_bytes()).as_bytes().first_chunk().copied().unwrap_or_default()
+    }
+
+    /// Returns whether another client may have removed a name since the leases of a replay ended.
+    fn contests(&self, name: &Name, replay: &ReplayRow) -> bool {
+        let hash = Self::hash(name);
+        let removals = self.recent.iter().filter(|(_, removed)| *removed == hash).map(|(revision, _)| *revision);
+        !removals.chain([self.forgotten]).all(|revision| replay.accounts_for(revision))
+    }
+}
+
+fn expect_unchanged(lin: Lin, is_unchanged: bool) -> Result<(), Failure> {
+    if is_unchanged { Ok(()) } else { Err(OperationError::RangeChanged { lin, offset: 0 }.into()) }
+}
+
 impl Transaction<'_> {
+    /// Returns whether locks and removed names are recorded.
+    pub fn detects_contests(&self) -> Result<bool, StoreError> {
+        Ok(self.format_level()? >= Feature::ContestedChanges.level())
+    }
+
+    /// Records the grant of a lock on a file, on which `holders` have or had locks.
+    pub fn note_lock(&mut self, lin: Lin, holders: BTreeSet<SessionId>) -> Result<(), Failure> {
+        if !self.detects_contests()? {
+            return Ok(());
+        }
+        // An expired session loses its locks before it is closed, and its replay must see this grant.
+        for holder in holders {
+            if self.caller != Some(holder) && self.live_session(holder)?.is_none() {
+                self.end_epoch(holder)?;
+            }
+        }
+        let mut inode = tree::inode(self, ReadPoint::Head, lin)?;
+        inode.row.locked = self.revision();
+        self.amend_head::<Inodes>(&lin, &inode);
+        Ok(())
+    }
+
     /// Records the end of a session's current epoch, given its row before that.
     pub fn remember_log(&mut self, session: SessionId, row: &SessionRow) -> Result<(), Failure> {
         let leases = &row.leases;
@@ -107,7 +168,8 @@ impl Transaction<'_> {
         }
         // The client may still be asking about the earlier epoch, if it never heard of this one.
         let end = earlier.filter(|_| leases.next.index == 0).map_or(leases.next, |earlier| earlier.end);
-        let replay = leases.replay.clone().unwrap_or(ReplayRow { since: self.revision(), own: Vec::new() });
+        let new = ReplayRow { since: self.revision(), own: Vec::new(), detects_contests: self.detects_contests()? };
+        let replay = leases.replay.clone().unwrap_or(new);
         let ended = EndedLog { end, reserved: leases.reserved.clone(), replay };
         record::put(self, &name, &ended)
     }
@@ -145,13 +207,17 @@ impl Transaction<'_> {
             self.put::<Sessions>(&session, &row);
             record::put(self, &name, &*ended)?;
         }
-        Ok(ResumedLog { epoch: row.leases.next.epoch, applied })
+        let detects_contests = row.leases.replay.is_some_and(|replay| replay.detects_contests);
+        Ok(ResumedLog { epoch: row.leases.next.epoch, applied, detects_contests })
     }
 
     /// Checks the precondition of a replayed change, which has been authorized.
-    #[deny(clippy::wildcard_enum_match_arm)]
-    pub fn check_precondition(&self, change: &Change) -> Result<(), Failure> {
-        let Some(Precondition { source, replaced, is_unchanged }) = self.precondition else { return Ok(()) };
+    pub fn check_precondition(&mut self, change: &Change) -> Result<(), Failure> {
+        let Some(expected) = self.precondition.clone() else { return Ok(()) };
+        let Precondition { source, replaced, is_unchanged, is_uncontested, expired_locks } = expected;
+        if is_uncontested {
+            self.check_uncontested(change, expired_locks)?;
+        }
         let lin = match change {
             Change::Remove { parent, name, .. }
             | Change::Rename(Rename { from_parent: parent, from_name: name, .. }) => {
@@ -168,29 +234,9 @@ impl Transaction<'_> {
             | Change::Lock { lin, .. } => *lin,
             // A creation fails if its name exists, and an append overwrites nothing. The other changes are never
             // in a change log, or modify no file.
-            Change::Create(_)
-            | Change::RemoveXattr { .. }
-            | Change::Append(_)
-            | Change::ClearRange { .. }
-            | Change::Clone(_)
-            | Change::Rewrite(_)
-            | Change::MarkRead { .. }
-            | Change::OpenHandle { .. }
-            | Change::CloseHandle { .. }
-            | Change::Unlock { .. }
-            | Change::ReserveLins { .. }
-            | Change::AcquireLeases { .. }
-            | Change::ReleaseLeases { .. }
-            | Change::CreateSnapshot { .. }
-            | Change::DeleteSnapshot { .. }
-            | Change::DropStep { .. }
-            | Change::PinSnapshot { .. }
-            | Change::UnpinSnapshot { .. }
-            | Change::AcknowledgeFreed { .. } => return Ok(()),
+            _ => return Ok(()),
         };
-        if is_unchanged && self.has_changed(lin)? {
-            return Err(OperationError::RangeChanged { lin, offset: 0 }.into());
-        }
+        expect_unchanged(lin, !is_unchanged || !self.has_changed(lin)?)?;
         let Change::Rename(rename) = change else { return Ok(()) };
         let key = entry_key(rename.to_parent, &rename.to_name);
         match self.entry(&key)? {
@@ -199,6 +245,60 @@ impl Transaction<'_> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Checks that no other client has touched the locks, inodes and names that a change relies on.
+    fn check_uncontested(&mut self, change: &Change, mut locks: Vec<Lin>) -> Result<(), Failure> {
+        let Some(replay) = self.session(self.calling_session()?)?.leases.replay else {
+            return expect_unchanged(Lin::ROOT, false);
+        };
+        let targets = match change {
+            Change::Create(Create { parent, name, .. }) => vec![(*parent, Some(name))],
+            Change::Link { lin, parent, name } => vec![(*lin, None), (*parent, Some(name))],
+            Change::Lock { lin, .. } => {
+                locks.push(*lin);
+                vec![(*lin, None)]
+            }
+            other => modified_by(other),
+        };
+        self.budget.charge(locks.len());
+        for lin in locks {
+            let locked = self.inode(lin)?.row.locked;
+            // The operation that ends the leases can be the grant itself.
+            let is_kept = locked != replay.since && replay.accounts_for(locked);
+            expect_unchanged(lin, is_kept && self.is_known(&replay, lin)?)?;
+        }
+        for (lin, name) in targets {
+            self.check_unmoved(&replay, lin)?;
+            let Some(key) = name.map(|name| entry_key(lin, name)) else {
+                expect_unchanged(lin, self.is_known(&replay, lin)?)?;
+                continue;
+            };
+            let is_known = self.entry(&key)?.map_or(Ok(true), |entry| self.is_known(&replay, entry.lin))?;
+            if !is_known || self.directory(lin)?.row.removed_names.contests(&key.name, &replay) {
+                let is_source =
+                    matches!(change, Change::Rename(it) if it.from_parent == lin && it.from_name == key.name);
+                expect_unchanged(lin, !is_source)?;
+                return Err(entry_exists(&key).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that no other client has moved an inode or a directory above it. A link has the revision that made it.
+    fn check_unmoved(&mut self, replay: &ReplayRow, mut lin: Lin) -> Result<(), Failure> {
+        loop {
+            let first = versions::<Links>(self, ReadPoint::Head, KeyRange::prefix(lin.encode())).next().transpose()?;
+            let Some((link, made)) = first else { return Ok(()) };
+            self.budget.charge(1);
+            expect_unchanged(lin, replay.accounts_for(made.revision))?;
+            lin = link.parent;
+        }
+    }
+
+    fn is_known(&self, replay: &ReplayRow, lin: Lin) -> Result<bool, Failure> {
+        let inode = tree::inode(self, ReadPoint::Head, lin)?;
+        Ok(replay.knows(&inode.row, inode.revision))
     }
 
     /// Returns whether another client has changed an inode since the caller's leases ended. A directory never counts: its

@@ -7,7 +7,9 @@ use crate::error::StoreError;
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::family::Family;
 use crate::schema::keys::{ChangedKey, Key as _};
-use crate::schema::rows::{AccountUsage, Body, ChangedRow, InodeRow, ProgressRow, Stamped, Usage, encode};
+use crate::schema::rows::{
+    AccountUsage, Body, ChangedRow, InodeRow, ProgressRow, RemovedNames, Stamped, Usage, encode,
+};
 use crate::storage::database::Database;
 use crate::storage::meta::{FORMAT, FORMAT_KEY, PROGRESS_KEY};
 
@@ -51,6 +53,8 @@ pub const fn root() -> InodeRow {
         extents: 0,
         rewritten_from: None,
         final_permissions: None,
+        locked: Revision(0),
+        removed_names: RemovedNames { recent: Vec::new(), forgotten: Revision(0) },
         atime: epoch,
         mtime: epoch,
         ctime: epoch,

@@ -295,6 +295,11 @@ impl<'a> Transaction<'a> {
         self.write(T::FAMILY, key.encode(), Some(row));
     }
 
+    /// Replaces the body of a head row without making a new version, for a change that no reader can see.
+    pub fn amend_head<T: Versioned>(&mut self, key: &T::Key, version: &Stamped<T::Row>) {
+        self.write(T::FAMILY, key.encode(), Some(encode(version)));
+    }
+
     /// Replaces the body of a history row. `key` includes its birth, and `version` its death.
     pub fn amend_history<T: Versioned>(&mut self, key: Vec<u8>, version: &Stamped<T::Row>) {
         self.write(T::HISTORY, key, Some(encode(version)));

@@ -1,53 +1,90 @@
 //! Naming and creating conflict copies.
 
 use client::{ClientError, Parts, Session};
-use rustix::io::Errno;
-use types::{Acl, Change, Create, FileKind, Lin, Name, NewInode, OperationError, Timestamp};
-use wire::Requester;
+use types::{
+    Acl, Append, Change, Content, Create, ErrorKind, FileKind, Lin, Name, NewInode, OperationError, Timestamp,
+};
+use wire::{ErrorCode, Requester};
 
 use super::COLLISIONS_MAX;
-use super::plan::conflict_name;
-use crate::fail_stop::utc_label;
+use super::plan::{Kind, conflict_name};
+use crate::fail_stop::{Location, utc_label};
 use crate::lease::tree::Entry;
-use crate::log::queue::{Body, Record};
+use crate::log::queue::{Body, Link, Record};
 use crate::log::sender::ACTION;
 use crate::{Result, Vfs};
+
+/// A conflict copy that is yet to be made.
+pub struct NewCopy {
+    /// The file whose current content it starts with.
+    pub source: Option<Lin>,
+    /// Has the name of the original.
+    pub create: Create,
+}
+
+impl NewCopy {
+    /// Creates the copy under a free conflict name. `time` identifies it, in case the response to an earlier call was lost.
+    pub async fn make(&self, session: &Session, time: Timestamp) -> Result<(Lin, Link), ClientError> {
+        let mut collisions = 0;
+        loop {
+            let name = conflict_name(&self.create.name, &conflict_tag(time), collisions);
+            let link = Link { parent: self.create.parent, name: name.clone() };
+            let mut create = Create { name, ..self.create.clone() };
+            create.inode.mtime = Some(time);
+            let created = match self.source {
+                Some(source) => session.clone_file(source, None, create).await,
+                None => session.execute_on_inode(ACTION, Change::Create(create)).await,
+            };
+            match created {
+                Err(error) if error.code() == ErrorCode::EntryExists && collisions < COLLISIONS_MAX => collisions += 1,
+                result => return Ok((result?.lin, link)),
+            }
+            let found = session.client().lookup(link.parent, std::slice::from_ref(&link.name), None).await?.pop();
+            if let Some(earlier) = found.filter(|file| file.mtime == time) {
+                return Ok((earlier.lin, link));
+            }
+        }
+    }
+}
 
 impl Vfs {
     /// Clones a file under a conflict name outside a replay, and reports the conflict. Returns the copy.
     pub(crate) async fn create_conflict_copy(&self, lin: Lin) -> Result<Lin> {
-        let original = self.after_log(|session| async move { describe_copy(&session, lin).await }).await?;
+        let new = &self.after_log(|session| async move { self.describe_copy(&session, lin).await }).await?;
         let time = self.now();
-        let tag = conflict_tag(time);
-        for collisions in 0..COLLISIONS_MAX {
-            let create = Create { name: conflict_name(&original.name, &tag, collisions), ..original.clone() };
-            let copy = match self.commit_clone(lin, &create).await {
-                Err(error) if error.0 == Errno::EXIST => continue,
-                result => result?,
-            };
-            let body = Body::Change(Change::Create(create));
-            let requester = Requester::current();
-            self.report_conflict(&Record {
-                sequence: 0,
-                body,
-                time,
-                requester,
-                affected: vec![copy],
-                is_append: false,
-            });
-            return Ok(copy);
-        }
-        Err(Errno::EXIST.into())
+        let stamp = self.attributes.stamp();
+        let made = self.after_log(|session| async move { new.make(&session, time).await }).await;
+        self.invalidate_attributes(new.create.parent);
+        let (copy, link) = made.inspect_err(|_| self.local.lock().forget_lease(new.create.parent))?;
+        self.replace_entry(link.parent, &link.name, stamp, Ok(Entry::Present { lin: copy, kind: FileKind::File }));
+        self.local.lock().losses.record_conflict(Requester::current().as_ref().and_then(Requester::user));
+        self.report_conflict(Location::new(copy, Some(link), Requester::current()), "");
+        Ok(copy)
     }
 
-    async fn commit_clone(&self, source: Lin, create: &Create) -> Result<Lin> {
-        let stamp = self.attributes.stamp();
-        let clone = |session: Session| async move { session.clone_file(source, None, create.clone()).await };
-        let result = self.after_log(clone).await.map(|copy| copy.lin);
-        let entry = result.map(|lin| Entry::Present { lin, kind: FileKind::File });
-        self.replace_entry(create.parent, &create.name, stamp, entry);
-        self.invalidate_attributes(create.parent);
-        result
+    /// Describes a copy with the directory, owner and permissions of a file. If the file is gone, the copy is empty and private.
+    pub(super) async fn describe_copy(&self, session: &Session, lin: Lin) -> Result<NewCopy, ClientError> {
+        let former = self.former_link(lin);
+        let original = match session.client().describe(lin, Parts { xattrs: true, content: false }, None).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let (Link { parent, name }, uid) = former.ok_or(error)?;
+                let inode = NewInode { uid, ..NewInode::new(FileKind::File, 0o600) };
+                return Ok(NewCopy { source: None, create: Create::new(parent, name, inode) });
+            }
+            result => result?,
+        };
+        let link = session.client().links(lin, None).await?.pop();
+        let link = link.and_then(|(parent, name)| Some(Link { parent, name: Name::new(name).ok()? }));
+        let Some(Link { parent, name }) = link.or(former.map(|(link, _)| link)) else {
+            return Err(ClientError::Rejected { action: ACTION, failure: OperationError::NoInode { lin }.into() });
+        };
+        let inode = NewInode {
+            uid: original.attributes.uid,
+            gid: original.attributes.gid,
+            xattrs: original.xattrs.into_iter().filter(|(name, _)| name == Acl::ACCESS).collect(),
+            ..NewInode::new(FileKind::File, original.attributes.mode & 0o777)
+        };
+        Ok(NewCopy { source: Some(lin), create: Create::new(parent, name, inode) })
     }
 }
 
@@ -57,18 +94,37 @@ pub fn conflict_tag(time: Timestamp) -> String {
     format!("{host}-{}", utc_label(time))
 }
 
-/// Returns the creation of an empty file with the directory, name, owner and permissions of an existing one.
-pub async fn describe_copy(session: &Session, lin: Lin) -> Result<Create, ClientError> {
-    let original = session.client().describe(lin, Parts { xattrs: true, content: false }, None).await?;
-    let link = session.client().links(lin, None).await?.pop();
-    let Some((parent, Ok(name))) = link.map(|(parent, name)| (parent, Name::new(name))) else {
-        return Err(ClientError::Rejected { action: ACTION, failure: OperationError::NoInode { lin }.into() });
-    };
-    let inode = NewInode {
-        uid: original.attributes.uid,
-        gid: original.attributes.gid,
-        xattrs: original.xattrs.into_iter().filter(|(name, _)| name == Acl::ACCESS).collect(),
-        ..NewInode::new(FileKind::File, original.attributes.mode & 0o777)
-    };
-    Ok(Create::new(parent, name, inode))
+/// Turns a write of consecutive bytes into an append of them.
+pub fn into_append(write: Change) -> Change {
+    match write {
+        Change::Patch { lin, pieces, mtime } => {
+            let bytes: Vec<u8> = pieces.into_iter().flat_map(|piece| piece.bytes).collect();
+            Change::Append(Append { lin, content: Content::Inline(bytes.into()), mtime })
+        }
+        Change::Write { lin, content: Content::Extents(mut extents), mtime } => {
+            let start = extents.iter().map(|new| new.extent.offset).min().unwrap_or(0);
+            extents.iter_mut().for_each(|new| new.extent.offset -= start);
+            Change::Append(Append { lin, content: Content::Extents(extents), mtime })
+        }
+        other => other,
+    }
+}
+
+/// Makes a record change `copy` instead of `original`. Returns whether it concerns that file.
+pub fn redirect(record: &mut Record, original: Lin, copy: Lin) -> bool {
+    if matches!(Kind::of(record), Kind::Lock | Kind::Handle) || !record.affected.contains(&original) {
+        return false;
+    }
+    record.affected.iter_mut().filter(|lin| **lin == original).for_each(|lin| *lin = copy);
+    match &mut record.body {
+        Body::Write(update) => {
+            update.lin = copy;
+            update.created_in = None;
+        }
+        Body::Change(Change::SetAttributes { lin, .. } | Change::SetXattr { lin, .. } | Change::Link { lin, .. }) => {
+            *lin = copy
+        }
+        Body::Change(_) => {}
+    }
+    true
 }

@@ -9,23 +9,24 @@
 mod copy;
 mod plan;
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::{ClientError, ReplayedChange, Session};
 use parking_lot::Mutex;
+use runtime::host::fault_point;
 use rustix::io::Errno;
 use tokio::time::Instant;
-use types::{Acl, Attributes, Change, Create, ErrorKind, Lin, LogPosition, Name, ResumedLog, SessionId, Timestamp};
-use wire::{ErrorCode, Requester};
+use types::{Acl, Change, ErrorKind, Lin, LogPosition, ResumedLog, SessionId, Timestamp};
+use wire::{ErrorCode, Failure, Requester};
 
-use self::copy::{conflict_tag, describe_copy};
-use self::plan::{Action, Facts, Kind, added_name, conflict_name, follow_name, into_append, is_conflict, redirect};
+use self::copy::{conflict_tag, into_append, redirect};
+use self::plan::{Action, Alias, Kind, Plan};
 use super::outgoing::{Outgoing, stage};
 use super::queue::{Body, Record};
 use super::sender::{ACTION, RETRY_DELAY};
-use crate::fail_stop::{Cause, Unapplied};
+use crate::fail_stop::{Cause, LOST_LOCK, Location, Unapplied};
 use crate::lease::Epoch;
 use crate::{Node, Vfs};
 
@@ -62,9 +63,9 @@ pub struct Replay {
     is_sent: bool,
     /// The records as the log counts them, until they have been dealt with.
     originals: VecDeque<Record>,
-    /// What remains to be done. Conflicts rewrite these records, and add buffered writes.
+    /// What remains to be done. Conflict copies redirect these records, and add buffered writes.
     steps: VecDeque<Outgoing>,
-    facts: Facts,
+    plan: Plan,
     /// The reason for the latest rescue, which is also that for the records that depend on it.
     cause: Cause,
     /// The rescued records that have not been handed over yet.
@@ -72,13 +73,8 @@ pub struct Replay {
     /// The most records in the next request. It is 1 after a failure, to find the record at fault.
     limit: usize,
     full_since: Option<Instant>,
-    /// The host and the time, for conflict names.
-    tag: String,
-    /// When the replay began. A new conflict copy has this modification time, by which the replay recognizes it.
-    started: Timestamp,
-    /// How many names the first step has found taken, and the name that it had at first.
-    collisions: u32,
-    wanted: Option<Name>,
+    /// The time that identifies the conflict copy of the first step, from the first attempt to make it.
+    copy_time: Option<Timestamp>,
 }
 
 impl Replay {
@@ -99,31 +95,28 @@ impl Replay {
         local.forget_leases();
         vfs.allowance.close();
         drop(local);
-        let started = vfs.now();
         Self {
-            tag: conflict_tag(started),
-            started,
+            plan: Plan { tag: conflict_tag(vfs.now()), ..Plan::default() },
             vfs,
             session,
             position,
             is_sent,
             originals: originals.into(),
             steps,
-            facts: Facts::default(),
             cause: Cause::new("an earlier change was rescued"),
             unapplied: Arc::default(),
             limit: REQUEST_RECORDS_MAX / 8,
             full_since: None,
-            collisions: 0,
-            wanted: None,
+            copy_time: None,
         }
     }
 
-    /// Deals with all records, and allows leases again. `has_expired` says that the session is known to have ended.
-    pub async fn run(&mut self, has_expired: bool) {
+    /// Deals with all records, and allows leases again. `code` is that of the error which has ended the epoch.
+    pub async fn run(&mut self, code: ErrorCode) {
+        self.plan.is_revoked = code == ErrorCode::LogFenced;
         let vfs = Arc::clone(&self.vfs);
         let unapplied = Arc::clone(&self.unapplied);
-        let mut replay = Box::pin(self.replay(has_expired));
+        let mut replay = Box::pin(self.replay(code == ErrorCode::NoSession));
         // An outage can hold up a request for any time, and rescued data must not stay in memory meanwhile.
         while vfs.clock.timeout(RESCUE_INTERVAL, &mut replay).await.is_err() {
             vfs.rescue(std::mem::take(&mut *unapplied.lock()));
@@ -178,7 +171,7 @@ impl Replay {
         // A write may have obtained another since the replay began.
         self.vfs.allowance.close();
         if resumed.applied.is_none() {
-            self.facts.is_hopeless = true;
+            self.plan.is_hopeless = true;
             self.cause = Cause::new("the cluster no longer knows which changes it has applied");
         }
         let applied = resumed.applied.filter(|_| self.is_sent).map_or(0, |end| end.saturating_sub(self.position.index));
@@ -187,6 +180,11 @@ impl Replay {
         if session.id() != self.session.id() {
             self.leave_session(self.session.id());
         }
+        if fault_point("planted-ignored-lock") {
+            self.plan.expired_locks.clear();
+            self.steps.retain(|step| Kind::of(&step.record) != Kind::Lock);
+        }
+        self.plan.detects_contests = resumed.detects_contests;
         self.session = session;
         self.position = LogPosition { epoch: resumed.epoch, index: 0 };
         self.is_sent = true;
@@ -196,19 +194,10 @@ impl Replay {
     /// Accounts for what has ended with a session: its unpublished blocks and its locks.
     fn leave_session(&mut self, expired: SessionId) {
         let files = self.vfs.open_files.lock();
-        self.facts.lost_locks.extend(files.values().filter(|file| file.is_locked_in(expired)).map(|file| file.lin));
-        // A lock that the remaining records both acquire and release is replayed with them.
-        let mut acquired = HashSet::new();
-        for step in &mut self.steps {
-            step.staged = None;
-            match step.record.body {
-                Body::Change(Change::Lock { lin, .. }) => acquired.insert(lin),
-                Body::Change(Change::Unlock { lin, .. }) if !acquired.contains(&lin) => {
-                    self.facts.lost_locks.insert(lin)
-                }
-                _ => false,
-            };
-        }
+        let held = files.values().filter(|file| file.is_locked_in(expired)).map(|file| file.lin).collect();
+        self.plan.note_expired_locks(held, self.steps.iter().map(|step| &step.record));
+        self.plan.is_revoked = true;
+        self.steps.iter_mut().for_each(|step| step.staged = None);
     }
 
     /// Returns the error of a failed request if it is the final answer to the first step.
@@ -234,9 +223,9 @@ impl Replay {
             self.complete_before(self.steps.front().map(|step| step.record.sequence));
             let Some(Outgoing { record, .. }) = self.steps.front() else { return Ok(()) };
             let requester = record.requester.clone();
-            let action = self.facts.plan(record);
+            let action = self.plan.action(record);
             match action {
-                Action::Send(_) => Requester::scope_of(requester, Box::pin(self.send())).await?,
+                Action::Send => Requester::scope_of(requester, Box::pin(self.send())).await?,
                 Action::Copy => {
                     Requester::scope_of(requester, Box::pin(self.copy())).await.map_err(Setback::of_first)?
                 }
@@ -272,58 +261,83 @@ impl Replay {
         Err(Setback::of_first(ClientError::Rejected { action: ACTION, failure }))
     }
 
-    /// Returns how many of the first steps can share a request.
+    /// Returns how many of the first steps can share a request. A late one goes alone, because it decides the names of the next.
     fn request_length(&self) -> usize {
         let requester = self.steps.front().map(|first| &first.record.requester);
         let mut bytes = 0;
         let fits = |record: &&Record| {
             let has_room = bytes < REQUEST_BYTES_MAX;
             bytes += record.bytes();
-            has_room && Some(&record.requester) == requester && matches!(self.facts.plan(record), Action::Send(_))
+            let is_plain = self.plan.action(record) == Action::Send && !self.plan.is_late(record);
+            has_room && is_plain && Some(&record.requester) == requester
         };
-        self.steps.iter().map(|step| &step.record).take(self.limit).take_while(fits).count()
+        self.steps.iter().map(|step| &step.record).take(self.limit).take_while(fits).count().max(1)
     }
 
     fn change_of(&self, step: &Outgoing) -> Option<ReplayedChange> {
-        let Action::Send(expected) = self.facts.plan(&step.record) else { return None };
+        let record = &step.record;
+        let has_moved = record.is_append && self.plan.copies.contains(&record.lin());
+        let mut change = if has_moved { into_append(step.change()?) } else { step.change()? };
+        if self.plan.is_late(record) {
+            self.plan.translate(record, &mut change);
+        }
         // A replay that has given up sends only changes of handles, which need no precondition.
-        let precondition = (!self.facts.is_hopeless).then_some(expected);
-        let has_moved = step.record.is_append && !expected.is_unchanged;
-        let change = if has_moved { into_append(step.change()?) } else { step.change()? };
-        Some(ReplayedChange { time: step.record.time, change, precondition })
+        let precondition = (!self.plan.is_hopeless).then(|| self.plan.precondition(record));
+        Some(ReplayedChange { time: record.time, change, precondition })
     }
 
     /// Removes steps that the cluster has applied.
     fn advance(&mut self, count: u64) {
         for _ in 0..count {
-            let is_renamed = self.wanted.is_some();
-            let Some(record) = self.pop() else { break };
+            let Some(Outgoing { record, .. }) = self.steps.pop_front() else { break };
             self.position.index += 1;
-            if is_renamed {
-                self.vfs.report_conflict(&record);
+            let created = (Kind::of(&record) == Kind::Create).then(|| record.lin());
+            if self.plan.is_late(&record) {
+                self.plan.note_saved(&record);
+                self.note_late(&record);
+                created.into_iter().for_each(|lin| self.divert(lin, lin));
+            } else {
+                self.plan.created.extend(created);
             }
+            self.plan.collisions = 0;
         }
-    }
-
-    fn pop(&mut self) -> Option<Record> {
-        self.collisions = 0;
-        self.wanted = None;
-        self.steps.pop_front().map(|step| step.record)
     }
 
     /// Deals with the final rejection of the first step.
     fn resolve(&mut self, error: ClientError) {
-        let Some(Outgoing { record, .. }) = self.steps.front() else { return };
-        let action = match self.facts.after_rejection(record, &error.code()) {
-            Action::Rename if self.collisions >= COLLISIONS_MAX => Action::Rescue,
-            action => action,
-        };
-        tracing::debug!(%error, ?action, "a replayed change was rejected");
-        let is_blocked = error.code() == ErrorCode::Blocked;
-        if is_blocked {
-            self.facts.blocked.insert(record.user());
+        let Some(record) = self.steps.front().map(|step| step.record.clone()) else { return };
+        tracing::debug!(%error, "a replayed change was rejected");
+        let code = error.code();
+        let is_taken = code == ErrorCode::EntryExists;
+        // A conflict name would be refused too. A server's client waits for the reason of any refusal.
+        let is_refused = code == ErrorCode::Blocked
+            || matches!(error.kind(), ErrorKind::NoSpace | ErrorKind::OverQuota)
+            || (self.vfs.is_smb_server() && error.kind() == ErrorKind::Denied);
+        if code == ErrorCode::Blocked {
+            self.plan.blocked.insert(record.user());
+            self.plan.held_back.insert(record.user());
         }
-        if action == Action::Rescue || is_blocked {
+        let action = match Kind::of(&record) {
+            Kind::Lease | Kind::Handle | Kind::Probe => Action::Skip,
+            kind if !is_refused && !self.plan.is_late(&record) => {
+                // A temporary file that has just been written needs no copy.
+                if kind == Kind::Rename && is_taken && self.plan.created.contains(&record.lin()) {
+                    self.plan.saved.insert(record.lin());
+                }
+                Action::Contest
+            }
+            _ if is_taken && self.plan.collisions < COLLISIONS_MAX => {
+                self.plan.collisions += 1;
+                return;
+            }
+            Kind::Lock => Action::Skip,
+            Kind::Remove | Kind::Rename | Kind::Times if !is_refused => Action::Skip,
+            _ => Action::Rescue,
+        };
+        if is_refused && !matches!(Kind::of(&record), Kind::Handle | Kind::Probe) {
+            self.hold_back(&record);
+        }
+        if is_refused || action == Action::Rescue {
             self.cause = Cause::from(error);
         }
         self.settle(action);
@@ -331,120 +345,144 @@ impl Replay {
 
     /// Takes an action on the first step that needs no request.
     fn settle(&mut self, action: Action) {
-        let lin = self.steps.front().and_then(|step| step.record.affected.first().copied());
+        let Some(step) = self.steps.pop_front() else { return };
+        self.plan.collisions = 0;
+        self.copy_time = None;
         match action {
-            Action::Contest => lin.into_iter().for_each(|lin| self.contest(lin)),
-            Action::Rename => self.rename_first(),
-            _ => match (action, self.pop(), lin) {
-                (Action::Skip, Some(record), _) => self.vfs.report_conflict(&record),
-                (Action::Rescue, Some(record), Some(lin)) => self.rescue(record, lin),
-                (Action::LoseLock, Some(record), Some(lin)) => {
-                    self.facts.withhold(&record);
-                    self.lose_lock(lin);
-                }
-                _ => {}
-            },
+            Action::Contest => {
+                self.contest(&step.record);
+                self.steps.push_front(step);
+            }
+            Action::Rescue => self.rescue(step.record),
+            _ => self.skip(&step.record),
         }
         // Nothing that is cached may show the change as it was made.
         self.vfs.discard_cached_data();
     }
 
-    /// Notes that another client has changed a file. An append to it can no longer be staged as its whole content.
-    fn contest(&mut self, lin: Lin) {
-        self.facts.contested.insert(lin);
-        self.vfs.divert_pages(lin, None);
-        for step in self.steps.iter_mut().filter(|step| step.record.is_append) {
-            if let Body::Write(update) = &mut step.record.body
-                && update.lin == lin
-                && update.created_in.take().is_some()
-            {
-                step.staged = None;
-            }
+    /// Makes a record late, with all that follow. The users of a server, and a blocked user, affect no others.
+    fn hold_back(&mut self, record: &Record) {
+        if self.vfs.is_smb_server() {
+            self.plan.held_back.insert(record.user());
+        }
+        self.plan.is_contested |= !self.plan.held_back.contains(&record.user());
+    }
+
+    /// Ends the client's authority at the first contested record.
+    fn contest(&mut self, record: &Record) {
+        self.hold_back(record);
+        if self.plan.is_contested || Kind::of(record) == Kind::Lock {
+            self.vfs.end_tenure();
+        }
+        let expired = std::mem::take(&mut self.plan.expired_locks);
+        for (lin, _) in expired.into_iter().filter(|(_, last)| record.sequence <= *last) {
+            self.lose_lock(lin, record);
+        }
+        // The rest of the log may leave no trace of it.
+        if Kind::of(record) == Kind::Create {
+            self.report(record, " (lost name)");
         }
     }
 
-    /// Gives the name that the first step adds a conflict suffix. If the step needs a conflict copy, that gets the next name.
-    fn rename_first(&mut self) {
-        let collisions = self.collisions;
-        self.collisions += 1;
-        let mut records = self.steps.iter_mut().map(|step| &mut step.record);
-        let Some(first) = records.next() else { return };
-        let Some(&lin) = first.affected.first() else { return };
-        let Some((parent, name)) = added_name(first) else { return };
-        let new = conflict_name(self.wanted.get_or_insert_with(|| name.clone()), &self.tag, collisions);
-        follow_name(records, lin, parent, name, &new);
-        *name = new;
+    /// Lets programs learn that a record has not been applied as it was made.
+    fn note_late(&self, record: &Record) {
+        if self.vfs.is_smb_server() {
+            self.vfs.record_loss(record, Errno::IO.into());
+        }
+        let mut local = self.vfs.local.lock();
+        local.losses.record_conflict(record.user());
+        if record.added_link().is_none_or(|link| !self.plan.saved.contains(&link.parent)) {
+            local.lost_names.learn(record, self.vfs.clock.now());
+        }
+    }
+
+    fn report(&self, record: &Record, remark: &'static str) {
+        let link = record.removed_link().or(record.added_link());
+        self.vfs.report_conflict(Location::new(record.lin(), link, record.requester.clone()), remark);
+    }
+
+    fn skip(&mut self, record: &Record) {
+        let lin = record.lin();
+        match Kind::of(record) {
+            Kind::Probe if !self.plan.saved.contains(&lin) => return self.vfs.divert_pages(lin, None),
+            Kind::Probe | Kind::Lease | Kind::Handle => return,
+            Kind::Lock => self.lose_lock(lin, record),
+            Kind::Remove => self.report(record, " (not removed)"),
+            Kind::Rename => self.report(record, " (not renamed)"),
+            Kind::Link => self.report(record, " (not linked)"),
+            kind => {
+                self.plan.unrestricted.extend((kind == Kind::Permissions).then_some(lin));
+                self.report(record, " (not changed)");
+            }
+        }
+        self.note_late(record);
     }
 
     /// Creates a conflict copy of the first step's file, and sends all its records there. The copy starts with the file's
     /// current content, which is the nearest to what the records were made for.
     async fn copy(&mut self) -> Result<(), ClientError> {
-        let Some(mut first) = self.steps.front().map(|step| step.record.clone()) else { return Ok(()) };
-        let lin = first.affected.first().copied().unwrap_or_default();
-        let mut create = describe_copy(&self.session, lin).await?;
-        let name = create.name.clone();
-        create.name = conflict_name(&name, &self.tag, self.collisions);
-        create.inode.mtime = Some(self.started);
-        let source = (Kind::of(&first) != Kind::Truncate).then_some(lin);
-        let created = self.create_copy(source, &create).await?;
-        self.take_buffered(lin);
-        self.vfs.divert_pages(lin, Some(created.lin));
+        let Some(first) = self.steps.front().map(|step| step.record.clone()) else { return Ok(()) };
+        let lin = first.lin();
+        let mut new = self.vfs.describe_copy(&self.session, lin).await?;
+        match Kind::of(&first) {
+            Kind::Rename if new.source.is_none() => {
+                self.settle(Action::Skip);
+                return Ok(());
+            }
+            Kind::Rename => self.report(&first, " (not renamed)"),
+            Kind::Truncate => new.source = None,
+            _ => {}
+        }
+        self.plan.restrict(lin, &mut new.create.inode);
+        self.plan.restrict(new.create.parent, &mut new.create.inode);
+        let (copy, actual) = new.make(&self.session, *self.copy_time.get_or_insert(self.vfs.now())).await?;
+        self.copy_time = None;
+        self.note_late(&first);
+        self.divert(lin, copy);
         for step in &mut self.steps {
-            if redirect(&mut step.record, lin, created.lin) {
+            if redirect(&mut step.record, lin, copy) {
                 step.staged = None;
             }
         }
-        let records = self.steps.iter_mut().map(|step| &mut step.record);
-        follow_name(records, created.lin, create.parent, &name, &create.name);
-        self.facts.contested.extend([lin, created.lin]);
-        self.facts.copies.insert(created.lin);
-        self.collisions = 0;
-        self.vfs.discard_cached_data();
-        first.body = Body::Change(Change::Create(create));
-        self.vfs.report_conflict(&first);
+        self.plan.saved.insert(copy);
+        self.plan.copies.insert(copy);
+        self.plan.aliases.push(Alias { lin: copy, logged: None, actual, requester: first.requester });
         Ok(())
     }
 
-    /// Creates a clone of `source`, or an empty file. Returns the file of an earlier attempt whose response was lost, if any.
-    async fn create_copy(&self, source: Option<Lin>, create: &Create) -> Result<Attributes, ClientError> {
-        let created = match source {
-            Some(source) => self.session.clone_file(source, None, create.clone()).await,
-            None => self.session.execute_on_inode(ACTION, Change::Create(create.clone())).await,
-        };
-        let taken = match created {
-            Err(error) if error.code() == ErrorCode::EntryExists => error,
-            result => return result,
-        };
-        let found = self.session.client().lookup(create.parent, std::slice::from_ref(&create.name), None).await?.pop();
-        found.filter(|file| file.mtime == self.started && !self.facts.copies.contains(&file.lin)).ok_or(taken)
+    /// Fails the handles of a file, and sends what they have written to the `saved` inode.
+    fn divert(&mut self, lin: Lin, saved: Lin) {
+        self.take_buffered(lin);
+        self.vfs.divert_pages(lin, Some(saved));
+        self.vfs.discard_cached_data();
     }
 
-    fn rescue(&mut self, record: Record, lin: Lin) {
-        let is_unlocked = self.facts.lost_locks.contains(&lin) && !self.facts.is_hopeless;
-        let cause = if is_unlocked { Cause::new("the lock on the file was lost") } else { self.cause.clone() };
+    fn rescue(&mut self, record: Record) {
+        let cause = self.cause.clone();
         // At once, because those who wait for this record continue before the replay ends.
         self.vfs.record_loss(&record, cause.error);
-        // The clients of a server build on no change before it has been committed.
-        if !self.facts.withhold(&record) && !self.vfs.is_smb_server() {
-            self.vfs.stop(&cause);
-            self.facts.has_rescued = true;
+        if !self.plan.is_contested {
+            // It builds on the change of a user who is held back.
+            self.plan.held_back.insert(record.user());
         }
-        // A mode or data must not follow without the ACL that was meant to restrict them.
+        // The clients of a server build on no change before it has been committed.
+        if !self.vfs.is_smb_server() && (self.plan.is_hopeless || !self.plan.held_back.contains(&record.user())) {
+            self.vfs.stop(&cause);
+        }
+        // A mode or data must not follow without the ACL that was meant to restrict them, nor a removal without the new link.
         let is_acl = matches!(&record.body, Body::Change(Change::SetXattr { name, .. }) if name == Acl::ACCESS);
-        let is_basis = is_acl || matches!(Kind::of(&record), Kind::Create | Kind::Write | Kind::Truncate);
-        if is_basis && self.facts.rescued.insert(lin) {
-            self.take_buffered(lin);
+        let is_basis = is_acl || matches!(Kind::of(&record), Kind::Create | Kind::Link | Kind::Write | Kind::Truncate);
+        if is_basis && self.plan.rescued.insert(record.lin()) {
+            self.take_buffered(record.lin());
         }
         self.unapplied.lock().push(Unapplied { record, cause });
     }
 
-    fn lose_lock(&mut self, lin: Lin) {
-        self.facts.lost_locks.insert(lin);
+    /// Fails the handles that hold locks on a file, which `record` relies on.
+    fn lose_lock(&mut self, lin: Lin, record: &Record) {
+        self.vfs.report_conflict(Location::new(lin, None, record.requester.clone()), LOST_LOCK);
         let Some(file) = self.vfs.open_file(Node::head(lin)) else { return };
         file.lose_locks();
-        if self.facts.contested.contains(&lin) {
-            self.vfs.divert_pages(lin, None);
-        }
         if file.pending().is_some() {
             self.take_buffered(lin);
         }
@@ -461,13 +499,13 @@ impl Replay {
 
     /// Rescues all remaining changes without asking the cluster.
     pub fn give_up(&mut self, cause: Cause) {
-        self.facts.is_hopeless = true;
+        self.plan.is_hopeless = true;
         self.is_sent = false;
         self.cause = cause;
         let mut handles = VecDeque::new();
-        while let Some(action) = self.steps.front().map(|step| self.facts.plan(&step.record)) {
+        while let Some(action) = self.steps.front().map(|step| self.plan.action(&step.record)) {
             match action {
-                Action::Send(_) => handles.extend(self.steps.pop_front()),
+                Action::Send => handles.extend(self.steps.pop_front()),
                 _ => self.settle(action),
             }
         }
@@ -479,6 +517,10 @@ impl Replay {
     fn complete_before(&mut self, next: Option<u64>) {
         let vfs = &self.vfs;
         if next.is_none() {
+            // Not earlier, because a record may rename or remove what another has saved.
+            for Alias { lin, actual, requester, .. } in self.plan.aliases.drain(..) {
+                vfs.report_conflict(Location::new(lin, Some(actual), requester), "");
+            }
             vfs.rescue(std::mem::take(&mut *self.unapplied.lock()));
         }
         let mut local = vfs.local.lock();
@@ -490,4 +532,10 @@ impl Replay {
         drop(local);
         vfs.report_progress(None);
     }
+}
+
+/// Returns whether a write has failed its precondition. At a later offset, the same code says that the file is longer than an
+/// inline write, and the mount itself may have extended it.
+fn is_conflict(failure: &Failure) -> bool {
+    failure.code == ErrorCode::RangeChanged && failure.fields.get("offset").is_none_or(|offset| offset == "0")
 }

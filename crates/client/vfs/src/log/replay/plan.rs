@@ -1,16 +1,15 @@
 //! What becomes of each record when a log is replayed. This module does no I/O.
 //!
-//! A record's affected inodes are the one that it concerns, then its directories, and last the inode that a rename replaces.
+//! Records apply as they were made, up to the first contested one. That and all others are *late*. A late record changes only
+//! *saved* inodes: those that late records have created, and conflict copies. They have conflict names, except in a saved directory.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
-use types::{Append, AttributeChanges, Change, Content, Lin, NAME_LENGTH_MAX, Name, Precondition};
-use wire::{ErrorCode, Failure};
+use runtime::host::fault_point;
+use types::{Acl, AttributeChanges, Change, Lin, LockRange, NAME_LENGTH_MAX, Name, NewInode, Precondition};
+use wire::Requester;
 
-use crate::log::queue::{Body, Record};
-
-/// The position of the replaced inode among those that a rename affects.
-const REPLACED: usize = 3;
+use crate::log::queue::{Body, Link, Record};
 
 /// What a record does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +20,9 @@ pub enum Kind {
     Rename,
     Write,
     Truncate,
-    Attributes,
+    Times,
+    /// Changes the mode, the owner or an extended attribute.
+    Permissions,
     /// Changes no attribute. It finds out whether the dirty pages of a mapping would conflict.
     Probe,
     Lock,
@@ -32,7 +33,6 @@ pub enum Kind {
 }
 
 impl Kind {
-    #[deny(clippy::wildcard_enum_match_arm)]
     pub fn of(record: &Record) -> Self {
         let Body::Change(change) = &record.body else { return Self::Write };
         match change {
@@ -42,26 +42,11 @@ impl Kind {
             Change::Rename(_) => Self::Rename,
             Change::SetAttributes { changes, .. } if changes.size.is_some() => Self::Truncate,
             Change::SetAttributes { changes, .. } if *changes == AttributeChanges::default() => Self::Probe,
-            Change::SetAttributes { .. } | Change::SetXattr { .. } => Self::Attributes,
+            Change::SetAttributes { changes: it, .. } if it.mode.or(it.uid).or(it.gid).is_none() => Self::Times,
             Change::Lock { .. } => Self::Lock,
             Change::OpenHandle { .. } | Change::CloseHandle { .. } | Change::Unlock { .. } => Self::Handle,
             Change::ReserveLins { .. } | Change::AcquireLeases { .. } | Change::ReleaseLeases { .. } => Self::Lease,
-            // A client commits the following synchronously, and logs its writes as `Body::Write`. Before one of them is
-            // logged, `Transaction::check_precondition` in `namespace` must be able to detect its conflicts.
-            Change::Write { .. }
-            | Change::WriteInline { .. }
-            | Change::Patch { .. }
-            | Change::Append(_)
-            | Change::ClearRange { .. }
-            | Change::Clone(_)
-            | Change::Rewrite(_) => Self::Write,
-            Change::RemoveXattr { .. } | Change::MarkRead { .. } => Self::Attributes,
-            Change::CreateSnapshot { .. }
-            | Change::DeleteSnapshot { .. }
-            | Change::DropStep { .. }
-            | Change::PinSnapshot { .. }
-            | Change::UnpinSnapshot { .. }
-            | Change::AcknowledgeFreed { .. } => Self::Handle,
+            _ => Self::Permissions,
         }
     }
 }
@@ -69,120 +54,194 @@ impl Kind {
 /// The next thing to do with a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    Send(Precondition),
-    /// Leave it out without a report, because no data is lost.
-    Omit,
-    /// Leave it out, and report a conflict.
-    Skip,
-    /// Note that another client has changed its file, and decide again.
+    Send,
+    /// Treat it as contested, because the cluster cannot tell.
     Contest,
-    /// Give the name that it adds a conflict suffix.
-    Rename,
-    /// Apply it, and the file's later records, to a conflict copy.
+    /// Make a conflict copy of its file, to which the file's records then apply.
     Copy,
+    /// Leave it out. It has no data.
+    Skip,
     Rescue,
-    LoseLock,
 }
 
-/// What the replay has found out so far.
-#[derive(Debug, Default)]
-pub struct Facts {
+/// A conflict name that the replay has given to a saved inode.
+pub struct Alias {
+    pub lin: Lin,
+    /// The name that the log uses instead. `None` for a conflict copy, which stands for any name of its original.
+    pub logged: Option<Link>,
+    pub actual: Link,
+    pub requester: Option<Requester>,
+}
+
+/// What the replay has found out and done so far.
+#[derive(Default)]
+pub struct Plan {
     /// Whether no change can be replayed: it is unknown which were applied, or the cluster is out of reach for good.
     pub is_hopeless: bool,
-    /// Whether a rescue has stopped the mount.
-    pub has_rescued: bool,
+    /// Whether the client has lost its leases, rather than given them up after a rejection.
+    pub is_revoked: bool,
+    /// See [`types::ResumedLog::detects_contests`].
+    pub detects_contests: bool,
+    /// Whether all remaining records are late.
+    pub is_contested: bool,
+    /// The users whose records are late without affecting those of others: after a block, or in a server.
+    pub held_back: HashSet<Option<u32>>,
     /// The users whom the cluster has refused as blocked. Their remaining changes are not sent.
     pub blocked: HashSet<Option<u32>>,
-    /// The users whose new names or data have been rescued because of a block, whether their own or another's.
-    pub deprived: HashSet<Option<u32>>,
-    /// The inodes of the records that have been given up because of a block.
-    pub withheld: HashSet<Lin>,
+    /// The files that an expired session had locked, each with the last record that was made under the lock.
+    pub expired_locks: BTreeMap<Lin, u64>,
     /// The inodes whose creation or data has been rescued.
     pub rescued: HashSet<Lin>,
-    /// The files that have been changed outside the replay.
-    pub contested: HashSet<Lin>,
-    /// The conflict copies that the replay has made. They count as contested.
+    /// The inodes that the replay has created before the first contested record.
+    pub created: HashSet<Lin>,
+    pub saved: HashSet<Lin>,
+    /// The saved inodes that are conflict copies. The replay never removes them.
     pub copies: HashSet<Lin>,
-    pub lost_locks: HashSet<Lin>,
+    /// The inodes whose new permissions have been skipped.
+    pub unrestricted: HashSet<Lin>,
+    pub aliases: Vec<Alias>,
+    /// The host and the time, for conflict names.
+    pub tag: String,
+    /// How many conflict names the next record has found taken.
+    pub collisions: u32,
 }
 
-impl Facts {
+impl Plan {
+    pub fn is_late(&self, record: &Record) -> bool {
+        let is_late =
+            self.is_contested || self.held_back.contains(&record.user()) || self.saved.contains(&record.lin());
+        is_late && !matches!(Kind::of(record), Kind::Handle | Kind::Lease)
+    }
+
     /// Decides about a record, without asking the cluster.
-    pub fn plan(&self, record: &Record) -> Action {
-        let lin = record.affected.first().copied();
-        let is_in = |set: &HashSet<Lin>| lin.is_some_and(|lin| set.contains(&lin));
-        let is_contested = is_in(&self.contested);
-        let is_blocked = self.blocked.contains(&record.user());
+    pub fn action(&self, record: &Record) -> Action {
+        let lin = record.lin();
+        let is_late = self.is_late(record);
+        let is_rescued = |it: &Lin| self.rescued.contains(it) && Some(*it) != record.replaced();
         let lacks_basis =
-            self.is_hopeless || is_blocked || record.affected.iter().take(REPLACED).any(|it| self.rescued.contains(it));
-        let expected = Precondition { source: lin, replaced: None, is_unchanged: !is_contested };
+            self.is_hopeless || self.blocked.contains(&record.user()) || record.affected.iter().any(is_rescued);
+        let is_undecidable =
+            (self.is_revoked && !self.detects_contests) || self.expired_locks.len() > Precondition::LOCKS_MAX;
         match Kind::of(record) {
-            Kind::Lease => Action::Omit,
-            Kind::Handle => Action::Send(Precondition::default()),
-            Kind::Lock if lacks_basis || is_contested || is_in(&self.lost_locks) => Action::LoseLock,
-            Kind::Probe if is_contested => Action::Omit,
-            Kind::Probe if lacks_basis => Action::Contest,
+            Kind::Lease => Action::Skip,
+            Kind::Handle => Action::Send,
+            Kind::Lock | Kind::Probe if lacks_basis || is_late => Action::Skip,
+            Kind::Probe => Action::Send,
             _ if lacks_basis => Action::Rescue,
-            Kind::Write | Kind::Truncate if is_in(&self.lost_locks) => Action::Rescue,
-            Kind::Write | Kind::Truncate if is_in(&self.copies) => Action::Send(expected),
-            Kind::Write if record.is_append => Action::Send(expected),
-            Kind::Write | Kind::Truncate if is_contested => Action::Copy,
-            // What a program destroys after a rescued change may be the original of a rescued copy.
-            Kind::Truncate if !self.may_destroy(record) => Action::Copy,
-            Kind::Remove if !self.may_destroy(record) => Action::Rescue,
-            Kind::Remove if is_contested => Action::Skip,
-            Kind::Rename if self.may_destroy(record) => {
-                let replaced = record.affected.get(REPLACED).copied().filter(|it| !self.contested.contains(it));
-                Action::Send(Precondition { replaced, ..expected })
+            _ if !is_late && is_undecidable => Action::Contest,
+            _ if !is_late => Action::Send,
+            Kind::Remove if fault_point("planted-late-removal") => Action::Send,
+            Kind::Remove if self.copies.contains(&lin) => Action::Skip,
+            Kind::Create => Action::Send,
+            _ if self.saved.contains(&lin) => Action::Send,
+            Kind::Write | Kind::Truncate => Action::Copy,
+            // The file is a new version of the one that it replaces.
+            Kind::Rename if record.replaced().is_some() => Action::Copy,
+            Kind::Link | Kind::Remove | Kind::Rename | Kind::Times | Kind::Permissions | Kind::Lock => Action::Skip,
+        }
+    }
+
+    pub fn precondition(&self, record: &Record) -> Precondition {
+        let is_late = self.is_late(record);
+        let is_uncontested = self.detects_contests && !is_late && Kind::of(record) != Kind::Handle;
+        let held = self.expired_locks.iter().filter(|(_, last)| is_uncontested && record.sequence <= **last);
+        Precondition {
+            source: Some(record.lin()),
+            replaced: if is_late { self.replaceable(record) } else { record.replaced() },
+            // A copy is made outside the log, so it may look like the work of another client.
+            is_unchanged: !self.copies.contains(&record.lin()),
+            is_uncontested,
+            expired_locks: held.map(|(lin, _)| *lin).take(Precondition::LOCKS_MAX).collect(),
+        }
+    }
+
+    /// Returns the inode that a late rename replaces, if it may.
+    fn replaceable(&self, record: &Record) -> Option<Lin> {
+        record.replaced().filter(|lin| self.saved.contains(lin) && !self.copies.contains(lin) && self.collisions == 0)
+    }
+
+    fn alias(&self, lin: Lin, logged: &Link) -> Option<usize> {
+        self.aliases.iter().position(|it| it.lin == lin && it.logged.as_ref().is_none_or(|name| name == logged))
+    }
+
+    /// Returns where an inode is that the log expects under the name `logged`.
+    fn actual(&self, lin: Lin, logged: Link) -> Link {
+        self.alias(lin, &logged).and_then(|index| self.aliases.get(index)).map_or(logged, |it| it.actual.clone())
+    }
+
+    /// Returns the name that a late record adds in the cluster.
+    fn new_link(&self, record: &Record) -> Option<Link> {
+        let logged = record.added_link()?;
+        Some(match self.replaceable(record) {
+            Some(replaced) => self.actual(replaced, logged),
+            None if self.saved.contains(&logged.parent) && self.collisions == 0 => logged,
+            None => Link { name: conflict_name(&logged.name, &self.tag, self.collisions), ..logged },
+        })
+    }
+
+    /// Replaces the names in the change of a late record by those that its inode has in the cluster.
+    pub fn translate(&self, record: &Record, change: &mut Change) {
+        let old = record.removed_link().map(|logged| self.actual(record.lin(), logged));
+        match (change, old, self.new_link(record)) {
+            (Change::Create(create), _, Some(new)) => {
+                create.name = new.name;
+                self.restrict(create.parent, &mut create.inode);
             }
-            _ => Action::Send(expected),
+            (Change::Link { name, .. }, _, Some(link)) | (Change::Remove { name, .. }, Some(link), _) => {
+                *name = link.name
+            }
+            (Change::Rename(rename), Some(old), Some(new)) => {
+                rename.from_parent = old.parent;
+                rename.from_name = old.name;
+                rename.to_name = new.name;
+            }
+            _ => {}
         }
     }
 
-    /// Returns whether a record may remove or overwrite data. A block restrains only the users and inodes that it has affected.
-    fn may_destroy(&self, record: &Record) -> bool {
-        let mut victims = record.affected.first().into_iter().chain(record.affected.get(REPLACED));
-        !self.has_rescued && !self.deprived.contains(&record.user()) && !victims.any(|lin| self.withheld.contains(lin))
-    }
-
-    /// Notes that a record is given up, if that follows from a user's block. Returns whether it does.
-    pub fn withhold(&mut self, record: &Record) -> bool {
-        let user = record.user();
-        let is_affected = self.blocked.contains(&user)
-            || self.deprived.contains(&user)
-            || record.affected.iter().any(|lin| self.withheld.contains(lin));
-        if self.is_hopeless || !is_affected {
-            return false;
-        }
-        self.withheld.extend(record.affected.first().copied());
-        if !matches!(Kind::of(record), Kind::Remove | Kind::Attributes | Kind::Lock) {
-            self.deprived.insert(user);
-        }
-        true
-    }
-
-    /// Decides about a record that the cluster has rejected with `code`.
-    pub fn after_rejection(&self, record: &Record, code: &ErrorCode) -> Action {
-        let is_contested = record.affected.first().is_some_and(|lin| self.contested.contains(lin));
-        let is_gone = matches!(code, ErrorCode::NoEntry | ErrorCode::NoInode | ErrorCode::Unlinked);
-        match (Kind::of(record), code) {
-            (Kind::Lease | Kind::Handle, _) => Action::Omit,
-            (Kind::Lock, _) => Action::LoseLock,
-            (Kind::Probe, _) => Action::Contest,
-            (_, ErrorCode::RangeChanged) if !is_contested => Action::Contest,
-            (_, ErrorCode::EntryExists) => Action::Rename,
-            (Kind::Remove, ErrorCode::NotEmpty) => Action::Skip,
-            (Kind::Remove | Kind::Attributes, _) if is_gone => Action::Omit,
-            (Kind::Rename, _) if is_gone => Action::Skip,
-            _ => Action::Rescue,
+    /// Makes a new inode private, if the permissions of `guard`, which were meant to protect its data, have been skipped.
+    pub fn restrict(&self, guard: Lin, inode: &mut NewInode) {
+        if self.unrestricted.contains(&guard) {
+            inode.mode &= !0o77;
+            inode.xattrs.retain(|(name, _)| name != Acl::ACCESS);
         }
     }
-}
 
-/// Returns whether a write has failed its precondition. At a later offset, the same code says that the file is longer than an
-/// inline write, and the mount itself may have extended it.
-pub fn is_conflict(failure: &Failure) -> bool {
-    failure.code == ErrorCode::RangeChanged && failure.fields.get("offset").is_none_or(|offset| offset == "0")
+    /// Notes that the cluster has applied a late record.
+    pub fn note_saved(&mut self, record: &Record) {
+        let lin = record.lin();
+        let logged = record.added_link();
+        let actual = self.new_link(record).filter(|actual| Some(actual) != logged.as_ref());
+        let removed = [Some(lin).zip(record.removed_link()), self.replaceable(record).zip(logged.clone())];
+        for (lin, link) in removed.into_iter().flatten() {
+            if let Some(index) = self.alias(lin, &link) {
+                self.aliases.remove(index);
+            }
+        }
+        self.aliases.extend(actual.map(|actual| Alias { lin, logged, actual, requester: record.requester.clone() }));
+        self.saved.insert(lin);
+    }
+
+    /// Works out which of the remaining records were made under the locks of an expired session. Programs still hold `held`.
+    pub fn note_expired_locks<'a>(&mut self, held: Vec<Lin>, records: impl DoubleEndedIterator<Item = &'a Record>) {
+        let mut locks: BTreeMap<_, _> = held.into_iter().map(|lin| (lin, u64::MAX)).collect();
+        for record in records.rev() {
+            let lin = record.lin();
+            match &record.body {
+                Body::Change(Change::Unlock { .. }) => _ = locks.entry(lin).or_insert(record.sequence),
+                // Such a lock is replayed itself. Before the lock of a range, the owner may have held another.
+                Body::Change(Change::Lock { lock, .. }) if lock.range == LockRange::ALL => _ = locks.remove(&lin),
+                Body::Change(Change::Create(_)) => _ = locks.remove(&lin),
+                _ => {}
+            }
+            // Nobody can take the lock of a file that the client has removed itself.
+            let removed = if Kind::of(record) == Kind::Remove { Some(lin) } else { record.replaced() };
+            if let Some(last) = removed.and_then(|lin| locks.get_mut(&lin)) {
+                *last = record.sequence;
+            }
+        }
+        self.expired_locks.extend(locks);
+    }
 }
 
 /// Returns `NAME.conflict-TAG`, with a number after the first collision. A long name is shortened to make room.
@@ -197,209 +256,10 @@ pub fn conflict_name(name: &Name, tag: &str, collisions: u32) -> Name {
     Name::new([stem, suffix.as_bytes()].concat()).unwrap_or_else(|_| name.clone())
 }
 
-/// Returns the directory and the name that a record adds.
-pub fn added_name(record: &mut Record) -> Option<(Lin, &mut Name)> {
-    match &mut record.body {
-        Body::Change(Change::Create(create)) => Some((create.parent, &mut create.name)),
-        Body::Change(Change::Link { parent, name, .. }) => Some((*parent, name)),
-        Body::Change(Change::Rename(rename)) => Some((rename.to_parent, &mut rename.to_name)),
-        _ => None,
-    }
-}
-
-/// Makes later records find an inode under the name `new`, where they expect it as `old`.
-pub fn follow_name<'a>(later: impl Iterator<Item = &'a mut Record>, mut lin: Lin, parent: Lin, old: &Name, new: &Name) {
-    let is_old = |directory: Lin, name: &Name| directory == parent && name == old;
-    for record in later {
-        let subject = record.affected.first().copied();
-        let replaced = record.affected.get(REPLACED).copied();
-        match &mut record.body {
-            Body::Change(Change::Remove { parent: from, name, .. }) if subject == Some(lin) && is_old(*from, name) => {
-                *name = new.clone();
-                return;
-            }
-            Body::Change(Change::Rename(it)) if subject == Some(lin) && is_old(it.from_parent, &it.from_name) => {
-                it.from_name = new.clone();
-                return;
-            }
-            // The inode that takes its place inherits the name.
-            Body::Change(Change::Rename(it)) if replaced == Some(lin) && is_old(it.to_parent, &it.to_name) => {
-                it.to_name = new.clone();
-                lin = subject.unwrap_or(lin);
-            }
-            _ => {}
-        }
-    }
-}
-
-/// Turns a write of consecutive bytes into an append of them.
-pub fn into_append(write: Change) -> Change {
-    match write {
-        Change::Patch { lin, pieces, mtime } => {
-            let bytes: Vec<u8> = pieces.into_iter().flat_map(|piece| piece.bytes).collect();
-            Change::Append(Append { lin, content: Content::Inline(bytes.into()), mtime })
-        }
-        Change::Write { lin, content: Content::Extents(mut extents), mtime } => {
-            let start = extents.iter().map(|new| new.extent.offset).min().unwrap_or(0);
-            extents.iter_mut().for_each(|new| new.extent.offset -= start);
-            Change::Append(Append { lin, content: Content::Extents(extents), mtime })
-        }
-        other => other,
-    }
-}
-
-/// Makes a record change `copy` instead of `original`. Returns whether it concerns that file.
-pub fn redirect(record: &mut Record, original: Lin, copy: Lin) -> bool {
-    if matches!(Kind::of(record), Kind::Lock | Kind::Handle) || !record.affected.contains(&original) {
-        return false;
-    }
-    record.affected.iter_mut().filter(|lin| **lin == original).for_each(|lin| *lin = copy);
-    match &mut record.body {
-        Body::Write(update) => {
-            update.lin = copy;
-            update.created_in = None;
-            // The copy has the mount's writes at the offsets that the mount saw.
-            record.is_append = false;
-        }
-        Body::Change(Change::SetAttributes { lin, .. } | Change::SetXattr { lin, .. } | Change::Link { lin, .. }) => {
-            *lin = copy
-        }
-        Body::Change(_) => {}
-    }
-    true
-}
-
 #[cfg(test)]
 mod tests {
-    use client::FileUpdate;
-    use types::{Credentials, FileKind, OperationError, Removal, Rename, RenameMode};
-    use wire::Requester;
-
     use super::*;
-    use crate::lease::tests::{DIRECTORY, FILE, NOW, create, name};
-
-    const OTHER: Lin = Lin(12);
-
-    fn record(body: Body, affected: &[Lin]) -> Record {
-        Record { sequence: 0, body, time: NOW, requester: None, affected: affected.to_vec(), is_append: false }
-    }
-
-    fn write() -> Record {
-        let update = FileUpdate { lin: FILE, created_in: None, ranges: Vec::new(), mtime: NOW, attributes: None };
-        record(Body::Write(update), &[FILE])
-    }
-
-    fn set_size(size: Option<u64>) -> Record {
-        let changes = AttributeChanges { size, mtime: Some(NOW), ..AttributeChanges::default() };
-        record(Body::Change(Change::SetAttributes { lin: FILE, changes }), &[FILE])
-    }
-
-    fn remove(lin: Lin, text: &'static str) -> Record {
-        let change = Change::Remove { parent: DIRECTORY, name: name(text), expect: Removal::NotDirectory };
-        record(Body::Change(change), &[lin, DIRECTORY])
-    }
-
-    /// Renames `OTHER` over `FILE`.
-    fn replace() -> Record {
-        let [from_name, to_name] = ["f.part", "f"].map(name);
-        let mode = RenameMode::Replace;
-        let rename = Rename { from_parent: DIRECTORY, from_name, to_parent: DIRECTORY, to_name, mode };
-        record(Body::Change(Change::Rename(rename)), &[OTHER, DIRECTORY, DIRECTORY, FILE])
-    }
-
-    fn plans(facts: &Facts) -> [Action; 5] {
-        [write(), set_size(Some(0)), set_size(None), remove(FILE, "f"), replace()].map(|record| facts.plan(&record))
-    }
-
-    #[test]
-    fn records_never_destroy_what_is_contested_or_may_be_the_original_of_a_rescued_copy() {
-        let send = |is_unchanged| Action::Send(Precondition { source: Some(FILE), replaced: None, is_unchanged });
-        let rename = |replaced| Action::Send(Precondition { source: Some(OTHER), replaced, is_unchanged: true });
-        assert_eq!(plans(&Facts::default()), [send(true), send(true), send(true), send(true), rename(Some(FILE))]);
-        let contested = Facts { contested: [FILE].into(), ..Facts::default() };
-        assert_eq!(plans(&contested), [Action::Copy, Action::Copy, send(false), Action::Skip, rename(None)]);
-        let elsewhere = Facts { has_rescued: true, ..Facts::default() };
-        assert_eq!(plans(&elsewhere), [send(true), Action::Copy, send(true), Action::Rescue, rename(None)]);
-        let unlocked = Facts { lost_locks: [FILE].into(), ..Facts::default() };
-        assert_eq!(plans(&unlocked)[..3], [Action::Rescue, Action::Rescue, send(true)]);
-        let incomplete = Facts { has_rescued: true, rescued: [OTHER].into(), ..Facts::default() };
-        assert_eq!(incomplete.plan(&replace()), Action::Rescue, "a file without its data keeps its temporary name");
-        assert_eq!(plans(&Facts { is_hopeless: true, ..Facts::default() }), [Action::Rescue; 5]);
-    }
-
-    #[test]
-    fn block_affects_only_its_user_and_what_builds_on_that_users_changes() {
-        let by = |uid, record: Record| {
-            let credentials = Credentials::new(uid, uid);
-            let requester = Requester { export: "home".to_owned(), credentials, relay: None, caller: None };
-            Record { requester: Some(requester), ..record }
-        };
-        let [blocked, other] = [1000, 1001];
-        let mut facts = Facts { blocked: [Some(blocked)].into(), ..Facts::default() };
-        assert_eq!(facts.plan(&by(blocked, remove(OTHER, "g"))), Action::Rescue);
-        assert!(facts.withhold(&by(blocked, write())));
-
-        let unrelated = by(other, remove(OTHER, "g"));
-        assert!(matches!(facts.plan(&unrelated), Action::Send(_)));
-        assert!(!facts.withhold(&unrelated), "its rejection would have another cause");
-        assert_eq!(facts.plan(&by(other, remove(FILE, "f"))), Action::Rescue);
-        assert!(facts.withhold(&by(other, write())));
-        assert_eq!(facts.plan(&unrelated), Action::Rescue, "it may be the original of the rescued data");
-
-        facts.is_hopeless = true;
-        assert!(!facts.withhold(&by(blocked, write())), "the whole mount is refused");
-    }
-
-    #[test]
-    fn rejected_data_is_never_left_out() {
-        let new = record(Body::Change(create(FILE, DIRECTORY, "f", FileKind::File)), &[FILE, DIRECTORY]);
-        for (record, code, action) in [
-            (new.clone(), ErrorCode::EntryExists, Action::Rename),
-            (new, ErrorCode::NoInode, Action::Rescue),
-            (write(), ErrorCode::RangeChanged, Action::Contest),
-            (write(), ErrorCode::NoInode, Action::Rescue),
-            (write(), ErrorCode::OverQuota, Action::Rescue),
-            (set_size(None), ErrorCode::NoInode, Action::Omit),
-            (remove(FILE, "f"), ErrorCode::NoEntry, Action::Omit),
-            (remove(FILE, "f"), ErrorCode::NotEmpty, Action::Skip),
-            (replace(), ErrorCode::EntryExists, Action::Rename),
-            (replace(), ErrorCode::NoEntry, Action::Skip),
-        ] {
-            assert_eq!(Facts::default().after_rejection(&record, &code), action, "{record:?} {code:?}");
-        }
-    }
-
-    #[test]
-    fn inline_write_to_a_longer_file_is_no_conflict() {
-        let changed = |offset| Failure::from(OperationError::RangeChanged { lin: FILE, offset });
-        assert!(is_conflict(&changed(0)));
-        assert!(!is_conflict(&changed(4)));
-    }
-
-    #[test]
-    fn probe_is_never_rescued_and_any_doubt_contests_its_file() {
-        let change = Change::SetAttributes { lin: FILE, changes: AttributeChanges::default() };
-        let probe = record(Body::Change(change), &[FILE]);
-        for code in [ErrorCode::RangeChanged, ErrorCode::NoInode, ErrorCode::OverQuota] {
-            assert_eq!(Facts::default().after_rejection(&probe, &code), Action::Contest, "{code:?}");
-        }
-        let mut facts = Facts { is_hopeless: true, ..Facts::default() };
-        assert_eq!(facts.plan(&probe), Action::Contest);
-        facts.contested.insert(FILE);
-        assert_eq!(facts.plan(&probe), Action::Omit);
-    }
-
-    #[test]
-    fn later_records_follow_a_conflict_name_until_it_is_removed() {
-        let mut later = [replace(), remove(OTHER, "f"), remove(OTHER, "f")];
-        follow_name(later.iter_mut(), FILE, DIRECTORY, &name("f"), &name("ours"));
-        let names = later.map(|record| match record.body {
-            Body::Change(Change::Rename(rename)) => rename.to_name,
-            Body::Change(Change::Remove { name, .. }) => name,
-            other => panic!("{other:?}"),
-        });
-        assert_eq!(names, ["ours", "ours", "f"].map(name));
-    }
+    use crate::lease::tests::name;
 
     #[test]
     fn conflict_names_fit_and_keep_whole_characters() {

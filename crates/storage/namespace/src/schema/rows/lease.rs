@@ -110,6 +110,18 @@ pub struct ReplayRow {
     pub since: Revision,
     /// The revisions of its own changes since then, as sorted, half-open ranges.
     pub own: Vec<(u64, u64)>,
+    /// Whether locks and removed names have been recorded since then.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub detects_contests: bool,
+}
+
+/// The latest removals from a directory, by which a replay finds that a free name has been in use meanwhile.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemovedNames {
+    /// The revision of each removal and a hash of its name, oldest first.
+    pub recent: Vec<(Revision, [u8; 3])>,
+    /// The revision of the latest removal that is no longer listed. It may have been that of any name.
+    pub forgotten: Revision,
 }
 
 /// The cluster's lease counters.

@@ -12,7 +12,8 @@ pub use file_audit::{
     EventBlockRow, FileAuditRow, GapEnd, HandleRow, PackedEvent, PackedPlace, ShareRow, StreamCounts, SummaryRow,
 };
 pub use lease::{
-    AllowanceRow, CooldownRow, HeldLeases, LeaseCounts, LeaseRow, QuotaShare, RecallRow, ReplayRow, SessionLeases,
+    AllowanceRow, CooldownRow, HeldLeases, LeaseCounts, LeaseRow, QuotaShare, RecallRow, RemovedNames, ReplayRow,
+    SessionLeases,
 };
 pub use quota::{AccountUsage, Charge, GidTracking, QuotaCounts, QuotaRow, RecountRow, inodes_max, xattr_length};
 
@@ -115,6 +116,12 @@ pub struct InodeRow {
     /// Set from format level 3 in the history of a removed inode, if this version has other permissions.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub final_permissions: Option<Box<FinalPermissions>>,
+    /// The revision that last granted a lock on it. Set from format level 3, without making a new version.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub locked: Revision,
+    /// The names that a directory has lost last. Set from format level 3.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub removed_names: RemovedNames,
 }
 
 /// The permissions that an inode had when it lost its last name.

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use types::{
-    Author, Change, Content, Create, FileKind, LeaseOperation, Lin, LoggedChange, NewInode, NodeId, Operation,
-    OperationError, Outcome, Precondition, Principal, RecordUpdate, Removal, RenameMode, Request, RequestKey,
-    ResumedLog, Rewrite, SessionId, XattrMode,
+    Author, Change, Content, Create, FileKind, LeaseOperation, Lin, Lock, LockKind, LockMode, LockRange, LoggedChange,
+    NewInode, NodeId, Operation, OperationError, Outcome, Precondition, Principal, RecordUpdate, Removal, RenameMode,
+    Request, RequestKey, ResumedLog, Rewrite, SessionId, XattrMode,
 };
 
 use crate::fixture::{Fixture, OperationResult, extent, name, rename};
@@ -44,7 +44,10 @@ fn log_resumes_after_its_session_has_been_closed() {
         fixture.run(Operation::CloseSession { session: old }).unwrap();
         let new = fixture.open_session();
         for _ in 0..2 {
-            assert_eq!(resume(&mut fixture, new, old, 0), ResumedLog { epoch: 0, applied: (level == 2).then_some(1) });
+            assert_eq!(
+                resume(&mut fixture, new, old, 0),
+                ResumedLog { epoch: 0, applied: (level == 2).then_some(1), detects_contests: false }
+            );
         }
         fixture.check();
         let mkdir = Create::new(Lin::ROOT, name("d"), NewInode::new(FileKind::Directory, 0o755));
@@ -108,7 +111,9 @@ fn replayed_changes_yield_to_those_of_others() {
     fixture.write(contested, Content::Inline(Bytes::from_static(b"theirs"))).unwrap();
     let write = |lin| Change::WriteInline { lin, bytes: Bytes::from_static(b"our data"), mtime: None };
     let remove = |text| Change::Remove { parent: Lin::ROOT, name: name(text), expect: Removal::NotDirectory };
-    let expect = |source| Some(Precondition { source: Some(source), replaced: Some(contested), is_unchanged: true });
+    let expect = |source| {
+        Some(Precondition { source: Some(source), replaced: Some(contested), is_unchanged: true, ..Default::default() })
+    };
     // The replay's own changes are no conflict, also after it has been interrupted.
     for epoch in 1..3 {
         log(&mut fixture, session, write(own), expect(own)).unwrap();
@@ -133,7 +138,7 @@ fn replayed_changes_yield_to_those_of_others() {
 /// Replays the removal of a file, and returns whether that is a conflict.
 fn removal_conflicts(fixture: &mut Fixture, session: SessionId, text: &str, lin: Lin) -> bool {
     let remove = Change::Remove { parent: Lin::ROOT, name: name(text), expect: Removal::NotDirectory };
-    let expected = Precondition { source: Some(lin), replaced: None, is_unchanged: true };
+    let expected = Precondition { source: Some(lin), replaced: None, is_unchanged: true, ..Default::default() };
     match log(fixture, session, remove, Some(expected)) {
         Ok(_) => false,
         Err(OperationError::RangeChanged { .. }) => true,
@@ -163,7 +168,8 @@ fn rewrite_is_no_conflict_and_hides_none() {
     fixture.write(after, Content::Extents(blocks.next().unwrap())).unwrap();
 
     let replace = rename((Lin::ROOT, "new"), (Lin::ROOT, "replaced"), RenameMode::Replace);
-    let expected = Precondition { source: Some(new), replaced: Some(replaced), is_unchanged: true };
+    let expected =
+        Precondition { source: Some(new), replaced: Some(replaced), is_unchanged: true, ..Default::default() };
     log(&mut fixture, session, replace, Some(expected)).unwrap();
     assert!(removal_conflicts(&mut fixture, session, "before", before));
     assert!(removal_conflicts(&mut fixture, session, "after", after));
@@ -190,5 +196,49 @@ fn own_change_outside_the_log_is_no_conflict_and_hides_none() {
     assert!(!removal_conflicts(&mut fixture, session, "early", early));
     assert!(!removal_conflicts(&mut fixture, session, "late", late));
     assert!(removal_conflicts(&mut fixture, session, "contested", contested));
+    fixture.check();
+}
+
+fn uncontested(expired_locks: Vec<Lin>) -> Option<Precondition> {
+    Some(Precondition { is_uncontested: true, expired_locks, ..Default::default() })
+}
+
+fn create(text: &str) -> Change {
+    Change::Create(Create::new(Lin::ROOT, name(text), NewInode::new(FileKind::File, 0o644)))
+}
+
+#[test]
+fn used_name_is_contested_and_so_are_all_once_it_is_forgotten() {
+    let (mut fixture, session) = at_level(3);
+    reserve(&mut fixture, session);
+    assert!(resume(&mut fixture, session, session, 0).detects_contests);
+    for count in 1..=9 {
+        let used = count.to_string();
+        fixture.file(Lin::ROOT, &used);
+        fixture.change(Change::Remove { parent: Lin::ROOT, name: name(&used), expect: Removal::NotDirectory }).unwrap();
+        log(&mut fixture, session, create("1"), uncontested(Vec::new())).unwrap_err();
+        let unused = log(&mut fixture, session, create(&format!("unused {count}")), uncontested(Vec::new()));
+        assert_eq!(unused.is_ok(), count <= 8, "{count}: {unused:?}");
+    }
+    fixture.check();
+}
+
+#[test]
+fn lock_that_is_granted_before_an_expired_session_is_closed_contests_its_log() {
+    let (mut fixture, old) = at_level(3);
+    let [taken, kept] = ["taken", "kept"].map(|text| fixture.file(Lin::ROOT, text));
+    let lock = Lock { kind: LockKind::Whole, owner: 1, range: LockRange::ALL, mode: LockMode::Exclusive };
+    for lin in [taken, kept] {
+        log(&mut fixture, old, Change::Lock { lin, lock }, None).unwrap();
+    }
+    for after in 0..=60 {
+        fixture.run(Operation::Tick { after }).unwrap();
+    }
+    let [other, new] = [(); 2].map(|()| fixture.open_session());
+    log(&mut fixture, other, Change::Lock { lin: taken, lock }, None).unwrap();
+    fixture.run(Operation::CloseSession { session: old }).unwrap();
+    assert_eq!(resume(&mut fixture, new, old, 0).applied, Some(2));
+    log(&mut fixture, new, create("a"), uncontested(vec![taken])).unwrap_err();
+    log(&mut fixture, new, create("a"), uncontested(vec![kept])).unwrap();
     fixture.check();
 }
