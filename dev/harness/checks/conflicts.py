@@ -15,9 +15,10 @@ from pathlib import Path
 
 # The files, each named after what the holder does to it. The first two stay open, and `large` bypasses the change log.
 OPEN = ["large", "buffered"]
-CONFLICTS = [*OPEN, "created", "changed", "replaced", "removed"]
-# The rival removes the first, and the directory of the second.
-RESCUES = ["deleted", "gone/created"]
+CONFLICTS = [*OPEN, "created", "changed", "replaced", "removed", "deleted"]
+RESCUES = ["gone/created"]
+# The rival has no version of these. It removes the first, and the directory of the second.
+GONE = ["deleted", "gone/created"]
 OLD = b"old"
 
 

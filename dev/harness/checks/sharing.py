@@ -167,8 +167,8 @@ class Sharing(Workload):
             self.durations.append(seconds)
             if self.is_healthy and is_revoked and not fault:
                 self.report(f"{holder.name} was revoked without a fault")
-            if is_revoked and not self.mount_again_if_stopped(holder) and self.is_healthy:
-                self.report(f"{holder.name} accepts changes after it has lost some")
+            if is_revoked and self.mount_again_if_stopped(holder) and self.is_healthy:
+                self.report(f"{holder.name} has stopped after a conflict")
         except OSError as error:
             self.interrupted += 1
             stopped = [client for client in self.clients if self.mount_again_if_stopped(client)]
@@ -251,7 +251,7 @@ class Sharing(Workload):
             self.write_synced(other, cached, payload(rng))
             self.write_synced(other, f"{private}/exclusive", b"other")
             seconds = time.monotonic() - started
-        # A revoked holder replays its changes later, and reports nothing. That takes at least the time of a lease.
+        # A revoked holder replays its changes later, and reports only conflicts. That takes at least the time of a lease.
         may_be_revoked = fault or time.monotonic() - begun >= LEASE_SECONDS
 
         is_revoked = self.resume(holder, private, cached)
@@ -259,6 +259,8 @@ class Sharing(Workload):
             log(f"{holder.name} was {fault}: {other.name} took {seconds:.1f} s and missed {len(stale)} unsynced files")
         if stale.get(f"{private}/renamed") is not None:
             self.report(f"{private}/renamed has its new name, but not its data")
+        if self.is_healthy and is_revoked and not list((other.root / private).glob("b.conflict-*")):
+            self.report(f"{holder.name} reported a conflict, but {private}/b has no conflict copy")
         if fault != "killed" and not is_revoked:
             self.synced = {**closed, **self.synced}
             if stale and not may_be_revoked:

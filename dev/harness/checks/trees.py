@@ -291,7 +291,7 @@ class Writer(Actor):
         self.provoke(conflicts.RESCUES)
         for fault in self.faults():
             if self.rng.random() < 0.25:
-                self.conflict(conflicts.CONFLICTS + self.rng.sample(conflicts.RESCUES, self.rng.randint(0, 2)))
+                self.conflict(conflicts.CONFLICTS + self.rng.sample(conflicts.RESCUES, self.rng.randint(0, 1)))
             for _ in range(self.rng.randint(1, 3)):
                 self.step(None)
             # The admin's restrictions can end a step before its fault.
@@ -337,7 +337,7 @@ class Writer(Actor):
 
         log(f"{self.name} is paused with conflicts in {place}: {contested}")
         self.ours.append(version("holder", set(names) - {"removed"}))
-        self.theirs.append(version("rival", set(contested) - set(conflicts.RESCUES)))
+        self.theirs.append(version("rival", set(contested) - set(conflicts.GONE)))
         self.counts.update(f"conflict: {name}" for name in contested)
         if set(contested) & set(conflicts.RESCUES):
             self.visitor.removed.append(place)

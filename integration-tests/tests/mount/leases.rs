@@ -113,19 +113,22 @@ fn lock_from_before_the_lease_is_respected() {
     );
 }
 
-/// Stops the mounts `a` and `c` with unsent changes, while `b` changes the same files.
+/// Stops the mounts `a`, `c` and `u` with unsent changes, while `b` changes the files of the first two.
 const INTERFERE: &str = "
         data = random.randbytes(6000)
         os.mkdir('a/d/own')
         os.mkdir('c/e/own')
         os.mkdir('c/e/own/gone')
-        a, c = 'a/d/own/', 'c/e/own/'
+        a, c, u = 'a/d/own/', 'c/e/own/', 'u/f/own/'
+        os.makedirs(u + 'big')
+        os.mkdir(u + 'maps')
+        home = lambda name: u if name == 'alone' else a
         for path in [a + name for name in ['open', 'patched', 'buffered', 'changed', 'unwanted', 'target']] + [c + 'original', c + 'gone/ann']:
             write(path, b'old')
         # Too large for the log. The last fills a buffer, whose write-back thus begins before the lease is lost.
         os.mkdir(a + 'big')
         contents = dict(alone=random.randbytes(1_100_000), held=random.randbytes(1_100_000), started=random.randbytes(8 << 20))
-        big = dict((name, os.open(a + 'big/' + name, os.O_RDWR | os.O_CREAT)) for name in contents)
+        big = dict((name, os.open(home(name) + 'big/' + name, os.O_RDWR | os.O_CREAT)) for name in contents)
         os.mkdir(a + 'logs')
         logs = dict(empty=(b'', b'ours'), short=(b'old', b'ours'), long=(data, b'ours'))
         for name, (old, _) in logs.items():
@@ -141,8 +144,8 @@ const INTERFERE: &str = "
         mapped = dict()
         shortened = ['shortened', 'synced', 'chmod', 'link', 'truncate', 'fault']
         for name in ['alone', *shortened]:
-            write(a + 'maps/' + name, b'.' * 8192)
-            mapped[name] = os.open(a + 'maps/' + name, os.O_RDWR)
+            write(home(name) + 'maps/' + name, b'.' * 8192)
+            mapped[name] = os.open(home(name) + 'maps/' + name, os.O_RDWR)
             mappings[name] = mmap.mmap(mapped[name], 0)
             assert mappings[name][:] == b'.' * 8192
         fsync(a)
@@ -150,9 +153,11 @@ const INTERFERE: &str = "
         mappings['fault'].madvise(mmap.MADV_DONTNEED, 0, 4096)
         os.posix_fadvise(mapped['fault'], 0, 4096, os.POSIX_FADV_DONTNEED)
         fsync(c)
+        fsync(u)
         def first():
             os.mkdir(a + 'first')
             os.utime(c + 'original')
+            os.mkdir(u + 'first')
         def rest():
             write(a + 'first/large', data)
             write(a + 'part', b'ours')
@@ -164,10 +169,10 @@ const INTERFERE: &str = "
             os.write(still_open, b'ours')
             os.unlink(a + 'changed')
             os.unlink(a + 'unwanted')
+            write(c + 'unaffected', b'arrives')
             write(c + 'gone/copy', b'old')
             write(c + 'gone/ann', b'private')
             os.unlink(c + 'original')
-            write(c + 'unaffected', b'arrives')
             for name, (_, ours) in logs.items():
                 os.write(appenders[name], ours)
                 # Closing moves the buffer to the log.
@@ -184,14 +189,14 @@ const INTERFERE: &str = "
             for name in logs:
                 with open('b/d/own/logs/' + name, 'ab') as log:
                     log.write(b'theirs')
-        leave_unsent('ac', first, rest)
+        leave_unsent('acu', first, rest)
         try:
-            in_parallel(interfere, lambda: (os.unlink('b/e/own/gone/ann'), os.rmdir('b/e/own/gone')))
+            in_parallel(interfere, lambda: (os.unlink('b/e/own/gone/ann'), os.rmdir('b/e/own/gone')), lambda: write('b/f/own/other', b''))
             fsync('b')
             write('c.rescue', b'not a directory')
         finally:
-            signal_mount('a', signal.SIGCONT)
-            signal_mount('c', signal.SIGCONT)
+            for mount in 'acu':
+                signal_mount(mount, signal.SIGCONT)
         ";
 
 /// Checks that `a` has kept both versions of each file, and still accepts changes.
@@ -209,13 +214,14 @@ const CHECK_CONFLICTS: &str = "
         except OSError as error:
             assert error.errno == errno.EFAULT, error
         mappings['alone'].flush()
-        assert read('b/d/own/maps/alone') == b'.' * 4096 + b'ours' + b'.' * 4092
+        assert read('b/f/own/maps/alone') == b'.' * 4096 + b'ours' + b'.' * 4092
         for name in shortened:
             theirs = b'theirs'.ljust(8192 if name == 'truncate' else 0, bytes(1))
             assert read(a + 'maps/' + name) == read('b/d/own/maps/' + name) == theirs, name
             [copy] = glob.glob(a + 'maps/' + name + '*.conflict-*')
             assert read(copy)[4096:] == b'ours' + b'.' * 4092, name
-        assert len(os.listdir('b/d/own/maps')) == 2 * len(shortened) + 2
+        assert len(os.listdir('b/d/own/maps')) == 2 * len(shortened) + 1
+        fails(errno.EIO, fsync, 'a')
         # A new mapping changes the file itself.
         with open(a + 'maps/synced', 'r+b') as file, mmap.mmap(file.fileno(), 0) as mapping:
             mapping[:] = b'merged'
@@ -223,16 +229,18 @@ const CHECK_CONFLICTS: &str = "
         assert read('b/d/own/maps/synced') == b'merged'
         fails(errno.EIO, os.close, still_open)
         os.close(big['alone'])
-        assert read('b/d/own/big/alone') == contents['alone']
+        assert read('b/f/own/big/alone') == contents['alone']
         for name in 'held', 'started':
             fails(errno.EIO, os.close, big[name])
             [copy] = glob.glob('b/d/own/big/' + name + '.conflict-*')
             assert read('b/d/own/big/' + name) == b'theirs' and read(copy) == contents[name], name
-        assert len(os.listdir('b/d/own/big')) == 5
+        assert len(os.listdir('b/d/own/big')) == 4
         for name, (old, ours) in logs.items():
-            os.close(appenders[name])
-            assert read(a + 'logs/' + name) == read('b/d/own/logs/' + name) == old + b'theirs' + ours, name
-        assert len(os.listdir('b/d/own/logs')) == 3
+            fails(errno.EIO, os.close, appenders[name])
+            assert read(a + 'logs/' + name) == read('b/d/own/logs/' + name) == old + b'theirs', name
+            [copy] = glob.glob('b/d/own/logs/' + name + '.conflict-*')
+            assert read(copy) == old + b'theirs' + ours, name
+        assert len(os.listdir('b/d/own/logs')) == 6
         write(a + 'later', b'later')
         fsync('a')
         files = [name for name in os.listdir('b/d/own') if name not in ['first', 'big', 'logs', 'maps']]
@@ -241,7 +249,7 @@ const CHECK_CONFLICTS: &str = "
             ('both', b'theirs'), ('both.conflict', b'ours'), ('buffered', b'theirs'), ('buffered.conflict', b'Bheirs'),
             ('changed', b'theirs'), ('later', b'later'),
             ('open', b'theirs'), ('open.conflict', b'ours'), ('patched', b'theirs'), ('patched.conflict', b'Oheirs'),
-            ('target', b'theirs'), ('target.conflict', b'ours'),
+            ('target', b'theirs'), ('target.conflict', b'ours'), ('unwanted', b'old'),
         ], found
         assert read('b/d/own/first/large') == data
         ";
@@ -269,16 +277,17 @@ const CHECK_RESCUE: &str = "
         assert (read(private), os.stat(private).st_uid, os.stat(private).st_mode & 0o77) == (b'private', 1000, 0)
         ";
 
-/// `a` has only conflicts and continues. `c` has changes that cannot be applied, and stops.
+/// `a` has only conflicts and continues. `c` has changes that cannot be applied, and stops. Those of `u` are uncontested.
 #[test]
 fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
     let Some(mut fixture) = Fixture::configured(1, PROMPT_ALERTS, &[]) else { return };
     let webhook = Webhook::subscribe(&fixture.cluster.cli(1), "hook");
     let log = std::fs::File::create(fixture.cluster.path("log")).unwrap();
     fixture.mount_logging_to("c", &[], log.into());
-    fixture.shell("holdfast fs mkdir /d /e");
+    fixture.shell("holdfast fs mkdir /d /e /f");
     fixture.mount("a", &[]);
     fixture.mount("b", &[]);
+    fixture.mount("u", &[]);
     fixture.python(&[INTERFERE, CHECK_CONFLICTS, CHECK_RESCUE].concat());
     for (index, name, succeeds) in [(0, "c", false), (1, "a", true)] {
         unmount(fixture.cluster.path(name), UnmountFlags::empty()).unwrap();
@@ -286,10 +295,10 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
     }
     webhook.wait_for("firing", "changes_lost");
     fixture.shell(
-        "grep -F '\"/e/own/original\": remove it' c.rescue/*/CHANGES.txt; fails test -e a.rescue
+        "grep -F /e/own/gone/copy c.rescue/*/CHANGES.txt; fails test -e a.rescue
         holdfast status > status || true
-        for name in \"$PWD/c on \" $PWD/c.rescue /e/own/gone/copy; do grep -F \"$name\" log; grep -F \"$name\" status; done
-        for name in \"$PWD/a on \" /d/own/both.conflict- /d/own/changed; do grep -F \"$name\" status; done
+        for name in \"$PWD/c on \" $PWD/c.rescue /e/own/gone/copy /e/own/original; do grep -F \"$name\" log; grep -F \"$name\" status; done
+        for name in \"$PWD/a on \" /d/own/both.conflict- '/d/own/changed (not removed)'; do grep -F \"$name\" status; done
         holdfast status --dismiss changes_lost; holdfast status > status || true; fails grep /e/own status",
     );
 }

@@ -47,7 +47,7 @@ impl Versions {
         }
     }
 
-    /// Checks the shared files and their conflict copies, whose paths begin with those of the files.
+    /// Checks the shared files and their conflict copies.
     pub(crate) fn check(&self, found: &Tree, rescued: &[Vec<u8>]) -> Result<(), String> {
         for (path, bytes) in found {
             if !bytes.is_empty() && !self.0.iter().any(|version| version.is_in(path, bytes)) {
@@ -76,7 +76,9 @@ impl Versions {
 
 impl Version {
     fn is_in(&self, path: &str, bytes: &[u8]) -> bool {
-        path.starts_with(&self.path) && bytes == self.content.as_slice()
+        // A replay may also have given the directory a conflict name.
+        let names = path.split('/').filter_map(|name| name.split(".conflict").next());
+        names.eq(self.path.split('/')) && bytes == self.content.as_slice()
     }
 }
 

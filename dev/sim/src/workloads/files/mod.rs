@@ -1,7 +1,7 @@
 //! Two mounts that change files under leases, and read each other's directories. They are paused, cut off and killed at random.
 //!
 //! Each mount is the only writer of its tree, except for one file in each directory, where the mounts can conflict. Its
-//! successor after a kill starts a new tree.
+//! successor after a kill starts a new tree. So does that of a mount whose replay was contested, which ends at its next sync.
 
 mod revocation;
 mod shared;
@@ -64,6 +64,8 @@ struct Journal {
     history: RefCell<History>,
     /// What all mounts have written to shared files.
     versions: Rc<RefCell<Versions>>,
+    /// The paths of the shared files that it has written since its last successful sync.
+    unsynced_shared: RefCell<Vec<String>>,
     /// When it has last completed an operation.
     active_at: Cell<Duration>,
     /// The number of the subdirectory in which it works.
@@ -108,7 +110,7 @@ impl Workload for Files {
 
     fn tick(&mut self, run: &Run) -> Result<(), Failure> {
         for slot in &mut self.slots {
-            slot.journal.check_errors(run)?;
+            slot.journal.check_errors(run, !slot.journal.unsynced_shared.borrow().is_empty())?;
             slot.inject_faults(run);
             // A mount that keeps failing is not restarted at once.
             if !slot.process.is_running() && run.seed.below(20) == 0 {
@@ -134,8 +136,12 @@ impl Workload for Files {
             .advance_until("the mounts to end", LIMIT, || self.slots.iter().all(|slot| !slot.process.is_running()))?;
         let mut found = Tree::new();
         let mut rescued = Vec::new();
-        for journal in self.journals.borrow().iter() {
-            found.extend(journal.check(run)?);
+        let journals = self.journals.borrow().clone();
+        let trees = journals.iter().map(|journal| journal.read(run, &mut found)).collect::<Result<Vec<_>, _>>()?;
+        for (journal, own) in journals.iter().zip(trees) {
+            let is_contested = journal.is_contested(&found);
+            journal.check_errors(run, is_contested)?;
+            journal.check_tree(run, &own, is_contested).map_err(|difference| journal.failure(&difference))?;
             rescued.extend(journal.rescued());
         }
         found.keys().filter(|path| path.contains(".conflict-")).for_each(|_| run.world.count("conflict-copy"));
@@ -207,7 +213,14 @@ impl Journal {
     fn note_sync(&self, began: Duration) {
         self.history.borrow_mut().sync();
         self.versions.borrow_mut().settle(&self.root);
+        self.unsynced_shared.borrow_mut().clear();
         self.intact_at.set(began);
+    }
+
+    /// Returns whether one of its unsynced writes may have been contested, given all shared files and their conflict copies.
+    fn is_contested(&self, shared: &Tree) -> bool {
+        let mut copied = shared.keys().filter_map(|path| path.split_once(".conflict-"));
+        copied.any(|(original, _)| self.unsynced_shared.borrow().iter().any(|path| path == original))
     }
 
     /// Returns the time from which the trouble of a disk can explain an error or a rescue.
@@ -222,9 +235,15 @@ impl Journal {
     }
 
     /// A mount waits out any outage, so only a disk that has recently failed or been full can excuse an error or a rescue.
-    fn check_errors(&self, run: &Run) -> Result<(), Failure> {
+    /// After a contested replay, calls may also report the conflict, or find the names as they were before.
+    fn check_errors(&self, run: &Run, is_contested: bool) -> Result<(), Failure> {
         if let Some(path) = self.misread.borrow().as_ref() {
             return Err(self.failure(&format!("it has read other content from {path} than it had written")));
+        }
+        let is_conflict =
+            self.error.get().is_some_and(|error| [Errno::IO, Errno::NOENT, Errno::EXIST].contains(&error.0));
+        if is_contested && is_conflict && !self.rescue_directory.exists() {
+            return Ok(());
         }
         let is_excused = run.drives().any(|drive| drive.has_failed_since(self.exposed_since()));
         self.refusal().filter(|_| !is_excused).map_or(Ok(()), |refusal| Err(self.failure(&refusal)))
@@ -245,25 +264,28 @@ impl Journal {
         paths.iter().map(|path| std::fs::read(path).expect("a rescued file is readable")).collect()
     }
 
-    /// Checks its own files, and returns the shared ones in its tree, by their paths from the root directory.
-    fn check(&self, run: &Run) -> Result<Tree, Failure> {
-        self.check_errors(run)?;
+    /// Returns its own files, and adds the shared ones in its tree to `all_shared`, by their paths from the root directory.
+    fn read(&self, run: &Run, all_shared: &mut Tree) -> Result<Tree, Failure> {
         let root = self.root.clone();
         let found = run.ask(CHECKER, run.any_node(), LIMIT, move |client| tree::read_files(client, root))?;
         let (common, own): (Tree, Tree) = found.into_iter().partition(|(path, _)| shared::is_shared(path));
-        self.check_tree(run, &own).map_err(|difference| self.failure(&difference))?;
-        Ok(common.into_iter().map(|(path, bytes)| (format!("{}/{path}", self.root), bytes)).collect())
+        all_shared.extend(common.into_iter().map(|(path, bytes)| (format!("{}/{path}", self.root), bytes)));
+        Ok(own)
     }
 
-    fn check_tree(&self, run: &Run, found: &Tree) -> Result<(), String> {
+    fn check_tree(&self, run: &Run, found: &Tree, is_contested: bool) -> Result<(), String> {
         let history = self.history.borrow();
         if !self.is_unmounted.get() {
             let found = &without_unfinished_copy(found);
             // After an error, it may have been killed before it had written a rescue.
-            return if self.refusal().is_some() { history.check_synced(found) } else { history.check_prefix(found) };
+            return if is_contested || self.refusal().is_some() {
+                history.check_synced(found)
+            } else {
+                history.check_prefix(found)
+            };
         }
         history.check_accepted(found, &self.rescued())?;
-        if self.rescue_directory.exists() {
+        if is_contested || self.rescue_directory.exists() {
             return history.check_synced(found);
         }
         self.check_error_number(run)?;

@@ -36,6 +36,7 @@ impl SharedWrite<'_> {
         let file = self.find(directory, NAME).await?;
         // The content is in the namespace, or in a block.
         let lines = if number.is_multiple_of(2) { 10 } else { 1000 };
+        self.journal.unsynced_shared.borrow_mut().push(path.clone());
         let versions = &self.journal.versions;
         let version = versions.borrow_mut().begin(&self.journal.root, path.clone(), lines, file.is_none());
         match Box::pin(self.store(directory, file, version)).await {

@@ -96,7 +96,8 @@ impl Mount {
                 self.run.think(Duration::from_millis(pick(seed, &PAUSES_MS))).await;
             }
         }
-        Ok(())
+        // The end of a mount does not report conflicts.
+        Box::pin(vfs.sync_directory(root)).await
     }
 
     /// Performs one operation, and describes it.
@@ -220,7 +221,11 @@ impl Writer<'_> {
 
     async fn extend(&self, text: &str, file: usize) -> vfs::Result<()> {
         let node = self.lookup(text).await?;
-        let (_, handle) = Box::pin(self.vfs.open(node, OpenMode::Write)).await?;
+        let (stat, handle) = Box::pin(self.vfs.open(node, OpenMode::Write)).await?;
+        if stat.attributes.size != self.journal.history.borrow().content(file).len() as u64 {
+            // A replay has saved the last writes under a conflict name, which this must report.
+            self.sync().await?;
+        }
         self.write_and_close(&handle, file).await
     }
 
@@ -246,6 +251,8 @@ impl Writer<'_> {
         if let Ok(bytes) = tree::read(self.vfs, self.lookup(text).await?).await
             && bytes != self.journal.history.borrow().content(file)
         {
+            // Only a conflict can explain that, and it fails the sync.
+            self.sync().await?;
             self.journal.misread.replace(Some(self.path(text)));
         }
         Ok(())
