@@ -74,6 +74,8 @@ enum Scenario {
     Disks,
     /// Edit trees beside backups, journals, prunes, holds, tiering and archiving, and restore every retained backup
     Backups,
+    /// Interrupt programs that hold locks, on mounts, NFSv4 and SMB servers, and look for late and lost writes
+    Locks,
     /// Change permissions at random, and compare what users can read and write with a model
     Access,
     /// Promote, test, demote and recover clusters that share their sites, with a fault in the middle of each command
@@ -93,6 +95,7 @@ impl Scenario {
             Self::Brief => sim::random(world, Length::Brief, bug),
             Self::Disks => sim::disks(world),
             Self::Images => sim::images(world, bug),
+            Self::Locks => sim::locks(world, bug),
             Self::Backups => sim::backups(world, bug),
             Self::Access => sim::access(world),
             Self::Roles => sim::roles(world),
@@ -135,9 +138,12 @@ fn main() -> ExitCode {
     sim::end_on_closed_pipe();
     let arguments = Arguments::parse();
     if arguments.plant.is_some()
-        && !matches!(arguments.scenario, Scenario::Random | Scenario::Brief | Scenario::Images | Scenario::Backups)
+        && !matches!(
+            arguments.scenario,
+            Scenario::Random | Scenario::Brief | Scenario::Images | Scenario::Backups | Scenario::Locks
+        )
     {
-        eprintln!("error: --plant needs the scenario random, brief, images or backups");
+        eprintln!("error: --plant needs the scenario random, brief, images, backups or locks");
         return ExitCode::from(EXIT_USAGE);
     }
     let seed = arguments.seed.unwrap_or_else(|| runtime::Seed::from_os().below(1_000_000_000_000));

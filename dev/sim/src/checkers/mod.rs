@@ -9,3 +9,4 @@ pub mod replicas;
 pub(crate) mod restorable;
 pub(crate) mod shared;
 pub(crate) mod survival;
+pub(crate) mod updates;

@@ -6,7 +6,7 @@ mod network;
 
 pub use disk::{DiskErrors, FlippedBit, FullDisk, OlderMetadata, SlowDisk};
 pub use machine::{Blackout, ClockJump, Kill, Pause, PowerLoss, Takeover};
-pub use network::{CutOffClient, Partition, SlowLink};
+pub use network::{CutOffClient, Isolation, Partition, SlowLink};
 
 use crate::{Fault, Run};
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::NodeFault;
 use crate::{DEFAULT_LATENCY, Fault, Machine, Run};
 
 /// One direction between two machines.
@@ -56,6 +57,26 @@ impl Fault for Partition {
 
     fn heal(&mut self, run: &Run) {
         release(run, &self.held);
+    }
+}
+
+/// Separates one node from the others. Clients still reach it.
+pub struct Isolation;
+
+impl Isolation {
+    fn links(run: &Run, node: usize) -> Vec<Link> {
+        both_ways(std::slice::from_ref(run.nodes.machine(node)), &node_machines(run))
+    }
+}
+
+impl NodeFault for Isolation {
+    fn begin(&mut self, run: &Run, node: usize) {
+        hold(run, &Self::links(run, node));
+        run.world.count("partition");
+    }
+
+    fn end(&mut self, run: &Run, node: usize) {
+        release(run, &Self::links(run, node));
     }
 }
 

@@ -25,6 +25,7 @@ pub use self::disks::disks;
 pub use self::images::images;
 pub use self::plan::FAULT_NAMES;
 pub use self::planted::Bug;
+pub(crate) use self::random::form;
 pub use self::random::{Length, random};
 use self::twin::Twin;
 use crate::disk::{VOLUME, files_below};

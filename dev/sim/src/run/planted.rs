@@ -23,6 +23,12 @@ pub enum Bug {
     StaleTieredBlocks,
     /// The sweep deletes the objects of an unfinished backup
     SweptOpenJob,
+    /// A replay applies changes that were made under a lock which another client has held since
+    IgnoredLock,
+    /// A mount removes a name that it has lost to another client
+    LateRemoval,
+    /// A node commits an NFS client's buffered writes after that client has lost its locks
+    UnfencedWrite,
     /// A mount that has lost its leases discards its change log
     DiscardedLog,
     /// A cluster that has lost the end of its history issues the same IDs again
@@ -60,6 +66,9 @@ impl Bug {
             Self::UnmarkedBackup => Some("planted-unmarked-backup"),
             Self::StaleTieredBlocks => Some("planted-stale-tiered-blocks"),
             Self::SweptOpenJob => Some("planted-swept-open-job"),
+            Self::IgnoredLock => Some("planted-ignored-lock"),
+            Self::LateRemoval => Some("planted-late-removal"),
+            Self::UnfencedWrite => Some("planted-unfenced-write"),
             Self::DiscardedLog => Some("planted-discarded-log"),
             Self::RepeatedIds => Some("planted-repeated-ids"),
             Self::RotationRace => Some("planted-rotation-race"),

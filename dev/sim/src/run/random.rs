@@ -67,7 +67,7 @@ pub fn random(world: &World, length: Length, bug: Option<Bug>) -> Result<(), Fai
     if length == Length::Full && seed.below(4) == 0 { reclaim(&run, &mut workloads) } else { Ok(()) }
 }
 
-pub(super) fn form(world: &World, nodes: Nodes, bug: Option<Bug>) -> Result<Run, Failure> {
+pub(crate) fn form(world: &World, nodes: Nodes, bug: Option<Bug>) -> Result<Run, Failure> {
     if let Some(bug) = bug {
         bug.prepare(&nodes);
     }

@@ -2,7 +2,7 @@
 
 mod admin;
 pub(crate) mod backups;
-mod files;
+pub(crate) mod files;
 pub(crate) mod nfs;
 pub(crate) mod operator;
 mod registers;

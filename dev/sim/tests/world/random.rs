@@ -54,6 +54,12 @@ fn prune_that_overlooks_a_backup_is_found() {
 }
 
 #[test]
+fn late_writes_stay_out_of_locks() {
+    let (has_passed, report) = simulate("--scenario locks --seed 15");
+    assert!(has_passed && report.contains("return into another's lock"), "{report}");
+}
+
+#[test]
 fn access_agrees_with_its_model() {
     let (has_passed, report) = simulate("--scenario access --seed 8 --seeds 2 --jobs 1");
     assert!(has_passed, "{report}");

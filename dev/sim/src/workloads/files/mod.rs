@@ -5,7 +5,7 @@
 
 mod revocation;
 mod shared;
-mod tree;
+pub(crate) mod tree;
 mod writer;
 
 use std::cell::{Cell, RefCell};

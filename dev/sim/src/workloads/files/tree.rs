@@ -44,7 +44,7 @@ pub(super) async fn remove_files(client: Client, root: String) -> anyhow::Result
     Ok(Box::pin(vfs.shutdown()).await?)
 }
 
-async fn attach(client: Client) -> Result<Arc<Vfs>, client::ClientError> {
+pub(crate) async fn attach(client: Client) -> Result<Arc<Vfs>, client::ClientError> {
     Vfs::new(client, "checker".to_owned(), FrontEnd::NfsServer, Clock::real(), Tasks::new("checker")).await
 }
 
@@ -63,7 +63,7 @@ async fn find_files(vfs: &Vfs, root: &str) -> vfs::Result<Vec<Found>> {
     Ok(files)
 }
 
-pub(super) async fn list(vfs: &Vfs, directory: Node) -> vfs::Result<Vec<DirectoryEntry>> {
+pub(crate) async fn list(vfs: &Vfs, directory: Node) -> vfs::Result<Vec<DirectoryEntry>> {
     let mut entries: Vec<DirectoryEntry> = Vec::new();
     loop {
         let after = entries.last().map(|entry| entry.name.clone());
@@ -75,7 +75,7 @@ pub(super) async fn list(vfs: &Vfs, directory: Node) -> vfs::Result<Vec<Director
     }
 }
 
-pub(super) async fn read(vfs: &Arc<Vfs>, file: Node) -> vfs::Result<Vec<u8>> {
+pub(crate) async fn read(vfs: &Arc<Vfs>, file: Node) -> vfs::Result<Vec<u8>> {
     let (_, handle) = Box::pin(vfs.open(file, OpenMode::Read)).await?;
     let mut bytes = Vec::new();
     let result = loop {

@@ -110,8 +110,14 @@ impl Client {
         }
     }
 
-    /// Returns the encoded results. A retransmission has the same transaction ID, and a new connection.
     async fn call(&mut self, procedure: [u32; 3], arguments: &impl Pack) -> Vec<u8> {
+        let mut encoded = Vec::new();
+        arguments.pack(&mut encoded).expect("writing to memory succeeds");
+        self.call_encoded(procedure, &encoded).await
+    }
+
+    /// Returns the encoded results. A retransmission has the same transaction ID, and a new connection.
+    pub(crate) async fn call_encoded(&mut self, procedure: [u32; 3], arguments: &[u8]) -> Vec<u8> {
         self.last_xid = self.last_xid.wrapping_add(1);
         let record = encode(self.last_xid, self.caller, procedure, arguments);
         let clock = Clock::real();
@@ -143,12 +149,12 @@ impl Client {
     }
 }
 
-fn encode(xid: u32, caller: u32, [prog, vers, proc]: [u32; 3], arguments: &impl Pack) -> Vec<u8> {
+fn encode(xid: u32, caller: u32, [prog, vers, proc]: [u32; 3], arguments: &[u8]) -> Vec<u8> {
     let cred = opaque_auth::auth_unix(&auth_unix { uid: caller, gid: caller, ..auth_unix::default() });
     let body = msg_body::CALL(call_body { rpcvers: 2, prog, vers, proc, cred, verf: opaque_auth::default() });
     let mut record = Vec::new();
     rpc_msg { xid, body }.pack(&mut record).expect("writing to memory succeeds");
-    arguments.pack(&mut record).expect("writing to memory succeeds");
+    record.extend_from_slice(arguments);
     record
 }
 
