@@ -7,6 +7,7 @@ mod conflicts;
 mod headroom;
 mod kinds;
 mod leases;
+mod lost_locks;
 mod overwriting;
 mod permissions;
 mod quotas;

@@ -40,7 +40,7 @@ fn cost(fixture: &Fixture, prefix: &str, mut work: impl FnMut(&str)) -> Cost {
 }
 
 #[test]
-fn a_file_takes_at_most_three_commits_to_create_and_none_to_read() {
+fn a_file_takes_at_most_three_commits_to_create_and_one_to_read() {
     simulate(|| {
         let fixture = Fixture::new(3);
         fixture.export("home");
@@ -88,7 +88,7 @@ fn version_4(fixture: &Fixture) {
         assert_eq!(reader.read(&file).unwrap(), DATA);
         reader.close(&file);
     });
-    assert_eq!(read, Cost { commits: 0, fetches: 0 });
+    assert_eq!(read, Cost { commits: 1, fetches: 0 });
 }
 
 fn concurrent_opens_of_one_client_share_commits(fixture: &Fixture) {

@@ -1,9 +1,7 @@
-//! The NFSv4 opens and closes that are committed after their replies, and those that must not be.
-
-use std::time::Duration;
+//! NFSv4 opens are committed before their replies, and closes afterwards.
 
 use nfs3_types::nfs3::stable_how::FILE_SYNC;
-use sim::cluster::{simulate, sleep};
+use sim::cluster::simulate;
 
 use super::Fixture;
 use super::client4::{BOTH, File, READ, Session, WRITE};
@@ -12,12 +10,12 @@ const STALE: u32 = 70;
 const SHARE_DENIED: u32 = 10_015;
 
 #[test]
-fn deferred_handles_protect_their_files() {
+fn handles_protect_their_files() {
     simulate(|| {
         let mut fixture = Fixture::new(3);
         fixture.export("home");
         a_new_open_counts_on_its_node(&fixture);
-        a_lasting_open_counts_everywhere(&fixture);
+        a_read_only_open_counts_everywhere_at_once(&fixture);
         a_create_counts_everywhere_at_once(&fixture);
         clients_recover_from_a_crash(&mut fixture);
     });
@@ -58,12 +56,11 @@ fn a_new_open_counts_on_its_node(fixture: &Fixture) {
     assert_eq!(rival.read(&File { state: vec![0; 16], ..successor }), Err(STALE), "a closed file is freed at once");
 }
 
-fn a_lasting_open_counts_everywhere(fixture: &Fixture) {
-    let (mut reader, file) = open_for_reading(fixture, "lasting");
-    sleep(Duration::from_secs(1));
-    assert_eq!(fixture.cluster.cli(1).json("fs open /home/lasting")["uid"], 1000);
-    remove_through(fixture, 3, "lasting");
-    assert_eq!(reader.read(&file).unwrap(), b"lasting");
+fn a_read_only_open_counts_everywhere_at_once(fixture: &Fixture) {
+    let (mut reader, file) = open_for_reading(fixture, "read");
+    assert_eq!(fixture.cluster.cli(1).json("fs open /home/read")["uid"], 1000);
+    remove_through(fixture, 3, "read");
+    assert_eq!(reader.read(&file).unwrap(), b"read");
 }
 
 fn a_create_counts_everywhere_at_once(fixture: &Fixture) {

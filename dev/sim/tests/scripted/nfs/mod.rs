@@ -9,6 +9,7 @@ pub mod client;
 pub mod client4;
 mod costs;
 mod deferred;
+mod fencing;
 mod groups;
 mod lock_waiters;
 mod nodes;

@@ -1,0 +1,182 @@
+//! What a mount does outside its change log when it has lost locks or leases.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use runtime::{Clock, Tasks};
+use rustix::io::Errno;
+use types::{
+    FileKind, FileOwner, LEASE_VALIDITY, LeaseMode, Lin, Lock, LockKind, LockMode, LockRange, Removal, RenameMode,
+};
+use vfs::{FileHandle, FrontEnd, NewFile, Node, OpenMode, Vfs, WriteMode};
+use wire::{Endpoint, v1};
+
+use super::attribution::{Office, name, user};
+use crate::harness::{content, get, get_lin, simulate};
+use crate::proxy::Proxy;
+
+const ROOT: Node = Node::head(Lin::ROOT);
+const ANN: u32 = 1001;
+const FLOCK: Lock = Lock { kind: LockKind::Whole, owner: 1, range: LockRange::ALL, mode: LockMode::Exclusive };
+const EIO: vfs::Result<()> = Err(vfs::Error(Errno::IO));
+
+/// Two mounts of an export. The desktop's changes are synchronous.
+struct Hosts {
+    office: Office,
+    laptop: Arc<Vfs>,
+    cable: Proxy,
+    desktop: Arc<Vfs>,
+}
+
+impl Hosts {
+    async fn new(laptop_leases: LeaseMode) -> Self {
+        let office = Box::pin(Office::new()).await;
+        let node = office.daemons.node(0);
+        let (cable, plug) = Proxy::to_socket(node.socket());
+        let mount = async |socket, front_end| {
+            let client = office.daemons.connect(vec![Endpoint::Unix(socket)]).await;
+            client.attach(user(ANN)).await.unwrap();
+            Vfs::new(client, "test".to_owned(), front_end, Clock::real(), Tasks::new("test")).await.unwrap()
+        };
+        let laptop = Box::pin(mount(plug, FrontEnd::Mount(laptop_leases))).await;
+        laptop.stop_after_loss("laptop".to_owned(), node.dir().join("rescue"));
+        let desktop = Box::pin(mount(node.socket(), FrontEnd::NfsServer)).await;
+        Self { office, laptop, cable, desktop }
+    }
+
+    /// Ends the laptop's session, as the leader does when a holder of locks is silent.
+    async fn evict_laptop(&self) {
+        let connection = Endpoint::Unix(self.office.daemons.node(0).socket()).connect().await.unwrap();
+        let request = v1::CloseSessionRequest { session: self.laptop.session_id().0 };
+        Box::pin(connection.namespace().close_session(request)).await.unwrap();
+    }
+
+    /// Returns the content of a file in the root, and then those of its conflict copies.
+    async fn versions(&self, file: &str) -> Vec<String> {
+        let admin = &self.office.admin;
+        let mut versions = Vec::new();
+        for entry in Box::pin(admin.read_directory(Lin::ROOT, None, None)).await.unwrap().0 {
+            if entry.name.as_bytes().starts_with(file.as_bytes()) {
+                versions.push(String::from_utf8(Box::pin(get_lin(admin, entry.lin)).await.unwrap()).unwrap());
+            }
+        }
+        versions
+    }
+}
+
+fn new(kind: FileKind) -> NewFile {
+    NewFile::new(kind, 0o777, FileOwner { uid: ANN, gid: ANN })
+}
+
+async fn create(vfs: &Arc<Vfs>, parent: Node, text: &str, data: &[u8]) -> FileHandle {
+    let (_, file) = vfs.create_and_open(parent, name(text), new(FileKind::File)).await.unwrap();
+    vfs.write(&file, WriteMode::At(0), data).await.unwrap();
+    vfs.sync(&file).await.unwrap();
+    file
+}
+
+#[test]
+fn changes_to_any_file_commit_before_the_lock_ends_or_not_at_all() {
+    simulate(async || {
+        let hosts = Box::pin(Hosts::new(LeaseMode::Shared)).await;
+        let laptop = &hosts.laptop;
+        let lock = create(laptop, ROOT, "lock", b"old").await;
+        let counter = create(laptop, ROOT, "counter", b"1").await;
+        let list = create(laptop, ROOT, "list", b"a").await;
+        create(laptop, ROOT, "result", b"kept").await;
+        Box::pin(laptop.try_lock(&lock, FLOCK, ANN)).await.unwrap();
+        hosts.cable.cut();
+        hosts.evict_laptop().await;
+        hosts.cable.release();
+        let (written, appended, removed, renamed) = tokio::join!(
+            laptop.write(&counter, WriteMode::At(0), b"2"),
+            laptop.write(&list, WriteMode::Append, b"b"),
+            laptop.remove(ROOT, name("result"), Removal::NotDirectory),
+            laptop.rename((ROOT, name("result")), (ROOT, name("counter")), RenameMode::Replace),
+        );
+        assert_eq!([written, appended, removed, renamed.map(drop)], [Ok(()), Ok(()), EIO, EIO]);
+        assert_eq!([laptop.sync(&counter).await, laptop.flush(&list).await], [EIO, EIO]);
+        assert_eq!(hosts.versions("counter").await, ["1", "2"]);
+        assert_eq!(hosts.versions("list").await, ["a", "ab"]);
+
+        assert_eq!(laptop.read(&lock, 0, 1).await.map(drop), EIO);
+        assert_eq!(laptop.write(&lock, WriteMode::At(0), b"x").await, EIO);
+        Box::pin(laptop.write_pages(&lock, 0, "map".into())).await.unwrap();
+        assert_eq!(hosts.versions("lock").await, ["old", "map"]);
+
+        // This reports the conflicts once.
+        let _ = laptop.sync_directory(ROOT).await;
+        let (_, reopened) = laptop.open(counter.node(), OpenMode::Write).await.unwrap();
+        laptop.write(&reopened, WriteMode::At(0), b"3").await.unwrap();
+        laptop.sync(&reopened).await.unwrap();
+        assert_eq!(hosts.versions("counter").await, ["3", "2"], "later work is not affected");
+    });
+}
+
+#[test]
+fn unlock_commits_the_writes_to_other_files() {
+    simulate(async || {
+        let hosts = Box::pin(Hosts::new(LeaseMode::Shared)).await;
+        let laptop = &hosts.laptop;
+        let lock = create(laptop, ROOT, "lock", b"").await;
+        let counter = create(laptop, ROOT, "counter", b"1").await;
+        Box::pin(laptop.try_lock(&lock, FLOCK, ANN)).await.unwrap();
+        laptop.write(&counter, WriteMode::At(0), b"2").await.unwrap();
+        laptop.release(&lock).await;
+        assert_eq!(get(&hosts.office.admin, "counter").await.unwrap(), b"2");
+    });
+}
+
+#[test]
+fn unplugged_mount_keeps_its_open_files_and_grants_locks_only_while_its_lease_is_valid() {
+    simulate(async || {
+        let hosts = Box::pin(Hosts::new(LeaseMode::Exclusive)).await;
+        let Hosts { laptop, desktop, .. } = &hosts;
+        let clock = Clock::real();
+        let data = content(1, 100_000);
+        let directory = laptop.create(ROOT, name("d"), new(FileKind::Directory)).await.unwrap().node;
+        let removed = create(laptop, directory, "removed", &data).await;
+        let moved = create(laptop, ROOT, "moved", &data).await;
+        let lock = create(laptop, ROOT, "lock", b"").await;
+        hosts.cable.cut();
+        clock.sleep(LEASE_VALIDITY).await;
+        let mut locking = Box::pin(laptop.try_lock(&lock, FLOCK, ANN));
+        assert!(clock.timeout(Duration::from_secs(1), &mut locking).await.is_err(), "the call waits");
+
+        desktop.remove(directory, name("removed"), Removal::NotDirectory).await.unwrap();
+        desktop.rename((ROOT, name("moved")), (directory, name("old")), RenameMode::Replace).await.unwrap();
+        desktop.remove(directory, name("old"), Removal::NotDirectory).await.unwrap();
+        let later = desktop.create(directory, name("later"), new(FileKind::File)).await.unwrap().node;
+        desktop.remove(directory, name("later"), Removal::NotDirectory).await.unwrap();
+        assert!(get_lin(&hosts.office.admin, later.lin).await.is_err(), "the laptop cannot have it open");
+        hosts.cable.release();
+        locking.await.unwrap();
+        for file in [removed, moved] {
+            assert!(laptop.read(&file, 0, 1 << 20).await.unwrap().concat() == data);
+        }
+    });
+}
+
+#[test]
+fn write_outside_the_log_does_not_land_after_a_lost_mkdir() {
+    simulate(async || {
+        let hosts = Box::pin(Hosts::new(LeaseMode::Exclusive)).await;
+        let Hosts { laptop, desktop, .. } = &hosts;
+        let locks = laptop.create(ROOT, name("locks"), new(FileKind::Directory)).await.unwrap().node;
+        // This recalls the lease of the root.
+        let theirs = create(desktop, ROOT, "counter", b"1").await;
+        let (_, ours) = laptop.open(theirs.node(), OpenMode::Write).await.unwrap();
+        laptop.write(&ours, WriteMode::At(0), b"1").await.unwrap();
+        laptop.sync(&ours).await.unwrap();
+        laptop.create(locks, name("job"), new(FileKind::Directory)).await.unwrap();
+        hosts.cable.cut();
+        let (written, ()) = tokio::join!(laptop.write(&ours, WriteMode::At(0), b"2"), async {
+            desktop.create(locks, name("job"), new(FileKind::Directory)).await.unwrap();
+            desktop.write(&theirs, WriteMode::At(0), b"3").await.unwrap();
+            desktop.sync(&theirs).await.unwrap();
+            hosts.cable.release();
+        });
+        assert_eq!([written, laptop.flush(&ours).await], [Ok(()), EIO]);
+        assert_eq!(hosts.versions("counter").await, ["3", "2"]);
+    });
+}
