@@ -143,7 +143,7 @@ fn unavailable_cluster_gives_eio_and_the_mount_recovers() {
 
 #[test]
 fn client_that_lost_its_lock_cannot_write() {
-    let Some(fixture) = Fixture::configured(1, "[sessions]\nlease_seconds = 3", &["a", "b", "c", "d", "e"]) else {
+    let Some(fixture) = Fixture::configured(1, "[sessions]\nlease_seconds = 3", &["a", "b"]) else {
         return;
     };
     fixture.python(
@@ -156,29 +156,26 @@ fn client_that_lost_its_lock_cannot_write() {
         write('a/source', os.urandom(1 << 17))
         source = os.open('a/source', os.O_RDONLY)
         # Whether the change itself finds the session expired depends on what the mount has cached, so it is repeated.
-        # A write that is accepted and then rescued stops its mount.
         changes = [overwrite, overwrite, overwrite, extend, truncate, clone]
-        for number, (mount, change) in enumerate(zip('cdeaaa', changes)):
-            stale, current = f'{mount}/{number}', f'b/{number}'
+        for number, change in enumerate(changes):
+            stale, current = f'a/{number}', f'b/{number}'
             first, second = os.open(stale, os.O_RDWR | os.O_CREAT), os.open(current, os.O_RDWR)
             fcntl.lockf(first, fcntl.LOCK_EX)
             os.fsync(first)
-            signal_mount(mount, signal.SIGSTOP)
+            signal_mount('a', signal.SIGSTOP)
             try:
                 fcntl.lockf(second, fcntl.LOCK_EX)
                 os.write(second, b'current')
                 os.close(second)
             finally:
-                signal_mount(mount, signal.SIGCONT)
+                signal_mount('a', signal.SIGCONT)
             accepted = []
             fails(errno.EIO, lambda: (change(first), accepted.append(change), os.fsync(first)))
             fails(errno.EIO, fcntl.lockf, first, fcntl.LOCK_EX)
             fails(errno.EIO, os.ftruncate, first, 3)
             if overwrite in accepted:
-                fails(errno.EROFS, open, stale, 'ab')
-                assert read(rescued(mount, number)) == b'stale'
-                assert read(stale) == b'current', (number, read(stale)[:20])
-                continue
+                [copy] = [name for name in os.listdir('b') if name.startswith(f'{number}.conflict-')]
+                assert read('b/' + copy).startswith(b'stale')
             with open(stale, 'ab') as reopened:
                 reopened.write(b'!')
             assert read(stale) == b'current!', (number, read(stale)[:20])

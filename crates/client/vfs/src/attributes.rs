@@ -15,6 +15,7 @@ use types::{
 };
 
 use crate::cache::Stamp;
+use crate::session::Tenure;
 use crate::{FileHandle, Node, Result, Vfs, View};
 
 pub const SET_GID: u32 = 0o2000;
@@ -247,6 +248,8 @@ impl Vfs {
         changes: AttributeChanges,
     ) -> Result<Stat> {
         let lin = node.writable()?;
+        let tenure = self.tenure();
+        handle.map_or(Ok(()), |handle| self.check_locks(handle))?;
         // A later write-back would otherwise undo a truncation or overwrite the new mtime.
         self.write_back_node(node).await;
         let changes_acl = match changes.mode {
@@ -255,12 +258,12 @@ impl Vfs {
         };
         let is_emptied = changes.size == Some(0);
         let attributes = if changes_acl {
-            Box::pin(self.commit_mode_and_acl(lin, handle, &changes)).await?;
+            Box::pin(self.commit_mode_and_acl(lin, tenure, &changes)).await?;
             None
-        } else if let Some(logged) = self.log_attributes(lin, handle, changes.clone()).await {
+        } else if let Some(logged) = self.log_attributes(lin, tenure, changes.clone()).await {
             Some(logged)
         } else {
-            Box::pin(self.commit_attributes(lin, handle, &changes)).await?
+            Box::pin(self.commit_attributes(lin, tenure, &changes)).await?
         };
         if is_emptied {
             self.local.lock().losses.forget(lin);
@@ -273,13 +276,8 @@ impl Vfs {
 
     /// Leaves the ACL to the cluster, because the cached one may have entries that another client has just removed. Below format
     /// level 3 the cluster changes only the mode, and this client then updates the ACL from a fresh copy.
-    async fn commit_mode_and_acl(
-        &self,
-        lin: Lin,
-        handle: Option<&FileHandle>,
-        changes: &AttributeChanges,
-    ) -> Result<()> {
-        self.commit_attributes(lin, handle, changes).await?;
+    async fn commit_mode_and_acl(&self, lin: Lin, tenure: Tenure, changes: &AttributeChanges) -> Result<()> {
+        self.commit_attributes(lin, tenure, changes).await?;
         let inode = self.fetch_inode(Node::head(lin), false).await?;
         let mode = inode.attributes.mode & 0o777;
         let acl = inode.xattrs.iter().find(|(name, _)| name == Acl::ACCESS).and_then(|(_, value)| Acl::decode(value));
@@ -292,7 +290,7 @@ impl Vfs {
     pub(crate) async fn log_attributes(
         self: &Arc<Self>,
         lin: Lin,
-        handle: Option<&FileHandle>,
+        tenure: Tenure,
         changes: AttributeChanges,
     ) -> Option<Attributes> {
         let current = self.own(lin).await?;
@@ -311,7 +309,7 @@ impl Vfs {
             (may_extend && self.reserve(lin, owner, Headroom { bytes, inodes: 0 }).await).then_some(())?;
         }
         // Checked last, because the lease may belong to a session that has just replaced the one with the locks.
-        handle.map_or(Ok(()), |handle| self.check_locks(handle)).ok()?;
+        self.check_tenure(tenure).ok()?;
         let is_emptied = changes.size.is_some();
         let attributes = self.log_change(&Change::SetAttributes { lin, changes })?.attributes?;
         if is_emptied {
@@ -324,7 +322,7 @@ impl Vfs {
     async fn commit_attributes(
         &self,
         lin: Lin,
-        handle: Option<&FileHandle>,
+        tenure: Tenure,
         changes: &AttributeChanges,
     ) -> Result<Option<Attributes>> {
         let commit = |session: client::Session| async move {
@@ -338,10 +336,7 @@ impl Vfs {
                 }
             }
         };
-        let result = match handle {
-            Some(handle) => self.under_locks(handle, commit).await,
-            None => self.after_log(commit).await,
-        };
+        let result = self.within(tenure, commit).await;
         self.invalidate(lin);
         // The result of a change does not report holes.
         Ok(result?.filter(|attributes| attributes.size <= SPARSE_SIZE_MIN))

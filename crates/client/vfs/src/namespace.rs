@@ -306,6 +306,7 @@ impl Vfs {
             let parent = parent.writable()?;
             let lin = node.writable().map_err(|_| Errno::XDEV)?;
             check_new_name(&name)?;
+            let tenure = self.tenure();
             // git publishes a file under its final name this way.
             self.flush_intact(lin).await?;
             let change = Change::Link { lin, parent, name: name.clone() };
@@ -313,7 +314,7 @@ impl Vfs {
                 self.drain_log_before_change().await?;
                 self.flush_intact(lin).await?;
                 let sent = self.attributes.stamp();
-                let result = self.commit("create the link", change).await;
+                let result = self.commit(tenure, "create the link", change).await;
                 self.replace_entry(
                     parent,
                     &name,
@@ -353,6 +354,7 @@ impl Vfs {
     pub fn remove(self: &Arc<Self>, parent: Node, name: Name, expect: Removal) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let parent = parent.writable()?;
+            let tenure = self.tenure();
             let name = self.unaliased(Node::head(parent), name).await?;
             if expect == Removal::Directory {
                 self.local.lock().last_rmdir = Some(self.clock.now());
@@ -362,11 +364,14 @@ impl Vfs {
             self.commit_possible_copies(removed).await?;
             let _unlinking = removed.map(|lin| self.prepare_unlink(lin));
             let change = Change::Remove { parent, name: name.clone(), expect };
-            if self.own_entry(parent, removed).await && self.log_change(&change).is_some() {
+            if self.own_entry(parent, removed).await
+                && self.check_tenure(tenure).is_ok()
+                && self.log_change(&change).is_some()
+            {
                 return Ok(());
             }
             let sent = self.attributes.stamp();
-            let result = self.commit("remove the file", change).await;
+            let result = self.commit(tenure, "remove the file", change).await;
             self.replace_entry(parent, &name, sent, result.as_ref().map(|_| Entry::Absent).map_err(|error| *error));
             self.invalidate_attributes(parent);
             if let Some(removed) = removed {
@@ -390,6 +395,7 @@ impl Vfs {
         mode: RenameMode,
     ) -> BoxFuture<'_, Result<Renamed>> {
         Box::pin(async move {
+            let tenure = self.tenure();
             let from_parent = from.0.writable()?;
             let to_parent = to.0.writable()?;
             let from = (from.0, self.unaliased(from.0, from.1).await?);
@@ -413,6 +419,7 @@ impl Vfs {
             let change = Change::Rename(rename.clone());
             if self.own_entry(from_parent, source).await
                 && self.own_entry(to_parent, target).await
+                && self.check_tenure(tenure).is_ok()
                 && self.log_change(&change).is_some()
             {
                 source.inspect(|lin| self.note_parent(*lin, to.0));
@@ -428,7 +435,7 @@ impl Vfs {
             let may_move_directory =
                 source.is_none() || source.into_iter().chain(target).any(|lin| self.may_be_directory(lin));
             let sent = self.attributes.stamp();
-            let result = self.commit("rename the file", change).await;
+            let result = self.commit(tenure, "rename the file", change).await;
             let entry = result.as_ref().map(|_| Entry::Unknown).map_err(|error| *error);
             self.replace_entry(from_parent, &rename.from_name, sent, entry);
             self.replace_entry(to_parent, &rename.to_name, sent, entry);

@@ -1,9 +1,9 @@
 //! The cluster session, replaced transparently when its lease expires.
 //!
 //! A lease expires when the client has been suspended or partitioned for too long. Open files remain usable by LIN in the
-//! new session, but locks are lost; see [`crate::FileHandle`].
+//! new session, but locks are lost; see [`crate::FileHandle`] and [`Tenure`].
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use client::{Client, ClientError, Session};
 use parking_lot::Mutex;
@@ -17,12 +17,31 @@ use crate::{Result, Vfs};
 /// The start of the label of a mount's session.
 pub const MOUNT_LABEL: &str = "mount on ";
 
+/// The locks and names that the client held when a change began. The client cannot know which files they protect, so a change
+/// that bypasses the log must not commit after any of them has been lost.
+#[derive(Clone, Copy, Default)]
+pub struct Tenure {
+    /// The session, if it had locks.
+    locked_in: Option<SessionId>,
+    /// The number of earlier calls of [`Vfs::end_tenure`].
+    conflicts: u64,
+}
+
+impl Tenure {
+    /// Returns the tenure that ends as soon as either of the two does.
+    pub fn and(self, other: Self) -> Self {
+        let locked_in = self.locked_in.into_iter().chain(other.locked_in).min();
+        Self { locked_in, conflicts: self.conflicts.min(other.conflicts) }
+    }
+}
+
 pub struct Sessions {
     label: String,
     current: Mutex<Session>,
     clock: Clock,
     closing: AtomicBool,
     is_replaceable: AtomicBool,
+    conflicts: AtomicU64,
 }
 
 impl Sessions {
@@ -35,6 +54,7 @@ impl Sessions {
             clock,
             closing: AtomicBool::new(false),
             is_replaceable: AtomicBool::new(true),
+            conflicts: AtomicU64::new(0),
         })
     }
 
@@ -108,6 +128,24 @@ impl Vfs {
         self.sessions.is_replaceable.store(false, Ordering::SeqCst);
     }
 
+    /// Returns the tenure of a change that begins now.
+    pub(crate) fn tenure(&self) -> Tenure {
+        let locked_in = (self.lock_weight.load(Ordering::SeqCst) > 0).then(|| self.sessions.id());
+        Tenure { locked_in, conflicts: self.sessions.conflicts.load(Ordering::SeqCst) }
+    }
+
+    /// Ends the tenure of all changes in progress, because a replay has lost a lock, a name or a file to another client.
+    pub(crate) fn end_tenure(&self) {
+        self.sessions.conflicts.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Fails with `EIO` if a tenure is known to have ended. The cluster rejects a session that has ended unnoticed.
+    pub(crate) fn check_tenure(&self, tenure: Tenure) -> Result<()> {
+        let has_ended = tenure.locked_in.is_some_and(|session| session != self.sessions.id())
+            || tenure.conflicts < self.sessions.conflicts.load(Ordering::SeqCst);
+        if has_ended { Err(Errno::IO.into()) } else { Ok(()) }
+    }
+
     /// Runs a synchronous change, once the changes that precede it have been committed.
     pub(crate) async fn after_log<T, F>(&self, operation: impl Fn(Session) -> F) -> Result<T>
     where
@@ -117,9 +155,26 @@ impl Vfs {
         self.sessions.run(operation).await
     }
 
-    /// Commits one change synchronously.
-    pub(crate) async fn commit(&self, action: &'static str, change: Change) -> Result<Outcome> {
+    /// Like [`Self::after_log`], but fails with `EIO` instead of making the change after `tenure` has ended.
+    pub(crate) async fn within<T, F>(&self, tenure: Tenure, operation: impl Fn(Session) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        let attempt = move |session| {
+            let request = self.check_tenure(tenure).map(|()| Box::pin(operation(session)));
+            async move {
+                match request {
+                    Ok(request) => request.await.map(Ok),
+                    Err(error) => Ok(Err(error)),
+                }
+            }
+        };
+        self.after_log(attempt).await.flatten()
+    }
+
+    /// Commits one change synchronously, [within](Self::within) a tenure.
+    pub(crate) async fn commit(&self, tenure: Tenure, action: &'static str, change: Change) -> Result<Outcome> {
         let change = &change;
-        self.after_log(|session| async move { session.execute_one(action, change.clone()).await }).await
+        self.within(tenure, |session| async move { session.execute_one(action, change.clone()).await }).await
     }
 }

@@ -204,7 +204,7 @@ impl Vfs {
         let mode = file.mode & !0o777 | update.access.mode();
         if mode != file.mode {
             let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
-            if self.log_attributes(lin, None, changes.clone()).await.is_none() {
+            if self.log_attributes(lin, self.tenure(), changes.clone()).await.is_none() {
                 self.commit_acls(lin, &[Change::SetAttributes { lin, changes }]).await?;
             }
         }

@@ -146,7 +146,7 @@ impl Vfs {
         if Box::pin(self.log_xattr(&change)).await.is_some() {
             return Ok(());
         }
-        let result = self.commit("change an extended attribute", change).await;
+        let result = self.commit(self.tenure(), "change an extended attribute", change).await;
         self.invalidate_attributes(lin);
         result.map(drop)
     }

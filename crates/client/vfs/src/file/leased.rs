@@ -28,9 +28,9 @@ impl WriteState {
         self.in_flight.iter().filter(move |batch| batch.failures == self.failures && !self.is_logged(batch))
     }
 
-    /// Like [`Self::relies_on_lease`], for a batch.
+    /// Returns whether only a lease keeps a batch from overwriting another client's changes. Appends overwrite nothing.
     const fn must_log(&self, batch: &Batch) -> bool {
-        self.is_leased && batch.is_accepted() && !batch.appending && batch.locked_in.is_none()
+        self.is_leased && batch.is_accepted() && !batch.appending
     }
 }
 
@@ -45,6 +45,7 @@ impl Vfs {
         staged: &mut Option<StagedUpdate>,
     ) -> Option<oneshot::Receiver<Published>> {
         let mut state = file.writes.lock();
+        self.check_tenure(state.tenure).ok()?;
         let mut local = self.local.lock();
         let is_unsettled = batch.failures == state.failures && !state.is_logged(batch);
         // The lease may have run out. If it was revoked, the replay finds any conflict.
@@ -117,9 +118,7 @@ impl Vfs {
             if !state.is_leased || !self.local.lock().may_lose_lease_on(file.lin) {
                 continue;
             }
-            if state.relies_on_lease() {
-                self.start_write_back(&file, &mut state, Purpose::Flush);
-            }
+            self.start_write_back(&file, &mut state, Purpose::Flush);
             let batches: Vec<_> =
                 state.unsettled_batches().take_while(|batch| state.must_log(batch)).cloned().collect();
             for batch in batches {

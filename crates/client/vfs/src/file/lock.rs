@@ -1,7 +1,7 @@
 //! Cluster-wide advisory locks.
 //!
 //! Locks also order file data between clients: buffered writes are committed before a lock is released or converted, and the
-//! file is revalidated once one is acquired.
+//! file is revalidated once one is acquired. A lock may protect other files too; see [`crate::session::Tenure`].
 //!
 //! Under an exclusive lease, the only owner that locks a file cannot meet a conflict, so its locks go through the change log.
 
@@ -14,7 +14,7 @@ use types::{Change, Lock, LockKind, LockRange, SessionId};
 
 use super::lock_shares::{Claim, Holder};
 use super::{FileHandle, OpenFile};
-use crate::{Result, Vfs};
+use crate::{Requester, Result, Vfs};
 
 /// An owner's further locks are synchronous, because the cluster limits how many a file may have.
 const LOGGED_LOCKS_MAX: u32 = 1024;
@@ -71,12 +71,14 @@ impl Vfs {
         let holder = Holder { lin: file.lin, kind: lock.kind, owner: lock.owner };
         let claim = Some(Claim { user, mode: lock.mode });
         self.check_lock_share(holder, lock.range, claim)?;
+        self.flush_protected(handle, holder).await;
         self.acquire_lock(handle, file, lock).await?;
         // Only a recorded owner is ever unlocked.
         if file.lock_owners.lock().contains_key(&(lock.kind, lock.owner)) {
             self.lock_shares.lock().record(holder, lock.range, claim);
         }
-        Ok(())
+        // The session may have ended while the grant was on its way.
+        self.check_locks(handle)
     }
 
     fn check_lock_share(&self, holder: Holder, range: LockRange, claim: Option<Claim>) -> Result<()> {
@@ -85,7 +87,6 @@ impl Vfs {
 
     /// The caller holds the file's `locking`.
     async fn acquire_lock(self: &Arc<Self>, handle: &FileHandle, file: &OpenFile, lock: Lock) -> Result<()> {
-        self.write_back_node(handle.node).await;
         let key = (lock.kind, lock.owner);
         let held = file.lock_owners.lock().get(&key).copied();
         let count = held.map_or(0, |by| by.count).saturating_add(1);
@@ -200,7 +201,7 @@ impl Vfs {
         let _turn = file.locking.lock().await;
         let holder = Holder { lin: file.lin, kind, owner };
         self.check_lock_share(holder, range, None)?;
-        self.write_back_node(handle.node).await;
+        self.flush_protected(handle, holder).await;
         let change = Change::Unlock { lin: file.lin, kind, owner, range };
         // Unlocking the middle of a range adds a lock.
         let held = file.lock_owners.lock().get(&key).map(|by| LockOwner { count: by.count.saturating_add(1), ..*by });
@@ -232,19 +233,21 @@ impl Vfs {
 
     /// Fails with `EIO` if a lock acquired through the handle has been lost, as NFSv4 does.
     pub(crate) fn check_locks(&self, handle: &FileHandle) -> Result<()> {
-        self.locking_session(handle).map(drop)
+        let Some(file) = &handle.file else { return Ok(()) };
+        let session = Some(self.sessions.id());
+        let is_lost = file.lock_owners.lock().values().any(|by| by.handle == handle.id && by.session != session);
+        if is_lost { Err(Errno::IO.into()) } else { Ok(()) }
     }
 
-    /// Like [`Self::check_locks`], and returns the session if it holds locks on the file. A change must then commit in that
-    /// session. One call decides both, because any request may replace an expired session.
-    pub(super) fn locking_session(&self, handle: &FileHandle) -> Result<Option<SessionId>> {
-        let Some(file) = &handle.file else { return Ok(None) };
-        let session = self.sessions.id();
-        let owners = file.lock_owners.lock();
-        if owners.values().any(|by| by.handle == handle.id && by.session != Some(session)) {
-            return Err(Errno::IO.into());
+    /// Flushes a file before a holder changes its locks. If one is exclusive, it may protect any file that its user is writing.
+    async fn flush_protected(self: &Arc<Self>, handle: &FileHandle, holder: Holder) {
+        self.write_back_node(handle.node).await;
+        if self.dirty_bytes.load(Ordering::SeqCst) > 0 && self.lock_shares.lock().has_exclusive(holder) {
+            for file in self.files_written_by(handle.opener().and_then(Requester::user)) {
+                // The file's own handles report a failure.
+                let _ = self.write_back(&file).await;
+            }
         }
-        Ok(owners.values().any(|by| by.session == Some(session)).then_some(session))
     }
 
     /// Like [`Self::after_log`], for a change of locks, which readers still need once the mount has stopped.
@@ -254,27 +257,5 @@ impl Vfs {
     {
         self.drain_log().await?;
         self.sessions.run(operation).await
-    }
-
-    /// Like [`Self::after_log`], but fails with `EIO` instead of changing a file whose locks have been lost.
-    pub(crate) async fn under_locks<T, F>(
-        &self,
-        handle: &FileHandle,
-        operation: impl Fn(client::Session) -> F,
-    ) -> Result<T>
-    where
-        F: Future<Output = Result<T, client::ClientError>>,
-    {
-        let locked_in = self.locking_session(handle)?;
-        let attempt = move |session: client::Session| {
-            let request = locked_in.is_none_or(|id| id == session.id()).then(|| Box::pin(operation(session)));
-            async move {
-                match request {
-                    Some(request) => request.await.map(Some),
-                    None => Ok(None),
-                }
-            }
-        };
-        Ok(self.after_log(attempt).await?.ok_or(Errno::IO)?)
     }
 }

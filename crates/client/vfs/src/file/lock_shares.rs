@@ -63,6 +63,11 @@ impl LockShares {
         added == 0 || own <= LOCKS_MAX.saturating_sub(self.total + added)
     }
 
+    /// Returns whether any of a holder's locks is exclusive.
+    pub fn has_exclusive(&self, holder: Holder) -> bool {
+        self.holders.get(&holder).is_some_and(|held| held.modes.values().any(|mode| *mode == Some(LockMode::Exclusive)))
+    }
+
     /// Counts a change that has been made.
     pub fn record(&mut self, holder: Holder, range: LockRange, claim: Option<Claim>) {
         let Some(held) = self.after(holder, range, claim) else { return };

@@ -3,6 +3,8 @@
 //! They arrive after the log has been replayed, so a *probe* stands in for them: an empty change of attributes, whose precondition
 //! tells whether another client has changed the file. If so, the pages of the handles that were open go to a conflict copy.
 //! A later open makes the kernel write its dirty pages first, so the pages of a new handle belong in the file itself.
+//!
+//! Buffered writes whose [tenure](crate::session::Tenure) has ended take the same way to a conflict copy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,7 +82,7 @@ impl Vfs {
         let piece = Piece { offset, bytes: data };
         let Err(error) = Box::pin(self.place_pages(file, handle, &piece)).await else { return Ok(()) };
         // The kernel does not send them again.
-        let is_lost = self.check_locks(handle).is_err() || self.destination(file, handle) != Destination::File;
+        let is_lost = self.destination(file, handle) != Destination::File;
         // The refusal of one user, or a file that has failed already, must not stop the mount for the others.
         let is_contained = error.0 == Errno::ACCESS || self.local.lock().losses.of(file.lin).is_some();
         if self.can_rescue() && (is_lost || is_contained) {
@@ -106,7 +108,9 @@ impl Vfs {
                     let is_withdrawn = || self.destination(file, handle) != Destination::File;
                     Box::pin(self.write_unless(handle, WriteMode::At(piece.offset), &piece.bytes, is_withdrawn)).await?
                 }
-                Destination::Copy => Box::pin(self.write_to_copy(file, piece)).await?,
+                Destination::Copy => {
+                    Box::pin(self.write_to_copy(file, &self.update_of(file.lin, piece.clone()))).await?
+                }
                 Destination::Unknown => {
                     self.detect_revocation(file.lin).await?;
                     self.clock.sleep(RETRY_DELAY).await;
@@ -127,7 +131,7 @@ impl Vfs {
         }
         let conflicts = file.writes.lock().mappings.conflicts;
         let is_older = handle.conflicts_at_open.is_some_and(|at_open| at_open < conflicts);
-        if is_older { Destination::Copy } else { Destination::File }
+        if is_older || self.check_locks(handle).is_err() { Destination::Copy } else { Destination::File }
     }
 
     /// Returns whether a file's exclusive lease has run out, or its changes are waiting for a replay.
@@ -149,8 +153,21 @@ impl Vfs {
         Ok(())
     }
 
-    /// Commits pages to a file's conflict copy. Returns `false` if that has been deleted, so that the next attempt makes another.
-    async fn write_to_copy(&self, file: &OpenFile, piece: &Piece) -> Result<bool> {
+    /// Commits a batch to the file's conflict copy instead of the file, and fails the handles that are open for writing.
+    pub(super) async fn divert_batch(&self, file: &OpenFile, update: &FileUpdate) -> Result<()> {
+        {
+            let mut state = file.writes.lock();
+            if !std::mem::replace(&mut state.is_late, true) {
+                state.mappings.note_conflict(None);
+            }
+        }
+        self.local.lock().losses.mark_incomplete(file.lin);
+        self.discard_cached_data();
+        if self.write_to_copy(file, update).await? { Ok(()) } else { Err(Errno::IO.into()) }
+    }
+
+    /// Commits data to a file's conflict copy. Returns `false` if that has been deleted, so that the next attempt makes another.
+    async fn write_to_copy(&self, file: &OpenFile, update: &FileUpdate) -> Result<bool> {
         let _only_writer = file.copying.lock().await;
         let existing = {
             let mut state = file.writes.lock();
@@ -161,7 +178,7 @@ impl Vfs {
             Some(copy) => copy,
             None => Box::pin(self.create_conflict_copy(file.lin)).await?,
         };
-        let update = &self.update_of(copy, piece.clone());
+        let update = &FileUpdate { lin: copy, created_in: None, ..update.clone() };
         let commit = |session: Session| async move {
             match session.stage(vec![update.clone()]).await?.pop() {
                 Some(staged) => session.publish_update(staged).await.map(drop),

@@ -73,7 +73,7 @@ pub struct OpenFile {
     lock_owners: Mutex<LockOwners>,
     /// Serializes changes of locks.
     locking: tokio::sync::Mutex<()>,
-    /// Serializes writes of mapped pages to the conflict copy.
+    /// Serializes writes to the conflict copy.
     copying: tokio::sync::Mutex<()>,
     next_handle_id: AtomicU64,
     /// Whether this client has removed or replaced one of the file's names.
@@ -191,6 +191,10 @@ impl Vfs {
                     self.own(lin).await;
                 }
                 self.protect_client_cache(lin).await;
+                if self.has_lost_tenure(&file) {
+                    // The new handle must neither read those writes nor share their fate.
+                    let _ = Box::pin(self.write_back(&file)).await;
+                }
                 let pending = file.pending();
                 let attributes = match self.attributes_while_covered(lin) {
                     Some(attributes) => attributes,

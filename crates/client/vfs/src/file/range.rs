@@ -35,6 +35,7 @@ impl Vfs {
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let lin = handle.writable()?.lin;
+            let tenure = self.tenure();
             self.flush(handle).await?;
             let (offset, length, clearing) = match mode {
                 Fallocate::Clear(clearing) => (offset, length, clearing),
@@ -49,7 +50,7 @@ impl Vfs {
             };
             let clear =
                 |session: client::Session| async move { session.clear_range(lin, offset, length, clearing).await };
-            let result = self.under_locks(handle, clear).await;
+            let result = self.within(tenure, clear).await;
             self.invalidate(lin);
             result
         })
@@ -84,6 +85,7 @@ impl Vfs {
             let (source, from_offset) = from;
             let (target, to_offset) = to;
             let to = target.writable()?.lin;
+            let tenure = self.tenure();
             self.write_back_node(source.node).await;
             self.flush(target).await?;
             let available = self.current_attributes(source.node).await?.size.saturating_sub(from_offset);
@@ -103,8 +105,7 @@ impl Vfs {
             let from = source.node.lin;
             let snapshot = source.node.snapshot();
             let clone = &CloneRange { from, snapshot, from_offset, to, to_offset, length, mtime: None };
-            let result =
-                self.under_locks(target, |session| async move { session.clone_range(clone.clone()).await }).await;
+            let result = self.within(tenure, |session| async move { session.clone_range(clone.clone()).await }).await;
             self.invalidate(to);
             match result {
                 // The source changed size, so the range is no longer aligned.

@@ -10,7 +10,7 @@ use client::{Piece, UPDATE_RANGES_MAX};
 use futures::future::BoxFuture;
 use rustix::io::Errno;
 use tokio::time::Instant;
-use types::{AttributeChanges, Attributes, Headroom, Lin, SessionId, Timestamp};
+use types::{AttributeChanges, Attributes, Headroom, Lin, Timestamp};
 
 use super::buffer::{BUFFER_BYTES_MAX, WriteBuffer};
 use super::mapped::Mappings;
@@ -19,6 +19,7 @@ use super::{FileHandle, OpenFile};
 use crate::allowance::PLACE_TTL;
 use crate::attributes::SET_ID;
 use crate::log::queue::combine;
+use crate::session::Tenure;
 use crate::{Error, Requester, Result, Vfs};
 
 /// A writer waits while this many of its file's batches are being committed. A disk syncs half of them while the rest arrive.
@@ -46,6 +47,7 @@ pub struct WriteState {
     /// Whether the buffer holds appends, whose final offset the cluster decides.
     pub(super) appending: bool,
     /// Whether any uncommitted write was accepted under an exclusive lease, after the last batch that bypassed the log.
+    /// Writes to a locked file do not count, because the lock outlasts the lease.
     pub(super) is_leased: bool,
     /// Whether the latest write was an [`WriteMode::AppendPart`].
     pub(super) expects_more: bool,
@@ -53,8 +55,9 @@ pub struct WriteState {
     pub(super) writer: Option<Requester>,
     /// The file's owner as of the latest write, who gets the data if it is rescued.
     pub(super) owner: Option<u32>,
-    /// The session whose locks protected the buffered writes. They must not be committed in another.
-    pub(super) locked_in: Option<SessionId>,
+    /// That of all uncommitted writes, and whether they have begun to go to a conflict copy because it has ended.
+    pub(super) tenure: Tenure,
+    pub(super) is_late: bool,
     /// The batches that are being committed, oldest first, and how many have been started.
     pub(super) in_flight: VecDeque<Arc<Batch>>,
     pub(super) batches_started: u64,
@@ -124,10 +127,14 @@ impl WriteState {
         self.error.filter(|_| self.failures > handle.failures_at_open).map_or(Ok(()), Err)
     }
 
-    /// Returns whether only a lease keeps the buffer from overwriting another client's changes. Appends overwrite nothing, and a
-    /// lock outlasts the lease.
-    pub(super) const fn relies_on_lease(&self) -> bool {
-        self.is_leased && !self.appending && self.locked_in.is_none()
+    /// Prepares for a write. It shares the fate of the uncommitted ones, so that the file never has a gap.
+    pub(super) fn admit(&mut self, tenure: Tenure) {
+        if self.buffer.bytes() == 0 && self.in_flight.is_empty() {
+            self.is_leased = false;
+            self.is_late = false;
+            self.tenure = tenure;
+        }
+        self.tenure = self.tenure.and(tenure);
     }
 
     /// Returns whether a write can follow the uncommitted ones. None follows a write-through, which may be waiting for the
@@ -221,7 +228,7 @@ impl Vfs {
         let can_proceed = state.can_combine(mode)
             && !self.must_wait(&state)
             && self.try_reserve(self.place_of(file, &state), inode.owner(), state.usage_of(&range, inode.size));
-        can_proceed.then(|| self.buffer_write(handle, &mut state, mode, range.start, data))
+        can_proceed.then(|| self.buffer_write(handle, &mut state, self.tenure(), mode, range.start, data))
     }
 
     /// Writes to a file. Near a quota or a full pool, the write is committed at once; otherwise it is buffered. Writes to one
@@ -251,6 +258,7 @@ impl Vfs {
         if data.is_empty() {
             return Ok(true);
         }
+        let tenure = self.tenure();
         self.make_room(file, mode).await;
         self.check(handle).and(self.ensure_writable()).and(self.ensure_unblocked())?;
         let inode = self.attributes(handle.node).await?;
@@ -270,7 +278,7 @@ impl Vfs {
                 // Another writer may have come first meanwhile, or ended the allowance.
                 if state.can_combine(mode) && self.allowance.is_open() {
                     let offset = state.range_of(mode, data.len(), range.start)?.start;
-                    return self.buffer_write(handle, &mut state, mode, offset, data).map(|()| true);
+                    return self.buffer_write(handle, &mut state, tenure, mode, offset, data).map(|()| true);
                 }
             }
             self.write_back(file).await?;
@@ -280,7 +288,7 @@ impl Vfs {
             return Ok(false);
         }
         let piece = Piece { offset: range.start, bytes: Bytes::copy_from_slice(data) };
-        Box::pin(self.write_through(handle, piece, !matches!(mode, WriteMode::At(_)), usage.bytes)).await?;
+        Box::pin(self.write_through(file, tenure, piece, !matches!(mode, WriteMode::At(_)), usage.bytes)).await?;
         Ok(true)
     }
 
@@ -330,6 +338,7 @@ impl Vfs {
         self: &Arc<Self>,
         handle: &FileHandle,
         state: &mut WriteState,
+        tenure: Tenure,
         mode: WriteMode,
         offset: u64,
         data: &[u8],
@@ -337,14 +346,13 @@ impl Vfs {
         let file = handle.writable()?;
         // Checked under the lock, so that no write slips in after a failure or after the final flush.
         state.check(handle).and(self.ensure_writable()).and(self.sessions.ensure_open())?;
-        state.locked_in = state.locked_in.or(self.locking_session(handle)?);
+        self.check_locks(handle)?;
+        state.admit(tenure);
         let before = state.buffer.bytes();
-        if before == 0 && state.in_flight.is_empty() {
-            state.is_leased = false;
-        }
         // A replay must not overtake a batch that is being published outside the log.
         if !state.is_leased && state.in_flight.front().is_none_or(|oldest| oldest.number != state.last_bypassing) {
-            state.is_leased = self.leases().is_some_and(|local| local.tree.owned(file.lin).is_some());
+            state.is_leased = !file.is_locked_in(self.sessions.id())
+                && self.leases().is_some_and(|local| local.tree.owned(file.lin).is_some());
         }
         state.buffer.write(offset, data);
         self.dirty_bytes.fetch_add(state.buffer.bytes() - before, Ordering::SeqCst);

@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use runtime::OnError;
 use rustix::io::Errno;
 use tokio::sync::oneshot;
-use types::{Change, FileExtent, Lin, SessionId, Tail};
+use types::{Change, FileExtent, Lin, Tail};
 
 use super::write::WriteState;
 use super::{FileHandle, OpenFile};
@@ -22,6 +22,7 @@ use crate::allowance::WriteThrough;
 use crate::cache::Stamp;
 use crate::fail_stop::Cause;
 use crate::log::queue::{Body, Record};
+use crate::session::Tenure;
 use crate::{Error, Node, Requester, Result, Vfs};
 
 /// The largest buffer that moves to the change log, in bytes and ranges.
@@ -56,7 +57,6 @@ pub struct Batch {
     /// Whether the ranges are content-defined chunks.
     is_chunked: bool,
     pub(super) writer: Option<Requester>,
-    pub(super) locked_in: Option<SessionId>,
     /// The newest record of the log when it was started.
     pub(super) follows: u64,
     /// The number of the file's failures before this batch. After another, committing it would leave a gap.
@@ -164,10 +164,8 @@ impl Vfs {
         if !self.is_smb_server() {
             return Ok(());
         }
-        let user = Requester::current().as_ref().and_then(Requester::user);
-        let mut files: Vec<_> =
-            self.open_files.lock().values().filter(|file| Some(file.lin) != removed).cloned().collect();
-        files.retain(|file| file.writes.lock().writer.as_ref().is_some_and(|writer| writer.user() == user));
+        let mut files = self.files_written_by(Requester::current().as_ref().and_then(Requester::user));
+        files.retain(|file| Some(file.lin) != removed && file.writes.lock().writer.is_some());
         if files.is_empty() {
             return Ok(());
         }
@@ -175,6 +173,17 @@ impl Vfs {
         let write_back = futures::future::try_join_all(dirty.map(|file| self.write_back(file)));
         let committed = Box::pin(self.durably(None, write_back)).await;
         files.iter().find_map(|file| self.take_loss_of_copy(file)).map_or_else(|| committed.map(drop), Err)
+    }
+
+    /// Returns the open files whose latest write was a user's.
+    pub(super) fn files_written_by(&self, user: Option<u32>) -> Vec<Arc<OpenFile>> {
+        let is_own = |file: &&Arc<OpenFile>| file.writes.lock().writer.as_ref().and_then(Requester::user) == user;
+        self.open_files.lock().values().filter(is_own).cloned().collect()
+    }
+
+    /// Returns whether a file's uncommitted writes must not reach it any more.
+    pub(super) fn has_lost_tenure(&self, file: &OpenFile) -> bool {
+        self.check_tenure(file.writes.lock().tenure).is_err()
     }
 
     /// Returns the error that has cost a file some writes, unless that loss has been returned before.
@@ -241,18 +250,16 @@ impl Vfs {
         };
         state.first_write = None;
         if is_small && state.in_flight.is_empty() && self.log_write(state, &mut update, purpose).is_some() {
-            state.locked_in = None;
             self.dirty_bytes.fetch_sub(bytes, Ordering::SeqCst);
             return;
         }
         let is_chunked = purpose == Purpose::MakeRoom && self.keep_unfinished_chunk(state, &mut update);
-        let locked_in = if state.buffer.bytes() > 0 { state.locked_in } else { state.locked_in.take() };
-        let batch = Batch { is_chunked, ..self.new_batch(state, update, locked_in) };
+        let batch = Batch { is_chunked, ..self.new_batch(state, update) };
         self.start_batch(file, state, batch, None);
     }
 
     /// Numbers a file's next batch, and describes it as one of buffered writes.
-    fn new_batch(&self, state: &mut WriteState, update: FileUpdate, locked_in: Option<SessionId>) -> Batch {
+    fn new_batch(&self, state: &mut WriteState, update: FileUpdate) -> Batch {
         state.batches_started += 1;
         let follows = self.local.lock().log.appended();
         Batch {
@@ -262,7 +269,6 @@ impl Vfs {
             appending: state.appending,
             is_chunked: false,
             writer: state.writer.clone(),
-            locked_in,
             failures: state.failures,
             write_through: None,
         }
@@ -289,10 +295,10 @@ impl Vfs {
     /// Applies an update to the leased tree and appends it to the log, if it can be. Otherwise leaves it unchanged.
     fn log_write(&self, state: &WriteState, update: &mut FileUpdate, purpose: Purpose) -> Option<()> {
         let lin = update.lin;
-        let is_lock_lost = state.locked_in.is_some_and(|session| session != self.sessions.id());
+        self.check_tenure(state.tenure).ok()?;
         // Such a buffer goes to the log even if the lease has run out. If it was revoked, the replay then finds any conflict.
-        let local = if state.relies_on_lease() { Some(self.local.lock()) } else { self.leases() };
-        let mut local = local.filter(|local| !local.log.is_full() && !is_lock_lost)?;
+        let local = if state.is_leased { Some(self.local.lock()) } else { self.leases() };
+        let mut local = local.filter(|local| !local.log.is_full())?;
         let file = local.tree.owned(lin).filter(|file| !local.tree.may_lose_privileges(file))?;
         if let Some(writer) = state.writer.as_ref().filter(|writer| writer.is_confined()) {
             // The export may have become read-only since. The allowance that covered the writes outlasts that.
@@ -330,13 +336,12 @@ impl Vfs {
     /// Commits a single write. Its failure loses nothing that has been acknowledged, so it does not affect the file's handles.
     pub(super) async fn write_through(
         self: &Arc<Self>,
-        handle: &FileHandle,
+        file: &Arc<OpenFile>,
+        tenure: Tenure,
         piece: Piece,
         appending: bool,
         charged_bytes: u64,
     ) -> Result<()> {
-        let file = handle.writable()?;
-        let locked_in = self.locking_session(handle)?;
         let write_through = Some(self.prepare_write_through(charged_bytes).await);
         self.drain_log_before_change().await?;
         let (sender, result) = oneshot::channel();
@@ -345,6 +350,7 @@ impl Vfs {
             self.sessions.ensure_open()?;
             // Writes that were accepted meanwhile must not wait for this one.
             self.start_write_back(file, &mut state, Purpose::Flush);
+            state.admit(tenure);
             self.dirty_bytes.fetch_add(piece.bytes.len(), Ordering::SeqCst);
             state.mtime = self.now();
             state.changed = state.mtime;
@@ -352,7 +358,7 @@ impl Vfs {
             let update =
                 FileUpdate { lin: file.lin, created_in, ranges: vec![piece], mtime: state.mtime, attributes: None };
             let writer = Requester::current();
-            let batch = Batch { appending, writer, write_through, ..self.new_batch(&mut state, update, locked_in) };
+            let batch = Batch { appending, writer, write_through, ..self.new_batch(&mut state, update) };
             self.start_batch(file, &mut state, batch, Some(sender));
         }
         result.await.unwrap_or(Err(Errno::IO.into()))
@@ -432,7 +438,6 @@ impl Vfs {
         state.failures += 1;
         state.error = Some(error);
         state.first_write = None;
-        state.locked_in = None;
         records
     }
 
@@ -445,7 +450,8 @@ impl Vfs {
         let first_session = self.sessions.id();
         let result = self.sessions.run(commit).await;
         // It is unknown whether the expired session has committed the batch, but only an append would take effect twice.
-        if result.is_err() && self.sessions.id() != first_session && !batch.appending && self.can_rescue() {
+        let may_repeat = !batch.appending || self.has_lost_tenure(file);
+        if result.is_err() && self.sessions.id() != first_session && may_repeat && self.can_rescue() {
             return self.sessions.run(commit).await.flatten();
         }
         result.flatten()
@@ -457,9 +463,6 @@ impl Vfs {
         file: &OpenFile,
         batch: &Batch,
     ) -> Result<Result<Option<Published>>, ClientError> {
-        if batch.locked_in.is_some_and(|id| id != session.id()) {
-            return Ok(Err(Errno::IO.into()));
-        }
         let is_replayed = file.writes.lock().is_logged(batch);
         let mut staged = match (batch.appending || is_replayed, batch.is_chunked) {
             (true, _) => None,
@@ -472,6 +475,9 @@ impl Vfs {
         let published = match (may_bypass, staged) {
             (Err(error), _) => return Ok(Err(error)),
             (Ok(false), _) => self.wait_for_logged_batch(file.lin, logged).await,
+            (Ok(true), _) if self.has_lost_tenure(file) => {
+                return Ok(Box::pin(self.divert_batch(file, &batch.update)).await.map(|()| None));
+            }
             (Ok(true), Some(staged)) => Some(session.publish_update(staged).await?),
             (Ok(true), None) => {
                 for piece in &batch.update.ranges {
@@ -556,7 +562,6 @@ mod tests {
             appending: false,
             is_chunked: false,
             writer: None,
-            locked_in: None,
             failures: 0,
             write_through,
         })

@@ -134,6 +134,11 @@ impl Losses {
         self.inodes.get(&lin).map(|loss| loss.error)
     }
 
+    /// Keeps a file from replacing another, because some of its writes are in a conflict copy instead.
+    pub fn mark_incomplete(&mut self, lin: Lin) {
+        self.inodes.entry(lin).or_insert(Loss { error: Errno::IO.into(), is_reported: true });
+    }
+
     /// Forgets the loss of a file's changes, because a program has emptied it.
     pub fn forget(&mut self, lin: Lin) {
         self.inodes.remove(&lin);
