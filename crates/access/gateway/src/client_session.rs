@@ -10,10 +10,7 @@ use namespace::SessionState;
 use runtime::Clock;
 use rustix::io::Errno;
 use tokio::sync::watch;
-use types::{
-    Author, Change, Lin, Lock, Operation, OperationError, Origin, Outcome, Principal, Request, RequestKey, SessionId,
-    Subject,
-};
+use types::{Author, Change, Lin, Lock, Operation, OperationError, Outcome, Principal, Request, RequestKey, SessionId};
 use vfs::{Error, Node, Result};
 
 use crate::{Access, Gateway, errno, retry};
@@ -80,13 +77,6 @@ impl Drop for RequestSlot {
     }
 }
 
-/// The caller for whom a handle is authorized, and to whom it is attributed.
-#[derive(Clone)]
-pub struct Opener {
-    pub(crate) subject: Option<Subject>,
-    pub(crate) origin: Option<Origin>,
-}
-
 impl Gateway {
     /// Opens a session for a client.
     pub async fn open_session(&self, label: &str) -> Result<ClientSession> {
@@ -140,15 +130,7 @@ impl ClientSession {
             caller.ensure_unblocked(Node::head(*lin))?;
         }
         self.commit_releases().await?;
-        let request = self.request(caller.opener(), change);
-        self.propose_all(vec![request]).await?.into_iter().collect()
-    }
-
-    /// Opens up to 1,024 handles in one commit, and returns whether each was granted.
-    pub async fn open_handles(&mut self, files: Vec<(Lin, Opener)>) -> Result<Vec<bool>, SessionError> {
-        self.commit_releases().await?;
-        let requests = files.into_iter().map(|(lin, opener)| self.request(opener, Change::OpenHandle { lin }));
-        Ok(self.propose_all(requests.collect()).await?.iter().map(Result::is_ok).collect())
+        self.propose_all(vec![self.request(caller, change)]).await
     }
 
     /// Reserves a sequence number for [`Access::create_and_open`] or [`Access::open_handle`].
@@ -167,12 +149,14 @@ impl ClientSession {
             || self.releases.contains(&Change::CloseHandle { lin })
     }
 
-    /// Builds the request for a change. It names an author only if the change opens a handle.
-    fn request(&self, Opener { subject, origin }: Opener, change: Change) -> Request {
+    /// Builds the request for a change. Its author tells the cluster who opens a handle, and which gateway to fence when it
+    /// takes a lock away.
+    fn request(&self, caller: &Access, change: Change) -> Request {
         let node = self.state.node;
-        let has_author = matches!(change, Change::OpenHandle { .. });
+        let origin = caller.caller.actor.as_ref().map(|actor| actor.origin);
+        let has_author = !runtime::host::fault_point("planted-unfenced-write");
         let author = has_author.then_some(Author { principal: Principal::Node(node), node, request_id: None, origin });
-        let operation = match subject {
+        let operation = match caller.subject().cloned() {
             Some(subject) => Operation::ChangeAs { subject: Box::new(subject), change },
             None => Operation::Change(change),
         };
@@ -229,11 +213,11 @@ impl ClientSession {
     /// Proposes operations, and returns the first rejection.
     async fn propose(&mut self, operations: Vec<Operation>) -> Result<(), SessionError> {
         let requests = operations.into_iter().map(|operation| Request { key: None, author: None, operation }).collect();
-        self.propose_all(requests).await?.into_iter().collect()
+        self.propose_all(requests).await
     }
 
     /// Numbers and proposes requests. Earlier proposals of unknown outcome can no longer apply afterwards.
-    async fn propose_all(&mut self, mut requests: Vec<Request>) -> Result<Vec<Result<(), SessionError>>, SessionError> {
+    async fn propose_all(&mut self, mut requests: Vec<Request>) -> Result<(), SessionError> {
         let first = self.allocate(requests.len() as u64).await;
         self.closed.retain(|(sequence, _)| sequence + WINDOW >= first.sequence);
         for (sequence, request) in (first.sequence..).zip(&mut requests) {
@@ -244,13 +228,12 @@ impl ClientSession {
         }
         let results = retry(&self.clock, || self.state.propose_all(requests.clone())).await;
         let results = results.inspect_err(|_| self.abandoned_below = self.next_sequence)?;
-        let convert = |result| match result {
-            Ok(_) => Ok(Ok(())),
+        results.into_iter().try_for_each(|result| match result {
+            Ok(_) => Ok(()),
             Err(OperationError::NoSession { .. } | OperationError::OutsideWindow { .. }) => Err(SessionError::Lost),
-            Err(OperationError::Locked { held, .. }) => Ok(Err(SessionError::Locked(held.lock))),
-            Err(error) => Ok(Err(errno(error.into()).into())),
-        };
-        results.into_iter().map(convert).collect()
+            Err(OperationError::Locked { held, .. }) => Err(SessionError::Locked(held.lock)),
+            Err(error) => Err(errno(error.into()).into()),
+        })
     }
 
     /// Returns the key of the first of `count` requests, once the slots in use allow its low-water mark to be high enough.

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use namespace::{StoreError, View};
+use namespace::{GATEWAY_LABEL, StoreError, View};
 use parking_lot::Mutex;
 use runtime::{Clock, Shutdown};
 use rustix::io::Errno;
@@ -17,8 +17,6 @@ use types::{FloatingAddress, NodeId, SessionId};
 use vfs::Result;
 
 use crate::{Gateway, RETRY_DELAY, RETRY_TIMEOUT};
-
-const LABEL_PREFIX: &str = "gateway of node ";
 
 tokio::task_local! {
     static CURRENT: Option<AddressLease>;
@@ -149,12 +147,12 @@ impl Gateway {
 /// Returns the label of a node's gateway session. Any other session that commits the changes of the gateway's clients must have
 /// this label too, followed by `: ` and any text, so that it is fenced.
 pub fn session_label(node: NodeId) -> String {
-    format!("{LABEL_PREFIX}{node}")
+    format!("{GATEWAY_LABEL}{node}")
 }
 
 /// Returns whether a label starts with the [`session_label`] of some node.
 pub fn is_session_label(label: &str) -> bool {
-    label.starts_with(LABEL_PREFIX)
+    label.starts_with(GATEWAY_LABEL)
 }
 
 /// Returns the label of a session that serves only the clients of one address, so that the move of another does not fence it.

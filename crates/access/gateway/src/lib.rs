@@ -8,8 +8,8 @@
 //! - **Attribution** of every change to its caller, and reads and denials for the file audit.
 //! - **Stateless I/O.** Clients neither open nor close files, so attributes are always revalidated, and a write verifier
 //!   tells them when buffered writes may have been lost.
-//! - **Fencing.** When a floating address leaves the node, the `Vfs` is replaced and its buffered writes are lost; see
-//!   [`AddressLease`].
+//! - **Fencing.** When a floating address leaves the node (see [`AddressLease`]), the node is marked down, or one of its clients
+//!   is evicted with locks, the `Vfs` is replaced and its buffered writes are lost.
 //!
 //! A client that does open and lock files keeps that state in a [`ClientSession`] of its own. Its I/O is stateless too.
 
@@ -36,7 +36,7 @@ use wire::{Failure, Requester};
 
 pub use self::access::Access;
 use self::access::Caller;
-pub use self::client_session::{ClientSession, Opener, RequestSlot, SessionError};
+pub use self::client_session::{ClientSession, RequestSlot, SessionError};
 pub use self::fence::{
     AddressConnection, AddressLease, address_session_label, is_session_label, is_unusable, session_label, sessions_of,
 };
@@ -198,6 +198,19 @@ impl Gateway {
             Ok::<_, ClusterError>(wanted.into_iter().map(has_conflict).collect())
         };
         self.state.read_local(read).await.map_err(errno)
+    }
+
+    /// Commits all buffered writes. Those that fail are dropped, and change the write verifier.
+    pub async fn flush(&self) {
+        let files = self.files.lock().await.clone();
+        if let Some(files) = files {
+            let _ = files.vfs.flush_all().await;
+        }
+    }
+
+    /// Returns whether this node knows that a client's session has ended.
+    pub fn has_ended(&self, session: types::SessionId) -> bool {
+        self.state.peek(|view| is_unusable(&view, session)).unwrap_or(false)
     }
 
     /// Commits buffered writes and closes the session.

@@ -70,8 +70,8 @@ pub use schema::change_flags::ChangeFlags;
 pub use schema::family::Family;
 pub use schema::rows::{FinalPermissions, HeldLeases, LastConsistencyCheck, LeaseCounts, Usage};
 pub use schema::time::{CLOCK_SKEW_MAX, TIME_SLACK, TimeJump};
-pub use session::LEASE_TICKS;
 pub use session::leases::SMB_SERVER_LABEL;
+pub use session::{GATEWAY_LABEL, LEASE_TICKS};
 pub use storage::budget::{is_bounded_by_size, is_quick};
 #[doc(hidden)]
 pub use storage::damage;

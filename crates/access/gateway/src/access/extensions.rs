@@ -9,7 +9,7 @@ use vfs::{Fallocate, NewFile, Node, Result, Stat, View};
 use wire::ErrorCode;
 
 use super::{Access, regular_file};
-use crate::{AddressLease, Opener, RequestSlot, SessionError, client_session, errno};
+use crate::{AddressLease, RequestSlot, SessionError, client_session, errno};
 
 impl Access {
     /// Also admits the unlinked files that some [`crate::ClientSession`] has open in this export.
@@ -56,11 +56,6 @@ impl Access {
         let is_lost = matches!(error.code(), ErrorCode::NoSession | ErrorCode::OutsideWindow)
             || error.kind() == ErrorKind::Unavailable;
         Err(if is_lost { SessionError::Lost } else { SessionError::Failed(error.into()) })
-    }
-
-    /// Returns the caller's identity, with which a handle can be opened after the request has ended.
-    pub fn opener(&self) -> Opener {
-        Opener { subject: self.subject().cloned(), origin: self.caller.actor.as_ref().map(|actor| actor.origin) }
     }
 
     /// Returns the current locks on a file that the caller may open. A snapshot has none.

@@ -7,13 +7,11 @@ use nfs3_types::nfs3::{
     CREATE3resok, LINK3resok, LOOKUP3resok, Nfs3Option, REMOVE3resok, RENAME3resok, createhow3, createverf3,
     devicedata3, mknoddata3, nfsstat3, sattr3,
 };
-use rustix::io::Errno;
 use types::{Acl, AttributeChanges, Device, FileKind, FileOwner, Removal, Timestamp};
 use vfs::{NewFile, Node, Stat};
 
 use super::Context;
 use crate::convert::{Result, Status, attribute_changes, option};
-use crate::v4::Unlinking;
 
 const EXISTS: Status = Status(nfsstat3::NFS3ERR_EXIST);
 
@@ -69,28 +67,25 @@ impl Context<'_> {
     }
 
     pub(super) async fn remove(&self, directory: Node, name: Bytes, expect: Removal) -> Result<REMOVE3resok> {
-        let _unlinking = self.prepare_unlink(directory, &name).await?;
+        self.prepare_unlink(directory, &name).await;
         self.access.remove(directory, name, expect).await?;
         Ok(REMOVE3resok { dir_wcc: self.directory_wcc(directory).await })
     }
 
     pub(super) async fn rename(&self, from: (Node, Bytes), to: (Node, Bytes)) -> Result<RENAME3resok> {
         let directories = (from.0, to.0);
-        let _unlinking = self.prepare_unlink(to.0, &to.1).await?;
+        self.prepare_unlink(to.0, &to.1).await;
         self.access.rename(from, to).await?;
         let (fromdir_wcc, todir_wcc) =
             tokio::join!(self.directory_wcc(directories.0), self.directory_wcc(directories.1));
         Ok(RENAME3resok { fromdir_wcc, todir_wcc })
     }
 
-    /// Lets the file behind a name outlive it, if a version 4 client of this node has it open.
+    /// Commits the deferred closes of the file behind a name. The change that follows reports any error.
     /// This needs no permission, because it only commits what would be committed shortly anyway.
-    pub async fn prepare_unlink(&self, directory: Node, name: &Bytes) -> vfs::Result<Option<Unlinking<'_>>> {
-        match self.access.find_unchecked(directory, name.clone()).await {
-            Ok(lin) => self.server.v4.prepare_unlink(lin).await.map(Some),
-            Err(error) if error.0 == Errno::AGAIN => Err(error),
-            // The change itself reports any other error.
-            Err(_) => Ok(None),
+    pub async fn prepare_unlink(&self, directory: Node, name: &Bytes) {
+        if let Ok(lin) = self.access.find_unchecked(directory, name.clone()).await {
+            self.server.v4.prepare_unlink(lin).await;
         }
     }
 

@@ -134,12 +134,19 @@ impl Client {
         }
     }
 
-    /// Commits the deferred opens and closes that are due, unless that is in progress.
+    /// Commits the deferred closes that are due, unless that is in progress.
     pub async fn maintain_handles(&self) {
         let Ok(_running) = self.maintaining_handles.try_lock() else { return };
-        if let Ok(mut guard) = self.lock().await {
-            // A failure is retried in the next round.
-            let _ = guard.commit_deferred(Due::At(self.now())).await;
+        self.commit_closes(Due::At(self.now())).await;
+    }
+
+    /// Commits deferred closes, unless the client is still reclaiming, and so may come back for any handle.
+    pub async fn commit_closes(&self, due: Due) {
+        if let Ok(mut guard) = self.lock().await
+            && self.has_reclaimed()
+        {
+            let closed = self.handles.lock().take_closes(due);
+            guard.release(closed.into_iter().map(|lin| Change::CloseHandle { lin }).collect()).await;
         }
     }
 
@@ -178,9 +185,11 @@ impl Client {
         }
     }
 
-    /// Makes sure that the locks are still held, if the cluster has not confirmed them for a while.
+    /// Makes sure that the locks are still held. Call it after getting the [`Access`], so that a later eviction fences that.
     pub async fn confirm_locks(&self) -> Result<()> {
-        let may_have_expired = self.files.lock().may_have_locks() && self.was_renewed_before(LOCK_LEASE / 2);
+        let is_in_doubt =
+            |(id, renewed): (SessionId, Instant)| renewed + LOCK_LEASE / 2 <= self.now() || self.gateway.has_ended(id);
+        let may_have_expired = self.files.lock().may_have_locks() && self.renewed.lock().is_some_and(is_in_doubt);
         if may_have_expired { self.lock().await?.renew().await } else { Ok(()) }
     }
 
@@ -200,13 +209,13 @@ impl Client {
         self.is_lost.store(true, Ordering::SeqCst);
         let session = self.session.lock().await.take();
         if let Some(session) = session {
+            // No write may land after the locks have ended.
+            if self.files.lock().may_have_locks() {
+                self.gateway.flush().await;
+            }
             let result = session.close().await;
             tracing::debug!(client = self.label, ?result, "closed the session of an NFS client");
         }
-    }
-
-    fn was_renewed_before(&self, age: Duration) -> bool {
-        self.renewed.lock().is_some_and(|(_, renewed)| renewed + age <= self.now())
     }
 
     pub fn now(&self) -> Instant {
@@ -247,35 +256,6 @@ impl ClientGuard<'_> {
     pub fn adopt_handle(&self, lin: Lin, sequence: u64) {
         if self.session.as_ref().is_some_and(|session| !session.may_have_closed(lin, sequence)) {
             self.client.handles.lock().hold(lin);
-        }
-    }
-
-    /// Commits deferred opens and closes. After a failure they remain due.
-    pub async fn commit_deferred(&mut self, due: Due) -> Result<()> {
-        // Until the client has finished reclaiming, it may come back for any handle. If its address has moved, a new session
-        // would hide the one that it has on another node.
-        let may_commit = self.client.has_reclaimed() && (self.session.is_some() || !self.client.is_cut_off());
-        if may_commit {
-            self.open_deferred(due).await?;
-            let closed = self.client.handles.lock().take_closes(due);
-            self.release(closed.into_iter().map(|lin| Change::CloseHandle { lin }).collect()).await;
-        }
-        Ok(())
-    }
-
-    async fn open_deferred(&mut self, due: Due) -> Result<()> {
-        loop {
-            let batch = self.client.handles.lock().begin_opens(due, self.client.now());
-            if batch.is_empty() {
-                return Ok(());
-            }
-            let granted = self.session().await?.open_handles(batch.clone()).await;
-            let granted = granted.map_err(|error| self.fail(error))?;
-            let mut handles = self.client.handles.lock();
-            for ((lin, _), is_granted) in batch.into_iter().zip(granted) {
-                // A refusal means that the file is gone, or that the opener could no longer read it anyway.
-                if is_granted { handles.hold(lin) } else { handles.cancel_open(lin) }
-            }
         }
     }
 

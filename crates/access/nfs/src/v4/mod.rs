@@ -6,7 +6,7 @@
 //! | `registry`, `session` | client IDs, leases, sessions and their reply caches, all local to this node |
 //! | `client`, `files` | a client's state IDs, and the cluster session that has its opens and locks |
 //! | `back_channel` | the notification of clients that wait for locks |
-//! | `handles` | the opens and closes that are committed after their replies |
+//! | `handles` | the closes that are committed after their replies |
 //! | `operations` | the execution of a `COMPOUND` |
 //!
 //! A crash loses everything local. Clients then register again, with any node, and reclaim what the cluster has kept for them
@@ -34,11 +34,10 @@ use parking_lot::Mutex;
 use runtime::limits::{Ledger, LimitMetrics, Shares};
 use runtime::metrics::Counter;
 use runtime::{OnError, Tasks};
-use types::Lin;
 
 #[cfg(feature = "fuzzing")]
 pub use self::back_channel::sequence_status;
-pub use self::handles::{Unlinking, maintain_handles};
+pub use self::handles::maintain_handles;
 pub use self::operations::execute;
 use self::registry::Registry;
 #[cfg(feature = "fuzzing")]
@@ -69,8 +68,6 @@ pub struct State {
     gateway: Arc<Gateway>,
     key: [u8; 32],
     registry: Mutex<Registry>,
-    /// The files that calls in progress are removing or replacing.
-    unlinking: Mutex<Vec<Lin>>,
     clients: Ledger,
     state_ids: Ledger,
     lock_waiters: Ledger,
@@ -85,7 +82,6 @@ impl State {
             gateway,
             key: blake3::derive_key("holdfast nfs version 4", secret),
             registry: Mutex::default(),
-            unlinking: Mutex::default(),
             clients: Ledger::new("nfs_clients", CLIENTS, limits),
             state_ids: Ledger::new("nfs_state_ids", STATE_IDS, limits),
             lock_waiters: Ledger::new("nfs_lock_waiters", LOCK_WAITERS, limits),

@@ -17,6 +17,8 @@ pub enum Feature {
     AtomicChmod,
     /// Shared leases of SMB servers that a lock recalls, and that need not wait for a cooldown.
     SmbLeases,
+    /// An NFS client's eviction fences its gateway, and its `flock` excludes a mount's. A revocation keeps open files.
+    ClientFencing,
     /// Backup jobs that move to a fresh snapshot, and intervals of journals that record their progress.
     LongBackups,
     /// Records of the progress of prunes and lock extensions, and verification by presence.

@@ -1,8 +1,8 @@
 //! Open files.
 //!
 //! All handles of an inode share one [`OpenFile`], which owns the write buffer. An open file survives the removal of its last
-//! name only if it is *registered* with the cluster. That costs a commit, so it is put off while a lease keeps other clients
-//! from removing the file, and briefly for a small file that is only read.
+//! name only if it is *registered* with the cluster. That costs a commit, so it is put off for some seconds while a lease keeps
+//! other clients from removing the file, and briefly for a small file that is only read.
 //!
 //! After its last handle is released, a registered file stays so for up to a second, in case it is opened again.
 
@@ -360,10 +360,13 @@ impl Vfs {
         }
     }
 
-    /// Renews the lock lease while any lock is held.
+    /// Renews the lock lease while any lock is held. Also registers the files that are open under leases, because the cluster
+    /// keeps unregistered ones only for some minutes after a revocation.
     pub(crate) async fn keep_alive(self: Arc<Self>) {
         let shutdown = self.tasks.shutdown();
         while shutdown.unless_cancelled(self.clock.sleep(LOCK_LEASE / 5)).await.is_some() {
+            let files: Vec<_> = self.open_files.lock().keys().copied().collect();
+            files.into_iter().for_each(|lin| self.register_if_open(lin));
             let session = self.sessions.id();
             if self.open_files.lock().values().any(|file| file.is_locked_in(session)) {
                 // A change without effect. A failure has been logged, and is retried in the next round.

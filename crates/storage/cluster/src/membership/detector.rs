@@ -12,7 +12,7 @@ use control::Task;
 use namespace::View;
 use runtime::Clock;
 use tokio::time::Instant;
-use types::{Action, Node, NodeId, PlacementGroup, Timestamp};
+use types::{Action, Node, NodeId, Operation, PlacementGroup, RecordUpdate, Timestamp};
 
 use super::{Health, Mode, NodeState, NodeStates, Outage, down_timeout};
 use crate::net::Peers;
@@ -63,6 +63,15 @@ impl FailureDetector {
         self.reachability = nodes.iter().map(current).collect();
     }
 
+    /// Commits `update`, and keeps a node from committing the writes that it has buffered for NFS clients, whenever it returns.
+    async fn fence_gateway(&self, node: NodeId, update: RecordUpdate) -> Result<(), ClusterError> {
+        let label = format!("{}{node}", namespace::GATEWAY_LABEL);
+        let found = self.state.read_local(move |view| view.find_sessions(|session| session.label == label)).await?;
+        let fenced = found.iter().filter(|_| !runtime::host::fault_point("planted-unfenced-write"));
+        let sessions = fenced.map(|session| session.id).collect();
+        self.state.propose(Operation::FenceSessions { sessions, update }).await.map(drop)
+    }
+
     /// Returns whether at least half of the nodes that are in use are unreachable.
     fn is_mass_failure(&self, states: &NodeStates) -> bool {
         let is_used = |state: &NodeState| state.health != Health::Out && !state.mode.is_leaving();
@@ -108,7 +117,11 @@ impl Task for FailureDetector {
             if after.health == Health::Out {
                 update = update.audited(Action::MarkNodeOut, node.name.clone());
             }
-            self.state.propose(update).await?;
+            if before.health == Health::Up && after.health == Health::Down {
+                self.fence_gateway(node.id, update).await?;
+            } else {
+                self.state.propose(update).await?;
+            }
             if after.health != before.health {
                 tracing::warn!(node = %node.id, name = node.name, health = ?after.health, "node health changed");
             }

@@ -100,6 +100,9 @@ fn perform_change_as(tx: &mut Transaction<'_>, subject: Option<&Subject>, change
     if let (true, Outcome::Inode(opened)) = (opens, &outcome) {
         tx.bind_handle(opened.lin, subject.root)?;
     }
+    if matches!(change, Change::AcquireLeases { .. }) {
+        tx.bind_leases(subject.root)?;
+    }
     Ok(outcome)
 }
 

@@ -173,6 +173,9 @@ fn execute(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
             if let (Outcome::Session(session), Some(author)) = (&outcome, &request.author) {
                 tx.set_session_owner(*session, &author.principal)?;
             }
+            if let (Some(types::Change::Lock { .. }), Some(author)) = (request.operation.change(), &request.author) {
+                tx.set_gateway(author.node)?;
+            }
             Ok(outcome)
         }),
     }

@@ -178,6 +178,7 @@ impl Transaction<'_> {
         parent.row.nlink = parent.row.nlink.saturating_sub(subdirectory_links(entry.kind));
         parent.row.mtime = self.file_time();
         self.save(parent, ChangeFlags::ATTRIBUTES)?;
+        self.open_for_stand_ins(key)?;
         self.delete_version::<Entries>(key)?;
         self.delete_version::<Links>(&link_key(key, entry.lin))?;
         Ok(())

@@ -3,16 +3,22 @@
 //! A session has at most one handle per inode; the client counts its own descriptors. An inode with no links and no
 //! handles is deleted. When a session ends, its handles are released in bounded steps: the leader repeats
 //! `CloseSession` until none are left.
+//!
+//! The holder of a lease opens files without handles at first. Its revocation therefore leaves a *stand-in*: a session that nobody
+//! can use, and that gets a handle of each file which leaves one of the leased directories, until it expires.
 
 use std::collections::BTreeSet;
 
-use types::{Lin, OperationError, Outcome, SessionId};
+use types::{FileKind, Lin, OperationError, Outcome, SessionId};
 
+use super::leases::HOLDERS_MAX;
+use super::{LEASE_TICKS, SESSIONS_MAX, has_client_fencing};
 use crate::error::{Failure, StoreError};
-use crate::schema::keys::{Key as _, KeyRange, OpenKey};
+use crate::schema::keys::{EntryKey, Key as _, KeyRange, OpenKey};
 use crate::schema::rows::{HandleRow, SessionRow};
-use crate::schema::tables::{Opens, SessionHandle, Sessions};
+use crate::schema::tables::{Cooldowns, Entries, Opens, SessionHandle, SessionLease, Sessions};
 use crate::storage::database::Rows;
+use crate::storage::history::{ReadPoint, version};
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
@@ -24,6 +30,8 @@ const RELEASED_PER_STEP_MAX: usize = 1024;
 const REMOVED_PER_STEP_MAX: usize = 16;
 /// The most directories that are searched for the root of an export.
 const ANCESTORS_MAX: usize = 8192;
+/// How long a stand-in keeps the space of removed files: ten minutes with the default lease.
+const STAND_IN_TICKS: u64 = 10;
 
 /// The effect of closing a handle on its inode.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,15 +51,66 @@ impl Transaction<'_> {
     pub fn open_handle(&mut self, lin: Lin) -> Result<Outcome, Failure> {
         let id = self.calling_session()?;
         let inode = self.inode(lin)?;
-        let open = OpenKey { lin, session: id };
+        self.add_handle(OpenKey { lin, session: id }, None)?;
+        Ok(Outcome::Inode(inode.attributes()))
+    }
+
+    fn add_handle(&mut self, open: OpenKey, export_root: Option<Lin>) -> Result<(), Failure> {
         if self.row::<Opens>(&open)?.is_none() {
-            let mut session = self.session(id)?;
-            session.count_handle(id)?;
-            self.put::<Sessions>(&id, &session);
-            self.put::<Opens>(&open, &None);
+            let mut session = self.session(open.session)?;
+            session.count_handle(open.session)?;
+            self.put::<Sessions>(&open.session, &session);
+            self.put::<Opens>(&open, &export_root);
             self.put::<SessionHandle>(&open.reversed(), &HandleRow::default());
         }
-        Ok(Outcome::Inode(inode.attributes()))
+        Ok(())
+    }
+
+    /// Records the root of the export in which the calling session takes leases, for the handles of its stand-in.
+    pub fn bind_leases(&mut self, export_root: Lin) -> Result<(), Failure> {
+        let id = self.calling_session()?;
+        let mut row = self.session(id)?;
+        if row.leases.export_root.replace(export_root) != Some(export_root) && has_client_fencing(self)? {
+            self.put::<Sessions>(&id, &row);
+        }
+        Ok(())
+    }
+
+    /// Opens a stand-in for a session whose leases are about to be revoked, unless sessions are scarce.
+    pub(super) fn appoint_stand_in(&mut self, holder: SessionId) -> Result<(), Failure> {
+        let Some(revoked) = self.live_session(holder)?.filter(|row| !row.is_fenced) else { return Ok(()) };
+        if !has_client_fencing(self)? || self.sessions()? >= SESSIONS_MAX / 2 {
+            return Ok(());
+        }
+        let id = self.open_session(&format!("stand-in for {}", revoked.label))?;
+        let shortened_by = LEASE_TICKS - STAND_IN_TICKS;
+        let mut row = SessionRow { owner: revoked.owner, is_fenced: true, shortened_by, ..self.session(id)? };
+        row.leases.export_root = revoked.leases.export_root;
+        self.put::<Sessions>(&id, &row);
+        let leases: Vec<_> = self.rows::<SessionLease>(KeyRange::prefix(holder.encode())).collect::<Result<_, _>>()?;
+        self.budget.charge(leases.len());
+        for (lease, _) in leases {
+            let mut cooldown = self.row::<Cooldowns>(&lease.directory)?.unwrap_or_default();
+            cooldown.stand_ins.insert(0, id);
+            cooldown.stand_ins.truncate(HOLDERS_MAX);
+            self.put::<Cooldowns>(&lease.directory, &cooldown);
+        }
+        Ok(())
+    }
+
+    /// Gives a handle to each stand-in whose holder may have opened a file through an entry, which is about to be removed.
+    pub fn open_for_stand_ins(&mut self, key: &EntryKey) -> Result<(), Failure> {
+        for session in self.row::<Cooldowns>(&key.parent)?.unwrap_or_default().stand_ins {
+            self.budget.charge(3);
+            if let Some(stand_in) = self.live_session(session)?.filter(|row| row.handles < HANDLES_MAX)
+                && let Some(entry) = version::<Entries>(self, ReadPoint::Head, key)?
+                && entry.row.kind == FileKind::File
+                && entry.revision.0 < session.0
+            {
+                self.add_handle(OpenKey { lin: entry.row.lin, session }, stand_in.leases.export_root)?;
+            }
+        }
+        Ok(())
     }
 
     /// Records the root of the export through which the calling session has opened an inode.

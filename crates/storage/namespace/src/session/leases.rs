@@ -12,8 +12,9 @@ use types::{
 
 use crate::error::{Failure, StoreError};
 use crate::schema::keys::{Key as _, KeyRange, RecallKey, SessionLeaseKey};
-use crate::schema::rows::{CooldownRow, HeldLeases, LeaseRow, Present, RecallRow, SessionLeases};
+use crate::schema::rows::{CooldownRow, HeldLeases, LeaseRow, Present, RecallRow, SessionLeases, SessionRow};
 use crate::schema::tables::{Cooldowns, Inodes, Leases, Recalls, SessionLease, Sessions};
+use crate::storage::database::Rows;
 use crate::storage::history::{ReadPoint, version};
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
@@ -39,8 +40,13 @@ fn is_cooling_down(until: Timestamp, now: Timestamp) -> bool {
 
 impl CooldownRow {
     /// Returns whether the row no longer has any effect.
-    pub fn is_over(&self, now: Timestamp) -> bool {
-        !is_cooling_down(self.exclusive_from, now) && self.recently_shortened(now).is_none()
+    pub fn is_over(&self, rows: &dyn Rows, now: Timestamp) -> Result<bool, StoreError> {
+        for stand_in in &self.stand_ins {
+            if rows.row::<Sessions>(stand_in)?.is_some() {
+                return Ok(false);
+            }
+        }
+        Ok(!is_cooling_down(self.exclusive_from, now) && self.recently_shortened(now).is_none())
     }
 
     fn recently_shortened(&self, now: Timestamp) -> Option<Timestamp> {
@@ -77,6 +83,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &LeaseOperation) -> Result<O
         }
         LeaseOperation::Revoke { session, directory, issued } => {
             if tx.row::<Recalls>(&RecallKey { session, directory })?.is_some_and(|recall| recall.issued == issued) {
+                tx.appoint_stand_in(session)?;
                 tx.end_epoch(session)?;
                 tx.progress.leases.revocations += 1;
             }
@@ -93,7 +100,9 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &LeaseOperation) -> Result<O
         LeaseOperation::EndCooldowns(ref directories) => {
             tx.budget.charge(directories.len());
             for directory in directories {
-                if tx.row::<Cooldowns>(directory)?.is_some_and(|cooldown| cooldown.is_over(tx.now())) {
+                if let Some(cooldown) = tx.row::<Cooldowns>(directory)?
+                    && cooldown.is_over(&*tx, tx.now())?
+                {
                     tx.delete::<Cooldowns>(directory);
                 }
             }
@@ -272,7 +281,7 @@ impl Transaction<'_> {
     }
 
     fn request_flush(&mut self) -> Result<(), StoreError> {
-        let mut holders = self.sessions_where(|leases| leases.held.exclusive > 0)?.into_iter();
+        let mut holders = self.sessions_where(|row| row.leases.held.exclusive > 0)?.into_iter();
         holders.try_for_each(|session| self.issue_recall(RecallKey { session, directory: None }, false))
     }
 
@@ -288,15 +297,18 @@ impl Transaction<'_> {
 
     /// Cancels all reservations of LINs. Their sessions learn of it by the end of their epoch.
     pub fn cancel_reservations(&mut self) -> Result<(), Failure> {
-        let sessions = self.sessions_where(|leases| !leases.reserved.is_empty())?;
+        let sessions = self.sessions_where(|row| !row.leases.reserved.is_empty())?;
         sessions.into_iter().try_for_each(|session| self.end_epoch(session))?;
         Ok(self.forget_logs("", 0)?)
     }
 
-    fn sessions_where(&mut self, wanted: impl Fn(&SessionLeases) -> bool) -> Result<Vec<SessionId>, StoreError> {
+    pub(super) fn sessions_where(
+        &mut self,
+        wanted: impl Fn(&SessionRow) -> bool,
+    ) -> Result<Vec<SessionId>, StoreError> {
         let sessions = self.rows::<Sessions>(KeyRange::all());
         let sessions: Vec<_> =
-            sessions.map(|row| row.map(|(id, row)| wanted(&row.leases).then_some(id))).collect::<Result<_, _>>()?;
+            sessions.map(|row| row.map(|(id, row)| wanted(&row).then_some(id))).collect::<Result<_, _>>()?;
         self.budget.charge(sessions.len());
         Ok(sessions.into_iter().flatten().collect())
     }

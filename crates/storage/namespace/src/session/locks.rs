@@ -38,7 +38,7 @@ impl Transaction<'_> {
         let owner = LockOwner { lin, kind, session: self.calling_session()?, owner };
         self.inode(lin)?;
         let all = self.load_locks(lin, kind)?;
-        if let Some(held) = conflict(&all, owner, range, mode, |id| has_locks(self, self.progress.ticks, id))? {
+        if let Some(held) = conflict(self, self.progress.ticks, &all, owner, lock)? {
             return Err(OperationError::Locked { lin, held }.into());
         }
         self.note_lock(lin, all.iter().map(|(key, _)| key.owner.session).collect())?;
@@ -168,24 +168,38 @@ pub fn locks_on(rows: &dyn Rows, lin: Lin, kind: LockKind) -> Result<Vec<(LockKe
     rows.rows::<Locks>(KeyRange::prefix(locks_of_file(lin, kind))).collect()
 }
 
-/// Returns the conflicting lock with the lowest start offset, if any.
+/// Returns the conflicting lock with the lowest start offset, if any. `all` are the file's locks of the wanted kind.
 pub fn conflict(
+    rows: &dyn Rows,
+    ticks: u64,
     all: &[(LockKey, LockRow)],
     requester: LockOwner,
-    range: LockRange,
-    mode: LockMode,
-    is_live: impl Fn(SessionId) -> Result<bool, StoreError>,
+    wanted: &Lock,
 ) -> Result<Option<HeldLock>, StoreError> {
+    let &Lock { range, mode, .. } = wanted;
+    let mut flocks = Vec::new();
+    if is_flock(rows, requester.session, wanted)? && super::has_client_fencing(rows)? {
+        let other = if wanted.kind == LockKind::Whole { LockKind::Range } else { LockKind::Whole };
+        for (key, row) in locks_on(rows, requester.lin, other)? {
+            flocks.extend(is_flock(rows, key.owner.session, &held_lock(&key, &row).lock)?.then_some((key, row)));
+        }
+    }
     let mut first: Option<HeldLock> = None;
-    for (key, row) in all {
+    for (key, row) in all.iter().chain(&flocks) {
         let held = held_lock(key, row);
         let earlier = first.is_none_or(|first| held.lock.range.start < first.lock.range.start);
         let conflicts = key.owner != requester && !row.mode.is_compatible_with(mode) && held.lock.range.overlaps(range);
-        if conflicts && earlier && is_live(key.owner.session)? {
+        if conflicts && earlier && has_locks(rows, ticks, key.owner.session)? {
             first = Some(held);
         }
     }
     Ok(first)
+}
+
+/// Returns whether a lock may come from `flock(2)`. An NFS client sends that as a byte-range lock of the whole file.
+fn is_flock(rows: &dyn Rows, session: SessionId, lock: &Lock) -> Result<bool, StoreError> {
+    Ok(lock.range == LockRange::ALL
+        && rows.row::<Sessions>(&session)?.is_some_and(|row| row.is_nfs_client() == (lock.kind == LockKind::Range)))
 }
 
 const fn check_limits(owner: LockOwner, of_file: u64, of_session: u64) -> Result<(), OperationError> {

@@ -17,14 +17,15 @@ mod replay;
 
 use std::ops::Range;
 
-use types::{BlockId, OperationError, Outcome, Principal, Quantity, RequestKey, SessionId, Timestamp};
+use types::encoding::Feature;
+use types::{BlockId, NodeId, OperationError, Outcome, Principal, Quantity, RequestKey, SessionId, Timestamp};
 
 use crate::error::{Failure, StoreError};
 use crate::schema::family::Family;
 use crate::schema::keys::{CachedResultKey, Key as _, KeyRange};
 use crate::schema::rows::{CachedResultRow, SessionRow};
 use crate::schema::tables::{CachedResult, Sessions};
-use crate::storage::database::{Direction, Rows as _};
+use crate::storage::database::{Direction, Rows};
 use crate::storage::read::{Read as _, decode_key};
 use crate::storage::transaction::Transaction;
 
@@ -44,8 +45,16 @@ const BLIND_DELETES_MAX: u64 = 8;
 /// Ticks after its last renewal until a session expires.
 pub const LEASE_TICKS: u64 = 60;
 
+/// The label of the session in which a node commits the changes of its NFS clients is this, followed by the node's ID.
+pub const GATEWAY_LABEL: &str = "gateway of node ";
+
 /// The deterministic result of an operation.
 pub type OperationResult = Result<Outcome, OperationError>;
+
+/// Returns whether the format level has [`Feature::ClientFencing`].
+pub fn has_client_fencing(rows: &dyn Rows) -> Result<bool, StoreError> {
+    Ok(crate::record::format_level(rows)? >= Feature::ClientFencing.level())
+}
 
 impl Transaction<'_> {
     /// Opens a session, using the current revision as its id.
@@ -82,6 +91,12 @@ impl Transaction<'_> {
     /// is repeated until none remain.
     pub fn close_session(&mut self, id: SessionId) -> Result<(), Failure> {
         if let Some(row) = self.row::<Sessions>(&id)? {
+            // A node that closes its client's session has committed the writes.
+            if let Some(node) = row.gateway.filter(|_| row.locks > 0 && self.caller != Some(id)) {
+                let label = format!("{GATEWAY_LABEL}{node}");
+                let gateways = self.sessions_where(|row| row.label == label)?;
+                gateways.into_iter().try_for_each(|gateway| self.fence_session(gateway))?;
+            }
             // No results exist below the low-water mark.
             let first = CachedResultKey { session: id, sequence: row.low_water };
             self.delete_results(id, KeyRange::prefix(id.encode()).from(&first))?;
@@ -95,6 +110,16 @@ impl Transaction<'_> {
         }
         self.delete_some_locks(id)?;
         self.close_some_handles(id)
+    }
+
+    /// Records that the calling session has taken a lock through a node, if it is an NFS client's.
+    pub fn set_gateway(&mut self, node: NodeId) -> Result<(), Failure> {
+        let id = self.calling_session()?;
+        let row = self.session(id)?;
+        if row.is_nfs_client() && has_client_fencing(self)? {
+            self.put::<Sessions>(&id, &SessionRow { gateway: Some(node), ..row });
+        }
+        Ok(())
     }
 
     /// Rejects a session's requests and renewals from now on. Its locks and handles remain.
@@ -129,12 +154,17 @@ impl Transaction<'_> {
 
     /// Renews the lease and returns the cached result if the request is a retry. Otherwise advances the low-water mark.
     pub fn admit(&mut self, key: RequestKey) -> Result<Option<OperationResult>, Failure> {
-        let mut row = self.unfenced_session(key.session)?;
+        let mut row = self.session(key.session)?;
+        let result_key = CachedResultKey { session: key.session, sequence: key.sequence };
+        if row.is_fenced {
+            // Without its result, a client would repeat the removal of a lock file that has since become another's.
+            let cached = if has_client_fencing(self)? { self.row::<CachedResult>(&result_key)? } else { None };
+            return Ok(Some(cached.ok_or(OperationError::NoSession { session: key.session })?.result));
+        }
         if row.renewed != self.progress.ticks {
             row.renewed = self.progress.ticks;
             self.put::<Sessions>(&key.session, &row);
         }
-        let result_key = CachedResultKey { session: key.session, sequence: key.sequence };
         if key.sequence <= self.last_result(key.session)?
             && let Some(row) = self.row::<CachedResult>(&result_key)?
         {
@@ -224,9 +254,14 @@ impl SessionRow {
         Self { label, opened, used: opened, renewed: ticks, low_water: 1, ..Self::default() }
     }
 
+    /// Returns whether it holds an NFS client's state. No caller of the API is anonymous.
+    fn is_nfs_client(&self) -> bool {
+        self.owner == Some(Principal::Anonymous)
+    }
+
     /// Returns whether the lease has expired at the given tick.
     pub const fn has_expired(&self, ticks: u64) -> bool {
-        ticks.saturating_sub(self.renewed) > LEASE_TICKS
+        ticks.saturating_sub(self.renewed) > LEASE_TICKS.saturating_sub(self.shortened_by)
     }
 
     /// Returns whether a block is already published or abandoned.
@@ -438,14 +473,14 @@ pub mod tests {
         let mut index = 0;
         let mut opens = |principal| {
             index += 1;
-            let author = Some(types::Author { principal, node: types::NodeId(1), request_id: None, origin: None });
+            let author = Some(types::Author { principal, node: NodeId(1), request_id: None, origin: None });
             let operation = Operation::OpenSession { label: String::new() };
             apply(&store, index, Request { key: None, author, operation }).0.is_ok()
         };
         assert!(!opens(Principal::Client("eve".into())));
         assert!(opens(Principal::Admin("ada".into())));
         assert!(!opens(Principal::Admin("ada".into())));
-        assert!(opens(Principal::Node(types::NodeId(1))));
+        assert!(opens(Principal::Node(NodeId(1))));
     }
 
     #[test]

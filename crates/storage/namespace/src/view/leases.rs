@@ -149,7 +149,10 @@ impl View {
     /// Returns up to `limit` directories whose cooldown is over and can be deleted.
     pub fn finished_cooldowns(&self, limit: usize) -> Result<Vec<Lin>, StoreError> {
         let finished = self.rows.rows::<Cooldowns>(KeyRange::all()).filter_map(|row| {
-            row.map(|(directory, cooldown)| cooldown.is_over(self.state_time()).then_some(directory)).transpose()
+            row.and_then(|(directory, cooldown)| {
+                Ok(cooldown.is_over(&*self.rows, self.state_time())?.then_some(directory))
+            })
+            .transpose()
         });
         finished.take(limit).collect()
     }

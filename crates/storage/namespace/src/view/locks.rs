@@ -27,8 +27,7 @@ impl View {
         tree::inode(&*self.rows, ReadPoint::Head, lin)?;
         let owner = LockOwner { lin, kind: wanted.kind, session, owner: wanted.owner };
         let all = locks_on(&*self.rows, lin, wanted.kind)?;
-        let is_live = |id| has_locks(&*self.rows, self.progress.ticks, id);
-        Ok(conflict(&all, owner, wanted.range, wanted.mode, is_live)?)
+        Ok(conflict(&*self.rows, self.progress.ticks, &all, owner, wanted)?)
     }
 
     /// Returns the locks of live sessions on a file, byte-range locks first.

@@ -43,11 +43,12 @@ impl<'a> Compound<'a> {
         let (context, directory) = self.inode(Status::ROFS)?;
         let before = directory_stat(&context, directory).await?;
         let removed = context.access.lookup(directory, name.clone()).await?;
-        let _unlinking = self.server.v4.prepare_unlink(removed.node.lin).await?;
+        self.server.v4.prepare_unlink(removed.node.lin).await;
         let expect = match removed.attributes.kind {
             FileKind::Directory => Removal::Directory,
             _ => Removal::NotDirectory,
         };
+        self.client()?.confirm_locks().await?;
         context.access.remove(directory, name, expect).await?;
         let after = change_after(&context, &before).await;
         self.output.change_info(change(&before), after);
@@ -57,7 +58,8 @@ impl<'a> Compound<'a> {
     pub(super) async fn rename(&mut self, from: Bytes, to: Bytes) -> Result<()> {
         let (context, source, target) = self.saved_and_current()?;
         let directories = [directory_stat(&context, source).await?, directory_stat(&context, target).await?];
-        let _unlinking = context.prepare_unlink(target, &to).await?;
+        context.prepare_unlink(target, &to).await;
+        self.client()?.confirm_locks().await?;
         context.access.rename((source, from), (target, to)).await?;
         for before in &directories {
             let after = change_after(&context, before).await;

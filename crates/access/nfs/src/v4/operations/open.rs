@@ -2,7 +2,7 @@
 //!
 //! An open file is a handle in the client's session. An open that denies access also holds a shared whole-file lock, whose owner
 //! has the denied modes in its lowest bits. Each open is committed first and checked afterwards, so that of two that conflict, at
-//! least one sees the other. A read-only open is [deferred](crate::v4::handles), so at first only this node sees it.
+//! least one sees the other.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::v4::xdr::{Bitmap, StateId};
 
 /// The bits of a reservation's owner that hold the denied modes.
 const DENY_BITS: u64 = BOTH as u64;
-/// The only kind of open that may lack a handle.
+/// The only kind of open that can be reclaimed without a handle.
 const READ_ONLY: Share = Share { access: READ, deny: 0 };
 /// How long a reservation waits for other nodes to commit their deferred closes, and how often it checks.
 const CLOSE_WAIT: Duration = handles::DELAY.saturating_mul(3);
@@ -60,6 +60,7 @@ impl Compound<'_> {
     pub(super) async fn open(&mut self, Open { share, wanted_delegation, owner, create, claim }: Open) -> Result<()> {
         let client = self.client()?;
         let is_reclaim = matches!(claim, Claim::Previous);
+        let is_by_name = matches!(claim, Claim::Name(_));
         if !is_reclaim && !client.has_reclaimed() {
             return Err(Status::GRACE);
         }
@@ -85,8 +86,10 @@ impl Compound<'_> {
         client.use_export(context.export_id, self.peer);
         if is_reclaim {
             check_reclaim(&mut client.lock().await?, &context, node, share).await?;
-        } else if share != READ_ONLY && target.opened_by.is_none() {
-            target.opened_by = open_handle(&client, &context, &target.stat).await?;
+        } else if target.opened_by.is_none() {
+            // If the file has just been replaced, the client's next attempt finds its successor.
+            let retry = |status| if status == Status::STALE && is_by_name { Status::DELAY } else { status };
+            target.opened_by = open_handle(&client, &context, &target.stat).await.map_err(retry)?;
         }
         let owner = self.server.v4.hash("open owner", &[&owner]) & !DENY_BITS;
         let id = Box::pin(self.add_open(&client, &context, &mut target, owner, share)).await?;
@@ -120,7 +123,7 @@ impl Compound<'_> {
         client.files.lock().update(state);
         let opened = async {
             if node.view == View::Head {
-                self.register(guard, context, state, target).await?;
+                register(guard, context, state, target.opened_by).await?;
                 self.check_reservations(client, context, state).await?;
             }
             // Only an open that no reservation denies may truncate.
@@ -140,31 +143,6 @@ impl Compound<'_> {
         }
         target.stat = opened?;
         Ok(client.files.lock().advance(state))
-    }
-
-    /// Commits the handle and the reservation of an open, or defers the handle.
-    async fn register(
-        &self,
-        mut guard: ClientGuard<'_>,
-        context: &Context<'_>,
-        state: FileState,
-        target: &Target,
-    ) -> Result<()> {
-        let client = guard.client;
-        let lin = state.node.lin;
-        if let Some(sequence) = target.opened_by {
-            guard.adopt_handle(lin, sequence);
-        }
-        if state.share() == Some(READ_ONLY) && client.has_reclaimed() && target.stat.attributes.nlink > 0 {
-            context.access.ensure_unblocked(state.node)?;
-            client.handles.lock().defer_open(lin, context.access.opener(), client.now());
-            // In this order: a removal that starts later finds the deferred open.
-            if !self.server.v4.unlinking.lock().contains(&lin) {
-                return Ok(());
-            }
-        }
-        guard.ensure_handle(&context.access, state.node).await?;
-        reserve(&mut guard, context, &state).await
     }
 
     /// Checks an open against all others.
@@ -301,6 +279,20 @@ impl Compound<'_> {
     }
 }
 
+/// Commits the reservation of an open, and its handle unless the request `opened_by` has done so.
+async fn register(
+    mut guard: ClientGuard<'_>,
+    context: &Context<'_>,
+    open: FileState,
+    opened_by: Option<u64>,
+) -> Result<()> {
+    if let Some(sequence) = opened_by {
+        guard.adopt_handle(open.node.lin, sequence);
+    }
+    guard.ensure_handle(&context.access, open.node).await?;
+    reserve(&mut guard, context, &open).await
+}
+
 /// Opens a handle if the file needs one and has a name, and returns the sequence number of the request.
 async fn open_handle(client: &Client, context: &Context<'_>, file: &Stat) -> Result<Option<u64>> {
     let node = file.node;
@@ -389,7 +381,7 @@ async fn check_open(context: &Context<'_>, stat: &Stat, access: u8, exempts_owne
 }
 
 /// A client may reclaim the files that its session still has open. Those in snapshots need no handle, and a read-only open
-/// may not have got one yet.
+/// excludes nobody.
 async fn check_reclaim(guard: &mut ClientGuard<'_>, context: &Context<'_>, node: Node, share: Share) -> Result<()> {
     if node.view != View::Head {
         return if guard.client.has_reclaimed() { Err(Status::NO_GRACE) } else { Ok(()) };

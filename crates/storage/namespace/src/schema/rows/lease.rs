@@ -31,7 +31,7 @@ pub struct RecallRow {
 }
 
 /// The state times from which a recalled directory can be leased again.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CooldownRow {
     pub shared_from: Timestamp,
     /// Never before `shared_from`.
@@ -39,6 +39,9 @@ pub struct CooldownRow {
     /// When the cooldown for exclusive leases was last shortened. Set only from format level 2.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub shortened: Option<Timestamp>,
+    /// The [stand-ins](crate::session::handles) for the holders whose leases on it were revoked. Set from format level 3.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub stand_ins: Vec<SessionId>,
 }
 
 /// Numbers of leases, of one session or of all.
@@ -72,6 +75,9 @@ pub struct SessionLeases {
     /// Set from the resumption of its log until the first change that is not replayed.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub replay: Option<ReplayRow>,
+    /// The root of the export in which it last asked for leases. Set from format level 3.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub export_root: Option<types::Lin>,
 }
 
 /// What a session has been promised. The default is no allowance.

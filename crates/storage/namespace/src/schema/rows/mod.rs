@@ -413,6 +413,12 @@ pub struct SessionRow {
     /// The IP address from which it last asked for leases.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub address: Option<String>,
+    /// For an NFS client, the node through which it took its latest lock, and which buffers its writes. Set from format level 3.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub gateway: Option<types::NodeId>,
+    /// By how many ticks its lease is shorter than usual. Set from format level 3.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub shortened_by: u64,
 }
 
 /// A result cached for retries.
