@@ -99,8 +99,6 @@ pub struct Vfs {
     local: Mutex<Local>,
     signals: Signals,
     allowance: Allowance,
-    /// An upper bound of the session's locks, in pairs; see `file::lock`.
-    lock_weight: AtomicU64,
     lock_shares: Mutex<LockShares>,
     attributes: AttributeCache,
     details: DetailsCache,
@@ -145,7 +143,6 @@ impl Vfs {
             local: Mutex::new(local),
             signals: Signals::new(),
             allowance: Allowance::default(),
-            lock_weight: AtomicU64::new(0),
             lock_shares: Mutex::default(),
             attributes: AttributeCache::new(&clock),
             details: details_cache(),

@@ -130,7 +130,8 @@ impl Vfs {
 
     /// Returns the tenure of a change that begins now.
     pub(crate) fn tenure(&self) -> Tenure {
-        let locked_in = (self.lock_weight.load(Ordering::SeqCst) > 0).then(|| self.sessions.id());
+        let has_locks = !self.lock_shares.lock().is_empty();
+        let locked_in = has_locks.then(|| self.sessions.id());
         Tenure { locked_in, conflicts: self.sessions.conflicts.load(Ordering::SeqCst) }
     }
 

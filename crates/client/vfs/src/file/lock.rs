@@ -16,12 +16,6 @@ use super::lock_shares::{Claim, Holder};
 use super::{FileHandle, OpenFile};
 use crate::{Requester, Result, Vfs};
 
-/// An owner's further locks are synchronous, because the cluster limits how many a file may have.
-const LOGGED_LOCKS_MAX: u32 = 1024;
-/// Above this total [weight](LockOwner::weight) all locks are synchronous, so that the caller gets the `ENOLCK`. That leaves half
-/// of the session's 65,536 locks for the calls in progress.
-const LOGGED_WEIGHT_MAX: u64 = 16_384;
-
 /// The owners that may hold locks on a file.
 pub type LockOwners = HashMap<(LockKind, u64), LockOwner>;
 
@@ -31,16 +25,8 @@ pub struct LockOwner {
     handle: u64,
     /// `None` if the lock could not be replayed with the change log.
     session: Option<SessionId>,
-    /// How often it has locked the file since it last had no locks on it.
-    count: u32,
-}
-
-impl LockOwner {
-    /// Returns an upper bound of the owner's locks, in pairs. Each change adds at most two locks, and a file has at
-    /// most 4,096.
-    fn weight(self) -> u64 {
-        self.count.min(2048).into()
-    }
+    /// Whether the end of that session has been reported.
+    is_reported: bool,
 }
 
 impl OpenFile {
@@ -72,7 +58,7 @@ impl Vfs {
         let claim = Some(Claim { user, mode: lock.mode });
         self.check_lock_share(holder, lock.range, claim)?;
         self.flush_protected(handle, holder).await;
-        self.acquire_lock(handle, file, lock).await?;
+        self.acquire_lock(handle, file, holder, lock).await?;
         // Only a recorded owner is ever unlocked.
         if file.lock_owners.lock().contains_key(&(lock.kind, lock.owner)) {
             self.lock_shares.lock().record(holder, lock.range, claim);
@@ -86,24 +72,29 @@ impl Vfs {
     }
 
     /// The caller holds the file's `locking`.
-    async fn acquire_lock(self: &Arc<Self>, handle: &FileHandle, file: &OpenFile, lock: Lock) -> Result<()> {
+    async fn acquire_lock(
+        self: &Arc<Self>,
+        handle: &FileHandle,
+        file: &OpenFile,
+        holder: Holder,
+        lock: Lock,
+    ) -> Result<()> {
         let key = (lock.kind, lock.owner);
         let held = file.lock_owners.lock().get(&key).copied();
-        let count = held.map_or(0, |by| by.count).saturating_add(1);
-        let record = |session| {
-            self.set_lock_owner(file, key, Some(LockOwner { handle: handle.id, session: Some(session), count }))
-        };
+        let owner = |session| LockOwner { handle: handle.id, session: Some(session), is_reported: false };
+        let record = |session| file.lock_owners.lock().insert(key, owner(session));
         // An owner that lost its locks must not continue as if it still held them.
         let is_lost = |session: SessionId| held.is_some_and(|by| by.session != Some(session));
         let session = self.sessions.id();
-        if !is_lost(session) && self.may_log_locks(count) && self.is_uncontended(file, lock).await {
+        let may_log = !is_lost(session) && self.lock_shares.lock().is_far_from_limits(holder);
+        if may_log && self.is_uncontended(file, lock).await {
             // Recorded first, so that a replay of the log finds the owner.
             record(session);
             if self.log_change(&Change::Lock { lin: file.lin, lock }).is_some() {
                 return Ok(());
             }
             if held.is_none() {
-                self.set_lock_owner(file, key, None);
+                file.lock_owners.lock().remove(&key);
             }
         }
         self.register_unless_covered(file);
@@ -128,21 +119,16 @@ impl Vfs {
         Ok(())
     }
 
-    /// Records or forgets an owner, and returns its former state.
-    fn set_lock_owner(&self, file: &OpenFile, key: (LockKind, u64), owner: Option<LockOwner>) -> Option<LockOwner> {
-        let mut owners = file.lock_owners.lock();
-        let former = match owner {
-            Some(owner) => owners.insert(key, owner),
-            None => owners.remove(&key),
-        };
-        self.lock_weight.fetch_add(owner.map_or(0, LockOwner::weight), Ordering::SeqCst);
-        self.lock_weight.fetch_sub(former.map_or(0, LockOwner::weight), Ordering::SeqCst);
-        former
-    }
-
-    /// Returns whether the `count`-th change of an owner's locks is certain to stay within the cluster's limits.
-    fn may_log_locks(&self, count: u32) -> bool {
-        count <= LOGGED_LOCKS_MAX && self.lock_weight.load(Ordering::SeqCst) < LOGGED_WEIGHT_MAX
+    /// Reports once that locks on a file have ended with their session. A replay reports those that it has lost itself.
+    pub(super) fn report_expired_locks(&self, file: &OpenFile) {
+        let current = self.sessions.id();
+        let mut is_news = false;
+        for by in file.lock_owners.lock().values_mut().filter(|by| by.session.is_some_and(|id| id < current)) {
+            is_news |= !std::mem::replace(&mut by.is_reported, true);
+        }
+        if is_news {
+            self.report_lost_lock(file.lin);
+        }
     }
 
     /// Returns whether it is certain that no other owner, here or elsewhere, has a lock of the same kind.
@@ -204,9 +190,7 @@ impl Vfs {
         self.flush_protected(handle, holder).await;
         let change = Change::Unlock { lin: file.lin, kind, owner, range };
         // Unlocking the middle of a range adds a lock.
-        let held = file.lock_owners.lock().get(&key).map(|by| LockOwner { count: by.count.saturating_add(1), ..*by });
-        self.set_lock_owner(file, key, held);
-        let may_split = held.is_some_and(|by| self.may_log_locks(by.count)) && file.is_only_owner(kind, owner);
+        let may_split = file.is_only_owner(kind, owner) && self.lock_shares.lock().is_far_from_limits(holder);
         let may_log = range == LockRange::ALL || may_split;
         if !may_log || self.log_change(&change).is_none() {
             let change = &change;
@@ -214,9 +198,10 @@ impl Vfs {
                 |session: client::Session| async move { session.execute_one("unlock the file", change.clone()).await };
             self.lock_after_log(unlock).await?;
         }
+        self.report_expired_locks(file);
         self.lock_shares.lock().record(holder, range, None);
         if range == LockRange::ALL {
-            self.set_lock_owner(file, key, None);
+            file.lock_owners.lock().remove(&key);
         }
         Ok(())
     }

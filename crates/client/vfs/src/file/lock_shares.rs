@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, HashMap};
 
 use types::{Lin, LockKind, LockMode, LockRange};
 
-/// The cluster's limit for a session.
+/// The cluster's limits for a session, and for a file.
 const LOCKS_MAX: usize = 65_536;
+const FILE_LOCKS_MAX: usize = 4096;
 
 /// A lock owner on one file.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -61,6 +62,16 @@ impl LockShares {
         let added = held.count().saturating_sub(self.holders.get(&holder).map_or(0, Held::count));
         let own = self.users.get(&held.user).copied().unwrap_or(0) + added;
         added == 0 || own <= LOCKS_MAX.saturating_sub(self.total + added)
+    }
+
+    /// Returns whether nobody holds a lock.
+    pub const fn is_empty(&self) -> bool {
+        self.total == 0
+    }
+
+    /// Returns whether the cluster has room for a change by a file's only holder. The margin is for the calls in progress.
+    pub fn is_far_from_limits(&self, holder: Holder) -> bool {
+        self.total < LOCKS_MAX / 4 && self.holders.get(&holder).map_or(0, Held::count) < FILE_LOCKS_MAX / 2
     }
 
     /// Returns whether any of a holder's locks is exclusive.

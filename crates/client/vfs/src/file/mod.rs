@@ -357,6 +357,9 @@ impl Vfs {
         let shutdown = self.tasks.shutdown();
         while shutdown.unless_cancelled(self.clock.sleep(HANDLE_UPDATE_INTERVAL)).await.is_some() {
             self.register_open_files();
+            if self.is_connected() {
+                self.open_files.lock().values().for_each(|file| self.report_expired_locks(file));
+            }
         }
     }
 
@@ -367,8 +370,7 @@ impl Vfs {
         while shutdown.unless_cancelled(self.clock.sleep(LOCK_LEASE / 5)).await.is_some() {
             let files: Vec<_> = self.open_files.lock().keys().copied().collect();
             files.into_iter().for_each(|lin| self.register_if_open(lin));
-            let session = self.sessions.id();
-            if self.open_files.lock().values().any(|file| file.is_locked_in(session)) {
+            if self.open_files.lock().values().any(|file| !file.lock_owners.lock().is_empty()) {
                 // A change without effect. A failure has been logged, and is retried in the next round.
                 let renew = |session: client::Session| async move {
                     session.execute_one("renew the locks", Change::CloseHandle { lin: Lin::ROOT }).await

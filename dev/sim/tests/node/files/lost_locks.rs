@@ -83,10 +83,13 @@ fn changes_to_any_file_commit_before_the_lock_ends_or_not_at_all() {
         let lock = create(laptop, ROOT, "lock", b"old").await;
         let counter = create(laptop, ROOT, "counter", b"1").await;
         let list = create(laptop, ROOT, "list", b"a").await;
+        let removed_later = create(laptop, ROOT, "gone", b"").await;
         create(laptop, ROOT, "result", b"kept").await;
         Box::pin(laptop.try_lock(&lock, FLOCK, ANN)).await.unwrap();
+        laptop.write(&removed_later, WriteMode::At(0), b"x").await.unwrap();
         hosts.cable.cut();
         hosts.evict_laptop().await;
+        hosts.desktop.remove(ROOT, name("gone"), Removal::NotDirectory).await.unwrap();
         hosts.cable.release();
         let (written, appended, removed, renamed) = tokio::join!(
             laptop.write(&counter, WriteMode::At(0), b"2"),
@@ -104,12 +107,22 @@ fn changes_to_any_file_commit_before_the_lock_ends_or_not_at_all() {
         Box::pin(laptop.write_pages(&lock, 0, "map".into())).await.unwrap();
         assert_eq!(hosts.versions("lock").await, ["old", "map"]);
 
+        laptop.flush(&removed_later).await.unwrap_err();
         // This reports the conflicts once.
         let _ = laptop.sync_directory(ROOT).await;
         let (_, reopened) = laptop.open(counter.node(), OpenMode::Write).await.unwrap();
         laptop.write(&reopened, WriteMode::At(0), b"3").await.unwrap();
         laptop.sync(&reopened).await.unwrap();
         assert_eq!(hosts.versions("counter").await, ["3", "2"], "later work is not affected");
+        let is_reported = || async {
+            let alerts = format!("{:?}", hosts.office.admin.alerts().await.unwrap());
+            if alerts.contains("/lock (lost lock)") && alerts.contains("/counter.conflict-") {
+                Ok(())
+            } else {
+                Err(alerts)
+            }
+        };
+        Box::pin(hosts.office.daemons.until("the alert", is_reported)).await;
     });
 }
 
