@@ -58,7 +58,7 @@ pub use options::Options;
 pub use parity::ParityMonitor;
 pub use plan::{
     Item, Piece, Pieces, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool,
-    inode_record, members, piece_fingerprint,
+    inode_record, left_out_files, members, piece_fingerprint,
 };
 pub use prune::{Edit, Pruned};
 pub use ransomware::{Incidents, incident as ransomware_incident};

@@ -4,7 +4,7 @@
 //! decision is made per name, and an inode is in the set if any of its names is. It depends only on the definition and
 //! the snapshot's metadata, so every node and every later job reaches the same result.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 use bytes::Bytes;
 use control::optional;
@@ -20,6 +20,9 @@ const CACHE_BYTES_MAX: usize = 32 << 20;
 const CACHED_LINKS_MIN: u32 = 64;
 /// Maximum inodes whose first name is cached: about 20 MiB.
 const FIRST_LINKS_MAX: usize = 1 << 16;
+/// The search for what a set leaves out reads at most this many directory entries, and names this many paths.
+const SEARCHED_MAX: usize = 100_000;
+const NAMED_MAX: usize = 10;
 /// File name and header from the Cache Directory Tagging Specification, <https://bford.info/cachedir/>.
 const TAG_NAME: &[u8] = b"CACHEDIR.TAG";
 const TAG_SIGNATURE: &[u8] = b"Signature: 8a477f597d28d172789f06886806bc55";
@@ -171,6 +174,30 @@ impl Membership {
         Ok(!self.filters_entries() && self.scope(directory)?.selects == Selects::Everything)
     }
 
+    /// Returns the topmost paths outside the set, followed by a note if the search has stopped early.
+    fn left_out(&mut self) -> Result<Vec<String>, Failure> {
+        let (mut paths, mut budget) = (Vec::new(), SEARCHED_MAX);
+        let mut pending = VecDeque::from([(Lin::ROOT, String::new())]);
+        while let Some((directory, path)) = pending.pop_front() {
+            if self.contains_all_entries(directory)? && !self.definition.exclude_caches {
+                continue;
+            }
+            for entry in self.view.read_directory(directory, None, budget)? {
+                if !self.contains_entry(directory, &entry.name, entry.lin)? {
+                    paths.push(format!("{path}/{}", entry.name));
+                } else if entry.kind == FileKind::Directory {
+                    pending.push_back((entry.lin, format!("{path}/{}", entry.name)));
+                }
+                budget -= 1;
+                if budget == 0 || paths.len() == NAMED_MAX {
+                    paths.push("any other files that it excludes (the search stopped early)".to_owned());
+                    return Ok(paths);
+                }
+            }
+        }
+        Ok(paths)
+    }
+
     /// Returns the directories whose scope depends on this file's content.
     pub(crate) fn tagged_by(&self, lin: Lin) -> Result<Vec<Lin>, Failure> {
         if !self.definition.exclude_caches {
@@ -267,4 +294,17 @@ pub fn members(view: &View, definition: &SetDefinition, files: Vec<Lin>) -> Resu
         members.extend((!set.links(lin)?.is_empty()).then_some(lin));
     }
     Ok(members)
+}
+
+/// Returns a warning for each policy that leaves out files, which its standby therefore lacks. Performs blocking I/O.
+pub fn left_out_files(view: &View) -> Result<Vec<String>, PlanError> {
+    let mut warnings = Vec::new();
+    for policy in view.policies()?.into_iter().filter(|policy| !policy.spec.schedule.paused) {
+        let paths = Membership::new(view.clone(), &policy.spec.definition)?.left_out()?.join(", ");
+        let name = policy.spec.name;
+        warnings.extend((!paths.is_empty()).then(|| {
+            format!("a standby lacks what policy {name} leaves out, and once this cluster follows, only a snapshot has it: {paths}")
+        }));
+    }
+    Ok(warnings)
 }

@@ -16,7 +16,7 @@ mod unit_builder;
 mod walk;
 
 pub use error::PlanError;
-pub use membership::{Membership, members};
+pub use membership::{Membership, left_out_files, members};
 pub use pieces::{Piece, Pieces, inode_record, piece_fingerprint};
 pub use planner::{PlanTotals, Planner};
 use replica_map::ReplicaMap;

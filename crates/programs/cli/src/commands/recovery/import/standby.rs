@@ -157,7 +157,7 @@ pub async fn demote(force: bool, invocation: &mut Invocation) -> Result<(), CliE
     }
     let exception = if paused.is_empty() { "" } else { ", except by the paused policies" };
     let advice = format!(
-        "all changes that have reached the cluster are backed up{exception}: run `holdfast cluster promote` on the standby"
+        "the files that the policies include are backed up{exception}: run `holdfast cluster promote` on the standby"
     );
     notify(invocation.output.format(), &advice);
     Ok(())

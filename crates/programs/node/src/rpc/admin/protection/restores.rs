@@ -72,6 +72,9 @@ impl Restores for AdminService {
         Box::pin(imports.demote(principal.clone(), Event::Demote)).await.map_err(ImportError::into_failure)?;
         check_answered(&Box::pin(member.state.recall_all_leases()).await?, force)?;
         Box::pin(imports.demote(principal, Event::Done)).await.map_err(ImportError::into_failure)?;
+        let view = member.state.consensus.read().await.map_err(ClusterError::from)?;
+        let left_out = runtime::blocking(move || backup::left_out_files(&view)).await;
+        left_out.unwrap_or_else(|error| vec![error.to_string()]).iter().for_each(|text| wire::warning::add(text));
         Ok(Response::new(v1::DemoteResponse {}))
     }
 
