@@ -54,6 +54,7 @@ pub fn alerts(view: &View, now: Timestamp, cache: &AlertCache) -> Vec<v1::Alert>
     [
         v1::Alert::of_check("schedules", of_schedules(view, now, cache)),
         v1::Alert::of_check("sites", of_sites(view)),
+        v1::Alert::of_check("owners of sites", crate::sites::promotion::alerts(view)),
         v1::Alert::of_check("policies", of_policies(view)),
         v1::Alert::of_check("withdrawals", crate::withdrawals::alerts(view)),
         v1::Alert::of_check("ransomware", Findings::of(view).map(Findings::alerts)),

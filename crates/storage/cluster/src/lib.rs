@@ -39,6 +39,7 @@ pub mod leases;
 pub mod maintenance;
 pub mod membership;
 pub mod net;
+mod owner_check;
 pub mod pacing;
 pub mod repair;
 pub mod rules;

@@ -8,7 +8,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use namespace::{LeaseCounts, View};
 use parking_lot::Mutex;
-use runtime::Clock;
+use runtime::{Clock, Shutdown};
 use tokio::sync::watch;
 use types::{
     Author, ClusterRole, NodeId, Operation, OperationError, Outcome, Principal, QuotaOperation, RecordUpdate, Request,
@@ -29,6 +29,8 @@ pub struct ReplicatedState {
     pub node: NodeId,
     /// The Raft group, for membership, status and shutdown. Reads and proposals go through [`State`].
     pub consensus: consensus::Handle,
+    /// Is signalled once this process need no longer ask the sites whether the cluster is still the primary.
+    pub owner_checked: Shutdown,
     pub(crate) clock: Clock,
     /// Notifies when a recall has been applied or cleared; fed by [`crate::leases::RecallWatcher`].
     pub(crate) lease_counts: watch::Sender<LeaseCounts>,
@@ -44,6 +46,7 @@ impl ReplicatedState {
         Self {
             node,
             consensus,
+            owner_checked: Shutdown::new(),
             clock,
             lease_counts: watch::Sender::default(),
             lease_delays: Arc::default(),

@@ -228,6 +228,9 @@ fn spawn_backups(runner: &TaskRunner, daemon: &Daemon, member: &Arc<Member>) {
     let Member { state, config, platform, background, .. } = &**member;
     let launching = jobs::launch(Arc::clone(member), daemon.dir.scratch(), daemon.work.clone());
     background.spawn("incarnation", OnError::Exit, launching);
+    let (survey, shutdown) = (member.survey.clone(), background.shutdown());
+    let limiting = async move { _ = shutdown.unless_cancelled(Box::pin(survey.limit_owner_check())).await };
+    background.spawn("owner check", OnError::Exit, limiting);
     let scheduler = Scheduler {
         node: state.node,
         state: member.shared_state(),

@@ -63,7 +63,14 @@ pub async fn launch(member: Arc<Member>, scratch_dir: PathBuf, service: WorkServ
             Ok(Outcome::Incarnation(incarnation)) => {
                 // A backup that is due must not open its site before reverted metadata has been noticed.
                 match shutdown.unless_cancelled(member.revert_guard.check()).await {
-                    Some(Ok(())) => return start(&member, incarnation, restorer, scratch_dir, &service),
+                    Some(Ok(())) => {
+                        let runner = start(&member, incarnation, restorer, scratch_dir, &service);
+                        // Nor before a promotion has been noticed, which may not have fenced that site.
+                        if shutdown.unless_cancelled(state.owner_checked.cancelled()).await.is_some() {
+                            runner.spawn(background.child("backup"));
+                        }
+                        return;
+                    }
                     Some(Err(error)) => {
                         tracing::info!(%error, "failed to compare the volumes with the metadata; retrying");
                         reporter.failed(&format!("the volumes cannot be compared with the metadata: {error}"));
@@ -78,7 +85,14 @@ pub async fn launch(member: Arc<Member>, scratch_dir: PathBuf, service: WorkServ
     }
 }
 
-fn start(member: &Arc<Member>, incarnation: Incarnation, restorer: Restorer, dir: PathBuf, service: &WorkService) {
+/// Starts everything but the backup runner, which it returns.
+fn start(
+    member: &Arc<Member>,
+    incarnation: Incarnation,
+    restorer: Restorer,
+    dir: PathBuf,
+    service: &WorkService,
+) -> Runner {
     tracing::info!(%incarnation, "registered incarnation");
     member.peers.processes.set_incarnation(incarnation);
     let Member { config, platform, background, .. } = &**member;
@@ -129,7 +143,8 @@ fn start(member: &Arc<Member>, incarnation: Incarnation, restorer: Restorer, dir
         job_kinds: jobs.names,
     });
     jobs.runner.spawn(background);
-    runner.spawn(background.child("backup"));
+    runner.maintainer().watch_owners(&tasks, member.state.owner_checked.clone());
+    runner
 }
 
 fn backup_options(config: &crate::config::BackupConfig) -> Options {

@@ -156,12 +156,11 @@ impl Writer {
             // If this fails too, the growing exposure still shows.
             let _ = Journal::update(&self.context, self.target, record).await;
         }
-        let is_undecided = match *error {
-            JournalError::Repository(RepoError::Fenced { cluster, .. }) => {
-                !promotion::note_fencing(&self.context, &self.options, self.target.site, cluster).await
-            }
-            _ => false,
-        };
+        let is_undecided = matches!(error, JournalError::Repository(RepoError::Fenced { .. }))
+            && !matches!(
+                promotion::check_owner(&self.context, &self.options, self.target.site).await,
+                promotion::Owner::Other(_)
+            );
         let factor = if error.is_transient() || is_undecided { 1 } else { PERMANENT_PAUSE_FACTOR };
         self.context.clock.sleep(self.options.restart_pause * factor).await;
     }

@@ -3,20 +3,102 @@
 //! The durable steps, in order: an owner object of a new generation fences the old owner, Raft records the generation
 //! and the head, and a commit of that generation fixes the head. A failed adoption can be repeated.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use namespace::View;
-use repo::{Bootstrap, CommitKind, RepoError, Repository, WriterKeys};
+use control::StateError;
+use namespace::{StoreError, View};
+use repo::{BackupInfo, Bootstrap, CommitKind, Listed, NewCommit, RepoError, Repository, WriterKeys};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use site::Credentials;
 use types::{
     Action, ClusterId, CommitReference, Condition, Epoch, Generation, JobOperation, MaintenanceStep, Operation, Record,
-    RecordUpdate, SiteId,
+    RecordUpdate, SiteId, Timestamp,
 };
 use wire::{ErrorCode, Failure};
 
-use super::{DivergentBackups, SiteAdmin, revert};
-use crate::Sites;
+use super::{DivergentBackups, SiteAdmin, SiteHistory, promotion, revert};
+use crate::{Maintainer, MaintenanceError, Sites};
+
+/// A site that does not know yet that this cluster has been promoted. Earlier promotions there do not make the cluster
+/// read-only, and its adoption is recorded as a promotion. The record's name is the site ID.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct PendingPromotion {
+    /// This cluster's generation at the site before the adoption.
+    pub(super) generation: Generation,
+    /// The recovery point with which a standby was promoted. The cluster lacks what later backups have added.
+    recovery_point: Option<Timestamp>,
+}
+
+impl Record for PendingPromotion {
+    const KIND: &'static str = "pending promotion";
+}
+
+impl PendingPromotion {
+    /// Adds the record of a site to `update`.
+    pub fn mark(update: RecordUpdate, site: &types::Site, recovery_point: Option<Timestamp>) -> RecordUpdate {
+        update.put(&site.id.to_string(), &Self { generation: site.generation, recovery_point }, Condition::Any)
+    }
+
+    /// Reads the record of a site. Performs blocking I/O.
+    pub fn of(view: &View, site: SiteId) -> Result<Option<Self>, StoreError> {
+        Ok(view.record(&site.to_string())?.map(|stored| stored.value))
+    }
+}
+
+impl Maintainer {
+    /// Ends the [`PendingPromotion`] of a site that this cluster owns. If that led to an adoption, or the adoption `is_new`,
+    /// first fixes the head with a commit of the new generation.
+    pub(super) async fn commit_adoption(&self, id: SiteId, is_new: bool) -> Result<(), MaintenanceError> {
+        let state = &self.context.state;
+        let read = move |view: View| Ok::<_, StateError>((view.site(id)?, PendingPromotion::of(&view, id)?));
+        let (site, pending) = state.read(read).await?;
+        let promotion = pending.filter(|pending| pending.generation < site.generation).map(|_| site.generation);
+        if site.state.head.is_some() && (is_new || promotion.is_some()) {
+            let record = |commit: &mut NewCommit<'_>, _: &[types::PolicyTarget]| {
+                commit.manifest.promotion = commit.manifest.promotion.max(promotion);
+                Ok(())
+            };
+            Box::pin(self.commit_change(id, CommitKind::Adopt, &record)).await?;
+        }
+        if pending.is_some() {
+            state.propose(RecordUpdate::default().delete::<PendingPromotion>(&id.to_string(), Condition::Any)).await?;
+        }
+        Ok(())
+    }
+
+    /// After a promotion, holds the backups that the former owner has made since this cluster's recovery point: the next ones
+    /// lack their changes, and must not displace them. If it has changed a policy's retention too, holds all of that policy.
+    async fn hold_unseen(&self, site: &types::Site, repository: &Repository<Listed>) -> Result<(), MaintenanceError> {
+        let id = site.id;
+        let read = move |view: View| Ok::<_, StateError>((PendingPromotion::of(&view, id)?, view.policies()?));
+        let (Some(pending), policies) = self.context.state.read(read).await? else { return Ok(()) };
+        let known = site.state.head.as_ref().map(|head| head.number);
+        let is_unseen =
+            |backup: &BackupInfo| Some(backup.number) > known && Some(backup.snapshot_time) > pending.recovery_point;
+        let Some(state) = repository.backups().iter().find(|backup| is_unseen(backup)).map(|backup| backup.state)
+        else {
+            return Ok(());
+        };
+        let saved: Value = match state {
+            Some(state) => {
+                serde_json::from_slice(&repository.read_state(state).await.unwrap_or_default()).unwrap_or_default()
+            }
+            None => Value::Null,
+        };
+        let rules = |spec: &Value| ["name", "retention", "keep_within"].map(|field| spec.get(field).cloned());
+        let saved = saved.get("policies").and_then(Value::as_array);
+        let saved = Vec::from_iter(saved.into_iter().flatten().filter_map(|policy| policy.get("spec")).map(rules));
+        let mut held = BTreeSet::new();
+        for types::Policy { spec, .. } in policies {
+            let has_changed = !saved.contains(&rules(&json!(spec)));
+            let backups = repository.backups().iter().filter(|backup| backup.policy == spec.name);
+            held.extend(backups.filter(|backup| has_changed || is_unseen(backup)).map(|backup| backup.epoch));
+        }
+        Ok(SiteHistory::request_holds(&self.context, id, &held).await?)
+    }
+}
 
 /// A site that the former members of a forced cluster can still write to
 /// (docs/protocols/storage-cluster.md#forced-new-cluster).
@@ -90,7 +172,7 @@ impl SiteAdmin {
             self.context().state.submit(Some(self.principal.clone()), audit.into()).await?;
             return self.record_adoption(record, step).await;
         }
-        self.commit_adoption(record.id).await
+        Ok(self.maintainer.commit_adoption(record.id, true).await?)
     }
 
     /// Adopts the repository of a site that a recovery has registered, that another cluster has adopted since, or that is
@@ -106,6 +188,7 @@ impl SiteAdmin {
         } else if let Some(step) = Box::pin(self.take_back(&record, keys)).await? {
             step
         } else {
+            self.maintainer.commit_adoption(record.id, false).await?;
             return Ok(self.record(record.id).await?);
         };
         self.record_adoption(&record, step).await?;
@@ -113,7 +196,6 @@ impl SiteAdmin {
     }
 
     async fn record_adoption(&self, record: &types::Site, step: MaintenanceStep) -> Result<(), Failure> {
-        let needs_commit = !matches!(step, MaintenanceStep::Adopt { head: None, .. });
         // The step chooses the new set IDs before it raises the revision, so the repository may have them already.
         let renewal =
             matches!(step, MaintenanceStep::Readopt { last_set: Some(_), .. }).then_some(MaintenanceStep::DropBases);
@@ -122,13 +204,22 @@ impl SiteAdmin {
         for result in self.context().state.submit_all(operations).await? {
             result?;
         }
-        if needs_commit { self.commit_adoption(record.id).await } else { Ok(()) }
+        Ok(self.maintainer.commit_adoption(record.id, true).await?)
     }
 
-    /// Fixes the head of a repository that this cluster has just adopted, with a commit of the new generation.
-    async fn commit_adoption(&self, site: SiteId) -> Result<(), Failure> {
-        let committed = Box::pin(self.maintainer.commit_unchanged(site, CommitKind::Adopt)).await;
-        committed.map_err(|error| Failure::new(error.kind(), ErrorCode::Site, error.to_string()))
+    /// Makes the cluster read-only if one of its sites shows that a standby has been promoted. It must precede the adoption of
+    /// `target`, which would fence that standby.
+    ///
+    /// # Errors
+    /// The owner of `target` cannot be determined.
+    pub async fn check_owners(&self, target: SiteId) -> Result<(), Failure> {
+        let options = &self.maintainer.options.impatient();
+        let sites = self.context().state.read(|view| view.sites()).await?;
+        let check = |id| async move {
+            Box::pin(promotion::find_owner(self.context(), options, id)).await.err().filter(|_| id == target)
+        };
+        let checks: Vec<_> = sites.iter().filter(|site| !site.is_read_only()).map(|site| check(site.id)).collect();
+        futures::future::join_all(checks).await.into_iter().flatten().next().map_or(Ok(()), |error| Err(error.into()))
     }
 
     /// Fences the old owner, distributes the site's secrets, and returns the step that records both.
@@ -142,7 +233,8 @@ impl SiteAdmin {
         let site = self.open_unless_occupied(&writable, credentials.clone()).await?;
         let repository = Repository::with_keys(&site, record.repository, keys);
         let (generation, epoch, head) =
-            take_over(repository, self.context().cluster, Generation(0)).await.map_err(failed)?;
+            take_over(repository.clone(), self.context().cluster, Generation(0)).await.map_err(failed)?;
+        self.maintainer.hold_unseen(record, &repository.list().await.map_err(failed)?).await?;
         let credentials = self.distribute(record, keys, &credentials).await?;
         Ok(MaintenanceStep::Adopt { generation, credentials, epoch, head })
     }
@@ -181,6 +273,7 @@ impl SiteAdmin {
         let mut bases = policies.iter().filter_map(|policy| policy.target(record.id)?.base);
         let is_unchanged = manifest.last_backup.max(manifest.pruned) <= known
             && bases.all(|base| manifest.retained().any(|backup| backup.epoch == base));
+        self.maintainer.hold_unseen(record, &repository).await?;
         DivergentBackups::note(self.context(), record, manifest).await?;
         let last_set = revert::unused_set(manifest);
         Ok(MaintenanceStep::Readopt { generation, epoch, head, last_set: (!is_unchanged).then_some(last_set) })

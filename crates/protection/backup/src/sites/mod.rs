@@ -21,7 +21,7 @@ pub(crate) mod usage;
 pub(crate) mod verification;
 
 pub use admin::{SiteAdmin, SiteUpdate};
-pub use adopt::UnfencedSite;
+pub use adopt::{PendingPromotion, UnfencedSite};
 pub(crate) use head::SavedCommit;
 pub use head::SiteHead;
 pub(crate) use history::SiteHistory;

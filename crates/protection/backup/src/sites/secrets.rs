@@ -26,6 +26,8 @@ use crate::{Keys, Meter, Sites};
 
 /// Why the requests to a site fail that was opened before its move.
 pub(super) const JUST_MOVED: &str = "the site has just moved: try again";
+/// Why a former primary cannot write even to a site at which it has not been fenced.
+const NOT_PRIMARY: &str = "this cluster is not the primary, so its files may be outdated: see `holdfast status`";
 /// How long credentials may wait for their commit; far longer than a request lives.
 const UNCOMMITTED_GRACE: Duration = Duration::from_mins(30);
 /// How long a site's credentials from before this process may wait; longer than a proposal lives. If their request is still
@@ -256,9 +258,15 @@ impl Sites for Secrets {
         let state = Arc::clone(&self.state);
         let types::Site { id, generation, .. } = *record;
         let veto = move |operation| {
-            let has_moved = || state.peek(|view| view.site(id)).is_ok_and(|now| now.state.arrival > generation);
-            (!matches!(operation, Operation::GetRange | Operation::GetLock) && has_moved())
-                .then(|| Veto { kind: ErrorKind::Conflict, reason: JUST_MOVED.to_owned() })
+            if matches!(operation, Operation::GetRange | Operation::GetLock) {
+                return None;
+            }
+            let (now, role) = state.peek(|view| Ok::<_, StateError>((view.site(id)?.state, view.role()?))).ok()?;
+            // A prepared commit is never abandoned.
+            let is_write = matches!(operation, Operation::Put | Operation::Delete) && !now.has_pending_commit();
+            let is_stale = is_write && !super::promotion::writes_to_sites(role.as_ref());
+            let reason = (now.arrival > generation).then_some(JUST_MOVED).or(is_stale.then_some(NOT_PRIMARY))?;
+            Some(Veto { kind: ErrorKind::Conflict, reason: reason.to_owned() })
         };
         Ok(if record.is_read_only() { site.read_only() } else { site.guarded(veto) })
     }

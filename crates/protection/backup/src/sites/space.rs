@@ -131,7 +131,7 @@ impl Maintainer {
     }
 }
 
-fn directory(site: &Site) -> Option<PathBuf> {
+pub(super) fn directory(site: &Site) -> Option<PathBuf> {
     if let Ok(Location::File(path)) = site.url.parse() { Some(path) } else { None }
 }
 

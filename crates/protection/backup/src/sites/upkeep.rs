@@ -27,6 +27,8 @@ pub(crate) struct SiteUpkeep {
     pub kept_out: Option<Timestamp>,
     /// The extension of Object Lock that is in progress.
     pub lock_cursor: Option<LockCursor>,
+    /// The generation for which the last check could not confirm that this cluster owns the site, and what it found.
+    pub owner: Option<(types::Generation, super::promotion::Owner)>,
     /// What the last sweep was not allowed to delete, and why.
     deferred: Option<String>,
     /// The bytes that the last sweep with any deletions has merely turned into noncurrent versions.

@@ -31,6 +31,9 @@ impl ReplicatedState {
         &self,
         mut requests: Vec<Request>,
     ) -> Result<Vec<Result<Outcome, OperationError>>, ClusterError> {
+        if !self.owner_checked.is_cancelled() {
+            Box::pin(self.await_owner_check(&requests)).await?;
+        }
         let deadline = self.clock.now() + WAIT_MAX;
         let mut done = Vec::with_capacity(requests.len());
         loop {

@@ -90,6 +90,7 @@ impl Survey {
                 status.failed_volumes.push(v1::FailedVolume { volume, reason, ..Default::default() });
             }
         }
+        status.awaits_owner_check = !self.state.owner_checked.is_cancelled();
         let node = node.cloned().map(Into::into);
         let role = self.role(self.state.node).into();
         let rolled_back = self.state.consensus.rollback() == Some(consensus::Rollback::CatchingUp);

@@ -130,8 +130,8 @@ impl Coordinator {
             return Ok(Some(now));
         }
         SiteSpace::note_refusal(&self.context, job.site, cause.refusal()).await;
-        if let CoordinatorError::Repository(repo::RepoError::Fenced { cluster, .. }) = cause {
-            crate::sites::promotion::note_fencing(&self.context, &self.options, job.site, cluster).await;
+        if let CoordinatorError::Repository(repo::RepoError::Fenced { .. }) = cause {
+            crate::sites::promotion::check_owner(&self.context, &self.options, job.site).await;
             error!(job = %job.id, error = %cause, "backup failed");
             let abandon = JobOperation::Abandon { job: job.id, fence: job.fence, reason: cause.to_string() };
             return self.propose(job, abandon).await.map(Some);

@@ -100,9 +100,19 @@ impl Maintainer {
 
     /// Writes a commit that leaves the backups as they are.
     pub(crate) async fn commit_unchanged(&self, site: SiteId, kind: CommitKind) -> Result<(), MaintenanceError> {
+        self.commit_change(site, kind, &|_, _| Ok(())).await
+    }
+
+    /// Takes the site's lock for one commit.
+    pub(crate) async fn commit_change(
+        &self,
+        site: SiteId,
+        kind: CommitKind,
+        change: &ManifestChange<'_>,
+    ) -> Result<(), MaintenanceError> {
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
-        let result = Box::pin(lock.commit(kind, &|_, _| Ok(()))).await;
+        let result = Box::pin(lock.commit(kind, change)).await;
         lock.release(false).await?;
         result
     }

@@ -158,9 +158,9 @@ impl Adopt {
             .await?;
         let before = site;
         let site = client.get_site(&name).await?;
-        if !before.awaits_adoption() && site.generation > before.generation {
-            let advice = "back up every policy now. If this cluster was reverted, its newer backups are held until \
-                          `holdfast backup release`: see `holdfast backup list`";
+        if site.generation > before.generation {
+            let advice = "back up every policy now. After a revert or a promotion, backups that are newer than this cluster's \
+                          files are held until `holdfast backup release`: see `holdfast backup list`";
             warn(invocation.output.format(), &advice);
         }
         let line = format!("this cluster owns site {name} as generation {}", site.generation);

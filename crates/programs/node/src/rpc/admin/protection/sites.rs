@@ -6,7 +6,7 @@ use backup::sites::{SiteAdmin, SiteUpdate};
 use cluster::net::{Traffic, timed_out};
 use futures::future::join_all;
 use tonic::{Request, Response};
-use types::{Action, AuditEvent, ClusterRole, ErrorKind, Node, Operation, Registration, SiteId};
+use types::{Action, AuditEvent, ErrorKind, Node, Operation, Registration, SiteId};
 use wire::v1::sites_server::Sites;
 use wire::{ErrorCode, Failure, InvalidMessage, Page, RpcResult, v1};
 
@@ -72,15 +72,11 @@ impl Sites for AdminService {
         let confinement = self.daemon.config.confinement.of_caller(&request);
         let v1::AdoptSiteRequest { site, metadata_key, digest_key, credentials } = request.into_inner();
         let record = self.daemon.member()?.site(SiteId(site)).await?;
-        if let Some(ClusterRole::Superseded { owner, .. }) =
-            self.daemon.member()?.state.read(|view| view.role()).await?
-        {
-            let message = format!(
-                "that would fence cluster {owner}, which has been promoted and has newer files: run `holdfast cluster follow` \
-                 here, or first give up its changes with `holdfast cluster promote --force`"
-            );
-            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::Restore, message).into());
-        }
+        Box::pin(admin.check_owners(record.id)).await?;
+        let role = self.daemon.member()?.state.read(|view| import::role(&view)).await?;
+        role.after(&roles::Event::Adopt).map_err(|refusal| {
+            Failure::new(ErrorKind::Conflict, ErrorCode::Restore, format!("that would fence the primary: {refusal}"))
+        })?;
         let keys = SiteAdmin::writer_keys(&record, &metadata_key, &digest_key)?;
         let credentials = credentials.unwrap_or_default().into();
         // The record may come from a backup that the caller has made.
