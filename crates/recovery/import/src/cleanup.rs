@@ -7,6 +7,7 @@ use control::job::shared;
 use namespace::{StoreError, View};
 use runtime::{Clock, blocking};
 
+use crate::configure::kept;
 use crate::job::{Job, running};
 use crate::standby::snapshots;
 use crate::{ImportContext, ImportError, repeat};
@@ -36,6 +37,7 @@ impl Cleanup {
         }
         if role.is_none() && job.is_some_and(|job| job.standby().is_some()) {
             snapshots::delete_working(&self.context, |_| true).await?;
+            kept::delete(&self.context, kept::PRIMARY).await?;
         }
         let keystore = self.context.keystore.clone();
         Ok(blocking(move || keystore.remove_grant(id)).await?)

@@ -116,16 +116,17 @@ impl Grant {
         let on_demand = |access: &Access| {
             let access = access.clone();
             let clock = clock.clone();
-            Fallback::on_demand(move || Box::pin(access.clone().open(clock.clone())))
+            Fallback::on_demand(move || Box::pin(access.clone().open(clock.clone(), false)))
         };
         self.fallbacks.iter().map(on_demand).collect()
     }
 }
 
 impl Access {
-    async fn open(self, clock: Clock) -> Result<Repository<Listed>, RepoError> {
+    pub async fn open(self, clock: Clock, is_writable: bool) -> Result<Repository<Listed>, RepoError> {
         let Self { url, settings, repository, private_key, credentials } = self;
-        let site = connect(&url, Config { settings, credentials }, &clock).await?.read_only();
+        let site = connect(&url, Config { settings, credentials }, &clock).await?;
+        let site = if is_writable { site } else { site.read_only() };
         let kit = RecoveryKit { url, repository, private: PrivateKey::new(Secret::new(private_key)) };
         Repository::open_head(&site, Unlock::Kit(kit)).await
     }

@@ -24,7 +24,7 @@ pub const RECOVERY_ADVICE: &str = "recover into a new cluster, or use `holdfast 
 /// The command that fetches a file which a recovery has left out. It names the backup, because later ones lack the file.
 pub const REFETCH_COMMAND: &str = "holdfast restore --kit KIT --backup NUMBER --path PATH --to-cluster PATH";
 /// The LINs that a promotion leaves to the former primary, which may go on creating files until it notices.
-const SKIPPED_LINS: u64 = 1 << 40;
+pub const SKIPPED_LINS: u64 = 1 << 40;
 /// The LINs that a recovery skips if it leaves out the end of a journal. A standby may have files with them.
 const JOURNAL_LINS: u64 = 1 << 30;
 

@@ -57,10 +57,7 @@ impl ImportContext {
             None => parse(&request)?,
         };
         // Opened as a rehearsal, which cannot write.
-        let rehearsal = Job::new(
-            Scope::Cluster(Recovery::default()),
-            site.clone(),
-        );
+        let rehearsal = Job::new(Scope::Cluster(Recovery::default()), site.clone());
         let repository = grant.open(&rehearsal, self).await?;
         let only_reads = matches!(
             request.scope,
@@ -76,7 +73,7 @@ impl ImportContext {
                 prepare::choose_sources(&repository, at)?;
                 site.state.kit_exported = has_kit;
                 let recovery = Recovery { adopt, instant, at, new_authority, deleted, ..Recovery::default() };
-Job::new(Scope::Cluster(recovery), site)
+                Job::new(Scope::Cluster(recovery), site)
             }
             Requested::Follow(v1::FollowRepository { has_kit, policy }) => {
                 site.state.kit_exported = has_kit;
@@ -224,7 +221,17 @@ Job::new(Scope::Cluster(recovery), site)
         if let Some(parent) = parent.filter(|_| dry_run && !overwrite) {
             check_absent(&self.view().await?, parent, &names, &destination)?;
         }
-        let scope = Scope::Path(PathRestore { backup: info.epoch, interval: source.time, path, destination, names, mode, parent: parent.unwrap_or(Lin::ROOT), restores_permissions: restore_permissions, ..PathRestore::default() });
+        let scope = Scope::Path(PathRestore {
+            backup: info.epoch,
+            interval: source.time,
+            path,
+            destination,
+            names,
+            mode,
+            parent: parent.unwrap_or(Lin::ROOT),
+            restores_permissions: restore_permissions,
+            ..PathRestore::default()
+        });
         let commit = repository.head().map(|head| head.number);
         let time = source.time.unwrap_or(info.snapshot_time);
         let age = restore::sites::age_warning(repository, info, time, control::wall_time(&self.clock)).await;
@@ -262,7 +269,7 @@ fn parse(request: &v1::StartRestoreRequest) -> Result<(Grant, Site), ImportError
     Ok((Grant { private: PrivateKey::new(Secret::new(private_key)), credentials, fallbacks }, site))
 }
 
-fn parse_access(grant: v1::RepositoryGrant) -> Result<Access, ImportError> {
+pub fn parse_access(grant: v1::RepositoryGrant) -> Result<Access, ImportError> {
     let invalid = |message: String| ImportError::rejected(ErrorKind::InvalidRequest, message);
     let length = InvalidMessage::Length { field: "private_key", found: grant.private_key.len(), expected: 32 };
     Ok(Access {

@@ -200,9 +200,14 @@ impl Runner {
         match job.stage {
             Stage::Snapshot(_) if job.is_repetition() => {}
             Stage::Prepare | Stage::Configure if job.is_repetition() => repeat::take_snapshot(context, job).await?,
-            Stage::Prepare if job.role() == Some(&Role::Returning) => Box::pin(standby::step_down(context, job)).await?,
+            Stage::Prepare if job.role() == Some(&Role::Returning) => {
+                Box::pin(standby::step_down(context, job)).await?
+            }
             Stage::Snapshot(index) => {
                 configure::snapshot(context, job.sources.get_mut(index).ok_or_else(no_source)?).await?;
+            }
+            Stage::Configure if matches!(job.role(), Some(Role::Detaching { .. })) => {
+                Box::pin(configure::detach(context, job)).await?
             }
             Stage::RecallRest => Box::pin(recall::rest(context, &job.site)).await?,
             _ => return Box::pin(self.run_with_repository(job)).await,

@@ -88,7 +88,7 @@ impl Configurer<'_> {
     /// Returns whether the cluster is now a member of the saved domain.
     async fn add_domain(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<bool, ImportError> {
         let Some((name, domain)) = Vec::from_iter(saved_records::<SmbDomain>(saved)).pop() else { return Ok(false) };
-        let problem = match self.job.scope.adopts() {
+        let problem = match self.is_final() {
             true => self.distribute_secret(SharedSecret::Smb(domain.secret), secrets).await?,
             false => Some("a rehearsal must not use the live cluster's computer account"),
         };

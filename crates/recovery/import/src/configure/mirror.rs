@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use backup::{Configuration, SHARE_LINK};
 use control::secrets::SharedSecret;
 use namespace::{StoreError, View};
-use repo::{Listed, Repository};
 use serde_json::Value;
 use types::encoding::Feature;
 use types::{
@@ -31,8 +30,7 @@ pub async fn mirror(
     context: &ImportContext,
     job: &Job,
     saved: &Configuration,
-    repository: &Repository<Listed>,
-    grant: &Grant,
+    grant: Option<&Grant>,
 ) -> Result<(), ImportError> {
     let lists = saved_records::<AccessLists>(saved).next().unwrap_or_default().1;
     let revision = saved.revision;
@@ -44,7 +42,10 @@ pub async fn mirror(
     };
     let (records, local) = runtime::blocking(read).await?;
     let is_trusted = !job.scope.has_new_authority();
-    let secrets = if is_trusted { saved.secrets(repository.id(), &grant.private) } else { BTreeMap::new() };
+    let secrets = grant
+        .filter(|_| is_trusted)
+        .map(|grant| saved.secrets(job.site.repository, &grant.private))
+        .unwrap_or_default();
     for id in Vec::from_iter(saved_records::<LocalUser>(saved).filter_map(|(_, user)| user.secret)) {
         let is_known = local.accounts.iter().any(|account| account.value.secret == Some(id));
         if let Some(hash) = secrets.get(&SharedSecret::Smb(id)).filter(|_| !is_known) {

@@ -5,6 +5,7 @@
 mod accounts;
 mod credentials;
 mod ids;
+pub mod kept;
 mod links;
 mod mirror;
 mod placement;
@@ -12,7 +13,7 @@ mod records;
 mod users;
 mod withdrawals;
 
-use backup::sites::ReadKey;
+use backup::sites::{PendingPromotion, ReadKey};
 use backup::{Configuration, SavedQuota};
 use cluster::ClusterError;
 use control::secrets::SharedSecret;
@@ -36,7 +37,7 @@ pub use self::withdrawals::{
 use crate::context::import;
 use crate::grant::Grant;
 use crate::job::{Job, Source};
-use crate::prepare::{has_last_backup, read_configuration};
+use crate::prepare::{SKIPPED_LINS, has_last_backup, latest_configuration, read_configuration};
 use crate::standby::snapshots;
 use crate::{ImportContext, ImportError};
 
@@ -59,8 +60,8 @@ pub async fn attach_early(context: &ImportContext, job: &mut Job, grant: &Grant)
     let repository = &grant.open(job, context).await?;
     let saved = read_configuration(repository, &job.sources).await?;
     let old_site = saved.sites.iter().find(|site| site.repository == repository.id());
-    let configurer = Configurer { context, job, repository };
-    let site = configurer.attach_site(old_site, grant).await?;
+    let configurer = Configurer { context, job };
+    let site = configurer.attach_site(old_site, grant, repository).await?;
     // The record comes first, because nodes delete a key that has none.
     let update = RecordUpdate::default().put(&site.repository.to_string(), &ReadKey, Condition::Any);
     context.state.propose(update.audited(Action::GrantReadKey, site.name.clone())).await?;
@@ -87,7 +88,7 @@ pub async fn add_placement_early(
     let saved = read_configuration(repository, &job.sources).await?;
     // Warnings are left to `run`, because a later source may bring a directory that is missing now.
     let job = &mut job.clone();
-    let mut configurer = Configurer { context, job, repository };
+    let mut configurer = Configurer { context, job };
     Box::pin(configurer.add_placement(&saved)).await
 }
 
@@ -100,49 +101,142 @@ pub async fn run(
 ) -> Result<(), ImportError> {
     let mut saved = read_configuration(repository, &job.sources).await?;
     apply_withdrawals(repository, &mut saved).await?.into_iter().for_each(|warning| job.warn(warning));
-    spare_own_admins(context, &mut saved).await?;
-    let old_site = saved.sites.iter().find(|site| site.repository == repository.id());
     if job.scope.is_instant() {
         // A node that lagged has rejected it the first time, and must have it before clients come.
         send_read_key(context, job, grant).await?;
     }
-    if job.standby().is_some() {
-        // The steps below replace nothing, and the standby may not have taken a step to this backup.
-        Box::pin(mirror(context, job, &saved, repository, grant)).await?;
-    }
-    let mut configurer = Configurer { context, job, repository };
-    let secrets = saved.secrets(repository.id(), &grant.private);
-    Box::pin(configurer.add_placement(&saved)).await?;
-    Box::pin(configurer.add_blocks(&saved)).await?;
-    Box::pin(configurer.add_users(&saved, &secrets, &grant.private)).await?;
-    Box::pin(configurer.add_records(&saved, &secrets)).await?;
-    configurer.add_settings(&saved).await?;
-    let site = configurer.attach_site(old_site, grant).await?;
-    let old_id = old_site.map(|old| old.id);
+    let newest = if job.scope.until().is_some() { Some(latest_configuration(repository).await?) } else { None };
+    let mut configurer = Configurer { context, job };
+    Box::pin(configurer.add_all_but_backups(&mut saved, newest, Some(grant))).await?;
+    let old_site = saved.sites.iter().find(|site| site.repository == repository.id());
+    let site = configurer.attach_site(old_site, grant, repository).await?;
     for policy in &saved.policies {
-        if let Some(target) = old_id.and_then(|id| policy.target(id)) {
-            let sites = configurer.attach_other_sites(policy, &saved, &site).await?;
-            configurer.add_policy(PolicySpec { sites, ..policy.spec.clone() }, target, &site).await?;
-        } else {
+        let target = old_site.and_then(|old| policy.target(old.id));
+        if target.is_none() && configurer.job.standby().is_none() {
             configurer.job.warn(format!("policy {:?} was not restored: it backs up to another site", policy.spec.name));
+            continue;
+        }
+        configurer.add_policy(policy, &saved).await?;
+        if let Some(target) = target {
+            configurer.set_base(&policy.spec.name, target, &site, repository).await?;
         }
     }
+    configurer.finish_promotion(&saved, Some(site.id)).await?;
     configurer.delete_unused_snapshots().await?;
     if job.standby().is_some() { snapshots::delete_working(context, |_| true).await } else { Ok(()) }
+}
+
+/// Like [`run`], for a promotion that does not adopt the repository. It needs neither the bucket nor the grant.
+pub async fn detach(context: &ImportContext, job: &mut Job) -> Result<(), ImportError> {
+    context.reserve_lins(job, SKIPPED_LINS).await?;
+    let grant = Grant::load(context, job.id).await.ok();
+    let Some(mut saved) = kept::of_primary(context, job).await? else {
+        job.warn(
+            "the primary's certificates, schedules, sites and policies cannot be read: create them again".to_owned(),
+        );
+        let own = context.state.read(|view| Configuration::current(&view)).await?;
+        if job.scope.has_new_authority() {
+            Box::pin(mirror(context, job, &own, None)).await?;
+        }
+        return Configurer { context, job }.finish_promotion(&own, None).await;
+    };
+    for site in saved.sites.iter_mut().filter(|site| site.repository == job.site.repository) {
+        (site.url, *site.settings) = (job.site.url.clone(), tuned(context, &job.site, &site.settings)?);
+    }
+    let mut configurer = Configurer { context, job };
+    Box::pin(configurer.add_all_but_backups(&mut saved, None, grant.as_ref())).await?;
+    for policy in &saved.policies {
+        configurer.add_policy(policy, &saved).await?;
+    }
+    configurer.finish_promotion(&saved, None).await
+}
+
+/// Returns the settings with which a job reaches its site, completed with the saved ones that concern uploads.
+fn tuned(context: &ImportContext, site: &Site, saved: &SiteSettings) -> Result<SiteSettings, ImportError> {
+    let SiteSettings { storage_class, checksum, upload_concurrency, .. } = saved.clone();
+    let checksum = site.settings.checksum.clone().or(checksum);
+    let mut tuned = SiteSettings { storage_class, checksum, upload_concurrency, ..(*site.settings).clone() };
+    // They do not apply if the repository has moved to another kind of store.
+    if !site.url.parse().is_ok_and(|url| site::settings::validate(&url, &tuned).is_ok()) {
+        tuned.clone_from(&site.settings);
+    }
+    tuned.soft_delete_seconds = saved.soft_delete_seconds;
+    if context.state.peek(|view| view.has_feature(types::encoding::Feature::SiteTraffic))? {
+        tuned.bandwidth_limit.clone_from(&saved.bandwidth_limit);
+        tuned.bandwidth_timezone.clone_from(&saved.bandwidth_timezone);
+    }
+    Ok(tuned)
 }
 
 struct Configurer<'a> {
     context: &'a ImportContext,
     job: &'a mut Job,
-    repository: &'a Repository<Listed>,
 }
 
 impl Configurer<'_> {
+    /// Returns whether this cluster replaces the one that saved the configuration, which a rehearsal does not.
+    fn is_final(&self) -> bool {
+        self.job.scope.adopts() || self.job.standby().is_some()
+    }
+
+    /// Adds everything but the sites and the policies.
+    async fn add_all_but_backups(
+        &mut self,
+        saved: &mut Configuration,
+        newest: Option<Configuration>,
+        grant: Option<&Grant>,
+    ) -> Result<(), ImportError> {
+        spare_own_admins(self.context, saved).await?;
+        if self.job.standby().is_some() {
+            // The steps below replace nothing, and the standby may not have taken a step to this backup.
+            Box::pin(mirror(self.context, self.job, saved, grant)).await?;
+        }
+        let secrets = grant.map(|grant| saved.secrets(self.job.site.repository, &grant.private)).unwrap_or_default();
+        Box::pin(self.add_placement(saved)).await?;
+        Box::pin(self.add_blocks(saved)).await?;
+        Box::pin(self.add_users(saved, &secrets, newest, grant)).await?;
+        Box::pin(self.add_records(saved, &secrets)).await?;
+        self.add_settings(saved).await
+    }
+
+    /// On a standby, marks all sites but the `adopted` one, and pauses the policies that it did not follow. That includes
+    /// those which a former primary has kept.
+    async fn finish_promotion(&mut self, saved: &Configuration, adopted: Option<SiteId>) -> Result<(), ImportError> {
+        let Some(standby) = self.job.standby().cloned() else { return Ok(()) };
+        let state = &self.context.state;
+        for site in &saved.sites {
+            self.attach_unadopted(site).await?;
+        }
+        for site in state.read(|view| view.sites()).await? {
+            if Some(site.id) != adopted {
+                state.propose(PendingPromotion::mark(RecordUpdate::default(), &site, standby.served_time())).await?;
+            }
+        }
+        for Policy { mut spec, modified, .. } in state.read(|view| view.policies()).await? {
+            let name = spec.name.clone();
+            if name != standby.policy {
+                // Its backups would lack its files, and retention would expire the ones that have them.
+                spec.schedule.paused = true;
+                state.propose(Operation::Register(Registration::UpdatePolicy { spec, modified })).await?;
+                self.job.warn(format!(
+                    "policy {name:?} is paused, because the standby did not follow it: restore its files with `holdfast \
+                     restore --to-cluster`, then run `holdfast policy resume {name}`"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Adds the site as it was saved, but with the URL, access settings and credentials of the recovery.
-    async fn attach_site(&self, saved: Option<&Site>, grant: &Grant) -> Result<Site, ImportError> {
+    async fn attach_site(
+        &self,
+        saved: Option<&Site>,
+        grant: &Grant,
+        repository: &Repository<Listed>,
+    ) -> Result<Site, ImportError> {
         let ImportContext { state, host, seed, .. } = self.context;
-        let id = self.repository.id();
-        let keys = self.repository.keys();
+        let id = repository.id();
+        let keys = repository.keys();
         if let Some(site) = state.read(|view| view.sites()).await?.into_iter().find(|site| site.repository == id) {
             return Ok(site);
         }
@@ -151,18 +245,7 @@ impl Configurer<'_> {
         (site.data_key_public, site.keys_fingerprint) = (keys.data_public, keys.fingerprint());
         if let Some(saved) = saved {
             (site.organization, site.location) = (saved.organization.clone(), saved.location.clone());
-            let SiteSettings { storage_class, checksum, upload_concurrency, .. } = (*saved.settings).clone();
-            let checksum = site.settings.checksum.clone().or(checksum);
-            let tuned = SiteSettings { storage_class, checksum, upload_concurrency, ..(*site.settings).clone() };
-            // They do not apply if the repository has moved to another kind of store.
-            if site.url.parse().is_ok_and(|url| site::settings::validate(&url, &tuned).is_ok()) {
-                *site.settings = tuned;
-            }
-            site.settings.soft_delete_seconds = saved.settings.soft_delete_seconds;
-            if state.peek(|view| view.has_feature(types::encoding::Feature::SiteTraffic))? {
-                site.settings.bandwidth_limit.clone_from(&saved.settings.bandwidth_limit);
-                site.settings.bandwidth_timezone.clone_from(&saved.settings.bandwidth_timezone);
-            }
+            *site.settings = tuned(self.context, &site, &saved.settings)?;
         }
         host.distribute(SharedSecret::Repository(id), keys.to_bytes().to_vec()).await?;
         if grant.credentials != Credentials::default() {
@@ -175,50 +258,47 @@ impl Configurer<'_> {
         }
     }
 
-    /// Adds the other sites of a policy, to await adoption with their own kits. Returns the new IDs of all its sites.
-    async fn attach_other_sites(
-        &mut self,
-        policy: &Policy,
-        saved: &Configuration,
-        adopted: &Site,
-    ) -> Result<Vec<SiteId>, ImportError> {
-        let state = &self.context.state;
-        let mut ids = Vec::new();
-        for &id in &policy.spec.sites {
-            let Some(old) = saved.sites.iter().find(|site| site.id == id) else { continue };
-            if old.repository != adopted.repository {
-                let counters = SiteState { epoch: old.state.epoch, fence: old.state.fence, ..SiteState::default() };
-                let site =
-                    Site { generation: Generation::READ_ONLY, credentials: None, state: counters, ..old.clone() };
-                let attach = import(self.job, ImportStep::AttachSite(Box::new(site)));
-                self.add(format!("site {:?}", old.name), attach).await?;
-            }
-            let sites = state.read(|view| view.sites()).await?;
-            ids.extend(sites.iter().find(|site| site.repository == old.repository).map(|site| site.id));
+    /// Adds a saved site to await adoption with its own kit, unless the cluster has it. Returns its ID here.
+    async fn attach_unadopted(&mut self, old: &Site) -> Result<Option<SiteId>, ImportError> {
+        let (state, repository) = (&self.context.state, old.repository);
+        let find = move |view: namespace::View| {
+            view.sites().map(|sites| sites.into_iter().find(|site| site.repository == repository))
+        };
+        if state.read(find).await?.is_none() {
+            let counters = SiteState { epoch: old.state.epoch, fence: old.state.fence, ..SiteState::default() };
+            let site = Site { generation: Generation::READ_ONLY, credentials: None, state: counters, ..old.clone() };
+            let attach = import(self.job, ImportStep::AttachSite(Box::new(site)));
+            self.add(format!("site {:?}", old.name), attach).await?;
         }
-        Ok(ids)
+        Ok(state.read(find).await?.map(|site| site.id))
     }
 
-    /// Creates a policy. It continues its set only if a snapshot holds exactly its last backup.
-    async fn add_policy(&mut self, mut spec: PolicySpec, saved: &Target, site: &Site) -> Result<(), ImportError> {
-        let state = &self.context.state;
-        let name = spec.name.clone();
-        spec.schedule.paused |= site.is_read_only();
-        if self.job.standby().is_some_and(|standby| standby.policy != name) {
-            // Its backups would lack its files, and retention would expire the ones that have them.
-            spec.schedule.paused = true;
-            self.job.warn(format!(
-                "policy {name:?} is paused, because the standby did not follow it: restore its files with `holdfast restore \
-                 --to-cluster`, then run `holdfast policy resume {name}`"
-            ));
+    /// Creates a saved policy, and those of its sites that are missing.
+    async fn add_policy(&mut self, policy: &Policy, saved: &Configuration) -> Result<(), ImportError> {
+        let mut spec = PolicySpec { sites: Vec::new(), ..policy.spec.clone() };
+        for &id in &policy.spec.sites {
+            let Some(old) = saved.sites.iter().find(|site| site.id == id) else { continue };
+            spec.sites.extend(self.attach_unadopted(old).await?);
         }
-        self.add(format!("policy {name:?}"), Operation::Register(Registration::CreatePolicy(spec))).await?;
+        spec.schedule.paused |= !self.is_final();
+        self.add(format!("policy {:?}", spec.name), Operation::Register(Registration::CreatePolicy(spec))).await
+    }
+
+    /// Lets a policy continue its set, if a snapshot holds exactly its last backup.
+    async fn set_base(
+        &mut self,
+        name: &str,
+        saved: &Target,
+        site: &Site,
+        repository: &Repository<Listed>,
+    ) -> Result<(), ImportError> {
+        let state = &self.context.state;
         let policies = state.read(|view| view.policies()).await?;
         let Some(created) = policies.into_iter().find(|created| created.spec.name == name) else { return Ok(()) };
         let is_base = |source: &&Source| {
             source.is_exact && source.interval.is_none() && saved.base == Some(source.epoch) && saved.set == source.set
         };
-        let may_continue = !saved.needs_full && has_last_backup(self.repository, self.job);
+        let may_continue = !saved.needs_full && has_last_backup(repository, self.job);
         let Some(source) = self.job.sources.iter().find(is_base).filter(|_| may_continue) else {
             if saved.base.is_some() {
                 self.job.warn(format!(
@@ -228,7 +308,7 @@ impl Configurer<'_> {
             }
             return Ok(());
         };
-        let taken = self.repository.at(source.set, source.epoch)?.info().snapshot_time;
+        let taken = repository.at(source.set, source.epoch)?.info().snapshot_time;
         let target = Box::new(Target { site: site.id, base_snapshot: source.snapshot, ..saved.clone() });
         let set_base = import(self.job, ImportStep::SetBase { policy: created.id, target, taken });
         self.add(format!("the base of policy {name:?}"), set_base).await

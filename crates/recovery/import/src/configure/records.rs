@@ -120,7 +120,7 @@ impl Configurer<'_> {
             let secret = SharedSecret::Notification(id);
             let reason = match secrets.get(&secret) {
                 // Its heartbeat would hide a failure of the live cluster.
-                _ if !self.job.scope.adopts() => "a rehearsal sends no alerts",
+                _ if !self.is_final() => "a rehearsal sends no alerts",
                 _ if self.job.scope.has_new_authority() => UNTRUSTED,
                 None => "the backup lacks its secret, so create it again",
                 Some(text) => {

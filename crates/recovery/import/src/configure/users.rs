@@ -16,7 +16,7 @@ use super::credentials::{UserCredentials, UserRecords, read_user};
 use super::records::saved_records;
 use super::withdrawals::blocklist;
 use crate::ImportError;
-use crate::prepare::latest_configuration;
+use crate::grant::Grant;
 
 impl Configurer<'_> {
     /// Adds the saved blocks to this cluster's. They must precede the users that they stop.
@@ -37,15 +37,15 @@ impl Configurer<'_> {
         Ok(())
     }
 
+    /// `newest` is the newest configuration, if the recovery returns to an earlier one.
     pub(super) async fn add_users(
         &mut self,
         saved: &Configuration,
         secrets: &BTreeMap<SharedSecret, String>,
-        private: &repo::PrivateKey,
+        newest: Option<Configuration>,
+        grant: Option<&Grant>,
     ) -> Result<(), ImportError> {
         let keeps_authority = !self.job.scope.has_new_authority();
-        let is_earlier = self.job.scope.until().is_some();
-        let newest = if is_earlier { Some(latest_configuration(self.repository).await?) } else { None };
         if !keeps_authority {
             // This cluster may know them from before a switch of roles.
             for configuration in std::iter::once(saved).chain(&newest) {
@@ -81,7 +81,10 @@ impl Configurer<'_> {
             );
         }
         // Clients no longer trust a root that a rotation has retired since.
-        let later_secrets = newest.map(|newest| newest.secrets(self.repository.id(), private)).unwrap_or_default();
+        let later_secrets = newest
+            .zip(grant)
+            .map(|(newest, grant)| newest.secrets(self.job.site.repository, &grant.private))
+            .unwrap_or_default();
         for (&name, pem) in secrets {
             let SharedSecret::Server(cluster) = name else { continue };
             let pem = later_secrets.get(&name).unwrap_or(pem);

@@ -65,7 +65,7 @@ impl Job {
                 (Role::Copying, Stage::Copy(_)) | (Role::Returning, Stage::Prepare) => Stage::Follow,
                 (Role::Promoting(_), Stage::Follow | Stage::Revert) => Stage::Promote,
                 (Role::Promoting(_), Stage::Promote) => Stage::Adopt(adoption),
-                (Role::Promoting(_), Stage::Adopt(_)) => Stage::Configure,
+                (Role::Promoting(_), Stage::Adopt(_)) | (Role::Detaching { .. }, Stage::Revert) => Stage::Configure,
                 _ => return None,
             },
             _ => return None,

@@ -168,8 +168,9 @@ impl Follower<'_> {
         let found = Configurations { other_backup, interim: self.repository.interim_states().await? };
         let has_news =
             self.applied.as_ref() != Some(&found) && (found.other_backup.is_some() || !found.interim.is_empty());
-        let has_been_raised =
-            self.job.warnings.iter().any(|warning| warning == OUTDATED) && self.has_feature(Feature::AccessLists)?;
+        let has_been_raised = self.context.state.read_local(|view| configure::kept::is_missing(&view)).await?
+            || (self.job.warnings.iter().any(|warning| warning == OUTDATED)
+                && self.has_feature(Feature::AccessLists)?);
         if has_news || has_been_raised {
             let mut configuration = read_configuration(&self.repository, &[Source::of(backup)]).await?;
             Box::pin(self.mirror(&mut configuration)).await?;
@@ -185,7 +186,8 @@ impl Follower<'_> {
         self.is_abandoned = !configure::policies_at(&newest, self.repository.id()).contains(&self.standby.policy);
         configure::spare_own_admins(self.context, saved).await?;
         let is_outdated = configure::needs_access_lists(saved) && !self.has_feature(Feature::AccessLists)?;
-        Box::pin(configure::mirror(self.context, &self.job, saved, &self.repository, &self.grant)).await?;
+        configure::kept::save(self.context, configure::kept::PRIMARY, saved).await?;
+        Box::pin(configure::mirror(self.context, &self.job, saved, Some(&self.grant))).await?;
         self.record(|job, _| {
             job.warnings.retain(|warning| warning != OUTDATED);
             job.warnings.extend(is_outdated.then(|| OUTDATED.to_owned()));

@@ -16,11 +16,13 @@ pub mod follower;
 mod lagging;
 pub mod local;
 mod requests;
+pub mod sites;
 pub mod snapshots;
 mod unsent;
 
 use std::path::Path;
 
+use backup::sites::PendingPromotion;
 use namespace::{StoreError, View};
 use repo::sort::SpillDir;
 use repo::{BackupInfo, Interval, JournalCursor, JournalId, Listed, Repository};
@@ -43,7 +45,11 @@ pub fn awaiting_policies(view: &View) -> Result<Vec<String>, StoreError> {
 
 /// Returns the role of the cluster. Performs blocking I/O.
 pub fn role(view: &View) -> Result<Role, StoreError> {
-    Ok(running(view)?.iter().find_map(Job::role).cloned().unwrap_or(view.role()?.into()))
+    let role = running(view)?.iter().find_map(Job::role).cloned().unwrap_or(view.role()?.into());
+    let pending =
+        view.sites()?.iter().map(|site| PendingPromotion::of(view, site.id)).collect::<Result<Vec<_>, _>>()?;
+    let has_adopted = pending.is_empty() || pending.iter().any(Option::is_none);
+    Ok(if role == Role::Primary && !has_adopted { Role::Detached } else { role })
 }
 
 /// Runs [`Stage::Revert`], which makes the head equal to what clients read.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use backup::sites::site_credentials;
+use backup::sites::{PendingPromotion, site_credentials};
 use control::By;
 use control::secrets::SharedSecret;
 use namespace::{Failure, StoreError, View};
@@ -207,6 +207,7 @@ impl ImportContext {
         }
         if !request.dry_run {
             Box::pin(self.take_over(principal, &request, &mut job, &grant, &repository)).await?;
+            Box::pin(super::sites::fence_others(self, &job, &request.other_sites, false)).await?;
         }
         Ok(v1::PromoteResponse {
             job: JobName::restore(job.id).to_string(),
@@ -233,6 +234,7 @@ impl ImportContext {
             Ok::<_, ImportError>(())
         };
         if !request.dry_run {
+            Box::pin(super::sites::fence_others(self, &job, &request.other_sites, false)).await?;
             self.update_by(by, job.id, detach).await?.1?;
         }
         let time = Some(job.standby().and_then(Standby::served_time).unwrap_or(self.view().await?.state_time()).into());
@@ -313,19 +315,23 @@ impl ImportContext {
         let read = |view: View| {
             Ok::<_, StoreError>((role(&view)?, view.record::<ClusterRole>(ClusterRole::NAME)?, view.sites()?))
         };
-        let (role, record, sites) = self.state.read(read).await?;
+        let (role, record, mut sites) = self.state.read(read).await?;
+        sites.retain(|site| !site.is_read_only());
+        let mut update = RecordUpdate::default();
         match role.after(&event(request, [0; 32]))? {
             Role::Primary => {
-                for site in sites.into_iter().filter(|site| !site.is_read_only()) {
+                for site in sites {
                     Box::pin(self.check_owner(site)).await?;
                 }
             }
-            Role::Detached => {}
+            Role::Detached => {
+                update = sites.iter().fold(update, |update, site| PendingPromotion::mark(update, site, None))
+            }
             // The cluster has become a standby since the request arrived.
             _ => return Err(ImportError::Superseded),
         }
         if !request.dry_run {
-            let update = RecordUpdate::default()
+            let update = update
                 .delete::<ClusterRole>(ClusterRole::NAME, Condition::as_read(record.as_ref()))
                 .delete::<ImportLock>(ImportLock::RECOVERY, Condition::Any);
             self.state.propose_for(principal, update.audited(Action::PromoteCluster, String::new()).into()).await?;

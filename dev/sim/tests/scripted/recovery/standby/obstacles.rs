@@ -110,7 +110,7 @@ fn standby_becomes_writable_without_its_bucket_but_not_by_a_cancellation() {
         standby.fails("job cancel restore-1", "--no-adopt");
         standby.ok("cluster promote --no-adopt --dry-run");
         standby.fails("fs mkdir /refused", "not the primary");
-        assert!(standby.ok("cluster promote --no-adopt").contains("has no site"));
+        assert!(standby.ok("cluster promote --no-adopt").contains("site adopt"));
         assert_eq!(listing(&standby), served);
         assert_same(&primary.dir().join("served"), &standby.download("fs get -r /data"));
         standby.all_ok(&["fsck", "fs mkdir /writable"]);

@@ -66,7 +66,9 @@ pub fn summary(job: &RestoreJob) -> Option<String> {
         let time = text::exact_time_of(standby.served_time);
         if job.phase() == RestorePhase::Finished && job.generation == 0 {
             let age = time.map(|time| format!("; the files are as of {time}")).unwrap_or_default();
-            return Some(format!("the cluster is writable, and has no site: nothing backs it up{age}"));
+            return Some(format!(
+                "the cluster is writable, but nothing backs it up until `holdfast site adopt SITE --kit FILE`{age}"
+            ));
         }
         let time = time?;
         let mut lines = match job.phase() {
