@@ -2,6 +2,7 @@
 
 mod credentials;
 mod dead_ends;
+mod fencing;
 mod following;
 mod obstacles;
 mod random;

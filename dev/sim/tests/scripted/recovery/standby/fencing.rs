@@ -1,0 +1,173 @@
+//! At most one cluster commits to a site.
+
+use std::time::Duration;
+
+use sim::cluster::{Cli, Cluster, eventually, simulate, sleep, world};
+
+use super::FOLLOW;
+use crate::backup::bucket::{Bucket, Refusal};
+use crate::support::{PROMPT_ALERTS, Webhook};
+
+const ADOPT: &str = "site adopt cloud --kit DIR/kit --credentials-file DIR/credentials";
+
+/// Forms a cluster whose policy `p` has no journal, so that nothing is written to the bucket between backups.
+fn start_primary(nodes: usize) -> (Cluster, Cli, Bucket) {
+    let cluster = Cluster::formed_with(nodes, PROMPT_ALERTS).unwrap();
+    let cli = cluster.cli(1);
+    let bucket = Bucket::add(&cli, "");
+    cli.all_ok(&["fs mkdir /data", "policy create p / --site cloud --keep-last 1", "backup run p"]);
+    (cluster, cli, bucket)
+}
+
+fn start_standby(primary: &Cli) -> (Cluster, Cli) {
+    let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+    let cli = cluster.cli(1).in_dir(primary.dir());
+    cli.ok(&format!("{FOLLOW} --policy p"));
+    (cluster, cli)
+}
+
+fn add_directory(cli: &Cli, name: &str) {
+    std::fs::create_dir(cli.dir().join(name)).unwrap();
+    cli.ok(&format!("site add {name} file://DIR/{name} --passphrase-file DIR/passphrase"));
+    cli.ok(&format!("repo kit {name} --passphrase-file DIR/passphrase --output DIR/{name}.kit"));
+}
+
+fn restart(cluster: &mut Cluster, node: usize) {
+    cluster.node(node).kill().unwrap();
+    cluster.node(node).start().unwrap();
+}
+
+fn has_alert(cli: &Cli, code: &str) -> bool {
+    cli.run_json("status").text().contains(code)
+}
+
+/// Lets a minute pass, which costs no CPU time on a paused node.
+fn skip_minute(cluster: &mut Cluster) {
+    cluster.node(1).pause();
+    sleep(Duration::from_mins(1));
+    cluster.node(1).resume();
+}
+
+#[test]
+fn old_primary_is_fenced_at_every_site_that_has_a_kit() {
+    simulate(|| {
+        let (mut first_site, first, bucket) = start_primary(1);
+        ["second", "third"].iter().for_each(|name| add_directory(&first, name));
+        first.all_ok(&["policy create q / --site third", "backup run q"]);
+        first.all_ok(&["policy update p --site cloud --site second --copies 2", "backup run p"]);
+        let (_second_site, second) = start_standby(&first);
+        first_site.node(1).kill().unwrap();
+        second.exits(0, "cluster promote --kit DIR/second.kit").assert_stderr("not fenced at site third");
+        Webhook::subscribe(&second, "hook").wait_for("firing", "site_not_owned third");
+        second.all_ok(&["fs mkdir /data/new", "backup run p"]);
+
+        bucket.refuse(|_| Some(Refusal::Unavailable));
+        first_site.node(1).start().unwrap();
+        first.fails("fs mkdir /stale", "not the primary");
+        first.fails("backup run q", "not the primary");
+        second.ok("site adopt third --kit DIR/third.kit");
+        assert_eq!(second.rows("backup list --policy q --site third").len(), 1);
+    });
+}
+
+#[test]
+fn adoption_by_the_old_primary_needs_a_forced_promotion() {
+    simulate(|| {
+        let (mut first_site, first, _bucket) = start_primary(1);
+        let (mut second_site, second) = start_standby(&first);
+        second.ok("cluster promote");
+        first.fails(ADOPT, "would fence");
+        second.all_ok(&["fs mkdir /data/new", "backup run p"]);
+
+        first.ok("cluster promote --force");
+        restart(&mut first_site, 1);
+        first.all_ok(&["fs mkdir /forced", ADOPT, "backup run p"]);
+        assert_eq!(first.rows("backup list --policy p").len(), 2, "the other cluster's backup is held");
+        restart(&mut second_site, 1);
+        second.fails("fs mkdir /stale", "not the primary");
+    });
+}
+
+#[test]
+fn primary_that_reaches_no_site_stays_writable_and_looks_every_minute() {
+    simulate(|| {
+        let (mut first_site, first, bucket) = start_primary(1);
+        let webhook = Webhook::subscribe(&first, "hook");
+        bucket.refuse(|_| Some(Refusal::Unavailable));
+        restart(&mut first_site, 1);
+        first.ok("fs mkdir /writable");
+        webhook.wait_for("firing", "site_owner_unknown");
+        bucket.accept_all();
+        skip_minute(&mut first_site);
+        eventually("the alert to end", || !has_alert(&first, "site_owner_unknown"));
+        bucket.take_requests();
+        skip_minute(&mut first_site);
+        sleep(Duration::from_secs(2));
+        let requests = bucket.take_requests();
+        assert_eq!(requests.iter().filter(|request| request.name.contains("owner")).count(), 2, "{requests:?}");
+
+        let (mut second_site, second) = start_standby(&first);
+        second.ok("cluster promote");
+        second_site.node(1).kill().unwrap();
+        skip_minute(&mut first_site);
+        sleep(Duration::from_secs(2));
+        first.fails("fs mkdir /stale", "not the primary");
+    });
+}
+
+#[test]
+fn rolling_restart_does_not_wait_for_a_site() {
+    simulate(|| {
+        let (mut cluster, _, bucket) = start_primary(3);
+        bucket.refuse(|_| Some(Refusal::Unavailable));
+        for node in 1..=3 {
+            restart(&mut cluster, node);
+            let started = world().now();
+            cluster.cli(node).ok(&format!("fs mkdir /{node}"));
+            assert!(world().now() - started < Duration::from_secs(10), "node {node}: {:?}", world().now() - started);
+        }
+    });
+}
+
+#[test]
+fn promotion_without_the_bucket_is_completed_by_an_adoption() {
+    simulate(|| {
+        let (mut first_site, first, bucket) = start_primary(1);
+        first.all_ok(&[
+            "user create guest --role viewer --output DIR/guest",
+            "snapshot schedule create yearly --schedule @yearly",
+            "backup run p",
+        ]);
+        let (_second_site, second) = start_standby(&first);
+        bucket.refuse(|_| Some(Refusal::Unavailable));
+        second.all_ok(&["cluster promote --no-adopt", "fs mkdir /data/new", "user show guest"]);
+        assert_eq!(second.rows("snapshot schedule list").len(), 1);
+        let created = second.json("fs stat /data/new");
+        assert!(created["lin"].as_u64() > Some(1 << 40), "{created}");
+
+        bucket.accept_all();
+        first.all_ok(&["policy update p --keep-last 9", "fs mkdir /data/unseen", "backup run p"]);
+        second.all_ok(&[ADOPT, "backup run p", "backup run p"]);
+        let backups = second.rows("backup list --policy p");
+        assert_eq!(backups.len(), 3, "the old primary's rules keep both of its backups: {backups:?}");
+        restart(&mut first_site, 1);
+        first.fails("fs mkdir /stale", "not the primary");
+        first.all_ok(&[FOLLOW, "fs stat /data/new"]);
+    });
+}
+
+#[test]
+fn switch_names_excluded_files_and_the_return_keeps_their_backups() {
+    simulate(|| {
+        let (_first_site, first, _bucket) = start_primary(1);
+        add_directory(&first, "second");
+        first.all_ok(&["fs put DIR/passphrase /data/disk.iso", "policy update p --exclude *.iso"]);
+        first.ok("policy create all / --site second --keep-last 1");
+        let demoted = first.exits(0, "cluster demote");
+        let (_second_site, second) = start_standby(&first);
+        second.all_ok(&["cluster promote", "cluster demote"]);
+        first.all_ok(&[FOLLOW, "cluster promote", "cluster demote"]);
+        first.ok("repo cat --kit DIR/second.kit /data/disk.iso");
+        demoted.assert_stderr("/data/disk.iso");
+    });
+}
