@@ -3,6 +3,7 @@
 use std::fs;
 
 use super::Fixture;
+use crate::console::protections::Session;
 
 /// Defines `until_same A B`, which waits for two trees to be equal.
 const PRELUDE: &str = "
@@ -41,11 +42,22 @@ fn standby_serves_takes_over_and_hands_back() {
         until_same expected $SECOND/a/data",
     );
 
+    let console = Session::open(second.cluster.cli(1).ok("console").trim());
+    console.expect("/standby", &["they can write to", "Start a test"]);
+    console.request("/standby/test", &["-d", &console.csrf]);
+    console.expect("/", &["End the test"]);
+    on(&second, "rm -r a/data/moved; echo test >> a/data/note; mkdir a/data/made");
+    console.request("/standby/follow", &["-d", &console.csrf]);
+    on(&second, "until_same $FIRST/expected a/data; holdfast cluster follow");
+
     first.cluster.node(1).kill().unwrap();
     on(
         &second,
         "holdfast cluster promote --dry-run | grep 'newest recovery point'
-        holdfast cluster promote
+        holdfast cluster promote --test
+        echo test >> a/data/note
+        holdfast cluster promote | grep 'are in snapshot test-'
+        diff -r $FIRST/expected a/data
         for dir in $FIRST/expected a/data; do echo promoted >> $dir/note; done
         holdfast --json backup run p | grep -E '\"base\":[0-9]'",
     );

@@ -28,7 +28,9 @@ pub fn prefix_of(view: &View, export: &Export) -> Result<Option<Vec<u8>>, Cluste
 /// Returns the roots of those among `shares` that grant leases.
 pub fn caching_roots(view: &View, shares: &[Export]) -> Result<BTreeSet<Lin>, ClusterError> {
     // Without the file audit, the server would not learn of an admin's changes. A standby's changes have no events.
-    if view.file_audit()?.bytes_max == 0 || view.role()?.is_some() {
+    if view.file_audit()?.bytes_max == 0
+        || view.role()?.is_some_and(|role| !matches!(role, types::ClusterRole::Testing { .. }))
+    {
         return Ok(BTreeSet::new());
     }
     let users = view.records::<User>()?.into_iter().map(|stored| stored.value);

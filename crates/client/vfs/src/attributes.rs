@@ -248,7 +248,7 @@ impl Vfs {
         changes: AttributeChanges,
     ) -> Result<Stat> {
         let lin = node.writable()?;
-        let tenure = self.tenure();
+        let tenure = handle.map_or_else(|| self.tenure(), |handle| self.tenure_of(handle));
         handle.map_or(Ok(()), |handle| self.check_locks(handle))?;
         // A later write-back would otherwise undo a truncation or overwrite the new mtime.
         self.write_back_node(node).await;

@@ -25,13 +25,16 @@ pub struct Tenure {
     locked_in: Option<SessionId>,
     /// The number of earlier calls of [`Vfs::end_tenure`].
     conflicts: u64,
+    /// Of a change through a handle: the session in which that was opened for writing.
+    opened_in: Option<SessionId>,
 }
 
 impl Tenure {
     /// Returns the tenure that ends as soon as either of the two does.
     pub fn and(self, other: Self) -> Self {
         let locked_in = self.locked_in.into_iter().chain(other.locked_in).min();
-        Self { locked_in, conflicts: self.conflicts.min(other.conflicts) }
+        let opened_in = self.opened_in.into_iter().chain(other.opened_in).min();
+        Self { locked_in, conflicts: self.conflicts.min(other.conflicts), opened_in }
     }
 }
 
@@ -132,7 +135,18 @@ impl Vfs {
     pub(crate) fn tenure(&self) -> Tenure {
         let has_locks = !self.lock_shares.lock().is_empty();
         let locked_in = has_locks.then(|| self.sessions.id());
-        Tenure { locked_in, conflicts: self.sessions.conflicts.load(Ordering::SeqCst) }
+        Tenure { locked_in, conflicts: self.sessions.conflicts.load(Ordering::SeqCst), opened_in: None }
+    }
+
+    /// Like [`Self::tenure`], for a change through a handle.
+    pub(crate) fn tenure_of(&self, handle: &crate::FileHandle) -> Tenure {
+        Tenure { opened_in: handle.opened_in, ..self.tenure() }
+    }
+
+    /// Fails with `EIO` if the end of a standby's test has reverted the file since the tenure's handle was opened.
+    pub(crate) fn check_not_reverted(&self, tenure: Tenure) -> Result<()> {
+        let is_reverted = tenure.opened_in.is_some_and(|session| self.sessions.current.lock().has_discarded(session));
+        if is_reverted { Err(Errno::IO.into()) } else { Ok(()) }
     }
 
     /// Ends the tenure of all changes in progress, because a replay has lost a lock, a name or a file to another client.
@@ -144,7 +158,7 @@ impl Vfs {
     pub(crate) fn check_tenure(&self, tenure: Tenure) -> Result<()> {
         let has_ended = tenure.locked_in.is_some_and(|session| session != self.sessions.id())
             || tenure.conflicts < self.sessions.conflicts.load(Ordering::SeqCst);
-        if has_ended { Err(Errno::IO.into()) } else { Ok(()) }
+        if has_ended { Err(Errno::IO.into()) } else { self.check_not_reverted(tenure) }
     }
 
     /// Runs a synchronous change, once the changes that precede it have been committed.

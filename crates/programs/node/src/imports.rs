@@ -38,6 +38,10 @@ impl import::Host for ImportHost {
         self.files.metadata_space.check_growth()
     }
 
+    fn recall_leases(&self) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async { self.files.state.recall_all_leases().await.map(drop) })
+    }
+
     fn flush_holders(&self) -> BoxFuture<'_, Result<(), ClusterError>> {
         Box::pin(self.files.state.flush_holders(Holders::ALL))
     }

@@ -38,6 +38,7 @@ impl Cleanup {
         if role.is_none() && job.is_some_and(|job| job.standby().is_some()) {
             snapshots::delete_working(&self.context, |_| true).await?;
             kept::delete(&self.context, kept::PRIMARY).await?;
+            kept::delete(&self.context, kept::BEFORE_TEST).await?;
         }
         let keystore = self.context.keystore.clone();
         Ok(blocking(move || keystore.remove_grant(id)).await?)

@@ -38,6 +38,9 @@ pub trait Host: Send + Sync + 'static {
     /// Waits until mounts have sent the changes that they have buffered.
     fn flush_holders(&self) -> BoxFuture<'_, Result<(), ClusterError>>;
 
+    /// Recalls all leases while none can be granted, and waits until their holders have stopped using them.
+    fn recall_leases(&self) -> BoxFuture<'_, Result<(), ClusterError>>;
+
     /// Sets a directory's placement rule, if the nodes can meet it or it is best effort.
     fn set_rule(
         &self,
@@ -120,7 +123,7 @@ impl ImportContext {
         let change = |job: &mut Job| {
             let result = change(job);
             if let Scope::Cluster(Recovery { is_serving: true, recall_started, .. }) = &mut job.scope {
-recall_started.get_or_insert(now);
+                recall_started.get_or_insert(now);
             }
             result
         };

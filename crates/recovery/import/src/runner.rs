@@ -176,8 +176,13 @@ impl Runner {
                 let workers: Vec<_> = (0..WORKERS).map(|index| self.recall(self.worker(index), job)).collect();
                 try_join_all(workers).await.map(drop)
             }
+            // Only a command ends a test.
+            Stage::Test => {
+                self.context.clock.sleep(POLL_IDLE).await;
+                Ok(())
+            }
             _ if self.claim(job, self.worker(0)).await?.is_none() => Ok(()),
-            Stage::Revert => Box::pin(standby::revert(&self.context, &self.scratch, self.id)).await,
+            Stage::Revert | Stage::EndTest => Box::pin(standby::revert(&self.context, &self.scratch, self.id)).await,
             Stage::Follow => {
                 self.plan = None;
                 // The wait for the claim may have taken days.

@@ -68,6 +68,10 @@ impl Host for Node {
         Ok(())
     }
 
+    fn recall_leases(&self) -> BoxFuture<'_, Result<(), ClusterError>> {
+        self.flush_holders()
+    }
+
     fn flush_holders(&self) -> BoxFuture<'_, Result<(), ClusterError>> {
         Box::pin(async { Ok(()) })
     }

@@ -216,12 +216,12 @@ impl Vfs {
         Ok(())
     }
 
-    /// Fails with `EIO` if a lock acquired through the handle has been lost, as NFSv4 does.
+    /// Fails with `EIO` if a lock acquired through the handle has been lost, as NFSv4 does, or a standby has reverted its file.
     pub(crate) fn check_locks(&self, handle: &FileHandle) -> Result<()> {
         let Some(file) = &handle.file else { return Ok(()) };
         let session = Some(self.sessions.id());
         let is_lost = file.lock_owners.lock().values().any(|by| by.handle == handle.id && by.session != session);
-        if is_lost { Err(Errno::IO.into()) } else { Ok(()) }
+        if is_lost { Err(Errno::IO.into()) } else { self.check_not_reverted(self.tenure_of(handle)) }
     }
 
     /// Flushes a file before a holder changes its locks. If one is exclusive, it may protect any file that its user is writing.

@@ -157,6 +157,7 @@ impl Vfs {
     pub(super) async fn divert_batch(&self, file: &OpenFile, update: &FileUpdate) -> Result<()> {
         {
             let mut state = file.writes.lock();
+            self.check_not_reverted(state.tenure)?;
             if !std::mem::replace(&mut state.is_late, true) {
                 state.mappings.note_conflict(None);
             }

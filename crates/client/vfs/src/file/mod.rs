@@ -112,6 +112,8 @@ pub struct FileHandle {
     failures_at_open: u64,
     /// The number of [conflicts](mapped) that preceded the open, if it was for writing.
     conflicts_at_open: Option<u64>,
+    /// The session at the time of the open, if that was for writing.
+    pub(crate) opened_in: Option<SessionId>,
     reads: Mutex<read::ReadHistory>,
     opener: Option<Requester>,
     /// The content of a small file that was opened without registering it.
@@ -130,6 +132,7 @@ impl FileHandle {
             file,
             failures_at_open,
             conflicts_at_open: None,
+            opened_in: None,
             reads: Mutex::default(),
             opener,
             inline: None,
@@ -211,6 +214,7 @@ impl Vfs {
                     handle.failures_at_open = file.writes.lock().failures;
                     if mode == OpenMode::Write {
                         handle.allow_mappings();
+                        handle.opened_in = Some(self.sessions.id());
                     }
                     Ok((stat, handle))
                 }
@@ -283,6 +287,7 @@ impl Vfs {
         file.is_new.store(true, Ordering::SeqCst);
         let mut handle = FileHandle { is_creator: true, ..FileHandle::new(stat.node, Some(file)) };
         handle.allow_mappings();
+        handle.opened_in = Some(self.sessions.id());
         (stat, handle)
     }
 

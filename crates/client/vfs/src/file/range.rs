@@ -35,7 +35,7 @@ impl Vfs {
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let lin = handle.writable()?.lin;
-            let tenure = self.tenure();
+            let tenure = self.tenure_of(handle);
             self.flush(handle).await?;
             let (offset, length, clearing) = match mode {
                 Fallocate::Clear(clearing) => (offset, length, clearing),
@@ -85,7 +85,7 @@ impl Vfs {
             let (source, from_offset) = from;
             let (target, to_offset) = to;
             let to = target.writable()?.lin;
-            let tenure = self.tenure();
+            let tenure = self.tenure_of(target);
             self.write_back_node(source.node).await;
             self.flush(target).await?;
             let available = self.current_attributes(source.node).await?.size.saturating_sub(from_offset);

@@ -228,7 +228,7 @@ impl Vfs {
         let can_proceed = state.can_combine(mode)
             && !self.must_wait(&state)
             && self.try_reserve(self.place_of(file, &state), inode.owner(), state.usage_of(&range, inode.size));
-        can_proceed.then(|| self.buffer_write(handle, &mut state, self.tenure(), mode, range.start, data))
+        can_proceed.then(|| self.buffer_write(handle, &mut state, self.tenure_of(handle), mode, range.start, data))
     }
 
     /// Writes to a file. Near a quota or a full pool, the write is committed at once; otherwise it is buffered. Writes to one
@@ -258,7 +258,7 @@ impl Vfs {
         if data.is_empty() {
             return Ok(true);
         }
-        let tenure = self.tenure();
+        let tenure = self.tenure_of(handle);
         self.make_room(file, mode).await;
         self.check(handle).and(self.ensure_writable()).and(self.ensure_unblocked())?;
         let inode = self.attributes(handle.node).await?;

@@ -25,6 +25,7 @@ mod schedules;
 mod shares;
 mod sites;
 mod space;
+mod standby;
 mod usage;
 mod users;
 
@@ -40,6 +41,9 @@ pub fn routes() -> Router<App> {
         .route("/nodes", get(nodes::nodes))
         .route("/nodes/token", post(membership::create_token))
         .route("/nodes/{id}", get(membership::show).post(membership::set_mode))
+        .route("/standby", get(standby::checks))
+        .route("/standby/test", post(standby::start_test))
+        .route("/standby/follow", post(standby::end_test))
         .route("/activity", get(activity::show))
         .route("/space", get(space::directories))
         .route("/space/snapshots", get(space::snapshots))

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use web::format;
 use wire::{AlertCode, v1};
 
-use super::{checklist, help, incident, nodes};
+use super::{checklist, help, incident, nodes, standby};
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult};
 
@@ -25,7 +25,7 @@ struct SystemStatus {
 
 impl SystemStatus {
     fn is_standby(&self) -> bool {
-        self.alerts.iter().any(|alert| alert.is(AlertCode::ClusterStandby))
+        self.alerts.iter().any(|alert| alert.is(AlertCode::ClusterStandby) || alert.is(AlertCode::StandbyTesting))
     }
 }
 
@@ -80,6 +80,8 @@ fn verdict(status: &SystemStatus) -> Markup {
         (Tone::Bad, "Some files cannot be read")
     } else if status.alerts.iter().any(v1::Alert::is_failure) {
         (Tone::Bad, "Attention is needed")
+    } else if has(AlertCode::StandbyTesting) {
+        (Tone::Warn, "A test is running: its changes will be discarded")
     } else if status.is_standby() {
         (Tone::Info, "This cluster is a standby")
     } else if status.schedules.policies.is_empty() {
@@ -116,6 +118,7 @@ pub(super) fn alert(page: &Page, alert: &v1::Alert) -> Markup {
             strong { (ui::message(&alert.summary)) }
             @if let Some(start) = alert.start_time { " " span.muted { "Began " (ui::ago(page.now(), start.seconds)) } }
             div { (alert.risk) " " (ui::message(&alert.remedy)) " " (help::link(alert)) }
+            (standby::actions(page, alert))
             @if alert.is(AlertCode::RansomwareSuspected) && page.may(incident::METHOD) {
                 p { a.button.primary href=(incident::PATH) { "Block and undo" } }
             }

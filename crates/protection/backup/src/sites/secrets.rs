@@ -56,9 +56,8 @@ impl Secrets {
     fn unused(&self, view: &View) -> Result<(Vec<u64>, Vec<RepositoryId>), Failure> {
         // The end of a standby's test brings back records that refer to earlier passwords. The standby is unsettled until then.
         let role = view.role().map_err(StateError::from)?;
-        if matches!(role, Some(ClusterRole::Testing { .. } | ClusterRole::Standby { is_settled: false, .. })) {
-            return Ok((Vec::new(), Vec::new()));
-        }
+        let keeps_all =
+            matches!(role, Some(ClusterRole::Testing { .. } | ClusterRole::Standby { is_settled: false, .. }));
         let sites = view.sites().map_err(StateError::from)?;
         let others = [configured_secrets(view)?, tiering_keys(view)?, Move::credentials(view)?].concat();
         let now = self.clock.now();
@@ -76,7 +75,7 @@ impl Secrets {
                 *expiry = now;
                 return false;
             }
-            *expiry <= now
+            *expiry <= now && !keeps_all
         });
         drop(expiries);
         let mut revoked = Vec::new();

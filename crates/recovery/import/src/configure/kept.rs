@@ -18,6 +18,8 @@ use crate::{ImportContext, ImportError};
 
 /// The name of the copy of the primary's configuration. Its secrets remain encrypted to the repository's key.
 pub const PRIMARY: &str = "primary";
+/// The name of the copy of a standby's own settings from before its last test.
+pub const BEFORE_TEST: &str = "before test";
 const PART_BYTES: usize = 512 << 10;
 /// How long a standby that has no copy waits for the bucket.
 const SITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -62,7 +64,7 @@ pub async fn load(context: &ImportContext, name: &str) -> Result<Option<Configur
 
 /// Returns whether the primary's configuration can be kept but is not, as after a raise of the format level.
 pub fn is_missing(view: &View) -> Result<bool, StoreError> {
-    Ok(view.has_feature(Feature::KeptConfiguration)? && view.raw_records(Part::KIND, "").next().is_none())
+    Ok(view.has_feature(Feature::KeptConfiguration)? && view.raw_records(Part::KIND, PRIMARY).next().is_none())
 }
 
 /// Returns the primary's configuration from its copy, or else from the bucket if that answers.

@@ -10,6 +10,7 @@ mod links;
 mod mirror;
 mod placement;
 mod records;
+pub mod rewind;
 mod users;
 mod withdrawals;
 

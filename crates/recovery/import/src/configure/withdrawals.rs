@@ -121,7 +121,8 @@ pub fn blocklist(saved: &Configuration) -> Blocklist {
     by_name(saved).remove(Blocklist::NAME).unwrap_or_default()
 }
 
-fn by_name<R: Record>(saved: &Configuration) -> BTreeMap<String, R> {
+/// Returns the saved records of a kind by name.
+pub fn by_name<R: Record>(saved: &Configuration) -> BTreeMap<String, R> {
     saved_records(saved).map(|(name, value)| (name.to_owned(), value)).collect()
 }
 

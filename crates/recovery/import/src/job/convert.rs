@@ -46,7 +46,11 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError>
 
 fn lag_alert(job: &Job, now: Timestamp) -> Option<v1::Alert> {
     let standby = job.standby().filter(|_| job.stage == Stage::Follow)?;
-    let overdue = standby.caught_up.filter(|time| now.seconds_after(*time) > LAG_SECONDS_MAX);
+    // After a test or a move, the standby may never get to read the repository.
+    let caught_up = standby
+        .caught_up
+        .or_else(|| standby.served_time().filter(|_| job.problem.is_some() || standby.damage.is_some()));
+    let overdue = caught_up.filter(|time| now.seconds_after(*time) > LAG_SECONDS_MAX);
     let summary = match (&standby.obstacle, overdue.map(policy::schedule::utc)) {
         (Some(obstacle), None) => format!("The standby is behind: {obstacle}."),
         (Some(obstacle), Some(time)) => format!("The standby was last up to date at {time}: {obstacle}."),

@@ -12,12 +12,12 @@ use std::ops::Range;
 use control::job::shared::{self, Listed, SharedJob};
 use namespace::{StoreError, View};
 use repo::Omission;
-use roles::Role;
 pub use restore::{Counts, PathFailure, Report};
+use roles::Role;
 use serde::{Deserialize, Serialize};
 use types::{
-    ClusterRole, Condition, Epoch, ErrorKind, ImportLock, Lin, RecordUpdate, SetId, SnapshotId,
-    Timestamp, WritePriority,
+    ClusterRole, Condition, Epoch, ErrorKind, ImportLock, Lin, RecordUpdate, SetId, SnapshotId, Timestamp,
+    WritePriority,
 };
 use wire::JobName;
 
@@ -213,7 +213,8 @@ impl Job {
 
     /// Returns whether a repetition can follow, which requires that the configuration has been restored.
     pub const fn is_repeatable(&self) -> bool {
-        self.is_repetition() || (self.attempts().is_some() && (self.is_serving() || matches!(self.stage, Stage::Finished)))
+        self.is_repetition()
+            || (self.attempts().is_some() && (self.is_serving() || matches!(self.stage, Stage::Finished)))
     }
 
     /// Returns whether the job ends with a recall.
@@ -274,6 +275,9 @@ impl Job {
     /// Returns the record that tells the namespace what the clients of a standby read.
     fn role_record(&self) -> Option<ClusterRole> {
         let standby = self.standby()?;
+        if let (Stage::Test, Some(since)) = (&self.stage, standby.test_start) {
+            return Some(ClusterRole::Testing { since });
+        }
         // A promotion that is given up in its last stage may have deleted the snapshot.
         let may_differ = self.stage == Stage::Follow || !standby.is_settled;
         let served = standby.served.filter(|_| may_differ).map(|served| served.snapshot);

@@ -106,7 +106,8 @@ impl Scope {
     }
 
     pub fn adopts(&self) -> bool {
-        matches!(self, Self::Cluster(Recovery { adopt: true, .. })) || matches!(self, Self::Standby(standby) if standby.role.promotion().is_some())
+        matches!(self, Self::Cluster(Recovery { adopt: true, .. }))
+            || matches!(self, Self::Standby(standby) if standby.role.promotion().is_some())
     }
 
     pub const fn overwrites(&self) -> bool {
@@ -128,7 +129,8 @@ impl Scope {
     }
 
     pub fn has_new_authority(&self) -> bool {
-        matches!(self, Self::Cluster(Recovery { new_authority: true, .. })) || matches!(self, Self::Standby(standby) if standby.role.has_new_authority())
+        matches!(self, Self::Cluster(Recovery { new_authority: true, .. }))
+            || matches!(self, Self::Standby(standby) if standby.role.has_new_authority())
     }
 
     /// Returns the time to recover to, unless it is the latest.
@@ -146,4 +148,3 @@ impl Scope {
         if self.defers(extent) { 0 } else { extent.length.into() }
     }
 }
-

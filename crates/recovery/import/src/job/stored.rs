@@ -136,7 +136,8 @@ impl Serialize for Job {
 
 impl<'de> Deserialize<'de> for Job {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Joined { common: Derived(mut job), mut variants } = Joined::<Derived, JobVariants>::deserialize(deserializer)?;
+        let Joined { common: Derived(mut job), mut variants } =
+            Joined::<Derived, JobVariants>::deserialize(deserializer)?;
         variants.exchange(&mut job);
         if let Some(Joined { common: mut standby, variants: stored }) = variants.standby {
             standby.role = stored.role.clone().unwrap_or_else(|| stored.implied_role(&job, &standby));
@@ -200,7 +201,8 @@ mod tests {
             detached.apply(&Event::Detach { new_authority: false }).unwrap();
             for (object, stage, adopt) in [(stored(&job), stage, true), (stored(&detached), "Revert", false)] {
                 assert_eq!([fields(&object), fields(&object["standby"])], [JOB_FIELDS, STANDBY_FIELDS]);
-                let scope = json!({ "adopt": adopt, "instant": false, "at": null, "new_authority": true, "deleted": false });
+                let scope =
+                    json!({ "adopt": adopt, "instant": false, "at": null, "new_authority": true, "deleted": false });
                 assert_eq!([&object["stage"], &object["scope"]["Cluster"]], [&json!(stage), &scope]);
                 assert_eq!(object["standby"]["promotion"].is_array(), adopt);
             }
@@ -231,7 +233,10 @@ mod tests {
         let mut job = job(Scope::Path(PathRestore { parent: Lin(9), ..PathRestore::default() }));
         job.fail(Cause { reason: "full".to_owned(), is_over_quota: true }, false);
         let object = stored(&job);
-        assert_eq!(json!([object["stage"], object["is_over_quota"], object["parent"]]), json!([{ "Failed": "full" }, true, 9]));
+        assert_eq!(
+            json!([object["stage"], object["is_over_quota"], object["parent"]]),
+            json!([{ "Failed": "full" }, true, 9])
+        );
         assert_eq!(fields(&object["scope"]["Path"]), "backup destination interval mode names path");
     }
 }

@@ -10,11 +10,13 @@
 //! If a promotion cannot wait for that, the job [reverts](revert) the head to what clients read.
 
 mod apply;
+mod checks;
 pub mod clones;
 mod difference;
 pub mod follower;
 mod lagging;
 pub mod local;
+mod rehearsal;
 mod requests;
 pub mod sites;
 pub mod snapshots;
@@ -32,6 +34,7 @@ use types::{Epoch, ErrorKind, SetId, SnapshotId, Timestamp};
 
 pub use self::requests::{admit, step_down};
 pub use self::unsent::unsent_settings;
+use crate::configure::rewind;
 use crate::job::{Job, Scope, Stage, running};
 use crate::{ImportContext, ImportError};
 
@@ -52,29 +55,50 @@ pub fn role(view: &View) -> Result<Role, StoreError> {
     Ok(if role == Role::Primary && !has_adopted { Role::Detached } else { role })
 }
 
-/// Runs [`Stage::Revert`], which makes the head equal to what clients read.
+/// Runs [`Stage::Revert`] or [`Stage::EndTest`], which make the head equal to what clients read. A [test](rehearsal) starts and ends so.
 pub async fn revert(context: &ImportContext, scratch: &Path, id: u64) -> Result<(), ImportError> {
     let salt = context.seed.u64();
+    let now = policy::schedule::utc(Timestamp { nanoseconds: 0, ..context.jobs().now() });
     let begin = |job: &mut Job| {
-        let (Scope::Standby(standby), Stage::Revert) = (&mut job.scope, &job.stage) else { return None };
+        let (Scope::Standby(standby), Stage::Revert | Stage::EndTest) = (&mut job.scope, &job.stage) else {
+            return None;
+        };
         standby.attempt += 1;
         standby.salt = salt;
+        if standby.test_start.is_some() && standby.role.settled() != Role::Following {
+            standby.test_snapshot.get_or_insert_with(|| format!("test-{now}"));
+        }
         Some(standby.clone())
     };
     let (job, Some(standby)) = context.update(id, begin).await? else { return Ok(()) };
-    if let Some(served) = standby.served.filter(|_| !standby.is_settled) {
+    let files = Box::pin(async {
+        let Some(served) = standby.served.filter(|_| !standby.is_settled) else { return Ok(()) };
         let spill = SpillDir::new(&context.files, &scratch.join(context.seed.uuid().to_string()));
-        Box::pin(apply::revert(context, &job, served.snapshot, &spill)).await?;
-    }
-    let finish = |job: &mut Job| {
-        if let (Scope::Standby(current), Stage::Revert) = (&mut job.scope, &job.stage)
-            && current.attempt == standby.attempt
-        {
-            // That rejects the delayed steps of this attempt.
-            current.attempt += 1;
-            current.is_settled = true;
-            job.advance();
+        apply::revert(context, &job, served.snapshot, &spill).await
+    });
+    let warnings = match standby.test_start {
+        Some(since) => Box::pin(rehearsal::end(context, &job, since, files)).await?,
+        None => files.await.map(|()| Vec::new())?,
+    };
+    let test_start =
+        if standby.role == Role::StartingTest { Some(Box::pin(rehearsal::start(context, &job)).await?) } else { None };
+    let finish = |latest: &mut Job| {
+        let is_current = latest.has_same_units(&job);
+        let Some(current) = latest.standby_mut().filter(|current| is_current && current.attempt == standby.attempt)
+        else {
+            return;
+        };
+        // That rejects the delayed steps of this attempt.
+        current.attempt += 1;
+        let point = current.head.point().filter(|point| Some(point.cursor.time()) == current.served_time());
+        current.head = point.map_or(Head::Unknown, Head::At);
+        (current.is_settled, current.test_start) = (test_start.is_none(), test_start);
+        if test_start.is_some() {
+            current.caught_up = None;
+            latest.warnings.retain(|warning| !warning.starts_with(rewind::PREFIX));
         }
+        warnings.iter().for_each(|warning| latest.warn(warning.clone()));
+        latest.advance();
     };
     context.update(id, finish).await.map(drop)
 }

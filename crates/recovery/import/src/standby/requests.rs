@@ -9,6 +9,7 @@ use namespace::{Failure, StoreError, View};
 use repo::{Listed, RepoError, Repository};
 use roles::{Event, Promotion, Refusal, Role, Takeover};
 use site::Config;
+use types::encoding::Feature;
 use types::{
     Action, ClusterRole, Condition, ErrorKind, Generation, ImportLock, Operation, Principal, RecordUpdate,
     Registration, Site, Stored, Timestamp, path_components,
@@ -145,7 +146,7 @@ impl ImportContext {
         Ok(self.standby_job().await?.map(|job| job.site))
     }
 
-    async fn standby_job(&self) -> Result<Option<Job>, ImportError> {
+    pub(super) async fn standby_job(&self) -> Result<Option<Job>, ImportError> {
         Ok(self.state.read(|view| running(&view)).await?.into_iter().find(|job| job.standby().is_some()))
     }
 
@@ -164,10 +165,24 @@ impl ImportContext {
             return Box::pin(self.resume(principal, &request)).await.map(|()| v1::PromoteResponse::default());
         };
         job.clone().apply(&event(&request, [0; 32]))?;
-        if request.no_adopt {
+        if request.test {
+            cluster::format_level::require(&self.view().await?, Feature::StandbyTests, "a test")
+                .map_err(ImportError::Start)?;
+        }
+        if request.no_adopt || request.test {
             return Box::pin(self.detach(principal, job, &request)).await;
         }
         Box::pin(self.promote_with_site(principal, job, request)).await.map_err(advise_no_adopt)
+    }
+
+    /// Returns the grant of a standby's job, with the credentials of the request if it has any.
+    pub(super) async fn promotion_grant(&self, job: &Job, request: &v1::PromoteRequest) -> Result<Grant, ImportError> {
+        let mut grant = Grant::load(self, job.id).await?;
+        if let Some(credentials) = request.credentials.clone().map(site::Credentials::from) {
+            let proxy_login = credentials.proxy_login.or(grant.credentials.proxy_login);
+            grant.credentials = site::Credentials { proxy_login, ..credentials };
+        }
+        Ok(grant)
     }
 
     async fn promote_with_site(
@@ -178,11 +193,7 @@ impl ImportContext {
     ) -> Result<v1::PromoteResponse, ImportError> {
         let standby = job.standby().cloned().unwrap_or_default();
         let served = standby.served_time().unwrap_or_default();
-        let mut grant = Grant::load(self, job.id).await?;
-        if let Some(credentials) = request.credentials.clone().map(site::Credentials::from) {
-            let proxy_login = credentials.proxy_login.or(grant.credentials.proxy_login);
-            grant.credentials = site::Credentials { proxy_login, ..credentials };
-        }
+        let grant = self.promotion_grant(&job, &request).await?;
         let opened = self.clock.timeout(SITE_TIMEOUT, Box::pin(grant.open(&job, self))).await;
         let repository = opened.map_err(|_| site_is_silent())??;
         repository.check_not_moved().await?;
@@ -218,7 +229,7 @@ impl ImportContext {
         })
     }
 
-    /// Makes a standby writable with the files that its clients read, and does not contact the site.
+    /// Makes a standby writable with the files that its clients read, for good or for a test, and does not contact the site.
     async fn detach(
         &self,
         principal: Principal,
@@ -226,7 +237,8 @@ impl ImportContext {
         request: &v1::PromoteRequest,
     ) -> Result<v1::PromoteResponse, ImportError> {
         let name = JobName::restore(job.id);
-        let by = By::user(principal, Action::PromoteCluster, format!("without adopting {}", job.site.url));
+        let purpose = if request.test { "for a test, " } else { "" };
+        let by = By::user(principal, Action::PromoteCluster, format!("{purpose}without adopting {}", job.site.url));
         let detach = |job: &mut Job| {
             check_new_authority(Some(job), request)?;
             job.apply(&event(request, [0; 32]))?;
@@ -234,7 +246,9 @@ impl ImportContext {
             Ok::<_, ImportError>(())
         };
         if !request.dry_run {
-            Box::pin(super::sites::fence_others(self, &job, &request.other_sites, false)).await?;
+            if !request.test {
+                Box::pin(super::sites::fence_others(self, &job, &request.other_sites, false)).await?;
+            }
             self.update_by(by, job.id, detach).await?.1?;
         }
         let time = Some(job.standby().and_then(Standby::served_time).unwrap_or(self.view().await?.state_time()).into());
@@ -390,9 +404,10 @@ impl ImportContext {
 }
 
 /// Returns the event that a request causes. `grant` is the fingerprint of its credentials, once they are known.
-const fn event(request: &v1::PromoteRequest, grant: [u8; 32]) -> Event {
+pub(super) const fn event(request: &v1::PromoteRequest, grant: [u8; 32]) -> Event {
     let v1::PromoteRequest { force: is_forced, new_authority, .. } = *request;
     match request.no_adopt {
+        _ if request.test => Event::Test,
         true => Event::Detach { new_authority },
         false => Event::Promote(Promotion { grant, is_forced, new_authority }),
     }

@@ -182,8 +182,11 @@ pub fn run_deferred_work(tx: &mut Transaction<'_>) -> Result<(), StoreError> {
 }
 
 fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -> Result<Outcome, Failure> {
-    use Registration::{CreatePolicy, DeletePolicy, RemoveSite, UpdatePolicy};
-    if matches!(registration, CreatePolicy(_) | UpdatePolicy { .. } | DeletePolicy { .. } | RemoveSite { .. }) {
+    if let Registration::CreatePolicy(_)
+    | Registration::UpdatePolicy { .. }
+    | Registration::DeletePolicy { .. }
+    | Registration::RemoveSite { .. } = registration
+    {
         crate::fs::standby::reject_in_test(tx, types::RecordKind::File, "/")?;
     }
     match registration {

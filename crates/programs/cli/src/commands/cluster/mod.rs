@@ -134,13 +134,15 @@ pub enum Command {
     ///
     /// The cluster must be empty, or the former primary. It is read-only until `cluster promote`. Its nodes hold the private
     /// key meanwhile. Credentials that can only read suffice. A former primary first keeps its files in a snapshot.
+    ///
+    /// It also ends `cluster promote --test`, and discards the changes of the test. That needs no options.
     #[command(after_help = examples(&["holdfast cluster follow --kit cloud.kit"]))]
     Follow(Box<standby::Follow>),
     /// Make this standby the primary, or undo `cluster demote`
     ///
     /// The standby fences the primary at the site, applies the rest of its changes, and becomes writable. That needs
     /// credentials that may write. The former primary becomes read-only when it next tries to write to the site.
-    #[command(after_help = examples(&["holdfast cluster promote --dry-run", "holdfast cluster promote"]))]
+    #[command(after_help = examples(&["holdfast cluster promote --dry-run", "holdfast cluster promote --test", "holdfast cluster promote"]))]
     Promote(standby::Promote),
     /// Make this primary read-only and back it up, so that a standby can take over without a loss
     #[command(after_help = examples(&["holdfast cluster demote"]))]

@@ -10,6 +10,7 @@ use crate::rpc::{AdminService, principal};
 #[tonic::async_trait]
 impl Smb for AdminService {
     async fn join_domain(&self, request: Request<v1::JoinDomainRequest>) -> RpcResult<v1::SmbDomain> {
+        self.reject_in_test().await?;
         // Samba, which runs as root, would connect to any host that the caller names, and trust it.
         if self.daemon.config.confinement.of_caller(&request).is_some() {
             let message = "a remote admin may not join a domain: run the command on a node with --socket";
@@ -34,6 +35,7 @@ impl Smb for AdminService {
     }
 
     async fn leave_domain(&self, request: Request<v1::LeaveDomainRequest>) -> RpcResult<v1::LeaveDomainResponse> {
+        self.reject_in_test().await?;
         self.daemon.member()?.smb.leave(principal(&request)?).await?;
         Ok(Response::new(v1::LeaveDomainResponse {}))
     }

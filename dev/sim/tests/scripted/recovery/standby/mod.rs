@@ -6,6 +6,7 @@ mod fencing;
 mod following;
 mod obstacles;
 mod random;
+mod rehearsal;
 mod withdrawals;
 
 use std::fs;

@@ -64,14 +64,20 @@ pub fn summary(job: &RestoreJob) -> Option<String> {
     }
     if let Some(standby) = &job.standby {
         let time = text::exact_time_of(standby.served_time);
+        let kept = Some(&standby.test_snapshot).filter(|name| !name.is_empty());
+        let kept = kept.map(|name| format!("\nthe files of the test are in snapshot {name}")).unwrap_or_default();
         if job.phase() == RestorePhase::Finished && job.generation == 0 {
             let age = time.map(|time| format!("; the files are as of {time}")).unwrap_or_default();
             return Some(format!(
-                "the cluster is writable, but nothing backs it up until `holdfast site adopt SITE --kit FILE`{age}"
+                "the cluster is writable, but nothing backs it up until `holdfast site adopt SITE --kit FILE`{age}{kept}"
             ));
         }
         let time = time?;
         let mut lines = match job.phase() {
+            RestorePhase::Testing => vec![
+                format!("the standby is writable for a test, and has stopped following; the files are as of {time}"),
+                "end the test with `holdfast cluster follow`, which discards its changes".to_owned(),
+            ],
             RestorePhase::Following => vec![format!("following {}; the files are as of {time}", job.url)],
             RestorePhase::Finished => {
                 [vec![format!("promoted; the files are as of {time}")], recovery_notes(job)].concat()
@@ -81,7 +87,7 @@ pub fn summary(job: &RestoreJob) -> Option<String> {
         if !standby.unsent_snapshot.is_empty() && job.phase() == RestorePhase::Following {
             lines.push(format!("the files that this cluster had are in snapshot {}", standby.unsent_snapshot));
         }
-        return Some(lines.join("\n"));
+        return Some(lines.join("\n") + &kept);
     }
     match (job.phase(), &job.scope) {
         (RestorePhase::Finished, Some(restore_job::Scope::Path(_))) => {
@@ -150,6 +156,7 @@ pub fn value(job: &RestoreJob) -> Value {
         "standby": job.standby.as_ref().map(|standby| json!({
             "recovery_point": text::exact_time_of(standby.served_time),
             "caught_up": text::exact_time_of(standby.caught_up_time),
+            "test_snapshot": Some(&standby.test_snapshot).filter(|name| !name.is_empty()),
             "unsent_snapshot": Some(&standby.unsent_snapshot).filter(|name| !name.is_empty()),
         })),
     });

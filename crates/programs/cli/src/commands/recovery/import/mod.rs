@@ -30,6 +30,8 @@ use crate::ui::progress::Progress;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Until {
     Serving,
+    /// A standby has ended its test, and has either caught up or met a problem.
+    Following,
     Ended,
 }
 
@@ -87,16 +89,20 @@ async fn wait_with(
     let mut warned = BTreeSet::new();
     let show = |described: &v1::Job| {
         let job: RestoreJob = described.unpack().unwrap_or_default();
-        let is_following = job.standby.as_ref().is_some_and(|standby| standby.caught_up_time.is_some());
-        if until == Until::Serving && (job.phase() == RestorePhase::Recalling || is_following) {
-            return ControlFlow::Break(());
-        }
+        let has_caught_up = job.standby.as_ref().is_some_and(|standby| standby.caught_up_time.is_some());
+        let is_reached = match (until, job.phase()) {
+            (Until::Serving, RestorePhase::Recalling | RestorePhase::Testing) => true,
+            (Until::Serving, RestorePhase::Following) => has_caught_up,
+            (Until::Following, RestorePhase::Following) => has_caught_up || !job.problem.is_empty(),
+            _ => false,
+        };
+
         let archived = job.archived_objects.iter().map(|name| format!("{}/{name} is archived", job.url));
         let retrying = (!job.problem.is_empty()).then(|| format!("{}; retrying", job.problem));
         for warning in archived.chain(retrying).filter(|warning| warned.insert(warning.clone())) {
             progress.warn(warning);
         }
-        job::show_progress(described, &progress)
+        if is_reached { ControlFlow::Break(()) } else { job::show_progress(described, &progress) }
     };
     let described = client.watch_job(name, show).await?;
     // A restore from a snapshot has details only if it has run to its end.

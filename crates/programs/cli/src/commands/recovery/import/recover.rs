@@ -16,6 +16,7 @@ use wire::v1::{self, start_restore_request};
 
 use super::{Until, wait};
 use crate::commands::cluster::job;
+use crate::commands::protection::site::SiteOptions;
 use crate::commands::recovery::repo::kit::{KIT_MODE, check_kit_path};
 use crate::commands::recovery::repo::kits::newest_site;
 use crate::commands::recovery::repo::open::{BackupOptions, RepositoryOptions, read_kit};
@@ -97,13 +98,8 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
     }
     wait(&job::name(&started)?, Until::Serving, &client, &mut invocation.output).await?;
     for options in others.iter().filter(|_| adopt) {
-        let (Some(kit), format) = (options.kit()?, invocation.output.format()) else { continue };
-        match Box::pin(crate::commands::protection::site::adopt(&client, kit, options.access())).await {
-            Ok(name) => {
-                notify(format, &format!("adopted site {name}; it has no continuous protection until the next backup"));
-            }
-            Err(error) => warn(format, &format!("{}: not adopted: {error}; see `holdfast site adopt`", kit.display())),
-        }
+        let Some(kit) = options.kit()? else { continue };
+        adopt_other_site(&client, kit, options.access(), &invocation.output).await;
     }
     if arguments.instant && adopt && !others.is_empty() {
         let advice = "files are read from one site only: if it fails, run `holdfast fs recall / --kit FILE` with \
@@ -111,6 +107,17 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
         warn(invocation.output.format(), &advice);
     }
     Ok(())
+}
+
+/// Adopts a further site after a recovery or a promotion. A failure is only a warning.
+pub async fn adopt_other_site(client: &client::Client, kit: &Path, options: SiteOptions, output: &Output) {
+    let format = output.format();
+    match Box::pin(crate::commands::protection::site::adopt(client, kit, options)).await {
+        Ok(name) => {
+            notify(format, &format!("adopted site {name}; it has no continuous protection until the next backup"));
+        }
+        Err(error) => warn(format, &format!("{}: not adopted: {error}; see `holdfast site adopt`", kit.display())),
+    }
 }
 
 /// Thaws what the newest recovery point of each policy needs. The job would wait for one policy after the other.

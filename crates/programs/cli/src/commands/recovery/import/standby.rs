@@ -11,14 +11,15 @@ use types::{Policy, Shrinkage, Site, Timestamp};
 use wire::JobName;
 use wire::v1::{self, start_restore_request};
 
+use super::recover::adopt_other_site;
 use super::{Until, wait};
 use crate::commands::cluster::job;
 use crate::commands::protection::backup;
-use crate::commands::protection::site::SiteOptions;
-use crate::commands::recovery::repo::open::RepositoryOptions;
+use crate::commands::protection::site::{AccessOptions, SiteOptions};
+use crate::commands::recovery::repo::open::{RepositoryOptions, locate, read_kit};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{notify, warn};
+use crate::ui::output::{Output, notify, warn};
 use crate::ui::text;
 
 /// How often, and how many times, a demotion looks whether the journals have all changes.
@@ -28,7 +29,7 @@ const JOURNAL_POLLS_MAX: u32 = 120;
 /// Arguments of `cluster follow`.
 #[derive(Debug, Args)]
 #[command(mut_arg("at_commit", |arg| arg.hide(true)), mut_arg("version_at", |arg| arg.hide(true)))]
-#[command(mut_arg("deleted", |arg| arg.hide(true)))]
+#[command(mut_arg("deleted", |arg| arg.hide(true)), mut_group("RepositoryOptions", |group| group.required(false)))]
 pub struct Follow {
     #[command(flatten)]
     repository: RepositoryOptions,
@@ -43,21 +44,28 @@ pub struct Follow {
 /// Arguments of `cluster promote`.
 #[derive(Debug, Args)]
 pub struct Promote {
-    /// Only say how old the data is
+    /// Only check what the promotion needs: the recovery point, credentials, other sites, addresses and space
     #[arg(long)]
     dry_run: bool,
+    /// Rehearse: become writable without contacting a site, until `cluster follow` discards the changes
+    #[arg(long, conflicts_with_all = ["force", "no_adopt", "new_authority", "kit", "credentials_file", "profile"])]
+    test: bool,
     /// Give up the changes that the standby cannot apply; on a demoted cluster, do not check that it still owns its sites
     #[arg(long)]
     force: bool,
-    /// Only stop following and become writable, without a site: for a rehearsal, or if the bucket is lost
-    #[arg(long, conflicts_with_all = ["new_authority", "credentials_file", "profile"])]
+    /// Become writable without contacting the followed site, if that is lost; `site adopt` takes it over later
+    #[arg(long)]
     no_adopt: bool,
     /// After a compromise: reject all certificates of the primary, and leave out its passwords, share links and notifications
     #[arg(long)]
     new_authority: bool,
-    /// Read credentials that may write from this file [default: the environment, or else those of `cluster follow`]
+    /// Fence the primary at the site of this recovery kit too, and adopt it; repeat it for each site
     #[arg(long, value_name = "FILE")]
-    credentials_file: Option<PathBuf>,
+    kit: Vec<PathBuf>,
+    /// Read credentials that may write from this file [default: the environment, or else those of `cluster follow`]; give one
+    /// for all sites or one for each, in the order of the kits; the followed site comes first unless its kit is given
+    #[arg(long, value_name = "FILE")]
+    credentials_file: Vec<PathBuf>,
     /// Use this AWS profile [default: AWS_PROFILE]
     #[arg(long, value_name = "NAME")]
     profile: Option<String>,
@@ -69,50 +77,115 @@ pub async fn follow(arguments: Follow, invocation: &mut Invocation) -> Result<()
         return Err(CliError::usage("a standby does not follow deleted backups"));
     }
     let client = invocation.connect().await?;
-    let follow = v1::FollowRepository { policy: policy.unwrap_or_default(), has_kit: repository.kit()?.is_some() };
-    let started =
-        client.start_restore(repository.grant(None, start_restore_request::Scope::Follow(follow)).await?).await?;
+    let started = if repository.is_selected() {
+        let follow = v1::FollowRepository { policy: policy.unwrap_or_default(), has_kit: repository.kit()?.is_some() };
+        client.start_restore(repository.grant(None, start_restore_request::Scope::Follow(follow)).await?).await?
+    } else if policy.is_some() || repository.access().specifies_credentials() {
+        return Err(CliError::usage("specify --kit, --site or --url, or no option at all to end a test"));
+    } else {
+        client.end_test().await?
+    };
     if detach {
         return job::show(&started, &client, &mut invocation.output).await;
     }
-    wait(&job::name(&started)?, Until::Serving, &client, &mut invocation.output).await
+    let until = if repository.is_selected() { Until::Serving } else { Until::Following };
+    wait(&job::name(&started)?, until, &client, &mut invocation.output).await
 }
 
 pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let jobs = client.unresolved_jobs().await?;
     let mut restores = jobs.iter().filter(|job| !job.has_ended()).filter_map(v1::Job::unpack::<v1::RestoreJob>);
-    let followed = restores.find(|job| job.standby.is_some());
-    let credentials = followed.map(|job| arguments.credentials(&job.url)).transpose()?.flatten();
-    let Promote { dry_run, force, no_adopt, new_authority, .. } = arguments;
-    let response = client
-        .promote(v1::PromoteRequest { dry_run, force, credentials, no_adopt, new_authority, ..Default::default() })
-        .await?;
+    let Promote { dry_run, force, no_adopt, new_authority, test, .. } = arguments;
+    let mut request = v1::PromoteRequest { dry_run, force, no_adopt, new_authority, test, ..Default::default() };
+    let followed = restores.find(|job| job.standby.is_some() && !test);
+    let others = followed.map(|job| arguments.add_sites(&job.url, &mut request)).transpose()?.unwrap_or_default();
+    let response = client.promote(request).await?;
     let output = &mut invocation.output;
-    let (Some(served), Some(newest)) = (text::time_of(response.served_time), text::time_of(response.newest_time))
-    else {
+    if !response.checks.is_empty() {
+        return show_checks(&response, output);
+    }
+    let Some(age) = age(&response) else {
         let line = if dry_run { "the cluster would become writable again" } else { "the cluster is writable again" };
         return output.summary(line, &json!({ "writable": !dry_run }));
     };
-    let age = text::between(newest, Timestamp { seconds: Clock::real().wall().seconds, nanoseconds: 0 });
-    let [served, newest] = [served, newest].map(text::exact_time);
-    let line = format!("the newest recovery point is {newest}, {age} ago; the standby has applied that of {served}");
-    if dry_run {
-        return output.result(line, &json!({ "recovery_point": newest, "applied": served }));
-    }
-    notify(output.format(), &line);
     let name: JobName = response.job.parse().map_err(|_| ClientError::missing("promote the cluster", "job"))?;
-    wait(&name, Until::Ended, &client, output).await
+    if test {
+        return wait(&name, Until::Serving, &client, output).await;
+    }
+    notify(output.format(), &age);
+    // A forced promotion fails although the cluster is promoted.
+    let promoted = wait(&name, Until::Ended, &client, output).await;
+    for (kit, options) in others {
+        adopt_other_site(&client, &kit, options, output).await;
+    }
+    promoted
+}
+
+/// Says how old the files of a promotion are, if that is known.
+fn age(response: &v1::PromoteResponse) -> Option<String> {
+    let newest = text::time_of(response.newest_time)?;
+    let age = text::between(newest, Timestamp { seconds: Clock::real().wall().seconds, nanoseconds: 0 });
+    let [served, newest] = [text::time_of(response.served_time)?, newest].map(text::exact_time);
+    Some(format!("the newest recovery point is {newest}, {age} ago; the standby has applied that of {served}"))
+}
+
+/// Prints the result of a dry run, and fails if the promotion would.
+fn show_checks(response: &v1::PromoteResponse, output: &mut Output) -> Result<(), CliError> {
+    let result =
+        |check: &v1::PromotionCheck| check.outcome().as_str_name().trim_start_matches("OUTCOME_").to_lowercase();
+    let rows = response.checks.iter().map(|check| vec![check.name.clone(), result(check), check.detail.clone()]);
+    output.text_table(&["CHECK", "RESULT", "DETAIL"], rows)?;
+    let checks = response
+        .checks
+        .iter()
+        .map(|check| json!({ "name": check.name, "result": result(check), "detail": check.detail }));
+    let [newest, served] = [response.newest_time, response.served_time].map(text::exact_time_of);
+    let value = json!({ "recovery_point": newest, "applied": served, "checks": Vec::from_iter(checks) });
+    output.result(age(response).unwrap_or_default(), &value)?;
+    let failed = response.checks.iter().filter(|check| check.outcome() == v1::promotion_check::Outcome::Failed);
+    let subjects = Vec::from_iter(failed.map(|check| check.name.as_str())).join(", ");
+    if subjects.is_empty() { Ok(()) } else { Err(CliError::Unhealthy { subjects }) }
 }
 
 impl Promote {
-    /// Returns `None` if neither an option nor the environment names credentials.
-    fn credentials(&self, url: &str) -> Result<Option<v1::SiteCredentials>, CliError> {
-        let (credentials_file, profile) = (self.credentials_file.clone(), self.profile.clone());
-        let options = SiteOptions { credentials_file, profile, ..SiteOptions::default() };
-        let credentials = options.credentials(&url.parse()?)?;
-        let is_found = !matches!(credentials.identity, None | Some(site::Identity::Ambient));
-        Ok(is_found.then(|| credentials.into()))
+    /// Adds the credentials of the `followed` site and the kits of the others to a request. Returns the others' kits and options.
+    fn add_sites(
+        &self,
+        followed: &str,
+        request: &mut v1::PromoteRequest,
+    ) -> Result<Vec<(PathBuf, SiteOptions)>, CliError> {
+        let mut sites = Vec::new();
+        for path in &self.kit {
+            let kit = read_kit(path)?;
+            let (location, settings) = locate(&kit.url, Some(&kit.url), &AccessOptions::default())?;
+            let other = (location.to_string() != followed).then_some((path, kit, settings));
+            sites.push((location, other));
+        }
+        if sites.iter().all(|(_, other)| other.is_some()) {
+            sites.insert(0, (followed.parse()?, None));
+        }
+        let mut others = Vec::new();
+        for (index, (location, other)) in sites.into_iter().enumerate() {
+            let credentials_file = self.credentials_file.get(index).or(self.credentials_file.last()).cloned();
+            let options = SiteOptions { credentials_file, profile: self.profile.clone(), ..SiteOptions::default() };
+            let credentials =
+                location.provider().map(|_| options.credentials(&location)).transpose()?.unwrap_or_default();
+            let Some((path, kit, settings)) = other else {
+                let is_found = !matches!(credentials.identity, None | Some(site::Identity::Ambient));
+                request.credentials = is_found.then(|| credentials.into());
+                continue;
+            };
+            request.other_sites.push(v1::RepositoryGrant {
+                url: location.to_string(),
+                settings: Some(settings.into()),
+                repository: kit.repository.to_string(),
+                private_key: kit.private.expose().to_vec().into(),
+                credentials: Some(credentials.into()),
+            });
+            others.push((path.clone(), options));
+        }
+        Ok(others)
     }
 }
 

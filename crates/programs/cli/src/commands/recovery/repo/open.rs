@@ -160,6 +160,11 @@ impl RepositoryOptions {
         Ok(self.kit.iter().enumerate().map(alone).collect())
     }
 
+    /// Returns whether any option names a repository.
+    pub const fn is_selected(&self) -> bool {
+        !self.kit.is_empty() || self.url.is_some() || self.site_name.is_some()
+    }
+
     /// Returns the path of the kit, if there is one.
     pub fn kit(&self) -> Result<Option<&Path>, CliError> {
         if self.kit.len() > 1 {
@@ -479,7 +484,7 @@ impl BackupSelector {
 
 /// Returns a site's location and settings. A plain `url` inherits the settings in `kit_url` if both have the same
 /// provider.
-fn locate(
+pub fn locate(
     url: &str,
     kit_url: Option<&str>,
     access: &AccessOptions,

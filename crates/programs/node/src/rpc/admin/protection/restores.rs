@@ -1,7 +1,9 @@
 //! The `Restores` service: jobs that restore from a repository or a snapshot into the cluster.
 
+use cluster::ClusterError;
 use cluster::leases::Holders;
 use import::ImportError;
+use namespace::View;
 use roles::Event;
 use tonic::{Request, Response};
 use types::ErrorKind;
@@ -11,6 +13,18 @@ use wire::{ErrorCode, Failure, RpcResult, v1};
 
 use crate::rpc::admin::jobs::read_job;
 use crate::rpc::{AdminService, principal};
+
+impl AdminService {
+    /// Fails during the test of a standby, which must change no site and no domain.
+    pub(crate) async fn reject_in_test(&self) -> Result<(), Failure> {
+        match self.daemon.member()?.state.read(|view| view.role()).await? {
+            Some(types::ClusterRole::Testing { .. }) => {
+                Err(Failure::new(ErrorKind::Conflict, ErrorCode::Restore, types::UseKind::Test.to_string()))
+            }
+            _ => Ok(()),
+        }
+    }
+}
 
 #[tonic::async_trait]
 impl Restores for AdminService {
@@ -52,7 +66,23 @@ impl Restores for AdminService {
         {
             confinement.check_site(&site.url, &site.settings, &credentials.into()).await?;
         }
-        let promoted = Box::pin(imports.promote(principal, request.into_inner())).await;
+        if let Some(confinement) = member.config.confinement.of_caller(&request) {
+            for v1::RepositoryGrant { url, settings, credentials, .. } in request.get_ref().other_sites.clone() {
+                confinement
+                    .check_site(&url, &settings.unwrap_or_default().into(), &credentials.unwrap_or_default().into())
+                    .await?;
+            }
+        }
+        let request = request.into_inner();
+        let promoted = if request.dry_run {
+            let read = |view: View| Ok::<_, ClusterError>([address::alerts(&view)?, smb::alerts(&view)?].concat());
+            let alerts = member.state.read(read).await?;
+            Box::pin(imports.check_promotion(principal, request, alerts)).await
+        } else {
+            // Mounts may have buffered changes that belong in the snapshot of a test.
+            member.state.flush_holders(Holders::ALL).await?;
+            Box::pin(imports.promote(principal, request)).await
+        };
         Ok(Response::new(promoted.map_err(ImportError::into_failure)?))
     }
 

@@ -27,6 +27,7 @@ impl AdminService {
 #[tonic::async_trait]
 impl Sites for AdminService {
     async fn add(&self, request: Request<v1::AddSiteRequest>) -> RpcResult<v1::Site> {
+        self.reject_in_test().await?;
         let key = idempotency_key(&request.get_ref().request_id)?;
         let admin = self.site_admin(&request)?;
         let confinement = self.daemon.config.confinement.of_caller(&request);
@@ -48,6 +49,7 @@ impl Sites for AdminService {
     }
 
     async fn update(&self, request: Request<v1::UpdateSiteRequest>) -> RpcResult<v1::Site> {
+        self.reject_in_test().await?;
         let admin = self.site_admin(&request)?;
         let confinement = self.daemon.config.confinement.of_caller(&request);
         let v1::UpdateSiteRequest { site, update_mask, credentials } = request.into_inner();
@@ -90,6 +92,7 @@ impl Sites for AdminService {
     }
 
     async fn relocate(&self, request: Request<v1::RelocateSiteRequest>) -> RpcResult<v1::Job> {
+        self.reject_in_test().await?;
         let admin = self.site_admin(&request)?;
         let confinement = self.daemon.config.confinement.of_caller(&request);
         let v1::RelocateSiteRequest { site, metadata_key, digest_key, credentials, accept_older } =

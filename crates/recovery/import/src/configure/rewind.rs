@@ -1,0 +1,200 @@
+//! Gives a standby back the settings that it had before a test (docs/protocols/protection-standby.md#tests).
+
+use std::collections::BTreeMap;
+
+use backup::{Configuration, NEXT_UID, NOTIFICATION};
+use namespace::View;
+use serde_json::Value;
+use types::{
+    Blocklist, Condition, Constraint, DomainAccount, ErrorKind, ImportLock, Lin, LocalUser, Login, Operation,
+    PlacementCheck, PlacementRule, QuotaOperation, Record as _, RecordUpdate, RecordWrite, RemovedDirectory, Revision,
+    ScheduleOperation, SmbDomain, SnapshotSchedule, User,
+};
+
+use super::withdrawals::{blocklist, by_name};
+use crate::job::Job;
+use crate::{ImportContext, ImportError};
+
+/// Starts the warnings about the end of a test.
+pub const PREFIX: &str = "after the test, ";
+/// Records or operations per proposal.
+const BATCH: usize = 64;
+/// The kinds of records that stay. A test cannot change the domain, and the UIDs that it has used may own files in a snapshot.
+const UNTOUCHED_KINDS: [&str; 3] = [SmbDomain::KIND, DomainAccount::KIND, NEXT_UID];
+/// Kinds that are not in a [`Configuration`], but whose new records would have an effect later.
+const UNSAVED_KINDS: [&str; 2] = ["invitation", RemovedDirectory::KIND];
+
+/// The changes that undo those of a test.
+#[derive(Default)]
+pub struct Plan {
+    records: Vec<RecordWrite>,
+    operations: Vec<Operation>,
+    /// The placement rules to set.
+    rules: Vec<(Lin, Rule)>,
+    warnings: Vec<String>,
+}
+
+#[derive(PartialEq)]
+struct Rule {
+    constraint: Constraint,
+    best_effort: bool,
+}
+
+impl Plan {
+    /// Compares `view` with the settings from `before` a test that has run `since` a revision. Performs blocking I/O.
+    pub fn new(
+        view: &View,
+        mut before: Configuration,
+        since: Revision,
+        is_promoted: bool,
+    ) -> Result<Self, ImportError> {
+        let now = Configuration::current(view)?;
+        keep_revocations(&mut before, &now);
+        let mut plan = Self { warnings: settle_blocks(&mut before, &now, is_promoted), ..Self::default() };
+        plan.add_records(&before, &now);
+        plan.add_others(&before, &now);
+        for kind in UNSAVED_KINDS {
+            let records = view.raw_records(kind, "").collect::<Result<Vec<_>, _>>()?;
+            records
+                .iter()
+                .filter(|record| record.created > since)
+                .for_each(|record| plan.write(kind, &record.name, None));
+        }
+        Ok(plan)
+    }
+
+    fn write(&mut self, kind: &str, name: &str, json: Option<String>) {
+        let value = json.map(Into::into);
+        self.records.push(RecordWrite {
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+            condition: Condition::Any,
+            value,
+        });
+    }
+
+    fn add_records(&mut self, before: &Configuration, now: &Configuration) {
+        let [wanted, present] = [before, now].map(|of| {
+            let records = of.records.iter().filter(|record| !UNTOUCHED_KINDS.contains(&record.kind.as_str()));
+            BTreeMap::from_iter(records.map(|record| ((record.kind.as_str(), record.name.as_str()), record.json())))
+        });
+        let secret = |json: Option<&String>| json?.parse::<Value>().ok()?.get("secret").cloned();
+        for ((kind, name), json) in differences(wanted, &present) {
+            // While these keep their secret, only their progress changes: the delivered alerts, and the used one-time codes.
+            let is_progress = [NOTIFICATION, Login::KIND].contains(&kind)
+                && secret(json.as_ref()) == secret(present.get(&(kind, name)));
+            if !is_progress && (json.is_some() || !before.records_left_out.contains_key(kind)) {
+                self.write(kind, name, json);
+            }
+        }
+    }
+
+    /// Adds the quotas, snapshot schedules and placement rules.
+    fn add_others(&mut self, before: &Configuration, now: &Configuration) {
+        let quotas =
+            |of: &Configuration| BTreeMap::from_iter(of.quotas.iter().map(|quota| (quota.account, quota.limits)));
+        for (account, limits) in differences(quotas(before), &quotas(now)) {
+            let removal = (before.quotas_left_out == 0).then_some(QuotaOperation::Remove { account });
+            self.operations
+                .extend(limits.map(|limits| QuotaOperation::Set { account, limits }).or(removal).map(Operation::Quota));
+        }
+        let schedules = |of: &Configuration| {
+            BTreeMap::from_iter(of.snapshot_schedules.iter().map(|own| (own.name.clone(), own.clone())))
+        };
+        let present = schedules(now);
+        for (name, wanted) in differences(schedules(before), &present) {
+            self.operations.push(Operation::Schedule(match (wanted, present.get(&name)) {
+                (Some(wanted), Some(own)) => {
+                    ScheduleOperation::Update(SnapshotSchedule { modified: own.modified, ..wanted })
+                }
+                (Some(wanted), None) => ScheduleOperation::Create(wanted),
+                (None, _) => ScheduleOperation::Delete { name },
+            }));
+        }
+        for (directory, rule) in differences(rules(before), &rules(now)) {
+            let name = directory.to_string();
+            let unset = RecordUpdate::default().delete::<PlacementRule>(&name, Condition::Any);
+            match rule {
+                Some(rule) => self.rules.push((directory, rule)),
+                None => self.records.extend(unset.put(&name, &PlacementCheck::default(), Condition::Any).writes),
+            }
+        }
+    }
+
+    /// Makes the changes, except to the quotas and rules of directories that are missing. Returns warnings.
+    pub async fn apply(mut self, context: &ImportContext, job: &Job) -> Result<Vec<String>, ImportError> {
+        for batch in self.records.chunks(BATCH) {
+            let update = cluster::accounts::changed(RecordUpdate { writes: batch.to_vec(), audit: None });
+            context.state.propose(update.put(&job.step_lock(), &ImportLock, Condition::Present)).await?;
+        }
+        for batch in self.operations.chunks(BATCH) {
+            context.state.submit_all(batch.to_vec()).await?;
+        }
+        for (directory, Rule { constraint, best_effort }) in self.rules {
+            match context.host.set_rule(directory, constraint, best_effort).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::InvalidRequest) => {
+                    self.warnings.push(format!("{PREFIX}a placement rule was not restored: {error}"));
+                }
+                result => result?,
+            }
+        }
+        Ok(self.warnings)
+    }
+}
+
+/// Returns the keys that only `present` has, without a value, and then the wanted entries that it lacks.
+fn differences<K: Ord + Clone, V: PartialEq>(wanted: BTreeMap<K, V>, present: &BTreeMap<K, V>) -> Vec<(K, Option<V>)> {
+    let mut changes =
+        Vec::from_iter(present.keys().filter(|key| !wanted.contains_key(*key)).map(|key| (key.clone(), None)));
+    changes.extend(
+        wanted
+            .into_iter()
+            .filter(|(key, value)| present.get(key) != Some(value))
+            .map(|(key, value)| (key, Some(value))),
+    );
+    changes
+}
+
+fn rules(of: &Configuration) -> BTreeMap<Lin, Rule> {
+    let directories = of.pools.iter().flat_map(|saved| saved.directories.iter().map(move |lin| (*lin, saved)));
+    directories
+        .map(|(lin, saved)| {
+            (lin, Rule { constraint: saved.pool.constraint.clone(), best_effort: saved.best_effort.contains(&lin) })
+        })
+        .collect()
+}
+
+/// Keeps what has happened to the keys from before the test. A revocation is final, and a renewal has replaced a certificate.
+fn keep_revocations(before: &mut Configuration, now: &Configuration) {
+    let mut later = by_name::<User>(now);
+    for (name, mut user) in by_name::<User>(before) {
+        let Some(later) = later.remove(&name).filter(|later| *later != user) else { continue };
+        user.revoked |= later.first_valid_generation() > user.generation;
+        for key in &mut user.keys {
+            key.expires =
+                later.keys.iter().find(|own| own.fingerprint == key.fingerprint).map_or(key.expires, |own| own.expires);
+            user.expires = user.expires.max(key.expires);
+        }
+        before.put(&name, &user);
+    }
+}
+
+/// Returns a warning for each earlier user whom the test has blocked. A promotion keeps those blocks, because the primary may
+/// have been lost before it could record them.
+fn settle_blocks(before: &mut Configuration, now: &Configuration, is_promoted: bool) -> Vec<String> {
+    let knows = |of: &Configuration, name: &str| {
+        of.records
+            .iter()
+            .any(|record| record.name == name && [User::KIND, LocalUser::KIND].contains(&record.kind.as_str()))
+    };
+    let mut list = blocklist(before);
+    let mut added = blocklist(now).users;
+    added.retain(|user| (knows(before, &user.name) || !knows(now, &user.name)) && list.add(user.clone()));
+    if is_promoted && !added.is_empty() {
+        list.own.extend(added.iter().map(|user| user.name.clone()));
+        before.put(Blocklist::NAME, &list);
+    }
+    let state = if is_promoted { "stays blocked until `holdfast user unblock`" } else { "is no longer blocked here" };
+    added.iter().map(|user| format!("{PREFIX}user {:?} {state}", user.name)).collect()
+}

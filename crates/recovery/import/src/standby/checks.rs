@@ -1,0 +1,124 @@
+//! The checks of `cluster promote --dry-run`.
+
+use std::time::Duration;
+
+use types::{ErrorKind, FloatingAddress, PoolId, Principal, rounded_bytes};
+use wire::v1::promotion_check::Outcome;
+use wire::v1::{self, PromotionCheck};
+
+use super::requests::event;
+use super::sites;
+use crate::job::Job;
+use crate::{ImportContext, ImportError, prepare};
+
+/// Less free space than the capacity divided by this gets a warning.
+const FREE_DIVISOR: u64 = 10;
+const PROBE_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// Returns a check that has the outcome `bad` if `result` is an error.
+fn check(name: &str, bad: Outcome, result: Result<String, String>) -> PromotionCheck {
+    let outcome = if result.is_ok() { Outcome::Ok } else { bad };
+    PromotionCheck { name: name.to_owned(), outcome: outcome.into(), detail: result.unwrap_or_else(|problem| problem) }
+}
+
+impl ImportContext {
+    /// Runs the dry run of a promotion. Unlike [`Self::promote`], it goes on after a problem, and lists all of them. `alerts`
+    /// are those of the floating addresses and SMB shares.
+    ///
+    /// # Errors
+    /// The role of the cluster does not allow the promotion.
+    pub async fn check_promotion(
+        &self,
+        principal: Principal,
+        request: v1::PromoteRequest,
+        alerts: Vec<v1::Alert>,
+    ) -> Result<v1::PromoteResponse, ImportError> {
+        let promoted = Box::pin(self.promote(principal, v1::PromoteRequest { dry_run: true, ..request.clone() }));
+        let Some(job) = self.standby_job().await? else { return promoted.await };
+        job.clone().apply(&event(&request, [0; 32]))?;
+        let (promoted, sites) = futures::future::join(promoted, Box::pin(self.check_sites(&job, &request))).await;
+        let files = promoted.as_ref().map(|_| "the standby can reach it".to_owned()).map_err(ToString::to_string);
+        let mut checks = vec![check("recovery point", Outcome::Failed, files)];
+        checks.extend(sites?);
+        checks.extend([self.check_addresses(&alerts).await?, self.check_space().await?]);
+        Ok(v1::PromoteResponse { checks, ..promoted.unwrap_or_default() })
+    }
+
+    /// Tries the credentials of each site that the promotion would write to.
+    async fn check_sites(&self, job: &Job, request: &v1::PromoteRequest) -> Result<Vec<PromotionCheck>, ImportError> {
+        let mut checks = Vec::new();
+        if request.test {
+            return Ok(checks);
+        }
+        if !request.no_adopt {
+            let written = self.clock.timeout(PROBE_TIMEOUT, Box::pin(self.try_credentials(job, request))).await;
+            let url = &job.site.url;
+            checks.push(check(
+                "credentials",
+                Outcome::Failed,
+                match written {
+                    Ok(Ok(())) => Ok(format!("they can write to {url}")),
+                    Ok(Err(ImportError::Open(error))) if error.kind() == ErrorKind::Denied => {
+                        Err(format!("{error}: give credentials that may write with --credentials-file"))
+                    }
+                    Ok(Err(error)) => Err(error.to_string()),
+                    Err(_) => Err(format!("{url} does not answer")),
+                },
+            ));
+        }
+        let others = Box::pin(sites::fence_others(self, job, &request.other_sites, true)).await?;
+        checks.extend(others.is_empty().then(|| check("other sites", Outcome::Ok, Ok("none is known".to_owned()))));
+        for sites::SiteFence { name, problem } in others {
+            let problem = problem.map(|problem| format!("the primary would not be fenced there: {problem}"));
+            let result = problem.map_or_else(|| Ok("its kit and credentials work".to_owned()), Err);
+            checks.push(check(&format!("site {name}"), Outcome::Warning, result));
+        }
+        Ok(checks)
+    }
+
+    /// Writes a probe object to the followed site, as the promotion would write its owner object.
+    async fn try_credentials(&self, job: &Job, request: &v1::PromoteRequest) -> Result<(), ImportError> {
+        let grant = self.promotion_grant(job, request).await?;
+        let mut site = job.site.clone();
+        let repository = grant.open(job, self).await?;
+        prepare::inherit_checksum(&mut site, prepare::saved_checksum(&repository).await?);
+        sites::try_writing(self, &site.url, *site.settings, grant.credentials)
+            .await
+            .map_err(|error| ImportError::Open(error.into()))
+    }
+
+    async fn check_addresses(&self, alerts: &[v1::Alert]) -> Result<PromotionCheck, ImportError> {
+        let addresses = self.state.read(|view| view.records::<FloatingAddress>()).await?;
+        let names = Vec::from_iter(addresses.into_iter().map(|address| address.name)).join(", ");
+        let result = match alerts {
+            [] if names.is_empty() => {
+                Ok("this cluster has no floating address: point the clients at its nodes".to_owned())
+            }
+            [] => Ok(format!("point the clients at {names}")),
+            _ => Err(Vec::from_iter(alerts.iter().map(|alert| alert.summary.as_str())).join(" ")),
+        };
+        Ok(check("addresses", Outcome::Warning, result))
+    }
+
+    async fn check_space(&self) -> Result<PromotionCheck, ImportError> {
+        let topology = self.host.topology().await?;
+        let mut found = Vec::from_iter(self.host.check_growth().err().map(|error| error.to_string()));
+        let mut is_enough = found.is_empty();
+        for pool in topology.pools.iter().filter(|pool| pool.shards.is_none()) {
+            let space = topology.effective_space(pool);
+            let is_low = space.free_bytes <= space.capacity_bytes / FREE_DIVISOR;
+            let [free, capacity] = [space.free_bytes, space.capacity_bytes].map(rounded_bytes);
+            found.extend(
+                (is_low || pool.id == PoolId::DEFAULT)
+                    .then(|| format!("pool {} has {free} of {capacity} free", pool.name())),
+            );
+            is_enough &= !is_low;
+        }
+        let found = found.join("; ");
+        Ok(check(
+            "space",
+            Outcome::Warning,
+            if is_enough { Ok(found) } else { Err(format!("{found}: add nodes or disks, or delete snapshots")) },
+        ))
+    }
+}
