@@ -194,7 +194,7 @@ fn expired_session_costs_only_its_locks() {
         "
         data = random.randbytes(6000)
         locked, waiting = os.open('a/locks/f', os.O_RDWR | os.O_CREAT), os.open('b/locks/f', os.O_RDWR)
-        fcntl.flock(locked, fcntl.LOCK_EX)
+        fcntl.lockf(locked, fcntl.LOCK_EX)
         os.mkdir('a/d/own')
         write('a/d/own/part', data)
         fsync('a/d/own')
@@ -204,7 +204,13 @@ fn expired_session_costs_only_its_locks() {
                 write('a/d/own/new/' + name, data)
         leave_unsent('a', lambda: os.rename('a/d/own/part', 'a/d/own/whole'), rest)
         try:
-            fcntl.flock(waiting, fcntl.LOCK_EX)
+            # Taking the lock would contest the changes.
+            while True:
+                try:
+                    os.lockf(waiting, os.F_TEST, 0)
+                    break
+                except (BlockingIOError, PermissionError):
+                    time.sleep(0.1)
         finally:
             signal_mount('a', signal.SIGCONT)
         fsync('a')
