@@ -100,7 +100,7 @@ impl ScheduleStatus {
 fn blocker(destinations: &Destinations) -> Option<String> {
     match destinations.all.as_slice() {
         _ if !destinations.eligible().is_empty() => None,
-        [Destination { site, .. }] if !site.state.kit_exported => Some(format!(
+        [Destination { site, .. }] if !site.state.kit_exported && !site.awaits_adoption() => Some(format!(
             "backups wait for the recovery kit to be exported: run `holdfast repo kit {} --output FILE`",
             site.name
         )),

@@ -65,7 +65,9 @@ fn old_primary_is_fenced_at_every_site_that_has_a_kit() {
         first_site.node(1).start().unwrap();
         first.fails("fs mkdir /stale", "not the primary");
         first.fails("backup run q", "not the primary");
-        second.ok("site adopt third --kit DIR/third.kit");
+        second.fails("backup run q", "holdfast site adopt third");
+        second.ok("repo kit third --passphrase-file DIR/passphrase --output DIR/new.kit");
+        second.ok("site adopt third --kit DIR/new.kit");
         assert_eq!(second.rows("backup list --policy q --site third").len(), 1);
     });
 }
@@ -142,6 +144,7 @@ fn promotion_without_the_bucket_is_completed_by_an_adoption() {
         bucket.refuse(|_| Some(Refusal::Unavailable));
         second.all_ok(&["cluster promote --no-adopt", "fs mkdir /data/new", "user show guest"]);
         assert_eq!(second.rows("snapshot schedule list").len(), 1);
+        assert!(!has_alert(&second, "repo kit"), "only an adoption helps");
         let created = second.json("fs stat /data/new");
         assert!(created["lin"].as_u64() > Some(1 << 40), "{created}");
 

@@ -20,7 +20,8 @@ impl Backups for AdminService {
         // The state machine would reject this too, but without the reasons. It reports an unknown policy.
         let destinations = member.state.read(move |view| view.destinations(policy)).await.ok();
         let is_hopeless = |sites: &namespace::Destinations| {
-            sites.eligible().is_empty() && sites.all.iter().any(|to| to.site.state.kit_exported)
+            sites.eligible().is_empty()
+                && sites.all.iter().any(|to| to.site.state.kit_exported || to.site.awaits_adoption())
         };
         if let Some(reason) = destinations.filter(is_hopeless).and_then(|sites| sites.shortfall()) {
             return Err(Failure::new(ErrorKind::Conflict, ErrorCode::TooFewSites, reason).into());

@@ -152,8 +152,11 @@ impl Sites for AdminService {
 
     async fn kit_exported(&self, request: Request<v1::KitExportedRequest>) -> RpcResult<v1::KitExportedResponse> {
         let principal = principal(&request)?;
-        let exported = Registration::KitExported { site: SiteId(request.into_inner().site) };
-        self.daemon.member()?.state.propose_for(principal, Operation::Register(exported)).await?;
+        let (member, site) = (self.daemon.member()?, SiteId(request.into_inner().site));
+        // Such a site would then look like that of a rehearsal, which cannot be adopted.
+        if !member.site(site).await?.awaits_adoption() {
+            member.state.propose_for(principal, Operation::Register(Registration::KitExported { site })).await?;
+        }
         Ok(Response::new(v1::KitExportedResponse {}))
     }
 }
