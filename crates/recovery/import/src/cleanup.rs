@@ -39,6 +39,7 @@ impl Cleanup {
             snapshots::delete_working(&self.context, |_| true).await?;
             kept::delete(&self.context, kept::PRIMARY).await?;
             kept::delete(&self.context, kept::BEFORE_TEST).await?;
+            kept::delete(&self.context, kept::BEFORE_RETURN).await?;
         }
         let keystore = self.context.keystore.clone();
         Ok(blocking(move || keystore.remove_grant(id)).await?)

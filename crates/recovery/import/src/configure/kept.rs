@@ -20,6 +20,8 @@ use crate::{ImportContext, ImportError};
 pub const PRIMARY: &str = "primary";
 /// The name of the copy of a standby's own settings from before its last test.
 pub const BEFORE_TEST: &str = "before test";
+/// The name of the copy that has the sites and policies which a former primary removed when it began to follow.
+pub const BEFORE_RETURN: &str = "before return";
 const PART_BYTES: usize = 512 << 10;
 /// How long a standby that has no copy waits for the bucket.
 const SITE_TIMEOUT: Duration = Duration::from_secs(10);

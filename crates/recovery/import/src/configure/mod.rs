@@ -133,23 +133,22 @@ pub async fn detach(context: &ImportContext, job: &mut Job) -> Result<(), Import
     let grant = Grant::load(context, job.id).await.ok();
     let Some(mut saved) = kept::of_primary(context, job).await? else {
         job.warn(
-            "the primary's certificates, schedules, sites and policies cannot be read: create them again".to_owned(),
+            "the primary's certificates, schedules, sites and policies cannot be read: create the missing ones"
+                .to_owned(),
         );
         let own = context.state.read(|view| Configuration::current(&view)).await?;
         if job.scope.has_new_authority() {
             Box::pin(mirror(context, job, &own, None)).await?;
         }
-        return Configurer { context, job }.finish_promotion(&own, None).await;
+        let own = kept::load(context, kept::BEFORE_RETURN).await?.unwrap_or(own);
+        return Configurer { context, job }.finish_detached(&own).await;
     };
     for site in saved.sites.iter_mut().filter(|site| site.repository == job.site.repository) {
         (site.url, *site.settings) = (job.site.url.clone(), tuned(context, &job.site, &site.settings)?);
     }
     let mut configurer = Configurer { context, job };
     Box::pin(configurer.add_all_but_backups(&mut saved, None, grant.as_ref())).await?;
-    for policy in &saved.policies {
-        configurer.add_policy(policy, &saved).await?;
-    }
-    configurer.finish_promotion(&saved, None).await
+    configurer.finish_detached(&saved).await
 }
 
 /// Returns the settings with which a job reaches its site, completed with the saved ones that concern uploads.
@@ -198,6 +197,14 @@ impl Configurer<'_> {
         Box::pin(self.add_users(saved, &secrets, newest, grant)).await?;
         Box::pin(self.add_records(saved, &secrets)).await?;
         self.add_settings(saved).await
+    }
+
+    /// Adds the saved policies and sites, all of which await their adoption.
+    async fn finish_detached(&mut self, saved: &Configuration) -> Result<(), ImportError> {
+        for policy in &saved.policies {
+            self.add_policy(policy, saved).await?;
+        }
+        self.finish_promotion(saved, None).await
     }
 
     /// On a standby, marks all sites but the `adopted` one, and pauses the policies that it did not follow. That includes

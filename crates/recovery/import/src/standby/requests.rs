@@ -17,7 +17,7 @@ use types::{
 use wire::{JobName, v1};
 
 use super::{Served, Standby, Step, role};
-use crate::configure::UserCredentials;
+use crate::configure::{UserCredentials, kept};
 use crate::grant::{Grant, connect};
 use crate::job::{Job, Stage, running};
 use crate::prepare::{self, choose_sources};
@@ -128,6 +128,10 @@ pub async fn step_down(context: &ImportContext, job: &mut Job) -> Result<(), Imp
     // The new primary decides when the blocks end that it has taken over.
     state.update(types::Blocklist::NAME, By::NODE, |list: &mut types::Blocklist| list.own.clear()).await?;
     *served = Some(Served { snapshot: context.ensure_snapshot(unsent.clone()).await?, time: None });
+    if kept::load(context, kept::BEFORE_RETURN).await?.is_none() {
+        let own = state.read(|view| backup::Configuration::current(&view)).await?;
+        kept::save(context, kept::BEFORE_RETURN, &own).await?;
+    }
     let repository = job.site.repository;
     if let Some(site) = state.read(|view| view.sites()).await?.into_iter().find(|site| site.repository == repository) {
         for policy in state.read(|view| view.policies()).await? {

@@ -59,6 +59,8 @@ fn promotion_and_return_that_lose_the_bucket_end_without_it() {
         run_until_denied(&first, FOLLOW, "tables/");
         bucket.refuse(|_| Some(Refusal::NotFound));
         escape(&first);
+        bucket.accept_all();
+        first.all_ok(&["site adopt cloud --kit DIR/kit --credentials-file DIR/credentials", "backup run p"]);
     });
 }
 
