@@ -94,13 +94,14 @@ fn check_former_primary(
     let name = &site.name;
     if owner <= site.generation {
         return Err(conflict(format!(
-            "this cluster is the primary of site {name:?}: run `holdfast cluster promote` on the standby first"
+            "this cluster is the primary of site {name:?}: run `holdfast cluster promote` on the standby first, and \
+             `holdfast site adopt {name} --kit FILE` there if that has not adopted the site"
         )));
     }
     // Only a promotion skips LINs.
     if promotion <= Some(site.generation) {
         return Err(conflict(format!(
-            "site {name:?} was recovered by a cluster that was not a standby, so its inode numbers may collide with this \
+            "site {name:?} belongs to a cluster that was not a standby, so its inode numbers may collide with this \
              cluster's: use a new cluster"
         )));
     }
@@ -176,7 +177,10 @@ impl ImportContext {
         if request.no_adopt || request.test {
             return Box::pin(self.detach(principal, job, &request)).await;
         }
-        Box::pin(self.promote_with_site(principal, job, request)).await.map_err(advise_no_adopt)
+        let new_authority = request.new_authority;
+        Box::pin(self.promote_with_site(principal, job, request))
+            .await
+            .map_err(|error| advise_no_adopt(error, new_authority))
     }
 
     /// Returns the grant of a standby's job, with the credentials of the request if it has any.
@@ -367,11 +371,11 @@ impl ImportContext {
             repo::check_owner(&site, record.repository, record.generation).await
         };
         let checked = self.clock.timeout(SITE_TIMEOUT, Box::pin(checked)).await;
-        checked.map_err(|_| advise_no_adopt(site_is_silent()))?.map_err(|error| match error {
+        checked.map_err(|_| advise_no_adopt(site_is_silent(), false))?.map_err(|error| match error {
             RepoError::Fenced { cluster: owner, .. } => {
                 Refusal { role: Role::Superseded(Takeover { site: record.name.clone(), owner }), job: None }.into()
             }
-            error => advise_no_adopt(ImportError::Open(error)),
+            error => advise_no_adopt(ImportError::Open(error), false),
         })
     }
 
@@ -428,10 +432,11 @@ fn check_new_authority(job: Option<&Job>, request: &v1::PromoteRequest) -> Resul
     ))
 }
 
-/// Adds the way out that needs no site to the error of a promotion.
-fn advise_no_adopt(error: ImportError) -> ImportError {
+/// Adds the way out that needs no site to the error of a promotion. It must not trust a primary that the request distrusts.
+fn advise_no_adopt(error: ImportError, new_authority: bool) -> ImportError {
     let mut failure = error.into_failure();
-    failure.message.push_str("; `holdfast cluster promote --no-adopt` makes the cluster writable without its sites");
+    let options = if new_authority { "--no-adopt --new-authority" } else { "--no-adopt" };
+    failure.message += &format!("; `holdfast cluster promote {options}` makes the cluster writable without its sites");
     ImportError::Start(failure)
 }
 

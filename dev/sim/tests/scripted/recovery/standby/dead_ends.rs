@@ -99,6 +99,7 @@ fn forced_promotion_needs_no_backup() {
         second.ok(FOLLOW);
         first.all_ok(&["policy delete p", "backup delete 1"]);
         second.fails("cluster promote", "`holdfast cluster promote --no-adopt`");
+        second.fails("cluster promote --new-authority", "`holdfast cluster promote --no-adopt --new-authority`");
         second.exits(0, "cluster promote --force").assert_stderr("no backup of policy \"p\"");
         second.all_ok(&["fs stat /data/first", "fs mkdir /writable"]);
     });
