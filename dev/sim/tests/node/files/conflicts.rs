@@ -76,7 +76,8 @@ impl Host {
             "rmdir" => vfs.remove(parent, name, Removal::Directory).await,
             "mv" => vfs.rename((parent, name), self.entry(argument).await?, RenameMode::Replace).await.map(drop),
             "chmod" => {
-                let changes = AttributeChanges { mode: Some(0o700), ..AttributeChanges::default() };
+                let mode = u32::from_str_radix(argument, 8).unwrap_or(0o700);
+                let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
                 vfs.set_attributes(self.node(path).await?, changes).await.map(drop)
             }
             "create" => {
@@ -305,6 +306,38 @@ fn files_of_a_moved_directory_stay() {
     let removal = case("rm shoot/raw/a; rmdir shoot/raw; rmdir shoot", "archive(shoot(raw(a=0)))", skipped);
     let secret = case("chmod shoot/raw/a; write shoot/raw/a 1", "archive(shoot(raw(a=0 a!*=1)))", &["(not changed)"]);
     check_all(3, [removal, secret]);
+}
+
+#[test]
+fn data_stays_private_if_the_change_that_protects_it_is_skipped() {
+    let case = |laptop, after| Case {
+        before: "create a 0; create b 0; mkdir d; mkdir d/e",
+        laptop,
+        desktop: "write a 2",
+        after,
+        alert: &["/a (not removed)"],
+    };
+    let moved = case("rm a; mv b d/b; write d/b 1; chmod d/b 644", "a=2 b=0 b!*=1 d(e())");
+    check_all(3, [moved, case("rm a; chmod d; create d/e/f 1", "a=2 b=0 d(e(f!*=1))")]);
+}
+
+#[test]
+fn file_whose_writes_went_to_a_copy_replaces_no_other() {
+    simulate(async || {
+        let network = Network::at_level(3).await;
+        let case = Case {
+            before: "create a 0; create new 1; create old 0",
+            laptop: "rm a; append new 2",
+            desktop: "write a 2",
+            after: "a=2 new=1 new!=12 old=0",
+            alert: &["/new.conflict-"],
+        };
+        let laptop = network.check(case).await;
+        laptop.refuses("mv new old").await;
+        let dismissal = v1::DismissAlertRequest { code: "changes_lost".to_owned(), ..Default::default() };
+        network.admin.dismiss_alert(dismissal).await.unwrap();
+        laptop.run("mv new old").await;
+    });
 }
 
 const VIM: &str = "mv notes notes~; create notes 1; rm notes~";

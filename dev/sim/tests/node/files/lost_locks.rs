@@ -127,6 +127,47 @@ fn changes_to_any_file_commit_before_the_lock_ends_or_not_at_all() {
 }
 
 #[test]
+fn conflict_fails_every_waiting_sync() {
+    simulate(async || {
+        let hosts = Box::pin(Hosts::new(LeaseMode::Exclusive)).await;
+        let Hosts { laptop, desktop, .. } = &hosts;
+        create(laptop, ROOT, "first", b"1").await;
+        laptop.create(ROOT, name("job"), new(FileKind::Directory)).await.unwrap();
+        hosts.cable.cut();
+        hosts.evict_laptop().await;
+        desktop.create(ROOT, name("job"), new(FileKind::Directory)).await.unwrap();
+        hosts.cable.release();
+        assert_eq!(tokio::join!(laptop.sync_directory(ROOT), laptop.sync_directory(ROOT)), (EIO, EIO));
+        laptop.sync_directory(ROOT).await.unwrap();
+    });
+}
+
+#[test]
+fn conflict_copy_grants_nothing_to_another_group() {
+    simulate(async || {
+        let hosts = Box::pin(Hosts::new(LeaseMode::Shared)).await;
+        let laptop = &hosts.laptop;
+        let admin = &hosts.office.admin;
+        let file = create(laptop, ROOT, "pay", b"1").await;
+        let changes = types::AttributeChanges { gid: Some(7), mode: Some(0o660), ..Default::default() };
+        let chgrp = types::Change::SetAttributes { lin: file.node().lin, changes };
+        let session = Box::pin(admin.open_session("admin")).await.unwrap();
+        Box::pin(session.execute_one("chgrp", chgrp)).await.unwrap();
+        Box::pin(laptop.try_lock(&file, FLOCK, ANN)).await.unwrap();
+        laptop.write(&file, WriteMode::At(0), b"2").await.unwrap();
+        hosts.cable.cut();
+        hosts.evict_laptop().await;
+        let (_, theirs) = hosts.desktop.open(file.node(), OpenMode::Write).await.unwrap();
+        Box::pin(hosts.desktop.try_lock(&theirs, FLOCK, ANN)).await.unwrap();
+        hosts.cable.release();
+        assert_eq!(laptop.sync(&file).await, EIO);
+        let entries = Box::pin(hosts.desktop.list(ROOT, None, 10)).await.unwrap().0;
+        let permissions: Vec<_> = entries.iter().map(|it| (it.attributes.gid, it.attributes.mode)).collect();
+        assert_eq!(permissions, [(7, 0o660), (ANN, 0o600)]);
+    });
+}
+
+#[test]
 fn unlock_commits_the_writes_to_other_files() {
     simulate(async || {
         let hosts = Box::pin(Hosts::new(LeaseMode::Shared)).await;
