@@ -11,7 +11,7 @@ use types::encoding::FORMAT_LEVEL;
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Writes a record of less than 128 bytes into the state store of a stopped node, as another release might have left it.
-pub(super) fn plant_record(node: &Path, kind: &str, name: &str, json: &str) {
+pub fn plant_record(node: &Path, kind: &str, name: &str, json: &str) {
     let stores = node.join("data/raft/state");
     let current = fs::read_to_string(stores.join("CURRENT")).unwrap();
     let key = format!("{kind}\0{name}\0");

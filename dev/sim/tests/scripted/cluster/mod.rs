@@ -12,7 +12,7 @@ mod diverged;
 mod erasure;
 mod failing_disk;
 mod failures;
-mod format_level;
+pub mod format_level;
 mod fsck;
 mod holds;
 mod idle;

@@ -9,6 +9,7 @@ use sim::cluster::patient::wait_for;
 use sim::cluster::{Cli, Cluster, Runtime, simulate, sleep};
 
 use super::{DEADLINE, FOLLOW, start_primary};
+use crate::cluster::format_level::plant_record;
 use crate::support::snapshots;
 
 const DENIED: i32 = 5;
@@ -49,6 +50,75 @@ fn switch(from: &Cli, to: &Cli) {
     to.all_ok(&["cluster promote", "backup run p"]);
     from.ok(FOLLOW);
     settle();
+}
+
+/// Makes a cluster a member of a domain that has the user `zoe`.
+fn plant_domain(site: &mut Cluster) {
+    let domain =
+        r#"{"realm":"AD","workgroup":"OFFICE","sid":"S-1-5-21-1-2-3","computer":"NAS","server":null,"secret":1}"#;
+    let account = r#"{"name":"zoe","is_group":false,"gid":100000513,"groups":[]}"#;
+    site.node(1).terminate(DEADLINE).unwrap();
+    plant_record(&site.path("n1"), "SMB domain", "membership", domain);
+    plant_record(&site.path("n1"), "domain account", "100001103", account);
+    site.node(1).start().unwrap();
+    site.wait_until_ready().unwrap();
+}
+
+#[test]
+fn switch_back_revives_no_access_that_the_other_cluster_has_withdrawn() {
+    simulate(|| {
+        let (mut first_site, first, _bucket) = start_primary();
+        let mut second_site = Cluster::formed(1).unwrap();
+        let second = second_site.cli(1).in_dir(first.dir());
+        plant_domain(&mut first_site);
+        plant_domain(&mut second_site);
+        first.all_ok(&["group create finance", "group add finance zoe", "user require-code off"]);
+        second.ok(FOLLOW);
+        switch(&first, &second);
+        second.all_ok(&["group remove finance zoe", "user require-code on", "cluster demote"]);
+        first.ok("cluster promote");
+        let members = &first.json("group show finance")["members"];
+        let requires_code = &first.json("user require-code")["requires_code"];
+        assert_eq!(serde_json::json!([members, requires_code]), serde_json::json!([[], true]));
+    });
+}
+
+#[test]
+fn new_users_do_not_get_the_ids_of_users_that_no_backup_has() {
+    simulate(|| {
+        let (_first_site, first, _bucket) = start_primary();
+        let second_site = Cluster::formed(1).unwrap();
+        let second = second_site.cli(1).in_dir(first.dir());
+        second.ok(FOLLOW);
+        let create = |cli: &Cli, name: &str| {
+            cli.ok(&format!("user create {name} --no-password"));
+            cli.json(&format!("user show {name}"))["uid"].as_u64().unwrap()
+        };
+        let unknown = [create(&first, "ann"), create(&first, "bob"), create(&first, "cy")];
+        second.ok("cluster promote --test");
+        let tester = create(&second, "tester");
+        second.all_ok(&["cluster promote --no-adopt", "group create later"]);
+        // Unlike UIDs, GIDs do not continue after those of the test.
+        let group = second.json("group show later")["gid"].as_u64().unwrap();
+        let ids = [tester, create(&second, "dan"), group];
+        assert!(ids.iter().all(|id| *id > unknown[2]), "{ids:?} after {unknown:?}");
+    });
+}
+
+#[test]
+fn standby_remembers_who_has_added_a_node_during_a_test() {
+    simulate(|| {
+        let (_first_site, first, _bucket) = start_primary();
+        let site = Cluster::start_prepared(2, |_| ()).unwrap();
+        let standby = site.cli(1).in_dir(first.dir());
+        site.cli(1).ok("cluster init --bootstrap-expect 1");
+        site.wait_until_ready().unwrap();
+        standby.all_ok(&[FOLLOW, "user create stolen --role admin --output DIR/stolen", "cluster promote --test"]);
+        let token = connect_as("stolen", &site, &first).ok("cluster token");
+        site.cli(2).ok(&["cluster", "join", token.trim()]);
+        standby.ok("cluster follow");
+        assert_eq!(standby.rows("user revoke stolen")[0]["invited_nodes"], serde_json::json!(["n2"]));
+    });
 }
 
 #[test]

@@ -118,6 +118,22 @@ fn primary_that_reaches_no_site_stays_writable_and_looks_every_minute() {
 }
 
 #[test]
+fn old_primary_does_not_follow_while_its_files_are_at_a_site_that_the_new_one_prunes() {
+    simulate(|| {
+        let (_first_site, first, _bucket) = start_primary(1);
+        add_directory(&first, "second");
+        crate::support::write_random(&first.dir().join("cold"), 300_000);
+        first.all_ok(&["fs put DIR/cold /data/cold", "policy create q / --site second", "backup run q"]);
+        first.all_ok(&["fs tier /data --kit DIR/second.kit", "cluster demote"]);
+        let (_second_site, second) = start_standby(&first);
+        second.ok("cluster promote --kit DIR/second.kit");
+        first.fails(FOLLOW, "tiered to site \"second\"");
+        first.ok("fs recall /");
+        eventually("the return", || first.try_ok(FOLLOW).is_ok());
+    });
+}
+
+#[test]
 fn rolling_restart_does_not_wait_for_a_site() {
     simulate(|| {
         let (mut cluster, _, bucket) = start_primary(3);

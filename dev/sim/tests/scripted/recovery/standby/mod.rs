@@ -397,6 +397,8 @@ fn standby_below_level_3_says_why_it_serves_no_exports() {
         let webhook = Webhook::subscribe(&standby, "hook");
         standby.ok(FOLLOW);
         webhook.wait_for("firing", "standby_outdated");
+        // The refusal must be that of the CLI, because a node of the previous release would promote the cluster.
+        standby.fails("cluster promote --test", "start the test").assert_stderr("needs format level 3");
         let is_alerted = || standby.run("status").text().contains("standby_outdated");
         assert!(standby.rows("export list").is_empty() && is_alerted(), "{}", standby.run("status"));
         sim::cluster::eventually("the raise", || standby.try_ok("cluster upgrade --to 3").is_ok());
