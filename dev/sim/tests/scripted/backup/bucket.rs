@@ -31,6 +31,8 @@ pub struct Request {
 #[derive(Clone, Copy, Debug)]
 pub enum Refusal {
     Unavailable,
+    /// Like `Unavailable`, but only after an hour.
+    Stalled,
     Denied,
     NotFound,
     OverQuota,
@@ -130,7 +132,8 @@ impl Bucket {
         self.requests.lock().push(request.clone());
         let Some(refusal) = self.rule.lock().as_mut()(&request) else { return reply };
         Box::pin(async move {
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            let is_stalled = matches!(refusal, Refusal::Stalled);
+            tokio::time::sleep(if is_stalled { Duration::from_hours(1) } else { Duration::from_millis(10) }).await;
             Err(refusal.into_error(request))
         })
     }
@@ -141,7 +144,7 @@ impl Refusal {
         let Request { operation, name, .. } = request;
         let site = URL.to_owned();
         let (kind, reason) = match self {
-            Self::Unavailable => (ErrorKind::Unavailable, "HTTP 503"),
+            Self::Unavailable | Self::Stalled => (ErrorKind::Unavailable, "HTTP 503"),
             Self::Denied => (ErrorKind::Denied, "HTTP 403"),
             Self::NotFound if matches!(operation, Operation::Put | Operation::List) => {
                 (ErrorKind::NotFound, "HTTP 404")

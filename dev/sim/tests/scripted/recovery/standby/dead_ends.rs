@@ -57,6 +57,7 @@ fn promotion_and_return_that_lose_the_bucket_end_without_it() {
         escape(&second);
         bucket.refuse(|request| request.name.contains("tables/").then_some(Refusal::Denied));
         run_until_denied(&first, FOLLOW, "tables/");
+        first.fails("cluster promote --new-authority", "`holdfast cluster promote --no-adopt --new-authority`");
         bucket.refuse(|_| Some(Refusal::NotFound));
         escape(&first);
         bucket.accept_all();
@@ -91,7 +92,24 @@ fn stuck_promotion_takes_other_options_and_a_demotion_is_undone_without_the_buck
 }
 
 #[test]
-fn forced_promotion_needs_no_backup() {
+fn old_primary_fences_an_unfinished_promotion_only_by_force() {
+    simulate(|| {
+        let (_first_site, first, bucket) = start_primary();
+        let mut second_site = Cluster::formed(1).unwrap();
+        let second = second_site.cli(1).in_dir(first.dir());
+        second.ok(FOLLOW);
+        first.fails("cluster promote --force", "the primary already");
+        deny_puts(&bucket, "commits/");
+        run_until_denied(&second, "cluster promote", "commits/");
+        second_site.node(1).kill().unwrap();
+        bucket.accept_all();
+        first.fails("site adopt cloud --kit DIR/kit", "`holdfast cluster promote --force`");
+        first.all_ok(&["cluster promote --force", "site adopt cloud --kit DIR/kit", "backup run p"]);
+    });
+}
+
+#[test]
+fn promotion_without_a_backup_takes_two_steps() {
     simulate(|| {
         let (_first_site, first, _bucket) = start_primary();
         let second_site = Cluster::formed(1).unwrap();
@@ -100,7 +118,8 @@ fn forced_promotion_needs_no_backup() {
         first.all_ok(&["policy delete p", "backup delete 1"]);
         second.fails("cluster promote", "`holdfast cluster promote --no-adopt`");
         second.fails("cluster promote --new-authority", "`holdfast cluster promote --no-adopt --new-authority`");
-        second.exits(0, "cluster promote --force").assert_stderr("no backup of policy \"p\"");
-        second.all_ok(&["fs stat /data/first", "fs mkdir /writable"]);
+        second.fails("cluster promote --force", "`holdfast cluster promote --no-adopt`");
+        second.all_ok(&["cluster promote --no-adopt", "fs stat /data/first", "fs mkdir /writable"]);
+        second.all_ok(&["site adopt cloud --kit DIR/kit --credentials-file DIR/credentials", "backup run p"]);
     });
 }

@@ -66,6 +66,7 @@ fn old_primary_is_fenced_at_every_site_that_has_a_kit() {
         first.fails("fs mkdir /stale", "not the primary");
         first.fails("backup run q", "not the primary");
         second.fails("backup run q", "holdfast site adopt third");
+        second.fails("repo prune third", "holdfast site adopt third");
         second.ok("repo kit third --passphrase-file DIR/passphrase --output DIR/new.kit");
         second.ok("site adopt third --kit DIR/new.kit");
         assert_eq!(second.rows("backup list --policy q --site third").len(), 1);

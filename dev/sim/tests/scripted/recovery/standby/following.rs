@@ -93,8 +93,13 @@ fn only_the_files_that_the_primary_cannot_read_lag() {
         assert_lag("/data/third", &["/data/first", "/data/new", "/data/saved"]);
         standby.fails("cluster promote", "/data/first");
 
-        // The journal then has neither the name nor the intact start of these files.
         let mut holder = Holder::new(&mut primary_site);
+        let changes = AttributeChanges { mode: Some(0o400), ..AttributeChanges::default() };
+        holder.log(Change::SetAttributes { lin: holder.lin("/data/first"), changes });
+        assert_lag("/data/fourth", &[]);
+        assert_eq!(standby.json("fs stat /data/first")["mode"], "0400");
+
+        // The journal then has neither the name nor the intact start of these files.
         for path in ["/data/new", "/data/saved"] {
             let changes = AttributeChanges { size: Some(300_000), ..AttributeChanges::default() };
             holder.log(Change::SetAttributes { lin: holder.lin(path), changes });

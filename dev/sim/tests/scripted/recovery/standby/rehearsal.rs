@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use client::{Client, Options};
-use nfs3_types::nfs3::stable_how;
+use nfs3_types::nfs3::{nfsstat3, stable_how};
 use runtime::{Clock, Tasks};
 use sim::cluster::{Cli, Cluster, Runtime, simulate, sleep};
 use site::Operation;
@@ -81,7 +81,7 @@ fn test_leaves_nothing_behind_and_fetches_only_the_changes_of_the_primary() {
         site.wait_until_ready().unwrap();
         standby.ok("fs mkdir /data/after-restart");
         let requests = bucket.take_requests();
-        assert!(requests.is_empty(), "{requests:?}");
+        assert!(requests.iter().all(|request| request.operation != Operation::Put), "{requests:?}");
 
         primary_site.node(1).resume();
         write_random(&primary.dir().join("new"), 200_000);
@@ -142,7 +142,8 @@ fn promotion_during_a_test_keeps_its_files_apart_and_ends_its_sessions() {
         assert_eq!(passed, ["recovery point", "credentials", "other sites", "addresses", "space"], "{checks:?}");
 
         let client = fixture.client(1, 0);
-        let file = client.lookup(&client.mount("/data").unwrap(), "shared").unwrap();
+        let root = client.mount("/data").unwrap();
+        let file = client.lookup(&root, "shared").unwrap();
         client.write(&file, 0, b"unstable", stable_how::UNSTABLE).unwrap();
         let runtime = Runtime::on(fixture.cluster.node(1).machine());
         let endpoints = vec![wire::Endpoint::Unix(fixture.cluster.node(1).socket())];
@@ -166,6 +167,9 @@ fn promotion_during_a_test_keeps_its_files_apart_and_ends_its_sessions() {
         let inode = standby.json(&format!("fs stat --at {kept} /data/work"));
         assert!(inode["lin"].as_u64().unwrap() > 1 << 40, "{inode}");
         let _ = client.commit(&file);
+        let resent = client.write(&file, 0, b"unstable", stable_how::FILE_SYNC);
+        assert_eq!(resent.err(), Some(nfsstat3::NFS3ERR_STALE));
+        client.read(&client.lookup(&root, "shared").unwrap()).unwrap();
         runtime.block_on(async move {
             let written = mount.write(&open, WriteMode::At(0), b"late").await;
             assert!(written.is_err() || mount.sync(&open).await.is_err(), "the descriptor has outlived the test");

@@ -7,11 +7,12 @@ use std::time::Duration;
 use serde_json::json;
 use sim::cluster::patient::wait_for;
 use sim::cluster::{Cli, Cluster, free_ports, simulate, sleep};
+use site::Operation;
 
 use super::{DEADLINE, FOLLOW};
-use crate::backup::bucket::{Bucket, Refusal};
+use crate::backup::bucket::{Bucket, Refusal, Request};
 use crate::support::credentials::as_user;
-use crate::support::{PROMPT_ALERTS, Webhook};
+use crate::support::{PROMPT_ALERTS, Webhook, write_random};
 
 const RECOVER: &str = "cluster recover --kit DIR/kit --credentials-file DIR/credentials";
 
@@ -70,7 +71,7 @@ fn publishers(cli: &Cli) -> Vec<String> {
     names
 }
 
-fn assert_withdrawn(cluster: &Cluster) {
+fn assert_users_withdrawn(cluster: &Cluster) {
     // The nodes read the blocks twice a second. The certificate of the cluster's own admin must work afterwards.
     sleep(Duration::from_secs(1));
     let cli = cluster.cli_without_cluster();
@@ -78,6 +79,11 @@ fn assert_withdrawn(cluster: &Cluster) {
     assert_eq!(cli.json("group show finance")["members"], json!([]));
     assert_eq!(cli.json("user show ann")["has_password"], false);
     assert_eq!(cli.json("user show bob")["blocked"], true);
+}
+
+fn assert_withdrawn(cluster: &Cluster) {
+    assert_users_withdrawn(cluster);
+    let cli = cluster.cli_without_cluster();
     assert_eq!(cli.json("export show data")["read_only"], true);
     assert_eq!(cli.json("export show old")["blocked"], json!(["0.0.0.0/0", "::/0"]));
 }
@@ -99,6 +105,53 @@ fn standby_applies_withdrawals_without_a_backup() {
         standby.exits(0, "cluster promote").assert_stderr("`holdfast user unblock`: ");
         assert_withdrawn(&site);
         assert_eq!(standby.json("user show ann")["blocked"], true);
+    });
+}
+
+#[test]
+fn withdrawals_arrive_during_a_download_or_a_test_and_with_a_late_adoption() {
+    simulate(|| {
+        let primary = Primary::start();
+        let sites = [(); 3].map(|()| Cluster::formed(1).unwrap());
+        let standbys = sites.each_ref().map(|site| site.cli(1).in_dir(primary.cli.dir()));
+        let [downloading, testing, detached] = &standbys;
+        downloading.ok(FOLLOW);
+        for (standby, promote) in [(testing, "cluster promote --test"), (detached, "cluster promote --no-adopt")] {
+            standby.all_ok(&[
+                FOLLOW,
+                promote,
+                "user create new --no-password",
+                "group create own",
+                "group add own ann",
+            ]);
+        }
+        let is_data = |request: &Request| request.operation == Operation::GetRange && request.length > 600 << 10;
+        primary.bucket.refuse(move |request| is_data(request).then_some(Refusal::Stalled));
+        write_random(&primary.cli.dir().join("large"), 3 << 20);
+        primary.cli.ok("fs put DIR/large /data/large");
+        let has_stalled = || primary.bucket.take_requests().iter().any(is_data).then_some(()).ok_or("none");
+        wait_for("the download", DEADLINE, has_stalled).unwrap();
+
+        primary.withdraw();
+        sleep(Duration::from_secs(14));
+        let adopted = detached.exits(0, "site adopt cloud --kit DIR/kit --credentials-file DIR/credentials");
+        assert_eq!(standbys.each_ref().map(|standby| publishers(standby).len()), [1; 3]);
+        sites[..2].iter().for_each(assert_withdrawn);
+        assert_users_withdrawn(&sites[2]);
+        for standby in [testing, detached] {
+            assert_eq!(standby.json("user show new")["blocked"], false);
+            assert_eq!(standby.json("group show own")["members"], json!(["ann"]));
+        }
+        adopted.assert_stderr("repeat it here: data, old");
+        assert_eq!(detached.json("export show data")["read_only"], false);
+        assert_eq!(detached.json("user show stolen")["revoked"], true);
+        // Only the journal of that backup has the large file.
+        detached.ok("backup run p");
+        detached.fails("backup delete 1", "backup release");
+
+        primary.bucket.refuse(|_| Some(Refusal::Unavailable));
+        testing.ok("cluster promote --no-adopt");
+        assert_withdrawn(&sites[1]);
     });
 }
 
