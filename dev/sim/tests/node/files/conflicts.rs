@@ -309,6 +309,19 @@ fn files_of_a_moved_directory_stay() {
 }
 
 #[test]
+fn writes_to_a_removed_directory_are_saved_beside_it() {
+    let case = |laptop, after| Case {
+        before: "mkdir shoot; mkdir shoot/raw; create shoot/raw/a 0",
+        laptop,
+        desktop: "rm shoot/raw/a; rmdir shoot/raw; rmdir shoot",
+        after,
+        alert: &["/raw.conflict-"],
+    };
+    let created = case("create shoot/raw/new 1; mv shoot/raw/new shoot/raw/b; create shoot/raw/c 2", "raw!(b!=1 c!=2)");
+    check_all(3, [created, case("write shoot/raw/a 1", "raw!(a!*=1)")]);
+}
+
+#[test]
 fn data_stays_private_if_the_change_that_protects_it_is_skipped() {
     let case = |laptop, after| Case {
         before: "create a 0; create b 0; mkdir d; mkdir d/e",

@@ -51,6 +51,14 @@ impl Hosts {
         Box::pin(connection.namespace().close_session(request)).await.unwrap();
     }
 
+    /// Takes and releases the lock of a file that the laptop has open.
+    async fn lock_on_desktop(&self, file: &FileHandle) -> vfs::Result<()> {
+        let (_, file) = self.desktop.open(file.node(), OpenMode::Read).await.unwrap();
+        let locked = Box::pin(self.desktop.try_lock(&file, FLOCK, ANN)).await;
+        self.desktop.release(&file).await;
+        locked
+    }
+
     /// Returns the content of a file in the root, and then those of its conflict copies.
     async fn versions(&self, file: &str) -> Vec<String> {
         let admin = &self.office.admin;
@@ -89,6 +97,7 @@ fn changes_to_any_file_commit_before_the_lock_ends_or_not_at_all() {
         laptop.write(&removed_later, WriteMode::At(0), b"x").await.unwrap();
         hosts.cable.cut();
         hosts.evict_laptop().await;
+        hosts.lock_on_desktop(&lock).await.unwrap();
         hosts.desktop.remove(ROOT, name("gone"), Removal::NotDirectory).await.unwrap();
         hosts.cable.release();
         let (written, appended, removed, renamed) = tokio::join!(
@@ -111,6 +120,8 @@ fn changes_to_any_file_commit_before_the_lock_ends_or_not_at_all() {
         // This reports the conflicts once.
         let _ = laptop.sync_directory(ROOT).await;
         let (_, reopened) = laptop.open(counter.node(), OpenMode::Write).await.unwrap();
+        assert_eq!(laptop.write(&reopened, WriteMode::At(0), b"3").await, EIO, "it relies on the lock");
+        laptop.release(&lock).await;
         laptop.write(&reopened, WriteMode::At(0), b"3").await.unwrap();
         laptop.sync(&reopened).await.unwrap();
         assert_eq!(hosts.versions("counter").await, ["3", "2"], "later work is not affected");
@@ -164,6 +175,36 @@ fn conflict_copy_grants_nothing_to_another_group() {
         let entries = Box::pin(hosts.desktop.list(ROOT, None, 10)).await.unwrap().0;
         let permissions: Vec<_> = entries.iter().map(|it| (it.attributes.gid, it.attributes.mode)).collect();
         assert_eq!(permissions, [(7, 0o660), (ANN, 0o600)]);
+    });
+}
+
+#[test]
+fn evicted_mount_reclaims_the_locks_that_nobody_has_taken() {
+    simulate(async || {
+        let hosts = Box::pin(Hosts::new(LeaseMode::Exclusive)).await;
+        let laptop = &hosts.laptop;
+        let taken = create(laptop, ROOT, "taken", b"").await;
+        let kept = create(laptop, ROOT, "kept", b"").await;
+        for file in [&taken, &kept] {
+            Box::pin(laptop.try_lock(file, FLOCK, ANN)).await.unwrap();
+        }
+        laptop.sync_directory(ROOT).await.unwrap();
+        hosts.cable.cut();
+        hosts.evict_laptop().await;
+        hosts.lock_on_desktop(&taken).await.unwrap();
+        hosts.cable.release();
+        Clock::real().sleep(Duration::from_secs(2)).await;
+        assert_eq!(hosts.lock_on_desktop(&kept).await, Err(Errno::AGAIN.into()));
+        assert_eq!(laptop.create(ROOT, name("new"), new(FileKind::File)).await.map(drop), EIO);
+        assert_eq!(laptop.remove(ROOT, name("taken"), Removal::NotDirectory).await, EIO);
+        laptop.release(&taken).await;
+        laptop.write(&kept, WriteMode::At(0), b"x").await.unwrap();
+        laptop.sync(&kept).await.unwrap();
+
+        let request = v1::CloseOpenFileRequest { id: format!("session-{}", laptop.session_id().0) };
+        Box::pin(hosts.office.admin.close_open_file(request)).await.unwrap();
+        Clock::real().sleep(Duration::from_secs(2)).await;
+        assert_eq!(hosts.lock_on_desktop(&kept).await, Ok(()), "an admin has broken the lock");
     });
 }
 

@@ -174,6 +174,24 @@ fn clients_cache_ends_before_another_session_changes_or_locks_the_file() {
 }
 
 #[test]
+fn lock_of_a_whole_file_and_flock_exclude_each_other() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let vfs = serve(&office).await;
+        let file = copy_in(&vfs, ANN, "locked").await;
+        vfs.flush(&file).await.unwrap();
+        let mount = office.admin.open_session("mount").await.unwrap();
+        let flock = Lock { kind: LockKind::Whole, owner: 1, range: LockRange::ALL, mode: LockMode::Exclusive };
+        let whole = Lock { kind: LockKind::Range, range: LockRange { start: 0, end: u64::MAX / 2 }, ..flock };
+        Box::pin(vfs.try_lock(&file, whole, ANN)).await.unwrap();
+        Box::pin(mount.lock(file.node().lin, flock)).await.unwrap_err();
+        Box::pin(vfs.unlock(&file, whole.kind, whole.owner, whole.range)).await.unwrap();
+        Box::pin(mount.lock(file.node().lin, flock)).await.unwrap();
+        assert_eq!(Box::pin(vfs.try_lock(&file, whole, ANN)).await, Err(Errno::AGAIN.into()));
+    });
+}
+
+#[test]
 fn free_space_is_fetched_once_a_second() {
     simulate(async || {
         let office = Box::pin(Office::new()).await;
