@@ -168,10 +168,14 @@ fn standby_reports_that_its_policy_has_left_the_site() {
         primary.all_ok(&[
             "site add spare file://DIR/spare --passphrase-file DIR/passphrase",
             "repo kit spare --passphrase-file DIR/passphrase --output DIR/spare-kit",
+            "policy create other /data --site cloud",
+            "policy pause other",
             "policy update p --site spare",
         ]);
         wait_for_status(&standby, |status| status.contains("standby_lagging") && status.contains("another site"));
-        primary.all_ok(&["policy update p --site cloud", "backup run p"]);
+        primary.all_ok(&["policy update p --site cloud", "policy resume other", "backup run other", "backup run p"]);
         wait_for_status(&standby, |status| !status.contains("standby_lagging"));
+        primary.ok("policy delete p");
+        wait_for_status(&standby, |status| status.contains("standby_lagging"));
     });
 }

@@ -114,6 +114,8 @@ fn standby_becomes_writable_without_its_bucket_but_not_by_a_cancellation() {
         assert_eq!(listing(&standby), served);
         assert_same(&primary.dir().join("served"), &standby.download("fs get -r /data"));
         standby.all_ok(&["fsck", "fs mkdir /writable"]);
+        bucket.refuse(|request| request.name.ends_with("holdfast.json").then_some(Refusal::NotFound));
+        standby.fails("site adopt cloud --kit DIR/kit --credentials-file DIR/credentials", "holds no repository");
         bucket.accept_all();
         primary.ok("backup run p");
     });
