@@ -75,9 +75,14 @@ impl Host {
             "rm" => vfs.remove(parent, name, Removal::NotDirectory).await,
             "rmdir" => vfs.remove(parent, name, Removal::Directory).await,
             "mv" => vfs.rename((parent, name), self.entry(argument).await?, RenameMode::Replace).await.map(drop),
+            "ln" => vfs.link(self.node(path).await?, parent, self.entry(argument).await?.1).await.map(drop),
             "chmod" => {
                 let mode = u32::from_str_radix(argument, 8).unwrap_or(0o700);
                 let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
+                vfs.set_attributes(self.node(path).await?, changes).await.map(drop)
+            }
+            "touch" => {
+                let changes = AttributeChanges { mtime: Some(vfs.now()), ..AttributeChanges::default() };
                 vfs.set_attributes(self.node(path).await?, changes).await.map(drop)
             }
             "create" => {
@@ -272,12 +277,18 @@ fn directory_of_the_winner_stays_until_the_alert_is_dismissed() {
         let desktop = "mkdir job; mkdir job/out; create job/out/result 2";
         let case = |laptop, after| Case { before: "create a 0", laptop, desktop, after, alert: &["/job"] };
         let laptop = network.check(case("mkdir job; create job/x 1", "a=0 job(out(result=2)) job!(x=1)")).await;
-        laptop.refuses("rm job/out/result; mv a job/out/result; rmdir job; mv job old").await;
+        laptop.refuses("write job/out/result 1; rm job/out/result; mv a job/out/result; rmdir job; mv job old").await;
         let dismissal = v1::DismissAlertRequest { code: "changes_lost".to_owned(), ..Default::default() };
         network.admin.dismiss_alert(dismissal).await.unwrap();
         laptop.run("rm job/out/result; rmdir job/out; rmdir job").await;
         network.check(case("mkdir job; create job/x 1; rm job/x; rmdir job", "a=0 job(out(result=2))")).await;
     });
+}
+
+#[test]
+fn times_of_a_directory_do_not_conflict_with_its_new_entries() {
+    let laptop = "touch to; create to/a 1";
+    check_all(3, [Case { before: "mkdir to", laptop, desktop: "create to/b 2", after: "to(a=1 b=2)", alert: &[] }]);
 }
 
 #[test]
@@ -291,6 +302,21 @@ fn append_to_a_replaced_file_makes_a_conflict_copy() {
     };
     let replaced = case("open list; create new c; mv new list", "list=c list!=ab");
     check_all(3, [replaced, case("append list c", "list=ac list!=acb")]);
+}
+
+#[test]
+fn skipped_move_or_link_does_not_leave_its_data_to_the_old_name() {
+    simulate(async || {
+        let case = Case {
+            before: "create a 1; create c 2; mkdir d; create d/f 3; mkdir safe; create x 0",
+            laptop: "rm x; mv a b; mv b safe/a; ln c c2; mv d e",
+            desktop: "write x 4",
+            after: "a=1 c=2 c2!*=2 d(f=3) safe(a!*=1) x=4",
+            alert: &["/a (not renamed)", "/safe/a.conflict-"],
+        };
+        let network = Network::at_level(3).await;
+        network.check(case).await.refuses("rm d/f; write d/f 5").await;
+    });
 }
 
 #[test]

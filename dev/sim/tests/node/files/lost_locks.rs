@@ -261,8 +261,11 @@ fn write_outside_the_log_does_not_land_after_a_lost_mkdir() {
         // This recalls the lease of the root.
         let theirs = create(desktop, ROOT, "counter", b"1").await;
         let (_, ours) = laptop.open(theirs.node(), OpenMode::Write).await.unwrap();
+        let scratch = create(laptop, ROOT, "scratch", b"1").await;
+        laptop.remove(ROOT, name("scratch"), Removal::NotDirectory).await.unwrap();
         laptop.write(&ours, WriteMode::At(0), b"1").await.unwrap();
         laptop.sync(&ours).await.unwrap();
+        laptop.write(&scratch, WriteMode::At(0), b"2").await.unwrap();
         laptop.create(locks, name("job"), new(FileKind::Directory)).await.unwrap();
         hosts.cable.cut();
         let (written, ()) = tokio::join!(laptop.write(&ours, WriteMode::At(0), b"2"), async {
@@ -272,6 +275,8 @@ fn write_outside_the_log_does_not_land_after_a_lost_mkdir() {
             hosts.cable.release();
         });
         assert_eq!([written, laptop.flush(&ours).await], [Ok(()), EIO]);
+        assert_eq!(laptop.flush(&scratch).await, Ok(()), "a file without a name has no conflicts");
+        assert_eq!(laptop.read(&scratch, 0, 1).await.unwrap().concat(), b"2");
         assert_eq!(hosts.versions("counter").await, ["3", "2"]);
     });
 }
