@@ -95,6 +95,6 @@ impl Vfs {
             || matches!(record.body, Body::Write(_))
             || record.affected.first().is_some_and(is_new);
         let losses = &mut self.local.lock().losses;
-        if is_acknowledged { losses.record(record, error) } else { losses.record_for_user(record, error) }
+        if is_acknowledged { losses.record(record, error) } else { losses.record_for_user(record.user(), error) }
     }
 }

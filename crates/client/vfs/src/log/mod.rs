@@ -81,7 +81,7 @@ struct Loss {
 
 impl Losses {
     pub fn record(&mut self, lost: &Record, error: Error) {
-        self.record_for_user(lost, error);
+        self.record_for_user(lost.user(), error);
         self.first.get_or_insert(error);
         if self.unreported.len() >= LOSSES_MAX {
             self.unreported.clear();
@@ -93,17 +93,18 @@ impl Losses {
         self.inodes.extend(lost.affected.first().map(|lin| (*lin, Loss { error, is_reported: false })));
     }
 
-    /// Fails a user's next `fsync`, because a change has not been applied as it was made. None of its data is lost.
+    /// Fails a user's waiting `fsync` calls, or else the next, because a change has not been applied as it was made.
     pub fn record_conflict(&mut self, user: Option<u32>) {
+        self.record_for_user(user, Errno::IO.into());
         self.unreported.entry(user).or_insert(Errno::IO.into());
     }
 
     /// Records a loss that only [`Self::of_user_since`] reports.
-    pub fn record_for_user(&mut self, lost: &Record, error: Error) {
+    pub fn record_for_user(&mut self, user: Option<u32>, error: Error) {
         if self.latest.len() >= LOSSES_MAX {
             self.latest.clear();
         }
-        self.latest.insert(lost.user(), (self.count, error));
+        self.latest.insert(user, (self.count, error));
         self.count += 1;
     }
 
@@ -254,9 +255,12 @@ impl Vfs {
     /// Makes all logged changes durable, for an `fsync` of an inode. A sync covers all earlier changes of its user, and none
     /// succeeds once the mount has stopped.
     pub(crate) async fn sync_log(&self, lin: Lin) -> Result<()> {
+        let before = self.local.lock().losses.count();
         let drained = self.drain_changes().await;
         let user = Requester::current().as_ref().and_then(Requester::user);
         let unreported = self.local.lock().losses.report(lin, user);
-        self.stopped_by().or(unreported).map_or(drained, Err)
+        // Several programs may have waited for the same replay.
+        let meanwhile = self.local.lock().losses.of_user_since(user, before);
+        self.stopped_by().or(unreported).or(meanwhile).map_or(drained, Err)
     }
 }
