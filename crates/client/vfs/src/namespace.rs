@@ -333,7 +333,11 @@ impl Vfs {
     async fn flush_intact(self: &Arc<Self>, lin: Lin) -> Result<()> {
         let error = self.write_back_node(Node::head(lin)).await;
         self.ensure_writable()?;
-        error.or_else(|| self.local.lock().losses.of(lin)).map_or(Ok(()), Err)
+        let loss = || self.local.lock().losses.of(lin);
+        if loss().is_some() {
+            Box::pin(self.forget_dismissed()).await;
+        }
+        error.or_else(loss).map_or(Ok(()), Err)
     }
 
     async fn log_link(self: &Arc<Self>, change: &Change, lin: Lin, parent: Lin, name: &Name) -> Option<()> {

@@ -348,7 +348,7 @@ impl Vfs {
     }
 
     /// Forgets the reported conflicts and the lost names, if their alert has been dismissed. Returns whether it has.
-    async fn forget_dismissed(&self) -> bool {
+    pub(crate) async fn forget_dismissed(&self) -> bool {
         let Some(stop) = self.fail_stop.get() else { return false };
         let reported = stop.state.borrow().reported;
         let is_current = |state: &State| {
@@ -367,6 +367,7 @@ impl Vfs {
             if is_dismissed {
                 state.report = v1::ReportLossRequest::default();
                 local.lost_names = LostNames::default();
+                local.losses.forget_reported();
             }
             is_dismissed
         })

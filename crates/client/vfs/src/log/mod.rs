@@ -140,6 +140,11 @@ impl Losses {
         self.inodes.entry(lin).or_insert(Loss { error: Errno::IO.into(), is_reported: true });
     }
 
+    /// Forgets the files whose losses need no further report, because the alert about them has been dismissed.
+    pub fn forget_reported(&mut self) {
+        self.inodes.retain(|_, loss| !loss.is_reported);
+    }
+
     /// Forgets the loss of a file's changes, because a program has emptied it.
     pub fn forget(&mut self, lin: Lin) {
         self.inodes.remove(&lin);

@@ -438,6 +438,7 @@ impl Replay {
         let (copy, actual) = new.make(&self.session, *self.copy_time.get_or_insert(self.vfs.now())).await?;
         self.copy_time = None;
         self.note_late(&first);
+        self.vfs.local.lock().losses.mark_incomplete(lin);
         self.divert(lin, copy);
         for step in &mut self.steps {
             if redirect(&mut step.record, lin, copy) {
