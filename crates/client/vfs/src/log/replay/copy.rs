@@ -7,7 +7,7 @@ use types::{
 use wire::{ErrorCode, Requester};
 
 use super::COLLISIONS_MAX;
-use super::plan::{Kind, conflict_name};
+use super::plan::{Kind, conflict_name, make_private};
 use crate::fail_stop::{Location, utc_label};
 use crate::lease::tree::Entry;
 use crate::log::queue::{Body, Link, Record};
@@ -78,12 +78,17 @@ impl Vfs {
         let Some(Link { parent, name }) = link.or(former.map(|(link, _)| link)) else {
             return Err(ClientError::Rejected { action: ACTION, failure: OperationError::NoInode { lin }.into() });
         };
-        let inode = NewInode {
+        let mut inode = NewInode {
             uid: original.attributes.uid,
             gid: original.attributes.gid,
             xattrs: original.xattrs.into_iter().filter(|(name, _)| name == Acl::ACCESS).collect(),
             ..NewInode::new(FileKind::File, original.attributes.mode & 0o777)
         };
+        // The cluster would give the copy one of the user's groups instead, and with it the rights of the file's group.
+        let changes_group = self.credentials().is_some_and(|who| !who.is_root() && !who.is_in_group(inode.gid));
+        if changes_group && (inode.mode >> 3) & 0o7 != inode.mode & 0o7 {
+            make_private(&mut inode);
+        }
         Ok(NewCopy { source: Some(lin), create: Create::new(parent, name, inode) })
     }
 }

@@ -22,7 +22,7 @@ use types::{Acl, Change, ErrorKind, Lin, LogPosition, ResumedLog, SessionId, Tim
 use wire::{ErrorCode, Failure, Requester};
 
 use self::copy::{conflict_tag, into_append, redirect};
-use self::plan::{Action, Alias, Kind, Plan};
+use self::plan::{Action, Alias, Kind, Plan, make_private};
 use super::outgoing::{Outgoing, stage};
 use super::queue::{Body, Record};
 use super::sender::{ACTION, RETRY_DELAY};
@@ -410,11 +410,9 @@ impl Replay {
             Kind::Remove => self.report(record, " (not removed)"),
             Kind::Rename => self.report(record, " (not renamed)"),
             Kind::Link => self.report(record, " (not linked)"),
-            kind => {
-                self.plan.unrestricted.extend((kind == Kind::Permissions).then_some(lin));
-                self.report(record, " (not changed)");
-            }
+            _ => self.report(record, " (not changed)"),
         }
+        self.plan.note_skipped(record);
         self.note_late(record);
     }
 
@@ -433,8 +431,9 @@ impl Replay {
             Kind::Truncate => new.source = None,
             _ => {}
         }
-        self.plan.restrict(lin, &mut new.create.inode);
-        self.plan.restrict(new.create.parent, &mut new.create.inode);
+        if self.plan.saves_privately {
+            make_private(&mut new.create.inode);
+        }
         let (copy, actual) = new.make(&self.session, *self.copy_time.get_or_insert(self.vfs.now())).await?;
         self.copy_time = None;
         self.note_late(&first);

@@ -97,8 +97,8 @@ pub struct Plan {
     pub saved: HashSet<Lin>,
     /// The saved inodes that are conflict copies. The replay never removes them.
     pub copies: HashSet<Lin>,
-    /// The inodes whose new permissions have been skipped.
-    pub unrestricted: HashSet<Lin>,
+    /// Whether a change of permissions or a move has been skipped. It may have been meant to protect any data that follows.
+    pub saves_privately: bool,
     pub aliases: Vec<Alias>,
     /// The host and the time, for conflict names.
     pub tag: String,
@@ -185,7 +185,12 @@ impl Plan {
         match (change, old, self.new_link(record)) {
             (Change::Create(create), _, Some(new)) => {
                 create.name = new.name;
-                self.restrict(create.parent, &mut create.inode);
+                if self.saves_privately {
+                    make_private(&mut create.inode);
+                }
+            }
+            (Change::SetAttributes { changes, .. }, ..) if self.saves_privately => {
+                changes.mode = changes.mode.map(|mode| mode & !0o77);
             }
             (Change::Link { name, .. }, _, Some(link)) | (Change::Remove { name, .. }, Some(link), _) => {
                 *name = link.name
@@ -199,12 +204,10 @@ impl Plan {
         }
     }
 
-    /// Makes a new inode private, if the permissions of `guard`, which were meant to protect its data, have been skipped.
-    pub fn restrict(&self, guard: Lin, inode: &mut NewInode) {
-        if self.unrestricted.contains(&guard) {
-            inode.mode &= !0o77;
-            inode.xattrs.retain(|(name, _)| name != Acl::ACCESS);
-        }
+    /// Notes that a late record is left out.
+    pub fn note_skipped(&mut self, record: &Record) {
+        let is_move = matches!(&record.body, Body::Change(Change::Rename(it)) if it.from_parent != it.to_parent);
+        self.saves_privately |= is_move || Kind::of(record) == Kind::Permissions;
     }
 
     /// Notes that the cluster has applied a late record.
@@ -254,6 +257,12 @@ pub fn conflict_name(name: &Name, tag: &str, collisions: u32) -> Name {
     let room = bytes.len().min(NAME_LENGTH_MAX.saturating_sub(suffix.len()));
     let stem = bytes.get(..(0..=room).rev().find(is_boundary).unwrap_or(room)).unwrap_or_default();
     Name::new([stem, suffix.as_bytes()].concat()).unwrap_or_else(|_| name.clone())
+}
+
+/// Leaves only its owner access to a new inode.
+pub fn make_private(inode: &mut NewInode) {
+    inode.mode &= !0o77;
+    inode.xattrs.retain(|(name, _)| name != Acl::ACCESS);
 }
 
 #[cfg(test)]
