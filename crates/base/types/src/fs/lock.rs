@@ -10,7 +10,7 @@ use crate::SessionId;
 /// A session that holds locks must execute a change at least this often, or the cluster closes it.
 pub const LOCK_LEASE: Duration = Duration::from_secs(40);
 
-/// The type of an advisory lock. Locks of different types do not conflict, except with an NFS client's lock of a whole file.
+/// The type of an advisory lock. Locks of different types do not conflict, except with an NFS or SMB client's lock of a whole file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum LockKind {
     /// A byte-range lock (`fcntl(2)`, `F_SETLK`).

@@ -156,9 +156,7 @@ impl Transaction<'_> {
 
     /// Returns whether a session's leases also protect the caches of SMB clients. Any client can choose the label, so the owner counts too.
     pub fn is_smb_server(&self, session: SessionId) -> Result<bool, StoreError> {
-        let is_server = self.row::<Sessions>(&session)?.is_some_and(|row| {
-            matches!(row.owner, Some(types::Principal::User(_))) && row.label.contains(SMB_SERVER_LABEL)
-        });
+        let is_server = self.row::<Sessions>(&session)?.is_some_and(|row| row.is_smb_server());
         Ok(is_server && self.format_level()? >= types::encoding::Feature::SmbLeases.level())
     }
 

@@ -12,7 +12,7 @@ use types::{HeldLock, Lin, Lock, LockKind, LockMode, LockRange, OperationError, 
 
 use crate::error::{Failure, StoreError};
 use crate::schema::keys::{Key as _, KeyRange, LockKey, LockOwner, LockedKey, locks_of_file};
-use crate::schema::rows::{LockRow, Present};
+use crate::schema::rows::{LockRow, Present, SessionRow};
 use crate::schema::tables::{Locked, Locks, Sessions};
 use crate::storage::database::Rows;
 use crate::storage::read::Read as _;
@@ -196,10 +196,12 @@ pub fn conflict(
     Ok(first)
 }
 
-/// Returns whether a lock may come from `flock(2)`. An NFS client sends that as a byte-range lock of the whole file.
+/// Returns whether a lock may come from `flock(2)`. NFS and SMB clients send that as a byte-range lock of the whole file, which
+/// Samba shortens to the largest file size.
 fn is_flock(rows: &dyn Rows, session: SessionId, lock: &Lock) -> Result<bool, StoreError> {
-    Ok(lock.range == LockRange::ALL
-        && rows.row::<Sessions>(&session)?.is_some_and(|row| row.is_nfs_client() == (lock.kind == LockKind::Range)))
+    let is_relayed = |row: SessionRow| row.is_nfs_client() || row.is_smb_server();
+    let is_whole = lock.range.start == 0 && lock.range.end >= i64::MAX.unsigned_abs();
+    Ok(is_whole && rows.row::<Sessions>(&session)?.map(is_relayed) == Some(lock.kind == LockKind::Range))
 }
 
 const fn check_limits(owner: LockOwner, of_file: u64, of_session: u64) -> Result<(), OperationError> {

@@ -259,6 +259,10 @@ impl SessionRow {
         self.owner == Some(Principal::Anonymous)
     }
 
+    fn is_smb_server(&self) -> bool {
+        matches!(self.owner, Some(Principal::User(_))) && self.label.contains(leases::SMB_SERVER_LABEL)
+    }
+
     /// Returns whether the lease has expired at the given tick.
     pub const fn has_expired(&self, ticks: u64) -> bool {
         ticks.saturating_sub(self.renewed) > LEASE_TICKS.saturating_sub(self.shortened_by)
