@@ -176,6 +176,11 @@ fn client_that_lost_its_lock_cannot_write() {
             if overwrite in accepted:
                 [copy] = [name for name in os.listdir('b') if name.startswith(f'{number}.conflict-')]
                 assert read('b/' + copy).startswith(b'stale')
+            # The lock may protect any file, and the children of its holder.
+            touch = lambda **how: subprocess.run(['touch', 'a/source'], **how).returncode
+            if number == 0:
+                assert touch() != 0 and touch(start_new_session=True) == 0
+            fails(errno.EIO, os.close, first)
             with open(stale, 'ab') as reopened:
                 reopened.write(b'!')
             assert read(stale) == b'current!', (number, read(stale)[:20])
@@ -184,7 +189,7 @@ fn client_that_lost_its_lock_cannot_write() {
 }
 
 #[test]
-fn expired_session_costs_only_its_locks() {
+fn expired_session_keeps_its_changes_and_reclaims_its_locks() {
     let Some(mut fixture) = Fixture::configured(1, "[sessions]\nlease_seconds = 3", &[]) else { return };
     // Nothing may recall the lease of the root, because its release would wait for the log.
     fixture.shell("holdfast fs mkdir /d /locks");
@@ -214,7 +219,7 @@ fn expired_session_costs_only_its_locks() {
         finally:
             signal_mount('a', signal.SIGCONT)
         fsync('a')
-        fails(errno.EIO, os.write, locked, b'stale')
+        fails(errno.EAGAIN, fcntl.lockf, waiting, fcntl.LOCK_EX | fcntl.LOCK_NB)
         write('a/d/own/later', data)
         fsync('a')
         assert sorted(os.listdir('b/d/own')) == ['later', 'new', 'whole']

@@ -194,14 +194,9 @@ fn split_by_requester(request: Request<v1::ApplyLogRequest>) -> Result<Vec<Reque
     Ok(parts)
 }
 
-fn precondition(expected: v1::ReplayPrecondition) -> Result<Precondition, InvalidMessage> {
-    let v1::ReplayPrecondition { source, replaced, unchanged, uncontested, expired_locks } = expected;
-    if expired_locks.len() > if uncontested { Precondition::LOCKS_MAX } else { 0 } {
-        return Err(too_many("expired_locks", expired_locks.len()));
-    }
-    let [source, replaced] = [source, replaced].map(|lin| (lin != 0).then_some(Lin(lin)));
-    let expired_locks = expired_locks.into_iter().map(Lin).collect();
-    Ok(Precondition { source, replaced, is_unchanged: unchanged, is_uncontested: uncontested, expired_locks })
+fn precondition(expected: v1::ReplayPrecondition) -> Precondition {
+    let [source, replaced] = [expected.source, expected.replaced].map(|lin| (lin != 0).then_some(Lin(lin)));
+    Precondition { source, replaced, is_unchanged: expected.unchanged, is_uncontested: expected.uncontested }
 }
 
 fn logged_requests(
@@ -219,7 +214,7 @@ fn logged_requests(
             time: timed.time.ok_or(InvalidMessage::Missing { field: "time" })?.try_into()?,
             subject: subject.cloned(),
             change: timed.change.ok_or(InvalidMessage::Missing { field: "change" })?.try_into()?,
-            precondition: timed.precondition.map(precondition).transpose()?,
+            precondition: timed.precondition.map(precondition),
         };
         Ok(types::Request { key: None, author: None, operation: Operation::Logged(Box::new(logged)) })
     };

@@ -143,7 +143,8 @@ alert_codes! {
     ChangesLost = "changes_lost", Error,
         "Programs were told that these changes had succeeded. After a rescue, the mount refuses further changes.",
         "Merge the conflict copies, and repeat what was skipped. After a rescue, mount again and copy the rescued files \
-         back. The mount cannot remove or rename what another client has won until you run \
+         back. End the programs that hold a lost lock, which can change no file. \
+         The mount cannot remove or rename what another client has won until you run \
          `holdfast status --dismiss changes_lost`. The mount's log lists all paths: see docs/semantics.md.";
     JobFailed = "job_failed", Error,
         "The job's work is not done.",

@@ -256,6 +256,7 @@ impl Vfs {
     /// # Errors
     /// As [`Self::create`].
     pub async fn commit_create(&self, create: Create) -> Result<Stat> {
+        self.ensure_unfenced()?;
         let parent = create.parent;
         let name = create.name.clone();
         let inode = create.inode.clone();

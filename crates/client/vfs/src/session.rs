@@ -1,7 +1,7 @@
 //! The cluster session, replaced transparently when its lease expires.
 //!
 //! A lease expires when the client has been suspended or partitioned for too long. Open files remain usable by LIN in the
-//! new session, but locks are lost; see [`crate::FileHandle`] and [`Tenure`].
+//! new session, but locks must be reclaimed; see [`crate::file::GrantedLocks`] and [`Tenure`].
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use types::{Change, LOCK_LEASE, Outcome, SessionId};
 use wire::ErrorCode;
 
-use crate::{Result, Vfs};
+use crate::{Program, Result, Vfs};
 
 /// The start of the label of a mount's session.
 pub const MOUNT_LABEL: &str = "mount on ";
@@ -27,6 +27,8 @@ pub struct Tenure {
     conflicts: u64,
     /// Of a change through a handle: the session in which that was opened for writing.
     opened_in: Option<SessionId>,
+    /// Whether the program that makes the change held a lost lock already.
+    pub is_fenced: bool,
 }
 
 impl Tenure {
@@ -34,7 +36,8 @@ impl Tenure {
     pub fn and(self, other: Self) -> Self {
         let locked_in = self.locked_in.into_iter().chain(other.locked_in).min();
         let opened_in = self.opened_in.into_iter().chain(other.opened_in).min();
-        Self { locked_in, conflicts: self.conflicts.min(other.conflicts), opened_in }
+        let is_fenced = self.is_fenced || other.is_fenced;
+        Self { locked_in, conflicts: self.conflicts.min(other.conflicts), opened_in, is_fenced }
     }
 }
 
@@ -95,7 +98,7 @@ impl Sessions {
         let new = expired.client().open_session(&self.label).await?;
         let mut current = self.current.lock();
         if current.id() == expired.id() {
-            tracing::warn!(session = %expired.id(), "session expired; its locks are lost");
+            tracing::warn!(session = %expired.id(), "session expired");
             new.client().read_as(new.id());
             *current = new;
         }
@@ -133,14 +136,21 @@ impl Vfs {
 
     /// Returns the tenure of a change that begins now.
     pub(crate) fn tenure(&self) -> Tenure {
-        let has_locks = !self.lock_shares.lock().is_empty();
-        let locked_in = has_locks.then(|| self.sessions.id());
-        Tenure { locked_in, conflicts: self.sessions.conflicts.load(Ordering::SeqCst), opened_in: None }
+        self.tenure_for(Program::current())
+    }
+
+    fn tenure_for(&self, program: Option<Program>) -> Tenure {
+        // A replay changes these in the opposite order.
+        let session = self.local.lock().locks.session;
+        let conflicts = self.sessions.conflicts.load(Ordering::SeqCst);
+        let held = self.lock_shares.lock();
+        let locked_in = (!held.is_empty()).then_some(session);
+        Tenure { locked_in, conflicts, opened_in: None, is_fenced: held.is_fenced(program) }
     }
 
     /// Like [`Self::tenure`], for a change through a handle.
     pub(crate) fn tenure_of(&self, handle: &crate::FileHandle) -> Tenure {
-        Tenure { opened_in: handle.opened_in, ..self.tenure() }
+        Tenure { opened_in: handle.opened_in, ..self.tenure_for(handle.program) }
     }
 
     /// Fails with `EIO` if the end of a standby's test has reverted the file since the tenure's handle was opened.
@@ -156,7 +166,8 @@ impl Vfs {
 
     /// Fails with `EIO` if a tenure is known to have ended. The cluster rejects a session that has ended unnoticed.
     pub(crate) fn check_tenure(&self, tenure: Tenure) -> Result<()> {
-        let has_ended = tenure.locked_in.is_some_and(|session| session != self.sessions.id())
+        let has_ended = tenure.is_fenced
+            || tenure.locked_in.is_some_and(|session| session != self.sessions.id())
             || tenure.conflicts < self.sessions.conflicts.load(Ordering::SeqCst);
         if has_ended { Err(Errno::IO.into()) } else { self.check_not_reverted(tenure) }
     }

@@ -17,6 +17,8 @@ const PAGE_BYTES: [usize; 6] = [1000, 1000, 1000, 1000, 4096, 80_000];
 const SPARED_CALLS_MAX: u64 = 11;
 /// Lets a mount commit its log, but not its buffered writes.
 const COMMIT_TIME: Duration = Duration::from_millis(100);
+/// Lets a mount that has returned replay its log.
+const REPLAY_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
@@ -46,7 +48,7 @@ impl Protocol {
         matches!(self, Self::Mount | Self::SyncMount)
     }
 
-    const fn is_nfs(self) -> bool {
+    pub(super) const fn is_nfs(self) -> bool {
         matches!(self, Self::NfsNode | Self::NfsFloating)
     }
 }
@@ -163,6 +165,8 @@ pub(super) struct Pair {
     target: Option<Call>,
     /// How long the holder is idle before its outage.
     idle_time: Duration,
+    /// Whether a holder whose lock can expire makes its next call only after the outage.
+    oversleeps: bool,
 }
 
 impl Pair {
@@ -202,6 +206,7 @@ impl Pair {
             target,
             idle_time: if seed.below(4) == 0 { COMMIT_TIME } else { Duration::ZERO },
             save: if target.is_some() { Save::Overwrite } else { pick(&seed, &[Save::Overwrite, Save::Atomic]) },
+            oversleeps: !loses_node && seed.below(2) == 0,
             holder,
             rival,
         }
@@ -237,6 +242,13 @@ impl Pair {
         self.has_arrived.set(true);
         while self.stage.get() == Stage::Approach {
             Clock::real().sleep(Duration::from_millis(1)).await;
+        }
+        if self.oversleeps && self.job(self.focus.get()).program.has_expiring_lock() {
+            while self.stage.get() == Stage::Outage {
+                Clock::real().sleep(COMMIT_TIME).await;
+            }
+            Clock::real().sleep(REPLAY_TIME).await;
+            self.tally(format!("first call after the return: {call:?}"));
         }
     }
 

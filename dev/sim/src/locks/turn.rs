@@ -1,7 +1,7 @@
 //! The system calls of one run of a program. Paths are relative to its directory, and have one or two components.
 //!
-//! A client cannot know which of a program's *new* calls a lost lock was meant to protect. So after a delay, a program asks
-//! whether it has lost anything, and gives up if it is told so. A call that it has begun by then must do no harm.
+//! A mount stops a program that holds a lost lock. Nothing stops the *new* calls of an NFS client, or those after a lost name. So
+//! after a delay, such a program asks whether it has lost anything, and gives up if it has. A call that it has begun must do no harm.
 
 use std::time::Duration;
 
@@ -70,7 +70,9 @@ impl Turn<'_> {
     /// Precedes each call that changes something. The outage may begin here.
     pub(super) async fn before(&mut self, call: Call) -> Result<()> {
         self.pair.pass(self.role, call).await;
-        self.confirm().await?;
+        if self.held.lock.is_none() || self.pair.side(self.role).protocol.is_nfs() {
+            self.confirm().await?;
+        }
         self.pair.world.trace().detail(format_args!("update {}: {call:?}", self.number));
         Ok(())
     }

@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::RequestId;
+use nix::unistd::{Pid, getsid};
 use quick_cache::sync::Cache;
 use runtime::{Clock, Shutdown};
 use rustix::io::Errno;
 use tokio::time::Instant;
 use types::{Credentials, Protocol};
-use vfs::{Relay, Requester, Result};
+use vfs::{Program, Relay, Requester, Result};
 
 use super::{Filesystem, State};
 
@@ -29,6 +30,7 @@ pub(super) struct Call {
     state: Arc<State>,
     id: RequestId,
     thread: u32,
+    program: Program,
     /// `None` for an unrestricted request.
     requester: Option<Requester>,
     /// Whether it fails with `EACCES` instead of running.
@@ -106,12 +108,20 @@ impl Filesystem {
         handle.map_or_else(|| self.caller_or_server(request), |handle| self.opener(request, handle))
     }
 
+    /// A file server's processes share one session. Outside the mount's PID namespace, threads and sessions have the ID 0.
+    fn program(&self, Process { uid, thread, .. }: Process) -> Program {
+        let thread = (thread != 0 && !self.0.is_for_server).then(|| Pid::from_raw(thread.cast_signed()));
+        let session = thread.and_then(|thread| getsid(Some(thread)).ok()).map(Pid::as_raw);
+        session.filter(|id| *id != 0).map_or(Program::User(uid), Program::Session)
+    }
+
     fn call(&self, request: &fuser::Request, requester: Option<Requester>) -> Call {
         let state = Arc::clone(&self.0);
         Call {
             state,
             id: request.request_id(),
             thread: request.pid(),
+            program: self.program(Process::of(request)),
             requester,
             is_refused: false,
             interrupted: Errno::INTR,
@@ -157,13 +167,13 @@ impl Call {
         operation: impl Future<Output = Result<T>> + Send + 'static,
         respond: impl FnOnce(&Arc<State>, Result<T>) + Send + 'static,
     ) {
-        let Self { state, id, requester, is_refused, interrupted, signal, .. } = self;
+        let Self { state, id, program, requester, is_refused, interrupted, signal, .. } = self;
         let runtime = state.runtime.clone();
         let _context = runtime.enter();
         if is_refused {
             return respond(&state, Err(Errno::ACCESS.into()));
         }
-        let mut operation = Box::pin(Requester::scope_of(requester, operation));
+        let mut operation = Box::pin(program.scope(Requester::scope_of(requester, operation)));
         let tasks = state.tasks.clone();
         let request = async move {
             let interruption = async {

@@ -86,7 +86,7 @@ pub struct LoggedChange {
 }
 
 /// What a replayed change expects to find, so that it destroys nothing that another client has made.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Precondition {
     /// The inode that the removed or renamed name must refer to. Otherwise the change is rejected with `NoEntry`.
     pub source: Option<Lin>,
@@ -95,17 +95,9 @@ pub struct Precondition {
     /// Whether the change is rejected with `RangeChanged` if anyone else has changed its file since the leases ended.
     pub is_unchanged: bool,
     /// Whether it is also rejected if anyone else has since used one of its names (`EntryExists`), or has moved a directory above
-    /// it, or been granted its lock or one of `expired_locks` (`RangeChanged`). Needs format level 3.
+    /// it, or been granted its lock (`RangeChanged`). Needs format level 3.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_uncontested: bool,
-    /// The files that were locked when the change was made, by a session that has ended since.
-    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
-    pub expired_locks: Vec<Lin>,
-}
-
-impl Precondition {
-    /// The most files in [`Self::expired_locks`].
-    pub const LOCKS_MAX: usize = 64;
 }
 
 /// Where a change log continues after its epoch has ended.

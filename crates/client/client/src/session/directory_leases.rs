@@ -44,7 +44,6 @@ impl ReplayedChange {
             replaced: expected.replaced.map_or(0, Lin::get),
             unchanged: expected.is_unchanged,
             uncontested: expected.is_uncontested,
-            expired_locks: expected.expired_locks.into_iter().map(Lin::get).collect(),
         });
         Ok(v1::TimedChange { time: Some(self.time.into()), change: Some(self.change.try_into()?), precondition })
     }

@@ -243,11 +243,6 @@ impl Vfs {
         stop.state.send_modify(|state| state.incidents.push((location, Incident::Conflict(remark))));
     }
 
-    /// Adds a file whose lock has been lost to the alert.
-    pub(crate) fn report_lost_lock(&self, lin: Lin) {
-        self.report_conflict(Location::new(lin, None, Requester::current()), LOST_LOCK);
-    }
-
     async fn save_incidents(&self, stop: &FailStop) {
         for round in 1_u64.. {
             stop.wait_for(|state| !state.incidents.is_empty()).await;

@@ -10,11 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rustix::io::Errno;
-use types::{Change, Lock, LockKind, LockRange, SessionId};
+use types::{Change, Lock, LockKind, LockRange};
+use wire::ErrorCode;
 
 use super::lock_shares::{Claim, Holder};
 use super::{FileHandle, OpenFile};
-use crate::{Requester, Result, Vfs};
+use crate::log::NO_CHANGE;
+use crate::{Program, Requester, Result, Vfs};
 
 /// The owners that may hold locks on a file.
 pub type LockOwners = HashMap<(LockKind, u64), LockOwner>;
@@ -23,21 +25,18 @@ pub type LockOwners = HashMap<(LockKind, u64), LockOwner>;
 #[derive(Clone, Copy)]
 pub struct LockOwner {
     handle: u64,
-    /// `None` if the lock could not be replayed with the change log.
-    session: Option<SessionId>,
-    /// Whether the end of that session has been reported.
-    is_reported: bool,
+    /// Whether a replay could not take or reclaim it.
+    is_lost: bool,
 }
 
 impl OpenFile {
-    /// Returns whether any owner holds a lock on the file in a session.
-    pub(crate) fn is_locked_in(&self, session: SessionId) -> bool {
-        self.lock_owners.lock().values().any(|by| by.session == Some(session))
+    /// Returns whether any owner holds a lock on the file that has not been lost.
+    pub(super) fn is_locked(&self) -> bool {
+        self.lock_owners.lock().values().any(|by| !by.is_lost)
     }
 
-    /// Records that the cluster may not have received the locks that owners were granted.
-    pub(crate) fn lose_locks(&self) {
-        self.lock_owners.lock().values_mut().for_each(|by| by.session = None);
+    fn has_lost_lock(&self, key: (LockKind, u64)) -> bool {
+        self.lock_owners.lock().get(&key).is_some_and(|by| by.is_lost)
     }
 
     fn is_only_owner(&self, kind: LockKind, owner: u64) -> bool {
@@ -63,7 +62,7 @@ impl Vfs {
         if file.lock_owners.lock().contains_key(&(lock.kind, lock.owner)) {
             self.lock_shares.lock().record(holder, lock.range, claim);
         }
-        // The session may have ended while the grant was on its way.
+        // A replay may have lost the lock already.
         self.check_locks(handle)
     }
 
@@ -80,55 +79,52 @@ impl Vfs {
         lock: Lock,
     ) -> Result<()> {
         let key = (lock.kind, lock.owner);
-        let held = file.lock_owners.lock().get(&key).copied();
-        let owner = |session| LockOwner { handle: handle.id, session: Some(session), is_reported: false };
-        let record = |session| file.lock_owners.lock().insert(key, owner(session));
-        // An owner that lost its locks must not continue as if it still held them.
-        let is_lost = |session: SessionId| held.is_some_and(|by| by.session != Some(session));
-        let session = self.sessions.id();
-        let may_log = !is_lost(session) && self.lock_shares.lock().is_far_from_limits(holder);
+        let is_first = !file.lock_owners.lock().contains_key(&key);
+        let first = LockOwner { handle: handle.id, is_lost: false };
+        let record = || file.lock_owners.lock().entry(key).or_insert(first).handle = handle.id;
+        let change = Change::Lock { lin: file.lin, lock };
+        let may_log = !file.has_lost_lock(key) && self.lock_shares.lock().is_far_from_limits(holder);
         if may_log && self.is_uncontended(file, lock).await {
             // Recorded first, so that a replay of the log finds the owner.
-            record(session);
-            if self.log_change(&Change::Lock { lin: file.lin, lock }).is_some() {
+            record();
+            if self.log_change(&change).is_some() {
                 return Ok(());
             }
-            if held.is_none() {
+            if is_first {
                 file.lock_owners.lock().remove(&key);
             }
         }
         self.register_unless_covered(file);
-        let lin = file.lin;
-        let acquire = |session: client::Session| async move {
-            if is_lost(session.id()) { Ok(None) } else { session.lock(lin, lock).await.map(|()| Some(session.id())) }
-        };
-        match self.lock_after_log(acquire).await {
-            Ok(session) => record(session.ok_or(Errno::IO)?),
+        match Box::pin(self.commit_lock_change(file, &change)).await {
+            Ok(()) => record(),
             // The file was deleted before the cluster learned that it is open. Nobody can open it any more.
-            Err(error) if error.0 == Errno::STALE && handle.inline.is_some() => None,
+            Err(error) if error.0 == Errno::STALE && handle.inline.is_some() => {}
             Err(error) => {
                 // The lock may have been granted, so closing the file must release it.
-                if error.0 == Errno::IO && held.is_none() {
-                    record(self.sessions.id());
+                if error.0 == Errno::IO && is_first {
+                    record();
                 }
                 return Err(error);
             }
-        };
+        }
         // What a lease covers is current anyway.
-        self.attributes.invalidate(lin);
+        self.attributes.invalidate(file.lin);
         Ok(())
     }
 
-    /// Reports once that locks on a file have ended with their session. A replay reports those that it has lost itself.
-    pub(super) fn report_expired_locks(&self, file: &OpenFile) {
-        let current = self.sessions.id();
-        let mut is_news = false;
-        for by in file.lock_owners.lock().values_mut().filter(|by| by.session.is_some_and(|id| id < current)) {
-            is_news |= !std::mem::replace(&mut by.is_reported, true);
+    /// Fails the handles that hold locks on a file, and all changes of their programs.
+    pub(crate) fn lose_locks(&self, file: &OpenFile) {
+        for (&(kind, owner), by) in file.lock_owners.lock().iter_mut() {
+            by.is_lost = true;
+            self.lock_shares.lock().lose(Holder { lin: file.lin, kind, owner });
         }
-        if is_news {
-            self.report_lost_lock(file.lin);
-        }
+        // This covers the changes that have begun before the fence.
+        self.end_tenure();
+    }
+
+    /// Fails with `EIO` if the current task's program holds a lost lock.
+    pub(crate) fn ensure_unfenced(&self) -> Result<()> {
+        if self.lock_shares.lock().is_fenced(Program::current()) { Err(Errno::IO.into()) } else { Ok(()) }
     }
 
     /// Returns whether it is certain that no other owner, here or elsewhere, has a lock of the same kind.
@@ -187,18 +183,18 @@ impl Vfs {
         let _turn = file.locking.lock().await;
         let holder = Holder { lin: file.lin, kind, owner };
         self.check_lock_share(holder, range, None)?;
+        if file.has_lost_lock(key) {
+            // The fence ends at once, because `close` does not wait for the release.
+            self.lock_shares.lock().record(holder, range, None);
+        }
         self.flush_protected(handle, holder).await;
         let change = Change::Unlock { lin: file.lin, kind, owner, range };
         // Unlocking the middle of a range adds a lock.
         let may_split = file.is_only_owner(kind, owner) && self.lock_shares.lock().is_far_from_limits(holder);
         let may_log = range == LockRange::ALL || may_split;
         if !may_log || self.log_change(&change).is_none() {
-            let change = &change;
-            let unlock =
-                |session: client::Session| async move { session.execute_one("unlock the file", change.clone()).await };
-            self.lock_after_log(unlock).await?;
+            Box::pin(self.commit_lock_change(file, &change)).await?;
         }
-        self.report_expired_locks(file);
         self.lock_shares.lock().record(holder, range, None);
         if range == LockRange::ALL {
             file.lock_owners.lock().remove(&key);
@@ -219,8 +215,7 @@ impl Vfs {
     /// Fails with `EIO` if a lock acquired through the handle has been lost, as NFSv4 does, or a standby has reverted its file.
     pub(crate) fn check_locks(&self, handle: &FileHandle) -> Result<()> {
         let Some(file) = &handle.file else { return Ok(()) };
-        let session = Some(self.sessions.id());
-        let is_lost = file.lock_owners.lock().values().any(|by| by.handle == handle.id && by.session != session);
+        let is_lost = file.lock_owners.lock().values().any(|by| by.handle == handle.id && by.is_lost);
         if is_lost { Err(Errno::IO.into()) } else { self.check_not_reverted(self.tenure_of(handle)) }
     }
 
@@ -235,12 +230,27 @@ impl Vfs {
         }
     }
 
-    /// Like [`Self::after_log`], for a change of locks, which readers still need once the mount has stopped.
-    async fn lock_after_log<T, F>(&self, operation: impl Fn(client::Session) -> F) -> Result<T>
-    where
-        F: Future<Output = Result<T, client::ClientError>>,
-    {
-        self.drain_log().await?;
-        self.sessions.run(operation).await
+    /// Commits a lock or an unlock after the log, in the session that has the client's other locks. Unlike other changes, this
+    /// works once the mount has stopped.
+    async fn commit_lock_change(&self, file: &OpenFile, change: &Change) -> Result<()> {
+        loop {
+            self.drain_log().await?;
+            let session = self.sessions.current();
+            if self.local.lock().locks.session == session.id() {
+                // An owner that lost its locks must not continue as if it still held them.
+                if matches!(change, Change::Lock { lock, .. } if file.has_lost_lock((lock.kind, lock.owner))) {
+                    return Err(Errno::IO.into());
+                }
+                let result = session.execute_one("change the file's locks", change.clone()).await;
+                let locks = &mut self.local.lock().locks;
+                let has_expired = result.as_ref().is_err_and(|error| error.code() == ErrorCode::NoSession);
+                if !has_expired && self.sessions.id() == session.id() {
+                    return Ok(result.map(|_| locks.learn(change, Requester::current().as_ref()))?);
+                }
+            }
+            // The cluster rejects this record, which starts the replay.
+            self.sessions.ensure_open()?;
+            self.append_control(&mut self.local.lock(), NO_CHANGE);
+        }
     }
 }

@@ -6,12 +6,14 @@ use std::collections::{BTreeMap, HashMap};
 
 use types::{Lin, LockKind, LockMode, LockRange};
 
+use crate::Program;
+
 /// The cluster's limits for a session, and for a file.
 const LOCKS_MAX: usize = 65_536;
 const FILE_LOCKS_MAX: usize = 4096;
 
 /// A lock owner on one file.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Holder {
     pub lin: Lin,
     pub kind: LockKind,
@@ -29,22 +31,25 @@ pub struct Claim {
 struct Held {
     /// The user who took the holder's first lock. All its locks count for that user.
     user: u32,
-    /// The offsets at which the mode changes. Adjacent locks of one mode are one lock, as in the cluster.
-    modes: BTreeMap<u64, Option<LockMode>>,
+    program: Option<Program>,
+    modes: Modes,
 }
 
 impl Held {
     fn count(&self) -> usize {
         self.modes.values().flatten().count()
     }
+}
 
-    fn set(&mut self, range: LockRange, mode: Option<LockMode>) {
-        let before = self.modes.range(..range.start).next_back().and_then(|(_, mode)| *mode);
-        let after = self.modes.range(..=range.end).next_back().and_then(|(_, mode)| *mode);
-        self.modes.retain(|offset, _| !(range.start..=range.end).contains(offset));
-        self.modes.extend((before != mode).then_some((range.start, mode)));
-        self.modes.extend((after != mode).then_some((range.end, after)));
-    }
+/// A holder's locks, as the offsets at which the mode changes. Adjacent locks of one mode are one lock, as in the cluster.
+pub type Modes = BTreeMap<u64, Option<LockMode>>;
+
+pub fn set_mode(modes: &mut Modes, range: LockRange, mode: Option<LockMode>) {
+    let before = modes.range(..range.start).next_back().and_then(|(_, mode)| *mode);
+    let after = modes.range(..=range.end).next_back().and_then(|(_, mode)| *mode);
+    modes.retain(|offset, _| !(range.start..=range.end).contains(offset));
+    modes.extend((before != mode).then_some((range.start, mode)));
+    modes.extend((after != mode).then_some((range.end, after)));
 }
 
 /// The locks of each user. A change without a [`Claim`] unlocks its range.
@@ -53,6 +58,8 @@ pub struct LockShares {
     holders: HashMap<Holder, Held>,
     users: HashMap<u32, usize>,
     total: usize,
+    /// The holders that still rely on locks which have been lost.
+    lost: HashMap<Holder, Option<Program>>,
 }
 
 impl LockShares {
@@ -88,13 +95,26 @@ impl LockShares {
         let own = self.users.remove(&held.user).unwrap_or(0) + now - before;
         self.users.extend((own > 0).then_some((held.user, own)));
         self.holders.extend((now > 0).then_some((holder, held)));
+        if now == 0 {
+            self.lost.remove(&holder);
+        }
+    }
+
+    /// Fences the program of a holder, until that has released all its locks.
+    pub fn lose(&mut self, holder: Holder) {
+        self.lost.extend(self.holders.get(&holder).map(|held| (holder, held.program)));
+    }
+
+    /// Returns whether a program holds a lost lock. It may change nothing, because the lock may protect any file.
+    pub fn is_fenced(&self, program: Option<Program>) -> bool {
+        self.lost.values().any(|fenced| *fenced == program)
     }
 
     /// Returns a holder's locks after a change, or `None` if it unlocks without having any.
     fn after(&self, holder: Holder, range: LockRange, claim: Option<Claim>) -> Option<Held> {
-        let first = claim.map(|claim| Held { user: claim.user, modes: BTreeMap::new() });
+        let first = claim.map(|claim| Held { user: claim.user, program: Program::current(), modes: Modes::new() });
         let mut held = self.holders.get(&holder).cloned().or(first)?;
-        held.set(range, claim.map(|claim| claim.mode));
+        set_mode(&mut held.modes, range, claim.map(|claim| claim.mode));
         Some(held)
     }
 }

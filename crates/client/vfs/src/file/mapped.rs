@@ -131,7 +131,8 @@ impl Vfs {
         }
         let conflicts = file.writes.lock().mappings.conflicts;
         let is_older = handle.conflicts_at_open.is_some_and(|at_open| at_open < conflicts);
-        if is_older || self.check_locks(handle).is_err() { Destination::Copy } else { Destination::File }
+        let has_lost_lock = self.check_locks(handle).is_err() || self.tenure_of(handle).is_fenced;
+        if is_older || has_lost_lock { Destination::Copy } else { Destination::File }
     }
 
     /// Returns whether a file's exclusive lease has run out, or its changes are waiting for a replay.
@@ -218,7 +219,7 @@ impl Vfs {
     pub(crate) fn divert_pages(&self, lin: Lin, copy: Option<Lin>) {
         let Some(file) = self.open_file(Node::head(lin)) else { return };
         // A lock outlasts the lease.
-        if copy.is_some() || !file.is_locked_in(self.sessions.id()) {
+        if copy.is_some() || !file.is_locked() {
             file.writes.lock().mappings.note_conflict(copy);
         }
     }

@@ -9,6 +9,7 @@
 mod buffer;
 mod extents;
 mod fragments;
+mod granted_locks;
 mod leased;
 mod lock;
 mod lock_shares;
@@ -33,6 +34,7 @@ use types::{Attributes, Change, INLINE_LENGTH_MAX, LOCK_LEASE, Lin, Name, Sessio
 
 pub use extents::ExtentCache;
 pub use fragments::Fragments;
+pub use granted_locks::GrantedLocks;
 pub use lock_shares::LockShares;
 pub use range::Fallocate;
 pub use read::BlockCache;
@@ -41,7 +43,7 @@ pub use write::WriteMode;
 use self::lock::LockOwners;
 use self::write::WriteState;
 use crate::log::queue::Body;
-use crate::{NewFile, Node, Requester, Result, Stat, Vfs};
+use crate::{NewFile, Node, Program, Requester, Result, Stat, Vfs};
 
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 const HANDLE_UPDATE_INTERVAL: Duration = Duration::from_millis(500);
@@ -116,6 +118,7 @@ pub struct FileHandle {
     pub(crate) opened_in: Option<SessionId>,
     reads: Mutex<read::ReadHistory>,
     opener: Option<Requester>,
+    pub(crate) program: Option<Program>,
     /// The content of a small file that was opened without registering it.
     inline: Option<Bytes>,
     pub(crate) is_creator: bool,
@@ -135,6 +138,7 @@ impl FileHandle {
             opened_in: None,
             reads: Mutex::default(),
             opener,
+            program: Program::current(),
             inline: None,
             is_creator: false,
         }
@@ -362,9 +366,6 @@ impl Vfs {
         let shutdown = self.tasks.shutdown();
         while shutdown.unless_cancelled(self.clock.sleep(HANDLE_UPDATE_INTERVAL)).await.is_some() {
             self.register_open_files();
-            if self.is_connected() {
-                self.open_files.lock().values().for_each(|file| self.report_expired_locks(file));
-            }
         }
     }
 
@@ -412,6 +413,13 @@ impl Vfs {
             None => {}
         }
         Unlinking { vfs: self, lin }
+    }
+
+    /// Returns whether this client has removed a name of an open file, and the cluster has all its changes to that file.
+    pub(crate) fn has_committed_unlink(&self, lin: Lin) -> bool {
+        let is_unlinked = self.open_file(Node::head(lin)).is_some_and(|file| file.is_unlinked_here());
+        let local = self.local.lock();
+        is_unlinked && !local.unlinking.contains(&lin) && local.log.pending(lin).is_none()
     }
 
     /// Returns the state of a file that has handles.

@@ -347,12 +347,15 @@ impl Vfs {
         // Checked under the lock, so that no write slips in after a failure or after the final flush.
         state.check(handle).and(self.ensure_writable()).and(self.sessions.ensure_open())?;
         self.check_locks(handle)?;
+        if tenure.is_fenced {
+            return Err(Errno::IO.into());
+        }
         state.admit(tenure);
         let before = state.buffer.bytes();
         // A replay must not overtake a batch that is being published outside the log.
         if !state.is_leased && state.in_flight.front().is_none_or(|oldest| oldest.number != state.last_bypassing) {
-            state.is_leased = !file.is_locked_in(self.sessions.id())
-                && self.leases().is_some_and(|local| local.tree.owned(file.lin).is_some());
+            state.is_leased =
+                !file.is_locked() && self.leases().is_some_and(|local| local.tree.owned(file.lin).is_some());
         }
         state.buffer.write(offset, data);
         self.dirty_bytes.fetch_add(state.buffer.bytes() - before, Ordering::SeqCst);

@@ -29,6 +29,7 @@ use types::{Attributes, Change, Create, FileKind, LEASE_VALIDITY, LeaseMode, Lin
 use self::tree::{Entry, LeasedTree};
 use crate::cache::Stamp;
 use crate::fail_stop::LostNames;
+use crate::file::GrantedLocks;
 use crate::log::Losses;
 use crate::log::queue::{Body, Queue};
 use crate::{CACHE_TTL, Node, Vfs, View};
@@ -85,6 +86,7 @@ struct Refusal {
 pub struct Local {
     pub tree: LeasedTree,
     pub log: Queue,
+    pub locks: GrantedLocks,
     pub losses: Losses,
     pub lost_names: LostNames,
     /// The export's settings as of the last poll.
@@ -117,6 +119,7 @@ impl Local {
         Self {
             tree: LeasedTree::default(),
             log: Queue::default(),
+            locks: GrantedLocks::new(session),
             losses: Losses::default(),
             lost_names: LostNames::default(),
             attachment,
@@ -381,7 +384,7 @@ impl Vfs {
         let who = self.credentials();
         let mut local = self.leases().filter(|_| self.allowance.is_open())?;
         // Checked under the lock, so that no change slips in after the final drain or after a loss.
-        self.sessions.ensure_open().and(self.ensure_writable()).ok()?;
+        self.sessions.ensure_open().and(self.ensure_writable()).and(self.ensure_unfenced()).ok()?;
         let time = self.now();
         let mut change = change.clone();
         if let Some(who) = &who {

@@ -152,6 +152,7 @@ impl Sender {
             record.affected.iter().for_each(|lin| vfs.attributes.invalidate(*lin));
             match (&record.body, report) {
                 (Body::Change(change), _) => {
+                    local.locks.learn(change, record.requester.as_ref());
                     local.learn_outcome(record.sequence, change, &outcome, vfs.attributes.advance())
                 }
                 (Body::Write(update), None) => vfs.fragments.record(update, record.requester.as_ref(), vfs.clock.now()),

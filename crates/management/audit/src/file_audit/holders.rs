@@ -76,6 +76,9 @@ impl Holder {
     /// Closes the session or the SMB connection. For a connection to another node, the request is forwarded there.
     pub async fn close(self, context: &Context) -> Result<(), ClusterError> {
         if let Self::Session(session) = self {
+            // The fence keeps a mount from reclaiming its locks.
+            let fence = Operation::FenceSessions { sessions: vec![session], update: types::RecordUpdate::default() };
+            context.state.propose(fence).await?;
             return context.state.propose(Operation::CloseSession { session }).await.map(drop);
         }
         let node = context.state.read(move |view| self.smb_node(&view)).await?;

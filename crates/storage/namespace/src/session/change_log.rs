@@ -50,7 +50,7 @@ impl Transaction<'_> {
             Some(replay) if logged.precondition.is_some() => replay.add_own(self.revision()),
             replay => *replay = None,
         }
-        self.precondition.clone_from(&logged.precondition);
+        self.precondition = logged.precondition;
         row.renewed = self.progress.ticks;
         row.used = self.now();
         self.put::<Sessions>(&session, &row);

@@ -169,7 +169,9 @@ impl Transaction<'_> {
         // The client may still be asking about the earlier epoch, if it never heard of this one.
         let end = earlier.filter(|_| leases.next.index == 0).map_or(leases.next, |earlier| earlier.end);
         let new = ReplayRow { since: self.revision(), own: Vec::new(), detects_contests: self.detects_contests()? };
-        let replay = leases.replay.clone().unwrap_or(new);
+        let mut replay = leases.replay.clone().unwrap_or(new);
+        // A client must not reclaim the locks that an administrator has taken from it.
+        replay.detects_contests &= !row.is_fenced || row.locks == 0;
         let ended = EndedLog { end, reserved: leases.reserved.clone(), replay };
         record::put(self, &name, &ended)
     }
@@ -213,10 +215,10 @@ impl Transaction<'_> {
 
     /// Checks the precondition of a replayed change, which has been authorized.
     pub fn check_precondition(&mut self, change: &Change) -> Result<(), Failure> {
-        let Some(expected) = self.precondition.clone() else { return Ok(()) };
-        let Precondition { source, replaced, is_unchanged, is_uncontested, expired_locks } = expected;
+        let Some(expected) = self.precondition else { return Ok(()) };
+        let Precondition { source, replaced, is_unchanged, is_uncontested } = expected;
         if is_uncontested {
-            self.check_uncontested(change, expired_locks)?;
+            self.check_uncontested(change)?;
         }
         let lin = match change {
             Change::Remove { parent, name, .. }
@@ -248,7 +250,7 @@ impl Transaction<'_> {
     }
 
     /// Checks that no other client has touched the locks, inodes and names that a change relies on.
-    fn check_uncontested(&mut self, change: &Change, mut locks: Vec<Lin>) -> Result<(), Failure> {
+    fn check_uncontested(&mut self, change: &Change) -> Result<(), Failure> {
         let Some(replay) = self.session(self.calling_session()?)?.leases.replay else {
             return expect_unchanged(Lin::ROOT, false);
         };
@@ -256,18 +258,13 @@ impl Transaction<'_> {
             Change::Create(Create { parent, name, .. }) => vec![(*parent, Some(name))],
             Change::Link { lin, parent, name } => vec![(*lin, None), (*parent, Some(name))],
             Change::Lock { lin, .. } => {
-                locks.push(*lin);
+                let locked = self.inode(*lin)?.row.locked;
+                // The operation that ends the leases can be the grant itself.
+                expect_unchanged(*lin, locked != replay.since && replay.accounts_for(locked))?;
                 vec![(*lin, None)]
             }
             other => modified_by(other),
         };
-        self.budget.charge(locks.len());
-        for lin in locks {
-            let locked = self.inode(lin)?.row.locked;
-            // The operation that ends the leases can be the grant itself.
-            let is_kept = locked != replay.since && replay.accounts_for(locked);
-            expect_unchanged(lin, is_kept && self.is_known(&replay, lin)?)?;
-        }
         for (lin, name) in targets {
             self.check_unmoved(&replay, lin)?;
             let Some(key) = name.map(|name| entry_key(lin, name)) else {

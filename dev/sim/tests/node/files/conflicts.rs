@@ -191,7 +191,7 @@ impl Network {
         let tree = Box::pin(laptop.describe(laptop.directory)).await;
         let story = format!("`{}` against `{}`", case.laptop, case.desktop);
         assert_eq!((tree.as_str(), synced.is_ok()), (case.after, case.alert.is_empty()), "{story}");
-        laptop.run("create later 1; write later 2; rm later; sync").await;
+        vfs::Program::Session(1).scope(laptop.run("create later 1; write later 2; rm later; sync")).await;
         let is_reported = || async {
             let alerts = self.admin.alerts().await.unwrap();
             let text: String = alerts.into_iter().map(|it| it.summary).filter(|it| it.contains(&name)).collect();
@@ -245,7 +245,9 @@ fn changes_under_the_lock_of_an_evicted_session_apply_unless_it_was_taken() {
             after: "count=0 count!=1 lock=x",
             alert: &["/lock (lost lock)"],
         };
-        network.check(case("write count 1", "lock lock; close lock")).await.refuses("close lock").await;
+        network.check(case("write count 1", "lock lock; close lock")).await.refuses("rm count; close lock").await;
+        let removed = case("rm lock; sync; write count 1", "sync");
+        network.check(Case { after: "count=1", alert: &[], ..removed }).await;
         network.check(case("write count 1; close lock", "mv lock old; create lock x; rm old")).await;
         network.check(Case { after: "count=1 lock=x", alert: &[], ..case("write count 1; close lock", "sync") }).await;
     });

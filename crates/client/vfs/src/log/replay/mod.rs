@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use runtime::host::fault_point;
 use rustix::io::Errno;
 use tokio::time::Instant;
-use types::{Acl, Change, ErrorKind, Lin, LogPosition, ResumedLog, SessionId, Timestamp};
+use types::{Acl, Change, ErrorKind, Lin, LogPosition, ResumedLog, Timestamp};
 use wire::{ErrorCode, Failure, Requester};
 
 use self::copy::{conflict_tag, into_append, redirect};
@@ -27,6 +27,7 @@ use super::outgoing::{Outgoing, stage};
 use super::queue::{Body, Record};
 use super::sender::{ACTION, RETRY_DELAY};
 use crate::fail_stop::{Cause, LOST_LOCK, Location, Unapplied};
+use crate::file::GrantedLocks;
 use crate::lease::Epoch;
 use crate::{Node, Vfs};
 
@@ -178,11 +179,10 @@ impl Replay {
         self.advance(applied);
         self.steps.retain(|step| Kind::of(&step.record) != Kind::Lease);
         if session.id() != self.session.id() {
-            self.leave_session(self.session.id());
+            self.leave_session();
         }
         if fault_point("planted-ignored-lock") {
-            self.plan.expired_locks.clear();
-            self.steps.retain(|step| Kind::of(&step.record) != Kind::Lock);
+            self.steps.retain(|step| !matches!(Kind::of(&step.record), Kind::Lock | Kind::Reclaim));
         }
         self.plan.detects_contests = resumed.detects_contests;
         self.session = session;
@@ -192,10 +192,9 @@ impl Replay {
     }
 
     /// Accounts for what has ended with a session: its unpublished blocks and its locks.
-    fn leave_session(&mut self, expired: SessionId) {
-        let files = self.vfs.open_files.lock();
-        let held = files.values().filter(|file| file.is_locked_in(expired)).map(|file| file.lin).collect();
-        self.plan.note_expired_locks(held, self.steps.iter().map(|step| &step.record));
+    fn leave_session(&mut self) {
+        let reclaims = self.vfs.local.lock().locks.take_reclaims(self.vfs.now());
+        reclaims.into_iter().rev().for_each(|record| self.steps.push_front(Outgoing::new(record)));
         self.plan.is_revoked = true;
         self.steps.iter_mut().for_each(|step| step.staged = None);
     }
@@ -291,6 +290,9 @@ impl Replay {
         for _ in 0..count {
             let Some(Outgoing { record, .. }) = self.steps.pop_front() else { break };
             self.position.index += 1;
+            if let Body::Change(change) = &record.body {
+                self.vfs.local.lock().locks.learn(change, record.requester.as_ref());
+            }
             let created = (Kind::of(&record) == Kind::Create).then(|| record.lin());
             if self.plan.is_late(&record) {
                 self.plan.note_saved(&record);
@@ -318,7 +320,11 @@ impl Replay {
             self.plan.held_back.insert(record.user());
         }
         let action = match Kind::of(&record) {
-            Kind::Lease | Kind::Handle | Kind::Probe => Action::Skip,
+            // The file has ended with the session, and nobody else could open it.
+            Kind::Reclaim if error.kind() == ErrorKind::NotFound && self.vfs.has_committed_unlink(record.lin()) => {
+                return drop(self.steps.pop_front());
+            }
+            Kind::Lease | Kind::Handle | Kind::Probe | Kind::Reclaim => Action::Skip,
             kind if !is_refused && !self.plan.is_late(&record) => {
                 // A temporary file that has just been written needs no copy.
                 if kind == Kind::Rename && is_taken && self.plan.created.contains(&record.lin()) {
@@ -374,10 +380,6 @@ impl Replay {
         if self.plan.is_contested || Kind::of(record) == Kind::Lock {
             self.vfs.end_tenure();
         }
-        let expired = std::mem::take(&mut self.plan.expired_locks);
-        for (lin, _) in expired.into_iter().filter(|(_, last)| record.sequence <= *last) {
-            self.lose_lock(lin, record);
-        }
         // The rest of the log may leave no trace of it.
         if Kind::of(record) == Kind::Create {
             self.report(record, " (lost name)");
@@ -406,7 +408,11 @@ impl Replay {
         match Kind::of(record) {
             Kind::Probe if !self.plan.saved.contains(&lin) => return self.vfs.divert_pages(lin, None),
             Kind::Probe | Kind::Lease | Kind::Handle => return,
-            Kind::Lock => self.lose_lock(lin, record),
+            Kind::Reclaim => {
+                self.contest(record);
+                return self.lose_lock(record);
+            }
+            Kind::Lock => self.lose_lock(record),
             Kind::Remove => self.report(record, " (not removed)"),
             Kind::Rename => self.report(record, " (not renamed)"),
             Kind::Link => self.report(record, " (not linked)"),
@@ -478,11 +484,12 @@ impl Replay {
         self.unapplied.lock().push(Unapplied { record, cause });
     }
 
-    /// Fails the handles that hold locks on a file, which `record` relies on.
-    fn lose_lock(&mut self, lin: Lin, record: &Record) {
+    /// Reports the lock that a record could not take, and stops those who hold it.
+    fn lose_lock(&mut self, record: &Record) {
+        let lin = record.lin();
         self.vfs.report_conflict(Location::new(lin, None, record.requester.clone()), LOST_LOCK);
         let Some(file) = self.vfs.open_file(Node::head(lin)) else { return };
-        file.lose_locks();
+        self.vfs.lose_locks(&file);
         if file.pending().is_some() {
             self.take_buffered(lin);
         }
@@ -524,6 +531,9 @@ impl Replay {
             vfs.rescue(std::mem::take(&mut *self.unapplied.lock()));
         }
         let mut local = vfs.local.lock();
+        if next != Some(GrantedLocks::RECLAIM) {
+            local.locks.session = self.session.id();
+        }
         while let Some(record) = self.originals.pop_front_if(|record| next.is_none_or(|next| record.sequence < next)) {
             local.log.complete(&record);
             // A read that was sent while the record was pending may have missed it.

@@ -3,12 +3,13 @@
 //! Records apply as they were made, up to the first contested one. That and all others are *late*. A late record changes only
 //! *saved* inodes: those that late records have created, and conflict copies. They have conflict names, except in a saved directory.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 
 use runtime::host::fault_point;
-use types::{Acl, AttributeChanges, Change, Lin, LockRange, NAME_LENGTH_MAX, Name, NewInode, Precondition};
+use types::{Acl, AttributeChanges, Change, Lin, NAME_LENGTH_MAX, Name, NewInode, Precondition};
 use wire::Requester;
 
+use crate::file::GrantedLocks;
 use crate::log::queue::{Body, Link, Record};
 
 /// What a record does.
@@ -26,6 +27,8 @@ pub enum Kind {
     /// Changes no attribute. It finds out whether the dirty pages of a mapping would conflict.
     Probe,
     Lock,
+    /// Takes a lock of an expired session again. It is never late, so that the loss of one lock spares the others.
+    Reclaim,
     /// Needs no lease, like opening, closing or unlocking a file.
     Handle,
     /// Concerns the leases or reservations of the ended epoch.
@@ -43,6 +46,7 @@ impl Kind {
             Change::SetAttributes { changes, .. } if changes.size.is_some() => Self::Truncate,
             Change::SetAttributes { changes, .. } if *changes == AttributeChanges::default() => Self::Probe,
             Change::SetAttributes { changes: it, .. } if it.mode.or(it.uid).or(it.gid).is_none() => Self::Times,
+            Change::Lock { .. } if record.sequence == GrantedLocks::RECLAIM => Self::Reclaim,
             Change::Lock { .. } => Self::Lock,
             Change::OpenHandle { .. } | Change::CloseHandle { .. } | Change::Unlock { .. } => Self::Handle,
             Change::ReserveLins { .. } | Change::AcquireLeases { .. } | Change::ReleaseLeases { .. } => Self::Lease,
@@ -88,8 +92,6 @@ pub struct Plan {
     pub held_back: HashSet<Option<u32>>,
     /// The users whom the cluster has refused as blocked. Their remaining changes are not sent.
     pub blocked: HashSet<Option<u32>>,
-    /// The files that an expired session had locked, each with the last record that was made under the lock.
-    pub expired_locks: BTreeMap<Lin, u64>,
     /// The inodes whose creation or data has been rescued.
     pub rescued: HashSet<Lin>,
     /// The inodes that the replay has created before the first contested record.
@@ -110,7 +112,7 @@ impl Plan {
     pub fn is_late(&self, record: &Record) -> bool {
         let is_late =
             self.is_contested || self.held_back.contains(&record.user()) || self.saved.contains(&record.lin());
-        is_late && !matches!(Kind::of(record), Kind::Handle | Kind::Lease)
+        is_late && !matches!(Kind::of(record), Kind::Handle | Kind::Lease | Kind::Reclaim)
     }
 
     /// Decides about a record, without asking the cluster.
@@ -120,13 +122,13 @@ impl Plan {
         let is_rescued = |it: &Lin| self.rescued.contains(it) && Some(*it) != record.replaced();
         let lacks_basis =
             self.is_hopeless || self.blocked.contains(&record.user()) || record.affected.iter().any(is_rescued);
-        let is_undecidable =
-            (self.is_revoked && !self.detects_contests) || self.expired_locks.len() > Precondition::LOCKS_MAX;
+        let is_undecidable = self.is_revoked && !self.detects_contests;
         match Kind::of(record) {
             Kind::Lease => Action::Skip,
             Kind::Handle => Action::Send,
             Kind::Lock | Kind::Probe if lacks_basis || is_late => Action::Skip,
-            Kind::Probe => Action::Send,
+            Kind::Reclaim if lacks_basis || is_undecidable => Action::Skip,
+            Kind::Probe | Kind::Reclaim => Action::Send,
             _ if lacks_basis => Action::Rescue,
             _ if !is_late && is_undecidable => Action::Contest,
             _ if !is_late => Action::Send,
@@ -143,15 +145,12 @@ impl Plan {
 
     pub fn precondition(&self, record: &Record) -> Precondition {
         let is_late = self.is_late(record);
-        let is_uncontested = self.detects_contests && !is_late && Kind::of(record) != Kind::Handle;
-        let held = self.expired_locks.iter().filter(|(_, last)| is_uncontested && record.sequence <= **last);
         Precondition {
             source: Some(record.lin()),
             replaced: if is_late { self.replaceable(record) } else { record.replaced() },
             // A copy is made outside the log, so it may look like the work of another client.
             is_unchanged: !self.copies.contains(&record.lin()),
-            is_uncontested,
-            expired_locks: held.map(|(lin, _)| *lin).take(Precondition::LOCKS_MAX).collect(),
+            is_uncontested: self.detects_contests && !is_late && Kind::of(record) != Kind::Handle,
         }
     }
 
@@ -223,27 +222,6 @@ impl Plan {
         }
         self.aliases.extend(actual.map(|actual| Alias { lin, logged, actual, requester: record.requester.clone() }));
         self.saved.insert(lin);
-    }
-
-    /// Works out which of the remaining records were made under the locks of an expired session. Programs still hold `held`.
-    pub fn note_expired_locks<'a>(&mut self, held: Vec<Lin>, records: impl DoubleEndedIterator<Item = &'a Record>) {
-        let mut locks: BTreeMap<_, _> = held.into_iter().map(|lin| (lin, u64::MAX)).collect();
-        for record in records.rev() {
-            let lin = record.lin();
-            match &record.body {
-                Body::Change(Change::Unlock { .. }) => _ = locks.entry(lin).or_insert(record.sequence),
-                // Such a lock is replayed itself. Before the lock of a range, the owner may have held another.
-                Body::Change(Change::Lock { lock, .. }) if lock.range == LockRange::ALL => _ = locks.remove(&lin),
-                Body::Change(Change::Create(_)) => _ = locks.remove(&lin),
-                _ => {}
-            }
-            // Nobody can take the lock of a file that the client has removed itself.
-            let removed = if Kind::of(record) == Kind::Remove { Some(lin) } else { record.replaced() };
-            if let Some(last) = removed.and_then(|lin| locks.get_mut(&lin)) {
-                *last = record.sequence;
-            }
-        }
-        self.expired_locks.extend(locks);
     }
 }
 

@@ -199,8 +199,8 @@ fn own_change_outside_the_log_is_no_conflict_and_hides_none() {
     fixture.check();
 }
 
-fn uncontested(expired_locks: Vec<Lin>) -> Option<Precondition> {
-    Some(Precondition { is_uncontested: true, expired_locks, ..Default::default() })
+fn uncontested() -> Option<Precondition> {
+    Some(Precondition { is_uncontested: true, ..Default::default() })
 }
 
 fn create(text: &str) -> Change {
@@ -216,8 +216,8 @@ fn used_name_is_contested_and_so_are_all_once_it_is_forgotten() {
         let used = count.to_string();
         fixture.file(Lin::ROOT, &used);
         fixture.change(Change::Remove { parent: Lin::ROOT, name: name(&used), expect: Removal::NotDirectory }).unwrap();
-        log(&mut fixture, session, create("1"), uncontested(Vec::new())).unwrap_err();
-        let unused = log(&mut fixture, session, create(&format!("unused {count}")), uncontested(Vec::new()));
+        log(&mut fixture, session, create("1"), uncontested()).unwrap_err();
+        let unused = log(&mut fixture, session, create(&format!("unused {count}")), uncontested());
         assert_eq!(unused.is_ok(), count <= 8, "{count}: {unused:?}");
     }
     fixture.check();
@@ -236,9 +236,10 @@ fn lock_that_is_granted_before_an_expired_session_is_closed_contests_its_log() {
     }
     let [other, new] = [(); 2].map(|()| fixture.open_session());
     log(&mut fixture, other, Change::Lock { lin: taken, lock }, None).unwrap();
+    fixture.run(Operation::CloseSession { session: other }).unwrap();
     fixture.run(Operation::CloseSession { session: old }).unwrap();
     assert_eq!(resume(&mut fixture, new, old, 0).applied, Some(2));
-    log(&mut fixture, new, create("a"), uncontested(vec![taken])).unwrap_err();
-    log(&mut fixture, new, create("a"), uncontested(vec![kept])).unwrap();
+    log(&mut fixture, new, Change::Lock { lin: taken, lock }, uncontested()).unwrap_err();
+    log(&mut fixture, new, Change::Lock { lin: kept, lock }, uncontested()).unwrap();
     fixture.check();
 }
