@@ -16,7 +16,7 @@ from pathlib import Path
 # The files, each named after what the holder does to it. The first two stay open, and `large` bypasses the change log.
 OPEN = ["large", "buffered"]
 CONFLICTS = [*OPEN, "created", "changed", "replaced", "removed", "deleted"]
-RESCUES = ["gone/created"]
+ORPHANS = ["gone/created"]
 # The rival has no version of these. It removes the first, and the directory of the second.
 GONE = ["deleted", "gone/created"]
 OLD = b"old"

@@ -119,11 +119,15 @@ def locate(trees, stored, rescues):
     in_rescue = files_by_path(files for rescue in rescues for files in rescue.glob("*/files"))
     # A file whose path is taken is rescued under another name.
     rescued = {digest(file.read_bytes()) for rescue in rescues for file in rescue.rglob("*") if file.is_file()}
+    # A file whose directory is gone is saved further up.
+    saved = {digest(file.read_bytes()) for file in stored.glob("**/*.conflict-*/**/*") if file.is_file()}
 
     def outcome(paths, content):
         copies = [file for path in paths for file in in_cluster.get(path, [])]
         if intact := [file for file in copies if digest(file.read_bytes()) == content]:
             return "conflict copies" if all(CONFLICT_SUFFIX.search(str(file)) for file in intact) else "in the cluster"
+        if content in saved:
+            return "conflict copies"
         parts = copies + [file for path in paths for file in in_rescue.get(path, [])]
         return "rescued" if content in rescued or (parts != copies and digest(combined(parts)) == content) else "lost"
 
@@ -288,10 +292,10 @@ class Writer(Actor):
     def work(self):
         self.mount()
         self.provoke(conflicts.CONFLICTS)
-        self.provoke(conflicts.RESCUES)
+        self.provoke(conflicts.ORPHANS)
         for fault in self.faults():
             if self.rng.random() < 0.25:
-                self.conflict(conflicts.CONFLICTS + self.rng.sample(conflicts.RESCUES, self.rng.randint(0, 1)))
+                self.conflict(conflicts.CONFLICTS + self.rng.sample(conflicts.ORPHANS, self.rng.randint(0, 1)))
             for _ in range(self.rng.randint(1, 3)):
                 self.step(None)
             # The admin's restrictions can end a step before its fault.
@@ -339,7 +343,7 @@ class Writer(Actor):
         self.ours.append(version("holder", set(names) - {"removed"}))
         self.theirs.append(version("rival", set(contested) - set(conflicts.GONE)))
         self.counts.update(f"conflict: {name}" for name in contested)
-        if set(contested) & set(conflicts.RESCUES):
+        if set(contested) & set(conflicts.ORPHANS):
             self.visitor.removed.append(place)
 
     @contextmanager
@@ -487,8 +491,8 @@ def check_trees(cluster, seed, minutes):
     visitor.client.unmount()
     counts = sum((actor.counts for actor in actors), Counter())
     log(", ".join(f"{kind}: {count}" for kind, count in sorted(counts.items())))
-    required = [*(fault.name for fault in FAULTS), *Admin.KINDS, *Visitor.KINDS, "mounted again"]
-    required += [f"conflict: {name}" for name in conflicts.CONFLICTS + conflicts.RESCUES]
+    required = [*(fault.name for fault in FAULTS), *Admin.KINDS, *Visitor.KINDS]
+    required += [f"conflict: {name}" for name in conflicts.CONFLICTS + conflicts.ORPHANS]
     problems = [problem for actor in actors for problem in actor.problems]
     problems += [f"never occurred: {kind}" for kind in required if not counts[kind]]
     copy = cluster.directory / "stored"

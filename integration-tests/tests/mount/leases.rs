@@ -118,12 +118,15 @@ const INTERFERE: &str = "
         data = random.randbytes(6000)
         os.mkdir('a/d/own')
         os.mkdir('c/e/own')
-        os.mkdir('c/e/own/gone')
+        os.mkdir('c/e/own/full')
+        # Started first, because a child would close its copies of the descriptors, and wait for the stopped mounts.
+        limit = 'read go; holdfast quota set /e/own/full --inodes 1; while holdfast quota list | grep counting; do sleep 0.1; done'
+        admin = subprocess.Popen(limit, shell=True, stdin=subprocess.PIPE)
         a, c, u = 'a/d/own/', 'c/e/own/', 'u/f/own/'
         os.makedirs(u + 'big')
         os.mkdir(u + 'maps')
         home = lambda name: u if name == 'alone' else a
-        for path in [a + name for name in ['open', 'patched', 'buffered', 'changed', 'unwanted', 'target']] + [c + 'original', c + 'gone/ann']:
+        for path in [a + name for name in ['open', 'patched', 'buffered', 'changed', 'unwanted', 'target']] + [c + 'original', c + 'full/ann']:
             write(path, b'old')
         # Too large for the log. The last fills a buffer, whose write-back thus begins before the lease is lost.
         os.mkdir(a + 'big')
@@ -134,8 +137,8 @@ const INTERFERE: &str = "
         for name, (old, _) in logs.items():
             write(a + 'logs/' + name, old)
         appenders = dict((name, os.open(a + 'logs/' + name, os.O_WRONLY | os.O_APPEND)) for name in logs)
-        os.chown(c + 'gone/ann', 1000, 1000)
-        write(c + 'gone/ann', b'old')
+        os.chown(c + 'full/ann', 1000, 1000)
+        write(c + 'full/ann', b'old')
         other = os.open(c + 'original', os.O_RDWR)
         still_open, patched = os.open(a + 'open', os.O_RDWR), os.open(a + 'patched', os.O_RDWR)
         buffered = os.open(a + 'buffered', os.O_RDWR)
@@ -170,8 +173,8 @@ const INTERFERE: &str = "
             os.unlink(a + 'changed')
             os.unlink(a + 'unwanted')
             write(c + 'unaffected', b'arrives')
-            write(c + 'gone/copy', b'old')
-            write(c + 'gone/ann', b'private')
+            write(c + 'full/copy', b'old')
+            write(c + 'full/ann', b'private')
             os.unlink(c + 'original')
             for name, (_, ours) in logs.items():
                 os.write(appenders[name], ours)
@@ -191,8 +194,9 @@ const INTERFERE: &str = "
                     log.write(b'theirs')
         leave_unsent('acu', first, rest)
         try:
-            in_parallel(interfere, lambda: (os.unlink('b/e/own/gone/ann'), os.rmdir('b/e/own/gone')), lambda: write('b/f/own/other', b''))
+            in_parallel(interfere, lambda: os.utime('b/e/own/full/ann'), lambda: write('b/f/own/other', b''))
             fsync('b')
+            admin.communicate(b'go')
             write('c.rescue', b'not a directory')
         finally:
             for mount in 'acu':
@@ -257,7 +261,7 @@ const CHECK_CONFLICTS: &str = "
 /// Checks that `c` has rescued its changes, and refuses further ones.
 const CHECK_RESCUE: &str = "
         for path in ['c', c, c + 'unaffected'] * 2:
-            fails(errno.EIO, fsync, path)
+            fails(errno.EDQUOT, fsync, path)
         for change in [
             (os.unlink, c + 'original'), (os.rename, c + 'unaffected', c + 'original'), (os.mkdir, 'c/new'),
             (os.link, c + 'original', c + 'link'), (write, c + 'later', b''), (os.open, c + 'original', os.O_WRONLY),
@@ -272,8 +276,8 @@ const CHECK_RESCUE: &str = "
         eventually(is_unsaved)
         os.unlink('c.rescue')
         eventually(lambda: not is_unsaved())
-        assert read(rescued('c', 'e/own/gone/copy')) == b'old'
-        private = rescued('c', 'e/own/gone/ann')
+        assert read(rescued('c', 'e/own/full/copy')) == b'old'
+        private = rescued('c', 'e/own/full/ann')
         assert (read(private), os.stat(private).st_uid, os.stat(private).st_mode & 0o77) == (b'private', 1000, 0)
         ";
 
@@ -295,11 +299,11 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
     }
     webhook.wait_for("firing", "changes_lost");
     fixture.shell(
-        "grep -F /e/own/gone/copy c.rescue/*/CHANGES.txt; fails test -e a.rescue
+        "grep -F /e/own/full/copy c.rescue/*/CHANGES.txt; fails test -e a.rescue
         holdfast status > status || true
-        for name in \"$PWD/c on \" $PWD/c.rescue /e/own/gone/copy /e/own/original; do grep -F \"$name\" log; grep -F \"$name\" status; done
+        for name in \"$PWD/c on \" $PWD/c.rescue /e/own/full/copy /e/own/original; do grep -F \"$name\" log; grep -F \"$name\" status; done
         for name in \"$PWD/a on \" /d/own/both.conflict- '/d/own/changed (not removed)'; do grep -F \"$name\" status; done
-        holdfast status --dismiss changes_lost; holdfast status > status || true; fails grep /e/own status",
+        holdfast status --dismiss changes_lost; holdfast status > status || true; fails grep changes_lost status",
     );
 }
 
@@ -427,12 +431,12 @@ fn holder_whose_blocks_are_slow_to_store_is_revoked_and_loses_nothing() {
     fixture.python(&format!(
         "
         os.mkdir('c/e/own')
-        os.mkdir('c/e/own/gone')
+        os.mkdir('c/e/own/full')
         write('c/e/own/file', b'old')
-        write('c/e/own/gone/file', b'old')
+        write('c/e/own/full/file', b'old')
         fsync('c/e/own')
         def rest():
-            write('c/e/own/gone/lost', b'lost')
+            write('c/e/own/full/lost', b'lost')
             # These keep the write out of the replay's first request.
             for number in range(32):
                 write('c/e/own/' + str(number), b'')
@@ -440,9 +444,11 @@ fn holder_whose_blocks_are_slow_to_store_is_revoked_and_loses_nothing() {
         os.kill({replica}, signal.SIGSTOP)
         try:
             leave_unsent('c', lambda: os.mkdir('c/e/own/first'), rest)
-            shell('holdfast --socket n1/admin.sock fs rm -r /e/own/gone')
+            for command in 'fs ls /e/own/full', 'quota set /e/own/full --inodes 1':
+                shell('holdfast --socket n1/admin.sock ' + command)
+            eventually(lambda: b'counting' not in shell('holdfast --socket n1/admin.sock quota list'))
             signal_mount('c', signal.SIGCONT)
-            assert read(rescued('c', 'e/own/gone/lost')) == b'lost'
+            assert read(rescued('c', 'e/own/full/lost')) == b'lost'
             eventually(lambda: b'stuck' in shell('holdfast --socket n1/admin.sock fs ls /e/own'))
             signal_mount('c', signal.SIGTERM)
             signal_mount('c', signal.SIGINT)

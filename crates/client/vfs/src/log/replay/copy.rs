@@ -1,5 +1,7 @@
 //! Naming and creating conflict copies.
 
+use std::collections::HashSet;
+
 use client::{ClientError, Parts, Session};
 use types::{
     Acl, Append, Change, Content, Create, ErrorKind, FileKind, Lin, Name, NewInode, OperationError, Timestamp,
@@ -60,6 +62,25 @@ impl Vfs {
         self.local.lock().losses.record_conflict(Requester::current().as_ref().and_then(Requester::user));
         self.report_conflict(Location::new(copy, Some(link), Requester::current()), "");
         Ok(copy)
+    }
+
+    /// Describes a private directory that stands in for one that is gone, in its nearest known ancestor that remains. Returns `None`
+    /// if the directory exists. Anything less private could expose what the removed directories have protected.
+    pub(super) async fn describe_substitute(&self, directory: Lin, uid: u32) -> Result<Option<NewCopy>, ClientError> {
+        let mut gone = HashSet::new();
+        let mut parent = directory;
+        while parent != self.root() && !gone.contains(&parent) {
+            match self.client.links(parent, None).await {
+                Ok(links) if !links.is_empty() => break,
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                _ => gone.insert(parent),
+            };
+            parent = self.former_link(parent).map_or(self.root(), |(link, _)| link.parent);
+        }
+        let name = self.former_link(directory).map(|(link, _)| link.name);
+        let name = name.or_else(|| Name::new(format!("inode-{directory}")).ok()).filter(|_| !gone.is_empty());
+        let inode = NewInode { uid, ..NewInode::new(FileKind::Directory, 0o700) };
+        Ok(name.map(|name| NewCopy { source: None, create: Create::new(parent, name, inode) }))
     }
 
     /// Describes a copy with the directory, owner and permissions of a file. If the file is gone, the copy is empty and private.

@@ -235,6 +235,12 @@ impl Replay {
 
     /// Sends one request, which commits some of the first steps.
     async fn send(&mut self) -> Result<(), Setback> {
+        if let Some(Outgoing { record, .. }) = self.steps.front().filter(|first| self.plan.is_late(&first.record))
+            && let Some(link) = record.added_link()
+        {
+            let user = record.user();
+            Box::pin(self.directory_for(link.parent, user)).await.map_err(Setback::of_first)?;
+        }
         let count = self.request_length();
         let staged = stage(&self.session, &mut self.steps, count).await;
         // The records before a write that cannot be staged go first. They may create its file or directory.
@@ -440,6 +446,7 @@ impl Replay {
         if self.plan.saves_privately {
             make_private(&mut new.create.inode);
         }
+        new.create.parent = Box::pin(self.directory_for(new.create.parent, first.user())).await?;
         let (copy, actual) = new.make(&self.session, *self.copy_time.get_or_insert(self.vfs.now())).await?;
         self.copy_time = None;
         self.note_late(&first);
@@ -454,6 +461,24 @@ impl Replay {
         self.plan.copies.insert(copy);
         self.plan.aliases.push(Alias { lin: copy, logged: None, actual, requester: first.requester });
         Ok(())
+    }
+
+    /// Returns where to save what a user has written in a directory. A server's clients are told to write it again instead.
+    async fn directory_for(&mut self, logged: Lin, user: Option<u32>) -> Result<Lin, ClientError> {
+        if self.vfs.can_rescue()
+            && !self.plan.directories.contains_key(&(logged, user))
+            && let Some(new) = self.vfs.describe_substitute(logged, user.unwrap_or_default()).await?
+        {
+            let (substitute, _) = new.make(&self.session, *self.copy_time.get_or_insert(self.vfs.now())).await?;
+            self.copy_time = None;
+            self.plan.directories.insert((logged, user), substitute);
+            for step in &mut self.steps {
+                if let Body::Write(update) = &mut step.record.body {
+                    update.created_in.take_if(|directory| *directory == logged);
+                }
+            }
+        }
+        Ok(*self.plan.directories.entry((logged, user)).or_insert(logged))
     }
 
     /// Fails the handles of a file, and sends what they have written to the `saved` inode.

@@ -3,7 +3,7 @@
 //! Records apply as they were made, up to the first contested one. That and all others are *late*. A late record changes only
 //! *saved* inodes: those that late records have created, and conflict copies. They have conflict names, except in a saved directory.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use runtime::host::fault_point;
 use types::{Acl, AttributeChanges, Change, Lin, NAME_LENGTH_MAX, Name, NewInode, Precondition};
@@ -102,6 +102,8 @@ pub struct Plan {
     /// Whether a change of permissions or a move has been skipped. It may have been meant to protect any data that follows.
     pub saves_privately: bool,
     pub aliases: Vec<Alias>,
+    /// For a directory and a user, where late records add their names: there, or in a substitute if it is gone.
+    pub directories: HashMap<(Lin, Option<u32>), Lin>,
     /// The host and the time, for conflict names.
     pub tag: String,
     /// How many conflict names the next record has found taken.
@@ -171,10 +173,11 @@ impl Plan {
     /// Returns the name that a late record adds in the cluster.
     fn new_link(&self, record: &Record) -> Option<Link> {
         let logged = record.added_link()?;
+        let parent = self.directories.get(&(logged.parent, record.user())).copied().unwrap_or(logged.parent);
         Some(match self.replaceable(record) {
             Some(replaced) => self.actual(replaced, logged),
             None if self.saved.contains(&logged.parent) && self.collisions == 0 => logged,
-            None => Link { name: conflict_name(&logged.name, &self.tag, self.collisions), ..logged },
+            None => Link { parent, name: conflict_name(&logged.name, &self.tag, self.collisions) },
         })
     }
 
@@ -183,6 +186,7 @@ impl Plan {
         let old = record.removed_link().map(|logged| self.actual(record.lin(), logged));
         match (change, old, self.new_link(record)) {
             (Change::Create(create), _, Some(new)) => {
+                create.parent = new.parent;
                 create.name = new.name;
                 if self.saves_privately {
                     make_private(&mut create.inode);
@@ -191,12 +195,15 @@ impl Plan {
             (Change::SetAttributes { changes, .. }, ..) if self.saves_privately => {
                 changes.mode = changes.mode.map(|mode| mode & !0o77);
             }
-            (Change::Link { name, .. }, _, Some(link)) | (Change::Remove { name, .. }, Some(link), _) => {
+            (Change::Link { parent, name, .. }, _, Some(link))
+            | (Change::Remove { parent, name, .. }, Some(link), _) => {
+                *parent = link.parent;
                 *name = link.name
             }
             (Change::Rename(rename), Some(old), Some(new)) => {
                 rename.from_parent = old.parent;
                 rename.from_name = old.name;
+                rename.to_parent = new.parent;
                 rename.to_name = new.name;
             }
             _ => {}
