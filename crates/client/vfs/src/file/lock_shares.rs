@@ -1,8 +1,8 @@
-//! Dividing the session's locks among local users, whom the cluster cannot tell apart. This module does no I/O.
+//! The locks that programs hold. This module does no I/O.
 //!
-//! A user may hold no more locks than remain free, which leaves room for the next user.
+//! Local users share the limits of one session. A user may hold no more locks than remain free, which leaves room for the next user.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use types::{Lin, LockKind, LockMode, LockRange};
 
@@ -24,14 +24,18 @@ pub struct Holder {
 #[derive(Clone, Copy)]
 pub struct Claim {
     pub user: u32,
+    pub handle: u64,
     pub mode: LockMode,
 }
 
+/// The locks of a holder.
 #[derive(Clone)]
-struct Held {
+pub struct Held {
     /// The user who took the holder's first lock. All its locks count for that user.
     user: u32,
     program: Option<Program>,
+    /// The handle through which it took its latest lock.
+    handle: u64,
     modes: Modes,
 }
 
@@ -55,11 +59,11 @@ pub fn set_mode(modes: &mut Modes, range: LockRange, mode: Option<LockMode>) {
 /// The locks of each user. A change without a [`Claim`] unlocks its range.
 #[derive(Default)]
 pub struct LockShares {
-    holders: HashMap<Holder, Held>,
+    holders: BTreeMap<Holder, Held>,
     users: HashMap<u32, usize>,
     total: usize,
     /// The holders that still rely on locks which have been lost.
-    lost: HashMap<Holder, Option<Program>>,
+    pub lost: HashSet<Holder>,
 }
 
 impl LockShares {
@@ -86,34 +90,58 @@ impl LockShares {
         self.holders.get(&holder).is_some_and(|held| held.modes.values().any(|mode| *mode == Some(LockMode::Exclusive)))
     }
 
-    /// Counts a change that has been made.
-    pub fn record(&mut self, holder: Holder, range: LockRange, claim: Option<Claim>) {
-        let Some(held) = self.after(holder, range, claim) else { return };
-        let before = self.holders.remove(&holder).map_or(0, |former| former.count());
-        let now = held.count();
+    /// Returns the holders of locks on a file, each with its handle.
+    pub fn on(&self, lin: Lin) -> impl Iterator<Item = (Holder, u64)> {
+        let following = self.holders.range(Holder { lin, kind: LockKind::Range, owner: 0 }..);
+        following.map(|(holder, held)| (*holder, held.handle)).take_while(move |(holder, _)| holder.lin == lin)
+    }
+
+    /// Counts a change that has been made. Returns the holder's former locks.
+    pub fn record(&mut self, holder: Holder, range: LockRange, claim: Option<Claim>) -> Option<Held> {
+        self.replace(holder, self.after(holder, range, claim).filter(|held| held.count() > 0))
+    }
+
+    /// Replaces a holder's locks, and returns the former ones.
+    pub fn replace(&mut self, holder: Holder, held: Option<Held>) -> Option<Held> {
+        let former = self.holders.remove(&holder);
+        let user = held.as_ref().or(former.as_ref())?.user;
+        let [before, now] = [&former, &held].map(|locks| locks.as_ref().map_or(0, Held::count));
         self.total = self.total + now - before;
-        let own = self.users.remove(&held.user).unwrap_or(0) + now - before;
-        self.users.extend((own > 0).then_some((held.user, own)));
-        self.holders.extend((now > 0).then_some((holder, held)));
+        let own = self.users.remove(&user).unwrap_or(0) + now - before;
+        self.users.extend((own > 0).then_some((user, own)));
+        self.holders.extend(held.map(|held| (holder, held)));
         if now == 0 {
             self.lost.remove(&holder);
         }
+        former
     }
 
-    /// Fences the program of a holder, until that has released all its locks.
-    pub fn lose(&mut self, holder: Holder) {
-        self.lost.extend(self.holders.get(&holder).map(|held| (holder, held.program)));
+    /// Marks the locks on a file as lost, until each holder has released all of its own.
+    pub fn lose(&mut self, lin: Lin) {
+        let holders: Vec<_> = self.on(lin).map(|(holder, _)| holder).collect();
+        self.lost.extend(holders);
+    }
+
+    /// Returns whether a file has a lock that has not been lost.
+    pub fn is_locked(&self, lin: Lin) -> bool {
+        self.on(lin).any(|(holder, _)| !self.lost.contains(&holder))
     }
 
     /// Returns whether a program holds a lost lock. It may change nothing, because the lock may protect any file.
     pub fn is_fenced(&self, program: Option<Program>) -> bool {
-        self.lost.values().any(|fenced| *fenced == program)
+        self.lost.iter().filter_map(|holder| self.holders.get(holder)).any(|held| held.program == program)
     }
 
     /// Returns a holder's locks after a change, or `None` if it unlocks without having any.
     fn after(&self, holder: Holder, range: LockRange, claim: Option<Claim>) -> Option<Held> {
-        let first = claim.map(|claim| Held { user: claim.user, program: Program::current(), modes: Modes::new() });
+        let first = claim.map(|Claim { user, handle, .. }| Held {
+            user,
+            handle,
+            program: Program::current(),
+            modes: Modes::new(),
+        });
         let mut held = self.holders.get(&holder).cloned().or(first)?;
+        held.handle = claim.map_or(held.handle, |claim| claim.handle);
         set_mode(&mut held.modes, range, claim.map(|claim| claim.mode));
         Some(held)
     }
@@ -123,8 +151,8 @@ impl LockShares {
 mod tests {
     use super::*;
 
-    const ANN: Option<Claim> = Some(Claim { user: 1000, mode: LockMode::Exclusive });
-    const ROOT: Option<Claim> = Some(Claim { user: 0, mode: LockMode::Exclusive });
+    const ANN: Option<Claim> = Some(Claim { user: 1000, handle: 0, mode: LockMode::Exclusive });
+    const ROOT: Option<Claim> = Some(Claim { user: 0, handle: 0, mode: LockMode::Exclusive });
 
     fn holder(owner: u64) -> Holder {
         Holder { lin: Lin(2), kind: LockKind::Range, owner }
@@ -148,7 +176,7 @@ mod tests {
 
     #[test]
     fn locks_merge_and_split_as_in_the_cluster() {
-        let shared = Some(Claim { user: 1000, mode: LockMode::Shared });
+        let shared = Some(Claim { user: 1000, handle: 0, mode: LockMode::Shared });
         let mut shares = LockShares::default();
         for (start, end, claim, total) in
             [(0, 2, ANN, 1), (4, 6, ANN, 2), (2, 4, ANN, 1), (2, 3, shared, 3), (1, 4, None, 2), (0, u64::MAX, None, 0)]

@@ -219,7 +219,7 @@ impl Vfs {
     pub(crate) fn divert_pages(&self, lin: Lin, copy: Option<Lin>) {
         let Some(file) = self.open_file(Node::head(lin)) else { return };
         // A lock outlasts the lease.
-        if copy.is_some() || !file.is_locked() {
+        if copy.is_some() || !self.lock_shares.lock().is_locked(lin) {
             file.writes.lock().mappings.note_conflict(copy);
         }
     }

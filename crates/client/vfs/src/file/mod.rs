@@ -40,7 +40,6 @@ pub use range::Fallocate;
 pub use read::BlockCache;
 pub use write::WriteMode;
 
-use self::lock::LockOwners;
 use self::write::WriteState;
 use crate::log::queue::Body;
 use crate::{NewFile, Node, Program, Requester, Result, Stat, Vfs};
@@ -72,7 +71,6 @@ pub struct OpenFile {
     pub(crate) writes: Mutex<WriteState>,
     /// The number of write-back batches that have ended.
     batches_ended: watch::Sender<u64>,
-    lock_owners: Mutex<LockOwners>,
     /// Serializes changes of locks.
     locking: tokio::sync::Mutex<()>,
     /// Serializes writes to the conflict copy.
@@ -376,7 +374,7 @@ impl Vfs {
         while shutdown.unless_cancelled(self.clock.sleep(LOCK_LEASE / 5)).await.is_some() {
             let files: Vec<_> = self.open_files.lock().keys().copied().collect();
             files.into_iter().for_each(|lin| self.register_if_open(lin));
-            if self.open_files.lock().values().any(|file| !file.lock_owners.lock().is_empty()) {
+            if !self.lock_shares.lock().is_empty() {
                 // A change without effect. A failure has been logged, and is retried in the next round.
                 let renew = |session: client::Session| async move {
                     session.execute_one("renew the locks", Change::CloseHandle { lin: Lin::ROOT }).await

@@ -354,8 +354,8 @@ impl Vfs {
         let before = state.buffer.bytes();
         // A replay must not overtake a batch that is being published outside the log.
         if !state.is_leased && state.in_flight.front().is_none_or(|oldest| oldest.number != state.last_bypassing) {
-            state.is_leased =
-                !file.is_locked() && self.leases().is_some_and(|local| local.tree.owned(file.lin).is_some());
+            let is_locked = self.lock_shares.lock().is_locked(file.lin);
+            state.is_leased = !is_locked && self.leases().is_some_and(|local| local.tree.owned(file.lin).is_some());
         }
         state.buffer.write(offset, data);
         self.dirty_bytes.fetch_add(state.buffer.bytes() - before, Ordering::SeqCst);

@@ -514,7 +514,9 @@ impl Replay {
         let lin = record.lin();
         self.vfs.report_conflict(Location::new(lin, None, record.requester.clone()), LOST_LOCK);
         let Some(file) = self.vfs.open_file(Node::head(lin)) else { return };
-        self.vfs.lose_locks(&file);
+        self.vfs.lock_shares.lock().lose(lin);
+        // This covers the changes that have begun before the fence.
+        self.vfs.end_tenure();
         if file.pending().is_some() {
             self.take_buffered(lin);
         }
