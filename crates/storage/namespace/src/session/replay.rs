@@ -263,6 +263,13 @@ impl Transaction<'_> {
                 expect_unchanged(*lin, locked != replay.since && replay.accounts_for(locked))?;
                 vec![(*lin, None)]
             }
+            // `rsync` and `tar` set the times of each directory that they fill, and any entry of another client changes those.
+            Change::SetAttributes { lin, changes }
+                if changes.mode.or(changes.uid).or(changes.gid).is_none()
+                    && self.inode(*lin)?.row.kind == FileKind::Directory =>
+            {
+                return self.check_unmoved(&replay, *lin);
+            }
             other => modified_by(other),
         };
         for (lin, name) in targets {
