@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::{ClientError, FileUpdate, Piece, Published, Session};
+use client::{ClientError, FileUpdate, Parts, Piece, Published, Session};
 use futures::future::BoxFuture;
 use runtime::OnError;
 use rustix::io::Errno;
@@ -184,6 +184,16 @@ impl Vfs {
     /// Returns whether a file's uncommitted writes must not reach it any more.
     pub(super) fn has_lost_tenure(&self, file: &OpenFile) -> bool {
         self.check_tenure(file.writes.lock().tenure).is_err()
+    }
+
+    /// Returns whether this client has removed a file's last name. No other can open it, so its writes meet no conflict.
+    async fn is_nameless(&self, file: &OpenFile) -> bool {
+        file.is_unlinked_here()
+            && self
+                .client
+                .describe(file.lin, Parts::default(), None)
+                .await
+                .is_ok_and(|inode| inode.attributes.nlink == 0)
     }
 
     /// Returns the error that has cost a file some writes, unless that loss has been returned before.
@@ -476,7 +486,7 @@ impl Vfs {
         let published = match (may_bypass, staged) {
             (Err(error), _) => return Ok(Err(error)),
             (Ok(false), _) => self.wait_for_logged_batch(file.lin, logged).await,
-            (Ok(true), _) if self.has_lost_tenure(file) => {
+            (Ok(true), _) if self.has_lost_tenure(file) && !Box::pin(self.is_nameless(file)).await => {
                 return Ok(Box::pin(self.divert_batch(file, &batch.update)).await.map(|()| None));
             }
             (Ok(true), Some(staged)) => Some(session.publish_update(staged).await?),
