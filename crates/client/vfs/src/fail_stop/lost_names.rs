@@ -88,6 +88,33 @@ impl Vfs {
         Err(Errno::IO.into())
     }
 
+    /// Fails with `EIO` if a file that is to be written is the winner's work in a lost directory.
+    pub(crate) async fn check_not_in_lost_directory(&self, lin: Lin) -> Result<()> {
+        let leased = {
+            let local = self.local.lock();
+            if !local.lost_names.has_directories || local.lost_names.exempt.contains(&lin) {
+                return Ok(());
+            }
+            local.tree.covered(lin).map(|file| file.directory)
+        };
+        let parent = match leased {
+            None => Box::pin(self.link_of(lin)).await?.map(|link| link.parent),
+            known => known,
+        };
+        let Some(parent) = parent else { return Ok(()) };
+        Box::pin(self.check_not_lost(parent, None, Some(lin))).await
+    }
+
+    /// Returns one of an inode's names, if it has any that the caller may see.
+    async fn link_of(&self, lin: Lin) -> Result<Option<Link>> {
+        self.drain_changes_to(lin).await?;
+        let link = match self.client.links(lin, None).await {
+            Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error.into()),
+            links => links.unwrap_or_default().pop(),
+        };
+        Ok(link.and_then(|(parent, name)| Some(Link { parent, name: Name::new(name).ok()? })))
+    }
+
     async fn is_in_lost_directory(&self, mut directory: Lin) -> Result<bool> {
         let is_unknown = |lin: Lin| {
             let lost = &self.local.lock().lost_names;
@@ -95,13 +122,8 @@ impl Vfs {
         };
         let mut visited = HashSet::new();
         while is_unknown(directory) && visited.insert(directory) {
-            self.drain_changes_to(directory).await?;
-            let (parent, name) = match self.client.links(directory, None).await.map(|mut links| links.pop()) {
-                Ok(Some(link)) => link,
-                Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error.into()),
-                _ => break,
-            };
-            if Name::new(name).is_ok_and(|name| self.local.lock().lost_names.contains(parent, &name)) {
+            let Some(Link { parent, name }) = self.link_of(directory).await? else { break };
+            if self.local.lock().lost_names.contains(parent, &name) {
                 return Ok(true);
             }
             directory = parent;

@@ -193,6 +193,7 @@ impl Vfs {
             let opened = async {
                 if mode == OpenMode::Write {
                     Box::pin(self.detect_revocation(lin)).await?;
+                    self.check_not_in_lost_directory(lin).await?;
                     self.own(lin).await;
                 }
                 self.protect_client_cache(lin).await;
