@@ -32,13 +32,18 @@ pub struct LostNames {
 impl LostNames {
     /// Learns from a record that has not been applied as it was made.
     pub fn learn(&mut self, late: &Record, now: Instant) {
-        if let Some(Link { parent, name }) = late.added_link().filter(|_| late.replaced().is_none()) {
-            self.names.entry(parent).or_default().insert(name);
+        if let Some(link) = late.added_link().filter(|_| late.replaced().is_none()) {
+            self.protect(link);
             self.has_directories |= late.removed_link().is_some()
                 || matches!(&late.body, Body::Change(Change::Create(new)) if new.inode.kind == FileKind::Directory);
             self.last_loss = Some(now);
             self.exempt.clear();
         }
+    }
+
+    /// Treats a name as lost.
+    pub fn protect(&mut self, Link { parent, name }: Link) {
+        self.names.entry(parent).or_default().insert(name);
     }
 
     /// Notes that this client has changed a name again, and the inode that it has `created` there, if any.

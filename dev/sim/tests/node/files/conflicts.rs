@@ -358,7 +358,7 @@ fn data_stays_private_if_the_change_that_protects_it_is_skipped() {
         after,
         alert: &["/a (not removed)"],
     };
-    let moved = case("rm a; mv b d/b; write d/b 1; chmod d/b 644", "a=2 b=0 b!*=1 d(e())");
+    let moved = case("rm a; mv b d/b; write d/b 1; chmod d/b 644", "a=2 b=0 d(b!*=1 e())");
     check_all(3, [moved, case("rm a; chmod d; create d/e/f 1", "a=2 b=0 d(e(f!*=1))")]);
 }
 

@@ -114,6 +114,53 @@ impl Vfs {
     }
 }
 
+impl super::Replay {
+    /// Skips the first step, a rename or a link, and leaves a conflict copy at its destination. The program believes the file to
+    /// be there, and may go on to remove or reuse the old name.
+    pub(super) async fn skip_move(&mut self) -> Result<(), ClientError> {
+        let Some(first) = self.steps.front().map(|step| step.record.clone()) else { return Ok(()) };
+        let of_file = || self.steps.iter().map(|step| &step.record).filter(|record| record.lin() == first.lin());
+        let is_written = of_file().any(|record| matches!(Kind::of(record), Kind::Write | Kind::Truncate));
+        let is_temporary = of_file().any(|record| record.removed_link() == first.added_link());
+        if is_written {
+            // The copy that takes those writes makes the move instead.
+            self.plan.note_skipped(&first);
+            return self.copy().await;
+        }
+        if !is_temporary {
+            self.copy_to_destination(first).await?;
+        }
+        self.settle(super::Action::Skip);
+        Ok(())
+    }
+
+    /// What cannot be copied, such as a directory, is protected under its old name instead.
+    async fn copy_to_destination(&mut self, first: Record) -> Result<(), ClientError> {
+        let Some(Link { parent, name }) = first.added_link() else { return Ok(()) };
+        let mut new = match self.vfs.describe_copy(&self.session, first.lin()).await {
+            Ok(new) if new.source.is_some() => new,
+            Err(error) if is_transient(&error) => return Err(error),
+            _ => return Ok(()),
+        };
+        let origin = Link { parent: new.create.parent, name: std::mem::replace(&mut new.create.name, name) };
+        new.create.parent = parent;
+        // The file's directory may protect what another client has written since.
+        if self.plan.saves_privately || origin.parent != parent {
+            make_private(&mut new.create.inode);
+        }
+        match new.make(&self.session, *self.copy_time.get_or_insert(self.vfs.now())).await {
+            Ok((copy, link)) => self.vfs.report_conflict(Location::new(copy, Some(link), first.requester), ""),
+            Err(error) if is_transient(&error) => return Err(error),
+            Err(_) => self.vfs.local.lock().lost_names.protect(origin),
+        }
+        Ok(())
+    }
+}
+
+fn is_transient(error: &ClientError) -> bool {
+    error.kind() == ErrorKind::Unavailable || error.code() == ErrorCode::NoSession
+}
+
 /// Returns the host and the time, for conflict names.
 pub fn conflict_tag(time: Timestamp) -> String {
     let host = rustix::system::uname().nodename().to_string_lossy().replace(['/', char::REPLACEMENT_CHARACTER], "-");

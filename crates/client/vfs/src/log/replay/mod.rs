@@ -228,6 +228,10 @@ impl Replay {
                 Action::Copy => {
                     Requester::scope_of(requester, Box::pin(self.copy())).await.map_err(Setback::of_first)?
                 }
+                // A server's client is told that its call has failed.
+                Action::Skip if record.added_link().is_some() && self.vfs.can_rescue() => {
+                    Requester::scope_of(requester, Box::pin(self.skip_move())).await.map_err(Setback::of_first)?
+                }
                 _ => self.settle(action),
             }
         }
