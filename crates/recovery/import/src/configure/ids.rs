@@ -8,6 +8,7 @@ use types::{Condition, ErrorKind, FormerId, LocalGroup, LocalUser, Record, Recor
 
 use super::Configurer;
 use super::records::saved_records;
+use crate::job::Job;
 use crate::{ImportContext, ImportError};
 
 /// The IDs that are left to the accounts which the lost cluster may have created after its last backup.
@@ -26,6 +27,16 @@ impl FirstId {
     pub const NAME: &'static str = "cluster";
     /// The value in a cluster that has not been recovered. It is above the IDs of Debian's accounts.
     pub const DEFAULT: Self = Self(70_000);
+
+    /// Returns the update that makes new accounts start above the IDs that the files of `job` may have.
+    pub(crate) fn after(saved: &Configuration, job: &Job) -> RecordUpdate {
+        let counters = saved.records.iter().filter(|record| [NEXT_UID, Self::KIND].contains(&record.kind.as_str()));
+        let next = counters.filter_map(|record| record.json().parse::<u32>().ok()).fold(Self::DEFAULT.0, u32::max);
+        // A journal has no configuration, so its files can belong to accounts that are unknown here.
+        let has_journal = job.standby().is_some() || job.sources.iter().any(|source| source.time.is_some());
+        let first = Self(next.saturating_add(if has_journal { SKIPPED_IDS } else { 0 }));
+        RecordUpdate::default().put(Self::NAME, &first, Condition::Any)
+    }
 }
 
 /// Fails if a user or group of this cluster would get the files of a saved one, or keep it from being restored.
@@ -59,12 +70,7 @@ fn check_id(kind: &str, name: &str, id: u32, saved: &BTreeMap<u32, String>) -> R
 impl Configurer<'_> {
     /// Makes new accounts start above the lost cluster's IDs. Must precede the saved records of deleted accounts.
     pub(super) async fn reserve_ids(&self, saved: &Configuration) -> Result<(), ImportError> {
-        let counters = saved.records.iter().filter(|record| [NEXT_UID, FirstId::KIND].contains(&record.kind.as_str()));
-        let next = counters.filter_map(|record| record.json().parse::<u32>().ok()).fold(FirstId::DEFAULT.0, u32::max);
-        // A journal has no configuration, so its files can belong to accounts that are unknown here.
-        let has_journal = self.job.sources.iter().any(|source| source.time.is_some());
-        let first = FirstId(next.saturating_add(if has_journal { SKIPPED_IDS } else { 0 }));
-        let mut update = RecordUpdate::default().put(FirstId::NAME, &first, Condition::Any);
+        let mut update = FirstId::after(saved, self.job);
         // This cluster was empty, so the accounts that it has deleted own nothing.
         let formers = self.context.state.read(|view| view.records::<FormerId>()).await?;
         for former in &formers {

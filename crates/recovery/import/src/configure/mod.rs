@@ -137,6 +137,7 @@ pub async fn detach(context: &ImportContext, job: &mut Job) -> Result<(), Import
                 .to_owned(),
         );
         let own = context.state.read(|view| Configuration::current(&view)).await?;
+        context.state.propose(FirstId::after(&own, job)).await?;
         if job.scope.has_new_authority() {
             Box::pin(mirror(context, job, &own, None)).await?;
         }

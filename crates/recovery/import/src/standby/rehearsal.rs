@@ -12,7 +12,7 @@ use types::{
 };
 use wire::JobName;
 
-use crate::configure::{kept, rewind};
+use crate::configure::{FirstId, kept, rewind};
 use crate::context::import;
 use crate::job::Job;
 use crate::prepare::SKIPPED_LINS;
@@ -21,10 +21,13 @@ use crate::{ImportContext, ImportError};
 /// The kinds of jobs that change files. One that outlasted the test would go on after a promotion.
 const WRITING_JOBS: [&str; 3] = [JobName::SNAPSHOT_RESTORE, "snapshot-rollback", JobName::ACL];
 
-/// Saves the settings, and skips the LINs that the primary may still use. Returns the revision at which the test begins.
+/// Saves the settings, and skips the account IDs and LINs that the primary may use. Returns the revision at which the test
+/// begins.
 pub async fn start(context: &ImportContext, job: &Job) -> Result<Revision, ImportError> {
     let settings = read(context, job, |view| Ok(Configuration::current(view)?)).await?;
     kept::save(context, kept::BEFORE_TEST, &settings).await?;
+    let primary = kept::load(context, kept::PRIMARY).await?.unwrap_or(settings);
+    context.state.propose(FirstId::after(&primary, job)).await?;
     context.reserve_lins(job, SKIPPED_LINS).await.map(Revision)
 }
 
