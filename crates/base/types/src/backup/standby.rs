@@ -5,8 +5,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AccessLists, AccountHistory, Blocklist, CloneRange, ClusterId, Condition, Content, Export, FormerId, ImportLock,
-    Lin, LocalGroup, LocalUser, Name, Record, RecordUpdate, Revision, SnapshotId, Timestamp,
+    AccessLists, AccountHistory, Blocklist, CloneRange, ClusterId, Condition, Content, DomainMember, Export, FormerId,
+    ImportLock, Lin, LocalGroup, LocalUser, Name, Record, RecordUpdate, Revision, SnapshotId, Timestamp,
 };
 
 /// The role of a cluster that is not a primary. The record exists only together with [`ImportLock::RECOVERY`], and needs
@@ -46,9 +46,10 @@ impl ClusterRole {
     /// The name of the only record.
     pub const NAME: &'static str = "cluster";
     /// The kinds of records that a standby keeps equal to those of the primary's last backup, like its quotas.
-    pub const MIRRORED_KINDS: [&'static str; 8] = [
+    pub const MIRRORED_KINDS: [&'static str; 9] = [
         LocalGroup::KIND,
         LocalUser::KIND,
+        DomainMember::KIND,
         FormerId::KIND,
         AccountHistory::KIND,
         Blocklist::KIND,

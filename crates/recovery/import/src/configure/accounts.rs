@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 
 use backup::Configuration;
 use control::secrets::SharedSecret;
-use types::{Condition, Issuance, LocalGroup, LocalUser, Login, Record, RecordUpdate, SmbDomain, Stored, User};
+use types::{
+    Condition, Issuance, LocalGroup, LocalUser, Login, Record, RecordUpdate, SignInPolicy, SmbDomain, Stored, User,
+};
 
 use super::Configurer;
 use super::records::{UNTRUSTED, saved_records};
@@ -64,6 +66,11 @@ impl Configurer<'_> {
     }
 
     async fn add_logins(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<(), ImportError> {
+        // This cluster may have a laxer policy of its own, under which the saved passwords alone would suffice.
+        let strict = saved_records::<SignInPolicy>(saved).find(|(_, policy)| policy.requires_code);
+        if let Some((name, policy)) = strict {
+            self.context.state.propose(RecordUpdate::default().put(name, &policy, Condition::Any)).await?;
+        }
         let Some(cluster) = saved.cluster else { return Ok(()) };
         let users = self.context.state.read(|view| view.records::<User>()).await?;
         for (name, login) in Vec::from_iter(saved_records::<Login>(saved)) {
