@@ -21,8 +21,6 @@ pub const PREFIX: &str = "after the test, ";
 const BATCH: usize = 64;
 /// The kinds of records that stay. A test cannot change the domain, and the UIDs that it has used may own files in a snapshot.
 const UNTOUCHED_KINDS: [&str; 3] = [SmbDomain::KIND, DomainAccount::KIND, NEXT_UID];
-/// Kinds that are not in a [`Configuration`], but whose new records would have an effect later.
-const UNSAVED_KINDS: [&str; 2] = ["invitation", RemovedDirectory::KIND];
 
 /// The changes that undo those of a test.
 #[derive(Default)]
@@ -53,12 +51,9 @@ impl Plan {
         let mut plan = Self { warnings: settle_blocks(&mut before, &now, is_promoted), ..Self::default() };
         plan.add_records(&before, &now);
         plan.add_others(&before, &now);
-        for kind in UNSAVED_KINDS {
-            let records = view.raw_records(kind, "").collect::<Result<Vec<_>, _>>()?;
-            records
-                .iter()
-                .filter(|record| record.created > since)
-                .for_each(|record| plan.write(kind, &record.name, None));
+        // These are not in a configuration, but would have an effect later.
+        for record in view.records::<RemovedDirectory>()?.iter().filter(|record| record.created > since) {
+            plan.write(RemovedDirectory::KIND, &record.name, None);
         }
         Ok(plan)
     }
