@@ -110,9 +110,11 @@ fn check_former_primary(
             "the policy does not back up /, so following it would remove this cluster's other files: use a new cluster",
         ));
     }
-    if view.tiered_usage()?.contains_key(&site.id) {
+    // The new primary may adopt any of the sites, and its prunes do not spare this cluster's blocks.
+    let tiered = view.tiered_usage()?;
+    if let Some(Site { name, .. }) = view.sites()?.iter().find(|site| tiered.contains_key(&site.id)) {
         return Err(conflict(format!(
-            "this cluster has files that are tiered to site {name:?}, which it no longer owns: bring them back with \
+            "this cluster has files that are tiered to site {name:?}, where they may expire: bring them back with \
              `holdfast fs recall /`, or use a new cluster"
         )));
     }
