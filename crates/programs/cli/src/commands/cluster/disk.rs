@@ -7,11 +7,13 @@ use std::time::Duration;
 use clap::Subcommand;
 use serde_json::{Value, json};
 use types::DiskClass;
+use types::encoding::Feature;
 use wire::{AlertCode, v1};
 
 use crate::commands::cluster::drain::Drain;
+use crate::commands::cluster::upgrade::require_feature;
 use crate::commands::examples;
-use crate::commands::files::placement::{check_class_support, check_disk_support};
+use crate::commands::files::placement::check_class_support;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::warn;
@@ -101,7 +103,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Add { dir, class } => add(dir, class, invocation).await,
         Command::Replace { node, old, new, class, accept_loss, detach } => {
             let client = invocation.connect().await?;
-            check_disk_support(&client, "replace the disk").await?;
+            require_feature(&client, Feature::DiskRecords, "replace the disk").await?;
             let status = client.status().await?;
             let node = super::node::resolve(&status, &node)?;
             let volume = resolve(&status, node, &old)?;

@@ -16,7 +16,7 @@ pub mod notify;
 pub mod pool;
 mod scrub;
 pub mod status;
-mod upgrade;
+pub mod upgrade;
 
 use std::time::Duration;
 

@@ -1,7 +1,9 @@
 //! `holdfast cluster upgrade`: shows the cluster's format level, or raises it.
 
+use client::{Client, ClientError};
 use serde_json::json;
-use wire::v1;
+use types::encoding::Feature;
+use wire::{ErrorCode, v1};
 
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -39,4 +41,16 @@ fn cells(status: &v1::NodeStatus) -> Vec<String> {
         true => vec![name, status.version.clone(), status.format_level.to_string()],
         false => vec![name, "?".to_owned(), "?".to_owned()],
     }
+}
+
+/// Refuses an `action` while the cluster may have nodes of an earlier release, which would ignore a part of the request.
+pub async fn require_feature(client: &Client, feature: Feature, action: &'static str) -> Result<(), CliError> {
+    let level = feature.level();
+    if client.status().await?.format_level >= level {
+        return Ok(());
+    }
+    let text =
+        format!("it needs format level {level}: upgrade every node, and run `holdfast cluster upgrade --to {level}`");
+    let failure = wire::Failure::new(types::ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, text);
+    Err(ClientError::Rejected { action, failure }.into())
 }

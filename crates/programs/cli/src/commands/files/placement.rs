@@ -9,11 +9,13 @@ use clap::{Args, Subcommand};
 use client::{Client, printable};
 use runtime::Clock;
 use serde_json::{Value, json};
+use types::encoding::Feature;
 use types::{Constraint, DiskClass, Rank};
 use wire::{ErrorCode, v1};
 
 use super::fs::resolve;
 use crate::commands::cluster::labels;
+use crate::commands::cluster::upgrade::require_feature;
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -121,19 +123,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 
 /// Refuses a class while the cluster may have nodes of an earlier release, which would silently ignore it.
 pub async fn check_class_support(client: &Client, class: Option<DiskClass>) -> Result<(), CliError> {
-    if class.is_some() { check_disk_support(client, "set a disk class").await } else { Ok(()) }
-}
-
-/// Refuses an `action` that needs the records of disks, which nodes of an earlier release lack.
-pub async fn check_disk_support(client: &Client, action: &'static str) -> Result<(), CliError> {
-    let level = types::encoding::Feature::DiskRecords.level();
-    if client.status().await?.format_level >= level {
-        return Ok(());
-    }
-    let text =
-        format!("it needs format level {level}: upgrade every node, and run `holdfast cluster upgrade --to {level}`");
-    let failure = wire::Failure::new(types::ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, text);
-    Err(client::ClientError::Rejected { action, failure }.into())
+    if class.is_some() { require_feature(client, Feature::DiskRecords, "set a disk class").await } else { Ok(()) }
 }
 
 /// Deletes the rule of the directory at `path`, or else that of a removed directory that was there.

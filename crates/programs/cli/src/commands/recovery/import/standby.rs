@@ -7,6 +7,7 @@ use clap::Args;
 use client::{Client, ClientError};
 use runtime::Clock;
 use serde_json::json;
+use types::encoding::Feature;
 use types::{Policy, Shrinkage, Site, Timestamp};
 use wire::JobName;
 use wire::v1::{self, start_restore_request};
@@ -14,6 +15,7 @@ use wire::v1::{self, start_restore_request};
 use super::recover::adopt_other_site;
 use super::{Until, wait};
 use crate::commands::cluster::job;
+use crate::commands::cluster::upgrade::require_feature;
 use crate::commands::protection::backup;
 use crate::commands::protection::site::{AccessOptions, SiteOptions};
 use crate::commands::recovery::repo::open::{RepositoryOptions, locate, read_kit};
@@ -94,6 +96,10 @@ pub async fn follow(arguments: Follow, invocation: &mut Invocation) -> Result<()
 
 pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
+    if arguments.test {
+        // A node of release 0.3.0 would ignore the option, and fence the primary.
+        require_feature(&client, Feature::StandbyTests, "start the test").await?;
+    }
     let jobs = client.unresolved_jobs().await?;
     let mut restores = jobs.iter().filter(|job| !job.has_ended()).filter_map(v1::Job::unpack::<v1::RestoreJob>);
     let Promote { dry_run, force, no_adopt, new_authority, test, .. } = arguments;
@@ -102,7 +108,8 @@ pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<
     let others = followed.map(|job| arguments.add_sites(&job.url, &mut request)).transpose()?.unwrap_or_default();
     let response = client.promote(request).await?;
     let output = &mut invocation.output;
-    if !response.checks.is_empty() {
+    // In release 0.3.0, the dry run of a standby has no list of checks.
+    if !response.checks.is_empty() || (dry_run && response.newest_time.is_some()) {
         return show_checks(&response, output);
     }
     let Some(age) = age(&response) else {
