@@ -13,9 +13,7 @@ use repo::Repository;
 use repo::names::Writer;
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
-use types::{
-    Action, AuditRecord, ClusterRole, Epoch, Fence, Generation, Principal, Record, Revision, Site, SiteId, Target,
-};
+use types::{Action, AuditRecord, Epoch, Fence, Generation, Principal, Record, Revision, Site, SiteId, Target};
 use wire::{AlertCode, v1};
 
 use crate::configuration::Configuration;
@@ -212,10 +210,7 @@ pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, Failure> {
 }
 
 fn destinations(view: &View) -> Result<Vec<Destination>, Failure> {
-    if matches!(
-        view.role()?,
-        Some(ClusterRole::Standby { .. } | ClusterRole::Testing { .. } | ClusterRole::Superseded { .. })
-    ) {
+    if !crate::sites::promotion::writes_to_sites(view.role()?.as_ref()) {
         return Ok(Vec::new());
     }
     let targets: Vec<Target> = view.policies()?.into_iter().flat_map(|policy| policy.targets).collect();

@@ -46,7 +46,7 @@ pub(crate) enum Owner {
 }
 
 /// Returns whether a cluster with this role writes to its sites.
-pub(super) const fn writes_to_sites(role: Option<&ClusterRole>) -> bool {
+pub(crate) const fn writes_to_sites(role: Option<&ClusterRole>) -> bool {
     matches!(role, None | Some(ClusterRole::Demoting | ClusterRole::Demoted))
 }
 

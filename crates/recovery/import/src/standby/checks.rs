@@ -79,12 +79,13 @@ impl ImportContext {
     /// Writes a probe object to the followed site, as the promotion would write its owner object.
     async fn try_credentials(&self, job: &Job, request: &v1::PromoteRequest) -> Result<(), ImportError> {
         let grant = self.promotion_grant(job, request).await?;
-        let mut site = job.site.clone();
-        let repository = grant.open(job, self).await?;
-        prepare::inherit_checksum(&mut site, prepare::saved_checksum(&repository).await?);
-        sites::try_writing(self, &site.url, *site.settings, grant.credentials)
-            .await
-            .map_err(|error| ImportError::Open(error.into()))
+        let checksum = prepare::saved_checksum(&grant.open(job, self).await?).await?;
+        let mut promoted = job.clone();
+        promoted.apply(&event(request, grant.fingerprint()))?;
+        prepare::inherit_checksum(&mut promoted.site, checksum);
+        let repository = grant.open(&promoted, self).await?;
+        let probed = repository.site().probe(&self.seed.uuid().to_string()).await;
+        probed.map(drop).map_err(|error| ImportError::Open(error.into()))
     }
 
     async fn check_addresses(&self, alerts: &[v1::Alert]) -> Result<PromotionCheck, ImportError> {

@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use repo::RepoError;
-use site::{Config, Credentials};
-use types::SiteSettings;
 use wire::v1;
 
 use crate::configure::kept;
-use crate::grant::{Access, connect};
+use crate::grant::Access;
 use crate::job::Job;
 use crate::requests::parse_access;
 use crate::{ImportContext, ImportError, prepare};
@@ -60,15 +58,4 @@ async fn fence(context: &ImportContext, access: Access, dry_run: bool) -> Result
     }
     repository.check_not_moved().await?;
     Ok(repository.site().probe(&context.seed.uuid().to_string()).await.map(drop)?)
-}
-
-/// Verifies that credentials may write to a site, without fencing anybody.
-pub async fn try_writing(
-    context: &ImportContext,
-    url: &str,
-    settings: SiteSettings,
-    credentials: Credentials,
-) -> Result<(), site::SiteError> {
-    let site = connect(url, Config { settings, credentials }, &context.clock).await?;
-    site.probe(&context.seed.uuid().to_string()).await.map(drop)
 }
