@@ -145,7 +145,7 @@ const ESCAPED_LENGTH: usize = 6;
 const PAGE: usize = 1024;
 
 /// A cluster's configuration, stored as JSON. Field names are part of the format.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Configuration {
     version: u32,
     /// The cluster's revision, which is at least every LIN and set ID that it had assigned.
@@ -184,7 +184,7 @@ pub struct Configuration {
 }
 
 /// A pool, and the placement rules that name it.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SavedPool {
     /// Its settings.
     pub pool: Pool,
@@ -196,7 +196,7 @@ pub struct SavedPool {
 }
 
 /// A replicated record.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SavedRecord {
     /// See [`types::Record::KIND`].
     pub kind: String,
@@ -239,7 +239,7 @@ fn needs_quoting(document: &Value) -> bool {
 }
 
 /// A quota without its usage.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SavedQuota {
     /// The user, group or directory.
     pub account: Account,
@@ -292,9 +292,13 @@ impl Configuration {
 
     /// Adds or replaces a record.
     pub fn put<R: types::Record>(&mut self, name: &str, value: &R) {
-        self.records.retain(|record| record.kind != R::KIND || record.name != name);
-        let json = serde_json::to_vec(value).expect("record types are representable in JSON");
-        self.records.extend(SavedRecord::new(R::KIND, name.to_owned(), &json));
+        self.set(R::KIND, name, Some(serde_json::to_vec(value).expect("record types are representable in JSON")));
+    }
+
+    /// Gives a record this JSON document, or removes it.
+    pub fn set(&mut self, kind: &str, name: &str, json: Option<Vec<u8>>) {
+        self.records.retain(|record| record.kind != kind || record.name != name);
+        self.records.extend(json.and_then(|json| SavedRecord::new(kind, name.to_owned(), &json)));
     }
 
     fn of(view: &View, job: &Job) -> Result<Self, Failure> {

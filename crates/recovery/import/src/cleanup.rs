@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use backup::sites::PendingPromotion;
 use control::Task;
 use control::job::shared;
 use namespace::{StoreError, View};
@@ -37,7 +38,10 @@ impl Cleanup {
         }
         if role.is_none() && job.is_some_and(|job| job.standby().is_some()) {
             snapshots::delete_working(&self.context, |_| true).await?;
-            kept::delete(&self.context, kept::PRIMARY).await?;
+            // A later adoption compares it with the configuration at the site.
+            if self.context.state.read(|view| view.records::<PendingPromotion>()).await?.is_empty() {
+                kept::delete(&self.context, kept::PRIMARY).await?;
+            }
             kept::delete(&self.context, kept::BEFORE_TEST).await?;
             kept::delete(&self.context, kept::BEFORE_RETURN).await?;
         }

@@ -176,12 +176,9 @@ impl Runner {
                 let workers: Vec<_> = (0..WORKERS).map(|index| self.recall(self.worker(index), job)).collect();
                 try_join_all(workers).await.map(drop)
             }
-            // Only a command ends a test.
-            Stage::Test => {
-                self.context.clock.sleep(POLL_IDLE).await;
-                Ok(())
-            }
             _ if self.claim(job, self.worker(0)).await?.is_none() => Ok(()),
+            // Only a command ends a test.
+            Stage::Test => standby::withdrawals::during(&self.context, job, std::future::pending()).await,
             Stage::Revert | Stage::EndTest => Box::pin(standby::revert(&self.context, &self.scratch, self.id)).await,
             Stage::Follow => {
                 self.plan = None;

@@ -13,15 +13,13 @@ use types::{
 };
 
 use super::links;
-use super::records::{needs_access_lists, saved_records};
+use super::records::{needs_access_lists, saved_records, write_records};
 use super::withdrawals::{blocklist, own_admins};
 use crate::grant::Grant;
 use crate::job::Job;
 use crate::settings::recovered_lists;
 use crate::{ImportContext, ImportError};
 
-/// Records per proposal.
-const RECORDS_PER_BATCH: usize = 64;
 /// Quotas that are read or written at once.
 const QUOTA_PAGE: usize = 256;
 
@@ -76,9 +74,7 @@ pub async fn mirror(
             value: Some(value.to_string().into()),
         }));
     }
-    for batch in writes.chunks(RECORDS_PER_BATCH) {
-        context.state.propose(cluster::accounts::changed(RecordUpdate { writes: batch.to_vec(), audit: None })).await?;
-    }
+    write_records(context, &writes, RecordUpdate::default()).await?;
     mirror_quotas(context, saved).await
 }
 

@@ -7,6 +7,7 @@ mod credentials;
 mod ids;
 pub mod kept;
 mod links;
+mod merge;
 mod mirror;
 mod placement;
 mod records;
@@ -30,10 +31,12 @@ use types::{
 pub use self::credentials::UserCredentials;
 pub use self::ids::{FirstId, check_ids};
 pub use self::links::saved_directory;
+pub use self::merge::merge_withdrawals;
 pub use self::mirror::mirror;
 pub use self::records::{needs_access_lists, saved_records};
 pub use self::withdrawals::{
-    apply_withdrawals, highest_lin, narrow, newest_configuration, policies_at, report_withdrawals, spare_own_admins,
+    apply_withdrawals, by_name, highest_lin, narrow, newest_configuration, policies_at, report_withdrawals,
+    spare_own_admins,
 };
 use crate::context::import;
 use crate::grant::Grant;

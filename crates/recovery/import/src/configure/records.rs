@@ -12,8 +12,8 @@ use types::{
 };
 
 use super::{Configurer, FirstId};
-use crate::ImportError;
 use crate::settings::recovered_lists;
+use crate::{ImportContext, ImportError};
 
 /// Records written concurrently.
 const RECORDS_PER_BATCH: usize = 64;
@@ -23,6 +23,19 @@ pub const UNTRUSTED: &str = "a new authority trusts none of the lost cluster's, 
 pub fn saved_records<R: Record>(saved: &Configuration) -> impl Iterator<Item = (&str, R)> {
     let records = saved.records.iter().filter(|record| record.kind == R::KIND);
     records.filter_map(|record| Some((record.name.as_str(), serde_json::from_str(&record.json()).ok()?)))
+}
+
+/// Writes records that may include accounts. Each proposal also has the writes of `guard`.
+pub async fn write_records(
+    context: &ImportContext,
+    writes: &[RecordWrite],
+    guard: RecordUpdate,
+) -> Result<(), ImportError> {
+    for batch in writes.chunks(RECORDS_PER_BATCH) {
+        let update = RecordUpdate { writes: [batch, guard.writes.as_slice()].concat(), audit: None };
+        context.state.propose(cluster::accounts::changed(update)).await?;
+    }
+    Ok(())
 }
 
 /// Returns whether the saved exports have restrictions that only a cluster with [`Feature::AccessLists`] enforces. Another

@@ -11,13 +11,14 @@ use types::{
     ScheduleOperation, SmbDomain, SnapshotSchedule, User,
 };
 
+use super::records::write_records;
 use super::withdrawals::{blocklist, by_name};
 use crate::job::Job;
 use crate::{ImportContext, ImportError};
 
 /// Starts the warnings about the end of a test.
 pub const PREFIX: &str = "after the test, ";
-/// Records or operations per proposal.
+/// Operations per proposal.
 const BATCH: usize = 64;
 /// The kinds of records that stay. A test cannot change the domain, and the UIDs that it has used may own files in a snapshot.
 const UNTOUCHED_KINDS: [&str; 3] = [SmbDomain::KIND, DomainAccount::KIND, NEXT_UID];
@@ -118,10 +119,8 @@ impl Plan {
 
     /// Makes the changes, except to the quotas and rules of directories that are missing. Returns warnings.
     pub async fn apply(mut self, context: &ImportContext, job: &Job) -> Result<Vec<String>, ImportError> {
-        for batch in self.records.chunks(BATCH) {
-            let update = cluster::accounts::changed(RecordUpdate { writes: batch.to_vec(), audit: None });
-            context.state.propose(update.put(&job.step_lock(), &ImportLock, Condition::Present)).await?;
-        }
+        let guard = RecordUpdate::default().put(&job.step_lock(), &ImportLock, Condition::Present);
+        write_records(context, &self.records, guard).await?;
         for batch in self.operations.chunks(BATCH) {
             context.state.submit_all(batch.to_vec()).await?;
         }
@@ -139,7 +138,10 @@ impl Plan {
 }
 
 /// Returns the keys that only `present` has, without a value, and then the wanted entries that it lacks.
-fn differences<K: Ord + Clone, V: PartialEq>(wanted: BTreeMap<K, V>, present: &BTreeMap<K, V>) -> Vec<(K, Option<V>)> {
+pub fn differences<K: Ord + Clone, V: PartialEq>(
+    wanted: BTreeMap<K, V>,
+    present: &BTreeMap<K, V>,
+) -> Vec<(K, Option<V>)> {
     let mut changes =
         Vec::from_iter(present.keys().filter(|key| !wanted.contains_key(*key)).map(|key| (key.clone(), None)));
     changes.extend(

@@ -220,7 +220,7 @@ impl Narrowing<'_> {
         let later = by_name::<Login>(self.later);
         for (name, login) in by_name::<Login>(self.saved) {
             if later.get(&name).is_none_or(|later| later.secret != login.secret) {
-                self.saved.records.retain(|record| record.kind != Login::KIND || record.name != name);
+                self.saved.set(Login::KIND, &name, None);
                 self.note(PASSWORD, &name);
             }
         }

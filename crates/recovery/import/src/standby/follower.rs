@@ -19,7 +19,7 @@ use types::{Epoch, ErrorKind, Revision, SnapshotId, Timestamp};
 use super::clones::BlockIndex;
 use super::difference::{Difference, Earlier};
 use super::lagging::{self, Lag, LaggingFiles};
-use super::{Base, Damage, Head, OUTDATED, Point, Served, Standby, Step, apply, snapshots};
+use super::{Base, Damage, Head, OUTDATED, Point, Served, Standby, Step, apply, snapshots, withdrawals};
 use crate::grant::Grant;
 use crate::job::{Job, Report, Source, Stage, Worker};
 use crate::prepare::read_configuration;
@@ -35,8 +35,6 @@ const PROMOTION_POLL: Duration = Duration::from_millis(100);
 /// How often an idle standby looks for a new backup. For as long after a step it does so with every listing, because a backup ends
 /// the journal that it follows.
 const COMMIT_POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The longest pause between two listings of the withdrawals of access. Each costs two requests.
-const WITHDRAWAL_POLL_MAX: Duration = Duration::from_secs(10);
 /// How often an idle standby records that it is still up to date.
 const IDLE_REPORT_SECONDS: u64 = 10;
 
@@ -129,7 +127,7 @@ impl Follower<'_> {
         let now = self.context.state.view()?.state_time();
         let journals = Box::pin(self.list()).await?;
         let backup = self.standby.newest_backup(&self.repository)?.clone();
-        Box::pin(self.follow_withdrawals(WITHDRAWAL_POLL_MAX)).await?;
+        Box::pin(self.follow_withdrawals(withdrawals::POLL_MAX)).await?;
         let is_applicable = self.may_lag(backup.unreadable.len())?;
         let listed = journals.as_ref().map_or(&[][..], Journals::intervals);
         // The obstacle of a step may be gone in a later backup, such as a file that did not fit.
@@ -282,7 +280,8 @@ impl Follower<'_> {
         if !is_copied {
             let backup = self.repository.at(info.set, info.epoch)?;
             let spill = self.spill();
-            let difference = self.compare(&backup, &spill).await?;
+            let comparison = Box::pin(self.compare(&backup, &spill));
+            let difference = withdrawals::during(self.context, &self.job, comparison).await?;
             applied = self.apply(&backup, &difference, configuration.revision, &spill).await?;
         }
         Box::pin(self.mirror(&mut configuration)).await?;
@@ -439,7 +438,8 @@ impl Follower<'_> {
             self.context.reserve_lins(&self.job, missing).await?;
         }
         let index = self.has_feature(Feature::StandbyFiles)?.then(|| Arc::clone(&self.index));
-        let bytes_fetched = Box::pin(apply::run(self.context, &self.job, source, difference, index, spill)).await?;
+        let step = Box::pin(apply::run(self.context, &self.job, source, difference, index, spill));
+        let bytes_fetched = withdrawals::during(self.context, &self.job, step).await?;
         let (lag, lins, before) =
             (difference.lag.clone(), source.info().unreadable.clone(), self.standby.lagging.clone());
         let lagging = self.context.state.read(move |head| lag.list(&head, &lins, &before)).await?;
@@ -521,7 +521,7 @@ impl Follower<'_> {
             if job.is_none_or(|job| !job.has_same_units(&self.job)) {
                 break;
             }
-            Box::pin(self.follow_withdrawals((end - now).min(WITHDRAWAL_POLL_MAX))).await?;
+            Box::pin(self.follow_withdrawals((end - now).min(withdrawals::POLL_MAX))).await?;
         }
         Ok(())
     }

@@ -21,6 +21,7 @@ mod requests;
 pub mod sites;
 pub mod snapshots;
 mod unsent;
+pub mod withdrawals;
 
 use std::path::Path;
 

@@ -128,6 +128,8 @@ pub async fn step_down(context: &ImportContext, job: &mut Job) -> Result<(), Imp
     let state = &context.state;
     // The new primary accepts them too, and whoever steals one there must not be able to delete this cluster's history.
     Box::pin(UserCredentials::All.withdraw(context)).await?;
+    // An earlier promotion may have left it.
+    kept::delete(context, kept::PRIMARY).await?;
     // The new primary decides when the blocks end that it has taken over.
     state.update(types::Blocklist::NAME, By::NODE, |list: &mut types::Blocklist| list.own.clear()).await?;
     *served = Some(Served { snapshot: context.ensure_snapshot(unsent.clone()).await?, time: None });

@@ -49,7 +49,7 @@ pub struct Promote {
     /// Only check what the promotion needs: the recovery point, credentials, other sites, addresses and space
     #[arg(long)]
     dry_run: bool,
-    /// Rehearse: become writable without contacting a site, until `cluster follow` discards the changes
+    /// Rehearse: become writable without writing to a site, until `cluster follow` discards the changes
     #[arg(long, conflicts_with_all = ["force", "no_adopt", "new_authority", "kit", "credentials_file", "profile"])]
     test: bool,
     /// Give up the changes that the standby cannot apply; on a demoted cluster, do not check that it still owns its sites

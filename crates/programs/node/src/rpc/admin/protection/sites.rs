@@ -85,6 +85,9 @@ impl Sites for AdminService {
         if let Some(confinement) = confinement {
             confinement.check_site(&record.url, &record.settings, &credentials).await?;
         }
+        let imports = self.daemon.member()?.imports();
+        let withdrawn = Box::pin(imports.apply_unseen_withdrawals(&record, &keys, &credentials)).await;
+        withdrawn.map_err(import::ImportError::into_failure)?;
         let principal = admin.principal.clone();
         let event = AuditEvent { action: Action::AdoptSite, resource: record.name.clone() };
         let work = Box::pin(async move { admin.adopt(record, &keys, credentials).await });

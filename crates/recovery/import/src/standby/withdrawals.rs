@@ -1,0 +1,118 @@
+//! Finds the primary's withdrawals of access when the follower cannot: during a long step, in a test, and after a promotion
+//! that has not adopted the site (docs/protocols/protection-standby.md#late-withdrawals).
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use backup::Configuration;
+use backup::sites::{PendingPromotion, site_credentials};
+use repo::{Listed, RepoError, Repository, WriterKeys};
+use site::{Config, Credentials};
+use types::{ErrorKind, Export, Site};
+
+use crate::configure::{by_name, kept, merge_withdrawals, newest_configuration};
+use crate::grant::{Grant, connect};
+use crate::job::Job;
+use crate::{ImportContext, ImportError};
+
+/// The longest pause between two listings of the withdrawals. Each costs two requests.
+pub const POLL_MAX: Duration = Duration::from_secs(10);
+
+/// Runs `work`, and meanwhile applies the withdrawals that reach the followed site. A failure of that does not disturb it.
+pub async fn during<T>(context: &ImportContext, job: &Job, work: impl Future<Output = T>) -> T {
+    let watching = async {
+        loop {
+            context.clock.sleep(POLL_MAX).await;
+            let Err(error) = Box::pin(watch(context, job)).await;
+            tracing::info!(job = job.id, %error, "cannot apply the primary's withdrawals of access");
+        }
+    };
+    tokio::select! {
+        biased;
+        result = work => result,
+        never = watching => never,
+    }
+}
+
+async fn watch(context: &ImportContext, job: &Job) -> Result<Infallible, ImportError> {
+    let grant = Grant::load(context, job.id).await?;
+    loop {
+        let repository = grant.open(job, context).await?;
+        let interim = repository.interim_states().await?;
+        if let Some(known) = kept::load(context, kept::PRIMARY).await?
+            && let Some(later) = successor(&known, &repository).await?
+        {
+            merge_withdrawals(context, known, &later).await?;
+        }
+        loop {
+            context.clock.sleep(POLL_MAX).await;
+            if repository.may_be_outdated().await? || repository.interim_states().await? != interim {
+                break;
+            }
+        }
+    }
+}
+
+/// Returns the repository's newest configuration, if the cluster that saved `known` has saved it later.
+async fn successor(
+    known: &Configuration,
+    repository: &Repository<Listed>,
+) -> Result<Option<Configuration>, ImportError> {
+    match newest_configuration(repository).await {
+        Ok((later, _)) => {
+            Ok(Some(later).filter(|later| later.cluster == known.cluster && later.revision > known.revision))
+        }
+        Err(ImportError::Rejected { kind: ErrorKind::NotFound, .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+impl ImportContext {
+    /// Applies the withdrawals at a site that a promoted standby is about to adopt, and warns about them.
+    pub async fn apply_unseen_withdrawals(
+        &self,
+        record: &Site,
+        keys: &WriterKeys,
+        credentials: &Credentials,
+    ) -> Result<(), ImportError> {
+        let id = record.id;
+        let pending = self.state.read(move |view| PendingPromotion::of(&view, id)).await?;
+        let Some(known) = pending.and(kept::load(self, kept::PRIMARY).await?) else { return Ok(()) };
+        let site = self.connect(record, record.awaits_adoption().then(|| credentials.clone())).await?;
+        let repository = Box::pin(Repository::with_keys(&site, record.repository, keys).list()).await?;
+        let later = match successor(&known, &repository).await {
+            Err(error) if error.is_damage() => {
+                wire::warning::add(&format!("repeat the old primary's last withdrawals of access: {error}"));
+                None
+            }
+            later => later?,
+        };
+        let Some(mut later) = later else { return Ok(()) };
+        // The old primary's exports are often closed only to send its clients here.
+        let mut changed = by_name::<Export>(&known);
+        let exports = by_name::<Export>(&later);
+        changed.retain(|name, export| exports.get(name) != Some(&*export));
+        changed.iter().for_each(|(name, export)| later.put(name, export));
+        if !changed.is_empty() {
+            let names = Vec::from_iter(changed.into_keys()).join(", ");
+            wire::warning::add(&format!(
+                "the old primary has changed or deleted these exports; if that withdrew access, repeat it here: {names}"
+            ));
+        }
+        merge_withdrawals(self, known, &later).await?.iter().for_each(|warning| wire::warning::add(warning));
+        Ok(())
+    }
+
+    /// Connects to one of the cluster's sites, with its stored credentials unless others are given.
+    pub(super) async fn connect(
+        &self,
+        record: &Site,
+        credentials: Option<Credentials>,
+    ) -> Result<site::Site, RepoError> {
+        let keystore = self.keystore.clone();
+        let copy = record.clone();
+        let credentials =
+            runtime::blocking(move || credentials.map_or_else(|| site_credentials(&keystore, &copy), Ok)).await?;
+        Ok(connect(&record.url, Config { settings: (*record.settings).clone(), credentials }, &self.clock).await?)
+    }
+}
