@@ -68,15 +68,19 @@ impl Maintainer {
         Ok(())
     }
 
-    /// After a promotion, holds the backups that the former owner has made since this cluster's recovery point: the next ones
+    /// After a promotion, holds the backups that are newer than this cluster's recovery point, or whose journals are: the next ones
     /// lack their changes, and must not displace them. If it has changed a policy's retention too, holds all of that policy.
     async fn hold_unseen(&self, site: &types::Site, repository: &Repository<Listed>) -> Result<(), MaintenanceError> {
         let id = site.id;
         let read = move |view: View| Ok::<_, StateError>((PendingPromotion::of(&view, id)?, view.policies()?));
         let (Some(pending), policies) = self.context.state.read(read).await? else { return Ok(()) };
         let known = site.state.head.as_ref().map(|head| head.number);
-        let is_unseen =
-            |backup: &BackupInfo| Some(backup.number) > known && Some(backup.snapshot_time) > pending.recovery_point;
+        let mut tails = Box::pin(repository.journals()).await?.tails();
+        tails.retain(|tail| tail.journal.generation > site.generation && Some(tail.time) > pending.recovery_point);
+        let is_unseen = |backup: &BackupInfo| {
+            (Some(backup.number) > known && Some(backup.snapshot_time) > pending.recovery_point)
+                || tails.iter().any(|tail| tail.journal.anchor == backup.epoch)
+        };
         let Some(state) = repository.backups().iter().find(|backup| is_unseen(backup)).map(|backup| backup.state)
         else {
             return Ok(());

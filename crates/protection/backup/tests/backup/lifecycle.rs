@@ -259,7 +259,10 @@ impl Model {
             Ok(Name::Object(writer)) if writer.is_journal() => anchors.contains(&writer.epoch),
             _ => referenced.contains(name),
         };
-        assert!(anchors.len() <= 2 * KEEP.len(), "{anchors:?}");
+        // A hold also keeps the journals of its backup.
+        let expected = self.expected();
+        let unheld = anchors.iter().filter(|epoch| !expected.contains(&(epoch.0, true)));
+        assert!(unheld.count() <= 2 * KEEP.len(), "{anchors:?}");
         for prefix in ["objects/", "tables/", "commits/", "manifests/", "state/", "journal/"] {
             let listed = repository.site().list(prefix, None, 1000).await.unwrap();
             let garbage: Vec<_> = listed.iter().filter(|object| !is_retained(&object.name)).collect();

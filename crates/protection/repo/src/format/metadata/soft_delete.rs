@@ -99,16 +99,15 @@ impl Manifest {
         self.soft_delete.backups.remove(&backup);
     }
 
-    /// Expires the journals of a policy's backups before `oldest`.
+    /// Expires the journals of a policy's backups before `oldest`. Those of a held backup are not purged until its release.
     pub fn expire_journals(&mut self, policy: &str, oldest: Epoch, now: Timestamp) {
         let from = self.journals_from.entry(policy.to_owned()).or_default();
         let expired = *from..oldest;
         *from = (*from).max(oldest);
-        if let Some(deletion) = self.soft_delete.start(now) {
-            let anchors =
-                self.backups.iter().filter(|backup| backup.policy == policy && expired.contains(&backup.epoch));
-            self.soft_delete.journals.extend(anchors.map(|backup| (backup.epoch, deletion)));
-        }
+        let deletion = Deletion { time: now, period: self.soft_delete.period };
+        let anchors = self.backups.iter().filter(|backup| backup.policy == policy && expired.contains(&backup.epoch));
+        let kept = anchors.filter(|backup| backup.held || !deletion.period.is_zero());
+        self.soft_delete.journals.extend(kept.map(|backup| (backup.epoch, deletion)));
     }
 
     /// Removes what has been deleted for its whole period, and applies a lower period that has waited as long.
@@ -120,7 +119,8 @@ impl Manifest {
         }
         self.backups.retain(|backup| backups.get(&backup.epoch).is_none_or(|deletion| !is_over(*deletion)));
         backups.retain(|_, deletion| !is_over(*deletion));
-        journals.retain(|_, deletion| !is_over(*deletion));
+        let is_held = |epoch: Epoch| self.backups.iter().any(|backup| backup.held && backup.epoch == epoch);
+        journals.retain(|epoch, deletion| !is_over(*deletion) || is_held(*epoch));
     }
 }
 
@@ -178,5 +178,7 @@ mod tests {
         manifest.expire_journals("", Epoch(4), at(50));
         let anchors = |now| manifest.clone().configured(100, now).anchors().len();
         assert_eq!([99, 100, 150].map(anchors), [4, 3, 1]);
+        manifest.backups.iter_mut().take(1).for_each(|backup| backup.held = true);
+        assert_eq!(manifest.configured(100, 150).anchors().len(), 2, "a hold keeps the journals too");
     }
 }
