@@ -121,11 +121,11 @@ impl<'a> Applier<'a> {
         snapshot: SnapshotId,
     ) -> Result<(), ImportError> {
         Box::pin(self.arrange(difference)).await?;
-        let saved = self.context.view().await?.at(snapshot)?;
+        let head = self.context.view().await?;
         let mut files = files.read().await?;
         let mut steps = Vec::new();
         while let Some(Keyed { key: lin, .. }) = files.next().await? {
-            self.restore(Version { saved: saved.clone(), snapshot, source: lin }, lin, &mut steps).await?;
+            self.restore(Version { head: head.clone(), snapshot, source: lin }, lin, &mut steps).await?;
         }
         self.apply_all(vec![steps]).await
     }
@@ -155,10 +155,11 @@ impl<'a> Applier<'a> {
 
     async fn apply(&self, difference: &Difference, source: &Backup) -> Result<u64, ImportError> {
         Box::pin(self.arrange(difference)).await?;
-        if let (Some(saved), Some(snapshot)) = (&difference.lag.served, self.served) {
+        if let Some(snapshot) = self.served.filter(|_| !difference.lag.versions.is_empty()) {
+            let head = self.context.view().await?;
             let mut steps = Vec::new();
             for (&lin, &source) in &difference.lag.versions {
-                Box::pin(self.restore(Version { saved: saved.clone(), snapshot, source }, lin, &mut steps)).await?;
+                Box::pin(self.restore(Version { head: head.clone(), snapshot, source }, lin, &mut steps)).await?;
             }
             self.apply_all(vec![steps]).await?;
         }
@@ -248,10 +249,10 @@ impl<'a> Applier<'a> {
     }
 }
 
-/// The file `source` in a snapshot, whose view is `saved`.
+/// The file `source` in a snapshot of `head`.
 #[derive(Clone)]
 struct Version {
-    saved: View,
+    head: View,
     snapshot: SnapshotId,
     source: Lin,
 }
@@ -270,8 +271,10 @@ struct SavedData {
 impl SavedData {
     /// Performs blocking I/O.
     fn read(version: &Version, lin: Lin, from: u64) -> Result<Self, ImportError> {
-        let &Version { ref saved, snapshot, source } = version;
-        let Attributes { mode, uid, gid, size, atime, mtime, ctime, .. } = saved.attributes(source)?;
+        let &Version { ref head, snapshot, source } = version;
+        let saved = &head.at(snapshot)?;
+        let Attributes { size, atime, mtime, .. } = saved.attributes(source)?;
+        let Attributes { mode, uid, gid, ctime, .. } = head.attributes(lin)?;
         let mut page = Self::default();
         if from == 0 {
             let resize =

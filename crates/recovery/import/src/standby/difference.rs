@@ -1,6 +1,7 @@
 //! The rows in which a recovery point differs from the head, sorted for [`apply`](super::apply), in bounded memory.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use backup::{Item, Piece, Pieces, inode_record};
@@ -195,15 +196,18 @@ struct Builder {
     inodes: Sorter<InodeChange>,
     extents: Sorter<ExtentChange>,
     lag: Lag,
+    /// The new rows of the lagging files.
+    lagging: BTreeMap<Lin, InodeRecord>,
 }
 
 impl Builder {
     fn new(spill: &Arc<SpillDir>, lag: Lag) -> Self {
-        Self { entries: sorter(spill), inodes: sorter(spill), extents: sorter(spill), lag }
+        Self { entries: sorter(spill), inodes: sorter(spill), extents: sorter(spill), lag, lagging: BTreeMap::new() }
     }
 
     async fn inode(&mut self, lin: Lin, record: InodeRecord) -> Result<(), FileError> {
         if self.lag.files.contains(&lin) {
+            self.lagging.insert(lin, record);
             return Ok(());
         }
         let key = (record.kind != FileKind::Directory, lin);
@@ -249,10 +253,9 @@ impl Builder {
 
     async fn finish(mut self, spill: &Arc<SpillDir>) -> Result<Difference, ImportError> {
         let lag = std::mem::take(&mut self.lag);
-        if let Some(served) = &lag.served {
-            for (&lin, &version) in &lag.versions {
-                let file = served.file(version)?;
-                self.inode(lin, inode_record(&file, xattrs(served, &file.attributes)?)).await?;
+        for &lin in &lag.files {
+            if let Some(record) = lag.record(lin, self.lagging.remove(&lin))? {
+                self.inode(lin, record).await?;
             }
         }
         let parts = self.inodes.finish();
@@ -362,7 +365,7 @@ impl Comparison<'_> {
             }
             None => false,
         };
-        if !is_equal {
+        if !is_equal || self.builder.lag.files.contains(&lin) {
             self.builder.inode(lin, record).await?;
         }
         Ok(())

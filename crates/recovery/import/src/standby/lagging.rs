@@ -3,10 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use backup::inode_record;
 use control::optional;
 use namespace::{Failure, View};
+use repo::InodeRecord;
 use types::{FileKind, Lin, Name};
 
+use super::local::xattrs;
 use crate::in_place::lookup;
 
 /// The most lagging files, all of which the job's record lists.
@@ -21,7 +24,7 @@ pub type LaggingFiles = BTreeMap<Lin, Option<String>>;
 /// How one step treats the lagging files. Its methods perform blocking I/O.
 #[derive(Clone, Default)]
 pub struct Lag {
-    /// The files whose rows the step ignores.
+    /// The files whose data the step ignores.
     pub files: BTreeSet<Lin>,
     /// What clients read.
     pub served: Option<View>,
@@ -65,6 +68,21 @@ impl Lag {
             return Ok(*self.versions.entry(lin).or_insert(replaced) == replaced);
         }
         Ok(false)
+    }
+
+    /// Returns the attributes that the step gives a lagging file, if any: those of its served version, with the permissions of
+    /// the primary's `new` row.
+    pub fn record(&self, lin: Lin, new: Option<InodeRecord>) -> Result<Option<InodeRecord>, Failure> {
+        let unchanged = (new.is_some() && self.is_served(lin)?).then_some(lin);
+        let (Some(served), Some(version)) = (&self.served, self.versions.get(&lin).copied().or(unchanged)) else {
+            return Ok(None);
+        };
+        let file = served.file(version)?;
+        let old = inode_record(&file, xattrs(served, &file.attributes)?);
+        let Some(InodeRecord { mode, uid, gid, ctime, xattrs, .. }) = new else { return Ok(Some(old)) };
+        // A wider mode may be meant only for the new data. With an ACL, the mode has to match that.
+        let mode = if xattrs.is_empty() { mode & old.mode } else { mode };
+        Ok(Some(InodeRecord { mode, uid, gid, ctime, xattrs, ..old }))
     }
 
     /// Adds paths to `lins`, which lag after the step. Some are known only from `before` it.
