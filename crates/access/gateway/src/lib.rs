@@ -96,6 +96,12 @@ impl Gateway {
         Ok(self.state.peek(|view| view.cached_record::<Export>(&name)).map_err(errno)?.map(|stored| stored.value))
     }
 
+    /// Returns the revision at which this cluster last ended a test as a standby, or zero. An export has just been read.
+    pub fn last_test_end(&self) -> Result<types::Revision> {
+        let read = |view: namespace::View| view.cached_record::<types::EndedTest>(types::ClusterRole::NAME);
+        Ok(self.state.peek(read).map_err(errno)?.map(|ended| ended.modified).unwrap_or_default())
+    }
+
     /// Starts an NFS request with `AUTH_SYS` credentials, through an export that has just been read. The caller has checked
     /// that the client at `address` may use it. If the user is blocked, see [`Access::ensure_unblocked`].
     ///

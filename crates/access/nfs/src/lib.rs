@@ -140,6 +140,7 @@ impl Server {
         let export = self.find_export(export_id).await?;
         let context = self.admit(client, credentials, &export).await?;
         context.access.ensure_unblocked(node)?;
+        context.ensure_current(handle, node).await?;
         let execute = Box::pin(async {
             let started = self.clock.now();
             match context.execute(node, procedure).await {
@@ -160,6 +161,7 @@ impl Server {
             return Err(Status(nfsstat3::NFS3ERR_ACCES));
         }
         let access = self.gateway.access(export, credentials, client.ip()).await?;
+        self.handles.note_test(self.gateway.last_test_end()?);
         Ok(Context { server: self, export_id: export.id, access })
     }
 

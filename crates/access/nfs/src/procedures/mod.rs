@@ -68,6 +68,15 @@ impl Context<'_> {
         }
     }
 
+    /// Rejects a file's handle from a standby's test, through which the client would send the discarded writes again.
+    /// Directories stay valid, so that it can look the file up.
+    pub async fn ensure_current(&self, handle: &[u8], node: Node) -> Result<()> {
+        let is_stale = self.server.handles.predates_test(handle)
+            && node.view == View::Head
+            && Box::pin(self.access.stat_unchecked(node)).await?.attributes.kind == FileKind::File;
+        if is_stale { Err(Status::STALE) } else { Ok(()) }
+    }
+
     /// Decodes the second handle of a call. Each export is a file system of its own.
     fn second_node(&self, handle: &[u8]) -> Result<Node> {
         let (export_id, node) = self.server.handles.decode(handle)?;

@@ -92,7 +92,9 @@ impl<'a> Compound<'a> {
             }
             Err(_) => {
                 let (export_id, node) = self.server.handles.decode(&handle)?;
-                Object::Inode(self.enter(&self.server.find_export(export_id).await?).await?, node)
+                let context = self.enter(&self.server.find_export(export_id).await?).await?;
+                context.ensure_current(&handle, node).await?;
+                Object::Inode(context, node)
             }
         };
         self.set_current(object, None);
