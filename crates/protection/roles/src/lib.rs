@@ -105,7 +105,9 @@ impl Role {
         use Role::{Copying, Demoted, Demoting, Detached, Detaching, EndingTest, Following, Primary};
         use Role::{Promoting, Returning, StartingTest, Superseded, Testing};
 
-        let refusal = || Refusal { role: self.clone(), job: None };
+        let new_authority =
+            matches!(event, Promote(Promotion { new_authority: true, .. }) | Detach { new_authority: true });
+        let refusal = || Refusal { new_authority, ..Refusal::of(self.clone()) };
         let end_test = |then: &Self| Ok(EndingTest { then: Box::new(then.after(event).map_err(|_| refusal())?) });
         Ok(match (self, event) {
             (Primary | Detached, Adopt) => Primary,

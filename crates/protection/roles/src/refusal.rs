@@ -43,9 +43,16 @@ pub struct Refusal {
     pub role: Role,
     /// The name of the standby's job, if it is known.
     pub job: Option<String>,
+    /// Whether the command had `--new-authority`. The advice must then not trust the primary either.
+    pub new_authority: bool,
 }
 
 impl Refusal {
+    /// Creates a refusal that names no job.
+    pub const fn of(role: Role) -> Self {
+        Self { role, job: None, new_authority: false }
+    }
+
     fn message(&self) -> String {
         let state = match &self.role {
             Role::Primary => "is not a standby, but the primary already",
@@ -61,6 +68,8 @@ impl Refusal {
             Role::EndingTest { .. } => "is still ending a test",
         };
         let advice = self.role.advice().replace("JOB", self.job.as_deref().unwrap_or("JOB"));
+        let advice =
+            if self.new_authority { advice.replace("--no-adopt", "--no-adopt --new-authority") } else { advice };
         format!("refused, because this cluster {state}: {advice}")
     }
 }

@@ -55,6 +55,7 @@ fn refusals_advise_only_commands_that_are_accepted() {
             let advised: Vec<_> = advised.filter(|line| *line != "status").collect();
             assert!(!advised.is_empty() || is_writable(&role.settled()), "{role:?}: {message}");
             for line in advised {
+                let line = line.trim_end_matches(" --new-authority");
                 let command = COMMANDS.iter().find(|command| command.line == line).unwrap();
                 assert!(role.after(&command.event).is_ok(), "{role:?}: {message}");
             }

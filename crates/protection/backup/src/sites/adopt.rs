@@ -212,18 +212,23 @@ impl SiteAdmin {
     }
 
     /// Makes the cluster read-only if one of its sites shows that a standby has been promoted. It must precede the adoption of
-    /// `target`, which would fence that standby.
+    /// `target`, which would fence that standby. Returns the cluster that has begun to take over `target`, and so may be such a
+    /// standby, unless this one has been promoted too.
     ///
     /// # Errors
     /// The owner of `target` cannot be determined.
-    pub async fn check_owners(&self, target: SiteId) -> Result<(), Failure> {
+    pub async fn check_owners(&self, target: SiteId) -> Result<Option<ClusterId>, Failure> {
         let options = &self.maintainer.options.impatient();
-        let sites = self.context().state.read(|view| view.sites()).await?;
+        let state = &self.context().state;
+        let sites = state.read(|view| view.sites()).await?;
         let check = |id| async move {
-            Box::pin(promotion::find_owner(self.context(), options, id)).await.err().filter(|_| id == target)
+            let owner = Box::pin(promotion::find_owner(self.context(), options, id)).await;
+            (id == target).then_some(owner)
         };
         let checks: Vec<_> = sites.iter().filter(|site| !site.is_read_only()).map(|site| check(site.id)).collect();
-        futures::future::join_all(checks).await.into_iter().flatten().next().map_or(Ok(()), |error| Err(error.into()))
+        let owner = futures::future::join_all(checks).await.into_iter().flatten().next().transpose()?;
+        let Some(promotion::Owner::Adopting(rival)) = owner else { return Ok(None) };
+        Ok(state.read(move |view| PendingPromotion::of(&view, target)).await?.is_none().then_some(rival))
     }
 
     /// Fences the old owner, distributes the site's secrets, and returns the step that records both.

@@ -25,6 +25,9 @@ pub enum OpenError {
     /// The keystore lacks the repository's keys.
     #[error("node {node} has no keys for site {site:?}: see `holdfast site test`, or connect to another node")]
     NoKeys { site: String, node: NodeId },
+    /// No node has the keys, because the site awaits its adoption.
+    #[error("this cluster has not adopted site {site:?}: run `holdfast site adopt {site} --kit FILE`")]
+    NotAdopted { site: String },
     /// The site timed out.
     #[error("site {site:?} at {url} did not respond within {limit:?} on node {node}: check the mount on that node")]
     Timeout { site: String, url: String, node: NodeId, limit: Duration },
@@ -53,7 +56,7 @@ impl OpenError {
         match self {
             Self::Site(error) => error.kind(),
             Self::NoKeys { .. } | Self::Timeout { .. } => ErrorKind::Unavailable,
-            Self::WrongRepository { .. } => ErrorKind::Conflict,
+            Self::NotAdopted { .. } | Self::WrongRepository { .. } => ErrorKind::Conflict,
         }
     }
 
@@ -61,7 +64,7 @@ impl OpenError {
     pub(crate) fn problem(&self) -> String {
         match self {
             Self::Site(error) => error.to_string(),
-            Self::NoKeys { .. } => "no keys for the repository".to_owned(),
+            Self::NoKeys { .. } | Self::NotAdopted { .. } => "no keys for the repository".to_owned(),
             Self::Timeout { url, limit, .. } => format!("{url} did not respond within {limit:?}"),
             Self::WrongRepository { url, found, .. } => format!("{url} {found}"),
         }
@@ -135,6 +138,7 @@ impl Repositories {
         match blocking(move || store.writer_keys(repository)).await {
             Some(keys) if keys.fingerprint() == record.keys_fingerprint => return Ok(keys),
             Some(_) => tracing::warn!(site = %record.name, "ignoring keys that do not match the site's fingerprint"),
+            None if record.awaits_adoption() => return Err(OpenError::NotAdopted { site: record.name.clone() }),
             None => {}
         }
         Err(OpenError::NoKeys { site: record.name.clone(), node: self.context.node })

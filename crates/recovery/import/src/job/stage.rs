@@ -77,7 +77,7 @@ impl Job {
         let job = Some(JobName::restore(self.id).to_string());
         let Scope::Standby(standby) = &mut self.scope else { return Ok(()) };
         if self.stage == Stage::Finished {
-            return Err(Refusal { role: standby.role.settled(), job });
+            return Err(Refusal { job, ..Refusal::of(standby.role.settled()) });
         }
         let role = standby.role.after(event).map_err(|refusal| Refusal { job, ..refusal })?;
         let stage = match role {

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use backup::sites::{PendingPromotion, site_credentials};
+use backup::sites::PendingPromotion;
 use control::By;
 use control::secrets::SharedSecret;
 use namespace::{Failure, StoreError, View};
 use repo::{Listed, RepoError, Repository};
 use roles::{Event, Promotion, Refusal, Role, Takeover};
-use site::Config;
 use types::encoding::Feature;
 use types::{
     Action, ClusterRole, Condition, ErrorKind, Generation, ImportLock, Operation, Principal, RecordUpdate,
@@ -18,7 +17,7 @@ use wire::{JobName, v1};
 
 use super::{Served, Standby, Step, role};
 use crate::configure::{UserCredentials, kept};
-use crate::grant::{Grant, connect};
+use crate::grant::Grant;
 use crate::job::{Job, Stage, running};
 use crate::prepare::{self, choose_sources};
 use crate::{ImportContext, ImportError};
@@ -209,12 +208,8 @@ impl ImportContext {
         let opened = self.clock.timeout(SITE_TIMEOUT, Box::pin(grant.open(&job, self))).await;
         let repository = opened.map_err(|_| site_is_silent())??;
         repository.check_not_moved().await?;
-        if let Some(error) = standby.newest_backup(&repository).err().filter(|_| request.force) {
-            wire::warning::add(&format!(
-                "{error}, so this is a promotion with --no-adopt, which does not fence the primary"
-            ));
-            return Box::pin(self.detach(principal, job, &v1::PromoteRequest { no_adopt: true, ..request })).await;
-        }
+        // Not even a forced promotion can do without one.
+        standby.newest_backup(&repository)?;
         // A repeated request may bring the credentials that the job lacks.
         let earlier = standby.role.promotion();
         let is_forced = request.force || earlier.is_some_and(|earlier| earlier.is_forced);
@@ -341,13 +336,23 @@ impl ImportContext {
         let read = |view: View| {
             Ok::<_, StoreError>((role(&view)?, view.record::<ClusterRole>(ClusterRole::NAME)?, view.sites()?))
         };
-        let (role, record, mut sites) = self.state.read(read).await?;
+        let (mut role, record, mut sites) = self.state.read(read).await?;
         sites.retain(|site| !site.is_read_only());
+        // A takeover without a commit does not make a primary read-only, but needs the same force to be overruled.
+        for site in &sites {
+            if request.force && role == Role::Primary {
+                role = Box::pin(self.find_takeover(site)).await.ok().flatten().map_or(Role::Primary, Role::Superseded);
+            }
+        }
         let mut update = RecordUpdate::default();
         match role.after(&event(request, [0; 32]))? {
             Role::Primary => {
                 for site in sites {
-                    Box::pin(self.check_owner(site)).await?;
+                    let found =
+                        Box::pin(self.find_takeover(&site)).await.map_err(|error| advise_no_adopt(error, false))?;
+                    if let Some(takeover) = found {
+                        return Err(Refusal::of(Role::Superseded(takeover)).into());
+                    }
                 }
             }
             Role::Detached => {
@@ -357,30 +362,23 @@ impl ImportContext {
             _ => return Err(ImportError::Superseded),
         }
         if !request.dry_run {
+            // Without a role, the lock would be that of a recovery.
+            let lock = if record.is_some() { Condition::Any } else { Condition::Absent };
             let update = update
                 .delete::<ClusterRole>(ClusterRole::NAME, Condition::as_read(record.as_ref()))
-                .delete::<ImportLock>(ImportLock::RECOVERY, Condition::Any);
+                .delete::<ImportLock>(ImportLock::RECOVERY, lock);
             self.state.propose_for(principal, update.audited(Action::PromoteCluster, String::new()).into()).await?;
         }
         Ok(())
     }
 
-    async fn check_owner(&self, record: Site) -> Result<(), ImportError> {
-        let keystore = self.keystore.clone();
-        let copy = record.clone();
-        let checked = async {
-            let credentials = runtime::blocking(move || site_credentials(&keystore, &copy)).await?;
-            let config = Config { settings: (*record.settings).clone(), credentials };
-            let site = connect(&record.url, config, &self.clock).await?;
-            repo::check_owner(&site, record.repository, record.generation).await
-        };
-        let checked = self.clock.timeout(SITE_TIMEOUT, Box::pin(checked)).await;
-        checked.map_err(|_| advise_no_adopt(site_is_silent(), false))?.map_err(|error| match error {
-            RepoError::Fenced { cluster: owner, .. } => {
-                Refusal { role: Role::Superseded(Takeover { site: record.name.clone(), owner }), job: None }.into()
-            }
-            error => advise_no_adopt(ImportError::Open(error), false),
-        })
+    async fn find_takeover(&self, site: &Site) -> Result<Option<Takeover>, ImportError> {
+        let check =
+            async { repo::check_owner(&self.connect(site, None).await?, site.repository, site.generation).await };
+        match self.clock.timeout(SITE_TIMEOUT, Box::pin(check)).await.map_err(|_| site_is_silent())? {
+            Err(RepoError::Fenced { cluster: owner, .. }) => Ok(Some(Takeover { site: site.name.clone(), owner })),
+            checked => checked.map(|()| None).map_err(ImportError::Open),
+        }
     }
 
     /// Takes a step of a demotion: [`Event::Demote`], and then [`Event::Done`]. It is skipped if the cluster is further already.

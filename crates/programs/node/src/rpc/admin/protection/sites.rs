@@ -74,11 +74,19 @@ impl Sites for AdminService {
         let confinement = self.daemon.config.confinement.of_caller(&request);
         let v1::AdoptSiteRequest { site, metadata_key, digest_key, credentials } = request.into_inner();
         let record = self.daemon.member()?.site(SiteId(site)).await?;
-        Box::pin(admin.check_owners(record.id)).await?;
+        let rival = Box::pin(admin.check_owners(record.id)).await?;
         let role = self.daemon.member()?.state.read(|view| import::role(&view)).await?;
         role.after(&roles::Event::Adopt).map_err(|refusal| {
             Failure::new(ErrorKind::Conflict, ErrorCode::Restore, format!("that would fence the primary: {refusal}"))
         })?;
+        if let Some(rival) = rival {
+            let message = format!(
+                "that would fence cluster {rival}, which has begun to take over site {:?}: let it finish, or if it is lost, \
+                 run `holdfast cluster promote --force` here first",
+                record.name
+            );
+            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::Restore, message).into());
+        }
         let keys = SiteAdmin::writer_keys(&record, &metadata_key, &digest_key)?;
         let credentials = credentials.unwrap_or_default().into();
         // The record may come from a backup that the caller has made.
