@@ -157,6 +157,7 @@ impl From<Job> for v1::RestoreJob {
             caught_up_time: standby.caught_up.map(Into::into),
             unsent_snapshot: standby.unsent.clone().unwrap_or_default(),
             test_snapshot: standby.test_snapshot.clone().unwrap_or_default(),
+            repository: job.site.repository.to_string(),
         });
         let changes = job.scope.path().and_then(|PathRestore { destination, mode, differences, undo, .. }| {
             let undo_snapshot = undo.clone().map(|undo| undo.name).unwrap_or_default();

@@ -105,7 +105,7 @@ pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<
     let Promote { dry_run, force, no_adopt, new_authority, test, .. } = arguments;
     let mut request = v1::PromoteRequest { dry_run, force, no_adopt, new_authority, test, ..Default::default() };
     let followed = restores.find(|job| job.standby.is_some() && !test);
-    let others = followed.map(|job| arguments.add_sites(&job.url, &mut request)).transpose()?.unwrap_or_default();
+    let others = followed.map(|job| arguments.add_sites(&job, &mut request)).transpose()?.unwrap_or_default();
     let response = client.promote(request).await?;
     let output = &mut invocation.output;
     // In release 0.3.0, the dry run of a standby has no list of checks.
@@ -159,18 +159,21 @@ impl Promote {
     /// Adds the credentials of the `followed` site and the kits of the others to a request. Returns the others' kits and options.
     fn add_sites(
         &self,
-        followed: &str,
+        followed: &v1::RestoreJob,
         request: &mut v1::PromoteRequest,
     ) -> Result<Vec<(PathBuf, SiteOptions)>, CliError> {
-        let mut sites = Vec::new();
+        let mut sites: Vec<(site::Location, _)> = Vec::new();
         for path in &self.kit {
             let kit = read_kit(path)?;
             let (location, settings) = locate(&kit.url, Some(&kit.url), &AccessOptions::default())?;
-            let other = (location.to_string() != followed).then_some((path, kit, settings));
-            sites.push((location, other));
+            if follows(followed, &kit.repository.to_string(), &location.to_string()) {
+                sites.push((followed.url.parse()?, None));
+            } else {
+                sites.push((location, Some((path, kit, settings))));
+            }
         }
         if sites.iter().all(|(_, other)| other.is_some()) {
-            sites.insert(0, (followed.parse()?, None));
+            sites.insert(0, (followed.url.parse()?, None));
         }
         let mut others = Vec::new();
         for (index, (location, other)) in sites.into_iter().enumerate() {
@@ -194,6 +197,13 @@ impl Promote {
         }
         Ok(others)
     }
+}
+
+/// Returns whether a standby's job follows the repository of a kit. The URL decides only if the node does not name the
+/// repository, because two providers can have buckets of the same name.
+fn follows(job: &v1::RestoreJob, repository: &str, url: &str) -> bool {
+    let named = job.standby.as_ref().filter(|standby| !standby.repository.is_empty());
+    named.map_or_else(|| job.url == url, |standby| standby.repository == repository)
 }
 
 pub async fn demote(force: bool, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -253,4 +263,21 @@ async fn wait_for_journals(client: &Client) -> Result<(), CliError> {
         Clock::real().sleep(JOURNAL_POLL).await;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kit_of_another_provider_is_not_that_of_the_followed_site() {
+        let url = "s3://backups/nas";
+        let job = |repository: &str| v1::RestoreJob {
+            url: url.to_owned(),
+            standby: Some(v1::StandbyStatus { repository: repository.to_owned(), ..Default::default() }),
+            ..Default::default()
+        };
+        assert!(!follows(&job("first"), "second", url));
+        assert!(follows(&job("first"), "first", url) && follows(&job(""), "first", url));
+    }
 }
