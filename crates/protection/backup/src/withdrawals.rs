@@ -13,7 +13,7 @@ use repo::Repository;
 use repo::names::Writer;
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
-use types::{Action, AuditRecord, Epoch, Fence, Generation, Principal, Record, Revision, Site, SiteId, Target};
+use types::{Action, AuditRecord, Epoch, Fence, Generation, Policy, Principal, Record, Revision, Site, SiteId};
 use wire::{AlertCode, v1};
 
 use crate::configuration::Configuration;
@@ -134,6 +134,9 @@ impl Uploader {
                 if record.error.is_none() && ACTIONS.contains(&record.event.action) {
                     withdrawal = position;
                     due = due.into_iter().chain([clock.now() + next_delay(&mut delays, record)]).min();
+                } else if Box::pin(self.may_remove_policy(record)).await? {
+                    // This is not a withdrawal, so a failure raises no alert.
+                    due = due.into_iter().chain([clock.now() + next_delay(&mut delays, record)]).min();
                 }
             }
             if due.take_if(|due| *due <= clock.now()).is_some() {
@@ -143,6 +146,17 @@ impl Uploader {
                 clock.sleep(POLL_INTERVAL).await;
             }
         }
+    }
+
+    /// Returns whether an action may have taken a policy away from the site while others remain. A standby that follows that
+    /// policy would otherwise consider itself up to date.
+    async fn may_remove_policy(&self, record: &AuditRecord) -> Result<bool, StateError> {
+        if record.error.is_some() || !matches!(record.event.action, Action::UpdatePolicy | Action::DeletePolicy) {
+            return Ok(false);
+        }
+        let mut remaining = self.context.state.read_local(|view| view.policies()).await?;
+        remaining.retain(|policy| is_active_at(policy, self.to.site.id));
+        Ok(!remaining.is_empty() && remaining.iter().all(|policy| policy.spec.name != record.event.resource))
     }
 
     /// Like [`Self::upload`], and records whether the site has the withdrawal with this revision.
@@ -200,6 +214,11 @@ fn next_delay(delays: &mut BTreeMap<String, Duration>, record: &AuditRecord) -> 
     std::mem::replace(delay, next)
 }
 
+/// Returns whether a policy has backed up to a site or is going to, unlike one that a promotion has paused.
+fn is_active_at(policy: &Policy, site: SiteId) -> bool {
+    policy.target(site).is_some_and(|target| target.base.is_some() || !policy.spec.schedule.paused)
+}
+
 /// Returns an alert for each site that lacks a withdrawal. Performs blocking I/O.
 pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, Failure> {
     let alert = |Destination { site, .. }: Destination| {
@@ -213,19 +232,19 @@ fn destinations(view: &View) -> Result<Vec<Destination>, Failure> {
     if !crate::sites::promotion::writes_to_sites(view.role()?.as_ref()) {
         return Ok(Vec::new());
     }
-    let targets: Vec<Target> = view.policies()?.into_iter().flat_map(|policy| policy.targets).collect();
+    let policies = view.policies()?;
     let records = view.records::<SavedWithdrawals>()?;
     let with_backup = |site: Site| {
         let stored = records.iter().find(|stored| stored.name == site.id.to_string());
         let saved = stored.map(|stored| stored.value).unwrap_or_default();
         // The first backup sets the time of the last prune.
-        if site.state.pruned.is_some() && targets.iter().all(|target| target.site != site.id) {
+        if site.state.pruned.is_some() && !policies.iter().any(|policy| is_active_at(policy, site.id)) {
             let backup =
                 LastBackup { site: site.id, generation: site.generation, epoch: site.state.epoch, is_final: true };
             let to = Destination { site, backup, revision: saved.uploaded, is_overdue: false };
             return (saved.backup != Some(backup)).then_some(to);
         }
-        let last = targets.iter().filter(|target| target.site == site.id).max_by_key(|target| target.base)?;
+        let last = policies.iter().filter_map(|policy| policy.target(site.id)).max_by_key(|target| target.base)?;
         // The ID of a snapshot is the revision that took it.
         let snapshot = last.base_snapshot.or(last.released.map(|base| base.snapshot))?;
         let backup = LastBackup { site: site.id, generation: site.generation, epoch: last.base?, is_final: false };
