@@ -199,7 +199,7 @@ impl ShareStatus {
         match server(view, ip)? {
             None => failed(format!(
                 "no node has the address {ip}: see `holdfast address list`, or choose another with \
-                 `holdfast export update {} --address IP`",
+                 `holdfast export update {} --smb --address IP`",
                 export.name
             )),
             Some((_, None)) => Ok(Self::default()),

@@ -128,7 +128,7 @@ alert_codes! {
         "Raise the format level of the standby: see `holdfast cluster upgrade`.";
     ClusterSuperseded = "cluster_superseded", Error,
         "Files cannot be changed here, and the last changes may exist nowhere else.",
-        "Move the clients to the new primary, then run `holdfast cluster follow` here: see docs/standby.md.";
+        "Move the clients to the new primary, then run `holdfast cluster follow --kit FILE` here: see docs/standby.md.";
     SiteDamaged = "site_damaged", Error,
         "Restores from the site may fail.",
         "Remove the cause, then run `holdfast repo verify SUBJECT`.";
@@ -172,7 +172,7 @@ alert_codes! {
         "Correct the clocks, or run `holdfast cluster accept-time --rewind` if they are right: see docs/runbooks.md.";
     ClusterDemoted = "cluster_demoted", Warning,
         "Files cannot be changed here.",
-        "Promote the standby and run `holdfast cluster follow` here, or undo this with `holdfast cluster promote`.";
+        "Promote the standby and run `holdfast cluster follow --kit FILE` here, or undo this with `holdfast cluster promote`.";
     StandbyTesting = "standby_testing", Warning,
         "Changes made here will be discarded. The primary's changes and withdrawals of access do not arrive.",
         "End the test with `holdfast cluster follow`, or take over with `holdfast cluster promote`.";

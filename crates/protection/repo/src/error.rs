@@ -83,7 +83,7 @@ pub enum RepoError {
             "if that copy still runs, retire this one; if this one was reverted to an earlier image, start the newest \
              image, or continue with `holdfast site adopt SITE --kit FILE`, which keeps the newer backups"
         } else {
-            "if that is a promoted standby, run `holdfast cluster follow` here; otherwise retire this cluster, take the \
+            "if that is a promoted standby, run `holdfast cluster follow --kit FILE` here; otherwise retire this cluster, take the \
              repository back with `holdfast site adopt SITE --kit FILE`, or move the policies to a new site with \
              `holdfast policy update --site`"
         }

@@ -238,7 +238,7 @@ impl Standby {
         let damage = self.damage.as_ref().map(|Damage { reason, .. }| {
             format!(
                 "{reason}: the standby continues with the primary's next backup, or tries again if you repeat \
-                 `holdfast cluster follow`"
+                 `holdfast cluster follow --kit FILE`"
             )
         });
         damage.or_else(|| self.obstacle.clone())

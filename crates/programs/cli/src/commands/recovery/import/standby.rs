@@ -120,7 +120,10 @@ pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<
     if test {
         return wait(&name, Until::Serving, &client, output).await;
     }
-    notify(output.format(), &age);
+    // Without the site, the newest recovery point is unknown.
+    if !no_adopt {
+        notify(output.format(), &age);
+    }
     // A forced promotion fails although the cluster is promoted.
     let promoted = wait(&name, Until::Ended, &client, output).await;
     for (kit, options) in others {
