@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use site::Credentials;
 use types::{
-    Action, ClusterId, CommitReference, Condition, Epoch, Generation, JobOperation, MaintenanceStep, Operation, Record,
-    RecordUpdate, SiteId, Timestamp,
+    Action, ClusterId, CommitReference, Condition, Epoch, ErrorKind, Generation, JobOperation, MaintenanceStep,
+    Operation, Record, RecordUpdate, SiteId, Timestamp,
 };
 use wire::{ErrorCode, Failure};
 
@@ -240,12 +240,33 @@ impl SiteAdmin {
     ) -> Result<MaintenanceStep, Failure> {
         let writable = types::Site { generation: Generation(1), ..record.clone() };
         let site = self.open_unless_occupied(&writable, credentials.clone()).await?;
+        Box::pin(self.check_not_empty(record, &site)).await?;
         let repository = Repository::with_keys(&site, record.repository, keys);
         let (generation, epoch, head) =
             take_over(repository.clone(), self.context().cluster, Generation(0)).await.map_err(failed)?;
         self.maintainer.hold_unseen(record, &repository.list().await.map_err(failed)?).await?;
         let credentials = self.distribute(record, keys, &credentials).await?;
         Ok(MaintenanceStep::Adopt { generation, credentials, epoch, head })
+    }
+
+    /// Fails if a site has lost its repository. Only warns if there is another site, because a rebuild needs the adoption.
+    async fn check_not_empty(&self, record: &types::Site, site: &site::Site) -> Result<(), Failure> {
+        let confirmed = Bootstrap::new(record.repository).confirm(site).await;
+        if !matches!(confirmed, Err(RepoError::Missing { .. })) {
+            return confirmed.map_err(failed);
+        }
+        let types::Site { name, url, .. } = record;
+        if self.context().state.read(|view| view.sites()).await?.len() > 1 {
+            wire::warning::add(&format!(
+                "{url} holds no repository, so backups to it fail until you run `holdfast site rebuild {name} --kit FILE`"
+            ));
+            return Ok(());
+        }
+        let message = format!(
+            "{url} holds no repository: if it is lost for good, run `holdfast site add` with a new name, move the policies \
+             there with `holdfast policy update --site`, and run `holdfast site remove {name}`"
+        );
+        Err(Failure::new(ErrorKind::Conflict, ErrorCode::Site, message))
     }
 
     /// If another cluster has adopted a site's repository, or a later image of this one has written to it, fences that writer,
