@@ -130,9 +130,12 @@ fn cannot_reuse_instantly(previous_bytes: u64) -> ImportError {
     ImportError::rejected(ErrorKind::InvalidRequest, message)
 }
 
-/// Returns what to add to the error of a job that waits for space, if previous volumes hold some of it.
+/// Returns what to add to the error of a job that waits for space, if previous volumes or a standby's test hold some of it.
 pub async fn advice(context: &ImportContext, job: &Job, error: &ImportError) -> Option<String> {
     let lacks_space = matches!(error, ImportError::Cluster(error) if error.kind() == ErrorKind::NoSpace);
+    if let Some(name) = job.standby().and_then(|standby| standby.test_snapshot.as_ref()).filter(|_| lacks_space) {
+        return Some(format!("; `holdfast snapshot delete {name}` frees the space of the test's files"));
+    }
     let previous = context.host.previous_blocks().filter(|_| lacks_space && job.is_importing())?;
     let bytes = rounded_bytes(previous.stored_bytes().await.ok().filter(|bytes| *bytes > 0)?);
     Some(format!("; the blocks of the lost cluster still take {bytes}: to let the job continue, {DELETE_PREVIOUS}"))
