@@ -9,7 +9,8 @@ use repo::names::KEYS_PREFIX;
 use repo::{KeyObject, PassphraseCost, ReaderKeys, RecoveryKit};
 use runtime::{Seed, blocking};
 use serde_json::json;
-use types::Site;
+use site::settings::from_kit_url;
+use types::{Site, SiteSettings};
 use wire::v1;
 
 use super::SiteOptions;
@@ -54,6 +55,9 @@ pub struct Adopt {
     /// Use each node's instance role instead of storing credentials
     #[arg(long)]
     instance_role: bool,
+    /// Use the site's saved address even if the kit has another
+    #[arg(long)]
+    trust_address: bool,
 }
 
 impl Rebuild {
@@ -147,15 +151,15 @@ pub fn print_rebuilt(job: &v1::Job, report: &v1::RebuildReport, output: &mut Out
 
 impl Adopt {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
-        let Self { name, kit, credentials_file, profile, instance_role } = self;
+        let Self { name, kit, credentials_file, profile, instance_role, trust_address } = self;
         let client = invocation.connect().await?;
         let site = client.get_site(&name).await?;
         let found = read_kit(&kit)?.repository;
         if site.repository != found {
             return Err(CliError::usage(format!("{} is not the kit of site {name}", kit.display())));
         }
-        adopt(&client, &kit, SiteOptions { credentials_file, profile, instance_role, ..SiteOptions::default() })
-            .await?;
+        let options = SiteOptions { credentials_file, profile, instance_role, ..SiteOptions::default() };
+        adopt(&client, &kit, options, trust_address).await?;
         let before = site;
         let site = client.get_site(&name).await?;
         if site.generation > before.generation {
@@ -169,10 +173,22 @@ impl Adopt {
 }
 
 /// Adopts the site of a kit, and returns its name.
-pub async fn adopt(client: &Client, kit: &Path, options: SiteOptions) -> Result<String, CliError> {
+pub async fn adopt(client: &Client, kit: &Path, options: SiteOptions, trust_address: bool) -> Result<String, CliError> {
     let (site, kit) = site_of_kit(client, kit).await?;
     let keys = ReaderKeys::derive(kit.private).writer;
     let location = site.url.parse::<site::Location>()?;
+    // An intruder in the cluster that saved the address may have changed it, in order to receive the credentials.
+    if site.awaits_adoption()
+        && location.provider().is_some()
+        && !trust_address
+        && let Some(detour) = find_detour(&site.url, &site.settings, &kit.url)?
+    {
+        return Err(CliError::usage(format!(
+            "site {name} was saved with {detour}, which its kit lacks: if that is right, run `holdfast site adopt {name} \
+             --kit FILE --trust-address`; otherwise move its policies to a new site with `holdfast policy update --site`",
+            name = site.name
+        )));
+    }
     // The options may be meant for the other sites of a recovery.
     let options = if location.provider().is_some() { options } else { SiteOptions::default() };
     let credentials =
@@ -187,6 +203,23 @@ pub async fn adopt(client: &Client, kit: &Path, options: SiteOptions) -> Result<
     Ok(site.name)
 }
 
+/// Describes the settings through which a site's requests could reach another host than the one in its kit.
+fn find_detour(url: &str, saved: &SiteSettings, kit_url: &str) -> Result<Option<String>, CliError> {
+    let (location, kit) = from_kit_url(kit_url)?;
+    let mut detours = Vec::from_iter((location.to_string() != url).then(|| format!("the URL {url:?}")));
+    let mut compare = |name: &str, saved: Option<&str>, expected: Option<&str>| {
+        detours.extend((saved != expected).then(|| format!("the {name} {:?}", saved.unwrap_or("default"))));
+    };
+    compare("endpoint", saved.endpoint.as_deref(), kit.endpoint.as_deref());
+    compare("account", saved.account.as_deref(), kit.account.as_deref());
+    // Kits name no proxy. With TLS, it cannot read the requests.
+    compare("proxy", saved.proxy.as_deref().filter(|_| kit.allow_http), None);
+    if saved.ca_certificates.iter().any(|certificate| !kit.ca_certificates.contains(certificate)) {
+        detours.push("a private CA".to_owned());
+    }
+    Ok((!detours.is_empty()).then(|| detours.join(" and ")))
+}
+
 /// Reads a kit, and finds its site without opening the repository.
 pub async fn site_of_kit(client: &Client, file: &Path) -> Result<(Site, RecoveryKit), CliError> {
     let kit = read_kit(file)?;
@@ -194,4 +227,26 @@ pub async fn site_of_kit(client: &Client, file: &Path) -> Result<(Site, Recovery
     let missing =
         || CliError::NoMatch { what: format!("site of this cluster has the repository of {}", file.display()) };
     Ok((site.ok_or_else(missing)?, kit))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn detours_from_the_address_in_the_kit_are_found() {
+        let has_detour = |saved: &str, kit: &str| {
+            let (location, mut settings) = from_kit_url(saved).unwrap();
+            settings.proxy = Some("http://proxy".to_owned());
+            find_detour(&location.to_string(), &settings, kit).unwrap().is_some()
+        };
+        let kit = "s3://backups/nas";
+        assert!(!has_detour("s3://backups/nas?checksum=md5", kit));
+        for suffix in ["/other", "?endpoint=https://other", "?account=other", "?ca=AAAA"] {
+            let saved = format!("{kit}{suffix}");
+            assert!(has_detour(&saved, kit) && !has_detour(&saved, &saved), "{saved}");
+        }
+        let plain = "s3://backups/nas?endpoint=http://store";
+        assert!(has_detour(plain, plain));
+    }
 }

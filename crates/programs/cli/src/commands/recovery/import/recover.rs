@@ -112,7 +112,7 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
 /// Adopts a further site after a recovery or a promotion. A failure is only a warning.
 pub async fn adopt_other_site(client: &client::Client, kit: &Path, options: SiteOptions, output: &Output) {
     let format = output.format();
-    match Box::pin(crate::commands::protection::site::adopt(client, kit, options)).await {
+    match Box::pin(crate::commands::protection::site::adopt(client, kit, options, false)).await {
         Ok(name) => {
             notify(format, &format!("adopted site {name}; it has no continuous protection until the next backup"));
         }
