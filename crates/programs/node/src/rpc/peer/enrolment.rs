@@ -12,7 +12,7 @@ use cluster::{ClusterError, format_level};
 use namespace::View;
 use runtime::blocking;
 use tonic::{Request, Response};
-use types::{Condition, ErrorKind, Labels, NewNode, Principal, RecordUpdate, Timestamp, VolumeId};
+use types::{Condition, ErrorKind, Labels, Login, NewNode, Principal, RecordUpdate, Timestamp, User, VolumeId};
 use wire::peer::enrolment_server::Enrolment;
 use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, peer, v1};
 
@@ -143,9 +143,18 @@ async fn check_token(member: &Arc<Member>, secret: Bytes, check: TokenCheck) -> 
         Err(error) if error.kind() == ErrorKind::Denied => {
             Err(rejected("the admin who created the join token has been revoked, or the account has ended"))
         }
+        Ok(_) if !has_credentials(&view, &inviter.name)? => {
+            Err(rejected("the admin who created the join token no longer has a key or a password for this cluster"))
+        }
         result => result,
     };
     Ok(member.state.read(read).await?)
+}
+
+/// Returns whether a user has a key or a console password. A former primary removes both without revoking the user.
+fn has_credentials(view: &View, name: &str) -> Result<bool, ClusterError> {
+    let has_key = view.record::<User>(name)?.is_some_and(|user| !user.value.keys.is_empty());
+    Ok(has_key || view.record::<Login>(name)?.is_some())
 }
 
 /// A redeemed token does not expire, so its node could otherwise return with it after it has been removed.

@@ -140,8 +140,12 @@ fn standby_never_accepts_the_credentials_of_the_primary() {
             assert_eq!(standby.cli(1).json("user show stolen")["has_password"], false);
         };
 
+        let token = connect_as("stolen", &first_site, &first).ok("cluster token");
+        let outsider = Cluster::start_prepared(1, |_| ()).unwrap();
+
         // The standby has issued the certificate after the first switch, and has inherited it after the second.
         switch(&first, &second);
+        outsider.cli(1).fails(&["cluster", "join", token.trim()], "no longer has a key");
         assert_only_primary_accepts(&second_site, &first_site);
         switch(&second, &first);
         assert_only_primary_accepts(&first_site, &second_site);
