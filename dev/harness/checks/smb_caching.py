@@ -82,12 +82,24 @@ class Handle:
         cause()
         wait_until(lambda: self.is_broken, f"the break of the lease on {self.name}", 20)
 
-    def write_at_break(self, cause, data, offset):
-        """Sends a cached write once `cause` has broken the lease, and gives the lease up by closing the file."""
+    def close_at_break(self, cause, cached=b"", offset=0):
+        """Sends a cached write once `cause` has broken the lease, and gives the lease up by closing the file.
+
+        A break that stayed unanswered would cost all clients their leases, and later checks would mistake that for their own break.
+        """
         with ThreadPoolExecutor(1) as pool:
-            self.expect_break(lambda: pool.submit(cause))
-            self.file.write(data, offset)
+            calls = []
+            self.expect_break(lambda: calls.append(pool.submit(cause)))
+            if cached:
+                self.file.write(cached, offset)
             self.file.close()
+            calls[0].result()
+
+
+def grants_leases(name="probe"):
+    probe = Handle(name)
+    probe.file.close()
+    return probe.lease
 
 
 def check_durable_handles(cluster, directory):
@@ -101,7 +113,7 @@ def check_durable_handles(cluster, directory):
         handle.cut()
         wait_until(handle.resume, f"the handle of {handle.name}", 10, interval=1)
         assert handle.file.read(0, size) == data
-    handle.cut()
+        handle.cut()
     (directory / handle.name).write_text("changed meanwhile")
     assert not handle.resume(), "a client has kept its cache of a changed file"
 
@@ -116,14 +128,14 @@ def check_breaks(cluster, directory):
     time.sleep(2)
     # The file audit merges these writes into the event of the creation, which has been announced by now.
     for text in b"first", b"second":
+        Handle("written").close_at_break(lambda text=text: (directory / "written").write_bytes(text))
         handle = Handle("written")
-        handle.expect_break(lambda text=text: (directory / "written").write_bytes(text))
         wait_until(lambda handle=handle, text=text: handle.file.read(0, 100) == text, "the new data", 20)
         handle.file.close()
     (directory / "new").write_text("new")
-    Handle("replaced").expect_break(lambda: (directory / "new").rename(directory / "replaced"))
-    Handle("overlapped").expect_break(lambda: cluster.cli("export", "create", "above", "/", "--nfs", "--clients", "192.0.2.0/24"))
-    assert not Handle("shared").lease
+    Handle("replaced").close_at_break(lambda: (directory / "new").rename(directory / "replaced"))
+    Handle("overlapped").close_at_break(lambda: cluster.cli("export", "create", "above", "/", "--nfs", "--clients", "192.0.2.0/24"))
+    assert not grants_leases()
     cluster.cli("export", "delete", "above")
 
 
@@ -147,29 +159,24 @@ def check_order(cluster, directory):
     untouched.file.write(b"its own change")
     untouched.file.flush()
     for offset in 1, 3:
-        Handle("log").write_at_break(append, b"c", offset)
+        Handle("log").close_at_break(append, b"c", offset)
     assert log.read_bytes() == b"+c+c+", log.read_bytes()
     assert not untouched.is_broken
     untouched.file.close()
 
-    def grants_leases():
-        probe = Handle("log")
-        probe.file.close()
-        return probe.lease
-
     with log.open("r+b") as file:
-        Handle("log").write_at_break(lambda: fcntl.lockf(file, fcntl.LOCK_EX), b"c", 5)
+        Handle("log").close_at_break(lambda: fcntl.lockf(file, fcntl.LOCK_EX), b"c", 5)
         assert file.read() == b"+c+c+c"
-        wait_until(lambda: not grants_leases(), "caching to end beside a lock", 20)
+        wait_until(lambda: not grants_leases("log"), "caching to end beside a lock", 20)
     wait_until(grants_leases, "caching to resume", 20)
 
 
 def check_no_caching(cluster):
-    wait_until(lambda: Handle(f"probe-{uuid.uuid4()}").lease, "the share to grant leases", 20)
-    Handle("held").expect_break(lambda: cluster.cli("export", "update", "cached", "--no-caching"))
-    assert not Handle("uncached").lease
+    wait_until(grants_leases, "the share to grant leases", 20)
+    Handle("held").close_at_break(lambda: cluster.cli("export", "update", "cached", "--no-caching"))
+    assert not grants_leases()
     cluster.cli("export", "update", "cached", "--caching")
-    assert Handle("cached-again").lease
+    assert grants_leases()
 
 
 def check_restore(cluster):
@@ -186,7 +193,7 @@ def check_restore(cluster):
     handle.file.write(b"damage")
     handle.file.flush()
     restore = "restore", "--kit", work / "kit", "--path", "/cached", "--to-cluster", "--overwrite", "/cached"
-    handle.expect_break(lambda: cluster.cli(*restore))
+    handle.close_at_break(lambda: cluster.cli(*restore))
 
 
 def check_failed_break(cluster, directory):
@@ -201,7 +208,7 @@ def check_failed_break(cluster, directory):
         wait_until(lambda: b"may be caching changed files" in (cluster.node(1) / "log").read_bytes(), "the break to fail", 20)
         run([*enter, "umount", "--lazy", status])
 
-    Handle("retried").expect_break(write_while_status_fails)
+    Handle("retried").close_at_break(write_while_status_fails)
 
 
 def check_planned_move():
@@ -249,8 +256,8 @@ def check(cluster):
     with cluster.mounted(cluster.directory / "admin") as (mount, _):
         check_order(cluster, mount / "cached")
         check_durable_handles(cluster, mount / "cached")
-        check_failed_break(cluster, mount / "cached")
         check_breaks(cluster, mount / "cached")
-    check_restore(cluster)
-    check_no_caching(cluster)
+        check_restore(cluster)
+        check_no_caching(cluster)
+        check_failed_break(cluster, mount / "cached")
     print("caching: durable handles resume, and leases break", flush=True)
