@@ -139,9 +139,10 @@ pub async fn detach(context: &ImportContext, job: &mut Job) -> Result<(), Import
             "the primary's certificates, schedules, sites and policies cannot be read: create the missing ones"
                 .to_owned(),
         );
-        let own = context.state.read(|view| Configuration::current(&view)).await?;
+        let mut own = context.state.read(|view| Configuration::current(&view)).await?;
         context.state.propose(FirstId::after(&own, job)).await?;
         if job.scope.has_new_authority() {
+            withdrawals::shut_out_intruder(job, &mut own);
             Box::pin(mirror(context, job, &own, None)).await?;
         }
         let own = kept::load(context, kept::BEFORE_RETURN).await?.unwrap_or(own);
@@ -191,6 +192,9 @@ impl Configurer<'_> {
         grant: Option<&Grant>,
     ) -> Result<(), ImportError> {
         spare_own_admins(self.context, saved).await?;
+        if self.job.scope.has_new_authority() {
+            withdrawals::shut_out_intruder(self.job, saved);
+        }
         if self.job.standby().is_some() {
             // The steps below replace nothing, and the standby may not have taken a step to this backup.
             Box::pin(mirror(self.context, self.job, saved, grant)).await?;

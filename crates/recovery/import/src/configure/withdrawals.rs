@@ -93,6 +93,34 @@ pub fn report_withdrawals(job: &mut Job, warnings: &[String]) {
     warnings.iter().for_each(|warning| job.warn(warning.clone()));
 }
 
+/// For a new authority, turns NFS off in `saved`, because its clients need neither a certificate nor a password. Warns about that,
+/// and about the access that only the administrator can withdraw.
+pub fn shut_out_intruder(job: &mut Job, saved: &mut Configuration) {
+    job.warn(
+        "revoke the old cluster's credentials for each bucket, or an intruder can take the site back and make this cluster \
+         read-only; if this cluster has the same ones, replace them with `holdfast site update SITE --credentials-file FILE`"
+            .to_owned(),
+    );
+    let mut names = Vec::new();
+    for (name, export) in by_name::<Export>(saved).into_iter().filter(|(_, export)| export.nfs) {
+        saved.put(&name, &Export { nfs: false, insecure: false, ..export });
+        names.push(name);
+    }
+    if !names.is_empty() {
+        job.warn(format!(
+            "NFS is off for these exports, which an intruder may have opened; review each with `holdfast export show`, then \
+             run `holdfast export update EXPORT --nfs`, with --insecure if its clients need that: {}",
+            list_names(names)
+        ));
+    }
+}
+
+fn list_names(mut names: Vec<String>) -> String {
+    let more = if names.len() > NAMES_MAX { format!(" and {} more", names.len() - NAMES_MAX) } else { String::new() };
+    names.truncate(NAMES_MAX);
+    names.join(", ") + &more
+}
+
 /// Takes from `saved` what `later` no longer grants. Returns warnings that name it.
 pub fn narrow(saved: &mut Configuration, later: &Configuration) -> Vec<String> {
     let mut narrowing = Narrowing { blocklist: blocklist(saved), saved, later, names: BTreeMap::new() };
@@ -109,11 +137,8 @@ pub fn narrow(saved: &mut Configuration, later: &Configuration) -> Vec<String> {
     if !narrowing.blocklist.users.is_empty() {
         narrowing.saved.put(Blocklist::NAME, &narrowing.blocklist);
     }
-    let warning = |(what, names): (&str, BTreeSet<String>)| {
-        let more =
-            if names.len() > NAMES_MAX { format!(" and {} more", names.len() - NAMES_MAX) } else { String::new() };
-        format!("{PREFIX}{what}: {}{more}", Vec::from_iter(names.into_iter().take(NAMES_MAX)).join(", "))
-    };
+    let warning =
+        |(what, names): (&str, BTreeSet<String>)| format!("{PREFIX}{what}: {}", list_names(Vec::from_iter(names)));
     narrowing.names.into_iter().map(warning).collect()
 }
 

@@ -37,7 +37,9 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError>
         Some(ClusterRole::Demoting) => Some(AlertCode::ClusterDemoted.alert("", "The cluster is being demoted.")),
         Some(ClusterRole::Demoted) => Some(AlertCode::ClusterDemoted.alert("", "The cluster has been demoted.")),
         Some(ClusterRole::Superseded { site, owner }) => {
-            let summary = format!("Cluster {owner} has been promoted, and has taken over site {site}.");
+            let summary = format!(
+                "Cluster {owner} has been promoted, and has taken over site {site}. If an intruder did that, do not follow it."
+            );
             Some(AlertCode::ClusterSuperseded.alert("", summary))
         }
     };

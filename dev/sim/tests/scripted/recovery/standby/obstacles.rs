@@ -175,14 +175,26 @@ fn promotion_after_a_compromise_drops_passwords_and_pauses_other_policies() {
     simulate(|| {
         let (_primary_site, primary, _bucket) = start_primary();
         primary.ok("user create ann --password-file DIR/passphrase");
+        primary.ok("export create open /open --nfs --insecure --clients 0.0.0.0/0");
         primary.all_ok(&["policy create other /data --site cloud", "backup run other", "backup run p"]);
         let standby_site = Cluster::formed(1).unwrap();
         let standby = standby_site.cli(1).in_dir(primary.dir());
         standby.ok(&format!("{FOLLOW} --policy p"));
         assert_eq!(standby.json("user show ann")["has_password"], true);
         standby.run("cluster promote --dry-run").assert_stderr("lacks the files of policy \"other\"");
-        standby.run("cluster promote --new-authority").assert_code(0).assert_stderr("policy \"other\" is paused");
+        let promoted = standby.exits(0, "cluster promote --new-authority").assert_stderr("policy \"other\" is paused");
         assert_eq!(standby.json("user show ann")["has_password"], false);
+        assert_eq!(standby.json("export show open")["nfs"], false);
+        promoted.assert_stderr("need that: data, open").assert_stderr("revoke the old cluster's credentials");
+        standby.ok("export update open --nfs --clients 192.0.2.0/24");
+
+        // The intruder still has the kit and the credentials. A refused adoption makes a cluster notice its rival at once.
+        let adopt = "site adopt cloud --kit DIR/kit --credentials-file DIR/credentials";
+        for cluster in [&primary, &standby] {
+            cluster.fails(adopt, "cluster promote --force");
+            cluster.all_ok(&["cluster promote --force", "site update cloud --credentials-file DIR/credentials", adopt]);
+        }
+        standby.all_ok(&["fs put DIR/note /data/regained", "backup run p"]);
     });
 }
 
