@@ -131,6 +131,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("unfenced site", Recovery::Dropped),
     ("volume stamp", Recovery::Dropped),
     ("waiting conversion", Recovery::Dropped),
+    ("withdrawn tokens", Recovery::Dropped),
 ];
 
 /// Bytes available for records, out of the 64 MiB limit for a configuration object.

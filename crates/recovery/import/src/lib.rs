@@ -46,6 +46,7 @@ mod tests;
 
 pub use cleanup::Cleanup;
 pub use configure::FirstId;
+pub use configure::WithdrawnTokens;
 pub use context::{Host, ImportContext};
 pub use error::ImportError;
 pub use job::{alerts, describe, is_recovered, is_recovering};

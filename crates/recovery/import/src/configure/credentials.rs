@@ -1,4 +1,4 @@
-//! Withdraws the keys and console passwords that a cluster has from an earlier role
+//! Withdraws the keys, console passwords and join tokens that a cluster has from an earlier role
 //! (docs/protocols/protection-standby.md#credentials).
 //!
 //! The users' records stay, so that revocations do. Each user is changed in a transaction of its own, and an interrupted
@@ -10,10 +10,41 @@ use backup::Configuration;
 use control::secrets::FormerCluster;
 use control::{By, StateError};
 use namespace::{StoreError, View};
-use types::{Condition, Login, RecordUpdate, Stored, User};
+use serde::{Deserialize, Serialize};
+use types::{Action, AuditEvent, ClusterRole, Condition, Login, Record, RecordUpdate, Stored, User};
 
 use super::records::saved_records;
 use crate::{ImportContext, ImportError};
+
+/// Audit records per read.
+const AUDIT_PAGE: usize = 1024;
+
+/// Withdraws the join tokens that are older than this record, whose name is [`ClusterRole::NAME`]. They cannot simply be deleted,
+/// because only the node that has issued a token stores it, and that node may be down.
+#[derive(Serialize, Deserialize)]
+pub struct WithdrawnTokens;
+
+impl Record for WithdrawnTokens {
+    const KIND: &'static str = "withdrawn tokens";
+}
+
+impl WithdrawnTokens {
+    /// Returns whether the token with this fingerprint is withdrawn. Performs blocking I/O.
+    pub fn contains(view: &View, token: &str) -> Result<bool, StoreError> {
+        let Some(Stored { modified: mut position, .. }) = view.record::<Self>(ClusterRole::NAME)? else {
+            return Ok(false);
+        };
+        let creates = |event: &AuditEvent| event.action == Action::CreateTokens && event.resource.contains(token);
+        loop {
+            let page = view.audit_log_after(position, AUDIT_PAGE)?;
+            if page.iter().any(|(_, record)| creates(&record.event)) {
+                return Ok(false);
+            }
+            let Some((last, _)) = page.last() else { return Ok(true) };
+            position = *last;
+        }
+    }
+}
 
 /// A selection of the users' certified keys and console passwords.
 pub enum UserCredentials {

@@ -28,7 +28,7 @@ use types::{
     QuotaOperation, RecordUpdate, Registration, ScheduleOperation, Site, SiteId, SiteSettings, SiteState, Target,
 };
 
-pub use self::credentials::UserCredentials;
+pub use self::credentials::{UserCredentials, WithdrawnTokens};
 pub use self::ids::{FirstId, check_ids};
 pub use self::links::saved_directory;
 pub use self::merge::merge_withdrawals;

@@ -16,7 +16,7 @@ use types::{
 use wire::{JobName, v1};
 
 use super::{Served, Standby, Step, role};
-use crate::configure::{UserCredentials, kept};
+use crate::configure::{UserCredentials, WithdrawnTokens, kept};
 use crate::grant::Grant;
 use crate::job::{Job, Stage, running};
 use crate::prepare::{self, choose_sources};
@@ -78,6 +78,12 @@ pub async fn admit(
         wire::warning::add(&format!(
             "{consequence}: to reach it without --socket, run `holdfast user renew NAME --output NEW_DIR` with --socket"
         ));
+        let nodes = Vec::from_iter(context.state.read(|view| view.nodes()).await?.into_iter().map(|node| node.name));
+        wire::warning::add(&format!(
+            "these nodes get the repository's private key; if an intruder has added one, erase this cluster, and move the \
+             policies to a new site: {}",
+            nodes.join(", ")
+        ));
     }
     Ok(standby)
 }
@@ -127,6 +133,7 @@ pub async fn step_down(context: &ImportContext, job: &mut Job) -> Result<(), Imp
     let state = &context.state;
     // The new primary accepts them too, and whoever steals one there must not be able to delete this cluster's history.
     Box::pin(UserCredentials::All.withdraw(context)).await?;
+    state.propose(RecordUpdate::default().put(ClusterRole::NAME, &WithdrawnTokens, Condition::Any)).await?;
     // An earlier promotion may have left it.
     kept::delete(context, kept::PRIMARY).await?;
     // The new primary decides when the blocks end that it has taken over.

@@ -48,7 +48,7 @@ impl Enrolment for EnrolmentService {
         let fingerprint = redeem(member, &request).await?;
         let invitation =
             Invitation { token: token_fingerprint(&request.secret), key: fingerprint.as_str().to_owned(), invited_by };
-        refuse_removed(member, &invitation).await?;
+        refuse_outdated(member, &invitation).await?;
         let principal = Principal::Token(invitation.token.clone());
         let new = NewNode { key_fingerprint: fingerprint.as_str().to_owned(), ..new };
         Box::pin(take_back.admit(fingerprint.as_str())).await?;
@@ -157,11 +157,14 @@ fn has_credentials(view: &View, name: &str) -> Result<bool, ClusterError> {
     Ok(has_key || view.record::<Login>(name)?.is_some())
 }
 
-/// A redeemed token does not expire, so its node could otherwise return with it after it has been removed.
-async fn refuse_removed(member: &Member, invitation: &Invitation) -> Result<(), ClusterError> {
+/// Refuses a token from before a former primary began to follow, and that of a removed node: a redeemed token does not expire.
+async fn refuse_outdated(member: &Member, invitation: &Invitation) -> Result<(), ClusterError> {
     let token = invitation.token.clone();
     let key = invitation.key.clone();
     let check = move |view: View| {
+        if import::WithdrawnTokens::contains(&view, &token)? {
+            return Err(rejected("the join token was created before this cluster became a standby"));
+        }
         let earlier = view.records::<Invitation>()?;
         let has_joined = earlier.iter().any(|earlier| earlier.value.token == token && earlier.value.key == key);
         if has_joined && view.node_by_fingerprint(&key)?.is_none() {

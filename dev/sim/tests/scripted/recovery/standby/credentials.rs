@@ -48,7 +48,7 @@ fn certify_too(site: &Cluster, directory: &str) {
 fn switch(from: &Cli, to: &Cli) {
     from.ok("cluster demote");
     to.all_ok(&["cluster promote", "backup run p"]);
-    from.ok(FOLLOW);
+    from.exits(0, FOLLOW).assert_stderr("to a new site: n1");
     settle();
 }
 
@@ -141,11 +141,13 @@ fn standby_never_accepts_the_credentials_of_the_primary() {
         };
 
         let token = connect_as("stolen", &first_site, &first).ok("cluster token");
+        let local_token = first.ok("cluster token");
         let outsider = Cluster::start_prepared(1, |_| ()).unwrap();
 
         // The standby has issued the certificate after the first switch, and has inherited it after the second.
         switch(&first, &second);
         outsider.cli(1).fails(&["cluster", "join", token.trim()], "no longer has a key");
+        outsider.cli(1).fails(&["cluster", "join", local_token.trim()], "before this cluster became a standby");
         assert_only_primary_accepts(&second_site, &first_site);
         switch(&second, &first);
         assert_only_primary_accepts(&first_site, &second_site);
@@ -156,6 +158,7 @@ fn standby_never_accepts_the_credentials_of_the_primary() {
         let stolen = key();
         first.ok("user renew stolen --output DIR/stolen");
         assert!(key() != stolen, "the standby has certified a key that the primary accepts");
+        outsider.cli(1).ok(&["cluster", "join", first.ok("cluster token").trim()]);
     });
 }
 
