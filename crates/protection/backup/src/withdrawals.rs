@@ -29,6 +29,8 @@ const DELAY_MAX: Duration = Duration::from_mins(5);
 const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 /// Audit records per read.
 const PAGE: usize = 1024;
+/// Stands for the epoch of a site's last backup if only its repository knows that.
+const UNKNOWN_EPOCH: Epoch = Epoch(0);
 
 /// The actions that can withdraw access, or take a withdrawal back.
 const ACTIONS: [Action; 16] = [
@@ -186,15 +188,19 @@ impl Uploader {
         configuration.cluster = Some(*cluster);
         configuration.quotas.clear();
         let plain = serde_json::to_vec(&configuration).expect("the configuration serializes to JSON");
+        let repository = Repository::with_keys(&open.site, to.site.repository, &open.keys);
+        let mut epoch = to.backup.epoch;
+        if epoch == UNKNOWN_EPOCH {
+            epoch = Box::pin(repository.clone().list()).await?.backups().first().map_or(epoch, |newest| newest.epoch);
+        }
         let writer = Writer {
             generation: to.site.generation,
-            epoch: to.backup.epoch,
+            epoch,
             fence: Fence(0),
             node: *node,
             incarnation: *incarnation,
             sequence: configuration.revision.0,
         };
-        let repository = Repository::with_keys(&open.site, to.site.repository, &open.keys);
         Box::pin(repository.write_state(writer, seed, &plain)).await?;
         Ok(configuration.revision)
     }
@@ -246,9 +252,12 @@ fn destinations(view: &View) -> Result<Vec<Destination>, Failure> {
         }
         let last = policies.iter().filter_map(|policy| policy.target(site.id)).max_by_key(|target| target.base)?;
         // The ID of a snapshot is the revision that took it.
-        let snapshot = last.base_snapshot.or(last.released.map(|base| base.snapshot))?;
-        let backup = LastBackup { site: site.id, generation: site.generation, epoch: last.base?, is_final: false };
-        let revision = if saved.backup == Some(backup) { saved.uploaded } else { Revision(snapshot.0) };
+        let taken = last.base_snapshot.or(last.released.map(|base| base.snapshot)).map(|snapshot| Revision(snapshot.0));
+        // An adopted site has backups of which none is a base. It may lack any withdrawal in the audit log.
+        let adopted = site.state.head.is_some().then_some((UNKNOWN_EPOCH, Revision(0)));
+        let (epoch, taken) = last.base.zip(taken).or(adopted)?;
+        let backup = LastBackup { site: site.id, generation: site.generation, epoch, is_final: false };
+        let revision = if saved.backup == Some(backup) { saved.uploaded } else { taken };
         Some(Destination { site, backup, revision, is_overdue: saved.overdue > Some(revision) })
     };
     Ok(view.sites()?.into_iter().filter(|site| !site.is_read_only()).filter_map(with_backup).collect())

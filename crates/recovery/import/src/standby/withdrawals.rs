@@ -53,15 +53,13 @@ async fn watch(context: &ImportContext, job: &Job) -> Result<Infallible, ImportE
     }
 }
 
-/// Returns the repository's newest configuration, if the cluster that saved `known` has saved it later.
+/// Returns the repository's newest configuration, if that is later than `known`.
 async fn successor(
     known: &Configuration,
     repository: &Repository<Listed>,
 ) -> Result<Option<Configuration>, ImportError> {
     match newest_configuration(repository).await {
-        Ok((later, _)) => {
-            Ok(Some(later).filter(|later| later.cluster == known.cluster && later.revision > known.revision))
-        }
+        Ok((later, _)) => Ok(Some(later).filter(|later| later.revision > known.revision)),
         Err(ImportError::Rejected { kind: ErrorKind::NotFound, .. }) => Ok(None),
         Err(error) => Err(error),
     }
@@ -85,7 +83,7 @@ impl ImportContext {
                 wire::warning::add(&format!("repeat the old primary's last withdrawals of access: {error}"));
                 None
             }
-            later => later?,
+            later => later?.filter(|later| later.cluster == known.cluster),
         };
         let Some(mut later) = later else { return Ok(()) };
         // The old primary's exports are often closed only to send its clients here.

@@ -145,6 +145,12 @@ fn withdrawals_arrive_during_a_download_or_a_test_and_with_a_late_adoption() {
         adopted.assert_stderr("repeat it here: data, old");
         assert_eq!(detached.json("export show data")["read_only"], false);
         assert_eq!(detached.json("user show stolen")["revoked"], true);
+        // The new primary has made no backup yet.
+        detached.ok("user block ann");
+        for standby in [downloading, testing] {
+            let is_blocked = || (standby.json("user show ann")["blocked"] == true).then_some(()).ok_or("not blocked");
+            wait_for("the new primary's block", DEADLINE, is_blocked).unwrap();
+        }
         // Only the journal of that backup has the large file.
         detached.ok("backup run p");
         detached.fails("backup delete 1", "backup release");
