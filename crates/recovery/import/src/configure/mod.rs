@@ -35,8 +35,7 @@ pub use self::merge::merge_withdrawals;
 pub use self::mirror::mirror;
 pub use self::records::{needs_access_lists, saved_records};
 pub use self::withdrawals::{
-    apply_withdrawals, by_name, highest_lin, narrow, newest_configuration, policies_at, report_withdrawals,
-    spare_own_admins,
+    apply_withdrawals, highest_lin, narrow, newest_configuration, policies_at, report_withdrawals, spare_own_admins,
 };
 use crate::context::import;
 use crate::grant::Grant;

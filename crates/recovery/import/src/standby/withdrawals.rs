@@ -8,9 +8,9 @@ use backup::Configuration;
 use backup::sites::{PendingPromotion, site_credentials};
 use repo::{Listed, RepoError, Repository, WriterKeys};
 use site::{Config, Credentials};
-use types::{ErrorKind, Export, Site};
+use types::{ErrorKind, Site};
 
-use crate::configure::{by_name, kept, merge_withdrawals, newest_configuration};
+use crate::configure::{kept, merge_withdrawals, newest_configuration};
 use crate::grant::{Grant, connect};
 use crate::job::Job;
 use crate::{ImportContext, ImportError};
@@ -85,18 +85,7 @@ impl ImportContext {
             }
             later => later?.filter(|later| later.cluster == known.cluster),
         };
-        let Some(mut later) = later else { return Ok(()) };
-        // The old primary's exports are often closed only to send its clients here.
-        let mut changed = by_name::<Export>(&known);
-        let exports = by_name::<Export>(&later);
-        changed.retain(|name, export| exports.get(name) != Some(&*export));
-        changed.iter().for_each(|(name, export)| later.put(name, export));
-        if !changed.is_empty() {
-            let names = Vec::from_iter(changed.into_keys()).join(", ");
-            wire::warning::add(&format!(
-                "the old primary has changed or deleted these exports; if that withdrew access, repeat it here: {names}"
-            ));
-        }
+        let Some(later) = later else { return Ok(()) };
         merge_withdrawals(self, known, &later).await?.iter().for_each(|warning| wire::warning::add(warning));
         Ok(())
     }

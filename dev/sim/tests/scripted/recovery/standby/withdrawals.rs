@@ -71,7 +71,7 @@ fn publishers(cli: &Cli) -> Vec<String> {
     names
 }
 
-fn assert_users_withdrawn(cluster: &Cluster) {
+fn assert_withdrawn(cluster: &Cluster) {
     // The nodes read the blocks twice a second. The certificate of the cluster's own admin must work afterwards.
     sleep(Duration::from_secs(1));
     let cli = cluster.cli_without_cluster();
@@ -79,11 +79,6 @@ fn assert_users_withdrawn(cluster: &Cluster) {
     assert_eq!(cli.json("group show finance")["members"], json!([]));
     assert_eq!(cli.json("user show ann")["has_password"], false);
     assert_eq!(cli.json("user show bob")["blocked"], true);
-}
-
-fn assert_withdrawn(cluster: &Cluster) {
-    assert_users_withdrawn(cluster);
-    let cli = cluster.cli_without_cluster();
     assert_eq!(cli.json("export show data")["read_only"], true);
     assert_eq!(cli.json("export show old")["blocked"], json!(["0.0.0.0/0", "::/0"]));
 }
@@ -136,14 +131,12 @@ fn withdrawals_arrive_during_a_download_or_a_test_and_with_a_late_adoption() {
         sleep(Duration::from_secs(14));
         let adopted = detached.exits(0, "site adopt cloud --kit DIR/kit --credentials-file DIR/credentials");
         assert_eq!(standbys.each_ref().map(|standby| publishers(standby).len()), [1; 3]);
-        sites[..2].iter().for_each(assert_withdrawn);
-        assert_users_withdrawn(&sites[2]);
+        sites.iter().for_each(assert_withdrawn);
         for standby in [testing, detached] {
             assert_eq!(standby.json("user show new")["blocked"], false);
             assert_eq!(standby.json("group show own")["members"], json!(["ann"]));
         }
-        adopted.assert_stderr("repeat it here: data, old");
-        assert_eq!(detached.json("export show data")["read_only"], false);
+        adopted.assert_stderr("export show`: data, old");
         assert_eq!(detached.json("user show stolen")["revoked"], true);
         // The new primary has made no backup yet.
         detached.ok("user block ann");
