@@ -7,7 +7,7 @@ use backup::inode_record;
 use control::optional;
 use namespace::{Failure, View};
 use repo::InodeRecord;
-use types::{FileKind, Lin, Name};
+use types::{Acl, FileKind, Lin, Name};
 
 use super::local::xattrs;
 use crate::in_place::lookup;
@@ -70,7 +70,7 @@ impl Lag {
         Ok(false)
     }
 
-    /// Returns the attributes that the step gives a lagging file, if any: those of its served version, with the permissions of
+    /// Returns the attributes that the step gives a lagging file, if any: those of its served version, restricted by
     /// the primary's `new` row.
     pub fn record(&self, lin: Lin, new: Option<InodeRecord>) -> Result<Option<InodeRecord>, Failure> {
         let unchanged = (new.is_some() && self.is_served(lin)?).then_some(lin);
@@ -79,10 +79,7 @@ impl Lag {
         };
         let file = served.file(version)?;
         let old = inode_record(&file, xattrs(served, &file.attributes)?);
-        let Some(InodeRecord { mode, uid, gid, ctime, xattrs, .. }) = new else { return Ok(Some(old)) };
-        // A wider mode may be meant only for the new data. With an ACL, the mode has to match that.
-        let mode = if xattrs.is_empty() { mode & old.mode } else { mode };
-        Ok(Some(InodeRecord { mode, uid, gid, ctime, xattrs, ..old }))
+        Ok(Some(if let Some(new) = new { restrict(old, new) } else { old }))
     }
 
     /// Adds paths to `lins`, which lag after the step. Some are known only from `before` it.
@@ -100,6 +97,24 @@ impl Lag {
         }
         Ok(files)
     }
+}
+
+/// Returns `old` with permissions that admit only those whom both records do, because wider ones may be meant only for the new
+/// data. A change other than of the mode makes the file private: to its owner, or to root if that has changed too.
+fn restrict(old: InodeRecord, mut new: InodeRecord) -> InodeRecord {
+    let trustees = |record: &InodeRecord| {
+        let acl = record.xattrs.iter().find(|(name, _)| name == Acl::ACCESS);
+        (record.uid, record.gid, acl.and_then(|(_, value)| Acl::decode(value)).map(|acl| acl.with_mode(0)))
+    };
+    let limit = if trustees(&old) == trustees(&new) { new.mode } else { new.mode & 0o700 };
+    let mode = old.mode & limit;
+    if let Some((_, value)) = new.xattrs.iter_mut().find(|(name, _)| name == Acl::ACCESS)
+        && let Some(acl) = Acl::decode(value)
+    {
+        *value = acl.with_mode(mode).encode();
+    }
+    let uid = if old.uid == new.uid { old.uid } else { 0 };
+    InodeRecord { mode, uid, gid: new.gid, ctime: new.ctime, xattrs: new.xattrs, ..old }
 }
 
 /// Names the lagging files, if there are any.

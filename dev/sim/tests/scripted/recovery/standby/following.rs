@@ -96,8 +96,11 @@ fn only_the_files_that_the_primary_cannot_read_lag() {
         let mut holder = Holder::new(&mut primary_site);
         let changes = AttributeChanges { mode: Some(0o400), ..AttributeChanges::default() };
         holder.log(Change::SetAttributes { lin: holder.lin("/data/first"), changes });
+        primary.all_ok(&["user create eve --no-password", "fs acl /data/saved --set user:eve=write"]);
         assert_lag("/data/fourth", &[]);
         assert_eq!(standby.json("fs stat /data/first")["mode"], "0400");
+        let mode = |cli: &Cli| cli.json("fs stat /data/saved")["mode"].clone();
+        assert_eq!(mode(&standby), "0600", "the wider ACL applies to the old data");
 
         // The journal then has neither the name nor the intact start of these files.
         for path in ["/data/new", "/data/saved"] {
@@ -106,6 +109,7 @@ fn only_the_files_that_the_primary_cannot_read_lag() {
         }
         wait_for("the repaired files", DEADLINE, || standby.try_ok("fs stat /data/new")).unwrap();
         wait_for_status(&standby, |status| !status.contains("/data/saved"));
+        assert_eq!(mode(&standby), mode(&primary));
         standby.fails("cluster promote --force", "/data/first");
         standby.all_ok(&["fsck", "backup run p"]);
         for (path, name) in [("first", "block"), ("new", "start"), ("saved", "start"), ("third", "note")] {
