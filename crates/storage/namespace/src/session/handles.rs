@@ -121,7 +121,7 @@ impl Transaction<'_> {
     }
 
     /// Unbinds the handles of an inode from the exports that do not contain `parent`, where it is losing its last link. Their
-    /// clients lost access when it left the export, and must not regain it.
+    /// clients lost access when it left the export, and must not regain it. The same holds for the stand-ins of other directories.
     pub fn unbind_handles_outside(&mut self, lin: Lin, parent: Lin) -> Result<(), StoreError> {
         let handles: Vec<_> = self.rows::<Opens>(KeyRange::prefix(lin.encode())).collect::<Result<_, _>>()?;
         self.budget.charge(handles.len());
@@ -134,8 +134,11 @@ impl Transaction<'_> {
             ancestors.insert(directory);
             next = self.parent_directory(directory)?;
         }
+        let stand_ins = self.row::<Cooldowns>(&parent)?.unwrap_or_default().stand_ins;
         for (open, export_root) in handles {
-            if export_root.is_some_and(|root| !ancestors.contains(&root)) {
+            let is_stand_in = self.row::<Sessions>(&open.session)?.is_some_and(|row| row.shortened_by > 0);
+            let has_moved_away = is_stand_in && !stand_ins.contains(&open.session);
+            if has_moved_away || export_root.is_some_and(|root| !ancestors.contains(&root)) {
                 self.put::<Opens>(&open, &None);
             }
         }

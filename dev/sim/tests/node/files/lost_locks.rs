@@ -232,6 +232,7 @@ fn unplugged_mount_keeps_its_open_files_and_grants_locks_only_while_its_lease_is
         let directory = laptop.create(ROOT, name("d"), new(FileKind::Directory)).await.unwrap().node;
         let removed = create(laptop, directory, "removed", &data).await;
         let moved = create(laptop, ROOT, "moved", &data).await;
+        let hidden = laptop.create(ROOT, name("hidden"), new(FileKind::File)).await.unwrap().node;
         let lock = create(laptop, ROOT, "lock", b"").await;
         hosts.cable.cut();
         clock.sleep(LEASE_VALIDITY).await;
@@ -244,8 +245,12 @@ fn unplugged_mount_keeps_its_open_files_and_grants_locks_only_while_its_lease_is
         let later = desktop.create(directory, name("later"), new(FileKind::File)).await.unwrap().node;
         desktop.remove(directory, name("later"), Removal::NotDirectory).await.unwrap();
         assert!(get_lin(&hosts.office.admin, later.lin).await.is_err(), "the laptop cannot have it open");
+        let private = desktop.create(ROOT, name("private"), new(FileKind::Directory)).await.unwrap().node;
+        desktop.rename((ROOT, name("hidden")), (private, name("hidden")), RenameMode::Replace).await.unwrap();
+        desktop.remove(private, name("hidden"), Removal::NotDirectory).await.unwrap();
         hosts.cable.release();
         locking.await.unwrap();
+        assert!(laptop.open(hidden, OpenMode::Read).await.is_err(), "its last directory may have protected it");
         for file in [removed, moved] {
             assert!(laptop.read(&file, 0, 1 << 20).await.unwrap().concat() == data);
         }
