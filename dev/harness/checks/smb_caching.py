@@ -140,7 +140,7 @@ def check_breaks(cluster, directory):
 
 
 def check_order(cluster, directory):
-    """A mount's append and its lock wait for the writes that a client has cached, also after a restart of the node."""
+    """A mount's append, its lock and its read wait for the writes that a client has cached, also after a restart of the node."""
     log = directory / "log"
 
     def append():
@@ -169,6 +169,9 @@ def check_order(cluster, directory):
         assert file.read() == b"+c+c+c"
         wait_until(lambda: not grants_leases("log"), "caching to end beside a lock", 20)
     wait_until(grants_leases, "caching to resume", 20)
+
+    Handle("log").close_at_break(lambda: shutil.copy(log, directory / "elsewhere"), b"r", 6)
+    assert (directory / "elsewhere/log").read_bytes() == b"+c+c+cr"
 
 
 def check_no_caching(cluster):

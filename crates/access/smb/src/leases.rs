@@ -15,7 +15,6 @@ use crate::{POLL_INTERVAL, Problem, cannot, messages, settings};
 
 /// It leaves time for a flush before a recalled address moves.
 const BREAK_TIMEOUT: Duration = Duration::from_secs(2);
-const RECALL_INTERVAL: Duration = Duration::from_millis(50);
 /// How many of a mount's locked files are examined in each check.
 const LOCKED_FILES_MAX: usize = 256;
 
@@ -111,32 +110,32 @@ pub async fn wait_for_cached_writes() {
     }
 }
 
-/// Breaks the leases on some files, and waits until no client may cache writes to them. The caller limits the time.
-pub async fn recall(files: BTreeSet<Lin>) {
-    while break_leases(&files, &BTreeSet::new()).await != Ok(false) {
-        Clock::real().sleep(RECALL_INTERVAL).await;
-    }
+/// Like [`break_leases`]. After a failure, any of the files may have cached writes.
+pub async fn recall(files: BTreeSet<Lin>) -> BTreeSet<Lin> {
+    let written = break_leases(&files, &BTreeSet::new()).await;
+    written.unwrap_or(files)
 }
 
 /// Breaks the leases on some files, and all leases in the shares with some roots. Does not wait for the clients, and returns
-/// whether one of them may still have cached writes.
-pub async fn break_leases(files: &BTreeSet<Lin>, roots: &BTreeSet<Lin>) -> Result<bool, Problem> {
+/// the files of which one of them may still have cached writes.
+pub async fn break_leases(files: &BTreeSet<Lin>, roots: &BTreeSet<Lin>) -> Result<BTreeSet<Lin>, Problem> {
     if files.is_empty() && roots.is_empty() {
-        return Ok(false);
+        return Ok(BTreeSet::new());
     }
     let status = list().await?;
     let is_selected = |file: &File| {
         files.contains(&Lin(file.fileid.inode.cast_unsigned()))
             || settings::split_mount_point(&file.service_path).is_some_and(|(root, _)| roots.contains(&root))
     };
-    let mut opens = status.open_files.values().filter(|file| is_selected(file)).flat_map(|file| file.opens.values());
-    let has_writer = opens.any(|open| open.caching.write && open.server_id.pid.parse::<u32>().is_ok());
+    let is_writer = |open: &Open| open.caching.write && open.server_id.pid.parse::<u32>().is_ok();
+    let written = status.open_files.values().filter(|file| is_selected(file) && file.opens.values().any(is_writer));
+    let written = written.map(|file| Lin(file.fileid.inode.cast_unsigned())).collect();
     let handles = handles_by_process(status.open_files.into_values().filter(is_selected));
     // A process that is stuck must not keep the others from getting their messages.
     let send = move || handles.iter().map(|(process, handles)| messages::break_leases(*process, handles)).collect();
     let results: Vec<_> = blocking(send).await;
     results.into_iter().try_for_each(|result| result.map_err(cannot("break a lease")))?;
-    Ok(has_writer)
+    Ok(written)
 }
 
 /// Leaves out the durable handles of disconnected clients, which Samba does not resume if their files have changed.

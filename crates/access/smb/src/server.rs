@@ -142,9 +142,10 @@ impl Server {
         let options =
             Options { retry_timeout: RETRY_TIMEOUT, ..Options::new(vec![Endpoint::Unix(socket)], tasks.clone()) };
         let client = Client::connect(options).await.map_err(cannot("connect to the node"))?;
-        let vfs = Vfs::new(client, label, FrontEnd::SmbServer, Clock::real(), tasks.clone()).await;
+        let vfs = Vfs::new(client, label.clone(), FrontEnd::SmbServer, Clock::real(), tasks.clone()).await;
         let vfs = vfs.map_err(cannot("open a session"))?;
         vfs.forbid_new_sessions();
+        vfs.report_conflicts_as(label);
         vfs.rename_snapshots(settings::name_by_time);
         let audit = AuditLog::start(&tasks).map_err(cannot("create the audit log"))?;
         Ok(Self {

@@ -249,7 +249,8 @@ impl Vfs {
     ) -> Result<Stat> {
         let lin = node.writable()?;
         let tenure = handle.map_or_else(|| self.tenure(), |handle| self.tenure_of(handle));
-        handle.map_or(Ok(()), |handle| self.check_locks(handle))?;
+        self.resume_cached_writes(lin).await;
+        handle.map_or(Ok(()), |handle| self.check_locks(handle).and(self.check_client_cache(handle)))?;
         // A later write-back would otherwise undo a truncation or overwrite the new mtime.
         self.write_back_node(node).await;
         let changes_acl = match changes.mode {

@@ -22,6 +22,11 @@ impl Vfs {
         self.front_end == FrontEnd::SmbServer
     }
 
+    /// Makes the server raise an alert for its conflicts, under the name `server`. It still neither rescues changes nor stops.
+    pub fn report_conflicts_as(self: &Arc<Self>, server: String) {
+        self.stop_after_loss(server, std::path::PathBuf::new());
+    }
+
     /// SMB clients ask for the free space with each listing. A current answer takes a commit and a request to every node.
     pub(crate) async fn recent_usage(&self, node: Node) -> Result<StatFs> {
         let now = self.clock.now();

@@ -162,7 +162,7 @@ impl Vfs {
 
     /// Returns whether the client rescues changes. A gateway does not.
     pub(crate) fn can_rescue(&self) -> bool {
-        self.fail_stop.get().is_some()
+        self.fail_stop.get().is_some() && !self.is_smb_server()
     }
 
     /// Returns the error of the rescue that has stopped the mount, if any.
@@ -177,7 +177,9 @@ impl Vfs {
 
     /// Stops the mount, because changes are being rescued.
     pub(crate) fn stop(&self, cause: &Cause) {
-        let Some(stop) = self.fail_stop.get().filter(|_| self.stopped_by().is_none()) else { return };
+        let Some(stop) = self.fail_stop.get().filter(|_| self.can_rescue() && self.stopped_by().is_none()) else {
+            return;
+        };
         tracing::error!(
             mount = stop.mount,
             cause = cause.text,
@@ -212,7 +214,7 @@ impl Vfs {
 
     /// Has changes written to the rescue directory in the background.
     pub(crate) fn rescue(&self, changes: Vec<Unapplied>) {
-        let Some(stop) = self.fail_stop.get().filter(|_| !changes.is_empty()) else { return };
+        let Some(stop) = self.fail_stop.get().filter(|_| self.can_rescue() && !changes.is_empty()) else { return };
         let names = stop.names.lock();
         let incident = |change: Unapplied| {
             let record = &change.record;

@@ -4,7 +4,8 @@
 //! tells whether another client has changed the file. If so, the pages of the handles that were open go to a conflict copy.
 //! A later open makes the kernel write its dirty pages first, so the pages of a new handle belong in the file itself.
 //!
-//! Buffered writes whose [tenure](crate::session::Tenure) has ended take the same way to a conflict copy.
+//! Buffered writes whose [tenure](crate::session::Tenure) has ended take the same way to a conflict copy. So do those that the client
+//! of a file server has cached.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use client::{FileUpdate, Piece, Session};
 use rustix::io::Errno;
 use types::{AttributeChanges, Change, Lin};
 
+use super::overdue::Overdue;
 use super::write_back::records_of;
 use super::{FileHandle, OpenFile, WriteMode};
 use crate::fail_stop::Cause;
@@ -29,7 +31,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub struct Mappings {
     /// Whether a handle has been opened for writing.
-    is_writable: bool,
+    pub(super) is_writable: bool,
+    pub(super) overdue: Option<Overdue>,
     /// How many replays have found that another client has changed the file.
     conflicts: u64,
     /// The value of `conflicts` when pages were last kept out of the file.
@@ -53,25 +56,31 @@ impl Mappings {
 
 /// Where a handle's pages belong.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Destination {
+pub(super) enum Destination {
     File,
     Copy,
-    /// The lease may have been revoked.
+    /// The lease may have been revoked, or has been returned without the writes that a client has cached.
     Unknown,
 }
 
-impl FileHandle {
-    /// Records that the handle has been opened for writing, so that the kernel may write pages through it.
-    pub(super) fn allow_mappings(&mut self) {
-        if let Some(file) = &self.file {
+impl Vfs {
+    /// Records that a handle has been opened for writing, so that the kernel may write pages through it.
+    pub(super) fn allow_writes(&self, handle: &mut FileHandle) {
+        handle.opened_in = Some(self.sessions.id());
+        handle.is_cached = self.may_cache(handle.opener());
+        if let Some(file) = &handle.file {
             let mut state = file.writes.lock();
             state.mappings.is_writable = true;
-            self.conflicts_at_open = Some(state.mappings.conflicts);
+            handle.conflicts_at_open = Some(state.mappings.conflicts);
         }
     }
-}
 
-impl Vfs {
+    /// Fails with `EIO` if the writes that a client has cached for a handle belong in a conflict copy.
+    pub(crate) fn check_client_cache(&self, handle: &FileHandle) -> Result<()> {
+        let is_lost = handle.is_cached && self.destination(handle.writable()?, handle) == Destination::Copy;
+        if is_lost { Err(Errno::IO.into()) } else { Ok(()) }
+    }
+
     /// Writes pages of a shared mapping, which a program may have changed at any time since it opened the handle. They go to a
     /// conflict copy if another client has changed the file during a revocation. The handles that were open for writing then fail.
     ///
@@ -80,7 +89,7 @@ impl Vfs {
     pub async fn write_pages(self: &Arc<Self>, handle: &FileHandle, offset: u64, data: Bytes) -> Result<()> {
         let file = handle.writable()?;
         let piece = Piece { offset, bytes: data };
-        let Err(error) = Box::pin(self.place_pages(file, handle, &piece)).await else { return Ok(()) };
+        let Err(error) = Box::pin(self.place_pages(handle, offset, &piece.bytes)).await else { return Ok(()) };
         // The kernel does not send them again.
         let is_lost = self.destination(file, handle) != Destination::File;
         // The refusal of one user, or a file that has failed already, must not stop the mount for the others.
@@ -101,19 +110,24 @@ impl Vfs {
             .is_some_and(|file| self.is_lease_in_doubt(file.lin) || file.writes.lock().mappings.conflicts > 0)
     }
 
-    async fn place_pages(self: &Arc<Self>, file: &OpenFile, handle: &FileHandle, piece: &Piece) -> Result<()> {
+    pub(super) async fn place_pages(self: &Arc<Self>, handle: &FileHandle, offset: u64, data: &[u8]) -> Result<()> {
+        let file = handle.writable()?;
         for _ in 0..ATTEMPTS_MAX {
             let is_placed = match self.destination(file, handle) {
                 Destination::File => {
                     let is_withdrawn = || self.destination(file, handle) != Destination::File;
-                    Box::pin(self.write_unless(handle, WriteMode::At(piece.offset), &piece.bytes, is_withdrawn)).await?
+                    Box::pin(self.write_unless(handle, WriteMode::At(offset), data, is_withdrawn)).await?
                 }
                 Destination::Copy => {
-                    Box::pin(self.write_to_copy(file, &self.update_of(file.lin, piece.clone()))).await?
+                    let piece = Piece { offset, bytes: Bytes::copy_from_slice(data) };
+                    Box::pin(self.write_to_copy(file, &self.update_of(file.lin, piece))).await?
                 }
                 Destination::Unknown => {
                     self.detect_revocation(file.lin).await?;
                     self.clock.sleep(RETRY_DELAY).await;
+                    if self.is_connected() {
+                        self.resume_cached_writes(file.lin).await;
+                    }
                     false
                 }
             };
@@ -124,9 +138,9 @@ impl Vfs {
         Err(Errno::IO.into())
     }
 
-    fn destination(&self, file: &OpenFile, handle: &FileHandle) -> Destination {
+    pub(super) fn destination(&self, file: &OpenFile, handle: &FileHandle) -> Destination {
         // First, because a replay notes a conflict before it ends the doubt.
-        if self.is_lease_in_doubt(file.lin) {
+        if self.is_lease_in_doubt(file.lin) || file.writes.lock().mappings.overdue.is_some() {
             return Destination::Unknown;
         }
         let conflicts = file.writes.lock().mappings.conflicts;

@@ -14,6 +14,7 @@ mod leased;
 mod lock;
 mod lock_shares;
 mod mapped;
+mod overdue;
 mod range;
 mod read;
 mod stateless;
@@ -120,6 +121,8 @@ pub struct FileHandle {
     /// The content of a small file that was opened without registering it.
     inline: Option<Bytes>,
     pub(crate) is_creator: bool,
+    /// Whether its writes may have waited in the cache of a file server's client.
+    is_cached: bool,
 }
 
 impl FileHandle {
@@ -139,6 +142,7 @@ impl FileHandle {
             program: Program::current(),
             inline: None,
             is_creator: false,
+            is_cached: false,
         }
     }
 
@@ -196,7 +200,7 @@ impl Vfs {
                     self.check_not_in_lost_directory(lin).await?;
                     self.own(lin).await;
                 }
-                self.protect_client_cache(lin).await;
+                self.prepare_client_cache(&file, mode).await;
                 if self.has_lost_tenure(&file) {
                     // The new handle must neither read those writes nor share their fate.
                     let _ = Box::pin(self.write_back(&file)).await;
@@ -216,8 +220,7 @@ impl Vfs {
                     // A replay that the open has waited for concerns only the earlier handles.
                     handle.failures_at_open = file.writes.lock().failures;
                     if mode == OpenMode::Write {
-                        handle.allow_mappings();
-                        handle.opened_in = Some(self.sessions.id());
+                        self.allow_writes(&mut handle);
                     }
                     Ok((stat, handle))
                 }
@@ -285,12 +288,11 @@ impl Vfs {
 
     async fn open_created(&self, stat: Stat, parent: Node, file: Arc<OpenFile>) -> (Stat, FileHandle) {
         self.note_parent(file.lin, parent);
-        self.protect_client_cache(file.lin).await;
+        self.prepare_client_cache(&file, OpenMode::Write).await;
         file.writes.lock().note_creation(parent.lin, self.clock.now());
         file.is_new.store(true, Ordering::SeqCst);
         let mut handle = FileHandle { is_creator: true, ..FileHandle::new(stat.node, Some(file)) };
-        handle.allow_mappings();
-        handle.opened_in = Some(self.sessions.id());
+        self.allow_writes(&mut handle);
         (stat, handle)
     }
 

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use types::{AttributeChanges, Attributes, Headroom, Lin, Timestamp};
 
 use super::buffer::{BUFFER_BYTES_MAX, WriteBuffer};
-use super::mapped::Mappings;
+use super::mapped::{Destination, Mappings};
 use super::write_back::{Batch, Purpose};
 use super::{FileHandle, OpenFile};
 use crate::allowance::PLACE_TTL;
@@ -221,6 +221,9 @@ impl Vfs {
     pub fn try_write(self: &Arc<Self>, handle: &FileHandle, mode: WriteMode, data: &[u8]) -> Option<Result<()>> {
         let file = handle.file.as_ref()?;
         self.check_locks(handle).and(self.ensure_unblocked()).ok()?;
+        if handle.is_cached && self.destination(file, handle) != Destination::File {
+            return None;
+        }
         let mut state = file.writes.lock();
         let inode = self.cached_attributes(handle.node).filter(|inode| inode.mode & SET_ID == 0)?;
         state.owner = Some(inode.uid);
@@ -243,7 +246,10 @@ impl Vfs {
         mode: WriteMode,
         data: &'a [u8],
     ) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move { self.write_unless(handle, mode, data, || false).await.map(drop) })
+        match mode {
+            WriteMode::At(offset) if handle.is_cached => Box::pin(self.place_pages(handle, offset, data)),
+            _ => Box::pin(async move { self.write_unless(handle, mode, data, || false).await.map(drop) }),
+        }
     }
 
     /// Like [`Self::write`], but returns `false` without writing if the write `is_withdrawn` once it has room.

@@ -107,9 +107,12 @@ impl Vfs {
             }
             local.names_expire + EXPIRY_MARGIN
         };
-        if recalls.iter().any(|recall| recall.directory.is_some() && !recall.keep_shared) {
+        let releases = recalls.iter().any(|recall| recall.directory.is_some() && !recall.keep_shared);
+        if releases {
             self.clock.sleep_until(names_expire).await;
-            self.end_unprotected_caches().await;
+        }
+        self.end_unprotected_caches().await;
+        if releases {
             self.register_open_files();
         }
         {

@@ -165,7 +165,8 @@ impl Transaction<'_> {
         Ok(self.row::<Sessions>(&caller)?.is_none_or(|row| row.leases.held.all < all))
     }
 
-    fn check_targets(
+    /// Like [`check_targets`], and charges the cost.
+    pub fn check_targets(
         &mut self,
         accessor: Accessor,
         targets: Vec<Target<'_>>,

@@ -30,7 +30,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
         }
         Operation::CloseSession { session } => close_session(tx, *session),
         Operation::RaiseBlockMark { session, mark } => tx.raise_block_mark(*session, *mark).map(|()| Outcome::Done),
-        Operation::Change(change) => perform_change_as(tx, None, change),
+        Operation::Change(change) => tx.clear_way_for(change).and_then(|()| perform_change_as(tx, None, change)),
         Operation::ChangeAs { subject, change } => perform_change_as(tx, Some(subject), change),
         Operation::Logged(logged) => match tx.admit_logged(logged)? {
             true => perform_change_as(tx, logged.subject.as_ref(), &logged.change),

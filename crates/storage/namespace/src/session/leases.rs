@@ -6,10 +6,11 @@
 use std::time::Duration;
 
 use types::{
-    ACQUIRED_LEASES_MAX, FileKind, LEASES_MAX, LeaseConflict, LeaseMode, LeaseOperation, Lin, LogPosition,
+    ACQUIRED_LEASES_MAX, Change, FileKind, LEASES_MAX, LeaseConflict, LeaseMode, LeaseOperation, Lin, LogPosition,
     OperationError, Outcome, Quantity, Recall, SessionId, Timestamp,
 };
 
+use crate::access::Accessor;
 use crate::error::{Failure, StoreError};
 use crate::schema::keys::{Key as _, KeyRange, RecallKey, SessionLeaseKey};
 use crate::schema::rows::{CooldownRow, HeldLeases, LeaseRow, Present, RecallRow, SessionLeases, SessionRow};
@@ -131,6 +132,23 @@ impl Transaction<'_> {
         }
         self.put::<Sessions>(&session, &row);
         Ok(granted)
+    }
+
+    /// If `change` is an SMB server's request for exclusive leases, has the other holders recalled, and ends the cooldowns. The
+    /// server asks outside its log when a client is about to cache writes, which it cannot prevent.
+    pub fn clear_way_for(&mut self, change: &Change) -> Result<(), Failure> {
+        let Change::AcquireLeases { directories, mode: LeaseMode::Exclusive } = change else { return Ok(()) };
+        if !self.is_smb_server(self.calling_session()?)? {
+            return Ok(());
+        }
+        for directory in directories.iter().take(ACQUIRED_LEASES_MAX) {
+            self.check_targets(Accessor { session: self.caller, root: None }, vec![(*directory, None)], false)?;
+            if let Some(mut cooldown) = self.row::<Cooldowns>(directory)? {
+                cooldown.exclusive_from = self.now();
+                self.put::<Cooldowns>(directory, &cooldown);
+            }
+        }
+        Ok(())
     }
 
     fn is_available(&self, directory: Lin, lease: Option<&LeaseRow>, mode: LeaseMode) -> Result<bool, StoreError> {

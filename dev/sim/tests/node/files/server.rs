@@ -1,5 +1,6 @@
 //! The change log of a file server, used as Samba uses it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use vfs::{DirectoryReader, FileHandle, FrontEnd, NewFile, Node, Vfs, WriteMode};
 use wire::{Endpoint, ErrorCode, Relay, Requester, v1};
 
 use super::attribution::{Office, create_as, name, user};
-use crate::harness::{content, get, simulate};
+use crate::harness::{content, get, get_lin, simulate};
 
 const ROOT: Node = Node::head(Lin::ROOT);
 const ANN: u32 = 1001;
@@ -143,7 +144,7 @@ async fn cache_during(
 }
 
 #[test]
-fn clients_cache_ends_before_another_session_changes_or_locks_the_file() {
+fn clients_cache_ends_before_another_session_reads_changes_or_locks_the_file() {
     simulate(async || {
         let office = Box::pin(Office::new()).await;
         let vfs = serve(&office).await;
@@ -154,7 +155,10 @@ fn clients_cache_ends_before_another_session_changes_or_locks_the_file() {
         let break_leases: vfs::BreakLeases = Arc::new(move |_| {
             let (acknowledgement, acknowledged) = tokio::sync::oneshot::channel();
             let _ = sender.send(acknowledgement);
-            Box::pin(async move { acknowledged.await.unwrap_or_default() })
+            Box::pin(async move {
+                acknowledged.await.unwrap_or_default();
+                BTreeSet::new()
+            })
         });
         vfs.allow_client_caches([client(ANN).export].into(), break_leases);
 
@@ -170,6 +174,59 @@ fn clients_cache_ends_before_another_session_changes_or_locks_the_file() {
             assert_eq!(get(&office.admin, "cached").await.unwrap(), b"data1+2+3".as_slice());
         };
         Box::pin(cache_during(&vfs, &mut breaks, b"3", read_under_lock)).await;
+
+        // In the second round, the mount has a lease of its own.
+        let mount = Box::pin(office.mount(Endpoint::Unix(office.daemons.node(0).socket()))).await;
+        for data in [b"4", b"5"] {
+            let read = async || {
+                let node = mount.lookup(ROOT, &name("cached")).await.unwrap().node;
+                let (_, file) = mount.open(node, vfs::OpenMode::Read).await.unwrap();
+                assert!(mount.read(&file, 0, 100).await.unwrap().concat().ends_with(data));
+                mount.release(&file).await;
+            };
+            Box::pin(cache_during(&vfs, &mut breaks, data, read())).await;
+            Clock::real().sleep(Duration::from_secs(6)).await;
+            Box::pin(read()).await;
+        }
+    });
+}
+
+#[test]
+fn writes_after_an_unanswered_break_go_to_a_copy_only_if_the_file_is_contested() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let vfs = serve(&office).await;
+        vfs.report_conflicts_as("server".to_owned());
+        vfs.allow_client_caches([client(ANN).export].into(), Arc::new(|files| Box::pin(std::future::ready(files))));
+        let changed = copy_in(&vfs, ANN, "changed").await;
+        let locked = copy_in(&vfs, ANN, "locked").await;
+        let removed = copy_in(&vfs, ANN, "removed").await;
+        let spared = copy_in(&vfs, ANN, "spared").await;
+        vfs.flush_all().await.unwrap();
+
+        let other = office.admin.open_session("other").await.unwrap();
+        Box::pin(other.append(changed.node().lin, Bytes::from_static(b"+"))).await.unwrap();
+        let lock = Lock { kind: LockKind::Range, owner: 1, range: LockRange::ALL, mode: LockMode::Exclusive };
+        Box::pin(other.lock(locked.node().lin, lock)).await.unwrap();
+        let remove = Change::Remove { parent: Lin::ROOT, name: name("removed"), expect: Removal::NotDirectory };
+        Box::pin(other.execute_one("remove", remove)).await.unwrap();
+        let mut results = Vec::new();
+        for file in [changed, locked, removed, spared] {
+            Requester::scope_of(client(ANN).unconfined(), vfs.write(&file, WriteMode::At(4), b"!")).await.unwrap();
+            results.push(close(&vfs, file).await);
+        }
+        assert_eq!(results, [Err(Errno::IO), Err(Errno::IO), Err(Errno::IO), Ok(())]);
+
+        let mut files = Vec::new();
+        for entry in Box::pin(office.admin.read_directory(Lin::ROOT, None, None)).await.unwrap().0 {
+            files.push(String::from_utf8(Box::pin(get_lin(&office.admin, entry.lin)).await.unwrap()).unwrap());
+        }
+        assert_eq!(files, ["data+", "data!", "data", "data!", "data!", "data!"], "each copy follows its original");
+        let is_reported = || async {
+            let alerts = format!("{:?}", office.admin.alerts().await.unwrap());
+            if alerts.contains("/removed.conflict-") { Ok(()) } else { Err(alerts) }
+        };
+        Box::pin(office.daemons.until("the alert", is_reported)).await;
     });
 }
 
