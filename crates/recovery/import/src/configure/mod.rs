@@ -9,6 +9,7 @@ pub mod kept;
 mod links;
 mod merge;
 mod mirror;
+mod outdated;
 mod placement;
 mod records;
 pub mod rewind;
@@ -197,6 +198,7 @@ impl Configurer<'_> {
         if self.job.standby().is_some() {
             // The steps below replace nothing, and the standby may not have taken a step to this backup.
             Box::pin(mirror(self.context, self.job, saved, grant)).await?;
+            Box::pin(self.retire_outdated(saved)).await?;
         }
         let secrets = grant.map(|grant| saved.secrets(self.job.site.repository, &grant.private)).unwrap_or_default();
         Box::pin(self.add_placement(saved)).await?;

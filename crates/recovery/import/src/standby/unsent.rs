@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use backup::{Configuration, SHARE_LINK};
 use repo::{JournalCursor, Listed, Repository};
 use serde_json::{Map, Value, json};
-use types::{AccountHistory, ClusterRole, Record as _, RepositoryId};
+use types::{AccountHistory, ClusterRole, Record as _};
 
 use crate::job::Source;
 use crate::prepare::{latest_configuration, read_configuration};
@@ -16,9 +16,9 @@ const REPORTED_MAX: usize = 20;
 /// Characters of one setting's values in a warning.
 const VALUES_LENGTH_MAX: usize = 2000;
 /// Fields that differ between two clusters although nobody has changed them.
-const LOCAL_FIELDS: [&str; 3] = ["own", "sites", "smb_address"];
+const LOCAL_FIELDS: [&str; 4] = ["modified", "own", "sites", "smb_address"];
 
-/// A policy, a quota or a record.
+/// A policy, a snapshot schedule, a quota or a record.
 struct Setting {
     /// What an administrator calls it.
     label: String,
@@ -30,7 +30,7 @@ struct Setting {
 /// Settings by a key that a renamed directory does not change.
 type Settings = BTreeMap<String, Setting>;
 
-/// Returns a warning for each policy, quota, export, account or share link that this cluster has changed since its last
+/// Returns a warning for each policy, schedule, quota, export, account or share link that this cluster has changed since its last
 /// backup, and that differs from the newest backup. There are none unless the repository is one of its sites.
 pub async fn unsent_settings(
     context: &ImportContext,
@@ -42,23 +42,23 @@ pub async fn unsent_settings(
     let newest = latest_configuration(repository).await?;
     let is_own = |backup: &&_| JournalCursor::at(backup).interval.journal.generation <= site.generation;
     let last = Vec::from_iter(repository.backups().iter().find(is_own).map(Source::of));
-    let sent = read_configuration(repository, &last).await.ok().map(|sent| settings(&sent, id));
-    Ok(describe(&settings(&own, id), sent.as_ref(), &settings(&newest, id)))
+    let sent = read_configuration(repository, &last).await.ok().map(|sent| settings(&sent));
+    Ok(describe(&settings(&own), sent.as_ref(), &settings(&newest)))
 }
 
-/// Returns the settings that following `repository` replaces.
-fn settings(configuration: &Configuration, repository: RepositoryId) -> Settings {
+/// Returns the settings that following, or the next promotion, replaces.
+fn settings(configuration: &Configuration) -> Settings {
     let mut settings = Settings::new();
     let mut add = |key: String, label: Option<String>, value: Value, is_secret: bool| {
         let mut fields = if let Value::Object(fields) = value { fields } else { Map::new() };
         fields.retain(|name, _| !LOCAL_FIELDS.contains(&name.as_str()));
         settings.insert(key.clone(), Setting { label: label.unwrap_or(key), fields, is_secret });
     };
-    let site = configuration.sites.iter().find(|site| site.repository == repository);
     for policy in &configuration.policies {
-        if site.is_some_and(|site| policy.spec.sites.contains(&site.id)) {
-            add(format!("policy {:?}", policy.spec.name), None, json!(policy.spec), false);
-        }
+        add(format!("policy {:?}", policy.spec.name), None, json!(policy.spec), false);
+    }
+    for schedule in &configuration.snapshot_schedules {
+        add(format!("snapshot schedule {:?}", schedule.name), None, json!(schedule), false);
     }
     for quota in &configuration.quotas {
         let label = quota.path.as_ref().map(|path| format!("the quota of {path}"));

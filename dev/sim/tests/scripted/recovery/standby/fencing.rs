@@ -177,16 +177,31 @@ fn promotion_without_the_bucket_is_completed_by_an_adoption() {
 }
 
 #[test]
-fn switch_names_excluded_files_and_the_return_keeps_their_backups() {
+fn switch_back_takes_the_newer_settings_and_keeps_the_backups_of_excluded_files() {
     simulate(|| {
         let (_first_site, first, _bucket) = start_primary(1);
         add_directory(&first, "second");
         first.all_ok(&["fs put DIR/passphrase /data/disk.iso", "policy update p --exclude *.iso"]);
-        first.ok("policy create all / --site second --keep-last 1");
+        first.ok("policy create all / --site second --keep-last 8");
+        for name in ["changed", "deleted"] {
+            first.ok(&format!("snapshot schedule create {name} --schedule @yearly --keep-last 1"));
+        }
         let demoted = first.exits(0, "cluster demote");
         let (_second_site, second) = start_standby(&first);
-        second.all_ok(&["cluster promote", "cluster demote"]);
-        first.all_ok(&[FOLLOW, "cluster promote", "cluster demote"]);
+        second.all_ok(&[
+            "cluster promote",
+            "snapshot schedule update changed --keep-last 7",
+            "snapshot schedule delete deleted",
+            "policy update all --keep-last 1",
+            "cluster demote",
+        ]);
+        first.all_ok(&[FOLLOW, "snapshot schedule create own --schedule @yearly"]);
+        first.exits(0, "cluster promote").assert_stderr("\"own\" keeps this cluster's settings");
+        let schedules = first.rows("snapshot schedule list");
+        assert_eq!(Vec::from_iter(schedules.iter().map(|row| row["name"].clone())), ["changed", "own"]);
+        assert_eq!(schedules[0]["keep_last"], 7);
+        assert_eq!(first.json("policy show all")["keep_last"], 1);
+        first.all_ok(&["site adopt second --kit DIR/second.kit", "cluster demote"]);
         first.ok("repo cat --kit DIR/second.kit /data/disk.iso");
         demoted.assert_stderr("/data/disk.iso");
     });
