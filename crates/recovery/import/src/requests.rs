@@ -126,8 +126,10 @@ impl ImportContext {
             prepare::inherit_checksum(&mut job.site, before.settings.checksum.clone());
             if let Scope::Standby(standby) = &mut job.scope {
                 standby.damage = None;
+                // The request may bring the credentials that were missing.
+                job.problem = None;
                 if job.site != before {
-                    (standby.caught_up, job.problem) = (None, None);
+                    standby.caught_up = None;
                 }
             }
             Ok::<_, Refusal>(())

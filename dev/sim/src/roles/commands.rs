@@ -77,8 +77,9 @@ impl History {
         let has_succeeded = output.code == Some(0);
         self.count(format!("{} as {role:?}: {}", if has_succeeded { "done" } else { "failed" }, kind(line)));
         if !has_succeeded {
-            // The command waits for a job that keeps failing, although nothing is wrong.
-            if line == FOLLOW && output.code.is_none() && mishap.is_none() {
+            // The job must not keep failing if nothing is wrong.
+            let is_behind = output.code.is_none() || output.to_string().contains("not up to date");
+            if line == FOLLOW && is_behind && mishap.is_none() {
                 self.check_following(cluster)?;
             }
             return Ok(output);

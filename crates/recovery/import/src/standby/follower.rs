@@ -415,9 +415,10 @@ impl Follower<'_> {
                 .record(|_, standby| (standby.head, standby.lagging) = (Head::At(point), lagging.clone()))
                 .await;
         }
+        let is_abandoned = self.is_abandoned;
         Box::pin(self.publish(point, |job, standby| {
             standby.damage.take_if(|damage| damage.through < last.journal);
-            if standby.damage.is_none() {
+            if standby.damage.is_none() && !is_abandoned {
                 (standby.caught_up, standby.obstacle) = (Some(listed), lagging::describe(&lagging));
             }
             standby.lagging.clone_from(&lagging);

@@ -177,6 +177,9 @@ fn standby_reports_that_its_policy_has_left_the_site() {
             "policy update p --site spare",
         ]);
         wait_for_status(&standby, |status| status.contains("standby_lagging") && status.contains("another site"));
+        standby.fails(FOLLOW, "not up to date").assert_stderr("another site");
+        standby.ok("cluster promote --test");
+        standby.fails("cluster follow", "not up to date");
         primary.all_ok(&["policy update p --site cloud", "policy resume other", "backup run other", "backup run p"]);
         wait_for_status(&standby, |status| !status.contains("standby_lagging"));
         primary.ok("policy delete p");

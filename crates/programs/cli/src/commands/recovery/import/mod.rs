@@ -29,9 +29,8 @@ use crate::ui::progress::Progress;
 /// How long to wait for a job.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Until {
+    /// Clients can use the files. A standby that follows has also either caught up or met a problem.
     Serving,
-    /// A standby has ended its test, and has either caught up or met a problem.
-    Following,
     Ended,
 }
 
@@ -89,11 +88,11 @@ async fn wait_with(
     let mut warned = BTreeSet::new();
     let show = |described: &v1::Job| {
         let job: RestoreJob = described.unpack().unwrap_or_default();
-        let has_caught_up = job.standby.as_ref().is_some_and(|standby| standby.caught_up_time.is_some());
         let is_reached = match (until, job.phase()) {
             (Until::Serving, RestorePhase::Recalling | RestorePhase::Testing) => true,
-            (Until::Serving, RestorePhase::Following) => has_caught_up,
-            (Until::Following, RestorePhase::Following) => has_caught_up || !job.problem.is_empty(),
+            (Until::Serving, RestorePhase::Following) => job.standby.as_ref().is_some_and(|standby| {
+                standby.caught_up_time.is_some() || (standby.served_time.is_some() && !job.problem.is_empty())
+            }),
             _ => false,
         };
 
@@ -119,6 +118,11 @@ async fn wait_with(
     }
     output.summary(lines, &value)?;
     job::check_outcome(&described)?;
+    if job.phase() == RestorePhase::Following && !job.problem.is_empty() {
+        return Err(CliError::Unhealthy {
+            subjects: format!("the standby is not up to date; job {name} keeps trying"),
+        });
+    }
     if let Some(advice) = described.problems.last().filter(|_| job.incomplete && job.failed > job.unreadable) {
         let is_damage = job.failed == job.damaged + job.unreadable;
         return Err(CliError::IncompleteRecovery { advice: advice.clone(), is_damage });

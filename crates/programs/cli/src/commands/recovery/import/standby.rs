@@ -90,8 +90,7 @@ pub async fn follow(arguments: Follow, invocation: &mut Invocation) -> Result<()
     if detach {
         return job::show(&started, &client, &mut invocation.output).await;
     }
-    let until = if repository.is_selected() { Until::Serving } else { Until::Following };
-    wait(&job::name(&started)?, until, &client, &mut invocation.output).await
+    wait(&job::name(&started)?, Until::Serving, &client, &mut invocation.output).await
 }
 
 pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<(), CliError> {
