@@ -146,6 +146,11 @@ impl ImportContext {
         }
     }
 
+    /// Returns a number of LINs to skip. It is random, because two standbys of one primary start from the same number.
+    pub(crate) fn random_gap(&self, least: u64) -> u64 {
+        least + self.seed.below(2 * least)
+    }
+
     /// Reserves LINs, and returns the number just before the first.
     pub(crate) async fn reserve_lins(&self, job: &Job, count: u64) -> Result<u64, ImportError> {
         match self.state.propose(import(job, ImportStep::ReserveLins { count })).await {

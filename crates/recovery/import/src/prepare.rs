@@ -23,8 +23,8 @@ use crate::{ImportContext, ImportError, configure, repeat, space};
 pub const RECOVERY_ADVICE: &str = "recover into a new cluster, or use `holdfast restore --to-cluster`";
 /// The command that fetches a file which a recovery has left out. It names the backup, because later ones lack the file.
 pub const REFETCH_COMMAND: &str = "holdfast restore --kit KIT --backup NUMBER --path PATH --to-cluster PATH";
-/// The LINs that a promotion leaves to the former primary, which may go on creating files until it notices.
-pub const SKIPPED_LINS: u64 = 1 << 40;
+/// The fewest LINs that a promotion leaves to the former primary, which may go on creating files until it notices.
+pub const SKIPPED_LINS: u64 = 1 << 38;
 /// The LINs that a recovery skips if it leaves out the end of a journal. A standby may have files with them.
 const JOURNAL_LINS: u64 = 1 << 30;
 
@@ -147,7 +147,7 @@ pub async fn promote(
     Box::pin(inherit_omissions(job, repository)).await?;
     let adoption = Box::pin(prepare_adoption(context, job, repository, Promoted::default(), &configuration)).await?;
     let behind = configuration.revision.0.saturating_sub(context.view().await?.revision().0);
-    context.reserve_lins(job, behind.saturating_add(SKIPPED_LINS)).await.map(|_| adoption)
+    context.reserve_lins(job, behind.saturating_add(context.random_gap(SKIPPED_LINS))).await.map(|_| adoption)
 }
 
 /// Writes this cluster's owner object, which fences the former owner. Returns the new generation.

@@ -132,7 +132,7 @@ pub async fn run(
 
 /// Like [`run`], for a promotion that does not adopt the repository. It needs neither the bucket nor the grant.
 pub async fn detach(context: &ImportContext, job: &mut Job) -> Result<(), ImportError> {
-    context.reserve_lins(job, SKIPPED_LINS).await?;
+    context.reserve_lins(job, context.random_gap(SKIPPED_LINS)).await?;
     let grant = Grant::load(context, job.id).await.ok();
     let Some(mut saved) = kept::of_primary(context, job).await? else {
         job.warn(

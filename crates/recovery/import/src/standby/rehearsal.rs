@@ -15,9 +15,10 @@ use wire::JobName;
 use crate::configure::{FirstId, kept, rewind};
 use crate::context::import;
 use crate::job::Job;
-use crate::prepare::SKIPPED_LINS;
 use crate::{ImportContext, ImportError};
 
+/// The fewest LINs that a test leaves to the primary. Tests are repeated, and mounts read snapshots only of LINs below 2⁴⁴.
+const SKIPPED_LINS: u64 = 1 << 32;
 /// The kinds of jobs that change files. One that outlasted the test would go on after a promotion.
 const WRITING_JOBS: [&str; 3] = [JobName::SNAPSHOT_RESTORE, "snapshot-rollback", JobName::ACL];
 
@@ -28,7 +29,7 @@ pub async fn start(context: &ImportContext, job: &Job) -> Result<Revision, Impor
     kept::save(context, kept::BEFORE_TEST, &settings).await?;
     let primary = kept::load(context, kept::PRIMARY).await?.unwrap_or(settings);
     context.state.propose(FirstId::after(&primary, job)).await?;
-    context.reserve_lins(job, SKIPPED_LINS).await.map(Revision)
+    context.reserve_lins(job, context.random_gap(SKIPPED_LINS)).await.map(Revision)
 }
 
 /// Discards what has been done `since` a revision. `revert` does that for the files. Returns warnings about what remains.

@@ -158,12 +158,15 @@ fn promotion_without_the_bucket_is_completed_by_an_adoption() {
             "backup run p",
         ]);
         let (_second_site, second) = start_standby(&first);
+        let (mut third_site, third) = start_standby(&first);
         bucket.refuse(|_| Some(Refusal::Unavailable));
+        third.all_ok(&["cluster promote --no-adopt", "fs mkdir /data/new"]);
         second.all_ok(&["cluster promote --no-adopt", "fs mkdir /data/new", "user show guest"]);
         assert_eq!(second.rows("snapshot schedule list").len(), 1);
         assert!(!has_alert(&second, "repo kit"), "only an adoption helps");
-        let created = second.json("fs stat /data/new");
-        assert!(created["lin"].as_u64() > Some(1 << 40), "{created}");
+        let lins = [&second, &third].map(|cli| cli.json("fs stat /data/new")["lin"].as_u64().unwrap());
+        assert!(lins[0] > 1 << 38 && lins[0].abs_diff(lins[1]) > 1 << 20, "{lins:?}");
+        third_site.node(1).kill().unwrap();
 
         bucket.accept_all();
         first.all_ok(&["policy update p --keep-last 9", "fs mkdir /data/unseen", "backup run p"]);

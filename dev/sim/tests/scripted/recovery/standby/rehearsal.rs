@@ -165,7 +165,7 @@ fn promotion_during_a_test_keeps_its_files_apart_and_ends_its_sessions() {
         let kept = promoted["standby"]["test_snapshot"].as_str().unwrap();
         assert!(standby.bytes(&format!("fs cat --at {kept} /data/first")).starts_with(b"committed"));
         let inode = standby.json(&format!("fs stat --at {kept} /data/work"));
-        assert!(inode["lin"].as_u64().unwrap() > 1 << 40, "{inode}");
+        assert!((1 << 32..1 << 34).contains(&inode["lin"].as_u64().unwrap()), "{inode}");
         let _ = client.commit(&file);
         let resent = client.write(&file, 0, b"unstable", stable_how::FILE_SYNC);
         assert_eq!(resent.err(), Some(nfsstat3::NFS3ERR_STALE));
