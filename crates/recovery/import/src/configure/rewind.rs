@@ -7,8 +7,8 @@ use namespace::View;
 use serde_json::Value;
 use types::{
     Blocklist, Condition, Constraint, DomainAccount, ErrorKind, ImportLock, Lin, LocalUser, Login, Operation,
-    PlacementCheck, PlacementRule, QuotaOperation, Record as _, RecordUpdate, RecordWrite, RemovedDirectory, Revision,
-    ScheduleOperation, SmbDomain, SnapshotSchedule, User,
+    OperationError, PlacementCheck, PlacementRule, QuotaOperation, Record as _, RecordUpdate, RecordWrite,
+    RemovedDirectory, Request, RequestKey, Revision, ScheduleOperation, SessionId, SmbDomain, SnapshotSchedule, User,
 };
 
 use super::records::write_records;
@@ -18,8 +18,6 @@ use crate::{ImportContext, ImportError};
 
 /// Starts the warnings about the end of a test.
 pub const PREFIX: &str = "after the test, ";
-/// Operations per proposal.
-const BATCH: usize = 64;
 /// The kinds of records that stay. A test cannot change the domain, and the UIDs that it has used may own files in a snapshot.
 const UNTOUCHED_KINDS: [&str; 3] = [SmbDomain::KIND, DomainAccount::KIND, NEXT_UID];
 
@@ -118,13 +116,28 @@ impl Plan {
     }
 
     /// Makes the changes, except to the quotas and rules of directories that are missing. Returns warnings.
-    pub async fn apply(mut self, context: &ImportContext, job: &Job) -> Result<Vec<String>, ImportError> {
+    ///
+    /// Operations that cannot depend on the job's lock are made in `session`, which must be new.
+    pub async fn apply(
+        mut self,
+        context: &ImportContext,
+        job: &Job,
+        session: SessionId,
+    ) -> Result<Vec<String>, ImportError> {
         let guard = RecordUpdate::default().put(&job.step_lock(), &ImportLock, Condition::Present);
-        write_records(context, &self.records, guard).await?;
-        for batch in self.operations.chunks(BATCH) {
-            context.state.submit_all(batch.to_vec()).await?;
+        write_records(context, &self.records, guard.clone()).await?;
+        if runtime::host::fault_point("slow-rewind") {
+            context.clock.sleep(std::time::Duration::from_secs(5)).await;
+        }
+        for (sequence, operation) in (1..).zip(self.operations) {
+            let key = Some(RequestKey { session, sequence, low_water: sequence });
+            let results = context.state.propose_all(vec![Request { key, author: None, operation }]).await?;
+            if matches!(results.as_slice(), [Err(OperationError::NoSession { .. })]) {
+                return Err(ImportError::Superseded);
+            }
         }
         for (directory, Rule { constraint, best_effort }) in self.rules {
+            context.state.propose(guard.clone()).await?;
             match context.host.set_rule(directory, constraint, best_effort).await {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::InvalidRequest) => {

@@ -3,12 +3,13 @@
 //! Neither contacts a site. Both run under the lock of one attempt while clients cannot write, and can be repeated from any point.
 
 use backup::Configuration;
+use cluster::ClusterError;
 use control::StateError;
-use namespace::View;
+use namespace::{SessionState, View};
 use roles::Role;
 use types::{
-    Change, ClusterRole, Condition, EndedTest, ErrorKind, ImportLock, ImportStep, Operation, Principal, RecordUpdate,
-    Revision, SnapshotState, StandbyStep,
+    Change, ClusterRole, Condition, EndedTest, ErrorKind, ImportLock, ImportStep, Operation, Outcome, Principal,
+    RecordUpdate, Revision, SnapshotState, StandbyStep,
 };
 use wire::JobName;
 
@@ -19,6 +20,8 @@ use crate::{ImportContext, ImportError};
 
 /// The fewest LINs that a test leaves to the primary. Tests are repeated, and mounts read snapshots only of LINs below 2⁴⁴.
 const SKIPPED_LINS: u64 = 1 << 32;
+/// The label of the session in which an attempt restores the settings.
+const SESSION_LABEL: &str = "end of a test";
 /// The kinds of jobs that change files. One that outlasted the test would go on after a promotion.
 const WRITING_JOBS: [&str; 3] = [JobName::SNAPSHOT_RESTORE, "snapshot-rollback", JobName::ACL];
 
@@ -39,6 +42,7 @@ pub async fn end(
     since: Revision,
     revert: impl Future<Output = Result<(), ImportError>>,
 ) -> Result<Vec<String>, ImportError> {
+    tracing::info!(job = job.id, "discarding the changes of the test");
     // The test's accounts and exports go at once. Quotas and placement rules must wait for their directories.
     let mut warnings = Box::pin(restore_settings(context, job, since)).await?;
     Box::pin(stop_writers(context, job, since)).await?;
@@ -67,8 +71,26 @@ async fn restore_settings(context: &ImportContext, job: &Job, since: Revision) -
         )]);
     };
     let is_promoted = job.role().is_some_and(|role| role.settled() != Role::Following);
+    // An earlier attempt that has made a plan has opened its session before, so closing those fences it.
+    let session = match context.state.propose(Operation::OpenSession { label: SESSION_LABEL.to_owned() }).await? {
+        Outcome::Session(session) => session,
+        other => return Err(ClusterError::unexpected("OpenSession", &other).into()),
+    };
+    close_sessions(context, job, move |other| other.id != session && other.label == SESSION_LABEL).await?;
     let plan = read(context, job, move |view| rewind::Plan::new(view, before, since, is_promoted)).await?;
-    plan.apply(context, job).await
+    let warnings = plan.apply(context, job, session).await?;
+    context.try_propose(Operation::CloseSession { session }).await.map(|()| warnings)
+}
+
+async fn close_sessions(
+    context: &ImportContext,
+    job: &Job,
+    is_match: impl Fn(&SessionState) -> bool + Send + 'static,
+) -> Result<(), ImportError> {
+    let sessions = read(context, job, move |view| Ok(view.find_sessions(is_match)?)).await?;
+    let closings = sessions.iter().map(|session| Operation::CloseSession { session: session.id }).collect();
+    context.state.submit_all(closings).await?;
+    Ok(())
 }
 
 /// Ends the test's jobs and sessions, with their open files, locks and leases. Their change logs can never be replayed.
@@ -88,9 +110,7 @@ async fn stop_writers(context: &ImportContext, job: &Job, since: Revision) -> Re
         context.state.propose(update.put(ClusterRole::NAME, &EndedTest, Condition::Any)).await?;
     }
     let end = read(context, job, last_end).await?;
-    let sessions = read(context, job, move |view| Ok(view.find_sessions(|session| session.id.0 < end.0)?)).await?;
-    let closings = sessions.iter().map(|session| Operation::CloseSession { session: session.id }).collect();
-    context.state.submit_all(closings).await?;
+    close_sessions(context, job, move |session| session.id.0 < end.0).await?;
     // Under the recovery's lock, a reservation makes the cluster forget all ended logs.
     context.reserve_lins(job, 1).await.map(drop)
 }

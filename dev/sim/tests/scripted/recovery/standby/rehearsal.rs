@@ -6,7 +6,7 @@ use std::time::Duration;
 use client::{Client, Options};
 use nfs3_types::nfs3::{nfsstat3, stable_how};
 use runtime::{Clock, Tasks};
-use sim::cluster::{Cli, Cluster, Runtime, simulate, sleep};
+use sim::cluster::{Cli, Cluster, Runtime, simulate, sleep, world};
 use site::Operation;
 use types::{LeaseMode, Lin, Name};
 use vfs::{FrontEnd, Node, OpenMode, Vfs, WriteMode};
@@ -177,5 +177,28 @@ fn promotion_during_a_test_keeps_its_files_apart_and_ends_its_sessions() {
         assert_eq!(listing(&standby), last);
         assert_eq!(standby.json("user show ann")["blocked"], true);
         assert_continues_backups(&standby);
+    });
+}
+
+#[test]
+fn node_that_is_paused_at_the_end_of_a_test_reverts_nothing_later() {
+    simulate(|| {
+        const CREATE: &str = "snapshot schedule create yearly --schedule @yearly";
+        let (mut primary_site, primary, _bucket) = start_primary();
+        primary_site.node(1).kill().unwrap();
+        let mut site = Cluster::formed(3).unwrap();
+        let standby = site.cli(1).in_dir(primary.dir());
+        standby.all_ok(&[FOLLOW, "cluster promote --test", CREATE]);
+        world().enable_fault_point("slow-rewind", 1);
+        standby.ok("cluster follow --detach");
+        sleep(Duration::from_secs(4));
+        world().enable_fault_point("slow-rewind", 0);
+        let slow = (1..=3).find(|node| site.node(*node).log().contains("discarding the changes")).unwrap();
+        site.node(slow).pause();
+        let other = site.cli(slow % 3 + 1);
+        other.all_ok(&["cluster promote --no-adopt", CREATE]);
+        site.node(slow).resume();
+        sleep(Duration::from_secs(5));
+        assert_eq!(other.rows("snapshot schedule list").len(), 1);
     });
 }
