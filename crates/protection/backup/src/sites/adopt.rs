@@ -94,11 +94,12 @@ impl Maintainer {
         let rules = |spec: &Value| ["name", "retention", "keep_within"].map(|field| spec.get(field).cloned());
         let saved = saved.get("policies").and_then(Value::as_array);
         let saved = Vec::from_iter(saved.into_iter().flatten().filter_map(|policy| policy.get("spec")).map(rules));
-        let mut held = BTreeSet::new();
+        let unseen = repository.backups().iter().filter(|backup| is_unseen(backup));
+        let mut held = BTreeSet::from_iter(unseen.map(|backup| backup.epoch));
         for types::Policy { spec, .. } in policies {
             let has_changed = !saved.contains(&rules(&json!(spec)));
-            let backups = repository.backups().iter().filter(|backup| backup.policy == spec.name);
-            held.extend(backups.filter(|backup| has_changed || is_unseen(backup)).map(|backup| backup.epoch));
+            let backups = repository.backups().iter().filter(|backup| has_changed && backup.policy == spec.name);
+            held.extend(backups.map(|backup| backup.epoch));
         }
         Ok(SiteHistory::request_holds(&self.context, id, &held).await?)
     }

@@ -160,7 +160,8 @@ impl Maintainer {
         let note = async {
             let set =
                 |record: &mut SiteUpkeep| record.owner = (owner != Owner::This).then_some((site.generation, owner));
-            SiteUpkeep::update(&*self.context.state, site.id, set).await?;
+            // Release 0.3.0 ignores the record, so this needs no format level.
+            self.context.state.update(&site.id.to_string(), By::NODE, set).await?;
             if owner == Owner::This { self.commit_adoption(site.id, false).await } else { Ok(()) }
         };
         if self.context.state.is_leader()

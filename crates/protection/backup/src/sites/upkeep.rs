@@ -1,4 +1,4 @@
-//! The progress and the results of a site's prunes and lock extensions. Nothing is recorded below [`Feature::SiteUpkeep`].
+//! The progress and the results of a site's prunes and lock extensions. Only the owner is recorded below [`Feature::SiteUpkeep`].
 
 use std::time::Duration;
 

@@ -21,7 +21,7 @@ use backup::{Configuration, SavedQuota};
 use cluster::ClusterError;
 use control::secrets::SharedSecret;
 use control::{StateError, optional};
-use repo::{Listed, Repository};
+use repo::{Listed, ReaderKeys, Repository};
 use site::Credentials;
 use tiering::AccessesReset;
 use types::{
@@ -45,6 +45,8 @@ use crate::prepare::{SKIPPED_LINS, has_last_backup, latest_configuration, read_c
 use crate::standby::snapshots;
 use crate::{ImportContext, ImportError};
 
+/// The name of the job's site if no saved configuration has it.
+const DEFAULT_SITE_NAME: &str = "recovered";
 /// Quotas set concurrently.
 const QUOTAS_PER_BATCH: usize = 256;
 
@@ -136,7 +138,8 @@ pub async fn detach(context: &ImportContext, job: &mut Job) -> Result<(), Import
     let grant = Grant::load(context, job.id).await.ok();
     let Some(mut saved) = kept::of_primary(context, job).await? else {
         job.warn(
-            "the primary's certificates, schedules, sites and policies cannot be read: create the missing ones"
+            "the primary's certificates, schedules, sites and policies cannot be read: adopt the sites in `holdfast site \
+             list`, and create what is missing"
                 .to_owned(),
         );
         let mut own = context.state.read(|view| Configuration::current(&view)).await?;
@@ -145,7 +148,13 @@ pub async fn detach(context: &ImportContext, job: &mut Job) -> Result<(), Import
             withdrawals::shut_out_intruder(job, &mut own);
             Box::pin(mirror(context, job, &own, None)).await?;
         }
-        let own = kept::load(context, kept::BEFORE_RETURN).await?.unwrap_or(own);
+        let mut own = kept::load(context, kept::BEFORE_RETURN).await?.unwrap_or(own);
+        // Only the adoption of the followed site can fence the primary.
+        own.sites.extend(grant.map(|grant| {
+            let keys = ReaderKeys::derive(grant.private).writer;
+            let name = DEFAULT_SITE_NAME.to_owned();
+            Site { name, data_key_public: keys.data_public, keys_fingerprint: keys.fingerprint(), ..job.site.clone() }
+        }));
         return Configurer { context, job }.finish_detached(&own).await;
     };
     for site in saved.sites.iter_mut().filter(|site| site.repository == job.site.repository) {
@@ -258,7 +267,7 @@ impl Configurer<'_> {
             return Ok(site);
         }
         let mut site = self.job.site.clone();
-        site.name = saved.map_or("recovered", |saved| &saved.name).to_owned();
+        site.name = saved.map_or(DEFAULT_SITE_NAME, |saved| &saved.name).to_owned();
         (site.data_key_public, site.keys_fingerprint) = (keys.data_public, keys.fingerprint());
         if let Some(saved) = saved {
             (site.organization, site.location) = (saved.organization.clone(), saved.location.clone());
