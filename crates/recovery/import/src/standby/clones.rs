@@ -26,8 +26,8 @@ pub struct Position {
 #[derive(Default)]
 pub struct BlockIndex {
     positions: BTreeMap<KeyedDigest, Position>,
-    /// Whether it has yet to learn of the files that clients read.
-    pub needs_scan: bool,
+    /// Present until it has learnt of the files that clients read. The scan ends early when this returns false.
+    pub may_scan: Option<Box<dyn Fn() -> bool + Send + Sync>>,
     /// The file that was cloned last. It probably has the next blocks too, which the sample may lack.
     pub last_source: Option<Lin>,
 }
@@ -72,10 +72,12 @@ impl BlockIndex {
 
     /// Adds the blocks of all files, if that is still needed. Performs blocking I/O.
     pub fn scan(&mut self, view: &View, keys: &WriterKeys) -> Result<(), Failure> {
+        let Some(may_scan) = self.may_scan.take() else { return Ok(()) };
         let mut after = None;
-        while self.needs_scan {
+        while may_scan() {
             let lins = view.lins(after, PAGE)?;
-            (after, self.needs_scan) = (lins.last().copied(), !lins.is_empty());
+            let Some(&last) = lins.last() else { break };
+            after = Some(last);
             let view = view.with_read_ahead(lins.iter().copied());
             for lin in lins {
                 let file = view.file(lin)?;

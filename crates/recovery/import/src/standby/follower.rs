@@ -89,7 +89,10 @@ pub async fn run(
     let commits_listed = context.clock.now();
     let mut index = BlockIndex::default();
     // The time of a promotion must not depend on the number of files.
-    index.needs_scan = standby.role.promotion().is_none();
+    let state = Arc::clone(&context.state);
+    index.may_scan = Some(Box::new(move || {
+        state.peek(|view| super::role(&view)).is_ok_and(|role| role.settled() == Role::Following)
+    }));
     let is_forced = standby.role.promotion().is_some_and(|promotion| promotion.is_forced);
     let job = job.clone();
     let mut follower = Follower {
