@@ -98,7 +98,7 @@ impl Scenario {
             Self::Locks => sim::locks(world, bug),
             Self::Backups => sim::backups(world, bug),
             Self::Access => sim::access(world),
-            Self::Roles => sim::roles(world),
+            Self::Roles => sim::roles(world, bug),
             Self::Store => scenarios::store(world),
             Self::Idle => scenarios::idle(world),
             Self::Restart => scenarios::restart(world),
@@ -140,10 +140,15 @@ fn main() -> ExitCode {
     if arguments.plant.is_some()
         && !matches!(
             arguments.scenario,
-            Scenario::Random | Scenario::Brief | Scenario::Images | Scenario::Backups | Scenario::Locks
+            Scenario::Random
+                | Scenario::Brief
+                | Scenario::Images
+                | Scenario::Backups
+                | Scenario::Locks
+                | Scenario::Roles
         )
     {
-        eprintln!("error: --plant needs the scenario random, brief, images, backups or locks");
+        eprintln!("error: --plant needs the scenario random, brief, images, backups, locks or roles");
         return ExitCode::from(EXIT_USAGE);
     }
     let seed = arguments.seed.unwrap_or_else(|| runtime::Seed::from_os().below(1_000_000_000_000));

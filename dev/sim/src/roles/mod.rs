@@ -30,7 +30,7 @@ use crate::cluster::{Output, PASSPHRASE, within};
 use crate::run::pick;
 use crate::services::Sites;
 use crate::workloads::backups::CREDENTIALS;
-use crate::{Failure, Nodes, Run, World};
+use crate::{Bug, Failure, Nodes, Run, World};
 
 const STEPS: usize = 7;
 const SITES: &[&str] = &["east", "west"];
@@ -52,11 +52,14 @@ struct Source {
     policy: Policy,
 }
 
-/// Runs one history, and prints the changes of role and the backups to standard error.
+/// Runs one history with `bug` planted, and prints the changes of role and the backups to standard error.
 ///
 /// # Errors
 /// A checker has found a broken promise, or a process has panicked.
-pub fn roles(world: &World) -> Result<(), Failure> {
+pub fn roles(world: &World, bug: Option<Bug>) -> Result<(), Failure> {
+    if let Some(point) = bug.and_then(Bug::fault_point) {
+        world.enable_fault_point(point, 1);
+    }
     within(world, || {
         let mut history = History::new(world);
         let result = history.run();

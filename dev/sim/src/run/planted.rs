@@ -29,6 +29,8 @@ pub enum Bug {
     LateRemoval,
     /// A node commits an NFS client's buffered writes after that client has lost its locks
     UnfencedWrite,
+    /// A standby keeps the settings that were made during its test
+    KeptTestSettings,
     /// A mount that has lost its leases discards its change log
     DiscardedLog,
     /// A cluster that has lost the end of its history issues the same IDs again
@@ -69,6 +71,7 @@ impl Bug {
             Self::IgnoredLock => Some("planted-ignored-lock"),
             Self::LateRemoval => Some("planted-late-removal"),
             Self::UnfencedWrite => Some("planted-unfenced-write"),
+            Self::KeptTestSettings => Some("planted-kept-test-settings"),
             Self::DiscardedLog => Some("planted-discarded-log"),
             Self::RepeatedIds => Some("planted-repeated-ids"),
             Self::RotationRace => Some("planted-rotation-race"),

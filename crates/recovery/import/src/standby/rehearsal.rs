@@ -64,6 +64,9 @@ async fn read<T: Send + 'static>(
 }
 
 async fn restore_settings(context: &ImportContext, job: &Job, since: Revision) -> Result<Vec<String>, ImportError> {
+    if runtime::host::fault_point("planted-kept-test-settings") {
+        return Ok(Vec::new());
+    }
     let Some(before) = kept::load(context, kept::BEFORE_TEST).await? else {
         return Ok(vec![format!(
             "{}its settings remain, because the copy of the earlier ones is damaged",
