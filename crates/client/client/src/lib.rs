@@ -27,6 +27,7 @@ mod session;
 pub use admin::mount_commands::{MountCommands, SmbShare};
 pub use admin::quotas::NamedQuota;
 pub use admin::verification::LostBlocks;
+pub use blocks::fetch::block_extents;
 pub use connection::background::Pending;
 pub use connection::{Client, Options};
 pub use error::ClientError;

@@ -43,8 +43,8 @@ impl AccessTracker {
 
 impl Vfs {
     pub(crate) async fn report_reads_periodically(self: Arc<Self>) {
-        let shutdown = self.tasks.shutdown();
-        while shutdown.unless_cancelled(self.clock.sleep(REPORT_INTERVAL)).await.is_some() {
+        loop {
+            self.clock.sleep(REPORT_INTERVAL).await;
             self.report_reads().await;
         }
     }

@@ -16,6 +16,7 @@ use types::{ALLOWANCE_BYTES, ALLOWANCE_CHANGES, FileOwner, Headroom, LeaseMode, 
 use wire::{Requester, v1};
 
 use crate::Vfs;
+use crate::file::Purpose;
 
 /// After this long, the client asks about a place again. That is how it learns of a recall, and of the pool's free space.
 pub const PLACE_TTL: Duration = Duration::from_secs(1);
@@ -377,7 +378,7 @@ impl Vfs {
         if is_in_use {
             let vfs = self.allowance.vfs.get()?.upgrade()?;
             // A failed write is reported to its file. Only a log that is still pending needs the allowance.
-            let _ = Box::pin(vfs.flush_accepted()).await;
+            let _ = Box::pin(vfs.flush_all_for(Purpose::EndAllowance)).await;
             self.local.lock().log.is_clean().then_some(())?;
         }
         let first_record = self.local.lock().log.appended();
@@ -397,17 +398,14 @@ impl Vfs {
 
     /// Returns an allowance whose shares of quotas are idle, or whose terms are outdated.
     pub(crate) async fn release_allowance_periodically(self: Arc<Self>) {
-        let rounds = async {
-            loop {
-                self.clock.sleep(RELEASE_INTERVAL).await;
-                let _renewal = self.allowance.renewal.lock().await;
-                let is_due = self.allowance.state.lock().release_at.is_some_and(|due| due <= self.clock.now());
-                if is_due {
-                    self.release_allowance().await;
-                }
+        loop {
+            self.clock.sleep(RELEASE_INTERVAL).await;
+            let _renewal = self.allowance.renewal.lock().await;
+            let is_due = self.allowance.state.lock().release_at.is_some_and(|due| due <= self.clock.now());
+            if is_due {
+                self.release_allowance().await;
             }
-        };
-        let _: Option<()> = self.tasks.shutdown().unless_cancelled(rounds).await;
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use client::Parts;
+use client::{ClientError, Inode, Parts};
 use futures::future::BoxFuture;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
@@ -15,6 +15,7 @@ use types::{
 };
 
 use crate::cache::Stamp;
+use crate::file::Pending;
 use crate::session::Tenure;
 use crate::{FileHandle, Node, Result, Vfs, View};
 
@@ -52,6 +53,11 @@ pub struct Details {
     pub device: Option<Device>,
 }
 
+/// Decodes the ACL that is stored in the extended attribute `name`.
+pub fn acl_among(xattrs: &[(Bytes, Bytes)], name: &[u8]) -> Option<Acl> {
+    xattrs.iter().find(|(key, _)| key == name).and_then(|(_, value)| Acl::decode(value))
+}
+
 pub type DetailsCache = Cache<Node, (Version, Arc<Details>), DetailsSize>;
 
 #[derive(Clone)]
@@ -78,11 +84,13 @@ impl Vfs {
     pub async fn stat(&self, node: Node) -> Result<Stat> {
         // Sampled first: if write-back completes during the request, the response may predate it.
         let pending = self.open_file(node).and_then(|file| file.pending());
-        let attributes = self.attributes(node).await?;
-        let mut stat = self.stat_of(node, attributes).await?;
-        if let Some(pending) = pending {
-            pending.apply_to(&mut stat.attributes);
-        }
+        self.stat_after(pending, node, self.attributes(node).await?).await
+    }
+
+    /// Like [`Self::stat_of`], with the effect of buffered writes.
+    pub(crate) async fn stat_after(&self, writes: Option<Pending>, node: Node, committed: Attributes) -> Result<Stat> {
+        let mut stat = self.stat_of(node, committed).await?;
+        writes.inspect(|writes| writes.apply_to(&mut stat.attributes));
         Ok(stat)
     }
 
@@ -121,8 +129,7 @@ impl Vfs {
             // `ls -l` must not cost the writers in the subdirectories their leases. A gateway takes no leases, and its clients
             // validate their cached names by a directory's times.
             None if node.view == View::Head && self.front_end.strongest_lease().is_some() => {
-                let describe = || self.client.describe_committed(node.lin);
-                Ok(self.fetch_inode_with(node, describe).await?.attributes)
+                Ok(self.fetch_inode_with(node, Box::pin(self.client.describe_committed(node.lin))).await?.attributes)
             }
             None => Ok(self.fetch_inode(node, false).await?.attributes),
         }
@@ -137,19 +144,16 @@ impl Vfs {
     }
 
     /// Fetches and caches an inode with its extended attributes, which permission checks usually need next.
-    pub(crate) async fn fetch_inode(&self, node: Node, with_content: bool) -> Result<client::Inode> {
+    pub(crate) async fn fetch_inode(&self, node: Node, with_content: bool) -> Result<Inode> {
         let parts = Parts { xattrs: true, content: with_content };
-        self.fetch_inode_with(node, || self.client.describe(node.lin, parts, node.snapshot())).await
+        self.fetch_inode_with(node, self.client.describe(node.lin, parts, node.snapshot())).await
     }
 
-    async fn fetch_inode_with<F>(&self, node: Node, describe: impl FnOnce() -> F) -> Result<client::Inode>
-    where
-        F: Future<Output = Result<client::Inode, client::ClientError>>,
-    {
+    async fn fetch_inode_with(&self, node: Node, describe: BoxFuture<'_, Result<Inode, ClientError>>) -> Result<Inode> {
         self.drain_changes_to(node.lin).await?;
         let stamp = self.attributes.stamp();
         let extents_stamp = self.stamp_extents(node.lin);
-        let mut inode = Box::pin(describe()).await?;
+        let mut inode = describe.await?;
         let Some(current) = self.remember(node, &inode.attributes, stamp) else { return Ok(inode) };
         inode.attributes = current;
         let version = self.version(&inode.attributes);
@@ -183,7 +187,7 @@ impl Vfs {
     }
 
     /// Caches the details of an inode whose attributes [`Self::remember`] has accepted.
-    pub(crate) fn remember_details(&self, node: Node, version: Version, inode: &client::Inode, sent: Stamp) {
+    pub(crate) fn remember_details(&self, node: Node, version: Version, inode: &Inode, sent: Stamp) {
         let details = Details { xattrs: inode.xattrs.clone(), target: inode.target.clone(), device: inode.device };
         // A logged extended attribute leaves the version as it is, so none may come between the check and the insertion.
         let _local = self.local.lock();
@@ -217,7 +221,7 @@ impl Vfs {
     }
 
     pub(crate) async fn fetch_details(&self, node: Node) -> Result<Arc<Details>> {
-        let client::Inode { xattrs, target, device, .. } = self.fetch_inode(node, false).await?;
+        let Inode { xattrs, target, device, .. } = self.fetch_inode(node, false).await?;
         Ok(Arc::new(Details { xattrs, target, device }))
     }
 
@@ -281,8 +285,7 @@ impl Vfs {
         self.commit_attributes(lin, tenure, changes).await?;
         let inode = self.fetch_inode(Node::head(lin), false).await?;
         let mode = inode.attributes.mode & 0o777;
-        let acl = inode.xattrs.iter().find(|(name, _)| name == Acl::ACCESS).and_then(|(_, value)| Acl::decode(value));
-        match acl.filter(|acl| acl.mode() != mode) {
+        match acl_among(&inode.xattrs, Acl::ACCESS).filter(|acl| acl.mode() != mode) {
             Some(acl) => self.store_xattr(lin, Acl::ACCESS, Some(acl.with_mode(mode).encode())).await,
             None => Ok(()),
         }

@@ -167,12 +167,9 @@ impl Vfs {
         }
         self.drain_changes_to(directory.lin).await?;
         let (entries, more) = Box::pin(self.fetch_page(directory, after, limit)).await?;
-        let is_subdirectory = |entry: &&DirectoryEntry| entry.attributes.kind == FileKind::Directory;
         if directory.view == View::Head {
-            self.request_subdirectories(
-                directory.lin,
-                entries.iter().filter(is_subdirectory).map(|entry| entry.node.lin).collect(),
-            );
+            let subdirectories = entries.iter().filter(|entry| entry.attributes.kind == FileKind::Directory);
+            self.request_subdirectories(directory.lin, subdirectories.map(|entry| entry.node.lin).collect());
         }
         Ok((entries, more))
     }
@@ -213,12 +210,8 @@ impl Vfs {
         let (entries, more) = tokio::join!(page, own_attributes).0?;
         let entry = |entry: client::Entry| {
             let node = Node { lin: entry.lin, ..directory };
-            Ok(DirectoryEntry {
-                name: entry.name,
-                node,
-                attributes: entry.attributes.ok_or(Errno::IO)?,
-                stamp: Some(stamp),
-            })
+            let attributes = entry.attributes.ok_or(Errno::IO)?;
+            Ok(DirectoryEntry { name: entry.name, node, attributes, stamp: Some(stamp) })
         };
         let entries = entries.into_iter().map(entry).collect::<Result<Vec<_>>>()?;
         if is_leased {
@@ -230,12 +223,10 @@ impl Vfs {
     fn learn_page(&self, directory: Lin, after: Option<&Name>, entries: &[DirectoryEntry], more: bool, sent: Stamp) {
         let present = |entry: &DirectoryEntry| Entry::Present { lin: entry.node.lin, kind: entry.attributes.kind };
         let page: Vec<_> = entries.iter().map(|entry| (entry.name.clone(), present(entry))).collect();
-        let through =
-            entries.last().filter(|_| more).map_or(Listed::Everything, |last| Listed::Through(last.name.clone()));
         {
             let mut local = self.local.lock();
             if local.has_room() {
-                local.tree.learn_page(directory, after, &page, through, sent);
+                local.tree.learn_page(directory, after, &page, Listed::end_of(&page, more), sent);
             }
         }
         for entry in entries {

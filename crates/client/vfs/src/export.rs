@@ -5,6 +5,7 @@ use rustix::io::Errno;
 use types::{Acl, Attributes, Credentials, Lin, Permissions};
 use wire::Requester;
 
+use crate::attributes::acl_among;
 use crate::{Node, Result, Vfs};
 
 impl Vfs {
@@ -143,8 +144,6 @@ impl Vfs {
             return Some(None);
         }
         let details = self.cached_details(Node::head(inode.lin), inode)?;
-        let stored =
-            details.xattrs.iter().find(|(name, _)| name == Acl::ACCESS).and_then(|(_, value)| Acl::decode(value));
-        Some(stored.map(|acl| self.expand(acl)))
+        Some(acl_among(&details.xattrs, Acl::ACCESS).map(|acl| self.expand(acl)))
     }
 }

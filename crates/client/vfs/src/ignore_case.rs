@@ -136,10 +136,9 @@ impl Vfs {
     async fn cache_range(&self, directory: Lin, after: &Name) -> Result<bool> {
         let sent = self.attributes.stamp();
         let (entries, more) = self.client.read_entries(directory, Some(after), ENTRIES_PER_SEEK, None).await?;
-        let through =
-            entries.last().filter(|_| more).map_or(Listed::Everything, |last| Listed::Through(last.name.clone()));
         let page: Vec<_> =
             entries.into_iter().map(|it| (it.name, Entry::Present { lin: it.lin, kind: it.kind })).collect();
+        let through = Listed::end_of(&page, more);
         let mut local = self.local.lock();
         if local.has_room() {
             local.tree.learn_range(directory, ListedRange { after: after.clone(), through }, &page, sent);

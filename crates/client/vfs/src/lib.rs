@@ -143,7 +143,7 @@ impl Vfs {
             recent_usage: Cache::new(server::USAGES_MAX),
             client_caches: OnceLock::new(),
             local: Mutex::new(local),
-            signals: Signals::new(),
+            signals: Signals::default(),
             allowance: Allowance::default(),
             lock_shares: Mutex::default(),
             attributes: AttributeCache::new(&clock),
@@ -168,17 +168,27 @@ impl Vfs {
             vfs.refresh_access_lists().await?;
         }
         vfs.allowance.attach(&vfs);
-        vfs.tasks.spawn("allowance", OnError::Log, Arc::clone(&vfs).release_allowance_periodically());
-        vfs.tasks.spawn("change log", OnError::Log, Arc::clone(&vfs).send_log());
-        vfs.tasks.spawn("write-back", OnError::Log, Arc::clone(&vfs).write_back_periodically());
-        vfs.tasks.spawn("defragment", OnError::Log, Arc::clone(&vfs).defragment_in_background());
-        vfs.tasks.spawn("open handles", OnError::Log, Arc::clone(&vfs).update_handles_periodically());
-        vfs.tasks.spawn("report reads", OnError::Log, Arc::clone(&vfs).report_reads_periodically());
-        vfs.tasks.spawn("keepalive", OnError::Log, Arc::clone(&vfs).keep_alive());
+        vfs.spawn_until_shutdown("allowance", Self::release_allowance_periodically);
+        vfs.spawn_until_shutdown("change log", Self::send_log);
+        vfs.spawn_until_shutdown("write-back", Self::write_back_periodically);
+        vfs.spawn_until_shutdown("defragment", Self::defragment_in_background);
+        vfs.spawn_until_shutdown("open handles", Self::update_handles_periodically);
+        vfs.spawn_until_shutdown("report reads", Self::report_reads_periodically);
+        vfs.spawn_until_shutdown("keepalive", Self::keep_alive);
         if front_end.strongest_lease().is_some() {
-            vfs.tasks.spawn("recalls", OnError::Log, Arc::clone(&vfs).answer_recalls());
+            vfs.spawn_until_shutdown("recalls", Self::answer_recalls);
         }
         Ok(vfs)
+    }
+
+    fn spawn_until_shutdown<F: Future<Output = ()> + Send + 'static>(
+        self: &Arc<Self>,
+        name: &str,
+        task: fn(Arc<Self>) -> F,
+    ) {
+        let shutdown = self.tasks.shutdown();
+        let task = Box::pin(task(Arc::clone(self)));
+        self.tasks.spawn(name, OnError::Log, async move { shutdown.unless_cancelled(task).await.unwrap_or(()) });
     }
 
     /// Commits all changes and closes the session, which releases its leases, locks and open handles.

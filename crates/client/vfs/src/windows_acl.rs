@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::ClientError;
 use futures::future::BoxFuture;
 use rustix::io::Errno;
 use types::{Acl, AttributeChanges, Attributes, Change, FileKind, Lin, XattrMode};
 use wire::v1;
 
-use crate::{Error, Node, Result, Vfs};
+use crate::attributes::acl_among;
+use crate::{Node, Result, Vfs};
 
 /// The extended attribute in which Samba keeps a Windows ACL.
 pub const WINDOWS_ACL: &[u8] = b"security.NTACL";
@@ -66,23 +66,6 @@ pub trait WindowsAcls: Send + Sync {
     fn translate(&self, file: &FileAcls, value: &[u8], users: &[u32]) -> Result<Option<AclUpdate>, String>;
 }
 
-impl FileAcls {
-    fn new(attributes: &Attributes, xattrs: &[(Bytes, Bytes)]) -> Self {
-        let value = |wanted: &[u8]| xattrs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
-        let acl = |name: &[u8]| value(name).and_then(|value| Acl::decode(&value));
-        let is_directory = attributes.kind == FileKind::Directory;
-        Self {
-            is_directory,
-            mode: attributes.mode & 0o7777,
-            uid: attributes.uid,
-            gid: attributes.gid,
-            access: acl(Acl::ACCESS).unwrap_or_else(|| Acl::of_mode(attributes.mode)),
-            default: acl(Acl::DEFAULT).filter(|_| is_directory),
-            windows: value(WINDOWS_ACL),
-        }
-    }
-}
-
 impl Vfs {
     /// Sets the translator that [`Self::windows_acl`] and [`Self::set_windows_acl`] use.
     pub fn translate_windows_acls(&self, translator: Arc<dyn WindowsAcls>) {
@@ -95,9 +78,17 @@ impl Vfs {
 
     async fn acls(&self, node: Node, attributes: &Attributes) -> Result<FileAcls> {
         let details = self.xattrs_of(node, true).await?;
-        let file =
-            FileAcls::new(attributes, details.as_ref().map(|details| details.xattrs.as_slice()).unwrap_or_default());
-        Ok(FileAcls { access: self.expand(file.access), default: file.default.map(|acl| self.expand(acl)), ..file })
+        let xattrs = details.as_ref().map(|details| details.xattrs.as_slice()).unwrap_or_default();
+        let is_directory = attributes.kind == FileKind::Directory;
+        Ok(FileAcls {
+            is_directory,
+            mode: attributes.mode & 0o7777,
+            uid: attributes.uid,
+            gid: attributes.gid,
+            access: self.expand(acl_among(xattrs, Acl::ACCESS).unwrap_or_else(|| Acl::of_mode(attributes.mode))),
+            default: acl_among(xattrs, Acl::DEFAULT).filter(|_| is_directory).map(|acl| self.expand(acl)),
+            windows: xattrs.iter().find(|(name, _)| name == WINDOWS_ACL).map(|(_, value)| value.clone()),
+        })
     }
 
     /// Returns the Windows ACL that describes an inode's permissions.
@@ -116,15 +107,8 @@ impl Vfs {
     /// `EOPNOTSUPP` without a translator.
     pub fn closed_windows_acl(&self) -> Result<Bytes> {
         let mode = 0o700;
-        let file = FileAcls {
-            is_directory: true,
-            mode,
-            uid: 0,
-            gid: 0,
-            access: Acl::of_mode(mode),
-            default: None,
-            windows: None,
-        };
+        let access = Acl::of_mode(mode);
+        let file = FileAcls { is_directory: true, mode, uid: 0, gid: 0, access, default: None, windows: None };
         Ok(self.translator()?.show(&file).ok_or(Errno::TOOBIG)?.into())
     }
 
@@ -212,11 +196,8 @@ impl Vfs {
     }
 
     async fn commit_acls(&self, lin: Lin, changes: &[Change]) -> Result<()> {
-        let results = self.after_log(|session| async move { session.execute(changes.to_vec()).await }).await;
+        let result = self.after_log(|session| async move { session.execute_all(ACTION, changes.to_vec()).await }).await;
         self.invalidate_attributes(lin);
-        for result in results? {
-            result.map_err(|failure| Error::from(ClientError::Rejected { action: ACTION, failure }))?;
-        }
-        Ok(())
+        result.map(drop)
     }
 }

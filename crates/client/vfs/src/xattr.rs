@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use rustix::io::Errno;
 use types::{Acl, AttributeChanges, Attributes, Change, Credentials, Lin, XattrMode};
 
-use crate::attributes::{Details, SET_GID};
+use crate::attributes::{Details, SET_GID, acl_among};
 use crate::{Node, Result, Vfs, View};
 
 impl Vfs {
@@ -42,8 +42,7 @@ impl Vfs {
     /// The cache holds what some requester was allowed to see, which may be more or less than the current one is.
     fn would_fetch_the_same(&self, file: &Attributes, Details { xattrs, .. }: &Details) -> bool {
         let may_read_all = |who: Credentials| {
-            let acl = xattrs.iter().find(|(name, _)| name == Acl::ACCESS).and_then(|(_, value)| Acl::decode(value));
-            let acl = acl.map(|acl| self.expand(acl));
+            let acl = acl_among(xattrs, Acl::ACCESS).map(|acl| self.expand(acl));
             xattrs.iter().all(|(name, _)| who.may_read_xattr(file, acl.as_ref(), name))
         };
         xattrs.len() == file.xattrs as usize && self.credentials().is_none_or(may_read_all)

@@ -24,8 +24,9 @@ mod tiering;
 pub(crate) mod verification;
 
 use types::{ErrorKind, Job, PolicyId, Shrinkage, Site, SiteId, Snapshot, SnapshotId, Timestamp};
-use wire::{Connection, ErrorCode, Failure, InvalidMessage, each, v1};
+use wire::{Connection, ErrorCode, Failure, each, v1};
 
+use crate::error::checked;
 use crate::{Client, ClientError};
 
 impl Client {
@@ -125,10 +126,8 @@ impl Client {
     /// Returns a snapshot by name.
     pub async fn get_snapshot(&self, name: &str) -> Result<Snapshot, ClientError> {
         let action = "get the snapshot";
-        checked(
-            action,
-            call!(self, action, snapshots.get(v1::GetSnapshotRequest { name: name.to_owned() })).await?.try_into(),
-        )
+        let request = v1::GetSnapshotRequest { name: name.to_owned() };
+        checked(action, call!(self, action, snapshots.get(request)).await?.try_into())
     }
 
     /// Starts to list the paths that differ between an older and a newer snapshot.
@@ -252,8 +251,4 @@ impl Client {
         /// `Conflict` if a policy uses it.
         remove_site(RemoveSiteRequest) -> RemoveSiteResponse = sites.remove, "remove the site";
     }
-}
-
-fn checked<T>(action: &'static str, response: Result<T, InvalidMessage>) -> Result<T, ClientError> {
-    response.map_err(|source| ClientError::InvalidResponse { action, source })
 }

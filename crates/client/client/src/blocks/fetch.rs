@@ -6,7 +6,7 @@ use bytes::Bytes;
 use placement::Group;
 use runtime::{OnError, blocking};
 use types::{BlockId, BlockPart, Digest, Extent, FileExtent, Lin, PgId, SnapshotId};
-use wire::{Failure, InvalidMessage, Requester, v1};
+use wire::{Failure, Requester, v1};
 
 use crate::blocks::publish::Unpublished;
 use crate::blocks::put::EncodedBlock;
@@ -55,10 +55,10 @@ impl Client {
 
     /// Tells the nodes in the background that the long blocks which begin in these extents will be fetched soon. They read them in
     /// the order of their disks, and hold them. Errors are left to the fetch.
-    pub fn announce_reads<'a>(&self, lin: Lin, at: Option<SnapshotId>, extents: impl Iterator<Item = &'a FileExtent>) {
+    pub fn announce_reads<'a>(&self, lin: Lin, at: Option<SnapshotId>, extents: impl Iterator<Item = &'a Extent>) {
         let is_wanted =
             |extent: &&Extent| extent.block_offset == 0 && extent.block_length as usize >= block::CHUNK_LENGTH_MIN;
-        let extents: Vec<_> = block_extents(extents).filter(is_wanted).cloned().collect();
+        let extents: Vec<_> = extents.filter(is_wanted).cloned().collect();
         if extents.len() < 2 {
             return;
         }
@@ -113,12 +113,13 @@ impl Client {
     }
 }
 
-pub(crate) fn block_extents<'a>(extents: impl IntoIterator<Item = &'a FileExtent>) -> impl Iterator<Item = &'a Extent> {
+/// Returns the extents whose data is in blocks.
+pub fn block_extents<'a>(extents: impl IntoIterator<Item = &'a FileExtent>) -> impl Iterator<Item = &'a Extent> {
     extents.into_iter().filter_map(|extent| if let FileExtent::Block(extent) = extent { Some(extent) } else { None })
 }
 
 fn fetched(expected: BlockId, block: v1::StoredBlock) -> Result<Fetched, ClientError> {
-    let missing = |field| ClientError::InvalidResponse { action: FETCH, source: InvalidMessage::Missing { field } };
+    let missing = |field| ClientError::missing(FETCH, field);
     let found = BlockId::from(block.id.ok_or_else(|| missing("id"))?);
     let digest = Digest(block.digest.as_ref().try_into().map_err(|_| missing("digest"))?);
     if found == expected {

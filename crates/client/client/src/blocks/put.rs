@@ -195,18 +195,23 @@ impl PutBatch<'_> {
             self.to = Some((group, self.blocks.iter().map(|_| ids.reserve()).collect()));
         }
         let ids = self.to.iter().flat_map(|(_, ids)| ids);
-        ids.zip(&self.blocks).map(|(reserved, block)| block.message(reserved)).collect()
+        let message = |(reserved, block): (&Reserved, &EncodedBlock)| v1::StoredBlock {
+            id: Some(reserved.id().into()),
+            digest: block.digest.0.to_vec().into(),
+            stored: block.stored.clone(),
+        };
+        ids.zip(&self.blocks).map(message).collect()
     }
 
     /// Returns the extents after the latest attempt has succeeded.
-    fn accepted(&mut self, acknowledged: ReplicaSet) -> Vec<Unpublished> {
-        let Some((group, ids)) = self.to.take() else { return Vec::new() };
-        let blocks = mem::take(&mut self.blocks);
-        let unpublished = |(block, reserved): (EncodedBlock, Reserved)| {
-            let new = NewExtent { extent: block.extent(group, &reserved), pg_version: group.version, acknowledged };
-            Unpublished { new, _reserved: reserved }
+    fn accepted(self, acknowledged: ReplicaSet) -> Vec<Unpublished> {
+        let Some((group, ids)) = self.to else { return Vec::new() };
+        let unpublished = |(EncodedBlock { offset, length, digest, .. }, reserved): (EncodedBlock, Reserved)| {
+            let block = reserved.id();
+            let extent = Extent { offset, length, block, block_offset: 0, block_length: length, digest, pg: group.id };
+            Unpublished { new: NewExtent { extent, pg_version: group.version, acknowledged }, _reserved: reserved }
         };
-        blocks.into_iter().zip(ids).map(unpublished).collect()
+        self.blocks.into_iter().zip(ids).map(unpublished).collect()
     }
 }
 
@@ -251,23 +256,4 @@ pub fn encode(blocks: Vec<PlainBlock>) -> Vec<EncodedBlock> {
         EncodedBlock { offset, key, digest: encoded.digest, length: encoded.plain_length, stored: encoded.stored }
     };
     blocks.into_iter().map(encode).collect()
-}
-
-impl EncodedBlock {
-    fn message(&self, reserved: &Reserved) -> v1::StoredBlock {
-        let id = reserved.id().into();
-        v1::StoredBlock { id: Some(id), digest: self.digest.0.to_vec().into(), stored: self.stored.clone() }
-    }
-
-    fn extent(&self, group: Group, reserved: &Reserved) -> Extent {
-        Extent {
-            offset: self.offset,
-            length: self.length,
-            block: reserved.id(),
-            block_offset: 0,
-            block_length: self.length,
-            digest: self.digest,
-            pg: group.id,
-        }
-    }
 }

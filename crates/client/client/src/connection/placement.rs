@@ -11,7 +11,7 @@ use types::{Lin, PgId, PlacementGroup, PoolId};
 use wire::{ErrorCode, Failure, each, v1};
 
 use crate::connection::router::TimeoutClass;
-use crate::error::check_count;
+use crate::error::{check_count, checked};
 use crate::{Client, ClientError};
 
 const CACHED_POOLS_MAX: usize = 16_384;
@@ -135,9 +135,8 @@ impl Client {
         let send =
             |to: wire::Connection| async move { to.namespace().placement_groups(v1::PlacementGroupsRequest {}).await };
         let response = self.router().attempt_within(TimeoutClass::Call, action, send).await?;
-        let pools = each(response.pools).map_err(|source| ClientError::InvalidResponse { action, source })?;
-        let groups: Vec<PlacementGroup> =
-            each(response.groups).map_err(|source| ClientError::InvalidResponse { action, source })?;
+        let pools = checked(action, each(response.pools))?;
+        let groups: Vec<PlacementGroup> = checked(action, each(response.groups))?;
         let addresses = groups.iter().map(|group| (group.id, active_addresses(group, &response.nodes)));
         *self.shared.placement.addresses.lock() = Some(addresses.collect());
         let small_file_groups = response.small_file_groups.into_iter().map(PgId).collect();

@@ -176,6 +176,11 @@ pub fn served<'a, T>(action: &'static str, requested: &'a [T], remaining: u32) -
     part.ok_or(ClientError::ResponseCount { action, found: 0, expected: requested.len() })
 }
 
+/// Reports a message that could not be converted.
+pub fn checked<T>(action: &'static str, converted: Result<T, InvalidMessage>) -> Result<T, ClientError> {
+    converted.map_err(|source| ClientError::InvalidResponse { action, source })
+}
+
 pub fn check_count(action: &'static str, found: usize, expected: usize) -> Result<(), ClientError> {
     if found == expected { Ok(()) } else { Err(ClientError::ResponseCount { action, found, expected }) }
 }

@@ -12,8 +12,6 @@ pub struct ExtentMap {
     pub extents: Vec<FileExtent>,
     /// The offset at which the map ends, if the file has further extents.
     pub next_offset: Option<u64>,
-    /// The file size in bytes.
-    pub size: u64,
 }
 
 impl Client {
@@ -26,15 +24,15 @@ impl Client {
             let page = self.list_extents(lin, offset, at).await?;
             // The listing omits inline content.
             if page.since != Revision::default() {
-                return Ok(ExtentMap { extents: page.extents, next_offset: page.next_offset, size: page.size });
+                return Ok(ExtentMap { extents: page.extents, next_offset: page.next_offset });
             }
         }
         let inode = self.describe(lin, Parts { xattrs: false, content: true }, at).await?;
         let (extents, next_offset) = match inode.content.ok_or(ClientError::NotAFile { lin })? {
             StoredContent::Inline(bytes) => (vec![FileExtent::Tail(Tail { offset: 0, bytes })], None),
-            StoredContent::Extents { extents: runs, next_offset, .. } => (runs, next_offset),
+            StoredContent::Extents { extents, next_offset, .. } => (extents, next_offset),
         };
-        Ok(ExtentMap { extents, next_offset, size: inode.attributes.size })
+        Ok(ExtentMap { extents, next_offset })
     }
 
     /// Fetches and verifies the bytes of one extent.

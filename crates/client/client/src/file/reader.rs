@@ -12,7 +12,7 @@ use block::BlockError;
 use bytes::Bytes;
 use runtime::blocking_unless;
 use types::{BlockId, BlockPart, BlockRange, Extent, FileExtent, FileKind, Lin, Revision, SnapshotId, Tail};
-use wire::{ErrorCode, InvalidMessage};
+use wire::ErrorCode;
 
 use crate::blocks::fetch::{BlockUse, Fetched, block_extents};
 use crate::connection::background::Pending;
@@ -58,7 +58,7 @@ impl Piece {
     }
 
     /// Returns the part within the file range `start..end`, or `None` if it is empty.
-    fn clip(&self, start: u64, end: u64) -> Option<Self> {
+    pub fn clip(&self, start: u64, end: u64) -> Option<Self> {
         let length = self.bytes.len();
         let position =
             |at: u64| usize::try_from(at.saturating_sub(self.offset)).map_or(length, |position| position.min(length));
@@ -114,8 +114,7 @@ impl Client {
         if attributes.kind != FileKind::File {
             return Err(ClientError::NotAFile { lin: attributes.lin });
         }
-        let missing = InvalidMessage::Missing { field: "content" };
-        let content = content.ok_or(ClientError::InvalidResponse { action: READ, source: missing })?;
+        let content = content.ok_or(ClientError::missing(READ, "content"))?;
         let mut reader = FileReader::empty(self, attributes.lin, snapshot, attributes.size);
         match content {
             StoredContent::Inline(bytes) if bytes.is_empty() => {}
@@ -250,11 +249,8 @@ impl FileReader {
         let stripe = first.offset() - first.offset() % Client::ANNOUNCE_STEP;
         let range = self.announced..stripe.saturating_add(Client::ANNOUNCE_WINDOW).min(last.end());
         self.announced = self.announced.max(range.end);
-        self.client.announce_reads(
-            self.lin,
-            self.snapshot,
-            self.extents.iter().filter(|extent| range.contains(&extent.offset())),
-        );
+        let extents = block_extents(&self.extents).filter(|extent| range.contains(&extent.offset));
+        self.client.announce_reads(self.lin, self.snapshot, extents);
     }
 
     /// Takes the next extents whose blocks share a placement group, along with any tails between them.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use types::{Change, Content, Create, FileKind, INLINE_LENGTH_MAX, Lin, Name, NewInode};
 
 use crate::blocks::publish::{PublishRetries, Remedy, Unpublished};
-use crate::blocks::put::{PlainBlock, chunk};
+use crate::blocks::put::{PlainBlock, plain_blocks};
 use crate::{ChangeResult, ClientError, Piece, PlacementKey, Session};
 
 /// Files of this size or larger should be streamed with a [`crate::FileWriter`]. Smaller ones are placed by directory.
@@ -114,9 +114,7 @@ impl SmallFile {
             return Vec::new();
         }
         let key = PlacementKey::of_directory(self.parent);
-        let chunks =
-            self.pieces.iter().flat_map(|piece| Piece::consecutive(piece.offset, chunk(&piece.bytes, gear_seed)));
-        chunks.map(|Piece { offset, bytes }| PlainBlock { offset, plain: bytes, key }).collect()
+        self.pieces.iter().flat_map(|piece| plain_blocks(piece.offset, &piece.bytes, gear_seed, |_| key)).collect()
     }
 
     fn content_without_blocks(&self) -> Content {
@@ -134,12 +132,8 @@ impl SmallFile {
 pub fn assemble_inline(pieces: &[Piece], size: u64) -> Bytes {
     let mut whole = vec![0; usize::try_from(size).unwrap_or(INLINE_LENGTH_MAX).min(INLINE_LENGTH_MAX)];
     for piece in pieces {
-        let target = usize::try_from(piece.offset).ok().and_then(|begin| whole.get_mut(begin..));
-        let Some(target) = target else { continue };
-        let length = target.len().min(piece.bytes.len());
-        if let (Some(to), Some(from)) = (target.get_mut(..length), piece.bytes.get(..length)) {
-            to.copy_from_slice(from);
-        }
+        let target = whole.iter_mut().skip(usize::try_from(piece.offset).unwrap_or(usize::MAX));
+        target.zip(&piece.bytes).for_each(|(to, from)| *to = *from);
     }
     whole.into()
 }

@@ -12,7 +12,7 @@ use std::mem;
 
 use block::{Chunker, ChunkerOptions};
 use bytes::Bytes;
-use types::{Attributes, Change, Content, Create, INLINE_LENGTH_MAX, NewExtent, Outcome};
+use types::{Attributes, Change, Content, Create, INLINE_LENGTH_MAX, NewExtent};
 
 use crate::blocks::publish::Unpublished;
 use crate::blocks::put::PlainBlock;
@@ -149,7 +149,7 @@ impl FileWriter {
                 let create = |new: Vec<NewExtent>| {
                     self.create(if new.is_empty() { Content::Empty } else { Content::Extents(new) })
                 };
-                attributes_of(WRITE, self.publish(extents, create).await?)
+                attributes_of(WRITE, self.session.publish(WRITE, extents, create, |offset| self.key(offset)).await?)
             }
             Some(temporary) => {
                 let attributes = temporary.commit(self.size).await?;
@@ -181,15 +181,13 @@ impl FileWriter {
             self.collect().await?;
         }
         self.pieces_length = 0;
-        let blocks: Vec<_> = mem::take(&mut self.pieces).into_iter().map(|piece| self.block(piece)).collect();
+        let pieces = mem::take(&mut self.pieces);
+        let block = |Piece { offset, bytes }| PlainBlock { offset, key: self.key(offset), plain: bytes };
+        let blocks = pieces.into_iter().map(block).collect();
         let session = self.session.clone();
         let put = async move { session.put_blocks(blocks).await };
         self.puts.push_back(Pending::start(&self.session.client().shared.tasks, "put blocks", put));
         Ok(())
-    }
-
-    fn block(&self, piece: Piece) -> PlainBlock {
-        PlainBlock { offset: piece.offset, key: self.key(piece.offset), plain: piece.bytes }
     }
 
     fn key(&self, offset: u64) -> PlacementKey {
@@ -215,14 +213,6 @@ impl FileWriter {
         Change::Create(target)
     }
 
-    async fn publish(
-        &self,
-        extents: Vec<Unpublished>,
-        change: impl Fn(Vec<NewExtent>) -> Change,
-    ) -> Result<Outcome, ClientError> {
-        self.session.publish(WRITE, extents, change, |offset| self.key(offset)).await
-    }
-
     /// Publishes the accumulated extents to the temporary file, creating it if necessary.
     async fn publish_step(&mut self) -> Result<(), ClientError> {
         let lin = match &self.temporary {
@@ -232,7 +222,7 @@ impl FileWriter {
         let extents = mem::take(&mut self.extents);
         if !extents.is_empty() {
             let write = |new| Change::Write { lin, content: Content::Extents(new), mtime: None };
-            self.publish(extents, write).await?;
+            self.session.publish(WRITE, extents, write, |offset| self.key(offset)).await?;
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 use types::{Credentials, Lin, Snapshot};
 use wire::{Requester, each, v1};
 
+use crate::error::checked;
 use crate::{Client, ClientError};
 
 /// An export, as the cluster describes it to one of its clients.
@@ -97,8 +98,8 @@ impl Client {
     /// Lists the snapshots that clients of an export may read.
     pub async fn visible_snapshots(&self) -> Result<Vec<Snapshot>, ClientError> {
         let action = "list the snapshots";
-        let snapshots = call!(self, action, exports.visible_snapshots(v1::VisibleSnapshotsRequest {})).await?.snapshots;
-        each(snapshots).map_err(|source| ClientError::InvalidResponse { action, source })
+        let response = call!(self, action, exports.visible_snapshots(v1::VisibleSnapshotsRequest {})).await?;
+        checked(action, each(response.snapshots))
     }
 
     async fn describe_export(&self, name: &str) -> Result<Attachment, ClientError> {

@@ -3,6 +3,7 @@
 use types::{Change, HeldLock, Lin, Lock};
 use wire::{InvalidMessage, v1};
 
+use crate::error::checked;
 use crate::{Client, ClientError, Session};
 
 /// A lock and the label of the session that holds it.
@@ -38,8 +39,7 @@ impl Session {
         let action = "test the lock";
         let request = v1::TestLockRequest { lin: lin.0, session: self.id().0, lock: Some(wanted.into()) };
         let held = call!(self.client(), action, namespace.test_lock(request)).await?.conflict;
-        let held: Result<_, InvalidMessage> = held.map(HeldLock::try_from).transpose();
-        held.map_err(|source| ClientError::InvalidResponse { action, source })
+        checked(action, held.map(HeldLock::try_from).transpose())
     }
 }
 
@@ -51,9 +51,10 @@ impl Client {
     pub async fn locks(&self, lin: Lin) -> Result<Vec<NamedLock>, ClientError> {
         let action = "list the locks";
         let request = v1::ListLocksRequest { lin: lin.0 };
-        let locks = call!(self, action, namespace.list_locks(request)).await?.locks.into_iter().map(named);
-        let locks: Result<_, InvalidMessage> = locks.collect();
-        locks.map_err(|source| ClientError::InvalidResponse { action, source })
+        checked(
+            action,
+            call!(self, action, namespace.list_locks(request)).await?.locks.into_iter().map(named).collect(),
+        )
     }
 }
 

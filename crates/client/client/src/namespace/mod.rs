@@ -11,9 +11,9 @@ pub(crate) mod pins;
 
 use bytes::Bytes;
 use types::{Attributes, Lin, Name, Revision, SnapshotId};
-use wire::{InvalidMessage, each, v1};
+use wire::{Failure, each, v1};
 
-use crate::error::{check_count, served};
+use crate::error::{check_count, checked, served};
 use crate::namespace::inode::{Described, described, entry};
 use crate::{Client, ClientError, Entry, ExtentPage, Inode, StatFs};
 
@@ -50,8 +50,7 @@ impl Client {
             names: names.iter().map(Name::to_bytes).collect(),
             snapshot: snapshot.map(SnapshotId::get),
         };
-        let steps = call!(self, action, namespace.lookup(request)).await?.steps;
-        each(steps).map_err(|source| ClientError::InvalidResponse { action, source })
+        checked(action, each(call!(self, action, namespace.lookup(request)).await?.steps))
     }
 
     /// Reads one inode.
@@ -60,11 +59,7 @@ impl Client {
     /// `NotFound` if it does not exist.
     #[runtime::boxed]
     pub async fn describe(&self, lin: Lin, parts: Parts, at: Option<SnapshotId>) -> Result<Inode, ClientError> {
-        let action = "stat";
-        let results = self.describe_all(&[lin], parts, at).await?;
-        let found = results.len();
-        let result = results.into_iter().next().ok_or(ClientError::ResponseCount { action, found, expected: 1 })?;
-        result.map_err(|failure| ClientError::Rejected { action, failure })
+        only_inode(self.describe_all(&[lin], parts, at).await?)
     }
 
     /// Reads an inode of the head with its extended attributes. A directory's lease is not recalled for that, so its
@@ -73,15 +68,9 @@ impl Client {
     /// # Errors
     /// `NotFound` if the inode does not exist.
     pub async fn describe_committed(&self, lin: Lin) -> Result<Inode, ClientError> {
-        let action = "stat";
         let lins = vec![lin.get()];
         let request = v1::DescribeRequest { lins, with_xattrs: true, directories_may_lag: true, ..Default::default() };
-        let described = self.describe_page(request).await?.pop();
-        let inode = match described.ok_or(ClientError::ResponseCount { action, found: 0, expected: 1 })? {
-            Ok(described) => self.with_all_xattrs(described, None).await?,
-            Err(failure) => Err(failure),
-        };
-        inode.map_err(|failure| ClientError::Rejected { action, failure })
+        only_inode(self.describe_each(request).await?)
     }
 
     /// Reads up to 1024 inodes, in order, each with its own result.
@@ -92,23 +81,25 @@ impl Client {
         lins: &[Lin],
         parts: Parts,
         snapshot: Option<SnapshotId>,
-    ) -> Result<Vec<Result<Inode, wire::Failure>>, ClientError> {
-        let mut inodes = Vec::with_capacity(lins.len());
-        let mut pending = lins;
-        while !pending.is_empty() {
-            let request = v1::DescribeRequest {
-                lins: pending.iter().map(|lin| lin.get()).collect(),
-                snapshot: snapshot.map(SnapshotId::get),
-                with_xattrs: parts.xattrs,
-                with_content: parts.content,
-                xattrs_after: Bytes::new(),
-                directories_may_lag: false,
-            };
-            let page = self.describe_page(request).await?;
-            pending = pending.get(page.len()..).unwrap_or_default();
+    ) -> Result<Vec<Result<Inode, Failure>>, ClientError> {
+        let request = v1::DescribeRequest {
+            lins: lins.iter().map(|lin| lin.get()).collect(),
+            snapshot: snapshot.map(SnapshotId::get),
+            with_xattrs: parts.xattrs,
+            with_content: parts.content,
+            ..Default::default()
+        };
+        self.describe_each(request).await
+    }
+
+    async fn describe_each(&self, mut rest: v1::DescribeRequest) -> Result<Vec<Result<Inode, Failure>>, ClientError> {
+        let mut inodes = Vec::with_capacity(rest.lins.len());
+        while !rest.lins.is_empty() {
+            let page = self.describe_page(&rest).await?;
+            rest.lins.drain(..page.len());
             for described in page {
                 inodes.push(match described {
-                    Ok(described) => self.with_all_xattrs(described, snapshot).await?,
+                    Ok(described) => self.with_all_xattrs(described, rest.snapshot).await?,
                     Err(failure) => Err(failure),
                 });
             }
@@ -120,32 +111,30 @@ impl Client {
     #[runtime::boxed]
     async fn describe_page(
         &self,
-        request: v1::DescribeRequest,
-    ) -> Result<Vec<Result<Described, wire::Failure>>, ClientError> {
+        request: &v1::DescribeRequest,
+    ) -> Result<Vec<Result<Described, Failure>>, ClientError> {
         let action = "stat";
         let response = call!(self, action, namespace.describe(request.clone())).await?;
         check_count(action, response.results.len(), served(action, &request.lins, response.remaining)?.len())?;
-        let described = response.results.into_iter().map(described).collect::<Result<Vec<_>, InvalidMessage>>();
-        described.map_err(|source| ClientError::InvalidResponse { action, source })
+        checked(action, response.results.into_iter().map(described).collect())
     }
 
     /// Fetches any extended attributes that did not fit in the first response.
     async fn with_all_xattrs(
         &self,
         Described { mut inode, mut more_xattrs }: Described,
-        snapshot: Option<SnapshotId>,
-    ) -> Result<Result<Inode, wire::Failure>, ClientError> {
+        snapshot: Option<u64>,
+    ) -> Result<Result<Inode, Failure>, ClientError> {
         while more_xattrs {
             let after = inode.xattrs.last().map(|(name, _)| name.clone()).unwrap_or_default();
             let request = v1::DescribeRequest {
                 lins: vec![inode.attributes.lin.get()],
-                snapshot: snapshot.map(SnapshotId::get),
+                snapshot,
                 with_xattrs: true,
-                with_content: false,
                 xattrs_after: after.clone(),
-                directories_may_lag: false,
+                ..Default::default()
             };
-            let page = match self.describe_page(request).await?.pop() {
+            let page = match self.describe_page(&request).await?.pop() {
                 Some(Ok(page)) => page,
                 Some(Err(failure)) => return Ok(Err(failure)),
                 None => break,
@@ -194,8 +183,7 @@ impl Client {
         if page.more && page.entries.is_empty() {
             return Err(ClientError::ResponseCount { action, found: 0, expected: limit as usize });
         }
-        let entries = page.entries.into_iter().map(entry).collect::<Result<Vec<_>, InvalidMessage>>();
-        Ok((entries.map_err(|source| ClientError::InvalidResponse { action, source })?, page.more))
+        Ok((checked(action, page.entries.into_iter().map(entry).collect())?, page.more))
     }
 
     /// Returns a page of a file's extents, starting at `offset`.
@@ -226,9 +214,8 @@ impl Client {
         let action = "list the extents";
         let request = v1::ListExtentsRequest { lin: lin.0, offset, limit, snapshot: snapshot.map(SnapshotId::get) };
         let page = call!(self, action, namespace.list_extents(request)).await?;
-        let extents = each(page.extents).map_err(|source| ClientError::InvalidResponse { action, source })?;
         Ok(ExtentPage {
-            extents,
+            extents: checked(action, each(page.extents))?,
             next_offset: page.next_offset,
             changed: Revision(page.changed),
             size: page.size,
@@ -273,4 +260,12 @@ impl Client {
             quota: response.quota.map(Lin),
         })
     }
+}
+
+fn only_inode(mut results: Vec<Result<Inode, Failure>>) -> Result<Inode, ClientError> {
+    let action = "stat";
+    results
+        .pop()
+        .ok_or(ClientError::missing(action, "results"))?
+        .map_err(|failure| ClientError::Rejected { action, failure })
 }

@@ -12,7 +12,7 @@ use types::{
 use wire::{ErrorCode, InvalidMessage, v1};
 
 use crate::connection::uploads::UploadSize;
-use crate::error::check_count;
+use crate::error::{check_count, checked};
 use crate::{ChangeResult, Client, ClientError, Session};
 
 /// The answer to [`Session::poll_recalls`].
@@ -90,9 +90,7 @@ impl Session {
         changes: Vec<ReplayedChange>,
     ) -> Result<Vec<ChangeResult>, ClientError> {
         let action = "apply logged changes";
-        let invalid = |source| ClientError::InvalidResponse { action, source };
-        let changes = changes.into_iter().map(ReplayedChange::into_message);
-        let changes = changes.collect::<Result<_, InvalidMessage>>().map_err(invalid)?;
+        let changes = checked(action, changes.into_iter().map(ReplayedChange::into_message).collect())?;
         let request = v1::ApplyLogRequest {
             session: self.id().0,
             epoch: position.epoch,
@@ -107,8 +105,7 @@ impl Session {
         let upload = self.client().router().uploads.start(UploadSize { plain: length, sent: length });
         let response = self.client().router().call(action, send).await.map_err(|error| self.or_expired(error))?;
         upload.finish(0);
-        let results = response.results.into_iter().map(ChangeResult::try_from);
-        let results = results.collect::<Result<Vec<_>, _>>().map_err(invalid)?;
+        let results: Vec<_> = checked(action, response.results.into_iter().map(ChangeResult::try_from).collect())?;
         let rejected = results.iter().position(Result::is_err);
         let count = request.changes.len();
         check_count(action, results.len(), rejected.map_or(count, |index| count.min(index + 1)))?;

@@ -17,9 +17,9 @@ use runtime::{Clock, OnError, Shutdown};
 use tokio::sync::{Notify, Semaphore};
 use tracing::{debug, warn};
 use types::{Attributes, Change, ErrorKind, Outcome, RequestKey, SessionId};
-use wire::{ErrorCode, Failure, InvalidMessage, v1};
+use wire::{ErrorCode, Failure, v1};
 
-use crate::error::check_count;
+use crate::error::{check_count, checked};
 use crate::session::batch::{Batch, batches};
 use crate::session::block_ids::{BlockIds, ReportMark};
 use crate::session::lease::Lease;
@@ -170,14 +170,13 @@ impl Client {
     /// As for [`Session::execute_one`].
     pub async fn execute_keyed(&self, key: RequestKey, change: Change) -> Result<Outcome, ClientError> {
         let action = EXECUTE;
-        let invalid = |source| ClientError::InvalidResponse { action, source };
-        let change = Some(v1::Change::try_from(change).map_err(invalid)?);
+        let change = Some(checked(action, v1::Change::try_from(change))?);
         let changes = vec![v1::NumberedChange { sequence: key.sequence, change }];
         let request = v1::ExecuteRequest { session: key.session.0, low_water: key.low_water, changes };
         let send = send_data!(request);
         let result = self.router().call(action, send).await?.results.pop();
         let result = result.ok_or(ClientError::missing(action, "results"))?;
-        ChangeResult::try_from(result).map_err(invalid)?.map_err(|failure| ClientError::Rejected { action, failure })
+        checked(action, ChangeResult::try_from(result))?.map_err(|failure| ClientError::Rejected { action, failure })
     }
 }
 
@@ -235,8 +234,7 @@ impl Session {
     #[runtime::boxed]
     pub async fn execute(&self, changes: Vec<Change>) -> Result<Vec<ChangeResult>, ClientError> {
         let mut results = Vec::with_capacity(changes.len());
-        let batches = batches(changes).map_err(|source| ClientError::InvalidResponse { action: EXECUTE, source })?;
-        for batch in batches {
+        for batch in checked(EXECUTE, batches(changes))? {
             match batch {
                 Batch::Request(changes) => results.extend(self.execute_batch(changes).await?),
                 Batch::TooLarge(failure) => results.push(Err(failure)),
@@ -250,9 +248,7 @@ impl Session {
     /// # Errors
     /// As for [`Session::execute`], and if the change is rejected.
     pub async fn execute_one(&self, action: &'static str, change: Change) -> Result<Outcome, ClientError> {
-        let results = self.execute(vec![change]).await?;
-        let result = results.into_iter().next().ok_or(ClientError::ResponseCount { action, found: 0, expected: 1 })?;
-        result.map_err(|failure| ClientError::Rejected { action, failure })
+        self.execute_all(action, vec![change]).await
     }
 
     /// Like [`Session::execute_one`], for a change that returns the attributes of an inode.
@@ -274,14 +270,14 @@ impl Session {
         // The semaphore is never closed.
         let _permit = shared.requests.acquire().await.map_err(|_| ClientError::Interrupted)?;
         let numbers = shared.begin(count).await;
-        let request = numbered(shared.id, &numbers, changes);
+        let number = |(sequence, change)| v1::NumberedChange { sequence, change: Some(change) };
+        let changes = (numbers.first..).zip(changes).map(number).collect();
+        let request = v1::ExecuteRequest { session: shared.id.0, low_water: numbers.low_water, changes };
         let send = send_data!(request);
         let sent = shared.lease.now();
         let response = shared.client.router().call(action, send).await?;
         check_count(action, response.results.len(), count)?;
-        let results =
-            response.results.into_iter().map(ChangeResult::try_from).collect::<Result<Vec<_>, InvalidMessage>>();
-        let results = results.map_err(|source| ClientError::InvalidResponse { action, source })?;
+        let results: Vec<_> = checked(action, response.results.into_iter().map(ChangeResult::try_from).collect())?;
         // The first change renews the lease, so either all changes see an expired session or none does.
         let expired = |result: &ChangeResult| matches!(result, Err(failure) if failure.code == ErrorCode::NoSession);
         if results.iter().any(expired) {
@@ -297,11 +293,9 @@ impl Session {
 
     /// Closes the session.
     pub async fn close(self) -> Result<(), ClientError> {
-        let session = self.shared.id.0;
         self.shared.ended.cancel();
-        call!(self.shared.client, "close the session", namespace.close_session(v1::CloseSessionRequest { session }))
-            .await
-            .map(drop)
+        let request = v1::CloseSessionRequest { session: self.id().0 };
+        call!(self.client(), "close the session", namespace.close_session(request)).await.map(drop)
     }
 }
 
@@ -348,12 +342,6 @@ async fn release(session: Weak<Shared>, clock: Clock, ended: Shutdown) {
             return;
         }
     }
-}
-
-fn numbered(session: SessionId, numbers: &InFlight<'_>, changes: Vec<v1::Change>) -> v1::ExecuteRequest {
-    let number = |(sequence, change)| v1::NumberedChange { sequence, change: Some(change) };
-    let changes = (numbers.first..).zip(changes).map(number).collect();
-    v1::ExecuteRequest { session: session.0, low_water: numbers.low_water, changes }
 }
 
 #[cfg(test)]

@@ -126,8 +126,10 @@ impl Weighter<Node, Versioned> for MapSize {
     }
 }
 
+type Maps = Cache<Node, Versioned, MapSize>;
+
 pub struct ExtentCache {
-    files: Mutex<Cache<Node, Versioned, MapSize>>,
+    files: Mutex<Maps>,
     invalidations: Invalidations,
 }
 
@@ -168,13 +170,8 @@ impl ExtentCache {
     pub fn learn_content(&self, node: Node, version: Version, content: &StoredContent, sent: Option<Stamp>) {
         match content {
             StoredContent::Inline(bytes) => {
-                self.learn(
-                    node,
-                    version,
-                    0..u64::MAX,
-                    &[FileExtent::Tail(Tail { offset: 0, bytes: bytes.clone() })],
-                    sent,
-                );
+                let tail = FileExtent::Tail(Tail { offset: 0, bytes: bytes.clone() });
+                self.learn(node, version, 0..u64::MAX, &[tail], sent);
             }
             StoredContent::Extents { extents, next_offset, .. } => {
                 self.learn(node, version, 0..next_offset.unwrap_or(u64::MAX), extents, sent);
@@ -207,12 +204,7 @@ impl ExtentCache {
     }
 }
 
-fn update(
-    files: &mut Cache<Node, Versioned, MapSize>,
-    node: Node,
-    version: Version,
-    change: impl FnOnce(&mut FileMap),
-) {
+fn update(files: &mut Maps, node: Node, version: Version, change: impl FnOnce(&mut FileMap)) {
     let cached = files.remove(&node).map(|(_, file)| file);
     let usable = cached.filter(|file| file.version == version && file.map.bytes < MAP_BYTES_MAX);
     let mut map = usable.map(|file| file.map).unwrap_or_default();

@@ -69,14 +69,11 @@ impl Fragments {
 
 impl Vfs {
     pub(crate) async fn defragment_in_background(self: Arc<Self>) {
-        let rounds = async {
-            loop {
-                let _ = self.clock.timeout(QUIET_TIME / 2, self.fragments.is_due.notified()).await;
-                for (lin, Written { ranges, requester, .. }) in self.fragments.take_due(self.clock.now()) {
-                    Requester::scope_of(requester, Box::pin(self.sessions.current().defragment(lin, ranges))).await;
-                }
+        loop {
+            let _ = self.clock.timeout(QUIET_TIME / 2, self.fragments.is_due.notified()).await;
+            for (lin, Written { ranges, requester, .. }) in self.fragments.take_due(self.clock.now()) {
+                Requester::scope_of(requester, Box::pin(self.sessions.current().defragment(lin, ranges))).await;
             }
-        };
-        let _: Option<()> = self.tasks.shutdown().unless_cancelled(rounds).await;
+        }
     }
 }

@@ -39,7 +39,8 @@ pub use granted_locks::GrantedLocks;
 pub use lock_shares::LockShares;
 pub use range::Fallocate;
 pub use read::BlockCache;
-pub use write::WriteMode;
+pub use write::{Pending, WriteMode};
+pub use write_back::Purpose;
 
 use self::write::WriteState;
 use crate::log::queue::Body;
@@ -211,9 +212,7 @@ impl Vfs {
                     None => Box::pin(self.open_in_cluster(&file, &mut handle, mode)).await?,
                 };
                 self.allowance.forget_file(lin, attributes.owner());
-                let mut stat = self.stat_of(node, attributes).await?;
-                pending.inspect(|pending| pending.apply_to(&mut stat.attributes));
-                Ok(stat)
+                self.stat_after(pending, node, attributes).await
             };
             match opened.await {
                 Ok(stat) => {
@@ -364,8 +363,8 @@ impl Vfs {
     }
 
     pub(crate) async fn update_handles_periodically(self: Arc<Self>) {
-        let shutdown = self.tasks.shutdown();
-        while shutdown.unless_cancelled(self.clock.sleep(HANDLE_UPDATE_INTERVAL)).await.is_some() {
+        loop {
+            self.clock.sleep(HANDLE_UPDATE_INTERVAL).await;
             self.register_open_files();
         }
     }
@@ -373,8 +372,8 @@ impl Vfs {
     /// Renews the lock lease while any lock is held. Also registers the files that are open under leases, because the cluster
     /// keeps unregistered ones only for some minutes after a revocation.
     pub(crate) async fn keep_alive(self: Arc<Self>) {
-        let shutdown = self.tasks.shutdown();
-        while shutdown.unless_cancelled(self.clock.sleep(LOCK_LEASE / 5)).await.is_some() {
+        loop {
+            self.clock.sleep(LOCK_LEASE / 5).await;
             let files: Vec<_> = self.open_files.lock().keys().copied().collect();
             files.into_iter().for_each(|lin| self.register_if_open(lin));
             if !self.lock_shares.lock().is_empty() {

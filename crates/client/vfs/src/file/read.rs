@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::{Client, ClientError, Parts, Piece};
+use client::{Client, ClientError, Parts, Piece, block_extents};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::future::try_join_all;
@@ -120,13 +120,8 @@ impl ReadHistory {
     /// Records the extents of a sequential read, and returns the blocks that earlier reads have left behind.
     fn pass(&mut self, parts: &[FileExtent]) -> Vec<BlockId> {
         let behind = self.finished.drain(..self.finished.len().saturating_sub(BLOCKS_BEHIND_MAX)).collect();
-        for part in parts {
-            if let FileExtent::Block(extent) = part
-                && extent.block_offset.saturating_add(extent.length) == extent.block_length
-            {
-                self.finished.push_back(extent.block);
-            }
-        }
+        let ends_block = |extent: &&Extent| extent.block_offset.saturating_add(extent.length) == extent.block_length;
+        self.finished.extend(block_extents(parts).filter(ends_block).map(|extent| extent.block));
         behind
     }
 }
@@ -224,11 +219,7 @@ impl Vfs {
         }
         while position < range.end {
             let (page, end) = Box::pin(self.fetch_extents(stat, position)).await?;
-            parts.extend(
-                page.iter()
-                    .filter(|extent| extent.end() > position)
-                    .filter_map(|extent| extent.clip(position, range.end)),
-            );
+            parts.extend(page.iter().filter_map(|extent| extent.clip(position, range.end)));
             position = self.extents.collect(stat.node, stat.version, end.min(range.end)..range.end, &mut parts);
         }
         Ok(parts)
@@ -286,15 +277,8 @@ impl Vfs {
     /// Returns one extent for each block that is not cached.
     fn uncached_blocks(&self, parts: Vec<FileExtent>) -> Vec<Extent> {
         let mut seen = HashSet::new();
-        let uncached = |part| match part {
-            FileExtent::Block(extent)
-                if seen.insert(extent.block) && !self.blocks.blocks.contains_key(&extent.block) =>
-            {
-                Some(extent)
-            }
-            _ => None,
-        };
-        parts.into_iter().filter_map(uncached).collect()
+        let is_uncached = |extent: &&Extent| !self.blocks.blocks.contains_key(&extent.block);
+        block_extents(&parts).filter(|extent| seen.insert(extent.block)).filter(is_uncached).cloned().collect()
     }
 
     /// Prefetches blocks ahead of a sequential read of `range`, and evicts those behind it.
@@ -320,11 +304,9 @@ impl Vfs {
         let start = reads.announced.max(reads.prefetched).max(reads.position);
         if start < end {
             let end = end.next_multiple_of(Client::ANNOUNCE_STEP);
-            let (mut parts, known) = self.extents_ahead(stat, start..end);
-            parts.retain(
-                |part| matches!(part, FileExtent::Block(extent) if !self.blocks.blocks.contains_key(&extent.block)),
-            );
-            self.client.announce_reads(stat.node.lin, stat.node.snapshot(), parts.iter());
+            let (parts, known) = self.extents_ahead(stat, start..end);
+            let uncached = block_extents(&parts).filter(|extent| !self.blocks.blocks.contains_key(&extent.block));
+            self.client.announce_reads(stat.node.lin, stat.node.snapshot(), uncached);
             reads.announced = known;
         }
     }

@@ -44,9 +44,7 @@ impl Vfs {
         let sent = self.stamp();
         let attributes = read.await?;
         self.remember(node, &attributes, sent);
-        let mut stat = self.stat_of(node, attributes).await?;
-        pending.inspect(|pending| pending.apply_to(&mut stat.attributes));
-        Ok(stat)
+        self.stat_after(pending, node, attributes).await
     }
 
     /// Saves the next removal or replacement of a name its request for the inode. The name was looked up after `sent`.

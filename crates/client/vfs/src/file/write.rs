@@ -201,12 +201,7 @@ impl OpenFile {
         for batch in state.in_flight.iter().filter(|batch| !batch.appending) {
             let ranges = &batch.update.ranges;
             let first = ranges.partition_point(|piece| piece.range().end <= range.start);
-            for piece in ranges.iter().skip(first).take_while(|piece| piece.offset < range.end) {
-                let offset = piece.offset.max(range.start);
-                let end = piece.range().end.min(range.end);
-                let bytes = piece.bytes.slice((offset - piece.offset) as usize..(end - piece.offset) as usize);
-                pieces.push(Piece { offset, bytes });
-            }
+            pieces.extend(ranges.iter().skip(first).map_while(|piece| piece.clip(range.start, range.end)));
         }
         if !state.appending {
             pieces.extend(state.buffer.read(range));

@@ -525,12 +525,7 @@ impl Vfs {
         Box::pin(async move { self.flush_all_for(Purpose::Flush).await })
     }
 
-    /// Like [`Self::flush_all`], but does not wait for write-throughs.
-    pub(crate) async fn flush_accepted(self: &Arc<Self>) -> Result<()> {
-        self.flush_all_for(Purpose::EndAllowance).await
-    }
-
-    async fn flush_all_for(self: &Arc<Self>, purpose: Purpose) -> Result<()> {
+    pub(crate) async fn flush_all_for(self: &Arc<Self>, purpose: Purpose) -> Result<()> {
         let files: Vec<_> = self.open_files.lock().values().filter(|file| file.pending().is_some()).cloned().collect();
         let written =
             futures::future::join_all(files.iter().map(|file| self.write_back_for(file, purpose)).collect::<Vec<_>>())
@@ -540,8 +535,8 @@ impl Vfs {
     }
 
     pub(crate) async fn write_back_periodically(self: Arc<Self>) {
-        let shutdown = self.tasks.shutdown();
-        while shutdown.unless_cancelled(self.clock.sleep(WRITE_BACK_INTERVAL)).await.is_some() {
+        loop {
+            self.clock.sleep(WRITE_BACK_INTERVAL).await;
             let files: Vec<_> = self.open_files.lock().values().cloned().collect();
             let now = self.clock.now();
             for file in files {

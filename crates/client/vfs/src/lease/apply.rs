@@ -11,7 +11,7 @@ use types::{
     XATTR_CAPABILITY,
 };
 
-use super::tree::{Covered, Entry, LeasedTree, Listed};
+use super::tree::{Covered, Directory, Entry, LeasedTree, Listed};
 use crate::attributes::SET_ID;
 
 /// Only the cluster knows a directory's depth, which it limits. Every so many levels, it gets to check.
@@ -111,12 +111,9 @@ impl LeasedTree {
     fn create(&mut self, create: &Create, now: Timestamp) -> Option<Vec<Lin>> {
         let Create { parent, name, inode: new, .. } = create;
         let lin = create.lin?;
-        let directory = self.directory(*parent)?;
-        let origin = directory.origin;
-        let depth = directory.depth + 1;
-        let since = directory.since;
+        let &Directory { origin, depth, since, .. } = self.directory(*parent)?;
         let is_certain = match new.kind {
-            FileKind::Directory => depth <= DEPTH_MAX,
+            FileKind::Directory => depth < DEPTH_MAX,
             FileKind::Symlink => (1..=SYMLINK_LENGTH_MAX).contains(&new.target.len()),
             kind => !kind.is_device() && new.mode & SET_ID == 0,
         };
@@ -145,7 +142,7 @@ impl LeasedTree {
             let directory = self.grant(lin, LeaseMode::Exclusive, since);
             directory.listed = Listed::Everything;
             directory.origin = origin;
-            directory.depth = depth;
+            directory.depth = depth + 1;
             covering = lin;
         }
         let covered = Covered {

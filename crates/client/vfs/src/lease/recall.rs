@@ -20,15 +20,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl Vfs {
     pub(crate) async fn answer_recalls(self: Arc<Self>) {
-        let rounds = async {
-            loop {
-                if !Box::pin(self.renew_leases()).await {
-                    self.clock.sleep(RETRY_DELAY).await;
-                }
-                self.end_unprotected_caches().await;
+        loop {
+            if !Box::pin(self.renew_leases()).await {
+                self.clock.sleep(RETRY_DELAY).await;
             }
-        };
-        let _: Option<()> = self.tasks.shutdown().unless_cancelled(rounds).await;
+            self.end_unprotected_caches().await;
+        }
     }
 
     /// Polls once, and extends the validity of the leases if all recalls could be answered. Returns whether it did.

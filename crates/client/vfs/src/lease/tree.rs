@@ -30,6 +30,11 @@ pub enum Listed {
 }
 
 impl Listed {
+    /// Returns how far a page of a listing reaches.
+    pub fn end_of(page: &[(Name, Entry)], has_more: bool) -> Self {
+        page.last().filter(|_| has_more).map_or(Self::Everything, |(name, _)| Self::Through(name.clone()))
+    }
+
     fn includes(&self, name: &Name) -> bool {
         match self {
             Self::Nothing => false,

@@ -38,6 +38,7 @@ pub const ABANDONED: &str = "the mount ended before the cluster had confirmed th
 const LOSSES_MAX: usize = 65_536;
 
 /// Connects the sender with those who append to the log or wait for it.
+#[derive(Default)]
 pub struct Signals {
     has_work: Notify,
     progress: watch::Sender<Progress>,
@@ -52,12 +53,6 @@ struct Progress {
     /// How often the sender has timed out or been refused, and the latest error.
     failures: u64,
     error: Option<Error>,
-}
-
-impl Signals {
-    pub fn new() -> Self {
-        Self { has_work: Notify::new(), progress: watch::Sender::default(), abandoned: Shutdown::new() }
-    }
 }
 
 /// The errors that rescued or failed changes leave behind, for as long as the client has not stopped.

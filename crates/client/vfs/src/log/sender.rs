@@ -41,22 +41,22 @@ struct Sender {
 
 impl Vfs {
     pub(crate) async fn send_log(self: Arc<Self>) {
-        let shutdown = self.tasks.shutdown();
         let session = self.sessions.current();
         let abandoned = self.signals.abandoned.clone();
         let position = LogPosition::default();
         let mut sender = Sender { vfs: self, session, position, batch: VecDeque::new(), is_sent: false, replay: None };
-        let work = async {
-            abandoned.unless_cancelled(Box::pin(sender.run())).await;
-            sender.rescue_everything().await;
-        };
-        shutdown.unless_cancelled(Box::pin(work)).await;
+        abandoned.unless_cancelled(Box::pin(sender.run())).await;
+        sender.rescue_everything().await;
     }
 
     /// Wakes those who wait for the log, and fails them if there is an error.
     pub(super) fn report_progress(&self, error: Option<Error>) {
         let local = self.local.lock();
-        self.signals.progress.send_modify(|progress| progress.update(local.log.completed(), error));
+        self.signals.progress.send_modify(|progress| {
+            progress.completed = local.log.completed();
+            progress.failures += u64::from(error.is_some());
+            progress.error = error.or(progress.error);
+        });
     }
 }
 
@@ -233,13 +233,5 @@ impl Sender {
             self.begin_replay().give_up(Cause::new(ABANDONED));
             self.vfs.signals.has_work.notified().await;
         }
-    }
-}
-
-impl super::Progress {
-    fn update(&mut self, completed: u64, error: Option<Error>) {
-        self.completed = completed;
-        self.failures += u64::from(error.is_some());
-        self.error = error.or(self.error);
     }
 }
