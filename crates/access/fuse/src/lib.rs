@@ -127,8 +127,8 @@ impl Mount {
         tasks: &Tasks,
     ) -> Result<Self, MountError> {
         let source = "holdfast-repository".to_owned();
-        let mut config = config(&MountOptions { source, read_only: true, allow_other, suid: false, dev: false });
-        config.mount_options.retain(|option| allow_other || *option != MountOption::DefaultPermissions);
+        let config =
+            config(&MountOptions { source, read_only: true, allow_other, suid: false, dev: false }, allow_other);
         let filesystem = Backups::new(repository, backups, allow_other, tasks.clone());
         let mounted = mount_point(path).and_then(|path| {
             let session = fuser::Session::new(filesystem, &path, &config)?;
@@ -139,8 +139,7 @@ impl Mount {
 
     fn start(filesystem: Filesystem, path: &Path, options: &MountOptions, tasks: &Tasks) -> Result<Self, MountError> {
         let mounted = mount_point(path).and_then(move |path| {
-            let mut config = config(options);
-            config.mount_options.retain(|option| !filesystem.is_pinned() || *option != MountOption::DefaultPermissions);
+            let config = config(options, !filesystem.is_pinned());
             let session = fuser::Session::new(filesystem.clone(), &path, &config)?;
             filesystem.set_notifier(session.notifier());
             raise_read_ahead(&path);
@@ -203,17 +202,17 @@ fn mount_point(path: &Path) -> io::Result<PathBuf> {
     if path.metadata()?.is_dir() { Ok(path) } else { Err(io::ErrorKind::NotADirectory.into()) }
 }
 
-fn config(options: &MountOptions) -> Config {
+fn config(options: &MountOptions, checks_permissions: bool) -> Config {
     let mut config = Config::default();
     config.mount_options = vec![
         MountOption::FSName(options.source.clone()),
         MountOption::CUSTOM("subtype=holdfast".to_owned()),
-        MountOption::DefaultPermissions,
         MountOption::NoAtime,
         if options.read_only { MountOption::RO } else { MountOption::RW },
         if options.suid { MountOption::Suid } else { MountOption::NoSuid },
         if options.dev { MountOption::Dev } else { MountOption::NoDev },
     ];
+    config.mount_options.extend(checks_permissions.then_some(MountOption::DefaultPermissions));
     config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
     config
 }

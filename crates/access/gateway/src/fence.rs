@@ -118,7 +118,7 @@ impl Gateway {
 
     /// Returns the open connections to an address.
     pub fn connections_to(&self, ip: IpAddr) -> BTreeSet<AddressConnection> {
-        let Some(lease) = self.leases.lock().get(&ip).cloned() else { return BTreeSet::new() };
+        let Some(lease) = self.lease(ip) else { return BTreeSet::new() };
         lease.connections.lock().iter().filter_map(|connection| Some(*connection.upgrade()?)).collect()
     }
 

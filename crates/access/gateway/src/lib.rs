@@ -115,16 +115,12 @@ impl Gateway {
         }
         let address = Some(address.to_canonical());
         let origin = Origin { protocol: Protocol::Nfs, uid: Some(uid), address, is_verified: false };
-        self.access_as(self.confined_caller(export, credentials, Actor { principal: None, origin })?).await
+        self.export_access(export, credentials, Actor { principal: None, origin }).await
     }
 
-    /// Like [`Self::access`], for a client of the API, whose groups are never replaced, and which must be able to search
-    /// the whole path to a file.
-    pub async fn api_access(&self, export: &Export, credentials: Credentials, actor: Actor) -> Result<Access> {
-        self.access_as(self.confined_caller(export, credentials, actor)?).await
-    }
-
-    fn confined_caller(&self, export: &Export, credentials: Credentials, actor: Actor) -> Result<Caller> {
+    /// Like [`Self::access`], for any protocol, and without replacing the groups. Unless the actor uses NFS, it must be able to
+    /// search the whole path to a file.
+    pub async fn export_access(&self, export: &Export, credentials: Credentials, actor: Actor) -> Result<Access> {
         let subject = export.subject(credentials.clone());
         let uses_handles = actor.origin.protocol == Protocol::Nfs;
         let complete = |view: namespace::View| {
@@ -133,13 +129,9 @@ impl Gateway {
             Ok::<_, ClusterError>((self.state.complete_subject(&view, subject, uses_handles)?, is_blocked))
         };
         let (subject, is_blocked) = self.state.peek(complete).map_err(errno)?;
-        Ok(Caller {
-            subject: Some(subject),
-            requester: Some(Requester::relaying(&actor, Some((export.name.clone(), credentials)))),
-            actor: Some(actor),
-            audits_reads: export.audit_reads,
-            is_blocked,
-        })
+        let requester = Some(Requester::relaying(&actor, Some((export.name.clone(), credentials))));
+        let audits_reads = export.audit_reads;
+        self.access_as(Caller { subject: Some(subject), requester, actor: Some(actor), audits_reads, is_blocked }).await
     }
 
     /// Starts an administrator's request, which may do anything in the whole file system. The caller has just made a

@@ -210,7 +210,7 @@ impl Caller {
         let admission = admit(context, request).await?;
         let actor = admission.attribution.actor;
         let access = match admission.export.zip(admission.subject) {
-            Some((export, subject)) => context.gateway.api_access(&export, subject.credentials, actor).await,
+            Some((export, subject)) => context.gateway.export_access(&export, subject.credentials, actor).await,
             None => context.gateway.admin_access(actor).await,
         };
         access.map_err(|error| status("/", error))

@@ -70,17 +70,6 @@ impl NamespaceService {
         };
         Ok(blocking(move || read(view)).await?)
     }
-
-    async fn propose_for_session(
-        &self,
-        admission: &Admission,
-        session: SessionId,
-        operation: Operation,
-    ) -> Result<Outcome, Status> {
-        let context = self.0.context()?;
-        admission.check_session(context, session).await?;
-        Ok(context.state.propose(operation).await?)
-    }
 }
 
 /// Adapts a read of the current state for a standby cluster, whose clients must see the last completely applied backup
@@ -123,9 +112,13 @@ impl Namespace for NamespaceService {
         let context = self.0.context()?;
         let admission = self.admit(&request).await?;
         let session = SessionId(request.into_inner().session);
-        match self.propose_for_session(&admission, session, Operation::CloseSession { session }).await {
+        let close = async {
+            admission.check_session(context, session).await?;
+            context.state.propose(Operation::CloseSession { session }).await
+        };
+        match close.await.map_err(Failure::from) {
             // A session that no longer exists counts as closed, so that the request can be repeated.
-            Err(status) if Failure::from(status.clone()).code != ErrorCode::NoSession => Err(status),
+            Err(failure) if failure.code != ErrorCode::NoSession => Err(failure.into()),
             _ => {
                 context.sessions.release(session);
                 Ok(Response::new(v1::CloseSessionResponse {}))
@@ -137,10 +130,10 @@ impl Namespace for NamespaceService {
         &self,
         request: Request<v1::RaiseBlockMarkRequest>,
     ) -> RpcResult<v1::RaiseBlockMarkResponse> {
-        let admission = admit_holder(self.0.context()?, &request, Some(SessionId(request.get_ref().session))).await?;
-        let v1::RaiseBlockMarkRequest { session, mark } = request.into_inner();
-        let session = SessionId(session);
-        self.propose_for_session(&admission, session, Operation::RaiseBlockMark { session, mark }).await?;
+        let context = self.0.context()?;
+        let session = SessionId(request.get_ref().session);
+        admit_holder(context, &request, Some(session)).await?.check_session(context, session).await?;
+        context.state.propose(Operation::RaiseBlockMark { session, mark: request.into_inner().mark }).await?;
         Ok(Response::new(v1::RaiseBlockMarkResponse {}))
     }
 

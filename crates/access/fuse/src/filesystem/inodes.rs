@@ -57,11 +57,12 @@ impl KernelInode {
 
 impl KernelInodes {
     /// Records that the kernel has been given an entry for an inode.
-    pub fn look_up(&self, ino: INodeNo, stat: &Stat) {
+    pub fn look_up(&self, ino: INodeNo, stat: &Stat, location: Option<Location>) {
         let new = || KernelInode { pages: stat.version, ..KernelInode::default() };
         let mut inodes = self.0.lock();
         let inode = inodes.entry(ino).or_insert_with(new);
         inode.lookups += 1;
+        inode.location = location.map(Box::new).or(inode.location.take());
         inode.report(stat);
     }
 
@@ -92,10 +93,6 @@ impl KernelInodes {
     /// Returns whether the kernel's size of a file may be above `size` bytes.
     pub fn extends_beyond(&self, ino: INodeNo, size: u64) -> bool {
         self.with(ino, |inode| inode.size > size).unwrap_or(false)
-    }
-
-    pub fn locate(&self, ino: INodeNo, location: Location) {
-        self.with(ino, |inode| inode.location = Some(Box::new(location)));
     }
 
     pub fn location(&self, ino: INodeNo) -> Option<Location> {

@@ -18,21 +18,13 @@ use crate::convert;
 const POLL_MIN: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(100);
 
+/// A request to acquire or release a lock.
 #[derive(Clone, Copy)]
-pub(super) enum LockChange {
-    Release(Lock),
-    Try(Lock),
-    Wait(Lock),
-}
-
-impl LockChange {
-    pub(super) const fn new(lock: Lock, lock_type: i32, wait: bool) -> Self {
-        match (lock_type, wait) {
-            (convert::F_UNLCK, _) => Self::Release(lock),
-            (_, false) => Self::Try(lock),
-            (_, true) => Self::Wait(lock),
-        }
-    }
+pub(super) struct LockChange {
+    pub lock: Lock,
+    /// As in `fcntl(2)`.
+    pub lock_type: i32,
+    pub wait: bool,
 }
 
 impl Filesystem {
@@ -41,18 +33,17 @@ impl Filesystem {
         request: &Request,
         ino: INodeNo,
         fh: FileHandle,
-        change: LockChange,
+        LockChange { lock, lock_type, wait }: LockChange,
         reply: ReplyEmpty,
     ) {
         let call = self.opener(request, fh);
-        let signal = call.signal();
+        let signal = wait.then(|| call.signal());
         let user = request.uid().unwrap_or(u32::MAX);
         serve!(call, reply, |fs| {
             let file = fs.files.get(fh)?;
-            match change {
-                LockChange::Release(lock) => fs.vfs.unlock(&file.handle, lock.kind, lock.owner, lock.range).await,
-                LockChange::Try(lock) => fs.lock(ino, &file, lock, user, None).await,
-                LockChange::Wait(lock) => fs.lock(ino, &file, lock, user, Some(signal)).await,
+            match lock_type {
+                convert::F_UNLCK => fs.vfs.unlock(&file.handle, lock.kind, lock.owner, lock.range).await,
+                _ => fs.lock(ino, &file, lock, user, signal).await,
             }
         });
     }

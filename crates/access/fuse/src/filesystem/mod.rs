@@ -193,10 +193,7 @@ impl State {
     /// Records that the kernel is being given an entry.
     fn hand_out(self: &Arc<Self>, found: &Found) {
         let ino = found.attr.ino;
-        self.inodes.look_up(ino, &found.stat);
-        if let Some(location) = &found.location {
-            self.inodes.locate(ino, location.clone());
-        }
+        self.inodes.look_up(ino, &found.stat, found.location.clone());
         // The entry renews the kernel's attributes, so it may never ask for them itself.
         if self.inodes.is_open_with_stale_pages(ino, found.stat.version) {
             self.revalidate_later(ino, found.stat.clone());

@@ -429,7 +429,7 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyEmpty,
     ) {
         let lock = convert::lock(owner, start, end, lock_type);
-        self.change_lock(request, ino, fh, LockChange::new(lock, lock_type, wait), reply);
+        self.change_lock(request, ino, fh, LockChange { lock, lock_type, wait }, reply);
     }
 
     fn flock(
@@ -444,7 +444,7 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyEmpty,
     ) {
         let lock = Lock { kind: LockKind::Whole, ..convert::lock(owner, 0, u64::MAX, lock_type) };
-        self.change_lock(request, ino, fh, LockChange::new(lock, lock_type, wait), reply);
+        self.change_lock(request, ino, fh, LockChange { lock, lock_type, wait }, reply);
     }
 
     fn fallocate(

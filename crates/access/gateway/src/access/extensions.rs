@@ -78,23 +78,19 @@ impl Access {
     /// Like [`Self::openers`], including those that have opened the file under a lease. Their leases are recalled, which makes
     /// them commit their handles.
     pub async fn all_openers(&self, node: Node) -> Result<Vec<SessionId>> {
-        self.read_holders(node, move |view| {
-            view.check_unleased(node.lin)?;
-            Ok(Vec::<()>::new())
-        })
-        .await?;
+        self.read_holders(node, move |view| Ok(view.check_unleased(node.lin)?)).await?;
         self.openers(node).await
     }
 
     /// Unlike [`Self::read_state`], this sees everything that has been committed since the request began.
-    async fn read_holders<T: Send + 'static>(
+    async fn read_holders<T: Default + Send + 'static>(
         &self,
         node: Node,
-        read: impl FnOnce(namespace::View) -> Result<Vec<T>, ClusterError> + Copy + Send + Sync + 'static,
-    ) -> Result<Vec<T>> {
+        read: impl FnOnce(namespace::View) -> Result<T, ClusterError> + Copy + Send + Sync + 'static,
+    ) -> Result<T> {
         self.authorize(node, Need::Open).await?;
         if node.view != View::Head {
-            return Ok(Vec::new());
+            return Ok(T::default());
         }
         let read = move |view: namespace::View| {
             view.check_leases(Accessor::default(), [node.lin])?;

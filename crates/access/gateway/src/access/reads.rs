@@ -39,18 +39,17 @@ impl Access {
     }
 
     pub(super) async fn stat_for(&self, node: Node, need: Need) -> Result<Stat> {
-        let read = self.read_authorized(node, need, Rows::OfInode, move |view| view.stat(node.lin));
+        let read = self.read_authorized(node, need, move |view| view.stat(node.lin));
         self.vfs().stat_with(node, Box::pin(read)).await
     }
 
     pub(super) async fn authorize(&self, node: Node, need: Need) -> Result<()> {
-        self.read_authorized(node, need, Rows::OfInode, |_| Ok(())).await
+        self.read_authorized(node, need, |_| Ok(())).await
     }
 
     /// Looks up a name that is not virtual.
     pub(super) async fn find_entry(&self, directory: Node, name: Name) -> Result<Node> {
-        let entry =
-            self.read_authorized(directory, Need::Search, Rows::OfInode, move |view| view.lookup(directory.lin, &name));
+        let entry = self.read_authorized(directory, Need::Search, move |view| view.lookup(directory.lin, &name));
         Ok(Node { lin: entry.await?.lin, ..directory })
     }
 
@@ -85,13 +84,7 @@ impl Access {
         self.vfs().load_content_with(file, Box::pin(read)).await
     }
 
-    async fn read_authorized<T: Send + 'static>(
-        &self,
-        node: Node,
-        need: Need,
-        rows: Rows,
-        read: impl Query<T>,
-    ) -> Result<T> {
+    async fn read_authorized<T: Send + 'static>(&self, node: Node, need: Need, read: impl Query<T>) -> Result<T> {
         if !matches!(need, Need::Attributes | Need::Open) {
             self.ensure_unblocked(node)?;
         }
@@ -100,7 +93,7 @@ impl Access {
             subject.map_or(Ok(()), |subject| view.authorize(&subject, node.lin, need))?;
             read(view)
         };
-        let result = self.read_state(node, rows, read).await;
+        let result = self.read_state(node, Rows::OfInode, read).await;
         if matches!(result, Err(Error(Errno::ACCESS | Errno::ROFS))) {
             self.audit_denial(node);
         }

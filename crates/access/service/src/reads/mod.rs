@@ -7,6 +7,7 @@ use prost::Message as _;
 use types::{
     Account, Acl, Attributes, FileKind, LEASED_LINKS_MAX, Lin, Name, Quota, Revision, SPARSE_SIZE_MIN, Subject,
 };
+use wire::v1::describe_result::Result as Described;
 use wire::{Failure, v1};
 
 use super::admission::Admission;
@@ -30,8 +31,7 @@ pub fn walk(
     let mut at = view.stat(start)?;
     let mut steps = Vec::with_capacity(names.len() + 1);
     for name in names {
-        let lin = at.lin;
-        let kind = at.kind;
+        let Attributes { lin, kind, .. } = at;
         steps.push(at.into());
         if kind != FileKind::Directory {
             return Ok(steps);
@@ -104,27 +104,21 @@ pub fn describe(
 ) -> Result<v1::DescribeResponse, ClusterError> {
     let mut results = Vec::new();
     let mut length = 0;
-    let mut is_full = false;
     let mut after = Some(&request.xattrs_after).filter(|name| !name.is_empty());
     for &lin in &request.lins {
-        if is_full {
-            break;
-        }
         let room = RESPONSE_BYTES.saturating_sub(length);
         let result = match inode(view, admission, Lin(lin), request, after.take(), room) {
-            Ok(inode) => {
-                is_full = inode.more_xattrs;
-                v1::describe_result::Result::Inode(inode)
-            }
-            Err(ClusterError::Operation(rejected)) => {
-                v1::describe_result::Result::Error(Failure::from(rejected).into())
-            }
+            Ok(inode) => Described::Inode(inode),
+            Err(ClusterError::Operation(rejected)) => Described::Error(Failure::from(rejected).into()),
             Err(failed) => return Err(failed),
         };
+        let is_cut_off = matches!(&result, Described::Inode(inode) if inode.more_xattrs);
         let result = v1::DescribeResult { result: Some(result) };
         length += result.encoded_len();
-        is_full |= length >= RESPONSE_BYTES;
         results.push(result);
+        if is_cut_off || length >= RESPONSE_BYTES {
+            break;
+        }
     }
     let remaining = u32::try_from(request.lins.len() - results.len()).unwrap_or(u32::MAX);
     Ok(v1::DescribeResponse { results, remaining })
