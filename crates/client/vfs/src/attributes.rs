@@ -255,6 +255,9 @@ impl Vfs {
         let tenure = handle.map_or_else(|| self.tenure(), |handle| self.tenure_of(handle));
         self.resume_cached_writes(lin).await;
         handle.map_or(Ok(()), |handle| self.check_locks(handle).and(self.check_client_cache(handle)))?;
+        if handle.is_none() && changes.size.is_some() {
+            self.check_may_overwrite(lin).await?;
+        }
         // A later write-back would otherwise undo a truncation or overwrite the new mtime.
         self.write_back_node(node).await;
         let changes_acl = match changes.mode {

@@ -6,7 +6,7 @@ use types::{Attributes, FileKind, LeaseMode, Lin, Name, Permissions, Snapshot, S
 use crate::cache::Stamp;
 use crate::lease::tree::{Entry, Listed};
 use crate::node::SNAPSHOT_ALIAS;
-use crate::{Node, Requester, Result, SNAPSHOT_DIRECTORY, Stat, Vfs, View};
+use crate::{Job, Node, Requester, Result, SNAPSHOT_DIRECTORY, Stat, Vfs, View};
 
 const PAGE_ENTRIES: u32 = 1024;
 
@@ -17,6 +17,14 @@ pub struct DirectoryReader {
     /// concurrent changes never cause an unrelated entry to be skipped or repeated.
     page_starts: Vec<(usize, Option<Name>)>,
     page: Option<Page>,
+}
+
+/// A directory that a job has open, and may be working through.
+#[derive(Clone)]
+pub struct OpenDirectory {
+    pub lin: Lin,
+    pub job: Job,
+    pub requester: Option<Requester>,
 }
 
 struct Page {
@@ -81,6 +89,18 @@ impl DirectoryReader {
 }
 
 impl Vfs {
+    /// Notes that a job has opened a directory. If another client moves that during a revocation, the job cannot go on to empty it.
+    pub fn open_directory(&self, handle: u64, node: Node, job: Option<Job>) {
+        if let (Ok(lin), Some(job)) = (node.writable(), job) {
+            self.open_directories.lock().insert(handle, OpenDirectory { lin, job, requester: Requester::current() });
+        }
+    }
+
+    /// Forgets a handle that was passed to [`Self::open_directory`].
+    pub fn release_directory(&self, handle: u64) {
+        self.open_directories.lock().remove(&handle);
+    }
+
     /// Returns the current attributes of a listed entry, usually without a request.
     ///
     /// # Errors

@@ -41,7 +41,7 @@ mod unmount;
 mod windows_acl;
 mod xattr;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
@@ -65,7 +65,7 @@ pub use front_end::FrontEnd;
 pub use lease::client_caches::BreakLeases;
 pub use namespace::{NewFile, Renamed};
 pub use node::{Node, SNAPSHOT_DIRECTORY, View};
-pub use program::Program;
+pub use program::{Job, Program};
 pub use session::MOUNT_LABEL;
 pub use unmount::Backlog;
 pub use windows_acl::{AclUpdate, FileAcls, WINDOWS_ACL, WindowsAcls};
@@ -76,6 +76,7 @@ use crate::access_lists::KnownLists;
 use crate::allowance::Allowance;
 use crate::attributes::{DetailsCache, details_cache};
 use crate::cache::AttributeCache;
+use crate::directory::OpenDirectory;
 use crate::fail_stop::FailStop;
 use crate::file::{BlockCache, ExtentCache, Fragments, LockShares, OpenFile};
 use crate::lease::Local;
@@ -111,6 +112,8 @@ pub struct Vfs {
     accesses: AccessTracker,
     access_lists: Mutex<KnownLists>,
     open_files: Mutex<HashMap<Lin, Arc<OpenFile>>>,
+    /// By the front end's handle.
+    open_directories: Mutex<BTreeMap<u64, OpenDirectory>>,
     /// Bytes that have been written but neither logged nor committed, over all files.
     dirty_bytes: AtomicUsize,
     /// See [`Version`].
@@ -155,6 +158,7 @@ impl Vfs {
             accesses: AccessTracker::new(),
             access_lists: Mutex::default(),
             open_files: Mutex::default(),
+            open_directories: Mutex::default(),
             dirty_bytes: AtomicUsize::new(0),
             discards: AtomicU64::new(0),
             fail_stop: OnceLock::new(),

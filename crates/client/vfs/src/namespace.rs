@@ -17,7 +17,7 @@ use crate::attributes::{Details, SET_GID};
 use crate::cache::Stamp;
 use crate::lease::tree::{Entry, Listed};
 use crate::node::SNAPSHOT_DIRECTORY;
-use crate::{Node, Result, Stat, Vfs, View};
+use crate::{Job, Node, Result, Stat, Vfs, View};
 
 /// The first lookup in a leased directory fetches this many entries, which saves requests for its other names.
 const LOOKUP_PAGE_ENTRIES: u32 = 256;
@@ -41,6 +41,8 @@ pub struct NewFile {
     pub atime: Option<Timestamp>,
     /// The modification time; by default the current time.
     pub mtime: Option<Timestamp>,
+    /// Whether a regular file is opened with `O_EXCL`.
+    pub is_exclusive: bool,
 }
 
 /// The inodes that the two names of a rename referred to before it.
@@ -55,7 +57,17 @@ pub struct Renamed {
 impl NewFile {
     /// Describes a file without a umask, target or device number.
     pub const fn new(kind: FileKind, mode: u32, creator: FileOwner) -> Self {
-        Self { kind, mode, umask: 0, creator, target: Bytes::new(), device: None, atime: None, mtime: None }
+        Self {
+            kind,
+            mode,
+            umask: 0,
+            creator,
+            target: Bytes::new(),
+            device: None,
+            atime: None,
+            mtime: None,
+            is_exclusive: false,
+        }
     }
 
     /// Applies the umask, and the directory's set-group-ID bit and encoded default ACL.
@@ -220,7 +232,7 @@ impl Vfs {
     pub fn create(self: &Arc<Self>, parent: Node, name: Name, new: NewFile) -> BoxFuture<'_, Result<Stat>> {
         Box::pin(async move {
             let create = self.prepare_create(parent, name, new).await?;
-            match self.log_create(create.clone()).await {
+            match self.log_create(create.clone(), Job::current()).await {
                 Some(stat) => Ok(stat),
                 None => Box::pin(self.commit_create(create)).await,
             }
@@ -236,7 +248,7 @@ impl Vfs {
         Ok(new.into_create(&directory, default_acl, name))
     }
 
-    pub(crate) async fn log_create(self: &Arc<Self>, mut create: Create) -> Option<Stat> {
+    pub(crate) async fn log_create(self: &Arc<Self>, mut create: Create, claimant: Option<Job>) -> Option<Stat> {
         let directory = self.own_directory(create.parent).await?;
         self.load_entry(create.parent, &create.name).await.ok()?;
         if let Some(who) = self.credentials() {
@@ -247,7 +259,7 @@ impl Vfs {
             return None;
         }
         let inode = create.inode.clone();
-        let attributes = self.log_change(&Change::Create(create))?.attributes?;
+        let attributes = self.log_claim(&Change::Create(create), claimant)?.attributes?;
         Some(self.created(attributes, inode))
     }
 
@@ -417,7 +429,10 @@ impl Vfs {
             }
             // A file must not be replaced by one whose data is still buffered, or could not be committed.
             if let Some(source) = source {
-                self.flush_intact(source).await.or_else(|error| if target.is_some() { Err(error) } else { Ok(()) })?;
+                let flushed = self.flush_intact(source).await;
+                if target.is_some() || self.local.lock().losses.is_unfinished(source) {
+                    flushed?;
+                }
             }
             let _unlinking = target.filter(|_| mode == RenameMode::Replace).map(|lin| self.prepare_unlink(lin));
             let rename = Rename { from_parent, from_name: from.1, to_parent, to_name: to.1, mode };

@@ -150,7 +150,9 @@ impl Vfs {
 
     /// Like [`Self::tenure`], for a change through a handle.
     pub(crate) fn tenure_of(&self, handle: &crate::FileHandle) -> Tenure {
-        Tenure { opened_in: handle.opened_in, ..self.tenure_for(handle.program) }
+        let tenure = self.tenure_for(handle.program);
+        let is_fenced = tenure.is_fenced || self.local.lock().lost_names.fences(handle.job, handle.node().lin);
+        Tenure { opened_in: handle.opened_in, is_fenced, ..tenure }
     }
 
     /// Fails with `EIO` if the end of a standby's test has reverted the file since the tenure's handle was opened.

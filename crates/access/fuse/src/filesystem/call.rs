@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::RequestId;
-use nix::unistd::{Pid, getsid};
+use nix::unistd::{Pid, getpgid, getsid};
 use quick_cache::sync::Cache;
 use runtime::{Clock, Shutdown};
 use rustix::io::Errno;
 use tokio::time::Instant;
 use types::{Credentials, Protocol};
-use vfs::{Program, Relay, Requester, Result};
+use vfs::{Job, Program, Relay, Requester, Result};
 
 use super::{Filesystem, State};
 
@@ -31,6 +31,7 @@ pub(super) struct Call {
     id: RequestId,
     thread: u32,
     program: Program,
+    pub(super) job: Option<Job>,
     /// `None` for an unrestricted request.
     requester: Option<Requester>,
     /// Whether it fails with `EACCES` instead of running.
@@ -115,6 +116,13 @@ impl Filesystem {
         session.filter(|id| *id != 0).map_or(Program::User(uid), Program::Session)
     }
 
+    /// All threads outside the mount's PID namespace count as one job.
+    fn job(&self, thread: u32) -> Option<Job> {
+        let thread = (thread != 0).then(|| Pid::from_raw(thread.cast_signed()));
+        let group = || thread.and_then(|thread| getpgid(Some(thread)).ok()).map_or(0, Pid::as_raw);
+        (!self.0.is_for_server).then(|| Job(group()))
+    }
+
     fn call(&self, request: &fuser::Request, requester: Option<Requester>) -> Call {
         let state = Arc::clone(&self.0);
         Call {
@@ -122,6 +130,7 @@ impl Filesystem {
             id: request.request_id(),
             thread: request.pid(),
             program: self.program(Process::of(request)),
+            job: self.job(request.pid()),
             requester,
             is_refused: false,
             interrupted: Errno::INTR,
@@ -167,13 +176,13 @@ impl Call {
         operation: impl Future<Output = Result<T>> + Send + 'static,
         respond: impl FnOnce(&Arc<State>, Result<T>) + Send + 'static,
     ) {
-        let Self { state, id, program, requester, is_refused, interrupted, signal, .. } = self;
+        let Self { state, id, program, job, requester, is_refused, interrupted, signal, .. } = self;
         let runtime = state.runtime.clone();
         let _context = runtime.enter();
         if is_refused {
             return respond(&state, Err(Errno::ACCESS.into()));
         }
-        let mut operation = Box::pin(program.scope(Requester::scope_of(requester, operation)));
+        let mut operation = Box::pin(program.scope(Job::scope(job, Requester::scope_of(requester, operation))));
         let tasks = state.tasks.clone();
         let request = async move {
             let interruption = async {

@@ -221,7 +221,8 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyCreate,
     ) {
         let name = convert::name(name);
-        let new = convert::new_file(owner, FileKind::File, mode, umask);
+        let is_exclusive = oflags(flags).contains(OFlags::EXCL);
+        let new = NewFile { is_exclusive, ..convert::new_file(owner, FileKind::File, mode, umask) };
         let call = self.caller(request).changing();
         let caller = Process::of(request);
         let flags = oflags(flags);
@@ -321,9 +322,14 @@ impl fuser::Filesystem for Filesystem {
         serve!(self.opener(request, fh).changing(), reply, |fs| fs.vfs.sync(&fs.files.get(fh)?.handle).await);
     }
 
-    fn opendir(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn opendir(&self, request: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         match self.0.node(ino) {
-            Ok(node) => reply.opened(self.0.directories.insert(DirectoryReader::new(node).into()), FopenFlags::empty()),
+            Ok(node) => {
+                let handle = self.0.directories.insert(DirectoryReader::new(node).into());
+                let call = self.caller(request);
+                call.now(|| self.0.vfs.open_directory(handle.0, node, call.job));
+                reply.opened(handle, FopenFlags::empty());
+            }
             Err(error) => reply.error(convert::errno(error)),
         }
     }
@@ -343,6 +349,7 @@ impl fuser::Filesystem for Filesystem {
 
     fn releasedir(&self, _: &Request, _: INodeNo, fh: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
         drop(self.0.directories.remove(fh));
+        self.0.vfs.release_directory(fh.0);
         reply.ok();
     }
 

@@ -32,8 +32,8 @@ use types::{Change, ErrorKind, Lin, Timestamp};
 use wire::{Requester, v1};
 
 pub use self::lost_names::LostNames;
-pub use self::paths::Location;
-use self::paths::{Names, Resolver};
+use self::paths::Resolver;
+pub use self::paths::{Location, Names};
 use self::rescue::Entry;
 pub use self::rescue::check_rescue_directory;
 use crate::lease::tree::LeasedTree;

@@ -165,6 +165,7 @@ mod tests {
             sequence: 0,
             body: Body::Change(change),
             is_append: false,
+            claimant: None,
             time: NOW,
             requester: None,
             affected: vec![lin],

@@ -234,8 +234,15 @@ mod tests {
         let ranges = vec![Piece { offset, bytes: "data".into() }];
         let update = FileUpdate { lin: Lin(lin), created_in: None, ranges, mtime: NOW, attributes: None };
         let body = Body::Write(update);
-        let record =
-            Record { sequence: 0, body, time: NOW, requester: None, affected: vec![Lin(lin)], is_append: false };
+        let record = Record {
+            sequence: 0,
+            body,
+            time: NOW,
+            requester: None,
+            affected: vec![Lin(lin)],
+            is_append: false,
+            claimant: None,
+        };
         Entry { path: path.into(), change: Unapplied { record, cause: Cause::new("a reason") } }
     }
 

@@ -50,7 +50,15 @@ impl GrantedLocks {
                 let body = Body::Change(Change::Lock { lin, lock });
                 let requester = requester.clone();
                 let affected = vec![lin];
-                records.push(Record { sequence: Self::RECLAIM, body, time, requester, affected, is_append: false });
+                records.push(Record {
+                    sequence: Self::RECLAIM,
+                    body,
+                    time,
+                    requester,
+                    affected,
+                    is_append: false,
+                    claimant: None,
+                });
             }
         }
         records

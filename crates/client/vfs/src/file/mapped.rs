@@ -177,7 +177,7 @@ impl Vfs {
                 state.mappings.note_conflict(None);
             }
         }
-        self.local.lock().losses.mark_incomplete(file.lin);
+        self.local.lock().losses.mark_incomplete(file.lin, false);
         self.discard_cached_data();
         if self.write_to_copy(file, update).await? { Ok(()) } else { Err(Errno::IO.into()) }
     }

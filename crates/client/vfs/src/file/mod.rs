@@ -44,7 +44,7 @@ pub use write_back::Purpose;
 
 use self::write::WriteState;
 use crate::log::queue::Body;
-use crate::{NewFile, Node, Program, Requester, Result, Stat, Vfs};
+use crate::{Job, NewFile, Node, Program, Requester, Result, Stat, Vfs};
 
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 const HANDLE_UPDATE_INTERVAL: Duration = Duration::from_millis(500);
@@ -119,6 +119,7 @@ pub struct FileHandle {
     reads: Mutex<read::ReadHistory>,
     opener: Option<Requester>,
     pub(crate) program: Option<Program>,
+    pub(crate) job: Option<Job>,
     /// The content of a small file that was opened without registering it.
     inline: Option<Bytes>,
     pub(crate) is_creator: bool,
@@ -141,6 +142,7 @@ impl FileHandle {
             reads: Mutex::default(),
             opener,
             program: Program::current(),
+            job: Job::current(),
             inline: None,
             is_creator: false,
             is_cached: false,
@@ -198,7 +200,7 @@ impl Vfs {
             let opened = async {
                 if mode == OpenMode::Write {
                     Box::pin(self.detect_revocation(lin)).await?;
-                    self.check_not_in_lost_directory(lin).await?;
+                    self.check_may_overwrite(lin).await?;
                     self.own(lin).await;
                 }
                 self.prepare_client_cache(&file, mode).await;
@@ -270,9 +272,10 @@ impl Vfs {
         new: NewFile,
     ) -> BoxFuture<'_, Result<(Stat, FileHandle)>> {
         Box::pin(async move {
+            let claimant = Job::current().filter(|_| new.is_exclusive);
             let mut create = self.prepare_create(parent, name, new).await?;
             create.open = true;
-            if let Some(stat) = self.log_create(create.clone()).await {
+            if let Some(stat) = self.log_create(create.clone(), claimant).await {
                 let file = self.add_handle(stat.node.lin, true);
                 // The lease may have been recalled just now.
                 self.register_unless_covered(&file);

@@ -81,8 +81,15 @@ pub(super) fn records_of(mut update: FileUpdate, requester: Option<Requester>) -
     let lin = update.lin;
     let time = update.mtime;
     let attributes = update.attributes.take().map(|changes| Body::Change(Change::SetAttributes { lin, changes }));
-    let record =
-        |body| Record { sequence: 0, body, time, requester: requester.clone(), affected: vec![lin], is_append: false };
+    let record = |body| Record {
+        sequence: 0,
+        body,
+        time,
+        requester: requester.clone(),
+        affected: vec![lin],
+        is_append: false,
+        claimant: None,
+    };
     std::iter::once(Body::Write(update)).chain(attributes).map(record).collect()
 }
 
@@ -333,7 +340,15 @@ impl Vfs {
         self.extents.write(lin, version, &update.ranges.iter().map(tail).collect::<Vec<_>>());
         let body = Body::Write(FileUpdate { attributes: None, ..update.clone() });
         let requester = state.writer.clone();
-        let write = Record { sequence: 0, body, time, requester, affected: vec![lin], is_append: state.appending };
+        let write = Record {
+            sequence: 0,
+            body,
+            time,
+            requester,
+            affected: vec![lin],
+            is_append: state.appending,
+            claimant: None,
+        };
         self.append_record(&mut local, write);
         if let Some(changes) = update.attributes.take() {
             let change = Change::SetAttributes { lin, changes };

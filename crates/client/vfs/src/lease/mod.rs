@@ -31,8 +31,8 @@ use crate::cache::Stamp;
 use crate::fail_stop::LostNames;
 use crate::file::GrantedLocks;
 use crate::log::Losses;
-use crate::log::queue::{Body, Queue};
-use crate::{CACHE_TTL, Node, Vfs, View};
+use crate::log::queue::{Body, Queue, Record};
+use crate::{CACHE_TTL, Job, Node, Requester, Vfs, View};
 
 /// How long the front end may cache a name in a leased directory. A recall waits for that, because invalidating the kernel's
 /// entries needs locks that a blocked system call may hold.
@@ -380,6 +380,11 @@ impl Vfs {
 
     /// Applies a change locally and appends it to the log, if it can be. The caller has reserved the room that it takes.
     pub(crate) fn log_change(&self, change: &Change) -> Option<Logged> {
+        self.log_claim(change, None)
+    }
+
+    /// Like [`Self::log_change`], with a [`Record::claimant`].
+    pub(crate) fn log_claim(&self, change: &Change, claimant: Option<Job>) -> Option<Logged> {
         self.ensure_unblocked().ok()?;
         let who = self.credentials();
         let mut local = self.leases().filter(|_| self.allowance.is_open())?;
@@ -408,7 +413,10 @@ impl Vfs {
             change => local.tree.apply(change, time)?,
         };
         let attributes = affected.first().and_then(|lin| local.tree.attributes(*lin)).cloned();
-        self.append(&mut local, Body::Change(change), time, affected);
+        let body = Body::Change(change);
+        let requester = Requester::current();
+        let record = Record { sequence: 0, body, time, requester, affected, is_append: false, claimant };
+        self.append_record(&mut local, record);
         Some(Logged { attributes })
     }
 

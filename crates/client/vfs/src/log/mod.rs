@@ -18,7 +18,7 @@ mod sender;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use runtime::Shutdown;
 use rustix::io::Errno;
@@ -28,7 +28,7 @@ use wire::Requester;
 
 use self::queue::{Body, Record};
 use crate::lease::Local;
-use crate::{Error, Result, Vfs};
+use crate::{Error, Job, Result, Vfs};
 
 /// A record that only takes up a position.
 pub const NO_CHANGE: Change = Change::ReleaseLeases { recalls: Vec::new() };
@@ -63,6 +63,8 @@ pub struct Losses {
     /// For each user who has lost a change, the error that the user's next `fsync` of any file reports.
     unreported: HashMap<Option<u32>, Error>,
     inodes: HashMap<Lin, Loss>,
+    /// The files whose next `fsync` fails, because what was written under their names is in conflict copies.
+    diverted: HashSet<Lin>,
     /// The number of all losses.
     count: u64,
     /// Each user's latest error, with the value that `count` had before it.
@@ -72,6 +74,8 @@ pub struct Losses {
 struct Loss {
     error: Error,
     is_reported: bool,
+    /// See [`Losses::is_unfinished`].
+    is_unfinished: bool,
 }
 
 impl Losses {
@@ -85,7 +89,8 @@ impl Losses {
         if self.inodes.len() >= LOSSES_MAX {
             self.inodes.clear();
         }
-        self.inodes.extend(lost.affected.first().map(|lin| (*lin, Loss { error, is_reported: false })));
+        self.inodes
+            .extend(lost.affected.first().map(|lin| (*lin, Loss { error, is_reported: false, is_unfinished: false })));
     }
 
     /// Fails a user's waiting `fsync` calls, or else the next, because a change has not been applied as it was made.
@@ -118,10 +123,13 @@ impl Losses {
 
     /// Returns the error for a user's `fsync` of an inode. A loss is reported once to its user, and once for its inode.
     fn report(&mut self, lin: Lin, user: Option<u32>) -> Option<Error> {
+        if self.diverted.remove(&lin) && self.inodes.get(&lin).is_none_or(|loss| loss.is_reported) {
+            return self.unreported.remove(&user).or(Some(Errno::IO.into()));
+        }
         // A program that syncs again after an error has had the chance to write its data again.
         let unreported = self.inodes.remove(&lin).filter(|loss| !loss.is_reported);
         let own = unreported.map(|loss| loss.error);
-        self.inodes.extend(own.map(|error| (lin, Loss { error, is_reported: true })));
+        self.inodes.extend(own.map(|error| (lin, Loss { error, is_reported: true, is_unfinished: false })));
         own.or(self.unreported.remove(&user))
     }
 
@@ -131,18 +139,32 @@ impl Losses {
     }
 
     /// Keeps a file from replacing another, because some of its writes are in a conflict copy instead.
-    pub fn mark_incomplete(&mut self, lin: Lin) {
-        self.inodes.entry(lin).or_insert(Loss { error: Errno::IO.into(), is_reported: true });
+    pub fn mark_incomplete(&mut self, lin: Lin, is_unfinished: bool) {
+        self.inodes.entry(lin).or_insert(Loss { error: Errno::IO.into(), is_reported: true, is_unfinished });
+        self.mark_diverted(lin);
+    }
+
+    /// Fails the next `fsync` of a file, through any descriptor.
+    pub fn mark_diverted(&mut self, lin: Lin) {
+        self.diverted.insert(lin);
+    }
+
+    /// Returns whether a file has only the first part of a program's writes, rather than another client's version. It must not be
+    /// published under any name.
+    pub fn is_unfinished(&self, lin: Lin) -> bool {
+        self.inodes.get(&lin).is_some_and(|loss| loss.is_unfinished)
     }
 
     /// Forgets the files whose losses need no further report, because the alert about them has been dismissed.
     pub fn forget_reported(&mut self) {
         self.inodes.retain(|_, loss| !loss.is_reported);
+        self.diverted.clear();
     }
 
     /// Forgets the loss of a file's changes, because a program has emptied it.
     pub fn forget(&mut self, lin: Lin) {
         self.inodes.remove(&lin);
+        self.diverted.remove(&lin);
     }
 }
 
@@ -161,7 +183,10 @@ impl Vfs {
         time: Timestamp,
         affected: Vec<Lin>,
     ) {
-        self.append_record(local, Record { sequence: 0, body, time, requester, affected, is_append: false });
+        self.append_record(
+            local,
+            Record { sequence: 0, body, time, requester, affected, is_append: false, claimant: None },
+        );
     }
 
     /// Appends a record, ignoring its sequence number.
@@ -261,6 +286,7 @@ impl Vfs {
         let unreported = self.local.lock().losses.report(lin, user);
         // Several programs may have waited for the same replay.
         let meanwhile = self.local.lock().losses.of_user_since(user, before);
-        self.stopped_by().or(unreported).or(meanwhile).map_or(drained, Err)
+        let fence = self.local.lock().lost_names.lift_fences(Job::current()).then(|| Errno::IO.into());
+        self.stopped_by().or(unreported).or(meanwhile).or(fence).map_or(drained, Err)
     }
 }

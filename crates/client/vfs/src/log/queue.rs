@@ -8,6 +8,8 @@ use tokio::time::Instant;
 use types::{AttributeChanges, Change, Content, Create, INLINE_LENGTH_MAX, Lin, Name, NewInode, Timestamp};
 use wire::Requester;
 
+use crate::Job;
+
 /// The most records and bytes in one request.
 const BATCH_RECORDS_MAX: usize = 512;
 const BATCH_BYTES_MAX: usize = 3 << 20;
@@ -43,6 +45,8 @@ pub struct Record {
     pub affected: Vec<Lin>,
     /// Whether it is a write with `O_APPEND`, whose offset is right only while no other client has changed the file.
     pub is_append: bool,
+    /// The job that has made this `mkdir` or exclusive create, and may be using the name as a lock.
+    pub claimant: Option<Job>,
 }
 
 /// A name in a directory.

@@ -13,7 +13,7 @@ use crate::Error;
 use crate::lease::tests::{DIRECTORY, FILE, NOW, create};
 
 fn record(body: Body) -> Record {
-    Record { sequence: 0, body, time: NOW, requester: None, affected: vec![FILE], is_append: false }
+    Record { sequence: 0, body, time: NOW, requester: None, affected: vec![FILE], is_append: false, claimant: None }
 }
 
 fn create_file() -> Record {

@@ -12,12 +12,13 @@ use types::{
     AttributeChanges, FileKind, FileOwner, LeaseMode, Lin, Lock, LockKind, LockMode, LockRange, Name, Removal,
     RenameMode,
 };
-use vfs::{FileHandle, FrontEnd, NewFile, Node, OpenMode, Vfs, WriteMode};
+use vfs::{FileHandle, FrontEnd, Job, NewFile, Node, OpenMode, Vfs, WriteMode};
 use wire::{Endpoint, v1};
 
 use crate::harness::{Daemons, simulate};
 use crate::proxy::Proxy;
 
+const JOB: Job = Job(1);
 const LOCK: Lock = Lock { kind: LockKind::Whole, owner: 1, range: LockRange::ALL, mode: LockMode::Exclusive };
 
 fn new(kind: FileKind) -> NewFile {
@@ -62,12 +63,18 @@ impl Host {
         }
     }
 
+    /// The commands that start with `%` belong to one job, and the others to none.
     async fn execute(&self, command: &str) -> vfs::Result<()> {
+        let job = command.starts_with('%').then_some(JOB);
+        Job::scope(job, Box::pin(self.call(command.trim_start_matches('%')))).await
+    }
+
+    async fn call(&self, command: &str) -> vfs::Result<()> {
         let mut words = command.split(' ');
         let [verb, path, argument] = [(); 3].map(|()| words.next().unwrap_or_default());
         let vfs = &self.vfs;
         if verb == "sync" {
-            return vfs.sync_directory(self.directory).await;
+            return vfs.sync_directory(self.node(path).await?).await;
         }
         let (parent, name) = self.entry(path).await?;
         match verb {
@@ -85,8 +92,10 @@ impl Host {
                 let changes = AttributeChanges { mtime: Some(vfs.now()), ..AttributeChanges::default() };
                 vfs.set_attributes(self.node(path).await?, changes).await.map(drop)
             }
+            "opendir" => self.node(path).await.map(|node| vfs.open_directory(0, node, Some(JOB))),
             "create" => {
-                let (_, file) = vfs.create_and_open(parent, name, new(FileKind::File)).await?;
+                let new = NewFile { is_exclusive: true, ..new(FileKind::File) };
+                let (_, file) = vfs.create_and_open(parent, name, new).await?;
                 self.write(file, WriteMode::At(0), argument).await
             }
             "write" | "append" => {
@@ -332,7 +341,7 @@ fn files_of_a_moved_directory_stay() {
     };
     let skipped: &[&str] = &["/raw/a (not removed)", "/shoot (not removed)"];
     let removal = case("rm shoot/raw/a; rmdir shoot/raw; rmdir shoot", "archive(shoot(raw(a=0)))", skipped);
-    let secret = case("chmod shoot/raw/a; write shoot/raw/a 1", "archive(shoot(raw(a=0 a!*=1)))", &["(not changed)"]);
+    let secret = case("chmod shoot/raw/a; write shoot/raw/a 1", "archive(shoot(raw(a*=0 a!*=1)))", &["(not changed)"]);
     check_all(3, [removal, secret]);
 }
 
@@ -359,7 +368,8 @@ fn data_stays_private_if_the_change_that_protects_it_is_skipped() {
         alert: &["/a (not removed)"],
     };
     let moved = case("rm a; mv b d/b; write d/b 1; chmod d/b 644", "a=2 b=0 d(b!*=1 e())");
-    check_all(3, [moved, case("rm a; chmod d; create d/e/f 1", "a=2 b=0 d(e(f!*=1))")]);
+    let written = case("rm a; write b 1; chmod b", "a=2 b*=0 b!*=1 d(e())");
+    check_all(3, [moved, written, case("rm a; chmod d; create d/e/f 1", "a=2 b=0 d(e(f!*=1))")]);
 }
 
 #[test]
@@ -374,10 +384,57 @@ fn file_whose_writes_went_to_a_copy_replaces_no_other() {
             alert: &["/new.conflict-"],
         };
         let laptop = network.check(case).await;
-        laptop.refuses("mv new old").await;
+        laptop.refuses("sync new; mv new old; mv new free").await;
         let dismissal = v1::DismissAlertRequest { code: "changes_lost".to_owned(), ..Default::default() };
         network.admin.dismiss_alert(dismissal).await.unwrap();
         laptop.run("mv new old").await;
+    });
+}
+
+#[test]
+fn job_that_has_lost_a_name_changes_no_older_file_until_it_releases_the_name() {
+    simulate(async || {
+        let network = Network::at_level(3).await;
+        let case = |laptop, desktop, after| Case { before: "create a 0", laptop, desktop, after, alert: &["/lock"] };
+        let laptop = network.check(case("%create lock 1", "create lock 2", "a=0 lock=2 lock!=1")).await;
+        laptop.run("write a 1; %create new 1; %write new 2").await;
+        laptop.refuses("sync lock; write lock 1; %write a 1; %mv new a; %rm a; %rm lock").await;
+        laptop.run("%write a 1").await;
+        let laptop = network.check(case("%mkdir lock", "mkdir lock; rmdir lock", "a=0 lock!()")).await;
+        laptop.refuses("%write a 1; %sync").await;
+        laptop.run("%write a 1").await;
+        network.check(case("%mkdir lock; %rmdir lock", "mkdir lock", "a=0 lock()")).await.run("%write a 1").await;
+    });
+}
+
+#[test]
+fn name_without_a_winner_is_not_lost() {
+    simulate(async || {
+        let case = Case {
+            before: "create a 0; mkdir build; create build/o 0",
+            laptop: "write a 1; rm build/o; rmdir build; %mkdir build",
+            desktop: "write a 2",
+            after: "a=2 a!=1 build(o=0) build!()",
+            alert: &["/build (not removed)"],
+        };
+        Network::at_level(3).await.check(case).await.run("%rm build/o; %rmdir build; mv a theirs").await;
+    });
+}
+
+#[test]
+fn job_does_not_empty_an_open_directory_that_was_moved_in_an_outage() {
+    simulate(async || {
+        let case = Case {
+            before: "create x 0; mkdir shoot; mkdir shoot/raw; create shoot/raw/a 0; create shoot/raw/b 0",
+            laptop: "opendir shoot; rm x",
+            desktop: "mv shoot kept; write x 2",
+            after: "kept(raw(a=0 b=0)) x=2",
+            alert: &["/shoot (moved while in use)"],
+        };
+        let network = Network::at_level(3).await;
+        let laptop = network.check(case).await;
+        laptop.run("rm kept/raw/a; %rm x").await;
+        laptop.refuses("%rm kept/raw/b").await;
     });
 }
 

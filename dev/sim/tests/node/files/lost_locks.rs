@@ -154,6 +154,27 @@ fn conflict_fails_every_waiting_sync() {
 }
 
 #[test]
+fn conflict_in_an_unwritable_directory_does_not_stop_the_mount() {
+    simulate(async || {
+        let hosts = Box::pin(Hosts::new(LeaseMode::Exclusive)).await;
+        let Hosts { laptop, desktop, .. } = &hosts;
+        let directory = laptop.create(ROOT, name("d"), new(FileKind::Directory)).await.unwrap().node;
+        let file = create(laptop, directory, "f", b"0").await;
+        laptop.write(&file, WriteMode::At(0), b"1").await.unwrap();
+        laptop.flush(&file).await.unwrap();
+        hosts.cable.cut();
+        hosts.evict_laptop().await;
+        let read_only = types::AttributeChanges { mode: Some(0o555), ..Default::default() };
+        desktop.set_attributes(directory, read_only).await.unwrap();
+        let empty = types::AttributeChanges { size: Some(0), ..Default::default() };
+        desktop.set_attributes(file.node(), empty).await.unwrap();
+        hosts.cable.release();
+        assert_eq!(laptop.sync_directory(ROOT).await, Err(Errno::ACCESS.into()));
+        create(laptop, ROOT, "later", b"1").await;
+    });
+}
+
+#[test]
 fn conflict_copy_grants_nothing_to_another_group() {
     simulate(async || {
         let hosts = Box::pin(Hosts::new(LeaseMode::Shared)).await;

@@ -20,7 +20,7 @@ use crate::{Result, Vfs};
 pub struct NewCopy {
     /// The file whose current content it starts with.
     pub source: Option<Lin>,
-    /// Has the name of the original.
+    /// Has the name and the modification time of the original.
     pub create: Create,
 }
 
@@ -102,6 +102,7 @@ impl Vfs {
         let mut inode = NewInode {
             uid: original.attributes.uid,
             gid: original.attributes.gid,
+            mtime: Some(original.attributes.mtime),
             xattrs: original.xattrs.into_iter().filter(|(name, _)| name == Acl::ACCESS).collect(),
             ..NewInode::new(FileKind::File, original.attributes.mode & 0o777)
         };
@@ -115,14 +116,19 @@ impl Vfs {
 }
 
 impl super::Replay {
+    /// Returns whether any remaining step changes a file's data.
+    pub(super) fn will_write(&self, lin: Lin) -> bool {
+        let mut records = self.steps.iter().map(|step| &step.record);
+        records.any(|record| record.lin() == lin && matches!(Kind::of(record), Kind::Write | Kind::Truncate))
+    }
+
     /// Skips the first step, a rename or a link, and leaves a conflict copy at its destination. The program believes the file to
     /// be there, and may go on to remove or reuse the old name.
     pub(super) async fn skip_move(&mut self) -> Result<(), ClientError> {
         let Some(first) = self.steps.front().map(|step| step.record.clone()) else { return Ok(()) };
-        let of_file = || self.steps.iter().map(|step| &step.record).filter(|record| record.lin() == first.lin());
-        let is_written = of_file().any(|record| matches!(Kind::of(record), Kind::Write | Kind::Truncate));
-        let is_temporary = of_file().any(|record| record.removed_link() == first.added_link());
-        if is_written {
+        let mut of_file = self.steps.iter().map(|step| &step.record).filter(|record| record.lin() == first.lin());
+        let is_temporary = of_file.any(|record| record.removed_link() == first.added_link());
+        if self.will_write(first.lin()) {
             // The copy that takes those writes makes the move instead.
             self.plan.note_skipped(&first);
             return self.copy().await;
@@ -157,7 +163,7 @@ impl super::Replay {
     }
 }
 
-fn is_transient(error: &ClientError) -> bool {
+pub fn is_transient(error: &ClientError) -> bool {
     error.kind() == ErrorKind::Unavailable || error.code() == ErrorCode::NoSession
 }
 

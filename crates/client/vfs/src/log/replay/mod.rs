@@ -7,6 +7,7 @@
 //! next request may differ. The replay holds no leases, so nobody can revoke it, however slow it is.
 
 mod copy;
+mod guard;
 mod plan;
 
 use std::collections::VecDeque;
@@ -22,9 +23,10 @@ use types::{Acl, Change, ErrorKind, Lin, LogPosition, ResumedLog, Timestamp};
 use wire::{ErrorCode, Failure, Requester};
 
 use self::copy::{conflict_tag, into_append, redirect};
+use self::guard::Place;
 use self::plan::{Action, Alias, Kind, Plan, make_private};
 use super::outgoing::{Outgoing, stage};
-use super::queue::{Body, Record};
+use super::queue::{Body, Link, Record};
 use super::sender::{ACTION, RETRY_DELAY};
 use crate::fail_stop::{Cause, LOST_LOCK, Location, Unapplied};
 use crate::file::GrantedLocks;
@@ -67,6 +69,8 @@ pub struct Replay {
     /// What remains to be done. Conflict copies redirect these records, and add buffered writes.
     steps: VecDeque<Outgoing>,
     plan: Plan,
+    /// The places of open directories that have yet to be checked.
+    places: Vec<Place>,
     /// The reason for the latest rescue, which is also that for the records that depend on it.
     cause: Cause,
     /// The rescued records that have not been handed over yet.
@@ -88,11 +92,13 @@ impl Replay {
         is_sent: bool,
     ) -> Self {
         let open_files: Vec<Lin> = vfs.open_files.lock().keys().copied().collect();
+        let open_directories: Vec<_> = vfs.open_directories.lock().values().cloned().collect();
         let mut local = vfs.local.lock();
         let unsent = local.log.take_unsent();
         steps.extend(Outgoing::all(&mut local.log, unsent));
         let originals: Vec<_> = steps.iter().map(|step| step.record.clone()).collect();
         vfs.remember_names(&local.tree, &originals, &open_files);
+        let places = Place::all(&local.tree, &open_directories, &originals);
         local.forget_leases();
         vfs.allowance.close();
         drop(local);
@@ -104,6 +110,7 @@ impl Replay {
             is_sent,
             originals: originals.into(),
             steps,
+            places,
             cause: Cause::new("an earlier change was rescued"),
             unapplied: Arc::default(),
             limit: REQUEST_RECORDS_MAX / 8,
@@ -218,6 +225,7 @@ impl Replay {
     }
 
     async fn send_all(&mut self) -> Result<(), Setback> {
+        Box::pin(self.find_moves()).await.map_err(Setback::of_first)?;
         loop {
             self.complete_before(self.steps.front().map(|step| step.record.sequence));
             let Some(Outgoing { record, .. }) = self.steps.front() else { return Ok(()) };
@@ -232,6 +240,11 @@ impl Replay {
                 Action::Skip if record.added_link().is_some() && self.vfs.can_rescue() => {
                     Requester::scope_of(requester, Box::pin(self.skip_move())).await.map_err(Setback::of_first)?
                 }
+                Action::Skip if Kind::of(record) == Kind::Permissions => {
+                    let restriction = Box::pin(self.restrict(record.lin()));
+                    Requester::scope_of(requester, restriction).await.map_err(Setback::of_first)?;
+                    self.settle(action);
+                }
                 _ => self.settle(action),
             }
         }
@@ -243,6 +256,7 @@ impl Replay {
             && let Some(link) = record.added_link()
         {
             let user = record.user();
+            Box::pin(self.find_winner(record, &link)).await.map_err(Setback::of_first)?;
             Box::pin(self.directory_for(link.parent, user)).await.map_err(Setback::of_first)?;
         }
         let count = self.request_length();
@@ -340,6 +354,10 @@ impl Replay {
                 if kind == Kind::Rename && is_taken && self.plan.created.contains(&record.lin()) {
                     self.plan.saved.insert(record.lin());
                 }
+                if is_taken {
+                    self.vfs.local.lock().lost_names.learn_rival(&record, None);
+                }
+                self.plan.is_denied |= error.kind() == ErrorKind::Denied;
                 Action::Contest
             }
             _ if is_taken && self.plan.collisions < COLLISIONS_MAX => {
@@ -354,6 +372,7 @@ impl Replay {
             self.hold_back(&record);
         }
         if is_refused || action == Action::Rescue {
+            self.plan.rescues_conflict = !is_refused && !self.plan.is_denied && error.kind() == ErrorKind::Denied;
             self.cause = Cause::from(error);
         }
         self.settle(action);
@@ -437,7 +456,12 @@ impl Replay {
     async fn copy(&mut self) -> Result<(), ClientError> {
         let Some(first) = self.steps.front().map(|step| step.record.clone()) else { return Ok(()) };
         let lin = first.lin();
+        Box::pin(self.restrict(lin)).await?;
         let mut new = self.vfs.describe_copy(&self.session, lin).await?;
+        let link = Link { parent: new.create.parent, name: new.create.name.clone() };
+        Box::pin(self.find_winner(&first, &link)).await?;
+        // A later time means that the file is another client's version.
+        let is_unfinished = self.will_write(lin) && new.create.inode.mtime <= Some(first.time);
         match Kind::of(&first) {
             Kind::Rename if new.source.is_none() => {
                 self.settle(Action::Skip);
@@ -454,7 +478,7 @@ impl Replay {
         let (copy, actual) = new.make(&self.session, *self.copy_time.get_or_insert(self.vfs.now())).await?;
         self.copy_time = None;
         self.note_late(&first);
-        self.vfs.local.lock().losses.mark_incomplete(lin);
+        self.vfs.local.lock().losses.mark_incomplete(lin, is_unfinished);
         self.divert(lin, copy);
         for step in &mut self.steps {
             if redirect(&mut step.record, lin, copy) {
@@ -500,8 +524,9 @@ impl Replay {
             // It builds on the change of a user who is held back.
             self.plan.held_back.insert(record.user());
         }
+        let is_contained = self.plan.rescues_conflict || self.plan.held_back.contains(&record.user());
         // The clients of a server build on no change before it has been committed.
-        if !self.vfs.is_smb_server() && (self.plan.is_hopeless || !self.plan.held_back.contains(&record.user())) {
+        if !self.vfs.is_smb_server() && (self.plan.is_hopeless || !is_contained) {
             self.vfs.stop(&cause);
         }
         // A mode or data must not follow without the ACL that was meant to restrict them, nor a removal without the new link.

@@ -88,6 +88,10 @@ pub struct Plan {
     pub detects_contests: bool,
     /// Whether all remaining records are late.
     pub is_contested: bool,
+    /// Whether permissions have refused a record as it was made.
+    pub is_denied: bool,
+    /// Whether the latest rescue only stands in for a conflict copy that its user may not create. The mount then continues.
+    pub rescues_conflict: bool,
     /// The users whose records are late without affecting those of others: after a block, or in a server.
     pub held_back: HashSet<Option<u32>>,
     /// The users whom the cluster has refused as blocked. Their remaining changes are not sent.
