@@ -6,7 +6,7 @@
 //! committed by its own system call, which thus reports `EDQUOT` or `ENOSPC`.
 
 use std::collections::HashMap;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use client::Attachment;
@@ -210,15 +210,9 @@ pub struct Allowance {
     state: Mutex<State>,
     /// Held from the end of one generation to the start of the next.
     renewal: tokio::sync::Mutex<()>,
-    /// The client. Write-back needs its `Arc`, and some callers have only a reference.
-    vfs: OnceLock<Weak<Vfs>>,
 }
 
 impl Allowance {
-    pub fn attach(&self, vfs: &Arc<Vfs>) {
-        self.vfs.get_or_init(|| Arc::downgrade(vfs));
-    }
-
     /// Returns whether changes may be logged or buffered. Call it with the log or the file locked, so that the final flush
     /// includes the change.
     pub fn is_open(&self) -> bool {
@@ -376,9 +370,8 @@ impl Vfs {
             state.is_in_use
         };
         if is_in_use {
-            let vfs = self.allowance.vfs.get()?.upgrade()?;
             // A failed write is reported to its file. Only a log that is still pending needs the allowance.
-            let _ = Box::pin(vfs.flush_all_for(Purpose::EndAllowance)).await;
+            let _ = Box::pin(self.flush_all_for(Purpose::EndAllowance)).await;
             self.local.lock().log.is_clean().then_some(())?;
         }
         let first_record = self.local.lock().log.appended();

@@ -229,24 +229,21 @@ impl Vfs {
     ///
     /// # Errors
     /// `EROFS` in a snapshot; `EDQUOT` or `EFBIG` for a size or owner that exceeds a limit.
-    pub fn set_attributes(self: &Arc<Self>, node: Node, changes: AttributeChanges) -> BoxFuture<'_, Result<Stat>> {
-        Box::pin(async move { self.change_attributes(node, None, changes).await })
+    #[runtime::boxed]
+    pub async fn set_attributes(&self, node: Node, changes: AttributeChanges) -> Result<Stat> {
+        self.change_attributes(node, None, changes).await
     }
 
     /// Like [`Self::set_attributes`], through an open file (`ftruncate(2)`).
     ///
     /// # Errors
     /// Also `EIO` if a lock acquired through the handle has been lost.
-    pub async fn set_attributes_through(
-        self: &Arc<Self>,
-        handle: &FileHandle,
-        changes: AttributeChanges,
-    ) -> Result<Stat> {
+    pub async fn set_attributes_through(&self, handle: &FileHandle, changes: AttributeChanges) -> Result<Stat> {
         self.change_attributes(handle.node(), Some(handle), changes).await
     }
 
     async fn change_attributes(
-        self: &Arc<Self>,
+        &self,
         node: Node,
         handle: Option<&FileHandle>,
         changes: AttributeChanges,
@@ -295,7 +292,7 @@ impl Vfs {
     }
 
     pub(crate) async fn log_attributes(
-        self: &Arc<Self>,
+        &self,
         lin: Lin,
         tenure: Tenure,
         changes: AttributeChanges,
@@ -354,7 +351,7 @@ impl Vfs {
     ///
     /// # Errors
     /// As [`Self::set_attributes`].
-    pub async fn set_attributes_buffered(self: &Arc<Self>, node: Node, changes: AttributeChanges) -> Result<Stat> {
+    pub async fn set_attributes_buffered(&self, node: Node, changes: AttributeChanges) -> Result<Stat> {
         if self.buffer_attributes(node, &changes) {
             self.stat(node).await
         } else {
@@ -382,7 +379,7 @@ impl Vfs {
     ///
     /// # Errors
     /// As [`Self::set_attributes`].
-    pub async fn clear_set_id(self: &Arc<Self>, node: Node, by: impl FnOnce() -> Credentials) -> Result<bool> {
+    pub async fn clear_set_id(&self, node: Node, by: impl FnOnce() -> Credentials) -> Result<bool> {
         let Attributes { mode: current, gid, .. } = self.attributes(node).await?;
         let mut mode = without_set_id(current);
         // Without group execute permission, Linux leaves this bit to the members of the group.

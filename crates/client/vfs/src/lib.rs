@@ -43,10 +43,9 @@ mod xattr;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use client::Client;
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use runtime::{Clock, OnError, Tasks};
@@ -89,6 +88,7 @@ use crate::session::Sessions;
 ///
 /// Locks are taken in this order: `client_caches`, `open_files`, a file's own state, `local`, any other.
 pub struct Vfs {
+    this: Weak<Self>,
     client: Client,
     sessions: Sessions,
     clock: Clock,
@@ -139,7 +139,8 @@ impl Vfs {
     ) -> Result<Arc<Self>, client::ClientError> {
         let sessions = Sessions::open(&client, label, clock.clone()).await?;
         let local = Local::new(sessions.id(), client.attachment().cloned(), clock.now() + clock.suspended());
-        let vfs = Arc::new(Self {
+        let vfs = Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
             sessions,
             front_end,
             temporary: Cache::new(server::TEMPORARY_DIRECTORIES_MAX),
@@ -171,7 +172,6 @@ impl Vfs {
         if front_end.strongest_lease().is_some() {
             vfs.refresh_access_lists().await?;
         }
-        vfs.allowance.attach(&vfs);
         vfs.spawn_until_shutdown("allowance", Self::release_allowance_periodically);
         vfs.spawn_until_shutdown("change log", Self::send_log);
         vfs.spawn_until_shutdown("write-back", Self::write_back_periodically);
@@ -185,13 +185,14 @@ impl Vfs {
         Ok(vfs)
     }
 
-    fn spawn_until_shutdown<F: Future<Output = ()> + Send + 'static>(
-        self: &Arc<Self>,
-        name: &str,
-        task: fn(Arc<Self>) -> F,
-    ) {
+    /// Returns a reference for a background task.
+    fn shared(&self) -> Arc<Self> {
+        self.this.upgrade().expect("a `Vfs` exists only in its `Arc`")
+    }
+
+    fn spawn_until_shutdown<F: Future<Output = ()> + Send + 'static>(&self, name: &str, task: fn(Arc<Self>) -> F) {
         let shutdown = self.tasks.shutdown();
-        let task = Box::pin(task(Arc::clone(self)));
+        let task = Box::pin(task(self.shared()));
         self.tasks.spawn(name, OnError::Log, async move { shutdown.unless_cancelled(task).await.unwrap_or(()) });
     }
 
@@ -199,21 +200,19 @@ impl Vfs {
     ///
     /// # Errors
     /// Changes could not be committed, now or earlier, or the cluster is unreachable.
-    pub fn shutdown(self: &Arc<Self>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            self.sessions.begin_close();
-            let is_committed = !self.has_uncommitted();
-            let flushed = self.flush_all().await;
-            let discarded = self.local.lock().losses.first().map_or(Ok(()), Err);
-            self.rescue_and_report(fail_stop::FINAL_REPORT_WAIT).await;
-            self.report_reads().await;
-            let closed = self.sessions.close().await;
-            // A client whose export or user is gone cannot return its handles or its session. Those expire, which costs no data.
-            let is_harmless = |error: Error| is_committed && error.0 == Errno::ACCESS;
-            let excuse =
-                |result: Result<()>| result.or_else(|error| if is_harmless(error) { Ok(()) } else { Err(error) });
-            excuse(flushed).and(discarded).and(excuse(closed))
-        })
+    #[runtime::boxed]
+    pub async fn shutdown(&self) -> Result<()> {
+        self.sessions.begin_close();
+        let is_committed = !self.has_uncommitted();
+        let flushed = self.flush_all().await;
+        let discarded = self.local.lock().losses.first().map_or(Ok(()), Err);
+        self.rescue_and_report(fail_stop::FINAL_REPORT_WAIT).await;
+        self.report_reads().await;
+        let closed = self.sessions.close().await;
+        // A client whose export or user is gone cannot return its handles or its session. Those expire, which costs no data.
+        let is_harmless = |error: Error| is_committed && error.0 == Errno::ACCESS;
+        let excuse = |result: Result<()>| result.or_else(|error| if is_harmless(error) { Ok(()) } else { Err(error) });
+        excuse(flushed).and(discarded).and(excuse(closed))
     }
 
     /// Returns the capacity and usage of the file system, or of the tightest quota that applies to a directory. A server's

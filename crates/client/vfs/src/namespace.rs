@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use rustix::io::Errno;
 use types::{
     Acl, Attributes, Change, Content, Create, Device, FileKind, FileOwner, Headroom, LeaseMode, Lin, NAME_CHARGE, Name,
@@ -229,14 +228,13 @@ impl Vfs {
     ///
     /// # Errors
     /// `EEXIST`, `EDQUOT`, or `EROFS` in a snapshot.
-    pub fn create(self: &Arc<Self>, parent: Node, name: Name, new: NewFile) -> BoxFuture<'_, Result<Stat>> {
-        Box::pin(async move {
-            let create = self.prepare_create(parent, name, new).await?;
-            match self.log_create(create.clone(), Job::current()).await {
-                Some(stat) => Ok(stat),
-                None => Box::pin(self.commit_create(create)).await,
-            }
-        })
+    #[runtime::boxed]
+    pub async fn create(&self, parent: Node, name: Name, new: NewFile) -> Result<Stat> {
+        let create = self.prepare_create(parent, name, new).await?;
+        match self.log_create(create.clone(), Job::current()).await {
+            Some(stat) => Ok(stat),
+            None => Box::pin(self.commit_create(create)).await,
+        }
     }
 
     pub(crate) async fn prepare_create(&self, parent: Node, name: Name, new: NewFile) -> Result<Create> {
@@ -248,7 +246,7 @@ impl Vfs {
         Ok(new.into_create(&directory, default_acl, name))
     }
 
-    pub(crate) async fn log_create(self: &Arc<Self>, mut create: Create, claimant: Option<Job>) -> Option<Stat> {
+    pub(crate) async fn log_create(&self, mut create: Create, claimant: Option<Job>) -> Option<Stat> {
         let directory = self.own_directory(create.parent).await?;
         self.load_entry(create.parent, &create.name).await.ok()?;
         if let Some(who) = self.credentials() {
@@ -314,36 +312,30 @@ impl Vfs {
     ///
     /// # Errors
     /// `EEXIST`; `EPERM` for a directory; `EXDEV` from a snapshot or across directory quotas.
-    pub fn link(self: &Arc<Self>, node: Node, parent: Node, name: Name) -> BoxFuture<'_, Result<Stat>> {
-        Box::pin(async move {
-            let parent = parent.writable()?;
-            let lin = node.writable().map_err(|_| Errno::XDEV)?;
-            check_new_name(&name)?;
-            let tenure = self.tenure();
-            // git publishes a file under its final name this way.
+    #[runtime::boxed]
+    pub async fn link(&self, node: Node, parent: Node, name: Name) -> Result<Stat> {
+        let parent = parent.writable()?;
+        let lin = node.writable().map_err(|_| Errno::XDEV)?;
+        check_new_name(&name)?;
+        let tenure = self.tenure();
+        // git publishes a file under its final name this way.
+        self.flush_intact(lin).await?;
+        let change = Change::Link { lin, parent, name: name.clone() };
+        if self.log_link(&change, lin, parent, &name).await.is_none() {
+            self.drain_log_before_change().await?;
             self.flush_intact(lin).await?;
-            let change = Change::Link { lin, parent, name: name.clone() };
-            if self.log_link(&change, lin, parent, &name).await.is_none() {
-                self.drain_log_before_change().await?;
-                self.flush_intact(lin).await?;
-                let sent = self.attributes.stamp();
-                let result = self.commit(tenure, "create the link", change).await;
-                self.replace_entry(
-                    parent,
-                    &name,
-                    sent,
-                    result.as_ref().map(|_| Entry::Unknown).map_err(|error| *error),
-                );
-                self.invalidate_attributes(parent);
-                self.invalidate_attributes(lin);
-                result?;
-            }
-            self.stat(node).await
-        })
+            let sent = self.attributes.stamp();
+            let result = self.commit(tenure, "create the link", change).await;
+            self.replace_entry(parent, &name, sent, result.as_ref().map(|_| Entry::Unknown).map_err(|error| *error));
+            self.invalidate_attributes(parent);
+            self.invalidate_attributes(lin);
+            result?;
+        }
+        self.stat(node).await
     }
 
     /// Flushes a file that is about to get another name, and fails if it has lost data.
-    async fn flush_intact(self: &Arc<Self>, lin: Lin) -> Result<()> {
+    async fn flush_intact(&self, lin: Lin) -> Result<()> {
         let error = self.write_back_node(Node::head(lin)).await;
         self.ensure_writable()?;
         let loss = || self.local.lock().losses.of(lin);
@@ -353,7 +345,7 @@ impl Vfs {
         error.or_else(loss).map_or(Ok(()), Err)
     }
 
-    async fn log_link(self: &Arc<Self>, change: &Change, lin: Lin, parent: Lin, name: &Name) -> Option<()> {
+    async fn log_link(&self, change: &Change, lin: Lin, parent: Lin, name: &Name) -> Option<()> {
         if self.leases()?.tree.covered(lin)?.directory != parent {
             return None;
         }
@@ -368,116 +360,108 @@ impl Vfs {
     ///
     /// # Errors
     /// `ENOENT`, `ENOTEMPTY`, `EISDIR` or `ENOTDIR`.
-    pub fn remove(self: &Arc<Self>, parent: Node, name: Name, expect: Removal) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            let parent = parent.writable()?;
-            let tenure = self.tenure();
-            let name = self.unaliased(Node::head(parent), name).await?;
-            if expect == Removal::Directory {
-                self.local.lock().last_rmdir = Some(self.clock.now());
+    #[runtime::boxed]
+    pub async fn remove(&self, parent: Node, name: Name, expect: Removal) -> Result<()> {
+        let parent = parent.writable()?;
+        let tenure = self.tenure();
+        let name = self.unaliased(Node::head(parent), name).await?;
+        if expect == Removal::Directory {
+            self.local.lock().last_rmdir = Some(self.clock.now());
+        }
+        let removed = self.load_entry(parent, &name).await?;
+        self.check_not_lost(parent, Some(&name), removed).await?;
+        self.commit_possible_copies(removed).await?;
+        let _unlinking = removed.map(|lin| self.prepare_unlink(lin));
+        let change = Change::Remove { parent, name: name.clone(), expect };
+        if self.own_entry(parent, removed).await
+            && self.check_tenure(tenure).is_ok()
+            && self.log_change(&change).is_some()
+        {
+            return Ok(());
+        }
+        let sent = self.attributes.stamp();
+        let result = self.commit(tenure, "remove the file", change).await;
+        self.replace_entry(parent, &name, sent, result.as_ref().map(|_| Entry::Absent).map_err(|error| *error));
+        self.invalidate_attributes(parent);
+        if let Some(removed) = removed {
+            self.invalidate_attributes(removed);
+            if expect == Removal::Directory && result.is_ok() {
+                self.forget_directory(removed);
             }
-            let removed = self.load_entry(parent, &name).await?;
-            self.check_not_lost(parent, Some(&name), removed).await?;
-            self.commit_possible_copies(removed).await?;
-            let _unlinking = removed.map(|lin| self.prepare_unlink(lin));
-            let change = Change::Remove { parent, name: name.clone(), expect };
-            if self.own_entry(parent, removed).await
-                && self.check_tenure(tenure).is_ok()
-                && self.log_change(&change).is_some()
-            {
-                return Ok(());
-            }
-            let sent = self.attributes.stamp();
-            let result = self.commit(tenure, "remove the file", change).await;
-            self.replace_entry(parent, &name, sent, result.as_ref().map(|_| Entry::Absent).map_err(|error| *error));
-            self.invalidate_attributes(parent);
-            if let Some(removed) = removed {
-                self.invalidate_attributes(removed);
-                if expect == Removal::Directory && result.is_ok() {
-                    self.forget_directory(removed);
-                }
-            }
-            result.map(drop)
-        })
+        }
+        result.map(drop)
     }
 
     /// Renames an entry (`renameat2(2)`).
     ///
     /// # Errors
     /// Those of the system call; `EXDEV` across directory quotas.
-    pub fn rename(
-        self: &Arc<Self>,
-        from: (Node, Name),
-        to: (Node, Name),
-        mode: RenameMode,
-    ) -> BoxFuture<'_, Result<Renamed>> {
-        Box::pin(async move {
-            let tenure = self.tenure();
-            let from_parent = from.0.writable()?;
-            let to_parent = to.0.writable()?;
-            let from = (from.0, self.unaliased(from.0, from.1).await?);
-            check_new_name(&to.1)?;
-            if mode == RenameMode::Exchange {
-                check_new_name(&from.1)?;
+    #[runtime::boxed]
+    pub async fn rename(&self, from: (Node, Name), to: (Node, Name), mode: RenameMode) -> Result<Renamed> {
+        let tenure = self.tenure();
+        let from_parent = from.0.writable()?;
+        let to_parent = to.0.writable()?;
+        let from = (from.0, self.unaliased(from.0, from.1).await?);
+        check_new_name(&to.1)?;
+        if mode == RenameMode::Exchange {
+            check_new_name(&from.1)?;
+        }
+        self.commit_possible_copies(None).await?;
+        let source = self.load_entry(from_parent, &from.1).await?;
+        let target = self.load_entry(to_parent, &to.1).await?;
+        self.check_not_lost(from_parent, Some(&from.1), source).await?;
+        if target.is_some() {
+            self.check_not_lost(to_parent, (mode == RenameMode::Exchange).then_some(&to.1), target).await?;
+        }
+        // A file must not be replaced by one whose data is still buffered, or could not be committed.
+        if let Some(source) = source {
+            let flushed = self.flush_intact(source).await;
+            if target.is_some() || self.local.lock().losses.is_unfinished(source) {
+                flushed?;
             }
-            self.commit_possible_copies(None).await?;
-            let source = self.load_entry(from_parent, &from.1).await?;
-            let target = self.load_entry(to_parent, &to.1).await?;
-            self.check_not_lost(from_parent, Some(&from.1), source).await?;
-            if target.is_some() {
-                self.check_not_lost(to_parent, (mode == RenameMode::Exchange).then_some(&to.1), target).await?;
-            }
-            // A file must not be replaced by one whose data is still buffered, or could not be committed.
-            if let Some(source) = source {
-                let flushed = self.flush_intact(source).await;
-                if target.is_some() || self.local.lock().losses.is_unfinished(source) {
-                    flushed?;
-                }
-            }
-            let _unlinking = target.filter(|_| mode == RenameMode::Replace).map(|lin| self.prepare_unlink(lin));
-            let rename = Rename { from_parent, from_name: from.1, to_parent, to_name: to.1, mode };
-            let change = Change::Rename(rename.clone());
-            if self.own_entry(from_parent, source).await
-                && self.own_entry(to_parent, target).await
-                && self.check_tenure(tenure).is_ok()
-                && self.log_change(&change).is_some()
-            {
-                source.inspect(|lin| self.note_parent(*lin, to.0));
-                return Ok(Renamed { source, target });
-            }
-            // Asking for leases may have sent the log, and lost the source's data.
-            self.drain_log_before_change().await?;
-            if let Some(source) = source.filter(|_| target.is_some()) {
-                self.flush_intact(source).await?;
-            }
-            // An open file may be leaving the protection of a lease.
-            source.into_iter().chain(target).for_each(|lin| self.register_if_open(lin));
-            let may_move_directory =
-                source.is_none() || source.into_iter().chain(target).any(|lin| self.may_be_directory(lin));
-            let sent = self.attributes.stamp();
-            let result = self.commit(tenure, "rename the file", change).await;
-            let entry = result.as_ref().map(|_| Entry::Unknown).map_err(|error| *error);
-            self.replace_entry(from_parent, &rename.from_name, sent, entry);
-            self.replace_entry(to_parent, &rename.to_name, sent, entry);
-            for lin in [from_parent, to_parent].into_iter().chain(source).chain(target) {
-                self.invalidate_attributes(lin);
-            }
-            if let Some(replaced) = target.filter(|_| mode == RenameMode::Replace && source != target && result.is_ok())
-            {
-                self.forget_directory(replaced);
-            }
-            if from_parent != to_parent {
-                source.filter(|_| result.is_ok()).inspect(|lin| self.note_parent(*lin, to.0));
-                source.into_iter().chain(target).for_each(|lin| self.forget_place_of(lin));
-            }
-            // The leased directories below one that moves may get other quotas.
-            if from_parent != to_parent && may_move_directory {
-                let mut local = self.local.lock();
-                local.tree.reset_origins();
-                self.allowance.forget(self.clock.now());
-            }
-            result.map(|_| Renamed { source, target })
-        })
+        }
+        let _unlinking = target.filter(|_| mode == RenameMode::Replace).map(|lin| self.prepare_unlink(lin));
+        let rename = Rename { from_parent, from_name: from.1, to_parent, to_name: to.1, mode };
+        let change = Change::Rename(rename.clone());
+        if self.own_entry(from_parent, source).await
+            && self.own_entry(to_parent, target).await
+            && self.check_tenure(tenure).is_ok()
+            && self.log_change(&change).is_some()
+        {
+            source.inspect(|lin| self.note_parent(*lin, to.0));
+            return Ok(Renamed { source, target });
+        }
+        // Asking for leases may have sent the log, and lost the source's data.
+        self.drain_log_before_change().await?;
+        if let Some(source) = source.filter(|_| target.is_some()) {
+            self.flush_intact(source).await?;
+        }
+        // An open file may be leaving the protection of a lease.
+        source.into_iter().chain(target).for_each(|lin| self.register_if_open(lin));
+        let may_move_directory =
+            source.is_none() || source.into_iter().chain(target).any(|lin| self.may_be_directory(lin));
+        let sent = self.attributes.stamp();
+        let result = self.commit(tenure, "rename the file", change).await;
+        let entry = result.as_ref().map(|_| Entry::Unknown).map_err(|error| *error);
+        self.replace_entry(from_parent, &rename.from_name, sent, entry);
+        self.replace_entry(to_parent, &rename.to_name, sent, entry);
+        for lin in [from_parent, to_parent].into_iter().chain(source).chain(target) {
+            self.invalidate_attributes(lin);
+        }
+        if let Some(replaced) = target.filter(|_| mode == RenameMode::Replace && source != target && result.is_ok()) {
+            self.forget_directory(replaced);
+        }
+        if from_parent != to_parent {
+            source.filter(|_| result.is_ok()).inspect(|lin| self.note_parent(*lin, to.0));
+            source.into_iter().chain(target).for_each(|lin| self.forget_place_of(lin));
+        }
+        // The leased directories below one that moves may get other quotas.
+        if from_parent != to_parent && may_move_directory {
+            let mut local = self.local.lock();
+            local.tree.reset_origins();
+            self.allowance.forget(self.clock.now());
+        }
+        result.map(|_| Renamed { source, target })
     }
 
     fn may_be_directory(&self, lin: Lin) -> bool {

@@ -4,7 +4,6 @@
 //! to a *temporary directory*, until it is renamed. The front end runs any other change through [`Vfs::durably`]. A client therefore learns of each failure before it can build on the change,
 //! and the server needs no rescue directory.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use types::{Lin, Name};
@@ -23,7 +22,7 @@ impl Vfs {
     }
 
     /// Makes the server raise an alert for its conflicts, under the name `server`. It still neither rescues changes nor stops.
-    pub fn report_conflicts_as(self: &Arc<Self>, server: String) {
+    pub fn report_conflicts_as(&self, server: String) {
         self.stop_after_loss(server, std::path::PathBuf::new());
     }
 
@@ -65,7 +64,7 @@ impl Vfs {
     ///
     /// # Errors
     /// As [`Self::create`].
-    pub async fn create_temporary(self: &Arc<Self>, parent: Node, name: Name, new: NewFile) -> Result<Stat> {
+    pub async fn create_temporary(&self, parent: Node, name: Name, new: NewFile) -> Result<Stat> {
         let losses = self.local.lock().losses.count();
         let stat = self.create(parent, name, new).await?;
         self.temporary.insert(stat.node.lin, losses);

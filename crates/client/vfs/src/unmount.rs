@@ -1,6 +1,5 @@
 //! The final flush of a mount.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ pub struct Backlog {
 impl Vfs {
     /// Refuses further changes, and waits until none that was accepted is uncommitted. It outlasts any outage, so the caller
     /// decides by the [`Self::backlog`] when to give up. [`Self::shutdown`] then reports any loss. Cancel-safe.
-    pub async fn commit_all(self: &Arc<Self>) {
+    pub async fn commit_all(&self) {
         self.sessions.begin_close();
         while self.has_uncommitted() {
             // A failure is either retried, or recorded as a loss.

@@ -116,7 +116,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `EINVAL` if it cannot be enforced, which changes nothing. The reason is logged.
-    pub async fn set_windows_acl(self: &Arc<Self>, node: Node, value: Bytes) -> Result<()> {
+    pub async fn set_windows_acl(&self, node: Node, value: Bytes) -> Result<()> {
         let lin = node.writable()?;
         let translator = self.translator()?;
         // A change of the mode may be buffered.
@@ -164,7 +164,7 @@ impl Vfs {
 
     /// The mode comes last and only after the rest, because its group bits would widen the old ACL. Until then the stored Windows
     /// ACL does not agree with the inode, and is not shown.
-    async fn store_acls(self: &Arc<Self>, lin: Lin, file: &FileAcls, update: &AclUpdate, value: Bytes) -> Result<()> {
+    async fn store_acls(&self, lin: Lin, file: &FileAcls, update: &AclUpdate, value: Bytes) -> Result<()> {
         let set = |name: &'static [u8], value: Bytes| Change::SetXattr {
             lin,
             name: Bytes::from_static(name),

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use rustix::io::Errno;
 use types::{Acl, AttributeChanges, Attributes, Change, Credentials, Lin, XattrMode};
 
@@ -71,28 +70,27 @@ impl Vfs {
     ///
     /// # Errors
     /// `EEXIST` or `ENODATA` according to `mode`; `EINVAL` for a malformed ACL; `E2BIG` above 64 KiB.
-    pub fn set_xattr<'a>(
-        self: &'a Arc<Self>,
+    #[runtime::boxed]
+    pub async fn set_xattr(
+        &self,
         node: Node,
         name: Bytes,
         value: Bytes,
         mode: XattrMode,
-        by: &'a Credentials,
-    ) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let lin = node.writable()?;
-            // A write drops `security.capability`, so earlier writes must commit first.
-            self.write_back_node(node).await;
-            if name == Acl::ACCESS {
-                let acl = self.keep_alias(node, Acl::ACCESS, Acl::decode(&value).ok_or(Errno::INVAL)?).await?;
-                return self.set_access_acl(lin, &acl, by).await;
-            }
-            let value = match Acl::decode(&value).filter(|_| name == Acl::DEFAULT) {
-                Some(acl) => self.keep_alias(node, Acl::DEFAULT, acl).await?.encode(),
-                None => value,
-            };
-            self.commit_xattr(lin, Change::SetXattr { lin, name, value, mode }).await
-        })
+        by: &Credentials,
+    ) -> Result<()> {
+        let lin = node.writable()?;
+        // A write drops `security.capability`, so earlier writes must commit first.
+        self.write_back_node(node).await;
+        if name == Acl::ACCESS {
+            let acl = self.keep_alias(node, Acl::ACCESS, Acl::decode(&value).ok_or(Errno::INVAL)?).await?;
+            return self.set_access_acl(lin, &acl, by).await;
+        }
+        let value = match Acl::decode(&value).filter(|_| name == Acl::DEFAULT) {
+            Some(acl) => self.keep_alias(node, Acl::DEFAULT, acl).await?.encode(),
+            None => value,
+        };
+        self.commit_xattr(lin, Change::SetXattr { lin, name, value, mode }).await
     }
 
     /// Removes an extended attribute.
@@ -107,7 +105,7 @@ impl Vfs {
         self.commit_xattr(lin, Change::RemoveXattr { lin, name }).await
     }
 
-    async fn set_access_acl(self: &Arc<Self>, lin: Lin, acl: &Acl, by: &Credentials) -> Result<()> {
+    async fn set_access_acl(&self, lin: Lin, acl: &Acl, by: &Credentials) -> Result<()> {
         let node = Node::head(lin);
         let current = self.current_attributes(node).await?;
         let mut mode = current.mode & !0o777 | acl.mode();

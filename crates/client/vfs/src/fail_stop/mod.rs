@@ -120,10 +120,10 @@ pub fn utc_label(time: Timestamp) -> String {
 impl Vfs {
     /// Makes the client write the accepted changes that it cannot commit to `rescue_directory`, and refuse all further ones.
     /// It reports that, and conflicts, to the cluster under the name `mount`. The directory is created when it is needed.
-    pub fn stop_after_loss(self: &Arc<Self>, mount: String, rescue_directory: PathBuf) {
+    pub fn stop_after_loss(&self, mount: String, rescue_directory: PathBuf) {
         let state = watch::Sender::default();
         self.fail_stop.get_or_init(|| FailStop { mount, directory: rescue_directory, names: Mutex::default(), state });
-        let vfs = Arc::clone(self);
+        let vfs = self.shared();
         self.tasks.spawn("rescue", OnError::Log, async move {
             if let Some(stop) = vfs.fail_stop.get() {
                 let work = futures::future::join(Box::pin(vfs.save_incidents(stop)), Box::pin(vfs.report_losses(stop)));

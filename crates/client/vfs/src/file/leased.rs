@@ -111,7 +111,7 @@ impl Vfs {
     }
 
     /// Moves all writes that rely on a lease to the log, whatever their size, because its replay is about to begin.
-    pub(crate) fn log_leased_writes(self: &Arc<Self>) {
+    pub(crate) fn log_leased_writes(&self) {
         let files: Vec<_> = self.open_files.lock().values().cloned().collect();
         for file in files {
             let mut state = file.writes.lock();

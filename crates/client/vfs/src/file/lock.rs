@@ -5,7 +5,6 @@
 //!
 //! Under an exclusive lease, the only owner that locks a file cannot meet a conflict, so its locks go through the change log.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rustix::io::Errno;
@@ -22,7 +21,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `EAGAIN` if another owner holds a conflicting lock; `ENOLCK` if the file or the local `user` has too many.
-    pub async fn try_lock(self: &Arc<Self>, handle: &FileHandle, lock: Lock, user: u32) -> Result<()> {
+    pub async fn try_lock(&self, handle: &FileHandle, lock: Lock, user: u32) -> Result<()> {
         let Some(file) = &handle.file else { return Ok(()) };
         let _turn = file.locking.lock().await;
         self.check_locks(handle)?;
@@ -113,13 +112,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `EIO` if the cluster is unreachable; `ENOLCK` if splitting a lock would make too many.
-    pub async fn unlock(
-        self: &Arc<Self>,
-        handle: &FileHandle,
-        kind: LockKind,
-        owner: u64,
-        range: LockRange,
-    ) -> Result<()> {
+    pub async fn unlock(&self, handle: &FileHandle, kind: LockKind, owner: u64, range: LockRange) -> Result<()> {
         let holder = Holder { lin: handle.node.lin, kind, owner };
         let has_locks = self.lock_shares.lock().on(holder.lin).any(|(other, _)| other == holder);
         let Some(file) = handle.file.as_ref().filter(|_| has_locks) else { return Ok(()) };
@@ -142,7 +135,7 @@ impl Vfs {
     }
 
     /// Releases the locks that belong to the open file description rather than to a process (`flock(2)`, `F_OFD_SETLK`).
-    pub(super) async fn unlock_handle(self: &Arc<Self>, handle: &FileHandle) -> Result<()> {
+    pub(super) async fn unlock_handle(&self, handle: &FileHandle) -> Result<()> {
         let Some(file) = &handle.file else { return Ok(()) };
         let holders: Vec<_> = self.lock_shares.lock().on(file.lin).filter(|(_, id)| *id == handle.id).collect();
         for (Holder { kind, owner, .. }, _) in holders {
@@ -161,7 +154,7 @@ impl Vfs {
     }
 
     /// Flushes a file before a holder changes its locks. If one is exclusive, it may protect any file that its user is writing.
-    async fn flush_protected(self: &Arc<Self>, handle: &FileHandle, holder: Holder) {
+    async fn flush_protected(&self, handle: &FileHandle, holder: Holder) {
         self.write_back_node(handle.node).await;
         if self.dirty_bytes.load(Ordering::SeqCst) > 0 && self.lock_shares.lock().has_exclusive(holder) {
             for file in self.files_written_by(handle.opener().and_then(Requester::user)) {

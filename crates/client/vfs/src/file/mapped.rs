@@ -7,7 +7,6 @@
 //! Buffered writes whose [tenure](crate::session::Tenure) has ended take the same way to a conflict copy. So do those that the client
 //! of a file server has cached.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -86,7 +85,7 @@ impl Vfs {
     ///
     /// # Errors
     /// As [`Self::write`]. After the loss of a lease, a lock or the user's access, pages that cannot be written are rescued.
-    pub async fn write_pages(self: &Arc<Self>, handle: &FileHandle, offset: u64, data: Bytes) -> Result<()> {
+    pub async fn write_pages(&self, handle: &FileHandle, offset: u64, data: Bytes) -> Result<()> {
         let file = handle.writable()?;
         let piece = Piece { offset, bytes: data };
         let Err(error) = Box::pin(self.place_pages(handle, offset, &piece.bytes)).await else { return Ok(()) };
@@ -110,7 +109,7 @@ impl Vfs {
             .is_some_and(|file| self.is_lease_in_doubt(file.lin) || file.writes.lock().mappings.conflicts > 0)
     }
 
-    pub(super) async fn place_pages(self: &Arc<Self>, handle: &FileHandle, offset: u64, data: &[u8]) -> Result<()> {
+    pub(super) async fn place_pages(&self, handle: &FileHandle, offset: u64, data: &[u8]) -> Result<()> {
         let file = handle.writable()?;
         for _ in 0..ATTEMPTS_MAX {
             let is_placed = match self.destination(file, handle) {

@@ -27,7 +27,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::StoredContent;
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::sync::watch;
@@ -184,53 +183,52 @@ impl Vfs {
     ///
     /// # Errors
     /// `ESTALE` if the file has been deleted; `ENFILE` above 65,536 open files; `EROFS` for writing once the mount has stopped.
-    pub fn open(self: &Arc<Self>, node: Node, mode: OpenMode) -> BoxFuture<'_, Result<(Stat, FileHandle)>> {
-        Box::pin(async move {
-            let Ok(lin) = node.writable() else {
-                return Ok((self.stat(node).await?, FileHandle::new(node, None)));
-            };
+    #[runtime::boxed]
+    pub async fn open(&self, node: Node, mode: OpenMode) -> Result<(Stat, FileHandle)> {
+        let Ok(lin) = node.writable() else {
+            return Ok((self.stat(node).await?, FileHandle::new(node, None)));
+        };
+        if mode == OpenMode::Write {
+            self.ensure_writable()?;
+        }
+        if self.open_files.lock().len() >= OPEN_FILES_MAX {
+            return Err(Errno::NFILE.into());
+        }
+        let file = self.add_handle(lin, true);
+        let mut handle = FileHandle::new(node, Some(Arc::clone(&file)));
+        let opened = async {
             if mode == OpenMode::Write {
-                self.ensure_writable()?;
+                Box::pin(self.detect_revocation(lin)).await?;
+                self.check_may_overwrite(lin).await?;
+                self.own(lin).await;
             }
-            if self.open_files.lock().len() >= OPEN_FILES_MAX {
-                return Err(Errno::NFILE.into());
+            self.prepare_client_cache(&file, mode).await;
+            if self.has_lost_tenure(&file) {
+                // The new handle must neither read those writes nor share their fate.
+                let _ = Box::pin(self.write_back(&file)).await;
             }
-            let file = self.add_handle(lin, true);
-            let mut handle = FileHandle::new(node, Some(Arc::clone(&file)));
-            let opened = async {
-                if mode == OpenMode::Write {
-                    Box::pin(self.detect_revocation(lin)).await?;
-                    self.check_may_overwrite(lin).await?;
-                    self.own(lin).await;
-                }
-                self.prepare_client_cache(&file, mode).await;
-                if self.has_lost_tenure(&file) {
-                    // The new handle must neither read those writes nor share their fate.
-                    let _ = Box::pin(self.write_back(&file)).await;
-                }
-                let pending = file.pending();
-                let attributes = match self.attributes_while_covered(lin) {
-                    Some(attributes) => attributes,
-                    None => Box::pin(self.open_in_cluster(&file, &mut handle, mode)).await?,
-                };
-                self.allowance.forget_file(lin, attributes.owner());
-                self.stat_after(pending, node, attributes).await
+            let pending = file.pending();
+            let attributes = match self.attributes_while_covered(lin) {
+                Some(attributes) => attributes,
+                None => Box::pin(self.open_in_cluster(&file, &mut handle, mode)).await?,
             };
-            match opened.await {
-                Ok(stat) => {
-                    // A replay that the open has waited for concerns only the earlier handles.
-                    handle.failures_at_open = file.writes.lock().failures;
-                    if mode == OpenMode::Write {
-                        self.allow_writes(&mut handle);
-                    }
-                    Ok((stat, handle))
+            self.allowance.forget_file(lin, attributes.owner());
+            self.stat_after(pending, node, attributes).await
+        };
+        match opened.await {
+            Ok(stat) => {
+                // A replay that the open has waited for concerns only the earlier handles.
+                handle.failures_at_open = file.writes.lock().failures;
+                if mode == OpenMode::Write {
+                    self.allow_writes(&mut handle);
                 }
-                Err(error) => {
-                    self.release(&handle).await;
-                    Err(error)
-                }
+                Ok((stat, handle))
             }
-        })
+            Err(error) => {
+                self.release(&handle).await;
+                Err(error)
+            }
+        }
     }
 
     /// Returns a file's attributes, if nobody can delete it without this client registering it first.
@@ -265,27 +263,21 @@ impl Vfs {
     ///
     /// # Errors
     /// As [`Vfs::create`].
-    pub fn create_and_open(
-        self: &Arc<Self>,
-        parent: Node,
-        name: Name,
-        new: NewFile,
-    ) -> BoxFuture<'_, Result<(Stat, FileHandle)>> {
-        Box::pin(async move {
-            let claimant = Job::current().filter(|_| new.is_exclusive);
-            let mut create = self.prepare_create(parent, name, new).await?;
-            create.open = true;
-            if let Some(stat) = self.log_create(create.clone(), claimant).await {
-                let file = self.add_handle(stat.node.lin, true);
-                // The lease may have been recalled just now.
-                self.register_unless_covered(&file);
-                return Ok(self.open_created(stat, parent, file).await);
-            }
-            let stat = Box::pin(self.commit_create(create)).await?;
+    #[runtime::boxed]
+    pub async fn create_and_open(&self, parent: Node, name: Name, new: NewFile) -> Result<(Stat, FileHandle)> {
+        let claimant = Job::current().filter(|_| new.is_exclusive);
+        let mut create = self.prepare_create(parent, name, new).await?;
+        create.open = true;
+        if let Some(stat) = self.log_create(create.clone(), claimant).await {
             let file = self.add_handle(stat.node.lin, true);
-            *file.registered_in.lock() = Some(self.sessions.id());
-            Ok(self.open_created(stat, parent, file).await)
-        })
+            // The lease may have been recalled just now.
+            self.register_unless_covered(&file);
+            return Ok(self.open_created(stat, parent, file).await);
+        }
+        let stat = Box::pin(self.commit_create(create)).await?;
+        let file = self.add_handle(stat.node.lin, true);
+        *file.registered_in.lock() = Some(self.sessions.id());
+        Ok(self.open_created(stat, parent, file).await)
     }
 
     async fn open_created(&self, stat: Stat, parent: Node, file: Arc<OpenFile>) -> (Stat, FileHandle) {
@@ -299,28 +291,27 @@ impl Vfs {
     }
 
     /// Releases a handle and its locks. Call [`Vfs::flush`] first to learn about write errors.
-    pub fn release<'a>(self: &'a Arc<Self>, handle: &'a FileHandle) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            let Some(file) = &handle.file else { return };
-            // A failure has been logged, and nobody is left to report it to.
-            let _ = self.write_back(file).await;
-            file.is_new.fetch_and(!handle.is_creator, Ordering::SeqCst);
-            // Giving up during an outage would leak the locks until the session ends.
-            while self.unlock_handle(handle).await.is_err_and(|error| error.0 == Errno::IO)
-                && self.sessions.ensure_open().is_ok()
-            {
-                self.clock.sleep(CLEANUP_RETRY_DELAY).await;
-            }
-            let mut open_files = self.open_files.lock();
-            let is_last = file.handles.fetch_sub(1, Ordering::SeqCst) == 1;
-            // Closing frees the space of a removed file, and forgets write errors.
-            let is_worth_keeping =
-                file.registered_in.lock().is_some() && !file.is_unlinked_here() && file.writes.lock().failures == 0;
-            if is_last && !is_worth_keeping {
-                self.unregister(file);
-                open_files.remove(&file.lin);
-            }
-        })
+    #[runtime::boxed]
+    pub async fn release(&self, handle: &FileHandle) {
+        let Some(file) = &handle.file else { return };
+        // A failure has been logged, and nobody is left to report it to.
+        let _ = self.write_back(file).await;
+        file.is_new.fetch_and(!handle.is_creator, Ordering::SeqCst);
+        // Giving up during an outage would leak the locks until the session ends.
+        while self.unlock_handle(handle).await.is_err_and(|error| error.0 == Errno::IO)
+            && self.sessions.ensure_open().is_ok()
+        {
+            self.clock.sleep(CLEANUP_RETRY_DELAY).await;
+        }
+        let mut open_files = self.open_files.lock();
+        let is_last = file.handles.fetch_sub(1, Ordering::SeqCst) == 1;
+        // Closing frees the space of a removed file, and forgets write errors.
+        let is_worth_keeping =
+            file.registered_in.lock().is_some() && !file.is_unlinked_here() && file.writes.lock().failures == 0;
+        if is_last && !is_worth_keeping {
+            self.unregister(file);
+            open_files.remove(&file.lin);
+        }
     }
 
     /// Appends the registration of a file to the log, unless the cluster has it.

@@ -3,7 +3,6 @@
 //! The server notes the state of the file and gives way. The client's next write waits until the server has its lease again. If
 //! another session has changed the file by then, or holds a lock on it, the writes go to a conflict copy, like [pages](super::mapped).
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use types::{Attributes, LeaseMode, Lin};
@@ -24,7 +23,7 @@ pub enum Overdue {
 
 impl Vfs {
     /// Holds back the further writes of the clients that may have cached some.
-    pub(crate) async fn suspend_cached_writes(self: &Arc<Self>, lin: Lin) {
+    pub(crate) async fn suspend_cached_writes(&self, lin: Lin) {
         let Some(file) = self.open_file(Node::head(lin)) else { return };
         {
             let mappings = &mut file.writes.lock().mappings;

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use client::{Client, ClientError, Parts, Piece, block_extents};
 use futures::StreamExt as _;
-use futures::future::BoxFuture;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
@@ -131,61 +130,42 @@ impl Vfs {
     ///
     /// # Errors
     /// `EIO` if no intact replica is reachable.
-    pub fn read<'a>(
-        self: &'a Arc<Self>,
-        handle: &'a FileHandle,
-        offset: u64,
-        length: u32,
-    ) -> BoxFuture<'a, Result<Vec<Bytes>>> {
-        Box::pin(async move {
-            let result = match self.stat(handle.node).await {
-                Ok(stat) => self.read_version(handle, &stat, offset, length).await,
-                Err(error) => Err(error),
-            };
-            match (result, &handle.inline) {
-                // Another client has deleted the file before the cluster learned that it is open.
-                (Err(error), Some(bytes)) if error.0 == Errno::STALE => {
-                    let start = bytes.len().min(usize::try_from(offset).unwrap_or(usize::MAX));
-                    Ok(vec![bytes.slice(start..bytes.len().min(start + length as usize))])
-                }
-                (result, _) => result,
+    #[runtime::boxed]
+    pub async fn read(&self, handle: &FileHandle, offset: u64, length: u32) -> Result<Vec<Bytes>> {
+        let result = match self.stat(handle.node).await {
+            Ok(stat) => self.read_version(handle, &stat, offset, length).await,
+            Err(error) => Err(error),
+        };
+        match (result, &handle.inline) {
+            // Another client has deleted the file before the cluster learned that it is open.
+            (Err(error), Some(bytes)) if error.0 == Errno::STALE => {
+                let start = bytes.len().min(usize::try_from(offset).unwrap_or(usize::MAX));
+                Ok(vec![bytes.slice(start..bytes.len().min(start + length as usize))])
             }
-        })
+            (result, _) => result,
+        }
     }
 
     /// Like [`Self::read`], and returns data that is at least as new as `stat`, up to its size.
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub fn read_version<'a>(
-        self: &'a Arc<Self>,
-        handle: &'a FileHandle,
-        stat: &'a Stat,
-        offset: u64,
-        length: u32,
-    ) -> BoxFuture<'a, Result<Vec<Bytes>>> {
-        Box::pin(async move {
-            self.check_locks(handle)?;
-            if let Some(file) = &handle.file {
-                self.accesses.record_read(file.lin, self.clock.now());
-                // Only the cluster knows where appends land.
-                if file.has_uncommitted_appends() {
-                    self.write_back(file).await?;
-                    let stat = self.stat(handle.node).await?;
-                    return self.read_range(handle, &stat, offset, length).await;
-                }
+    #[runtime::boxed]
+    pub async fn read_version(&self, handle: &FileHandle, stat: &Stat, offset: u64, length: u32) -> Result<Vec<Bytes>> {
+        self.check_locks(handle)?;
+        if let Some(file) = &handle.file {
+            self.accesses.record_read(file.lin, self.clock.now());
+            // Only the cluster knows where appends land.
+            if file.has_uncommitted_appends() {
+                self.write_back(file).await?;
+                let stat = self.stat(handle.node).await?;
+                return self.read_range(handle, &stat, offset, length).await;
             }
-            self.read_range(handle, stat, offset, length).await
-        })
+        }
+        self.read_range(handle, stat, offset, length).await
     }
 
-    async fn read_range(
-        self: &Arc<Self>,
-        handle: &FileHandle,
-        stat: &Stat,
-        offset: u64,
-        length: u32,
-    ) -> Result<Vec<Bytes>> {
+    async fn read_range(&self, handle: &FileHandle, stat: &Stat, offset: u64, length: u32) -> Result<Vec<Bytes>> {
         let range = offset..offset.saturating_add(length.into()).min(stat.attributes.size);
         if range.is_empty() {
             return Ok(Vec::new());
@@ -211,7 +191,7 @@ impl Vfs {
     }
 
     /// Returns the extents within a range.
-    async fn extents_of(self: &Arc<Self>, stat: &Stat, range: Range<u64>) -> Result<Vec<FileExtent>> {
+    async fn extents_of(&self, stat: &Stat, range: Range<u64>) -> Result<Vec<FileExtent>> {
         let mut parts = Vec::new();
         let mut position = self.extents.collect(stat.node, stat.version, range.clone(), &mut parts);
         if position == 0 && Box::pin(self.prefetch_siblings(stat)).await {
@@ -282,7 +262,7 @@ impl Vfs {
     }
 
     /// Prefetches blocks ahead of a sequential read of `range`, and evicts those behind it.
-    fn follow_reader(self: &Arc<Self>, handle: &FileHandle, stat: &Stat, range: &Range<u64>, parts: &[FileExtent]) {
+    fn follow_reader(&self, handle: &FileHandle, stat: &Stat, range: &Range<u64>, parts: &[FileExtent]) {
         let mut reads = handle.reads.lock();
         let start = reads.prefetched.max(range.end);
         let end = range.end.saturating_add(range.start.saturating_mul(4).min(READ_AHEAD_MAX));
@@ -299,7 +279,7 @@ impl Vfs {
     }
 
     /// Tells the nodes to read the stripes beyond the prefetched blocks.
-    fn announce_reads(self: &Arc<Self>, stat: &Stat, reads: &mut ReadHistory) {
+    fn announce_reads(&self, stat: &Stat, reads: &mut ReadHistory) {
         let end = reads.position.saturating_add(reads.announce_window()).min(stat.attributes.size);
         let start = reads.announced.max(reads.prefetched).max(reads.position);
         if start < end {
@@ -312,13 +292,13 @@ impl Vfs {
     }
 
     /// Returns the cached extents at the start of a range, and the offset at which they end. Starts to list the rest.
-    fn extents_ahead(self: &Arc<Self>, stat: &Stat, range: Range<u64>) -> (Vec<FileExtent>, u64) {
+    fn extents_ahead(&self, stat: &Stat, range: Range<u64>) -> (Vec<FileExtent>, u64) {
         let node = stat.node;
         let end = range.end.min(stat.attributes.size);
         let mut parts = Vec::new();
         let known = self.extents.collect(node, stat.version, range, &mut parts);
         if known < end && self.blocks.listing.lock().insert(node) {
-            let vfs = Arc::clone(self);
+            let vfs = self.shared();
             let stat = stat.clone();
             let list = async move {
                 // The read that needs the extents reports any error.
@@ -331,7 +311,7 @@ impl Vfs {
     }
 
     /// Starts to load the blocks of a range, and returns the offset up to which it has.
-    fn read_ahead(self: &Arc<Self>, stat: &Stat, range: Range<u64>) -> u64 {
+    fn read_ahead(&self, stat: &Stat, range: Range<u64>) -> u64 {
         let node = stat.node;
         let (parts, known) = self.extents_ahead(stat, range);
         let uncached = self.uncached_blocks(parts);
@@ -341,7 +321,7 @@ impl Vfs {
                 return extent.offset;
             }
             if prefetching.insert(extent.block) {
-                let vfs = Arc::clone(self);
+                let vfs = self.shared();
                 let load = async move {
                     // The read that needs the block reports any error.
                     let _ = vfs.load_block(node, &extent).await;
@@ -355,7 +335,7 @@ impl Vfs {
 
     /// Fetches the extents of a small file together with those of its neighbours, and their blocks in the background. Returns
     /// whether it did.
-    async fn prefetch_siblings(self: &Arc<Self>, stat: &Stat) -> bool {
+    async fn prefetch_siblings(&self, stat: &Stat) -> bool {
         let Some(files) = self.choose_siblings(stat) else { return false };
         let lins: Vec<_> = files.iter().map(|file| file.lin).collect();
         let parts = Parts { xattrs: false, content: true };
@@ -370,7 +350,7 @@ impl Vfs {
                 blocks.extend(self.uncached_blocks(parts).into_iter().map(|extent| (node, extent)));
             }
         }
-        let vfs = Arc::clone(self);
+        let vfs = self.shared();
         let load = futures::stream::iter(blocks).for_each_concurrent(SIBLINGS_IN_FLIGHT, move |(node, extent)| {
             let vfs = Arc::clone(&vfs);
             async move { drop(vfs.load_block(node, &extent).await) }

@@ -213,7 +213,7 @@ impl OpenFile {
 impl Vfs {
     /// Buffers a write if that needs no waiting, which saves the caller a copy of the data. Otherwise returns `None`: use
     /// [`Self::write`]. It does so for any file with set-ID bits.
-    pub fn try_write(self: &Arc<Self>, handle: &FileHandle, mode: WriteMode, data: &[u8]) -> Option<Result<()>> {
+    pub fn try_write(&self, handle: &FileHandle, mode: WriteMode, data: &[u8]) -> Option<Result<()>> {
         let file = handle.file.as_ref()?;
         self.check_locks(handle).and(self.ensure_unblocked()).ok()?;
         if handle.is_cached && self.destination(file, handle) != Destination::File {
@@ -235,12 +235,7 @@ impl Vfs {
     /// # Errors
     /// `EDQUOT`, `ENOSPC`, or the error of an earlier write-back; `EFBIG` beyond the maximum file size; `EROFS` once
     /// the mount has stopped; `EACCES` for a blocked user.
-    pub fn write<'a>(
-        self: &'a Arc<Self>,
-        handle: &'a FileHandle,
-        mode: WriteMode,
-        data: &'a [u8],
-    ) -> BoxFuture<'a, Result<()>> {
+    pub fn write<'a>(&'a self, handle: &'a FileHandle, mode: WriteMode, data: &'a [u8]) -> BoxFuture<'a, Result<()>> {
         match mode {
             WriteMode::At(offset) if handle.is_cached => Box::pin(self.place_pages(handle, offset, data)),
             _ => Box::pin(async move { self.write_unless(handle, mode, data, || false).await.map(drop) }),
@@ -249,7 +244,7 @@ impl Vfs {
 
     /// Like [`Self::write`], but returns `false` without writing if the write `is_withdrawn` once it has room.
     pub(super) async fn write_unless(
-        self: &Arc<Self>,
+        &self,
         handle: &FileHandle,
         mode: WriteMode,
         data: &[u8],
@@ -320,7 +315,7 @@ impl Vfs {
     }
 
     /// Slows a fast writer down. The handle reports any failure.
-    async fn make_room(self: &Arc<Self>, file: &Arc<OpenFile>, mode: WriteMode) {
+    async fn make_room(&self, file: &Arc<OpenFile>, mode: WriteMode) {
         let oldest = {
             let state = file.writes.lock();
             match (state.can_combine(mode), state.in_flight.front()) {
@@ -336,7 +331,7 @@ impl Vfs {
     }
 
     fn buffer_write(
-        self: &Arc<Self>,
+        &self,
         handle: &FileHandle,
         state: &mut WriteState,
         tenure: Tenure,

@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::{ClientError, FileUpdate, Parts, Piece, Published, Session};
-use futures::future::BoxFuture;
 use runtime::OnError;
 use rustix::io::Errno;
 use tokio::sync::oneshot;
@@ -114,30 +113,28 @@ impl Vfs {
     ///
     /// # Errors
     /// Any write to the file has failed since the handle was opened: `EDQUOT`, `ENOSPC` or `EIO`.
-    pub fn flush<'a>(self: &'a Arc<Self>, handle: &'a FileHandle) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            if let Some(file) = &handle.file {
-                self.write_back(file).await?;
-                if self.is_smb_server() {
-                    self.commit_logged(handle).await?;
-                }
+    #[runtime::boxed]
+    pub async fn flush(&self, handle: &FileHandle) -> Result<()> {
+        if let Some(file) = &handle.file {
+            self.write_back(file).await?;
+            if self.is_smb_server() {
+                self.commit_logged(handle).await?;
             }
-            self.check(handle)
-        })
+        }
+        self.check(handle)
     }
 
     /// Makes all writes to the file, and all earlier changes of this client, durable on a quorum (`fsync(2)`).
     ///
     /// # Errors
     /// As [`Self::flush`] and [`Self::sync_directory`].
-    pub fn sync<'a>(self: &'a Arc<Self>, handle: &'a FileHandle) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let Some(file) = &handle.file else { return Ok(()) };
-            let written = self.write_back_for(file, Purpose::Sync).await;
-            let logged =
-                if self.is_smb_server() { self.commit_logged(handle).await } else { self.sync_log(file.lin).await };
-            written.and(self.check(handle)).and(logged)
-        })
+    #[runtime::boxed]
+    pub async fn sync(&self, handle: &FileHandle) -> Result<()> {
+        let Some(file) = &handle.file else { return Ok(()) };
+        let written = self.write_back_for(file, Purpose::Sync).await;
+        let logged =
+            if self.is_smb_server() { self.commit_logged(handle).await } else { self.sync_log(file.lin).await };
+        written.and(self.check(handle)).and(logged)
     }
 
     /// Makes all earlier changes of this client durable, except writes to files that are still open.
@@ -155,7 +152,7 @@ impl Vfs {
     }
 
     /// Flushes a file, if it is open. Returns the latest write-back error since it was first opened, which its handles report too.
-    pub async fn write_back_node(self: &Arc<Self>, node: Node) -> Option<Error> {
+    pub async fn write_back_node(&self, node: Node) -> Option<Error> {
         let file = self.open_file(node)?;
         let _ = self.write_back(&file).await;
         file.writes.lock().error
@@ -167,7 +164,7 @@ impl Vfs {
     /// # Errors
     /// That of an open file of the user, other than `removed`, which has lost writes. Each loss fails one call, so that the user
     /// can still make room.
-    pub(crate) async fn commit_possible_copies(self: &Arc<Self>, removed: Option<Lin>) -> Result<()> {
+    pub(crate) async fn commit_possible_copies(&self, removed: Option<Lin>) -> Result<()> {
         if !self.is_smb_server() {
             return Ok(());
         }
@@ -214,7 +211,7 @@ impl Vfs {
 
     /// Flushes a file before a program reads its times, as NFS clients do: git and tar rely on the times not changing afterwards.
     /// That is unnecessary if a program has already chosen the modification time.
-    pub async fn settle_times(self: &Arc<Self>, node: Node) {
+    pub async fn settle_times(&self, node: Node) {
         let needs_flush = |file: &Arc<OpenFile>| {
             let state = file.writes.lock();
             !state.expects_more && state.attributes.as_ref().is_none_or(|changes| changes.mtime.is_none())
@@ -224,12 +221,12 @@ impl Vfs {
         }
     }
 
-    pub(super) async fn write_back(self: &Arc<Self>, file: &Arc<OpenFile>) -> Result<()> {
+    pub(super) async fn write_back(&self, file: &Arc<OpenFile>) -> Result<()> {
         self.write_back_for(file, Purpose::Flush).await
     }
 
     /// Writes the buffer back, and waits for all batches of the file. Cancel-safe.
-    async fn write_back_for(self: &Arc<Self>, file: &Arc<OpenFile>, purpose: Purpose) -> Result<()> {
+    async fn write_back_for(&self, file: &Arc<OpenFile>, purpose: Purpose) -> Result<()> {
         let failures = file.writes.lock().failures;
         let is_waiting = self.local.lock().log.is_full() && file.writes.lock().buffer.bytes() > 0;
         if is_waiting {
@@ -249,7 +246,7 @@ impl Vfs {
     }
 
     /// Moves the buffer to the log, or starts a batch for it.
-    pub(super) fn start_write_back(self: &Arc<Self>, file: &Arc<OpenFile>, state: &mut WriteState, purpose: Purpose) {
+    pub(super) fn start_write_back(&self, file: &Arc<OpenFile>, state: &mut WriteState, purpose: Purpose) {
         let bytes = state.buffer.bytes();
         if bytes == 0 {
             return;
@@ -360,7 +357,7 @@ impl Vfs {
 
     /// Commits a single write. Its failure loses nothing that has been acknowledged, so it does not affect the file's handles.
     pub(super) async fn write_through(
-        self: &Arc<Self>,
+        &self,
         file: &Arc<OpenFile>,
         tenure: Tenure,
         piece: Piece,
@@ -391,7 +388,7 @@ impl Vfs {
 
     /// Commits a batch in the background. If that fails and nobody takes the result, see [`Self::fail_batch`].
     fn start_batch(
-        self: &Arc<Self>,
+        &self,
         file: &Arc<OpenFile>,
         state: &mut WriteState,
         batch: Batch,
@@ -399,7 +396,7 @@ impl Vfs {
     ) {
         let batch = Arc::new(batch);
         state.in_flight.push_back(Arc::clone(&batch));
-        let vfs = Arc::clone(self);
+        let vfs = self.shared();
         let file = Arc::clone(file);
         self.tasks.spawn("write-back", OnError::Log, async move {
             let started = vfs.attributes.stamp();
@@ -536,11 +533,12 @@ impl Vfs {
     ///
     /// # Errors
     /// Those of [`Self::sync`].
-    pub fn flush_all(self: &Arc<Self>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move { self.flush_all_for(Purpose::Flush).await })
+    #[runtime::boxed]
+    pub async fn flush_all(&self) -> Result<()> {
+        self.flush_all_for(Purpose::Flush).await
     }
 
-    pub(crate) async fn flush_all_for(self: &Arc<Self>, purpose: Purpose) -> Result<()> {
+    pub(crate) async fn flush_all_for(&self, purpose: Purpose) -> Result<()> {
         let files: Vec<_> = self.open_files.lock().values().filter(|file| file.pending().is_some()).cloned().collect();
         let written =
             futures::future::join_all(files.iter().map(|file| self.write_back_for(file, purpose)).collect::<Vec<_>>())

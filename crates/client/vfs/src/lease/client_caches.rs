@@ -115,7 +115,7 @@ impl Vfs {
 
     /// Ends the clients' caches under the leases that are about to be returned. Those stay in use meanwhile, because a process
     /// of the server that waits in an open cannot pass a break on.
-    pub(super) async fn end_recalled_caches(self: &Arc<Self>, recalls: &[Recall]) {
+    pub(super) async fn end_recalled_caches(&self, recalls: &[Recall]) {
         let recalled: BTreeMap<_, _> = recalls.iter().filter_map(|it| Some((it.directory?, it.keep_shared))).collect();
         let is_recalled = |directory: Lin, mode: LeaseMode| {
             recalled.get(&directory).is_some_and(|keep_shared| !keep_shared || mode == LeaseMode::Exclusive)
@@ -130,18 +130,14 @@ impl Vfs {
     }
 
     /// Ends the clients' caches that no lease protects, and suspends the writes of the clients that do not answer.
-    pub(super) async fn end_unprotected_caches(self: &Arc<Self>) {
+    pub(super) async fn end_unprotected_caches(&self) {
         let is_unprotected = |directory: Lin, mode: LeaseMode| !self.local.lock().holds(directory, mode);
         let unanswered = Box::pin(self.end_caches(GRANT_DELAY_MAX, is_unprotected)).await;
         futures::future::join_all(unanswered.into_iter().map(|lin| self.suspend_cached_writes(lin))).await;
     }
 
     /// Returns the files whose clients have not answered within `limit`.
-    async fn end_caches(
-        self: &Arc<Self>,
-        limit: Duration,
-        is_selected: impl Fn(Lin, LeaseMode) -> bool,
-    ) -> BTreeSet<Lin> {
+    async fn end_caches(&self, limit: Duration, is_selected: impl Fn(Lin, LeaseMode) -> bool) -> BTreeSet<Lin> {
         let mut files = BTreeSet::new();
         let Some(caches) = self.client_caches.get() else { return files };
         let now = self.clock.now();

@@ -29,7 +29,7 @@ impl Vfs {
     }
 
     /// Polls once, and extends the validity of the leases if all recalls could be answered. Returns whether it did.
-    async fn renew_leases(self: &Arc<Self>) -> bool {
+    async fn renew_leases(&self) -> bool {
         let Some(epoch) = self.local.lock().epoch else { return false };
         let sent = self.moment();
         let recalls = match self.poll(epoch).await {
@@ -90,7 +90,7 @@ impl Vfs {
         Ok((number == epoch.number).then_some(recalls))
     }
 
-    async fn give_back(self: &Arc<Self>, recalls: Vec<Recall>) -> Result<()> {
+    async fn give_back(&self, recalls: Vec<Recall>) -> Result<()> {
         if recalls.is_empty() {
             return Ok(());
         }
