@@ -225,9 +225,14 @@ class Admin(Actor):
             self.cli("quota", "delete", directory)
 
     def read_only_export(self):
+        with self.read_only():
+            time.sleep(self.rng.uniform(1, 3))
+
+    @contextmanager
+    def read_only(self):
         with self.export_lock, self.restricting(EXPORT):
             self.cli("export", "update", EXPORT, "--read-only")
-            time.sleep(self.rng.uniform(1, 3))
+            yield
             self.cli("export", "update", EXPORT, "--read-write")
 
 
@@ -293,6 +298,7 @@ class Writer(Actor):
         self.mount()
         self.provoke(conflicts.CONFLICTS)
         self.provoke(conflicts.ORPHANS)
+        self.provoke_rescue()
         for fault in self.faults():
             if self.rng.random() < 0.25:
                 self.conflict(conflicts.CONFLICTS + self.rng.sample(conflicts.ORPHANS, self.rng.randint(0, 1)))
@@ -318,7 +324,13 @@ class Writer(Actor):
         while not all(self.counts[f"conflict: {name}"] for name in names) and time.monotonic() < deadline:
             self.conflict(names)
 
-    def conflict(self, names):
+    def provoke_rescue(self):
+        """Lets the mount resume on a read-only export, where it cannot make conflict copies, until it has stopped once more."""
+        deadline, stops = time.monotonic() + PATIENCE_SECONDS, self.counts["mounted again"]
+        while self.counts["mounted again"] == stops and time.monotonic() < deadline:
+            self.conflict(conflicts.CONFLICTS, resumes_read_only=True)
+
+    def conflict(self, names, resumes_read_only=False):
         """Changes files and pauses the mount, while the visitor changes them too. No quota applies to them."""
         place = f"{self.name}-conflicts/{self.counts['conflict attempts']}"
         self.counts["conflict attempts"] += 1
@@ -330,8 +342,7 @@ class Writer(Actor):
                 if is_paused:
                     self.record_conflicts(place, names, self.visitor.contest(place, names))
             finally:
-                # A read-only export would turn the conflict copies into rescues.
-                with self.admin.export_lock:
+                with self.admin.read_only() if resumes_read_only else self.admin.export_lock:
                     self.client.process.send_signal(signal.SIGCONT)
                     self.wait(holder)
 
@@ -491,7 +502,7 @@ def check_trees(cluster, seed, minutes):
     visitor.client.unmount()
     counts = sum((actor.counts for actor in actors), Counter())
     log(", ".join(f"{kind}: {count}" for kind, count in sorted(counts.items())))
-    required = [*(fault.name for fault in FAULTS), *Admin.KINDS, *Visitor.KINDS]
+    required = [*(fault.name for fault in FAULTS), *Admin.KINDS, *Visitor.KINDS, "mounted again"]
     required += [f"conflict: {name}" for name in conflicts.CONFLICTS + conflicts.ORPHANS]
     problems = [problem for actor in actors for problem in actor.problems]
     problems += [f"never occurred: {kind}" for kind in required if not counts[kind]]
