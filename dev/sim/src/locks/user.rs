@@ -186,7 +186,9 @@ impl User {
             held: Held::default(),
         };
         turn.note(|update| update.client.clone_from(&self.name));
-        let result = Box::pin(turn.run()).await;
+        // A mount cannot see the process group of every caller.
+        let group = i32::try_from(number).ok().filter(|number| protocol == Protocol::Mount && number % 2 == 0);
+        let result = vfs::Job::scope(group.map(vfs::Job), Box::pin(turn.run())).await;
         // Other clients promise that for everything that has been closed.
         let is_synced = result.is_ok() && (syncs || protocol != Protocol::Mount);
         turn.note(|update| {

@@ -282,6 +282,10 @@ impl Vfs {
     pub(crate) async fn sync_log(&self, lin: Lin) -> Result<()> {
         let before = self.local.lock().losses.count();
         let drained = self.drain_changes().await;
+        let is_diverted = self.local.lock().losses.diverted.contains(&lin);
+        if is_diverted && drained.is_ok() {
+            Box::pin(self.forget_dismissed()).await;
+        }
         let user = Requester::current().as_ref().and_then(Requester::user);
         let unreported = self.local.lock().losses.report(lin, user);
         // Several programs may have waited for the same replay.

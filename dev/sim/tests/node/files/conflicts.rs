@@ -392,6 +392,24 @@ fn file_whose_writes_went_to_a_copy_replaces_no_other() {
 }
 
 #[test]
+fn conflict_that_has_been_dismissed_fails_no_later_sync() {
+    simulate(async || {
+        let network = Network::at_level(3).await;
+        let case = Case {
+            before: "create a 0",
+            laptop: "write a 1",
+            desktop: "write a 2",
+            after: "a=2 a!=1",
+            alert: &["/a.conflict-"],
+        };
+        let laptop = network.check(case).await;
+        let dismissal = v1::DismissAlertRequest { code: "changes_lost".to_owned(), ..Default::default() };
+        network.admin.dismiss_alert(dismissal).await.unwrap();
+        laptop.run("append a 3; sync a").await;
+    });
+}
+
+#[test]
 fn job_that_has_lost_a_name_changes_no_older_file_until_it_releases_the_name() {
     simulate(async || {
         let network = Network::at_level(3).await;
