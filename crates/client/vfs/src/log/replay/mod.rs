@@ -44,15 +44,15 @@ const RESCUE_INTERVAL: Duration = Duration::from_secs(5);
 const COLLISIONS_MAX: u32 = 64;
 
 /// A failed request.
-struct Setback {
+struct RequestFailure {
     error: ClientError,
     /// Whether it is certain that the error concerns the first record.
-    is_of_first: bool,
+    concerns_first: bool,
 }
 
-impl Setback {
+impl RequestFailure {
     const fn of_first(error: ClientError) -> Self {
-        Self { error, is_of_first: true }
+        Self { error, concerns_first: true }
     }
 }
 
@@ -139,10 +139,10 @@ impl Replay {
             if let Some(error) = rejection.take().filter(|_| applied == 0) {
                 self.resolve(error);
             }
-            let Err(setback) = self.send_all().await else { break };
-            has_expired = setback.error.code() == ErrorCode::NoSession;
+            let Err(failed) = self.send_all().await else { break };
+            has_expired = failed.error.code() == ErrorCode::NoSession;
             self.limit = 1;
-            rejection = self.judge(setback).await;
+            rejection = self.judge(failed).await;
         }
         let epoch = Epoch { session: self.session.id(), number: self.position.epoch };
         self.vfs.local.lock().start_epoch(epoch, self.vfs.moment());
@@ -179,7 +179,7 @@ impl Replay {
         // A write may have obtained another since the replay began.
         self.vfs.allowance.close();
         if resumed.applied.is_none() {
-            self.plan.is_hopeless = true;
+            self.plan.has_given_up = true;
             self.cause = Cause::new("the cluster no longer knows which changes it has applied");
         }
         let applied = resumed.applied.filter(|_| self.is_sent).map_or(0, |end| end.saturating_sub(self.position.index));
@@ -207,25 +207,25 @@ impl Replay {
     }
 
     /// Returns the error of a failed request if it is the final answer to the first step.
-    async fn judge(&mut self, Setback { error, is_of_first }: Setback) -> Option<ClientError> {
+    async fn judge(&mut self, RequestFailure { error, concerns_first }: RequestFailure) -> Option<ClientError> {
         let now = self.vfs.clock.now();
         match error.kind() {
             _ if matches!(error.code(), ErrorCode::NoSession | ErrorCode::LogFenced) => return None,
             ErrorKind::Unavailable => self.vfs.report_progress(Some(Errno::IO.into())),
             ErrorKind::NoSpace => {
                 if now >= *self.full_since.get_or_insert(now) + FULL_WAIT {
-                    return is_of_first.then_some(error);
+                    return concerns_first.then_some(error);
                 }
             }
-            _ => return is_of_first.then_some(error),
+            _ => return concerns_first.then_some(error),
         }
         tracing::warn!(%error, "cannot replay changes; retrying");
         self.vfs.clock.sleep(RETRY_DELAY).await;
         None
     }
 
-    async fn send_all(&mut self) -> Result<(), Setback> {
-        Box::pin(self.find_moves()).await.map_err(Setback::of_first)?;
+    async fn send_all(&mut self) -> Result<(), RequestFailure> {
+        Box::pin(self.find_moves()).await.map_err(RequestFailure::of_first)?;
         loop {
             self.complete_before(self.steps.front().map(|step| step.record.sequence));
             let Some(Outgoing { record, .. }) = self.steps.front() else { return Ok(()) };
@@ -234,15 +234,17 @@ impl Replay {
             match action {
                 Action::Send => Requester::scope_of(requester, Box::pin(self.send())).await?,
                 Action::Copy => {
-                    Requester::scope_of(requester, Box::pin(self.copy())).await.map_err(Setback::of_first)?
+                    Requester::scope_of(requester, Box::pin(self.copy())).await.map_err(RequestFailure::of_first)?
                 }
                 // A server's client is told that its call has failed.
                 Action::Skip if record.added_link().is_some() && self.vfs.can_rescue() => {
-                    Requester::scope_of(requester, Box::pin(self.skip_move())).await.map_err(Setback::of_first)?
+                    Requester::scope_of(requester, Box::pin(self.skip_move()))
+                        .await
+                        .map_err(RequestFailure::of_first)?
                 }
                 Action::Skip if Kind::of(record) == Kind::Permissions => {
                     let restriction = Box::pin(self.restrict(record.lin()));
-                    Requester::scope_of(requester, restriction).await.map_err(Setback::of_first)?;
+                    Requester::scope_of(requester, restriction).await.map_err(RequestFailure::of_first)?;
                     self.settle(action);
                 }
                 _ => self.settle(action),
@@ -251,24 +253,24 @@ impl Replay {
     }
 
     /// Sends one request, which commits some of the first steps.
-    async fn send(&mut self) -> Result<(), Setback> {
+    async fn send(&mut self) -> Result<(), RequestFailure> {
         if let Some(Outgoing { record, .. }) = self.steps.front().filter(|first| self.plan.is_late(&first.record))
             && let Some(link) = record.added_link()
         {
             let user = record.user();
-            Box::pin(self.find_winner(record, &link)).await.map_err(Setback::of_first)?;
-            Box::pin(self.directory_for(link.parent, user)).await.map_err(Setback::of_first)?;
+            Box::pin(self.find_winner(record, &link)).await.map_err(RequestFailure::of_first)?;
+            Box::pin(self.directory_for(link.parent, user)).await.map_err(RequestFailure::of_first)?;
         }
         let count = self.request_length();
         let staged = stage(&self.session, &mut self.steps, count).await;
         // The records before a write that cannot be staged go first. They may create its file or directory.
         let changes: Vec<_> = self.steps.iter().take(count).map_while(|step| self.change_of(step)).collect();
         if changes.is_empty() {
-            return staged.map_err(Setback::of_first);
+            return staged.map_err(RequestFailure::of_first);
         }
-        let is_of_first = changes.len() == 1;
+        let concerns_first = changes.len() == 1;
         let results = self.session.replay_logged(self.position, changes).await;
-        let mut results = results.map_err(|error| Setback { error, is_of_first })?;
+        let mut results = results.map_err(|error| RequestFailure { error, concerns_first })?;
         self.advance(results.iter().flatten().count() as u64);
         self.session.report_published().await;
         let Some(Err(failure)) = results.pop() else {
@@ -277,11 +279,11 @@ impl Replay {
         };
         if let Some(Outgoing { staged: Some(update), .. }) = self.steps.front_mut()
             && !is_conflict(&failure)
-            && self.session.repair(update, &failure).await.map_err(Setback::of_first)?
+            && self.session.repair(update, &failure).await.map_err(RequestFailure::of_first)?
         {
             return Ok(());
         }
-        Err(Setback::of_first(ClientError::Rejected { action: ACTION, failure }))
+        Err(RequestFailure::of_first(ClientError::Rejected { action: ACTION, failure }))
     }
 
     /// Returns how many of the first steps can share a request. A late one goes alone, because it decides the names of the next.
@@ -305,7 +307,7 @@ impl Replay {
             self.plan.translate(record, &mut change);
         }
         // A replay that has given up sends only changes of handles, which need no precondition.
-        let precondition = (!self.plan.is_hopeless).then(|| self.plan.precondition(record));
+        let precondition = (!self.plan.has_given_up).then(|| self.plan.precondition(record));
         Some(ReplayedChange { time: record.time, change, precondition })
     }
 
@@ -526,7 +528,7 @@ impl Replay {
         }
         let is_contained = self.plan.rescues_conflict || self.plan.held_back.contains(&record.user());
         // The clients of a server build on no change before it has been committed.
-        if !self.vfs.is_smb_server() && (self.plan.is_hopeless || !is_contained) {
+        if !self.vfs.is_smb_server() && (self.plan.has_given_up || !is_contained) {
             self.vfs.stop(&cause);
         }
         // A mode or data must not follow without the ACL that was meant to restrict them, nor a removal without the new link.
@@ -562,7 +564,7 @@ impl Replay {
 
     /// Rescues all remaining changes without asking the cluster.
     pub fn give_up(&mut self, cause: Cause) {
-        self.plan.is_hopeless = true;
+        self.plan.has_given_up = true;
         self.is_sent = false;
         self.cause = cause;
         let mut handles = VecDeque::new();

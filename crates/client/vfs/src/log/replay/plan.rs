@@ -81,7 +81,7 @@ pub struct Alias {
 #[derive(Default)]
 pub struct Plan {
     /// Whether no change can be replayed: it is unknown which were applied, or the cluster is out of reach for good.
-    pub is_hopeless: bool,
+    pub has_given_up: bool,
     /// Whether the client has lost its leases, rather than given them up after a rejection.
     pub is_revoked: bool,
     /// See [`types::ResumedLog::detects_contests`].
@@ -127,7 +127,7 @@ impl Plan {
         let is_late = self.is_late(record);
         let is_rescued = |it: &Lin| self.rescued.contains(it) && Some(*it) != record.replaced();
         let lacks_basis =
-            self.is_hopeless || self.blocked.contains(&record.user()) || record.affected.iter().any(is_rescued);
+            self.has_given_up || self.blocked.contains(&record.user()) || record.affected.iter().any(is_rescued);
         let is_undecidable = self.is_revoked && !self.detects_contests;
         match Kind::of(record) {
             Kind::Lease => Action::Skip,
