@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use tokio::time::Instant;
-use types::{Change, LeaseMode, Lin, Recall};
+use types::{Change, LEASED_LINKS_MAX, LeaseMode, Lin, Recall};
 
 use super::CONTENTION_TTL;
 use crate::{Node, Requester, Vfs};
@@ -33,6 +33,8 @@ struct Opened {
     time: Instant,
     /// The lease on the directory that the cache needs. It is exclusive if a client may cache writes.
     mode: LeaseMode,
+    /// Whether it has so many links that no lease covers it. Another session's change would then break nothing.
+    has_many_links: bool,
 }
 
 pub struct ClientCaches {
@@ -87,9 +89,11 @@ impl Vfs {
         {
             caches.unavailable.insert(directory, self.clock.now() + CONTENTION_TTL);
         }
+        let attributes = Box::pin(self.attributes(Node::head(lin))).await;
+        let has_many_links = attributes.is_ok_and(|file| file.nlink > LEASED_LINKS_MAX);
         let mut opened = caches.opened.lock();
         let mode = opened.get(&lin).map_or(mode, |earlier| earlier.mode.max(mode));
-        opened.insert(lin, Opened { time: self.clock.now(), mode });
+        opened.insert(lin, Opened { time: self.clock.now(), mode, has_many_links });
     }
 
     /// Returns false if the cluster has kept refusing.
@@ -125,7 +129,7 @@ impl Vfs {
         // A conflict copy needs the name, even if the file is about to be removed.
         self.remember_names(&self.local.lock().tree, &[], &unanswered);
         // They get a last chance once the lease is out of use.
-        let opened = Opened { time: self.clock.now(), mode: LeaseMode::Exclusive };
+        let opened = Opened { time: self.clock.now(), mode: LeaseMode::Exclusive, has_many_links: false };
         caches.opened.lock().extend(unanswered.into_iter().map(|lin| (lin, opened)));
     }
 
@@ -145,7 +149,8 @@ impl Vfs {
             if self.open_file(Node::head(lin)).is_none() {
                 return false;
             }
-            let ends = self.directory_of(caches, lin).is_none_or(|directory| is_selected(directory, opened.mode));
+            let directory = self.directory_of(caches, lin).filter(|_| !opened.has_many_links);
+            let ends = directory.is_none_or(|directory| is_selected(directory, opened.mode));
             files.extend(ends.then_some(lin));
             !ends || now < opened.time + GRANT_DELAY_MAX
         });

@@ -192,6 +192,36 @@ fn clients_cache_ends_before_another_session_reads_changes_or_locks_the_file() {
 }
 
 #[test]
+fn client_does_not_keep_its_cache_of_a_file_that_no_lease_covers() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let vfs = serve(&office).await;
+        let mut files = Vec::new();
+        for (text, links) in [("two", 2), ("three", 3)] {
+            let file = copy_in(&vfs, ANN, text).await;
+            let node = file.node();
+            close(&vfs, file).await.unwrap();
+            for number in 1..links {
+                vfs.link(node, ROOT, name(&format!("{text}-{number}"))).await.unwrap();
+            }
+            files.push(node);
+        }
+        let (sender, broken) = std::sync::mpsc::channel();
+        let break_leases: vfs::BreakLeases = Arc::new(move |files| {
+            sender.send(files).unwrap_or_default();
+            Box::pin(std::future::ready(BTreeSet::new()))
+        });
+        vfs.allow_client_caches([client(ANN).export].into(), break_leases);
+
+        for node in &files {
+            client(ANN).scope(vfs.open(*node, vfs::OpenMode::Write)).await.unwrap();
+        }
+        Clock::real().sleep(Duration::from_secs(3)).await;
+        assert_eq!(broken.try_iter().flatten().collect::<BTreeSet<_>>(), [files[1].lin].into());
+    });
+}
+
+#[test]
 fn writes_after_an_unanswered_break_go_to_a_copy_only_if_the_file_is_contested() {
     simulate(async || {
         let office = Box::pin(Office::new()).await;
