@@ -5,7 +5,7 @@
 //! | `connection` | record marking, and the limits on connections, memory and time |
 //! | `rpc`, `call` | decoding of untrusted calls |
 //! | `refusals` | the log of clients that an export does not admit |
-//! | `duplicates` | the duplicate request cache |
+//! | `duplicates`, `removals` | the duplicate request cache, and the IDs by which the cluster recognizes a repeated removal |
 //! | `handle`, `cookie` | file handles and directory cookies, which are valid on every node and across restarts |
 //! | `mount`, `procedures` | the two protocols of version 3, translated into calls on a [`Gateway`] |
 //! | `portmap` | the portmapper on port 111, or the registration with the host's |
@@ -30,6 +30,7 @@ mod mount;
 mod portmap;
 mod procedures;
 mod refusals;
+mod removals;
 mod rpc;
 mod v4;
 
@@ -58,6 +59,7 @@ use self::fifo_cache::FifoCache;
 use self::handle::Handles;
 use self::procedures::Context;
 use self::refusals::RefusalLog;
+use self::removals::{RemovalCall, Removals};
 use self::rpc::Request;
 
 /// The largest `READ` or `WRITE`, in bytes.
@@ -74,6 +76,7 @@ pub struct Server {
     handles: Handles,
     cookies: Cookies,
     duplicates: DuplicateCache,
+    removals: Removals,
     /// The names of exports by the ID in their handles.
     export_names: Mutex<FifoCache<u64, String>>,
     refusals: RefusalLog,
@@ -99,6 +102,7 @@ impl Server {
             handles: Handles::new(secret),
             cookies: Cookies::new(secret),
             duplicates: DuplicateCache::new(clock.clone(), retransmissions),
+            removals: Removals::new(clock.clone()),
             export_names: Mutex::new(FifoCache::new(EXPORT_NAMES_MAX)),
             refusals: RefusalLog::new(auditor, clock.clone()),
             calls: metrics.counter("nfs_calls", "NFS and MOUNT calls received"),
@@ -122,7 +126,11 @@ impl Server {
                 let absent_attributes = procedure.attributes_in_failure();
                 let key = (!procedure.is_idempotent())
                     .then(|| duplicates::key(client.ip(), xid, &credentials, &encoded_call));
-                let result = Box::pin(self.execute_nfs(client, credentials, &handle, procedure, key)).await;
+                let removal = matches!(procedure, Procedure::Remove { .. } | Procedure::Rename { .. })
+                    .then(|| self.removals.begin(client.ip(), &credentials, &encoded_call, &xid.to_be_bytes()));
+                let execute = Box::pin(self.execute_nfs(client, credentials, &handle, procedure, key));
+                let result = RemovalCall::scope(removal.as_ref(), 0, execute).await;
+                self.removals.finish(removal, result == Err(Status::RETRY));
                 result.unwrap_or_else(|status| status.encode_failure(absent_attributes))
             }
         }

@@ -13,7 +13,7 @@ use types::{
     Actor, Author, Change, ErrorKind, FileAccess, FileAuditor, Lin, Name, OperationError, Origin, Outcome, Principal,
     Protocol, Request,
 };
-use wire::Relay;
+use wire::{Relay, RequestId};
 
 use super::admission::Admission;
 use crate::FileContext;
@@ -158,7 +158,9 @@ pub fn set_authors(context: &FileContext, attribution: &Attribution, requests: &
     let Actor { principal, origin } = &attribution.actor;
     let node = context.state.node;
     let principal = principal.clone().unwrap_or(Principal::Node(node));
-    let author = Author { principal, node, request_id: None, origin: Some(*origin) };
+    // By this ID, the state machine recognizes a call that the client repeats.
+    let request_id = RequestId::current().filter(|_| origin.protocol == Protocol::Nfs).map(|id| id.to_string());
+    let author = Author { principal, node, request_id, origin: Some(*origin) };
     let needs_author = |change: &Change| change.modifies_files() || matches!(change, Change::OpenHandle { .. });
     for request in requests.iter_mut().filter(|request| request.operation.change().is_some_and(needs_author)) {
         request.author = Some(author.clone());

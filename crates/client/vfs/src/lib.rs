@@ -68,7 +68,7 @@ pub use program::{Job, Program};
 pub use session::MOUNT_LABEL;
 pub use unmount::Backlog;
 pub use windows_acl::{AclUpdate, FileAcls, WINDOWS_ACL, WindowsAcls};
-pub use wire::{Relay, Requester};
+pub use wire::{Relay, RequestId, Requester};
 
 use crate::access::AccessTracker;
 use crate::access_lists::KnownLists;

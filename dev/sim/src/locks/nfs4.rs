@@ -1,8 +1,8 @@
 //! An NFSv4.1 client without caches (RFC 8881).
 //!
-//! Like Linux, it reclaims its opens and locks in a new session, and repeats unstable writes if the verifier has changed. Unlike
-//! Linux, it fails a call rather than repeat it without its lock, or repeat a change of a name in a new session. No server could
-//! tell such a repetition from a new call.
+//! Like Linux, it reclaims its opens and locks in a new session, repeats its call there, and repeats unstable writes if the verifier
+//! has changed. Unlike Linux, it fails a call rather than repeat it without its lock. It also fails a `mkdir`, which might find its own
+//! directory and wait for it for ever.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -356,12 +356,12 @@ impl FileSystem for Nfs4 {
     }
 
     async fn remove(&mut self, parent: &Inode, entry: &str, _: Removal) -> Result<()> {
-        self.send(&Request::on(parent, Operation::Remove).name(entry)).await?;
+        self.call(|_| Request::on(parent, Operation::Remove).name(entry)).await?;
         Ok(())
     }
 
     async fn rename(&mut self, parent: &Inode, from: &str, to: &str) -> Result<()> {
-        self.send(&Request::on(parent, Operation::SaveHandle).then(Operation::Rename).name(from).name(to)).await?;
+        self.call(|_| Request::on(parent, Operation::SaveHandle).then(Operation::Rename).name(from).name(to)).await?;
         Ok(())
     }
 

@@ -25,7 +25,7 @@ use types::{AuditEvent, Batch, JobOperation, Operation, OperationError, Outcome,
 use crate::audit::audit_event;
 use crate::error::{Failure, StoreError};
 use crate::file_audit;
-use crate::session::OperationResult;
+use crate::session::{OperationResult, removals};
 use crate::storage::budget::is_quick;
 use crate::storage::database::Database;
 use crate::storage::genesis::GENESIS;
@@ -168,6 +168,9 @@ fn execute(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
         None => atomically(tx, |tx| {
             if let (Operation::OpenSession { .. }, Some(author)) = (&request.operation, &request.author) {
                 tx.check_session_reserve(&author.principal)?;
+            }
+            if removals::is_repeated(tx, request)? {
+                return Ok(Outcome::Done);
             }
             let outcome = file_audit::audited(tx, request, dispatch::perform)?;
             if let (Outcome::Session(session), Some(author)) = (&outcome, &request.author) {

@@ -5,7 +5,7 @@ use types::SessionId;
 use super::Checker;
 use crate::error::StoreError;
 use crate::schema::family::Family;
-use crate::schema::keys::{Key as _, KeyRange};
+use crate::schema::keys::{Key as _, KeyRange, RemovalKey};
 use crate::schema::rows::SessionRow;
 use crate::schema::tables::{Blocks, CachedResult, Opens, SessionHandle, Sessions};
 use crate::session::handles::HANDLES_MAX;
@@ -61,7 +61,7 @@ impl Checker<'_> {
 
     /// Checks that each cached result lies within an existing session's window.
     pub(super) fn cached_results(&mut self) -> Result<(), StoreError> {
-        for row in self.rows.rows::<CachedResult>(KeyRange::all()) {
+        for row in self.rows.rows::<CachedResult>(KeyRange::all().until(&RemovalKey::FIRST)) {
             let (key, _) = row?;
             let session = self.rows.row::<Sessions>(&key.session)?;
             let window = session.map(|session| session.low_water..session.low_water.saturating_add(WINDOW));

@@ -55,7 +55,7 @@ families! {
     Snapshot = 13, "snapshot";
     /// Client sessions.
     Session = 14, "session";
-    /// Session, sequence → cached result.
+    /// Session, sequence → cached result. The recent removals of NFS clients follow them.
     CachedResult = 15, "cached_result";
     /// PG, block, node: missing replicas.
     UnderReplicated = 16, "under_replicated";

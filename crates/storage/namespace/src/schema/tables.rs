@@ -11,13 +11,13 @@ use crate::schema::family::Family;
 use crate::schema::keys::{
     CachedResultKey, ChangedKey, ContentKey, DeadKey, EntryKey, EventBlockKey, ExtentKey, FreedKey, GroupBlockKey,
     JobObjectKey, Key, LinkKey, LockKey, LockedKey, MappingKey, NameKey, OpenKey, OrphanKey, PinKey, PolicyJobKey,
-    QuotaAncestorKey, RecallKey, RecordKey, RepairKey, SessionHandleKey, SessionLeaseKey, ShareKey, SlotKey,
-    SummaryKey, UnderReplicatedKey, XattrKey,
+    QuotaAncestorKey, RecallKey, RecordKey, RemovalKey, RepairKey, SessionHandleKey, SessionLeaseKey, ShareKey,
+    SlotKey, SummaryKey, UnderReplicatedKey, XattrKey,
 };
 use crate::schema::rows::{
     AccountUsage, BacklogRow, BlockRow, CachedResultRow, ChangedRow, CooldownRow, EntryRow, EventBlockRow, ExtentRow,
     FreedRow, HandleRow, InodeRow, LeaseRow, LockRow, MissingRow, OrphanRow, PinRow, Present, QuotaRow, RecallRow,
-    RecordRow, RecountRow, SearchRow, SessionRow, ShareRow, SnapshotRow, SummaryRow,
+    RecordRow, RecountRow, RemovalRow, SearchRow, SessionRow, ShareRow, SnapshotRow, SummaryRow,
 };
 
 /// A column family with typed keys and rows.
@@ -74,6 +74,7 @@ tables! {
     Snapshots: Snapshot, SnapshotId => SnapshotRow;
     Sessions: Session, SessionId => SessionRow;
     CachedResult: CachedResult, CachedResultKey => CachedResultRow;
+    Removals: CachedResult, RemovalKey => RemovalRow;
     UnderReplicated: UnderReplicated, UnderReplicatedKey => MissingRow;
     Repairs: Repair, RepairKey => Present;
     Backlogs: Backlog, NodeId => BacklogRow;

@@ -13,6 +13,7 @@ pub mod closed;
 pub mod handles;
 pub mod leases;
 pub mod locks;
+pub mod removals;
 mod replay;
 
 use std::ops::Range;

@@ -14,6 +14,7 @@ mod groups;
 mod lock_waiters;
 mod nodes;
 mod protocol;
+mod removals;
 mod tiering;
 mod version4;
 

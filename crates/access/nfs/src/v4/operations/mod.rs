@@ -27,6 +27,7 @@ use super::status::{Result, Status};
 use super::xdr::{Bitmap, Encoder, StateId};
 use crate::connection::Connection;
 use crate::procedures::Context;
+use crate::removals::RemovalCall;
 use crate::{OUTAGE_MIN, Server};
 
 /// The size of an accepted reply's header, which counts towards the limits of a session.
@@ -87,6 +88,9 @@ pub async fn execute(
         output.set_u32(0, Status::MINOR_VERS_MISMATCH.0);
         return output.0.into();
     }
+    let removal = transmission_of_removal(&operations).map(|transmission| {
+        server.removals.begin(connection.client.ip(), &credentials, &request.fingerprint, &transmission)
+    });
     let mut compound = Compound {
         server,
         connection,
@@ -101,8 +105,9 @@ pub async fn execute(
         stat: None,
         output,
     };
+    let mut status = Status::OK;
     for (index, (code, operation)) in (0..).zip(operations) {
-        let status = compound.step(index, code, operation).await;
+        status = RemovalCall::scope(removal.as_ref(), index, compound.step(index, code, operation)).await;
         if let Some(reply) = compound.replay {
             server.v4.replays.inc();
             return reply;
@@ -116,7 +121,18 @@ pub async fn execute(
     if let Some(Occupied { session, sequence, .. }) = &compound.slot {
         session.finish(sequence.slot, &compound.output.0);
     }
+    server.removals.finish(removal, matches!(status, Status::BADSESSION | Status::DELAY));
     compound.output.0.into()
+}
+
+/// Returns the session, slot and sequence number of a request that removes or renames something.
+fn transmission_of_removal(operations: &[(u32, Operation)]) -> Option<Vec<u8>> {
+    let (_, Operation::Sequence(sequence)) = operations.first()? else { return None };
+    operations.iter().any(|(code, _)| matches!(*code, opcode::REMOVE | opcode::RENAME)).then(|| {
+        let mut transmission = Encoder::default();
+        sequence.session.encode(&mut transmission).u32(sequence.slot).u32(sequence.number);
+        transmission.0
+    })
 }
 
 impl<'a> Compound<'a> {

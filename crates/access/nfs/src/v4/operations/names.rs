@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rustix::io::Errno;
 use types::{FileKind, Removal};
 use vfs::{NewFile, Node};
 
@@ -42,10 +43,16 @@ impl<'a> Compound<'a> {
     pub(super) async fn remove(&mut self, name: Bytes) -> Result<()> {
         let (context, directory) = self.inode(Status::ROFS)?;
         let before = directory_stat(&context, directory).await?;
-        let removed = context.access.lookup(directory, name.clone()).await?;
-        self.server.v4.prepare_unlink(removed.node.lin).await;
-        let expect = match removed.attributes.kind {
-            FileKind::Directory => Removal::Directory,
+        let removed = match context.access.lookup(directory, name.clone()).await {
+            // Only the cluster knows whether an earlier transmission of this call has removed it.
+            Err(error) if error.0 == Errno::NOENT => None,
+            found => Some(found?),
+        };
+        if let Some(removed) = &removed {
+            self.server.v4.prepare_unlink(removed.node.lin).await;
+        }
+        let expect = match removed.map(|removed| removed.attributes.kind) {
+            Some(FileKind::Directory) => Removal::Directory,
             _ => Removal::NotDirectory,
         };
         self.client()?.confirm_locks().await?;

@@ -150,6 +150,25 @@ pub struct CachedResultKey {
 
 composite_key!(CachedResultKey { session, sequence });
 
+/// A slot for an NFS client's removal or rename. These keys follow those of all sessions' results.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RemovalKey {
+    tag: u8,
+    /// A hash of the client's address.
+    client: u8,
+    slot: u32,
+}
+
+impl RemovalKey {
+    pub const FIRST: Self = Self::new(0, 0);
+
+    pub const fn new(client: u8, slot: u32) -> Self {
+        Self { tag: 0xF0, client, slot }
+    }
+}
+
+composite_key!(RemovalKey { tag, client, slot });
+
 /// The key of a missing replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UnderReplicatedKey {

@@ -427,6 +427,14 @@ pub struct CachedResultRow {
     pub result: Result<Outcome, OperationError>,
 }
 
+/// A removal or rename by an NFS client that has succeeded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemovalRow {
+    pub request_id: String,
+    /// The state time from which a request with the same ID counts as new.
+    pub expires: Timestamp,
+}
+
 /// A replica to delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FreedRow {
