@@ -38,7 +38,8 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError>
         Some(ClusterRole::Demoted) => Some(AlertCode::ClusterDemoted.alert("", "The cluster has been demoted.")),
         Some(ClusterRole::Superseded { site, owner }) => {
             let summary = format!(
-                "Cluster {owner} has been promoted, and has taken over site {site}. If an intruder did that, do not follow it."
+                "Cluster {owner} has been promoted, and has taken over site {site}. If an intruder did that, do not follow it. \
+                 If that cluster is lost, `holdfast cluster promote --force` makes this one writable again."
             );
             Some(AlertCode::ClusterSuperseded.alert("", summary))
         }

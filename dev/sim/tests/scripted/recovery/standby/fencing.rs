@@ -82,6 +82,9 @@ fn adoption_by_the_old_primary_needs_a_forced_promotion() {
         first.fails(ADOPT, "would fence");
         second.all_ok(&["fs mkdir /data/new", "backup run p"]);
 
+        // Without the bucket, no refusal would get far enough to name this way out.
+        restart(&mut first_site, 1);
+        eventually("the advice", || first.run("status").text().contains("`holdfast cluster promote --force`"));
         first.ok("cluster promote --force");
         restart(&mut first_site, 1);
         first.all_ok(&["fs mkdir /forced", ADOPT, "backup run p"]);
