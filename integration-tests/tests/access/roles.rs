@@ -20,12 +20,12 @@ const VIEWER: &str = "Cluster/Status Alerts/List Notifications/List Pools/List E
     Exports/Get Sites/Get Snapshots/Get Quotas/Get Quotas/List Billing/Invoices Billing/Payouts Billing/Prices \
     Jobs/Get Jobs/List Jobs/Watch Backups/List Audit/List Console/CreateLink Catalog/ListRetained \
     Accounts/ListAccounts Accounts/ListGroups Accounts/GetSignInPolicy \
-    Smb/GetDomain Activity/Get Users/ChangeConsolePassword \
+    Cluster/GetCapacityHistory Smb/GetDomain Activity/Get Users/ChangeConsolePassword \
     Addresses/List Tiering/Status Verification/Status Verification/DescribePath Placement/ListRules Placement/Explain";
 const OPERATOR: &str = "Cluster/Fsck Snapshots/Create Snapshots/Diff Snapshots/Lock Schedules/* Backups/Run \
     Jobs/Cancel Pools/Scrub Verification/Verify Catalog/Browse Shares/BookSlot Shares/CancelBooking \
     FileAudit/List FileAudit/ListOpenFiles FileAudit/GetIncident";
-const NOT_ADMIN: &str = "Cluster/Initialize Cluster/Join Nodes/AddVolume Diagnosis/DiagnoseCandidate Probes/* \
+const NOT_ADMIN: &str = "Cluster/Initialize Cluster/Join Diagnosis/DiagnoseCandidate Probes/* \
     Liveness/* Replicas/* Raft/* Work/* Keys/*";
 
 fn is_listed(method: &str, list: &str) -> bool {

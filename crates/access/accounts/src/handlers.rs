@@ -45,6 +45,10 @@ impl Accounts for AccountsService {
         self.describe_account(name).await
     }
 
+    async fn import_accounts(&self, _: Request<v1::ImportAccountsRequest>) -> RpcResult<v1::ImportAccountsResponse> {
+        Err(tonic::Status::unimplemented("ImportAccounts"))
+    }
+
     async fn update_account(&self, request: Request<v1::UpdateAccountRequest>) -> RpcResult<v1::UserAccount> {
         let editor = Editor::new(self.0.context()?, &request)?;
         let request = request.into_inner();

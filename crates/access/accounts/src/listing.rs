@@ -31,6 +31,7 @@ pub fn account(catalog: &Catalog, who: &Who<'_>) -> v1::UserAccount {
         file_admin: identity.is_some_and(|user| user.is_admin),
         has_password: login.is_some() || identity.is_some_and(|user| user.secret.is_some()),
         has_code: login.is_some_and(|login| login.value.has_code),
+        full_name: identity.map(|user| user.full_name.clone()).unwrap_or_default(),
         from_domain: false,
         blocked: blocklist.find(account.uid(), Some(account.name.as_str())).is_some(),
     }

@@ -55,7 +55,12 @@ impl Catalog {
         if primary == ADMINISTRATORS_GID {
             return Err(invalid("administrators cannot be a primary group: use --file-admin"));
         }
-        let mut user = LocalUser { run_as: Credentials::new(id, primary), is_admin: request.file_admin, secret };
+        let mut user = LocalUser {
+            run_as: Credentials::new(id, primary),
+            is_admin: request.file_admin,
+            secret,
+            full_name: String::new(),
+        };
         self.join(&mut user, &request.groups)?;
         let role = if request.role == 0 { String::new() } else { format!(", role {}", request.role().name()) };
         let former = self.directory.user_name(id).map(|former| format!(", formerly {former}")).unwrap_or_default();
@@ -102,7 +107,7 @@ impl Catalog {
         let others = groups.iter().copied().filter(|gid| *gid != ADMINISTRATORS_GID).collect();
         let run_as = Credentials { uid, gid: before.gid, groups: others };
         let is_admin = groups.contains(&ADMINISTRATORS_GID);
-        let summary = self.summary(&name, &LocalUser { run_as, is_admin, secret: None });
+        let summary = self.summary(&name, &LocalUser { run_as, is_admin, secret: None, full_name: String::new() });
         let member = DomainMember { domain_sid: self.directory.domain_sid().unwrap_or_default().to_owned(), groups };
         let update = self.repin(&before, &after).put(&uid.to_string(), &member, Condition::Any);
         Ok(self.note_change(update, uid, request)?.audited(Action::UpdateAccount, summary))

@@ -63,6 +63,7 @@ impl Addresses {
             interface: address.interface.clone(),
             node: String::new(),
             connections: 0,
+            shares: Vec::new(),
             hosts,
         })
     }
@@ -174,6 +175,7 @@ fn message(view: &View, table: &Table, address: &FloatingAddress) -> Result<v1::
         interface: address.interface.clone(),
         node: serving.map(|node| node.name.clone()).unwrap_or_default(),
         hosts: nodes.iter().map(host).collect(),
+        shares: Vec::new(),
         connections: Connections::read(view, address.ip)?.0.len() as u32,
     })
 }

@@ -24,6 +24,7 @@ mod cookie;
 mod duplicates;
 mod fifo_cache;
 #[cfg(feature = "fuzzing")]
+#[path = "../tests/internal/fuzzing.rs"]
 pub mod fuzzing;
 mod handle;
 mod mount;

@@ -166,7 +166,12 @@ mod tests {
     }
 
     fn users(secret: u64) -> BTreeMap<String, LocalUser> {
-        let ann = LocalUser { run_as: Credentials::new(70_000, 100), is_admin: false, secret: Some(secret) };
+        let ann = LocalUser {
+            run_as: Credentials::new(70_000, 100),
+            is_admin: false,
+            secret: Some(secret),
+            full_name: String::new(),
+        };
         BTreeMap::from([("ann".to_owned(), ann)])
     }
 

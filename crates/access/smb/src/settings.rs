@@ -448,8 +448,15 @@ pub mod tests {
             blocked: Vec::new(),
             block_suspects: false,
             no_snapshots: false,
+            homes: false,
+            recycle_bin: None,
         };
-        let boss = LocalUser { run_as: "70000:100:2000".parse().unwrap(), is_admin: true, secret: Some(1) };
+        let boss = LocalUser {
+            run_as: "70000:100:2000".parse().unwrap(),
+            is_admin: true,
+            secret: Some(1),
+            full_name: String::new(),
+        };
         Settings {
             address: FloatingAddress {
                 ip: IpAddr::from([192, 0, 2, 51]),

@@ -292,6 +292,8 @@ named_enum! {
         DemoteCluster = "cluster.demote",
         /// A job was started that moves a site.
         MoveSite = "site.move",
+        /// A floating address was changed.
+        UpdateAddress = "address.update",
     }
 }
 

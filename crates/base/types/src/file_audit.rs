@@ -205,6 +205,14 @@ impl FileEvent {
     pub fn places(&self) -> impl Iterator<Item = &EventPlace> {
         std::iter::once(&self.place).chain(&self.to)
     }
+
+    /// Returns whether the event is a deletion that has moved the file to a recycle bin.
+    pub fn is_recycling(&self) -> bool {
+        let is_in_bin = |place: &EventPlace| {
+            path_components(&place.path).any(|name| name == crate::Export::RECYCLE_BINS.as_bytes())
+        };
+        self.action == FileAction::Rename && self.to.as_ref().is_some_and(is_in_bin) && !is_in_bin(&self.place)
+    }
 }
 
 /// Changes that the file audit lacks.
@@ -261,7 +269,7 @@ pub struct FileEventFilter {
     pub actor: ActorFilter,
     /// The old or the new name must be this path, or beneath it.
     pub path: Option<Bytes>,
-    /// What was done.
+    /// What was done. [`FileAction::Delete`] also selects the moves to recycle bins.
     pub action: Option<FileAction>,
     /// The earliest time, inclusive.
     pub since: Option<Timestamp>,
@@ -272,7 +280,8 @@ impl FileEventFilter {
     pub fn matches(&self, event: &FileEvent) -> bool {
         let concerns =
             |path: &[u8]| event.place.is_within(path) || event.to.as_ref().is_some_and(|to| to.is_within(path));
-        self.action.is_none_or(|action| action == event.action)
+        self.action
+            .is_none_or(|action| action == event.action || (action == FileAction::Delete && event.is_recycling()))
             && self.since.is_none_or(|since| event.at >= since)
             && self.actor.matches(&event.actor)
             && self.path.as_deref().is_none_or(concerns)

@@ -105,5 +105,5 @@ pub use id::{
 pub use operation::{Batch, JobOperation, NewNode, Operation, Outcome, Registration, Request, RequestKey};
 pub use record::{Condition, ConditionFault, Record, RecordUpdate, RecordWrite, Stored};
 pub use size::rounded_bytes;
-pub use text::{is_deceptive, plural};
+pub use text::{is_deceptive, plural, shell_word};
 pub use time::Timestamp;

@@ -1,5 +1,7 @@
 //! Every kind of alert, with its severity, risk and remedy. `docs/alerts.md` lists the same codes.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use crate::v1::{self, Severity};
@@ -36,6 +38,7 @@ macro_rules! alert_codes {
                     summary: summary.into(),
                     risk: risk.to_owned(),
                     remedy: remedy.replace("SUBJECT", subject),
+                    causes: Vec::new(),
                 }
             }
         }
@@ -51,10 +54,10 @@ alert_codes! {
         "Files cannot be stored yet.",
         "Run `holdfast cluster join` on the remaining nodes.";
     DataUnreadable = "data_unreadable", Critical,
-        "Reads of some files fail.",
-        "Bring back the nodes or disks that are down.";
+        "Some files cannot be read.",
+        "Bring back the nodes or disks that are down. `holdfast fs damaged --offline` lists the files, and their backups.";
     PoolUnwritable = "pool_unwritable", Critical,
-        "Writes to the pool fail.",
+        "Saving files fails.",
         "Bring back the nodes or disks that are down, and check `holdfast placement list`.";
     BlocksLost = "blocks_lost", Critical,
         "Parts of some files or snapshots cannot be read, and exist at most in backups.",
@@ -64,7 +67,7 @@ alert_codes! {
         "The files may be unusable, and newer snapshots and backups contain them in that state.",
         "Stop the writer and roll back, then run `holdfast status --dismiss ransomware_suspected`: see docs/runbooks.md.";
     NodeDown = "node_down", Error,
-        "Another failure may make data unavailable.",
+        "Another failure may make files unavailable, or destroy them.",
         "Bring the node back, or run `holdfast node remove SUBJECT`.";
     NodeDiverged = "node_diverged", Error,
         "The node may serve wrong metadata.",
@@ -84,20 +87,20 @@ alert_codes! {
         "These blocks have fewer replicas until they are repaired.",
         "Repair is automatic. Check the node's disks, and replace one that keeps failing.";
     DiskFailed = "disk_failed", Error,
-        "The blocks on the disk have fewer replicas.",
-        "Repair the disk while its node is stopped, or run `umount --lazy` and replace it with `holdfast disk replace`. \
-         `holdfast disk list` shows its serial number.";
+        "Another failure may make files unavailable, or destroy them.",
+        "If the disk is intact, mount it again and restart its node. Otherwise run `umount --lazy`, and replace it with \
+         `holdfast disk replace`.";
     DiskStalled = "disk_stalled", Error,
-        "The blocks on the disk have fewer replicas until it responds.",
+        "Another failure may make files unavailable, or destroy them.",
         "Check the disk, its cable and the node's kernel log.";
     VolumeFull = "volume_full", Error,
-        "The volume refuses writes. Writing a file fails if that holds for half of its replicas.",
+        "Saving a file fails if half of the disks that it needs are full.",
         "See `holdfast fs df`. Delete files and snapshots, or add capacity with `holdfast disk add`.";
     DataDirFull = "data_dir_full", Error,
         "Changes are refused unless a majority of the voters has space, and the node stops if the disk fills up.",
         "Free space on the disk of the node's data directory, or enlarge it.";
     UnderReplicated = "under_replicated", Error,
-        "Another failure may lose data.",
+        "Another failure may make files unavailable, or destroy them.",
         "Bring back the nodes or disks that are down, and follow the recovery with `holdfast cluster status`.";
     TooFewNodes = "too_few_nodes", Error,
         "The pool has less redundancy than configured.",
@@ -132,6 +135,10 @@ alert_codes! {
     SiteDamaged = "site_damaged", Error,
         "Restores from the site may fail.",
         "Remove the cause, then run `holdfast repo verify SUBJECT`.";
+    SiteUnreachable = "site_unreachable", Error,
+        "Recent changes are not backed up to the site.",
+        "Check the network, the site's credentials or its mount with `holdfast site test SUBJECT`. This alert ends with \
+         the next backup to the site.";
     SiteFull = "site_full", Error,
         "Backups to the site fail.",
         "Enlarge the site, or keep fewer backups and run `holdfast repo prune SUBJECT --grace 0s`. Then back up again: \
@@ -177,7 +184,7 @@ alert_codes! {
         "Changes made here will be discarded. The primary's changes and withdrawals of access do not arrive.",
         "End the test with `holdfast cluster follow`, or take over with `holdfast cluster promote`.";
     DiskSlow = "disk_slow", Warning,
-        "The disk may be about to fail. It is read last and avoided for new placement groups, but keeps its data.",
+        "The disk may be about to fail. It is read last and avoided for new data, but keeps what it has.",
         "Check it with `smartctl`, and replace it with `holdfast disk replace`. If it is a hard disk of the class ssd, \
          run `holdfast disk add DIR --class hdd` on its node.";
     VolumeNearlyFull = "volume_nearly_full", Warning,
@@ -357,5 +364,67 @@ impl v1::Alert {
     #[must_use]
     pub fn since(self, start_time: Option<v1::Timestamp>) -> Self {
         Self { start_time, ..self }
+    }
+}
+
+/// A cause with its consequences, which people are shown as one alert.
+#[derive(Clone, Debug)]
+pub struct AlertGroup<'a> {
+    /// The alert that no other explains.
+    pub cause: &'a v1::Alert,
+    /// The alerts that it explains, directly or through each other, most severe first.
+    pub consequences: Vec<&'a v1::Alert>,
+}
+
+impl<'a> AlertGroup<'a> {
+    /// Groups alerts by their `causes`, most severe group first. Every alert is in a group: one with several causes is in
+    /// each of theirs, and one whose causes are not among `alerts` has its own.
+    pub fn all(alerts: &'a [v1::Alert]) -> Vec<Self> {
+        let keys: BTreeSet<String> = alerts.iter().map(v1::Alert::key).collect();
+        let (explained, causes): (Vec<&v1::Alert>, Vec<&v1::Alert>) =
+            alerts.iter().partition(|alert| alert.causes.iter().any(|cause| keys.contains(cause)));
+        let mut groups: Vec<Self> = causes.into_iter().map(|cause| Self::of(cause, explained.clone())).collect();
+        // Alerts that only explain each other must not vanish.
+        for cause in explained {
+            if !groups.iter().flat_map(Self::members).any(|member| member == cause) {
+                groups.push(Self { cause, consequences: Vec::new() });
+            }
+        }
+        groups.sort_by_key(|group| Reverse(group.severity()));
+        groups
+    }
+
+    fn of(cause: &'a v1::Alert, mut others: Vec<&'a v1::Alert>) -> Self {
+        let mut consequences = Vec::new();
+        let mut pending = vec![cause.key()];
+        while let Some(key) = pending.pop() {
+            for consequence in others.extract_if(.., |other| other.causes.contains(&key)) {
+                pending.push(consequence.key());
+                consequences.push(consequence);
+            }
+        }
+        consequences.sort_by_key(|alert| Reverse(alert.severity));
+        Self { cause, consequences }
+    }
+
+    /// Returns the cause, and then the consequences.
+    pub fn members(&self) -> impl Iterator<Item = &'a v1::Alert> {
+        std::iter::once(self.cause).chain(self.consequences.iter().copied())
+    }
+
+    /// Returns the highest severity of the members.
+    pub fn severity(&self) -> Severity {
+        self.members().map(v1::Alert::severity).max().unwrap_or_default()
+    }
+
+    /// Returns what is at risk: what a critical cause says, or else what the most severe members say.
+    pub fn risk(&self) -> String {
+        if self.cause.severity() == Severity::Critical {
+            return self.cause.risk.clone();
+        }
+        let severity = self.severity();
+        let mut seen = BTreeSet::new();
+        let risks = self.members().filter(|alert| alert.severity() == severity).map(|alert| alert.risk.as_str());
+        risks.filter(|risk| seen.insert(*risk)).collect::<Vec<_>>().join(" ")
     }
 }

@@ -31,7 +31,7 @@ mod update;
 pub mod v1;
 pub mod warning;
 
-pub use alert::AlertCode;
+pub use alert::{AlertCode, AlertGroup};
 pub use connection::{BULK_LENGTH_MAX, Connection, MESSAGE_LENGTH_MAX, REQUEST_LENGTH_MAX};
 pub use convert::Numbered;
 pub use convert::file_audit::{actor_message, event_message};

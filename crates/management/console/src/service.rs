@@ -119,6 +119,7 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
         node_host: host_of(advertise).to_owned(),
         loopback_address: is_loopback.then(|| bound.to_string()),
         certificate_sha256: tls.as_ref().filter(|_| is_self_signed).map(|tls| tls.fingerprint.clone()),
+        is_setup: false,
     };
     // Cookies are not scoped by port (RFC 6265, section 8.5), and one host may lead to several nodes.
     let cookie = format!("holdfast-{}", hex::encode(seed.bytes::<4>())).into();

@@ -11,6 +11,7 @@ mod config;
 mod counter;
 mod figures;
 #[cfg(feature = "fuzzing")]
+#[path = "../tests/internal/fuzzing.rs"]
 pub mod fuzzing;
 mod link;
 mod reader;

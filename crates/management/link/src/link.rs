@@ -176,7 +176,10 @@ mod tests {
     fn asserted_groups_end_with_the_membership_of_the_account() {
         let ids = |text: &str| text.parse::<Credentials>().unwrap();
         let accounts = Directory::new(DirectoryRecords {
-            users: vec![stored("bob", LocalUser { run_as: ids("5:100:8"), is_admin: false, secret: None })],
+            users: vec![stored(
+                "bob",
+                LocalUser { run_as: ids("5:100:8"), is_admin: false, secret: None, full_name: String::new() },
+            )],
             groups: vec![stored("finance", LocalGroup { gid: 7 }), stored("sales", LocalGroup { gid: 8 })],
             ..DirectoryRecords::default()
         });

@@ -16,6 +16,7 @@ mod config;
 mod error;
 mod exit;
 #[cfg(feature = "fuzzing")]
+#[path = "../tests/internal/fuzzing.rs"]
 pub mod fuzzing;
 mod invocation;
 mod prices;

@@ -22,8 +22,10 @@ mod continuous;
 mod coverage;
 mod exposure;
 #[cfg(test)]
+#[path = "../tests/internal/fixture.rs"]
 mod fixture;
 #[cfg(feature = "fuzzing")]
+#[path = "../tests/internal/fuzzing.rs"]
 pub mod fuzzing;
 pub mod jobs;
 mod metrics;

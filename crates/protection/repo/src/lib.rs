@@ -21,6 +21,7 @@ mod error;
 mod format;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
+#[path = "../tests/internal/fuzzing/mod.rs"]
 pub mod fuzzing;
 mod journal;
 mod maintenance;

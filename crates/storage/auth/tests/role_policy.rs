@@ -79,12 +79,7 @@ fn init_and_join_require_local_socket() {
         RolePolicy::rules().filter(|rule| rule.access == Access::Local).map(|rule| rule.method).collect();
     assert_eq!(
         rules,
-        [
-            "/holdfast.v1.Cluster/Initialize",
-            "/holdfast.v1.Cluster/Join",
-            "/holdfast.v1.Nodes/AddVolume",
-            "/holdfast.v1.Diagnosis/DiagnoseCandidate"
-        ]
+        ["/holdfast.v1.Cluster/Initialize", "/holdfast.v1.Cluster/Join", "/holdfast.v1.Diagnosis/DiagnoseCandidate"]
     );
     let policy = RolePolicy::of_protocol();
     assert!(!policy.allows("/holdfast.v1.Cluster/Initialize", &user(UserRole::Admin)));

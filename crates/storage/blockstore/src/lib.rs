@@ -36,6 +36,7 @@ mod error;
 mod fault;
 mod format;
 #[cfg(feature = "fuzzing")]
+#[path = "../tests/internal/fuzzing.rs"]
 pub mod fuzzing;
 mod index;
 mod metrics;

@@ -107,7 +107,12 @@ mod tests {
     use super::*;
 
     fn creation(name: &str, uid: u32) -> RecordUpdate {
-        let user = LocalUser { run_as: Credentials::new(uid, 100), is_admin: false, secret: Some(1) };
+        let user = LocalUser {
+            run_as: Credentials::new(uid, 100),
+            is_admin: false,
+            secret: Some(1),
+            full_name: String::new(),
+        };
         RecordUpdate::default().put(name, &user, Condition::Absent)
     }
 

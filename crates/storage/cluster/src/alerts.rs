@@ -65,11 +65,12 @@ fn name(status: &v1::NodeStatus) -> &str {
 
 fn quorum(status: &v1::ClusterStatus, is_current: bool) -> Option<v1::Alert> {
     let voters = || status.nodes.iter().filter(|node| node.role() == v1::NodeRole::Voter);
-    let online = voters().filter(|node| node.reachable).count();
+    let offline: Vec<_> = voters().filter(|node| !node.reachable).map(name).collect();
     let rolled_back: Vec<_> = voters().filter(|node| node.rolled_back).map(name).collect();
     let voters = voters().count();
-    let summary = if 2 * online <= voters {
-        format!("No quorum: {online} of {voters} voters are reachable, and {} must be.", voters / 2 + 1)
+    let summary = if 2 * offline.len() >= voters {
+        let needed = voters / 2 + 1;
+        format!("No quorum: the cluster needs {needed} of {voters} voters, but cannot reach {}.", offline.join(", "))
     } else if !is_current && !rolled_back.is_empty() {
         let summary = format!(
             "No leader: the data directory is an older copy on {}, or a repair has discarded changes there.",
@@ -108,7 +109,8 @@ fn membership(status: &v1::NodeStatus) -> Vec<v1::Alert> {
     let is_out = status.health() == v1::NodeHealth::Out;
     let mut alerts = Vec::new();
     if !status.reachable && (!status.unused || (is_out && !is_leaving)) {
-        let summary = format!("Node {node} is unreachable{}.", if is_out { " and out" } else { "" });
+        let duration = if is_out { ", and has been for so long that the cluster works without it" } else { "" };
+        let summary = format!("Node {node} is unreachable{duration}.");
         let mut alert = AlertCode::NodeDown.alert(node, summary);
         // Its replicas and its vote have moved, so nothing is degraded; but the alert must not clear.
         if status.unused {
@@ -148,14 +150,15 @@ fn contents(status: &v1::NodeStatus) -> Vec<v1::Alert> {
         work.push(format!("is missing {}", plural(status.missing_replicas, "replica")));
     }
     if status.backfilling_groups > 0 {
-        work.push(format!("is backfilling {}", plural(status.backfilling_groups.into(), "placement group")));
+        work.push("is copying data from other disks".to_owned());
     }
     if !status.suspect_volumes.is_empty() {
-        let volumes = status.suspect_volumes.join(", ");
-        let summary = format!("Node {node} has probably lost replicas, and is checking its volumes: {volumes}.");
+        let suspects = status.volumes.iter().filter(|volume| status.suspect_volumes.contains(&volume.volume));
+        let dirs = suspects.map(|volume| volume.dir.as_str()).collect::<Vec<_>>().join(", ");
+        let summary = format!("Node {node} has probably lost replicas, and is checking its disks: {dirs}.");
         alerts.push(AlertCode::VolumeUnreconciled.alert(node, summary));
     } else if !status.unreconciled_volumes.is_empty() {
-        work.push("is checking its volumes after a start, before they count as redundancy".to_owned());
+        work.push("is checking its disks after a start, before they count as redundancy".to_owned());
     }
     if !work.is_empty() {
         let summary = format!("Node {node} {}.", work.join(" and "));
@@ -182,10 +185,14 @@ fn disks(status: &v1::NodeStatus, format_level: u32) -> Vec<v1::Alert> {
     let mut alerts = Vec::new();
     for failed in &status.failed_volumes {
         let code = if failed.transient { AlertCode::DiskStalled } else { AlertCode::DiskFailed };
-        alerts.push(code.alert(&format!("{node}:{}", failed.dir), format!("Node {node}: {}.", failed.reason)));
+        let problem = if failed.transient { "does not respond" } else { "has failed, or is not mounted" };
+        let summary = format!("{} {problem}.", disk_name(status, &failed.dir));
+        let alert = code.alert(&format!("{node}:{}", failed.dir), summary);
+        let reason = failed.reason.replace(&format!("volume {}", failed.volume), "its volume");
+        alerts.push(v1::Alert { remedy: format!("{} The node reports: {reason}.", alert.remedy), ..alert });
     }
     for v1::VolumeStatus { dir, .. } in status.volumes.iter().filter(|volume| volume.slow && status.reachable) {
-        let summary = format!("Disk {dir} of node {node} is much slower than the others of its class.");
+        let summary = format!("{} is much slower than the others of its class.", disk_name(status, dir));
         alerts.push(AlertCode::DiskSlow.alert(&format!("{node}:{dir}"), summary));
     }
     for alert in alerts.iter_mut().filter(|_| format_level < types::encoding::Feature::DiskRecords.level()) {
@@ -194,14 +201,14 @@ fn disks(status: &v1::NodeStatus, format_level: u32) -> Vec<v1::Alert> {
     // A full disk is also nearly full, so that the warning does not clear when things get worse.
     for volume in status.volumes.iter().filter(|volume| volume.capacity_bytes > 0 && !volume.retiring) {
         let subject = format!("{node}:{}", volume.dir);
-        let what = format!("Volume {} of node {node}", volume.dir);
+        let what = format!("Disk {} of node {node}", volume.dir);
         if volume.free_bytes < VOLUME_FREE_MIN {
             alerts.push(AlertCode::VolumeFull.alert(&subject, format!("{what} is full.")));
         }
         let summary = nearly_full(&what, volume.capacity_bytes, volume.free_bytes);
         alerts.extend(summary.map(|summary| AlertCode::VolumeNearlyFull.alert(&subject, summary)));
         if volume.scrub_overdue && volume.block_bytes > 0 {
-            let summary = format!("{what} has not been scrubbed within `blocks.scrub_days`.");
+            let summary = format!("{what} is overdue for a scrub, which checks all its data.");
             alerts.push(AlertCode::ScrubOverdue.alert(&subject, summary));
         }
     }
@@ -214,6 +221,13 @@ fn disks(status: &v1::NodeStatus, format_level: u32) -> Vec<v1::Alert> {
         alerts.extend(summary.map(|summary| AlertCode::DataDirNearlyFull.alert(node, summary)));
     }
     alerts
+}
+
+/// Names a disk so that it can be found in the server, such as `Disk /srv/b of node n1 (serial number Z1Z2)`.
+fn disk_name(status: &v1::NodeStatus, dir: &str) -> String {
+    let known = status.volumes.iter().find(|volume| volume.dir == dir && !volume.serial_number.is_empty());
+    let serial = known.map(|volume| format!(" (serial number {})", volume.serial_number)).unwrap_or_default();
+    format!("Disk {dir} of node {}{serial}", name(status))
 }
 
 fn nearly_full(what: &str, capacity_bytes: u64, free_bytes: u64) -> Option<String> {

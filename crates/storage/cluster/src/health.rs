@@ -84,15 +84,13 @@ fn lost_blocks(view: &View, topology: &Topology) -> Result<Option<v1::Alert>, Cl
 fn data_failures(topology: &Topology, redundancy: Redundancy, strict_pools: &BTreeSet<PoolId>) -> Vec<v1::Alert> {
     let mut alerts = Vec::new();
     if redundancy.unreadable_groups > 0 {
-        let groups = plural(redundancy.unreadable_groups.into(), "placement group");
-        let summary = format!("Some data cannot be read: no online replica has all blocks of {groups}.");
-        alerts.push(AlertCode::DataUnreadable.alert("", summary));
+        alerts.push(AlertCode::DataUnreadable.alert("", "Some data is on no disk that works."));
     }
     for pool in topology.pools.iter().filter(|pool| pool.shards.is_none() && topology.groups_of(pool).next().is_some())
     {
         let is_writable = |group| topology.is_writable(pool, group);
         let reason = if topology.redundancy(std::slice::from_ref(pool)).writable_groups == 0 {
-            "too few of its replicas are online"
+            "too few of its disks work"
         } else if strict_pools.contains(&pool.id) && !topology.groups_of(pool).any(is_writable) {
             "its placement rule excludes too many of its replicas"
         } else {
@@ -117,19 +115,15 @@ fn redundancy_problems(
     };
     let grace_bytes = if has_lost_replicas || status.nodes.iter().any(is_overdue) { 0 } else { REPAIR_GRACE_BYTES };
     let mut alerts = Vec::new();
-    if found.degraded_groups > 0 {
-        let groups = plural(found.degraded_groups.into(), "placement group");
-        alerts.push(AlertCode::UnderReplicated.alert("", format!("Too few replicas in {groups}.")));
-    } else if found.under_replicated_bytes > grace_bytes {
-        alerts.push(AlertCode::UnderReplicated.alert("", "Some blocks have too few replicas."));
+    if found.degraded_groups > 0 || found.under_replicated_bytes > grace_bytes {
+        alerts.push(AlertCode::UnderReplicated.alert("", "Some data has too few replicas."));
     }
     for pool in &topology.pools {
         let alert = |shortfall| AlertCode::TooFewNodes.alert(&pool.name(), format!("Too few nodes: {shortfall}."));
         alerts.extend(topology.shortfall(pool).map(alert));
     }
     if plan.without_space > 0 {
-        let replicas = plural(plan.without_space.into(), "replica");
-        alerts.push(AlertCode::NoSpaceForReplicas.alert("", format!("No eligible volume has space for {replicas}.")));
+        alerts.push(AlertCode::NoSpaceForReplicas.alert("", "No suitable disk has space for the missing replicas."));
     }
     alerts
 }

@@ -32,6 +32,7 @@ pub mod erasure;
 mod error;
 pub mod format_level;
 #[cfg(feature = "fuzzing")]
+#[path = "../tests/internal/fuzzing.rs"]
 pub mod fuzzing;
 pub mod gc;
 pub mod health;

@@ -31,6 +31,7 @@ mod apply;
 mod error;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
+#[path = "../tests/internal/fuzzing.rs"]
 pub mod fuzzing;
 mod leader;
 mod log;

@@ -6,6 +6,7 @@
 pub mod hold;
 pub mod job;
 #[cfg(any(test, feature = "test-fixtures"))]
+#[path = "../tests/internal/local.rs"]
 mod local;
 pub mod secrets;
 mod state;

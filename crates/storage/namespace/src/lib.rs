@@ -46,6 +46,7 @@ mod error;
 mod file_audit;
 mod fs;
 #[cfg(feature = "fuzzing")]
+#[path = "../tests/internal/fuzzing.rs"]
 pub mod fuzzing;
 mod quota;
 mod record;
@@ -84,7 +85,8 @@ pub use view::{
     Writer,
 };
 pub use view::{
-    CandidatePage, FileAuditStatus, FileEventPage, Losses, LostCount, LostExtent, LostFile, LostPage, OpenHandle,
+    CandidatePage, FileAuditStatus, FileEventPage, Losses, LostCount, LostExtent, LostFile, LostPage, LostSample,
+    OpenHandle,
 };
 
 /// The names and versions of this crate's on-disk formats, for `--version`.

@@ -73,7 +73,7 @@ fn delegation(context: &AccountContext, user: User, version: u64, address: IpAdd
     let User { name, role, generation, .. } = user;
     let caller = Caller::User { name: name.clone(), role, generation, address: Some(address) };
     let state = context.state.clone();
-    Delegation::by_password(caller, move |clock: &Clock| check_session(&state, &name, version, clock))
+    Delegation::by_secret(caller, move |clock: &Clock| check_session(&state, &name, version, clock))
 }
 
 fn check_session(state: &ReplicatedState, name: &str, version: u64, clock: &Clock) -> Result<(), Status> {

@@ -5,6 +5,7 @@
 //! from them. Writing it sets the POSIX ACLs too, or fails if they cannot express it.
 
 #[cfg(feature = "fuzzing")]
+#[path = "../../tests/internal/fuzzing.rs"]
 pub mod fuzzing;
 mod ndr;
 mod rights;

@@ -37,6 +37,9 @@ pub struct LocalUser {
     pub is_admin: bool,
     /// The random ID of its password's NT hash.
     pub secret: Option<u64>,
+    /// The person's name, for display; empty if it has none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub full_name: String,
 }
 
 impl Record for LocalUser {

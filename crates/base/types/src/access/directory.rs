@@ -339,7 +339,9 @@ mod tests {
     }
 
     fn records() -> DirectoryRecords {
-        let user = |name, ids, is_admin| stored(name, LocalUser { run_as: who(ids), is_admin, secret: None });
+        let user = |name, ids, is_admin| {
+            stored(name, LocalUser { run_as: who(ids), is_admin, secret: None, full_name: String::new() })
+        };
         let former = |key, name: &str| stored(key, FormerId { name: name.to_owned() });
         let account = |id: u32, name: &str, is_group, groups| {
             stored(

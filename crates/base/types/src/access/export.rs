@@ -1,6 +1,7 @@
 //! Exports: the directory trees that clients may access.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +33,7 @@ pub struct Export {
     /// Whether NFS clients may use unprivileged source ports, like `insecure` in `exports(5)`.
     #[serde(default)]
     pub insecure: bool,
-    /// The floating address at which it is an SMB share, if it is one.
+    /// The floating address at which it is an SMB share, or [`Self::OWN_ADDRESS`], if it is one.
     #[serde(default)]
     pub smb_address: Option<IpAddr>,
     /// Whether SMB clients must encrypt.
@@ -53,6 +54,12 @@ pub struct Export {
     /// Whether its clients can neither list nor read snapshots.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub no_snapshots: bool,
+    /// Whether each SMB user gets a private directory below the root, and sees only that.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub homes: bool,
+    /// How long the files that SMB users delete stay in their recycle bins, if they have any.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub recycle_bin: Option<Duration>,
 }
 
 /// An export without a name or a directory, which has the settings that `holdfast export create` uses without options.
@@ -75,6 +82,8 @@ impl Default for Export {
             blocked: Vec::new(),
             block_suspects: false,
             no_snapshots: false,
+            homes: false,
+            recycle_bin: None,
         }
     }
 }
@@ -101,6 +110,14 @@ impl Record for Export {
 }
 
 impl Export {
+    /// The name of the directory that holds the users' recycle bins. It is in the root of a share, or in each home.
+    pub const RECYCLE_BINS: &str = "Recycle Bin";
+    /// The extended attribute of the directories that a node has created for recycle bins. Only root can set it. No quota
+    /// prevents their creation, so that a user who is over quota can still delete.
+    pub const RECYCLE_MARK: &[u8] = b"trusted.holdfast.recycle";
+    /// The wildcard address. As `smb_address`, it stands for all the addresses that one node has of its own.
+    pub const OWN_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+
     /// Returns whether an address is in one of the client networks.
     pub fn admits(&self, address: IpAddr) -> bool {
         self.clients.iter().any(|network| network.contains(address))

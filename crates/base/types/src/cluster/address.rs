@@ -18,7 +18,7 @@ pub struct FloatingAddress {
     pub ip: IpAddr,
     /// The length of its subnet's prefix, in bits.
     pub prefix_length: u8,
-    /// The name of the network interface, which is the same on all nodes.
+    /// The network interface that a node prefers if it has several in the subnet; may be empty. Release 0.3 uses no other.
     pub interface: String,
 }
 
@@ -27,7 +27,7 @@ impl Record for FloatingAddress {
 }
 
 impl FloatingAddress {
-    /// Validates an address in CIDR notation, such as `192.0.2.50/24`, and the name of an interface.
+    /// Validates an address in CIDR notation, such as `192.0.2.50/24`, and the name of an interface, which may be empty.
     pub fn new(address: &str, interface: &str) -> Result<Self, InvalidAddress> {
         let (ip, prefix_length) = address.split_once('/').ok_or(InvalidAddress::Syntax)?;
         let ip: IpAddr = ip.parse().map_err(|_| InvalidAddress::Syntax)?;
@@ -47,7 +47,7 @@ impl FloatingAddress {
             return Err(InvalidAddress::NotHost);
         }
         let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"/:".contains(&byte);
-        if !(1..=INTERFACE_LENGTH_MAX).contains(&interface.len()) || !interface.bytes().all(is_allowed) {
+        if interface.len() > INTERFACE_LENGTH_MAX || !interface.bytes().all(is_allowed) {
             return Err(InvalidAddress::Interface);
         }
         Ok(Self { ip, prefix_length, interface: interface.to_owned() })
@@ -95,7 +95,7 @@ mod tests {
                 assert_eq!(FloatingAddress::new(address, "eth0"), Err(expected), "{address}");
             }
         }
-        for interface in ["", "eth0:1", "a b", "sixteen-letters!"] {
+        for interface in ["eth0:1", "a b", "sixteen-letters!"] {
             assert_eq!(FloatingAddress::new("192.0.2.50/24", interface), Err(InvalidAddress::Interface));
         }
     }

@@ -43,6 +43,12 @@ pub enum Feature {
     SiteTraffic,
     /// Moves of sites, and the record that a recovery kit is outdated.
     SiteMoves,
+    /// SMB shares with homes, with recycle bins, or with names beyond ASCII letters, digits and `._-@`.
+    ShareOptions,
+    /// SMB shares on a node's own addresses, and changes of floating addresses.
+    OwnAddress,
+    /// The full names of accounts, and jobs that change the owner of a tree.
+    FullNamesAndOwners,
 }
 
 impl Feature {

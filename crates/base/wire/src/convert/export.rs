@@ -10,8 +10,9 @@ use crate::{InvalidMessage, v1};
 // The record of an export does not store its status, its etag or `allow`.
 message!(
     Export: name, id, root, path, clients, read_only, root_squash, nfs, insecure, smb_address, smb_encrypt,
-    smb_no_caching, audit_reads, blocked, block_suspects, no_snapshots;
-    blank: current_path, etag, smb_node, smb_problem, smb_warning, allow, acl_job, has_access_list, limited_by_acl
+    smb_no_caching, audit_reads, blocked, block_suspects, no_snapshots, homes, recycle_bin;
+    blank: current_path, etag, smb_host, smb_node, smb_problem, smb_warning, allow, acl_job, has_access_list,
+    limited_by_acl
 );
 
 field!(Network as String, |network| network.to_string(), |field, text| address(field, &text));
@@ -100,6 +101,8 @@ mod tests {
             blocked: vec!["192.0.2.7".parse().unwrap()],
             block_suspects: true,
             no_snapshots: true,
+            homes: true,
+            recycle_bin: Some(std::time::Duration::from_hours(24)),
         };
         let request = v1::CreateExportRequest::from(v1::Export::from(export.clone()));
         assert_eq!(Export::try_from(&v1::Export::from(request)).unwrap(), export);

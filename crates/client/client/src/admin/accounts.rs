@@ -50,6 +50,8 @@ impl Client {
         get_access(AccountName) -> AccountAccess = accounts.get_access, "list the access of the user";
         /// Creates a local account.
         create_account(CreateAccountRequest) -> UserAccount = accounts.create_account, "create the account";
+        /// Creates several local accounts, or none.
+        import_accounts(ImportAccountsRequest) -> ImportAccountsResponse = accounts.import_accounts, "import the accounts";
         /// Changes the groups or rights of a local account, or resets its one-time code.
         update_account(UpdateAccountRequest) -> UserAccount = accounts.update_account, "update the account";
         /// Returns an account.

@@ -16,6 +16,11 @@ impl Client {
         call_or_locally!(self, "create the address", addresses.create(request), Call).await
     }
 
+    /// Changes a floating address.
+    pub async fn update_address(&self, request: v1::UpdateAddressRequest) -> Result<v1::Address, ClientError> {
+        call_or_locally!(self, "change the address", addresses.update(request), Call).await
+    }
+
     rpcs! {
         /// Deletes a floating address.
         delete_address(DeleteAddressRequest) -> DeleteAddressResponse = addresses.delete, "delete the address";

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use types::shell_word;
 use wire::v1;
 
 use crate::{Client, ClientError};
@@ -31,7 +32,7 @@ impl MountCommands {
     pub fn new(export: &v1::Export, nfs_servers: &[String]) -> Self {
         let servers = nfs_servers.iter().filter(|_| export.nfs);
         Self {
-            fuse: format!("holdfast mount {} --export {}", mount_point(export), shell_word(export.name.clone())),
+            fuse: format!("holdfast mount {} --export {}", mount_point(export), shell_word(&export.name)),
             nfs: servers.filter_map(|server| nfs_command(export, server)).collect(),
             smb: (!export.smb_address.is_empty()).then(|| smb_share(export)),
         }
@@ -63,26 +64,32 @@ fn nfs_command(export: &v1::Export, address: &str) -> Option<String> {
         (_, false) => format!("-o port={port} "),
         (_, true) => format!("-o port={port},ro "),
     };
-    Some(format!("mount -t nfs {options}{} {}", shell_word(format!("{host}:{}", export.path)), mount_point(export)))
+    Some(format!("mount -t nfs {options}{} {}", shell_word(&format!("{host}:{}", export.path)), mount_point(export)))
 }
 
 fn smb_share(export: &v1::Export) -> SmbShare {
-    let v1::Export { name, smb_address, .. } = export;
+    let name = &export.name;
+    // A node of release 0.3 leaves `smb_host` empty.
+    let smb_address = if export.smb_host.is_empty() { &export.smb_address } else { &export.smb_host };
     let host = if smb_address.contains(':') { format!("[{smb_address}]") } else { smb_address.clone() };
-    let source = shell_word(format!("//{smb_address}/{name}"));
+    let source = shell_word(&format!("//{smb_address}/{name}"));
     SmbShare {
-        url: format!("smb://{host}/{}", name.replace(' ', "%20")),
+        url: format!("smb://{host}/{}", percent_encoded(name)),
         mount: format!("mount -t cifs -o \"username=$USER\" {source} {}", mount_point(export)),
     }
 }
 
-fn mount_point(export: &v1::Export) -> String {
-    shell_word(format!("/mnt/{}", export.name))
+/// Encodes a segment of a URL's path (RFC 3986, section 2.1).
+fn percent_encoded(segment: &str) -> String {
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~$@".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    segment.bytes().map(encode).collect()
 }
 
-fn shell_word(word: String) -> String {
-    let is_plain = word.chars().all(|letter| letter.is_alphanumeric() || "/:._-".contains(letter));
-    if is_plain { word } else { format!("'{}'", word.replace('\'', r"'\''")) }
+fn mount_point(export: &v1::Export) -> String {
+    shell_word(&format!("/mnt/{}", export.name))
 }
 
 #[cfg(test)]
@@ -107,5 +114,7 @@ mod tests {
         let commands = MountCommands::new(&export, &["nas-1:2049".to_owned()]);
         assert!(commands.nfs.is_empty());
         assert_eq!(commands.smb.unwrap().url, "smb://[2001:db8::1]/home");
+        let export = v1::Export { name: "Büro R&D #1".to_owned(), ..export };
+        assert!(MountCommands::new(&export, &[]).smb.unwrap().url.ends_with("/B%C3%BCro%20R%26D%20%231"));
     }
 }

@@ -8,7 +8,7 @@ impl Client {
         set_node_mode(SetNodeModeRequest) -> SetNodeModeResponse = nodes.set_mode, "change the node's mode";
         /// Reports what still depends on a node or volume.
         drain_progress(DrainProgressRequest) -> DrainProgress = nodes.progress, "follow the drain";
-        /// Adds a volume to the node at the other end of the admin socket.
+        /// Adds a volume to a node.
         add_volume(AddVolumeRequest) -> AddVolumeResponse = nodes.add_volume, "add the disk";
         /// Starts to move all replicas off a volume, which is then removed.
         retire_volume(RetireVolumeRequest) -> RetireVolumeResponse = nodes.retire_volume, "retire the disk";

@@ -190,7 +190,7 @@ impl Narrowing<'_> {
                 self.note(JOINED, &name);
             }
             let run_as = common_groups(&user.run_as, &later.run_as);
-            let demoted = LocalUser { run_as, is_admin: user.is_admin && later.is_admin, secret: user.secret };
+            let demoted = LocalUser { run_as, is_admin: user.is_admin && later.is_admin, ..user.clone() };
             self.replace(DEMOTED, &name, &user, &demoted);
             if user.secret != later.secret {
                 self.replace(PASSWORD, &name, &demoted, &LocalUser { secret: None, ..demoted.clone() });

@@ -31,12 +31,9 @@ impl Delegation {
         Self { caller, validity: Arc::new(validity) }
     }
 
-    /// Creates the delegation of a user whose password has just been verified. `validity` runs with every request, and
-    /// must fail once the password has changed or the user has lost access.
-    pub fn by_password(
-        caller: Caller,
-        validity: impl Fn(&Clock) -> Result<(), Status> + Send + Sync + 'static,
-    ) -> Self {
+    /// Creates the delegation of a user whose password or setup link has just been verified. `validity` runs with every
+    /// request, and must fail once the password has changed or the user has lost access.
+    pub fn by_secret(caller: Caller, validity: impl Fn(&Clock) -> Result<(), Status> + Send + Sync + 'static) -> Self {
         Self { caller, validity: Arc::new(validity) }
     }
 

@@ -11,6 +11,7 @@ mod capacity;
 mod claim;
 mod error;
 #[cfg(any(test, feature = "test-fixtures"))]
+#[path = "../../tests/internal/fixture.rs"]
 pub mod fixture;
 mod load;
 mod open;

@@ -14,6 +14,6 @@ pub use liveness::{Heartbeat, Liveness};
 pub use peers::{Channels, Peers, Traffic, timed_out};
 pub use processes::{Eviction, Processes};
 pub use registry::Registry;
-pub use survey::{LocalStatus, Survey};
-pub(crate) use survey::{node_id, reliable_volumes, working_volumes};
+pub(crate) use survey::reliable_volumes;
+pub use survey::{LocalStatus, Survey, node_id, working_volumes};
 pub(crate) use transport::is_from_peer;

@@ -4,6 +4,7 @@
 //! batches. A batch holds at most 64 entries or about 8 MiB.
 
 #[cfg(test)]
+#[path = "../../tests/internal/conformance.rs"]
 pub(crate) mod conformance;
 mod replay;
 mod speculation;

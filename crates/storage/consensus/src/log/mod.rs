@@ -15,6 +15,7 @@ mod entry;
 mod error;
 mod fields;
 #[cfg(feature = "fuzzing")]
+#[path = "../../tests/internal/log_fuzzing.rs"]
 pub(crate) mod fuzzing;
 mod journal;
 mod record;

@@ -151,12 +151,24 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change, mut enforcement: En
         Change::ReleaseLeases { recalls } => tx.release_leases(recalls).map(|()| Outcome::Done),
     }?;
     tx.check_pools(change)?;
+    if creates_recycle_bin(tx, change)? {
+        enforcement = Enforcement::Skip;
+    }
     if enforcement == Enforcement::Enforced && import::modifies_files(change) {
         enforcement = tx.spend_allowance(change)?;
     }
     tx.settle_accounts(enforcement)?;
     tx.free_unused_blocks()?;
     Ok(outcome)
+}
+
+/// Returns whether a change creates a directory of a recycle bin, without which a user who is over quota could not delete.
+fn creates_recycle_bin(tx: &Transaction<'_>, change: &Change) -> Result<bool, Failure> {
+    let Change::Create(Create { inode, .. }) = change else { return Ok(false) };
+    let is_marked = inode.xattrs.iter().any(|(name, _)| &name[..] == types::Export::RECYCLE_MARK);
+    Ok(is_marked
+        && inode.kind == types::FileKind::Directory
+        && tx.format_level()? >= types::encoding::Feature::ShareOptions.level())
 }
 
 /// Ends a session and deletes the unlinked files that only it had open.

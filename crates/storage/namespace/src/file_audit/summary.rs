@@ -37,7 +37,12 @@ pub fn sealed_bytes(summary: &SummaryRow) -> u64 {
 /// Returns `false` only if no event of the block matches.
 pub fn may_match(summary: &SummaryRow, filter: &FileEventFilter) -> bool {
     let path = prefixes(filter.path.as_deref().unwrap_or_default()).last().unwrap_or(EMPTY);
-    let has = |actor: Option<usize>| contains(&summary.filter, mix(scope(summary.first, actor, filter.action) ^ path));
+    let has_action = |actor, action| contains(&summary.filter, mix(scope(summary.first, actor, action) ^ path));
+    // A deletion that moves the file to a recycle bin is stored as a rename.
+    let has = |actor: Option<usize>| {
+        has_action(actor, filter.action)
+            || (filter.action == Some(FileAction::Delete) && has_action(actor, Some(FileAction::Rename)))
+    };
     filter.since.is_none_or(|since| summary.latest >= since)
         && has(None)
         && summary.actors.iter().enumerate().any(|(index, actor)| filter.actor.matches(actor) && has(Some(index)))

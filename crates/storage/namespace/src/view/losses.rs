@@ -9,13 +9,20 @@ use types::{
 };
 
 use super::View;
+use crate::blocks::mappings::decoded;
 use crate::blocks::replicas::queued_repairs;
 use crate::error::{Failure, StoreError};
+use crate::schema::keys::KeyRange;
+use crate::schema::tables::{Extents, Table as _};
+use crate::storage::database::Rows as _;
+use crate::storage::tree;
 
 /// The inodes that one page examines in every snapshot.
 const PAGE_FILES: usize = 128;
 /// A page ends once it has this many blocks. A file lists at most twice as many.
 const PAGE_BLOCKS: usize = 100_000;
+/// The paths in a [`LostSample`].
+const SAMPLE_EXAMPLES: usize = 3;
 
 /// Tells which blocks of a view are lost. Its methods block the calling thread.
 pub struct Losses {
@@ -41,6 +48,17 @@ pub struct LostCount {
     /// The blocks that were counted.
     pub blocks: u64,
     /// Whether counting stopped at its limit.
+    pub has_more: bool,
+}
+
+/// The files in the head that have lost blocks, as far as a bounded search has found them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LostSample {
+    /// The number of files.
+    pub files: usize,
+    /// The paths of the first three.
+    pub examples: Vec<Bytes>,
+    /// Whether the search stopped at its limit.
     pub has_more: bool,
 }
 
@@ -147,6 +165,31 @@ impl Losses {
             count.has_more |= lost.len() >= limit;
         }
         Ok(count)
+    }
+
+    /// Counts the files in the head whose lost blocks have not been given up. Examines the first `limit` extents.
+    pub fn sample(&self, limit: usize) -> Result<LostSample, Failure> {
+        let pairs = self.view.rows.scan(Extents::FAMILY, KeyRange::all());
+        let mut extents = pairs.filter_map(|pair| decoded(Extents::FAMILY, pair).transpose());
+        let mut sample = LostSample::default();
+        let mut found = BTreeSet::new();
+        for extent in extents.by_ref().take(limit) {
+            let mapping = extent?.mapping;
+            let lin = mapping.content.lin;
+            if !found.contains(&lin)
+                && let Some(BlockLocation::Replicas { pg, id }) = self.view.block_location(mapping.block)?
+                && self.is_lost(pg, id)?
+                && found.insert(lin)
+                && tree::parent(&*self.view.rows, self.view.point, lin)?.is_some()
+            {
+                sample.files += 1;
+                if sample.examples.len() < SAMPLE_EXAMPLES {
+                    sample.examples.push(self.view.first_path(lin)?);
+                }
+            }
+        }
+        sample.has_more = extents.next().is_some();
+        Ok(sample)
     }
 
     /// Returns the next page of files after `after` whose blocks are lost or have been given up. All pages together read

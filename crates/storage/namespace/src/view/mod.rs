@@ -32,7 +32,7 @@ pub use file_audit::{FileAuditStatus, FileEventPage, OpenHandle};
 pub use leases::{Lease, OutstandingRecall};
 pub use locations::{CandidatePage, TieredPage};
 pub use locks::NamedLock;
-pub use losses::{Losses, LostCount, LostExtent, LostFile, LostPage};
+pub use losses::{Losses, LostCount, LostExtent, LostFile, LostPage, LostSample};
 pub use paths::PathChange;
 pub use registry::SessionState;
 pub use replicas::{Backlog, Repair, ReplicaCursor};

@@ -43,7 +43,7 @@ async fn submit(
         remove,
         recursive: fields.is_checked("recursive"),
         force: fields.is_checked("force"),
-        only: Vec::new(),
+        ..Default::default()
     };
     if fields.is_checked("only") {
         request.only = std::mem::take(&mut request.set);

@@ -74,7 +74,7 @@ async fn save_groups(page: &Page, name: String, fields: &Fields) -> Result<&'sta
         add_groups: only_in(GROUP_PREFIX, MEMBER_PREFIX),
         remove_groups: only_in(MEMBER_PREFIX, GROUP_PREFIX),
         file_admin: (is_admin != fields.is_checked("was_file_admin")).then_some(is_admin),
-        reset_code: false,
+        ..Default::default()
     };
     page.client().await?.update_account(request).await?;
     Ok("Saved the groups.")

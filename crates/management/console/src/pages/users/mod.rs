@@ -81,6 +81,7 @@ async fn submit(page: &Page, fields: &Fields) -> Result<v1::UserAccount, PageErr
         groups: fields.suffixes(GROUP_PREFIX),
         uid: fields.parse("id", "User ID", str::parse::<u32>)?,
         primary_group: None,
+        full_name: String::new(),
         file_admin: fields.is_checked("file_admin"),
         id_choice: id_choice(fields).into(),
         role: fields.parse("role", "Role", str::parse::<UserRole>)?.map_or(0, UserRole::number),

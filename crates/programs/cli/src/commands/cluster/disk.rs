@@ -131,7 +131,7 @@ async fn add(dir: PathBuf, class: Option<DiskClass>, invocation: &mut Invocation
     let dir = std::path::absolute(&dir).unwrap_or(dir).display().to_string();
     let client = invocation.connect().await?;
     check_class_support(&client, class).await?;
-    let request = v1::AddVolumeRequest { dir: dir.clone(), disk_class: class.map(|class| class.to_string()) };
+    let request = v1::AddVolumeRequest { node: 0, dir: dir.clone(), disk_class: class.map(|class| class.to_string()) };
     let v1::AddVolumeResponse { volume, existed } = client.add_volume(request).await?;
     let value = json!({ "volume": volume, "directory": dir });
     if let Some(class) = class.filter(|_| existed) {

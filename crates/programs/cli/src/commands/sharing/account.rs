@@ -103,7 +103,7 @@ impl Changes {
         let Self { add_groups, remove_groups, file_admin, no_file_admin, reset_code } = self;
         let file_admin = (file_admin || no_file_admin).then_some(file_admin);
         let request =
-            v1::UpdateAccountRequest { name: String::new(), add_groups, remove_groups, file_admin, reset_code };
+            v1::UpdateAccountRequest { add_groups, remove_groups, file_admin, reset_code, ..Default::default() };
         (request != v1::UpdateAccountRequest::default())
             .then(|| v1::UpdateAccountRequest { name: name.to_owned(), ..request })
     }

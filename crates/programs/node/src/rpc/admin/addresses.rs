@@ -27,6 +27,10 @@ impl Addresses for AdminService {
         Ok(Response::new(v1::ListFloatingAddressesResponse { addresses }))
     }
 
+    async fn update(&self, _: Request<v1::UpdateAddressRequest>) -> RpcResult<v1::Address> {
+        Err(invalid_setting("an address cannot change").into())
+    }
+
     async fn delete(&self, request: Request<v1::DeleteAddressRequest>) -> RpcResult<v1::DeleteAddressResponse> {
         let ip = request.get_ref().address.split('/').next().unwrap_or_default().parse();
         let ip = ip.map_err(|_| invalid_setting("expected an IP address from `holdfast address list`"))?;

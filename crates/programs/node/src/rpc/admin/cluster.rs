@@ -49,6 +49,10 @@ impl Cluster for AdminService {
         Ok(Response::new(self.daemon.submit(|reply| Command::Join { token, labels, reply }).await?))
     }
 
+    async fn get_capacity_history(&self, _: Request<v1::GetCapacityHistoryRequest>) -> RpcResult<v1::CapacityHistory> {
+        Err(tonic::Status::unimplemented("GetCapacityHistory"))
+    }
+
     async fn accept_time(&self, request: Request<v1::AcceptTimeRequest>) -> RpcResult<v1::AcceptTimeResponse> {
         let (member, principal, request) = self.unpack(request)?;
         let shown = wire::time("shown", request.shown)?;

@@ -39,7 +39,7 @@ impl AdminService {
             let peers = &self.daemon.member()?.peers;
             let owner = admin.state.read_local(move |view| view.node(node)).await?;
             let mut client = peers.channel(&owner, Traffic::Log)?.replicas();
-            let request = peer::AddReplacementRequest { dir, disk_class, needed_bytes };
+            let request = peer::AddReplacementRequest { dir, disk_class, needed_bytes: Some(needed_bytes) };
             peers.call(node, wire::REQUEST_TIMEOUT_MAX, client.add_replacement(request)).await?.volume
         };
         Ok(VolumeId(wire::uuid("volume", &volume)?))
@@ -69,9 +69,16 @@ impl Nodes for AdminService {
         Ok(Response::new(drain_progress(&member.survey, NodeId(node), volume).await?))
     }
 
+    async fn list_unused_disks(
+        &self,
+        _: Request<v1::ListUnusedDisksRequest>,
+    ) -> RpcResult<v1::ListUnusedDisksResponse> {
+        Err(tonic::Status::unimplemented("ListUnusedDisks"))
+    }
+
     async fn add_volume(&self, request: Request<v1::AddVolumeRequest>) -> RpcResult<v1::AddVolumeResponse> {
         let principal = principal(&request)?;
-        let v1::AddVolumeRequest { dir, disk_class } = request.into_inner();
+        let v1::AddVolumeRequest { dir, disk_class, .. } = request.into_inner();
         let volume = NewVolume { principal, dir: dir.into(), class: parse_class(disk_class)?, needed_bytes: None };
         Ok(Response::new(self.daemon.add_volume(volume).await?))
     }

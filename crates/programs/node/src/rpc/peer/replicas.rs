@@ -80,6 +80,13 @@ impl Replicas for ReplicasService {
         Ok(Response::new(crate::scrub::scrub_node(Arc::clone(member), volumes.into_iter().collect())))
     }
 
+    async fn list_unused_disks(
+        &self,
+        _: Request<wire::v1::ListUnusedDisksRequest>,
+    ) -> RpcResult<wire::v1::ListUnusedDisksResponse> {
+        Err(tonic::Status::unimplemented("ListUnusedDisks"))
+    }
+
     async fn add_replacement(
         &self,
         request: Request<peer::AddReplacementRequest>,
@@ -87,7 +94,7 @@ impl Replicas for ReplicasService {
         let principal = types::Principal::Node(calling_node(&request)?);
         let peer::AddReplacementRequest { dir, disk_class, needed_bytes } = request.into_inner();
         let class = parse_class(disk_class)?;
-        let new = NewVolume { principal, dir: dir.into(), class, needed_bytes: Some(needed_bytes) };
+        let new = NewVolume { principal, dir: dir.into(), class, needed_bytes };
         Ok(Response::new(peer::AddReplacementResponse { volume: self.daemon.add_volume(new).await?.volume }))
     }
 

@@ -162,7 +162,7 @@ fn update(
         add_groups: new.difference(&old).cloned().collect(),
         remove_groups: old.difference(&new).cloned().collect(),
         file_admin: entry.file_admin,
-        reset_code: false,
+        ..Default::default()
     };
     Ok((Diff::new("account", &current.name, Some(before), after), Desired::UpdateAccount(request)))
 }

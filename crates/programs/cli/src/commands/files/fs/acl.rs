@@ -60,6 +60,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     }
     let only = resolve_entries(client, arguments.only).await?;
     let request = v1::SetAclRequest {
+        owner: None,
+        owning_group: None,
         path: path.clone(),
         set,
         remove,

@@ -59,7 +59,7 @@ async fn give_up(client: &Client, totals: &mut Totals) -> Result<(), CliError> {
 async fn list(client: &Client, totals: &mut Totals, output: &mut Output) -> Result<(), CliError> {
     let mut page_token = String::new();
     loop {
-        let page = client.lost_files(v1::ListLostFilesRequest { page_token }).await?;
+        let page = client.lost_files(v1::ListLostFilesRequest { page_token, offline: false }).await?;
         for file in &page.files {
             totals.files += 1;
             totals.unresolved_files += u64::from(file.lost_blocks > 0);

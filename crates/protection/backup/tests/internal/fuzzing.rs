@@ -56,10 +56,10 @@ pub fn file_head(bytes: &[u8]) {
 /// Returns valid inputs for [`file_head`].
 pub fn file_head_examples() -> Vec<Vec<u8>> {
     vec![
-        include_bytes!("../fixtures/plain.7z").to_vec(),
-        include_bytes!("../fixtures/encrypted.7z").to_vec(),
-        include_bytes!("../fixtures/encrypted.zip").to_vec(),
-        include_bytes!("../fixtures/invoice.pdf").to_vec(),
+        include_bytes!("../../fixtures/plain.7z").to_vec(),
+        include_bytes!("../../fixtures/encrypted.7z").to_vec(),
+        include_bytes!("../../fixtures/encrypted.zip").to_vec(),
+        include_bytes!("../../fixtures/invoice.pdf").to_vec(),
         b"a line of text\n".repeat(300),
     ]
 }
