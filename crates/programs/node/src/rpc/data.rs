@@ -27,7 +27,7 @@ use wire::v1::namespace_server::Namespace;
 use wire::{REQUEST_TIMEOUT_MAX, peer, v1};
 
 use super::middleware::{TrackingLayer, TrackingService, stopping};
-use super::peer::{RaftService, ReplicasService};
+use super::peer::PeerService;
 use crate::daemon::Daemon;
 
 /// A local client that has sent nothing by then may be waiting for the settings of HTTP/2.
@@ -204,9 +204,9 @@ async fn dispatch(daemon: Arc<Daemon>, request: http::Request<Body>) -> Result<B
         v1::ReplicateRequest::PATH => BlocksService(daemon).replicate(decode(request)?).await.map(encode),
         v1::ExecuteRequest::PATH => NamespaceService(daemon).execute(decode(request)?).await.map(encode),
         v1::ApplyLogRequest::PATH => LeasesService(daemon).apply_log(decode(request)?).await.map(encode),
-        peer::GetRequest::PATH => ReplicasService::new(daemon).get(decode(request)?).await.map(encode),
-        peer::PutRequest::PATH => ReplicasService::new(daemon).put(decode(request)?).await.map(encode),
-        peer::RaftMessage::PATH => RaftService::new(daemon).exchange(decode(request)?).await.map(encode),
+        peer::GetRequest::PATH => PeerService { daemon }.get(decode(request)?).await.map(encode),
+        peer::PutRequest::PATH => PeerService { daemon }.put(decode(request)?).await.map(encode),
+        peer::RaftMessage::PATH => PeerService { daemon }.exchange(decode(request)?).await.map(encode),
         path => Err(Status::unimplemented(format!("{path} is served only over gRPC"))),
     }
 }

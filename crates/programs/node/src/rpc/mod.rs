@@ -27,22 +27,6 @@ pub use self::server::{delegated, serve_local, serve_network};
 /// A DNS name and a port.
 const ADDRESS_LENGTH_MAX: usize = 300;
 
-/// Declares a service struct that holds the daemon.
-macro_rules! daemon_service {
-    ($name:ident) => {
-        pub struct $name {
-            daemon: std::sync::Arc<crate::daemon::Daemon>,
-        }
-
-        impl $name {
-            pub const fn new(daemon: std::sync::Arc<crate::daemon::Daemon>) -> Self {
-                Self { daemon }
-            }
-        }
-    };
-}
-use daemon_service;
-
 /// Returns the ID of the calling node. Repeats the authorizer's check for peer-only methods.
 fn calling_node<T>(request: &Request<T>) -> Result<types::NodeId, Failure> {
     match request.extensions().get::<Caller>() {

@@ -25,7 +25,7 @@ use super::admin::AdminService;
 use super::data::DataServer;
 use super::limits::request_length_max;
 use super::middleware::TrackingLayer;
-use super::peer::{EnrolmentService, KeysService, LivenessService, ProbesService, RaftService, ReplicasService};
+use super::peer::PeerService;
 use crate::NodeError;
 use crate::daemon::{Daemon, Member};
 
@@ -143,7 +143,7 @@ pub async fn serve_probes(
     tasks.spawn("tls acceptor", OnError::Log, accepting);
     let membership = Arc::new(UnknownMembers);
     let listener = Listener::Network { cluster, membership, revocations: auth::Revocations::default() };
-    let probes = peer::probes_server::methods(ProbesService::new(daemon));
+    let probes = peer::probes_server::methods(PeerService { daemon });
     builder()
         .layer(AuthorizerLayer::new(RolePolicy::of_protocol(), listener, clock))
         .add_routes(wire::routes(probes, request_length_max))
@@ -217,7 +217,8 @@ fn unauthenticated_builder() -> Server {
 
 fn routes(daemon: &Arc<Daemon>) -> Routes {
     let daemon = || Arc::clone(daemon);
-    let admin = || AdminService::new(daemon());
+    let admin = || AdminService { daemon: daemon() };
+    let peers = || PeerService { daemon: daemon() };
     let services = [
         service::methods(daemon()),
         v1::cluster_server::methods(admin()),
@@ -251,13 +252,13 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::catalog_server::methods(catalog(daemon())),
         v1::audit_server::methods(audit::AuditService(daemon())),
         v1::file_audit_server::methods(audit::FileAuditService(daemon())),
-        peer::raft_server::methods(RaftService::new(daemon())),
+        peer::raft_server::methods(peers()),
         peer::work_server::methods(daemon().work.clone()),
-        peer::replicas_server::methods(ReplicasService::new(daemon())),
-        peer::liveness_server::methods(LivenessService::new(daemon())),
-        peer::probes_server::methods(ProbesService::new(daemon())),
-        peer::keys_server::methods(KeysService::new(daemon())),
-        peer::enrolment_server::methods(EnrolmentService::new(daemon())),
+        peer::replicas_server::methods(peers()),
+        peer::liveness_server::methods(peers()),
+        peer::probes_server::methods(peers()),
+        peer::keys_server::methods(peers()),
+        peer::enrolment_server::methods(peers()),
     ];
     super::standard::add_services(wire::routes(services.into_iter().flatten().collect(), request_length_max), daemon())
 }
@@ -267,5 +268,5 @@ fn catalog(daemon: Arc<Daemon>) -> backup::CatalogService {
 }
 
 fn unauthenticated_routes(daemon: &Arc<Daemon>) -> Routes {
-    wire::routes(peer::enrolment_server::methods(EnrolmentService::new(Arc::clone(daemon))), request_length_max)
+    wire::routes(peer::enrolment_server::methods(PeerService { daemon: Arc::clone(daemon) }), request_length_max)
 }

@@ -20,13 +20,12 @@ use tower::util::Oneshot;
 use tower::{Service, ServiceExt as _};
 use wire::RpcResult;
 
-use super::daemon_service;
 use crate::daemon::Daemon;
 
 /// Adds health checking and both versions of reflection to `routes`.
 pub fn add_services(routes: Routes, daemon: Arc<Daemon>) -> Routes {
     routes
-        .add_service(HealthServer::new(HealthService::new(daemon)))
+        .add_service(HealthServer::new(HealthService { daemon }))
         .add_service(Lazy::new(|| reflection().build_v1().expect("the built-in descriptors are valid")))
         .add_service(Lazy::new(|| reflection().build_v1alpha().expect("the built-in descriptors are valid")))
 }
@@ -64,7 +63,9 @@ impl<S: Service<R> + Clone, R> Service<R> for Lazy<S> {
     }
 }
 
-daemon_service!(HealthService);
+struct HealthService {
+    daemon: Arc<Daemon>,
+}
 
 #[tonic::async_trait]
 impl Health for HealthService {

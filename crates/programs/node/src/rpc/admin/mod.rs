@@ -23,9 +23,12 @@ use tonic::Request;
 use types::Principal;
 use wire::Failure;
 
-use crate::daemon::Member;
+use crate::daemon::{Daemon, Member};
 
-super::daemon_service!(AdminService);
+/// Implements the services of this module.
+pub struct AdminService {
+    pub daemon: Arc<Daemon>,
+}
 
 impl AdminService {
     /// Returns the member that handles a request, the principal who has sent it, and its message.

@@ -16,8 +16,9 @@ use types::{Condition, ErrorKind, Labels, Login, NewNode, Principal, RecordUpdat
 use wire::peer::enrolment_server::Enrolment;
 use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, peer, v1};
 
+use super::PeerService;
 use crate::daemon::Member;
-use crate::rpc::{check_address, daemon_service};
+use crate::rpc::check_address;
 use crate::{NodeError, diagnosis};
 
 /// Small, because the sender is unauthenticated. A valid request has a few KiB.
@@ -25,10 +26,8 @@ pub const MESSAGE_LENGTH_MAX: usize = 64 << 10;
 /// Matches the limit of the configuration.
 const VOLUMES_MAX: usize = 64;
 
-daemon_service!(EnrolmentService);
-
 #[tonic::async_trait]
-impl Enrolment for EnrolmentService {
+impl Enrolment for PeerService {
     /// Checks the token before parsing anything else, then redeems it, registers the node and signs its certificate.
     async fn join(&self, request: Request<peer::JoinRequest>) -> RpcResult<peer::JoinResponse> {
         let member = self.daemon.member()?;

@@ -7,12 +7,11 @@ use tonic::{Request, Response};
 use wire::peer::keys_server::Keys;
 use wire::{RpcResult, peer};
 
-use crate::rpc::{calling_node, daemon_service};
-
-daemon_service!(KeysService);
+use super::PeerService;
+use crate::rpc::calling_node;
 
 #[tonic::async_trait]
-impl Keys for KeysService {
+impl Keys for PeerService {
     async fn install(&self, request: Request<peer::InstallKeysRequest>) -> RpcResult<peer::InstallKeysResponse> {
         calling_node(&request)?;
         self.daemon.member()?.keyring.install(request.into_inner().secrets).await?;

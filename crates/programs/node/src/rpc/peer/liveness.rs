@@ -4,12 +4,11 @@ use tonic::{Request, Response};
 use wire::peer::liveness_server::Liveness;
 use wire::{RpcResult, peer};
 
-use crate::rpc::{calling_node, check_address, daemon_service};
-
-daemon_service!(LivenessService);
+use super::PeerService;
+use crate::rpc::{calling_node, check_address};
 
 #[tonic::async_trait]
-impl Liveness for LivenessService {
+impl Liveness for PeerService {
     async fn announce(&self, request: Request<peer::AnnounceRequest>) -> RpcResult<peer::AnnounceResponse> {
         let caller = calling_node(&request)?;
         let peer::AnnounceRequest { address, stamp, probe } = request.into_inner();

@@ -7,9 +7,11 @@ mod probes;
 mod raft;
 mod replicas;
 
-pub use self::enrolment::EnrolmentService;
-pub use self::keys::KeysService;
-pub use self::liveness::LivenessService;
-pub use self::probes::ProbesService;
-pub use self::raft::RaftService;
-pub use self::replicas::ReplicasService;
+use std::sync::Arc;
+
+use crate::daemon::Daemon;
+
+/// Implements all of these services.
+pub struct PeerService {
+    pub daemon: Arc<Daemon>,
+}

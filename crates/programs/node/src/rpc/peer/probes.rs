@@ -4,13 +4,12 @@ use tonic::{Request, Response};
 use wire::peer::probes_server::Probes;
 use wire::{RpcResult, peer};
 
+use super::PeerService;
 use crate::diagnosis::{prober, workloads};
-use crate::rpc::{check_address, daemon_service, invalid_setting};
-
-daemon_service!(ProbesService);
+use crate::rpc::{check_address, invalid_setting};
 
 #[tonic::async_trait]
-impl Probes for ProbesService {
+impl Probes for PeerService {
     async fn run(&self, request: Request<peer::ProbeRequest>) -> RpcResult<peer::ProbeResponse> {
         Ok(Response::new(workloads::run(&self.daemon, request.into_inner()).await?))
     }

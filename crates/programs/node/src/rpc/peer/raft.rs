@@ -8,12 +8,11 @@ use types::ErrorKind;
 use wire::peer::raft_server::Raft;
 use wire::{ErrorCode, Failure, RpcResult, peer};
 
-use crate::rpc::{calling_node, daemon_service};
-
-daemon_service!(RaftService);
+use super::PeerService;
+use crate::rpc::calling_node;
 
 #[tonic::async_trait]
-impl Raft for RaftService {
+impl Raft for PeerService {
     async fn exchange(&self, request: Request<peer::RaftMessage>) -> RpcResult<peer::RaftReply> {
         let caller = calling_node(&request)?;
         let message = request.into_inner();

@@ -12,13 +12,12 @@ use types::{BlockPart, NodeId, OperationError, PgId, PgVersion, PlacementGroup};
 use wire::peer::replicas_server::Replicas;
 use wire::{RpcResult, peer};
 
+use super::PeerService;
 use crate::daemon::NewVolume;
-use crate::rpc::{calling_node, daemon_service, parse_class};
-
-daemon_service!(ReplicasService);
+use crate::rpc::{calling_node, parse_class};
 
 #[tonic::async_trait]
-impl Replicas for ReplicasService {
+impl Replicas for PeerService {
     type ScrubStream = crate::scrub::Totals;
 
     async fn put(&self, request: Request<peer::PutRequest>) -> RpcResult<peer::PutResponse> {
