@@ -8,12 +8,13 @@ use namespace::{StoreError, View};
 use serde_json::Value;
 use types::encoding::Feature;
 use types::{
-    AccessLists, Blocklist, ClusterId, ClusterRole, Condition, Export, Issuance, LocalUser, Operation, Quota,
-    QuotaOperation, Record, RecordUpdate, RecordWrite, Stored, User,
+    AccessLists, Blocklist, ClusterId, ClusterRole, Condition, Export, Issuance, LocalUser, Record, RecordUpdate,
+    Stored, User,
 };
 
 use super::links;
-use super::records::{needs_access_lists, saved_records, write_records};
+use super::records::{needs_access_lists, overwrite, saved_records, write_records};
+use super::rewind::quota_changes;
 use super::withdrawals::{blocklist, own_admins};
 use crate::grant::Grant;
 use crate::job::Job;
@@ -64,15 +65,10 @@ pub async fn mirror(
             if wanted.get(&name) == serde_json::from_slice::<Value>(&value).ok().as_ref() {
                 wanted.remove(&name);
             } else if !wanted.contains_key(&name) && !saved.records_left_out.contains_key(kind) {
-                writes.push(RecordWrite { kind: kind.to_owned(), name, condition: Condition::Any, value: None });
+                writes.push(overwrite(kind, &name, None));
             }
         }
-        writes.extend(wanted.into_iter().map(|(name, value)| RecordWrite {
-            kind: kind.to_owned(),
-            name,
-            condition: Condition::Any,
-            value: Some(value.to_string().into()),
-        }));
+        writes.extend(wanted.into_iter().map(|(name, value)| overwrite(kind, &name, Some(value.to_string()))));
     }
     write_records(context, &writes, RecordUpdate::default()).await?;
     mirror_quotas(context, saved).await
@@ -80,24 +76,15 @@ pub async fn mirror(
 
 /// The directories exist, because the head equals the backup. They are counted in the background, and so before a promotion.
 async fn mirror_quotas(context: &ImportContext, saved: &Configuration) -> Result<(), ImportError> {
-    let mut wanted: BTreeMap<_, _> = saved.quotas.iter().map(|quota| (quota.account, quota.limits)).collect();
-    let mut operations = Vec::new();
+    let mut present = BTreeMap::new();
     let mut after = None;
     loop {
         let page = context.state.read(move |view| view.quotas(after, QUOTA_PAGE)).await?;
         let Some(last) = page.last() else { break };
         after = Some(last.account);
-        for Quota { account, limits, .. } in page {
-            if wanted.get(&account) == Some(&limits) {
-                wanted.remove(&account);
-            } else if !wanted.contains_key(&account) && saved.quotas_left_out == 0 {
-                operations.push(Operation::Quota(QuotaOperation::Remove { account }));
-            }
-        }
+        present.extend(page.iter().map(|quota| (quota.account, quota.limits)));
     }
-    operations
-        .extend(wanted.into_iter().map(|(account, limits)| Operation::Quota(QuotaOperation::Set { account, limits })));
-    for batch in operations.chunks(QUOTA_PAGE) {
+    for batch in quota_changes(saved, &present).chunks(QUOTA_PAGE) {
         // One whose directory the policy excludes is rejected. The promotion warns about it.
         context.state.submit_all(batch.to_vec()).await?;
     }

@@ -19,6 +19,11 @@ use crate::{ImportContext, ImportError};
 const RECORDS_PER_BATCH: usize = 64;
 pub const UNTRUSTED: &str = "a new authority trusts none of the lost cluster's, so create those that you need again";
 
+/// Returns the unconditional write of a record's JSON document, or its deletion if there is none.
+pub fn overwrite(kind: &str, name: &str, json: Option<String>) -> RecordWrite {
+    RecordWrite { kind: kind.to_owned(), name: name.to_owned(), condition: Condition::Any, value: json.map(Into::into) }
+}
+
 /// Returns the saved records of a type, with their names.
 pub fn saved_records<R: Record>(saved: &Configuration) -> impl Iterator<Item = (&str, R)> {
     let records = saved.records.iter().filter(|record| record.kind == R::KIND);
@@ -180,8 +185,8 @@ impl Configurer<'_> {
     }
 }
 
-fn creation(record @ SavedRecord { kind, name, .. }: &SavedRecord) -> RecordUpdate {
-    let value = Some(record.json().into());
-    let write = RecordWrite { kind: kind.clone(), name: name.clone(), condition: Condition::Absent, value };
+fn creation(record: &SavedRecord) -> RecordUpdate {
+    let write =
+        RecordWrite { condition: Condition::Absent, ..overwrite(&record.kind, &record.name, Some(record.json())) };
     RecordUpdate { writes: vec![write], audit: None }
 }

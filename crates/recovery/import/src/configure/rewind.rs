@@ -6,12 +6,12 @@ use backup::{Configuration, NEXT_UID, NOTIFICATION};
 use namespace::View;
 use serde_json::Value;
 use types::{
-    Blocklist, Condition, Constraint, DomainAccount, ErrorKind, ImportLock, Lin, LocalUser, Login, Operation,
-    OperationError, PlacementCheck, PlacementRule, QuotaOperation, Record as _, RecordUpdate, RecordWrite,
+    Account, Blocklist, Condition, Constraint, DomainAccount, ErrorKind, ImportLock, Limits, Lin, LocalUser, Login,
+    Operation, OperationError, PlacementCheck, PlacementRule, QuotaOperation, Record as _, RecordUpdate, RecordWrite,
     RemovedDirectory, Request, RequestKey, Revision, ScheduleOperation, SessionId, SmbDomain, SnapshotSchedule, User,
 };
 
-use super::records::write_records;
+use super::records::{overwrite, write_records};
 use super::withdrawals::{blocklist, by_name};
 use crate::job::Job;
 use crate::{ImportContext, ImportError};
@@ -52,19 +52,9 @@ impl Plan {
         plan.add_others(&before, &now);
         // These are not in a configuration, but would have an effect later.
         for record in view.records::<RemovedDirectory>()?.iter().filter(|record| record.created > since) {
-            plan.write(RemovedDirectory::KIND, &record.name, None);
+            plan.records.push(overwrite(RemovedDirectory::KIND, &record.name, None));
         }
         Ok(plan)
-    }
-
-    fn write(&mut self, kind: &str, name: &str, json: Option<String>) {
-        let value = json.map(Into::into);
-        self.records.push(RecordWrite {
-            kind: kind.to_owned(),
-            name: name.to_owned(),
-            condition: Condition::Any,
-            value,
-        });
     }
 
     fn add_records(&mut self, before: &Configuration, now: &Configuration) {
@@ -78,20 +68,14 @@ impl Plan {
             let is_progress = [NOTIFICATION, Login::KIND].contains(&kind)
                 && secret(json.as_ref()) == secret(present.get(&(kind, name)));
             if !is_progress && (json.is_some() || !before.records_left_out.contains_key(kind)) {
-                self.write(kind, name, json);
+                self.records.push(overwrite(kind, name, json));
             }
         }
     }
 
     /// Adds the quotas, snapshot schedules and placement rules.
     fn add_others(&mut self, before: &Configuration, now: &Configuration) {
-        let quotas =
-            |of: &Configuration| BTreeMap::from_iter(of.quotas.iter().map(|quota| (quota.account, quota.limits)));
-        for (account, limits) in differences(quotas(before), &quotas(now)) {
-            let removal = (before.quotas_left_out == 0).then_some(QuotaOperation::Remove { account });
-            self.operations
-                .extend(limits.map(|limits| QuotaOperation::Set { account, limits }).or(removal).map(Operation::Quota));
-        }
+        self.operations.extend(quota_changes(before, &quotas(now)));
         let schedules = |of: &Configuration| {
             BTreeMap::from_iter(of.snapshot_schedules.iter().map(|own| (own.name.clone(), own.clone())))
         };
@@ -207,4 +191,17 @@ fn settle_blocks(before: &mut Configuration, now: &Configuration, is_promoted: b
     }
     let state = if is_promoted { "stays blocked until `holdfast user unblock`" } else { "is no longer blocked here" };
     added.iter().map(|user| format!("{PREFIX}user {:?} {state}", user.name)).collect()
+}
+
+fn quotas(of: &Configuration) -> BTreeMap<Account, Limits> {
+    of.quotas.iter().map(|quota| (quota.account, quota.limits)).collect()
+}
+
+/// Returns the operations that turn the `present` quotas into the `wanted` ones. None is removed if those are incomplete.
+pub fn quota_changes(wanted: &Configuration, present: &BTreeMap<Account, Limits>) -> Vec<Operation> {
+    let change = |(account, limits)| match limits {
+        Some(limits) => Some(QuotaOperation::Set { account, limits }),
+        None => (wanted.quotas_left_out == 0).then_some(QuotaOperation::Remove { account }),
+    };
+    differences(quotas(wanted), present).into_iter().filter_map(change).map(Operation::Quota).collect()
 }
