@@ -11,7 +11,7 @@ use runtime::{Clock, blocking};
 use crate::configure::kept;
 use crate::job::{Job, running};
 use crate::standby::snapshots;
-use crate::{ImportContext, ImportError, repeat};
+use crate::{ImportContext, ImportError, Result, repeat};
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
@@ -28,7 +28,7 @@ impl Cleanup {
         Self { context, idle_at: None }
     }
 
-    async fn clean_up(&self, id: u64) -> Result<(), ImportError> {
+    async fn clean_up(&self, id: u64) -> Result<()> {
         // The linearizable read rules out that this node merely lags.
         let read =
             move |view: View| Ok::<_, StoreError>((importing(&view)?, view.role()?, shared::value::<Job>(&view, id)?));
@@ -53,7 +53,7 @@ impl Cleanup {
 impl Task for Cleanup {
     type Error = ImportError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ImportError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         let state = &self.context.state;
         if let Some(index) = self.idle_at.take() {
             state.idle_after(index).await;

@@ -18,8 +18,8 @@ use types::{
     Outcome, ReplicaSet, SnapshotId, WritePriority,
 };
 
-use crate::ImportError;
 use crate::job::{Job, Recovery, Scope};
+use crate::{ImportError, Result};
 
 /// The services of a node that involve other nodes or its disks.
 pub trait Host: Send + Sync + 'static {
@@ -89,7 +89,7 @@ pub struct ImportContext {
 
 impl ImportContext {
     /// Returns a linearizable view.
-    pub(crate) async fn view(&self) -> Result<View, ImportError> {
+    pub(crate) async fn view(&self) -> Result<View> {
         Ok(self.state.latest().await?)
     }
 
@@ -98,7 +98,7 @@ impl ImportContext {
     }
 
     /// Reads a job that is open.
-    pub(crate) async fn job(&self, id: u64) -> Result<Job, ImportError> {
+    pub(crate) async fn job(&self, id: u64) -> Result<Job> {
         Ok(self.update(id, |_| ()).await?.0)
     }
 
@@ -107,7 +107,7 @@ impl ImportContext {
         &self,
         id: u64,
         change: impl Fn(&mut Job) -> T + Send + Sync,
-    ) -> Result<(Job, T), ImportError> {
+    ) -> Result<(Job, T)> {
         self.update_by(By::NODE, id, change).await
     }
 
@@ -117,7 +117,7 @@ impl ImportContext {
         by: By,
         id: u64,
         change: impl Fn(&mut Job) -> T + Send + Sync,
-    ) -> Result<(Job, T), ImportError> {
+    ) -> Result<(Job, T)> {
         let jobs = self.jobs();
         let now = jobs.now();
         let change = |job: &mut Job| {
@@ -131,7 +131,7 @@ impl ImportContext {
     }
 
     /// Proposes an operation that the job can do without, and ignores a rejection.
-    pub(crate) async fn try_propose(&self, operation: Operation) -> Result<(), ImportError> {
+    pub(crate) async fn try_propose(&self, operation: Operation) -> Result<()> {
         match self.state.propose(operation).await {
             Ok(_) | Err(StateError::Rejected(_)) => Ok(()),
             Err(error) => Err(error.into()),
@@ -139,7 +139,7 @@ impl ImportContext {
     }
 
     /// Returns the snapshot of that name, and takes it unless an earlier attempt has.
-    pub(crate) async fn ensure_snapshot(&self, name: String) -> Result<SnapshotId, ImportError> {
+    pub(crate) async fn ensure_snapshot(&self, name: String) -> Result<SnapshotId> {
         match self.state.propose(Operation::Change(Change::CreateSnapshot { name: name.clone() })).await {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error.into()),
             _ => Ok(self.state.read(move |view| view.snapshot_by_name(&name)).await?.id),
@@ -152,7 +152,7 @@ impl ImportContext {
     }
 
     /// Reserves LINs, and returns the number just before the first.
-    pub(crate) async fn reserve_lins(&self, job: &Job, count: u64) -> Result<u64, ImportError> {
+    pub(crate) async fn reserve_lins(&self, job: &Job, count: u64) -> Result<u64> {
         match self.state.propose(import(job, ImportStep::ReserveLins { count })).await {
             Ok(Outcome::Lin(before)) => Ok(before.0),
             Ok(other) => Err(ClusterError::unexpected("ReserveLins", &other).into()),

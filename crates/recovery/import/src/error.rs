@@ -6,6 +6,9 @@ use thiserror::Error;
 use types::ErrorKind;
 use wire::{ErrorCode, Failure};
 
+/// A result whose error is an [`ImportError`], unless it names another.
+pub type Result<T, E = ImportError> = std::result::Result<T, E>;
+
 /// An error that rejects, interrupts or ends a restore job.
 #[derive(Debug, Error)]
 pub enum ImportError {

@@ -11,7 +11,7 @@ use types::{RepositoryId, SiteSettings};
 
 use crate::download::Limiter;
 use crate::job::{Job, Source};
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, ImportError, Result};
 
 /// Enough for the largest read, of 8 MiB, at 2 Mbit/s.
 const REQUEST_DEADLINE: Duration = Duration::from_mins(1);
@@ -64,7 +64,7 @@ impl Grant {
     }
 
     /// Reads a job's grant from the keystore, or fetches it from another node.
-    pub async fn load(context: &ImportContext, id: u64) -> Result<Self, ImportError> {
+    pub async fn load(context: &ImportContext, id: u64) -> Result<Self> {
         for attempt in 0..LOAD_ATTEMPTS {
             let keystore = context.keystore.clone();
             if let Some(grant) =
@@ -87,7 +87,7 @@ impl Grant {
 
     /// Opens a job's repository at its newest commit, unless that lacks a source. It is
     /// read-only unless the job adopts it.
-    pub async fn open(&self, job: &Job, context: &ImportContext) -> Result<Repository<Listed>, ImportError> {
+    pub async fn open(&self, job: &Job, context: &ImportContext) -> Result<Repository<Listed>> {
         let url = job.site.url.clone();
         let repository = job.site.repository;
         let config = Config { settings: (*job.site.settings).clone(), credentials: self.credentials.clone() };

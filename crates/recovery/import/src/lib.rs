@@ -49,6 +49,7 @@ pub use configure::FirstId;
 pub use configure::WithdrawnTokens;
 pub use context::{Host, ImportContext};
 pub use error::ImportError;
+use error::Result;
 pub use job::{alerts, describe, is_recovered, is_recovering};
 pub use runner::Restorer;
 pub use settings::{Provenance, RestoredTree, orphaned_exports};

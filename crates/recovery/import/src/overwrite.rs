@@ -14,7 +14,7 @@ use crate::in_place::{Findings, undo_snapshot_name};
 use crate::job::{Job, Mode, PathRestore, Scope, Undo};
 use crate::plan::Plan;
 use crate::runner::no_source;
-use crate::{ImportContext, ImportError, copy, parents};
+use crate::{ImportContext, ImportError, Result, copy, parents};
 
 /// Records what differs. Unless that is nothing or this is a dry run, takes the snapshot and creates the missing parents.
 pub async fn compare(
@@ -22,7 +22,7 @@ pub async fn compare(
     scratch: PathBuf,
     job: &mut Job,
     repository: &Repository<Listed>,
-) -> Result<(), ImportError> {
+) -> Result<()> {
     let Scope::Path(PathRestore { path, names, mode, .. }) = job.scope.clone() else { return Ok(()) };
     let source = job.sources.first().ok_or_else(no_source)?;
     let backup = repository.at(source.set, source.epoch)?;
@@ -55,7 +55,7 @@ pub async fn compare(
     Ok(())
 }
 
-async fn take_snapshot(context: &ImportContext) -> Result<Undo, ImportError> {
+async fn take_snapshot(context: &ImportContext) -> Result<Undo> {
     // The comparison may have taken long enough for mounts to buffer more.
     context.host.flush_holders().await?;
     let name = undo_snapshot_name("restore", &context.seed);
@@ -70,7 +70,7 @@ pub async fn update_directory(
     context: &ImportContext,
     lin: Lin,
     saved: &InodeRecord,
-) -> Result<Option<OperationError>, ImportError> {
+) -> Result<Option<OperationError>> {
     let current = context.state.read(move |view| optional(view.xattrs(lin))).await?.unwrap_or_default();
     let stale = current.iter().filter(|(name, _)| saved.xattrs.iter().all(|(wanted, _)| wanted != name));
     let removals = stale.map(|(name, _)| Change::RemoveXattr { lin, name: name.clone() });

@@ -6,10 +6,10 @@ use types::{Change, Create, ErrorKind, FileKind, Lin, Name, NewInode, Operation,
 
 use crate::copy::XATTRS_PER_STEP;
 use crate::plan::components;
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, ImportError, Result};
 
 /// Returns the directory of the destination whose components are `names`, or `None` if it is missing.
-pub async fn find(context: &ImportContext, names: &[Name]) -> Result<Option<Lin>, ImportError> {
+pub async fn find(context: &ImportContext, names: &[Name]) -> Result<Option<Lin>> {
     let mut parent = Lin::ROOT;
     let mut path = Vec::new();
     for name in above(names) {
@@ -21,12 +21,7 @@ pub async fn find(context: &ImportContext, names: &[Name]) -> Result<Option<Lin>
 
 /// Like `mkdir -p` for that directory, but does not follow symbolic links. A missing directory gets the owner, mode and extended
 /// attributes of the one at the same path in the backup, if there is one. `source` is the path that is restored.
-pub async fn create(
-    context: &ImportContext,
-    names: &[Name],
-    backup: &Backup,
-    source: &[u8],
-) -> Result<Lin, ImportError> {
+pub async fn create(context: &ImportContext, names: &[Name], backup: &Backup, source: &[u8]) -> Result<Lin> {
     let mut parent = Lin::ROOT;
     let mut path = Vec::new();
     for name in above(names) {
@@ -46,12 +41,7 @@ fn above(names: &[Name]) -> &[Name] {
 }
 
 /// Looks up a subdirectory, and appends its name to `path`.
-async fn descend(
-    context: &ImportContext,
-    parent: Lin,
-    name: &Name,
-    path: &mut Vec<u8>,
-) -> Result<Option<Lin>, ImportError> {
+async fn descend(context: &ImportContext, parent: Lin, name: &Name, path: &mut Vec<u8>) -> Result<Option<Lin>> {
     path.push(b'/');
     path.extend_from_slice(name.as_bytes());
     let name = name.clone();
@@ -74,7 +64,7 @@ async fn new_directory(backup: &Backup, path: &[u8], source: &[u8]) -> Result<Ne
     Ok(NewInode::new(FileKind::Directory, if is_in_journal { 0o700 } else { 0o755 }))
 }
 
-async fn create_directory(context: &ImportContext, mut create: Create) -> Result<Lin, ImportError> {
+async fn create_directory(context: &ImportContext, mut create: Create) -> Result<Lin> {
     // The ACLs must be among the attributes that fit in the first operation.
     let xattrs = &mut create.inode.xattrs;
     xattrs.sort_by_key(|(name, _)| !name.starts_with(b"system."));

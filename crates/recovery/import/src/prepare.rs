@@ -17,7 +17,7 @@ use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, S
 use crate::grant::Grant;
 use crate::job::{Job, SPARE_LINS, Source};
 use crate::journal::{self, Promoted};
-use crate::{ImportContext, ImportError, configure, repeat, space};
+use crate::{ImportContext, ImportError, Result, configure, repeat, space};
 
 /// What to do about a recovery into a cluster that is not empty.
 pub const RECOVERY_ADVICE: &str = "recover into a new cluster, or use `holdfast restore --to-cluster`";
@@ -36,7 +36,7 @@ pub async fn run(
     job: &mut Job,
     grant: &Grant,
     mut repository: Repository<Listed>,
-) -> Result<Option<CommitTicket>, ImportError> {
+) -> Result<Option<CommitTicket>> {
     // The request checked this too, but only since then are clients unable to write.
     let view = context.view().await?;
     runtime::blocking(move || check_empty(&view, RECOVERY_ADVICE)).await?;
@@ -95,11 +95,7 @@ pub async fn run(
 }
 
 /// Prepares the first copy of a standby.
-pub async fn follow(
-    context: &ImportContext,
-    job: &mut Job,
-    repository: &Repository<Listed>,
-) -> Result<(), ImportError> {
+pub async fn follow(context: &ImportContext, job: &mut Job, repository: &Repository<Listed>) -> Result<()> {
     let standby = job.standby().cloned().unwrap_or_default();
     let view = context.view().await?;
     runtime::blocking(move || check_empty(&view, "only a new cluster can follow")).await?;
@@ -114,11 +110,7 @@ pub async fn follow(
 }
 
 /// Prepares the adoption by a standby, which has written its owner object and applied everything since.
-pub async fn promote(
-    context: &ImportContext,
-    job: &mut Job,
-    repository: &Repository<Listed>,
-) -> Result<CommitTicket, ImportError> {
+pub async fn promote(context: &ImportContext, job: &mut Job, repository: &Repository<Listed>) -> Result<CommitTicket> {
     let standby = job.standby().cloned().unwrap_or_default();
     let backup = standby.newest_backup(repository)?;
     let snapshot = standby.base.filter(|base| base.epoch == backup.epoch).map(|base| base.snapshot);
@@ -158,7 +150,7 @@ pub async fn adopt(context: &ImportContext, repository: &Repository<Listed>) -> 
 }
 
 /// Returns the upload checksum with which the repository was last written.
-pub async fn saved_checksum(repository: &Repository<Listed>) -> Result<Option<String>, ImportError> {
+pub async fn saved_checksum(repository: &Repository<Listed>) -> Result<Option<String>> {
     let saved = latest_configuration(repository).await?.sites;
     Ok(saved.into_iter().find(|site| site.repository == repository.id()).and_then(|site| site.settings.checksum))
 }
@@ -285,7 +277,7 @@ async fn prepare_adoption(
     repository: &Repository<Listed>,
     promoted: Promoted,
     configuration: &Configuration,
-) -> Result<CommitTicket, ImportError> {
+) -> Result<CommitTicket> {
     let writer = writer(context, &job.site);
     let time = context.view().await?.state_time();
     let mut commit = NewCommit::after(repository.head_state(), repository.id(), writer, CommitKind::Adopt, time);
@@ -319,7 +311,7 @@ pub async fn upload_adoption(
 }
 
 /// Fails unless the cluster is new. Restored inodes keep their LINs, so no trace of any other inode may exist.
-pub fn check_empty(view: &View, advice: &str) -> Result<(), ImportError> {
+pub fn check_empty(view: &View, advice: &str) -> Result<()> {
     let contents = [
         (view.usage().inodes > 1 || view.has_deferred_work(), "files"),
         (!view.snapshots()?.is_empty(), "snapshots"),
@@ -336,7 +328,7 @@ pub fn check_empty(view: &View, advice: &str) -> Result<(), ImportError> {
 
 /// Returns the newest backup of each policy up to the time `until`, newest first. An older backup never silently
 /// replaces a lost one.
-pub fn choose_sources(repository: &Repository<Listed>, until: Option<Timestamp>) -> Result<Vec<Source>, ImportError> {
+pub fn choose_sources(repository: &Repository<Listed>, until: Option<Timestamp>) -> Result<Vec<Source>> {
     let is_newest = |lost: &&repo::LostBackup| repository.head().is_none_or(|head| lost.number > head.number);
     if let Some(lost) = repository.lost().iter().find(is_newest) {
         return Err(lost.error().into());
@@ -387,7 +379,7 @@ pub async fn read_configuration(
 }
 
 /// Reads the configuration of the newest backups, whichever ones a job restores.
-pub async fn latest_configuration(repository: &Repository<Listed>) -> Result<Configuration, ImportError> {
+pub async fn latest_configuration(repository: &Repository<Listed>) -> Result<Configuration> {
     Ok(read_configuration(repository, &choose_sources(repository, None)?).await?)
 }
 

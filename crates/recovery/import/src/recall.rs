@@ -16,13 +16,13 @@ use types::{Action, Condition, FileKind, Lin, RecordUpdate, SetDefinition, Site}
 use wire::{ErrorCode, Failure, v1};
 
 use crate::job::{PathFailure, Report};
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, Result};
 
 /// Inodes that are read from one view.
 const PAGE: usize = 1024;
 
 /// Recalls the files in a range of LINs, and reports those whose data the repository has lost.
-pub async fn files(context: &ImportContext, mut lins: Range<u64>) -> Result<Report, ImportError> {
+pub async fn files(context: &ImportContext, mut lins: Range<u64>) -> Result<Report> {
     let mut report = Report::default();
     while !lins.is_empty() {
         let range = lins.clone();
@@ -38,7 +38,7 @@ pub async fn files(context: &ImportContext, mut lins: Range<u64>) -> Result<Repo
 
 /// Unless a policy tiers, recalls the blocks that only snapshots or clones have, and revokes the read key if none is left.
 /// [`files`] has reported any damage.
-pub async fn rest(context: &ImportContext, site: &Site) -> Result<(), ImportError> {
+pub async fn rest(context: &ImportContext, site: &Site) -> Result<()> {
     let state = &context.state;
     if !state.read(|view| tiering_sets(&view)).await?.is_empty() {
         return Ok(());

@@ -15,7 +15,7 @@ use wire::JobName;
 use crate::job::{Job, Recovery, Report, Scope, Source, Stage};
 use crate::plan::{Data, Item};
 use crate::prepare::REFETCH_COMMAND;
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, ImportError, Result};
 
 /// The name of the first snapshot, and the start of the others' names.
 const SNAPSHOT_NAME: &str = "incomplete-recovery";
@@ -34,7 +34,7 @@ pub struct Attempts {
 }
 
 /// Makes a recovery that has chosen its sources repeatable, if the format level allows that.
-pub async fn enable(context: &ImportContext, job: &mut Job) -> Result<(), ImportError> {
+pub async fn enable(context: &ImportContext, job: &mut Job) -> Result<()> {
     if context.state.read(|view| view.has_feature(Feature::RepeatedRecovery)).await?
         && let Scope::Cluster(recovery) = &mut job.scope
     {
@@ -46,7 +46,7 @@ pub async fn enable(context: &ImportContext, job: &mut Job) -> Result<(), Import
 
 /// Takes a snapshot of what has been restored: after the copy stages if they have left something out, and before those of a
 /// repetition whose predecessor has stopped early.
-pub async fn take_snapshot(context: &ImportContext, job: &mut Job) -> Result<(), ImportError> {
+pub async fn take_snapshot(context: &ImportContext, job: &mut Job) -> Result<()> {
     let Scope::Cluster(Recovery { attempts: Some(attempts), .. }) = &mut job.scope else { return Ok(()) };
     if job.stage == Stage::Prepare || job.report.failed > attempts.lasting.failed {
         let name = match attempts.snapshots.len() {
@@ -69,7 +69,7 @@ pub fn last_attempt(jobs: &[Listed<Job>]) -> Option<&Job> {
 ///
 /// # Errors
 /// `wanted` asks for other files, or a snapshot has been deleted.
-pub async fn repetition(context: &ImportContext, last: &Job, wanted: Job) -> Result<Job, ImportError> {
+pub async fn repetition(context: &ImportContext, last: &Job, wanted: Job) -> Result<Job> {
     let name = JobName::restore(last.id);
     let conflict = |message: String| Err(ImportError::rejected(ErrorKind::Conflict, message));
     let choice =
@@ -117,11 +117,7 @@ pub async fn repetition(context: &ImportContext, last: &Job, wanted: Job) -> Res
 }
 
 /// Gives other names to those items of a repetition whose own have since been taken, and warns about each.
-pub async fn avoid_taken_names(
-    context: &ImportContext,
-    job: &Job,
-    mut items: Vec<Item>,
-) -> Result<Vec<Item>, ImportError> {
+pub async fn avoid_taken_names(context: &ImportContext, job: &Job, mut items: Vec<Item>) -> Result<Vec<Item>> {
     let rename = move |view: View| {
         let mut warnings = Vec::new();
         for item in items.iter_mut().filter(|item| matches!(item.data, Data::Listed(_) | Data::Large(_))) {
@@ -149,7 +145,7 @@ fn name_beside(name: &Name, lin: Lin) -> Name {
 }
 
 /// Deletes the snapshots of a recovery that has been completed or dismissed.
-pub async fn delete_snapshots(context: &ImportContext) -> Result<(), ImportError> {
+pub async fn delete_snapshots(context: &ImportContext) -> Result<()> {
     let state = &context.state;
     if state.read_local(|view| unneeded_snapshots(&view)).await?.is_empty() {
         return Ok(());

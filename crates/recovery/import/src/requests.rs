@@ -23,7 +23,7 @@ use crate::job::{Job, Mode, PathRestore, Recovery, Scope, Source, Stage};
 use crate::plan::components;
 use crate::prepare::REFETCH_COMMAND;
 use crate::standby::{self, Standby};
-use crate::{ImportContext, ImportError, parents, prepare, repeat};
+use crate::{ImportContext, ImportError, Result, parents, prepare, repeat};
 
 /// Each running job takes memory on every node.
 const RUNNING_MAX: usize = 4;
@@ -35,11 +35,7 @@ impl ImportContext {
     ///
     /// # Errors
     /// The repository cannot be opened, it lacks the backup or path, or the destination is not empty.
-    pub async fn start(
-        &self,
-        principal: Principal,
-        mut request: v1::StartRestoreRequest,
-    ) -> Result<JobName, ImportError> {
+    pub async fn start(&self, principal: Principal, mut request: v1::StartRestoreRequest) -> Result<JobName> {
         let download = Download::of(&request);
         if download != Download::default() {
             let action = "a job that thaws or has a limit";
@@ -112,7 +108,7 @@ impl ImportContext {
     }
 
     /// Gives the `running` job the location, settings and limits of an equal job that was `requested`.
-    async fn join(&self, running: &Job, requested: &Job) -> Result<Job, ImportError> {
+    async fn join(&self, running: &Job, requested: &Job) -> Result<Job> {
         if running.site.id != SiteId(0) && running.site.url != requested.site.url {
             let name = JobName::restore(running.id);
             let message = format!("job {name} has already added the site at {}", running.site.url);
@@ -139,7 +135,7 @@ impl ImportContext {
     }
 
     /// Builds the grant for one of the cluster's sites, with the key in the request.
-    async fn site_grant(&self, id: SiteId, request: &v1::StartRestoreRequest) -> Result<(Grant, Site), ImportError> {
+    async fn site_grant(&self, id: SiteId, request: &v1::StartRestoreRequest) -> Result<(Grant, Site)> {
         if !matches!(request.scope, Some(Requested::Path(_))) {
             return Err(ImportError::rejected(ErrorKind::InvalidRequest, "only a path can be restored by site ID"));
         }
@@ -160,12 +156,7 @@ impl ImportContext {
     }
 
     /// Starts a new job. `jobs` are the existing ones, newest first.
-    async fn create(
-        &self,
-        principal: Principal,
-        mut job: Job,
-        jobs: &[shared::Listed<Job>],
-    ) -> Result<Job, ImportError> {
+    async fn create(&self, principal: Principal, mut job: Job, jobs: &[shared::Listed<Job>]) -> Result<Job> {
         let view = self.view().await?;
         let recovered = jobs.iter().find(|old| old.value.scope.is_recovery() && old.value.stage == Stage::Finished);
         if let Some(old) = recovered.filter(|_| {
@@ -192,7 +183,7 @@ impl ImportContext {
         v1::RestorePath { backup, interval, path, destination, overwrite, dry_run, restore_permissions }: v1::RestorePath,
         site: Site,
         repository: &Repository<Listed>,
-    ) -> Result<Job, ImportError> {
+    ) -> Result<Job> {
         let not_found = |message| ImportError::rejected(ErrorKind::NotFound, message);
         let info = repository.backups().iter().find(|info| info.epoch == Epoch(backup));
         let info = info.ok_or_else(|| not_found(format!("the repository has no backup {backup}")))?;
@@ -256,7 +247,7 @@ fn prefer(request: &mut v1::StartRestoreRequest, repository: &str) {
     swap(&mut request.credentials, &mut other.credentials);
 }
 
-fn parse(request: &v1::StartRestoreRequest) -> Result<(Grant, Site), ImportError> {
+fn parse(request: &v1::StartRestoreRequest) -> Result<(Grant, Site)> {
     let v1::StartRestoreRequest { url, settings, repository, private_key, credentials, fallbacks, .. } =
         request.clone();
     if fallbacks.len() > FALLBACKS_MAX {
@@ -271,7 +262,7 @@ fn parse(request: &v1::StartRestoreRequest) -> Result<(Grant, Site), ImportError
     Ok((Grant { private: PrivateKey::new(Secret::new(private_key)), credentials, fallbacks }, site))
 }
 
-pub fn parse_access(grant: v1::RepositoryGrant) -> Result<Access, ImportError> {
+pub fn parse_access(grant: v1::RepositoryGrant) -> Result<Access> {
     let invalid = |message: String| ImportError::rejected(ErrorKind::InvalidRequest, message);
     let length = InvalidMessage::Length { field: "private_key", found: grant.private_key.len(), expected: 32 };
     Ok(Access {
@@ -283,7 +274,7 @@ pub fn parse_access(grant: v1::RepositoryGrant) -> Result<Access, ImportError> {
     })
 }
 
-fn destination_names(destination: &[u8]) -> Result<Vec<Name>, ImportError> {
+fn destination_names(destination: &[u8]) -> Result<Vec<Name>> {
     let invalid = |reason: String| {
         let message = format!("invalid destination {}: {reason}", String::from_utf8_lossy(destination));
         ImportError::rejected(ErrorKind::InvalidRequest, message)
@@ -299,7 +290,7 @@ fn destination_names(destination: &[u8]) -> Result<Vec<Name>, ImportError> {
 }
 
 /// A recovery runs alone, and other jobs are limited in number.
-fn check_exclusion(job: &Job, running: &[&Job]) -> Result<(), ImportError> {
+fn check_exclusion(job: &Job, running: &[&Job]) -> Result<()> {
     let running: Vec<_> = running.iter().copied().filter(|job| job.is_importing()).collect();
     let has_recovery = running.iter().chain([&job]).any(|job| job.scope.is_recovery());
     match running.last() {
@@ -320,7 +311,7 @@ fn check_exclusion(job: &Job, running: &[&Job]) -> Result<(), ImportError> {
 }
 
 /// Fails if the job would overwrite something without being asked to. Otherwise returns the action and resource for the audit log.
-fn check_destination(view: &View, job: &Job) -> Result<(Action, String), ImportError> {
+fn check_destination(view: &View, job: &Job) -> Result<(Action, String)> {
     match &job.scope {
         Scope::Standby(_) => Ok((Action::FollowRepository, job.site.url.clone())),
         _ if view.role()?.is_some() => Err(ImportError::rejected(ErrorKind::Conflict, UseKind::NotPrimary.to_string())),
@@ -339,7 +330,7 @@ fn check_destination(view: &View, job: &Job) -> Result<(Action, String), ImportE
 }
 
 /// Fails if the last of `names` exists in `parent`.
-fn check_absent(view: &View, parent: Lin, names: &[Name], destination: &[u8]) -> Result<(), ImportError> {
+fn check_absent(view: &View, parent: Lin, names: &[Name], destination: &[u8]) -> Result<()> {
     if let Some(name) = names.last()
         && optional(view.lookup(parent, name))?.is_none()
     {

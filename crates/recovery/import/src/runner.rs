@@ -18,7 +18,9 @@ use crate::grant::Grant;
 use crate::job::{Cause, Job, Mode, PathRestore, Queue, Report, Scope, Stage, Worker};
 use crate::plan::Plan;
 use crate::settings::{Provenance, RestoredTree};
-use crate::{ImportContext, ImportError, configure, copy, journal, overwrite, prepare, recall, repeat, space, standby};
+use crate::{
+    ImportContext, ImportError, Result, configure, copy, journal, overwrite, prepare, recall, repeat, space, standby,
+};
 
 /// Units that a node copies at once: one can be downloaded while another is written.
 pub const WORKERS: u8 = 3;
@@ -161,7 +163,7 @@ impl Runner {
     }
 
     /// Returns once the job has left its stage.
-    async fn run_stage(&mut self, job: &Job) -> Result<(), ImportError> {
+    async fn run_stage(&mut self, job: &Job) -> Result<()> {
         match job.stage {
             Stage::Copy(index) => {
                 let repository = self.grant(job).await?.open(job, &self.context).await?;
@@ -197,7 +199,7 @@ impl Runner {
     }
 
     /// Runs a stage that has a single unit. Returns the commit of an adoption, if it has prepared one.
-    async fn run_alone(&self, job: &mut Job) -> Result<Option<CommitTicket>, ImportError> {
+    async fn run_alone(&self, job: &mut Job) -> Result<Option<CommitTicket>> {
         let context = &self.context;
         match job.stage {
             Stage::Snapshot(_) if job.is_repetition() => {}
@@ -217,7 +219,7 @@ impl Runner {
         Ok(None)
     }
 
-    async fn run_with_repository(&self, job: &mut Job) -> Result<Option<CommitTicket>, ImportError> {
+    async fn run_with_repository(&self, job: &mut Job) -> Result<Option<CommitTicket>> {
         let context = &self.context;
         let grant = self.grant(job).await?;
         let repository = grant.open(job, context).await?;
@@ -250,7 +252,7 @@ impl Runner {
         Ok(None)
     }
 
-    async fn recall(&self, worker: Worker, job: &Job) -> Result<(), ImportError> {
+    async fn recall(&self, worker: Worker, job: &Job) -> Result<()> {
         while let Some(unit) = self.claim(job, worker).await? {
             let report = Box::pin(recall::files(&self.context, job.recall_range(unit))).await?;
             self.update(job, |job| job.complete(worker, unit, &report)).await?;
@@ -259,7 +261,7 @@ impl Runner {
     }
 
     /// A node that has missed the credentials of a promotion leaves the job to the others.
-    async fn grant(&self, job: &Job) -> Result<Grant, ImportError> {
+    async fn grant(&self, job: &Job) -> Result<Grant> {
         let grant = Grant::load(&self.context, self.id).await?;
         let wanted = job.role().and_then(Role::promotion).map(|promotion| promotion.grant);
         if wanted.is_none_or(|wanted| wanted == grant.fingerprint()) { Ok(grant) } else { Err(ImportError::NoGrant) }
@@ -286,7 +288,7 @@ impl Runner {
         Ok(replayed?.0)
     }
 
-    async fn copy(&mut self, job: &Job, index: usize, committed: &Repository<Listed>) -> Result<(), ImportError> {
+    async fn copy(&mut self, job: &Job, index: usize, committed: &Repository<Listed>) -> Result<()> {
         let source = job.sources.get(index).ok_or_else(no_source)?;
         let repository = &self.with_journal(job, index, committed).await?;
         let deleted = |error: RepoError| ImportError::rejected(error.kind(), error.to_string());
@@ -333,7 +335,7 @@ impl Runner {
     }
 
     /// Asks for the archived objects that the stage still needs, unless some node has done so within a day.
-    async fn thaw_if_due(&self, job: &Job, backup: &Backup, plan: &Plan) -> Result<(), ImportError> {
+    async fn thaw_if_due(&self, job: &Job, backup: &Backup, plan: &Plan) -> Result<()> {
         let now = control::wall_time(&self.context.clock);
         let claim = |job: &mut Job| {
             let tier = job.download.thaw.filter(|_| job.download.thaw_due <= Some(now))?;
@@ -350,7 +352,7 @@ impl Runner {
 
     /// Makes a plan the job's. Plans differ only if the repository was repacked between them; the stage then starts
     /// again and skips the files that exist. It also starts again after a pass that had to leave out archived files.
-    async fn publish(&self, seen: &Job, plan: &Plan) -> Result<Job, ImportError> {
+    async fn publish(&self, seen: &Job, plan: &Plan) -> Result<Job> {
         let job = self.context.job(self.id).await?;
         let offset = match job.lin_offset {
             Some(offset) => offset,
@@ -367,7 +369,7 @@ impl Runner {
         Ok(self.context.update(self.id, publish).await?.0)
     }
 
-    async fn stop_on_error(&self, work: impl Future<Output = Result<(), ImportError>>) -> Result<(), ImportError> {
+    async fn stop_on_error(&self, work: impl Future<Output = Result<()>>) -> Result<()> {
         work.await.inspect_err(|_| self.failed.cancel())
     }
 
@@ -379,7 +381,7 @@ impl Runner {
         repository: &Repository<Listed>,
         backup: &Backup,
         fallbacks: &[Fallback],
-    ) -> Result<(), ImportError> {
+    ) -> Result<()> {
         while let Some(claimed) = self.failed.unless_cancelled(Box::pin(self.claim(job, worker))).await {
             let Some(unit) = claimed? else { break };
             if unit == 0 {
@@ -407,7 +409,7 @@ impl Runner {
     }
 
     /// Records a copied unit. The one that ends the restore of a path stays claimed until the directories have their settings.
-    async fn complete(&self, job: &Job, worker: Worker, unit: u64, report: &Report) -> Result<(), ImportError> {
+    async fn complete(&self, job: &Job, worker: Worker, unit: u64, report: &Report) -> Result<()> {
         let complete_unless_last = |job: &mut Job| {
             let mut next = job.clone();
             next.complete(worker, unit, report);
@@ -429,7 +431,7 @@ impl Runner {
     }
 
     /// Gives the directories that exist so far their access lists, before any file is copied into them.
-    async fn attach_lists(&self, job: &Job) -> Result<(), ImportError> {
+    async fn attach_lists(&self, job: &Job) -> Result<()> {
         let Some(tree) = restored_tree(job) else { return Ok(()) };
         for message in tree.attach_lists(&*self.context.state).await? {
             self.update(job, |job| job.warn(message.clone())).await?;
@@ -437,7 +439,7 @@ impl Runner {
         Ok(())
     }
 
-    async fn reattach(&self, job: &Job) -> Result<Vec<String>, ImportError> {
+    async fn reattach(&self, job: &Job) -> Result<Vec<String>> {
         let Some(tree) = restored_tree(job) else { return Ok(Vec::new()) };
         let messages = tree.reattach(&*self.context.state).await?;
         if !messages.is_empty() {
@@ -447,13 +449,13 @@ impl Runner {
     }
 
     /// Rules out that objects are missing only because a prune has replaced them.
-    async fn check_not_pruned(&self, job: &Job, pruned: Option<u64>) -> Result<(), ImportError> {
+    async fn check_not_pruned(&self, job: &Job, pruned: Option<u64>) -> Result<()> {
         let repository = self.grant(job).await?.open(job, &self.context).await?;
         if repository.manifest().pruned == pruned { Ok(()) } else { Err(ImportError::Pruned) }
     }
 
     /// Waits for a unit. Returns `None` once the job has left the stage, or no unit is left in it.
-    async fn claim(&self, job: &Job, worker: Worker) -> Result<Option<u64>, ImportError> {
+    async fn claim(&self, job: &Job, worker: Worker) -> Result<Option<u64>> {
         let is_online = |node| node == worker.node || self.context.host.is_online(node);
         let mut delay = POLL_BUSY;
         loop {
@@ -467,11 +469,7 @@ impl Runner {
     }
 
     /// Changes the job, unless it has moved on since it was `seen`.
-    async fn update<T: Send>(
-        &self,
-        seen: &Job,
-        change: impl Fn(&mut Job) -> T + Send + Sync,
-    ) -> Result<Option<T>, ImportError> {
+    async fn update<T: Send>(&self, seen: &Job, change: impl Fn(&mut Job) -> T + Send + Sync) -> Result<Option<T>> {
         Ok(self.context.update(self.id, |job| job.has_same_units(seen).then(|| change(job))).await?.1)
     }
 

@@ -19,7 +19,7 @@ use crate::job::{Job, Scope};
 use crate::plan::{Plan, UNIT_BYTES};
 use crate::runner::WORKERS;
 use crate::standby::clones::{BlockIndex, Position};
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, ImportError, Result};
 
 /// Blocks that are looked up on the previous volumes at a time.
 const LOOKUP_BLOCKS: usize = 4096;
@@ -61,7 +61,7 @@ pub fn stored_bytes(file: &InodeRecord, extent: &ExtentRecord) -> u64 {
 }
 
 /// Fails if the restore of a path has not begun, and cannot fit.
-pub async fn check_restore(context: &ImportContext, job: &Job, plan: &Plan) -> Result<(), ImportError> {
+pub async fn check_restore(context: &ImportContext, job: &Job, plan: &Plan) -> Result<()> {
     if !matches!(job.scope, Scope::Path(_)) || job.queue.plan.is_some() || plan.stored_bytes == 0 {
         return Ok(());
     }
@@ -85,7 +85,7 @@ pub async fn check_recovery(
     job: &Job,
     repository: &Repository<Listed>,
     saved: &Configuration,
-) -> Result<(), ImportError> {
+) -> Result<()> {
     let previous = context.host.previous_blocks();
     let previous_bytes = match previous {
         Some(previous) => previous.stored_bytes().await?,
@@ -211,12 +211,12 @@ struct Reuse<'a> {
 }
 
 impl Reuse<'_> {
-    async fn add(&mut self, digest: Digest) -> Result<(), ImportError> {
+    async fn add(&mut self, digest: Digest) -> Result<()> {
         self.pending.push(digest);
         if self.pending.len() >= LOOKUP_BLOCKS { self.flush().await } else { Ok(()) }
     }
 
-    async fn flush(&mut self) -> Result<(), ImportError> {
+    async fn flush(&mut self) -> Result<()> {
         let digests = std::mem::take(&mut self.pending);
         let Some(previous) = self.previous else { return Ok(()) };
         let removable = Box::pin(previous.removable_bytes(&digests)).await?;
@@ -288,7 +288,7 @@ impl<'a> Files<'a> {
         Ok(Self { backup, inodes, rows: FileRows::scan(backup).await?, next })
     }
 
-    async fn count(&mut self, row: InodeRow, demand: &mut Demand, reuse: &mut Reuse<'_>) -> Result<(), ImportError> {
+    async fn count(&mut self, row: InodeRow, demand: &mut Demand, reuse: &mut Reuse<'_>) -> Result<()> {
         let Some(file) = row.inode.filter(|inode| inode.kind == FileKind::File) else { return Ok(()) };
         while let Some((offset, extent)) = self.rows.extent(row.lin).await? {
             if reuse.clones.as_mut().is_some_and(|seen| seen.is_repeated(&extent, Position { lin: row.lin, offset })) {
@@ -309,7 +309,7 @@ impl<'a> Files<'a> {
 }
 
 /// Adds up the files of some backups. A file that several have counts as it is in the first.
-async fn measure(backups: Vec<Backup>, reuse: &mut Reuse<'_>) -> Result<Demand, ImportError> {
+async fn measure(backups: Vec<Backup>, reuse: &mut Reuse<'_>) -> Result<Demand> {
     let mut scans = Vec::new();
     for backup in &backups {
         scans.push(Box::pin(Files::open(backup)).await?);

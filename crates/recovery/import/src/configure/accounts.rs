@@ -12,14 +12,14 @@ use types::{
 
 use super::Configurer;
 use super::records::{UNTRUSTED, saved_records};
-use crate::ImportError;
+use crate::Result;
 
 type Secrets = BTreeMap<SharedSecret, String>;
 
 impl Configurer<'_> {
     /// Adds the groups, and the records that have a secret. The users with a role must have been restored. Returns
     /// whether the cluster is now a member of the saved domain.
-    pub(super) async fn add_accounts(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<bool, ImportError> {
+    pub(super) async fn add_accounts(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<bool> {
         Box::pin(self.reserve_ids(saved)).await?;
         self.add_identities(saved, secrets).await?;
         self.add_groups(saved).await?;
@@ -28,7 +28,7 @@ impl Configurer<'_> {
     }
 
     /// An account whose password cannot be restored keeps its name and IDs, because its files have them.
-    async fn add_identities(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<(), ImportError> {
+    async fn add_identities(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<()> {
         let existing = self.context.state.read(|view| view.records::<LocalUser>()).await?;
         let mut reset = BTreeMap::<&str, usize>::new();
         for (name, mut user) in Vec::from_iter(saved_records::<LocalUser>(saved)) {
@@ -54,7 +54,7 @@ impl Configurer<'_> {
         Ok(())
     }
 
-    async fn add_groups(&mut self, saved: &Configuration) -> Result<(), ImportError> {
+    async fn add_groups(&mut self, saved: &Configuration) -> Result<()> {
         let existing = self.context.state.read(|view| view.records::<LocalGroup>()).await?;
         for (name, group) in Vec::from_iter(saved_records::<LocalGroup>(saved)) {
             match group_collision(&existing, name, group.gid) {
@@ -65,7 +65,7 @@ impl Configurer<'_> {
         Ok(())
     }
 
-    async fn add_logins(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<(), ImportError> {
+    async fn add_logins(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<()> {
         // This cluster may have a laxer policy of its own, under which the saved passwords alone would suffice.
         let strict = saved_records::<SignInPolicy>(saved).find(|(_, policy)| policy.requires_code);
         if let Some((name, policy)) = strict {
@@ -93,7 +93,7 @@ impl Configurer<'_> {
     }
 
     /// Returns whether the cluster is now a member of the saved domain.
-    async fn add_domain(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<bool, ImportError> {
+    async fn add_domain(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<bool> {
         let Some((name, domain)) = Vec::from_iter(saved_records::<SmbDomain>(saved)).pop() else { return Ok(false) };
         let problem = match self.is_final() {
             true => self.distribute_secret(SharedSecret::Smb(domain.secret), secrets).await?,
@@ -109,11 +109,7 @@ impl Configurer<'_> {
     }
 
     /// Sends a saved secret to the nodes, or returns the reason why it is not restored.
-    async fn distribute_secret(
-        &mut self,
-        secret: SharedSecret,
-        secrets: &Secrets,
-    ) -> Result<Option<&'static str>, ImportError> {
+    async fn distribute_secret(&mut self, secret: SharedSecret, secrets: &Secrets) -> Result<Option<&'static str>> {
         match secrets.get(&secret) {
             _ if self.job.scope.has_new_authority() => Ok(Some(UNTRUSTED)),
             None => Ok(Some("the backup lacks the secret")),
@@ -124,7 +120,7 @@ impl Configurer<'_> {
         }
     }
 
-    async fn add_record<R: Record + Send>(&mut self, name: &str, record: R) -> Result<(), ImportError> {
+    async fn add_record<R: Record + Send>(&mut self, name: &str, record: R) -> Result<()> {
         let update = RecordUpdate::default().put(name, &record, Condition::Absent);
         self.add(format!("{} {name:?}", R::KIND), update.into()).await
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use types::{Action, AuditEvent, ClusterRole, Condition, Login, Record, RecordUpdate, Stored, User};
 
 use super::records::saved_records;
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, Result};
 
 /// Audit records per read.
 const AUDIT_PAGE: usize = 1024;
@@ -62,7 +62,7 @@ impl UserCredentials {
     }
 
     /// Makes the cluster reject the selected credentials, and every certificate that another cluster has issued.
-    pub async fn withdraw(&self, context: &ImportContext) -> Result<(), ImportError> {
+    pub async fn withdraw(&self, context: &ImportContext) -> Result<()> {
         let state = &context.state;
         for Stored { name, .. } in state.read(|view| view.records::<FormerCluster>()).await? {
             state.propose(RecordUpdate::default().delete::<FormerCluster>(&name, Condition::Any)).await?;

@@ -9,7 +9,7 @@ use types::{Condition, ErrorKind, FormerId, LocalGroup, LocalUser, Record, Recor
 use super::Configurer;
 use super::records::saved_records;
 use crate::job::Job;
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, ImportError, Result};
 
 /// The IDs that are left to the accounts which the lost cluster may have created after its last backup.
 const SKIPPED_IDS: u32 = 10_000;
@@ -40,7 +40,7 @@ impl FirstId {
 }
 
 /// Fails if a user or group of this cluster would get the files of a saved one, or keep it from being restored.
-pub async fn check_ids(context: &ImportContext, saved: &Configuration) -> Result<(), ImportError> {
+pub async fn check_ids(context: &ImportContext, saved: &Configuration) -> Result<()> {
     let users = context.state.read(|view| view.records::<LocalUser>()).await?;
     let groups = context.state.read(|view| view.records::<LocalGroup>()).await?;
     let mut uids = former_names(saved, FormerId::uid);
@@ -57,7 +57,7 @@ fn former_names(saved: &Configuration, parse: fn(&str) -> Option<u32>) -> BTreeM
 }
 
 /// `saved` has the names of the backup's accounts of this kind, by ID.
-fn check_id(kind: &str, name: &str, id: u32, saved: &BTreeMap<u32, String>) -> Result<(), ImportError> {
+fn check_id(kind: &str, name: &str, id: u32, saved: &BTreeMap<u32, String>) -> Result<()> {
     let collision = saved.iter().find(|(saved_id, saved_name)| (**saved_id == id) != (saved_name.as_str() == name));
     let Some((saved_id, saved_name)) = collision else { return Ok(()) };
     let message = format!(
@@ -69,7 +69,7 @@ fn check_id(kind: &str, name: &str, id: u32, saved: &BTreeMap<u32, String>) -> R
 
 impl Configurer<'_> {
     /// Makes new accounts start above the lost cluster's IDs. Must precede the saved records of deleted accounts.
-    pub(super) async fn reserve_ids(&self, saved: &Configuration) -> Result<(), ImportError> {
+    pub(super) async fn reserve_ids(&self, saved: &Configuration) -> Result<()> {
         let mut update = FirstId::after(saved, self.job);
         // This cluster was empty, so the accounts that it has deleted own nothing.
         let formers = self.context.state.read(|view| view.records::<FormerId>()).await?;

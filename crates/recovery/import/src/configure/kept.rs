@@ -14,7 +14,7 @@ use super::apply_withdrawals;
 use crate::grant::Grant;
 use crate::job::Job;
 use crate::prepare::latest_configuration;
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, ImportError, Result};
 
 /// The name of the copy of the primary's configuration. Its secrets remain encrypted to the repository's key.
 pub const PRIMARY: &str = "primary";
@@ -37,13 +37,13 @@ impl Record for Part {
     const KIND: &'static str = "kept configuration";
 }
 
-async fn parts(context: &ImportContext, name: &str) -> Result<Vec<Stored<Part>>, ImportError> {
+async fn parts(context: &ImportContext, name: &str) -> Result<Vec<Stored<Part>>> {
     let prefix = format!("{name}/");
     Ok(context.state.read(move |view| view.records_with_prefix::<Part>(&prefix)).await?)
 }
 
 /// Replaces a copy. Does nothing without [`Feature::KeptConfiguration`].
-pub async fn save(context: &ImportContext, name: &str, configuration: &Configuration) -> Result<(), ImportError> {
+pub async fn save(context: &ImportContext, name: &str, configuration: &Configuration) -> Result<()> {
     let read = |view: View| Ok::<_, StoreError>((view.has_feature(Feature::KeptConfiguration)?, view.revision().0));
     let (true, version) = context.state.read(read).await? else { return Ok(()) };
     let mut rest = serde_json::to_string(configuration).expect("the configuration serializes to JSON");
@@ -57,7 +57,7 @@ pub async fn save(context: &ImportContext, name: &str, configuration: &Configura
 }
 
 /// Returns the newest complete version of a copy.
-pub async fn load(context: &ImportContext, name: &str) -> Result<Option<Configuration>, ImportError> {
+pub async fn load(context: &ImportContext, name: &str) -> Result<Option<Configuration>> {
     let parts = parts(context, name).await?;
     let versions = parts.chunk_by(|one, next| one.value.version == next.value.version);
     let join = |parts: &[Stored<Part>]| String::from_iter(parts.iter().map(|part| part.value.text.as_str()));
@@ -70,7 +70,7 @@ pub fn is_missing(view: &View) -> Result<bool, StoreError> {
 }
 
 /// Returns the primary's configuration from its copy, or else from the bucket if that answers.
-pub async fn of_primary(context: &ImportContext, job: &Job) -> Result<Option<Configuration>, ImportError> {
+pub async fn of_primary(context: &ImportContext, job: &Job) -> Result<Option<Configuration>> {
     let read = async {
         let repository = Grant::load(context, job.id).await?.open(job, context).await?;
         let mut saved = latest_configuration(&repository).await?;
@@ -84,11 +84,11 @@ pub async fn of_primary(context: &ImportContext, job: &Job) -> Result<Option<Con
 }
 
 /// Deletes a copy.
-pub async fn delete(context: &ImportContext, name: &str) -> Result<(), ImportError> {
+pub async fn delete(context: &ImportContext, name: &str) -> Result<()> {
     delete_before(context, name, u64::MAX).await
 }
 
-async fn delete_before(context: &ImportContext, name: &str, version: u64) -> Result<(), ImportError> {
+async fn delete_before(context: &ImportContext, name: &str, version: u64) -> Result<()> {
     for part in parts(context, name).await? {
         if part.value.version < version {
             context.state.propose(RecordUpdate::default().delete::<Part>(&part.name, Condition::Any)).await?;

@@ -14,7 +14,7 @@ use super::records::write_records;
 use super::rewind::differences;
 use super::withdrawals::{by_name, narrow, own_admins, spare_own_admins};
 use super::{kept, links};
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, Result};
 
 /// The field that identifies a password. One that this cluster has set is not the primary's to remove.
 const SECRET: &str = "secret";
@@ -29,7 +29,7 @@ pub async fn merge_withdrawals(
     context: &ImportContext,
     mut known: Configuration,
     later: &Configuration,
-) -> Result<Vec<String>, ImportError> {
+) -> Result<Vec<String>> {
     let before = servable_documents(&known);
     narrow(&mut known, later);
     spare_own_admins(context, &mut known).await?;

@@ -19,18 +19,13 @@ use super::withdrawals::{blocklist, own_admins};
 use crate::grant::Grant;
 use crate::job::Job;
 use crate::settings::recovered_lists;
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, Result};
 
 /// Quotas that are read or written at once.
 const QUOTA_PAGE: usize = 256;
 
 /// Applies a saved configuration. Running it again changes nothing.
-pub async fn mirror(
-    context: &ImportContext,
-    job: &Job,
-    saved: &Configuration,
-    grant: Option<&Grant>,
-) -> Result<(), ImportError> {
+pub async fn mirror(context: &ImportContext, job: &Job, saved: &Configuration, grant: Option<&Grant>) -> Result<()> {
     let lists = saved_records::<AccessLists>(saved).next().unwrap_or_default().1;
     let revision = saved.revision;
     let lists = context.state.read(move |view| recovered_lists(&view, lists, revision)).await?;
@@ -75,7 +70,7 @@ pub async fn mirror(
 }
 
 /// The directories exist, because the head equals the backup. They are counted in the background, and so before a promotion.
-async fn mirror_quotas(context: &ImportContext, saved: &Configuration) -> Result<(), ImportError> {
+async fn mirror_quotas(context: &ImportContext, saved: &Configuration) -> Result<()> {
     let mut present = BTreeMap::new();
     let mut after = None;
     loop {

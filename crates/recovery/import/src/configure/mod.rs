@@ -43,7 +43,7 @@ use crate::grant::Grant;
 use crate::job::{Job, Source};
 use crate::prepare::{SKIPPED_LINS, has_last_backup, latest_configuration, read_configuration};
 use crate::standby::snapshots;
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, Result};
 
 /// The name of the job's site if no saved configuration has it.
 const DEFAULT_SITE_NAME: &str = "recovered";
@@ -51,14 +51,14 @@ const DEFAULT_SITE_NAME: &str = "recovered";
 const QUOTAS_PER_BATCH: usize = 256;
 
 /// Takes the snapshot that follows a restored backup.
-pub async fn snapshot(context: &ImportContext, source: &mut Source) -> Result<(), ImportError> {
+pub async fn snapshot(context: &ImportContext, source: &mut Source) -> Result<()> {
     let name = format!("backup-{}-{}-recovered", source.policy, source.epoch);
     source.snapshot = Some(context.ensure_snapshot(name).await?);
     Ok(())
 }
 
 /// In an instant recovery, adds the site before the files, because their blocks will name it.
-pub async fn attach_early(context: &ImportContext, job: &mut Job, grant: &Grant) -> Result<(), ImportError> {
+pub async fn attach_early(context: &ImportContext, job: &mut Job, grant: &Grant) -> Result<()> {
     if !job.scope.is_instant() {
         return Ok(());
     }
@@ -75,7 +75,7 @@ pub async fn attach_early(context: &ImportContext, job: &mut Job, grant: &Grant)
     send_read_key(context, job, grant).await
 }
 
-async fn send_read_key(context: &ImportContext, job: &Job, grant: &Grant) -> Result<(), ImportError> {
+async fn send_read_key(context: &ImportContext, job: &Job, grant: &Grant) -> Result<()> {
     let key = grant.private.expose().to_vec();
     context.host.distribute(SharedSecret::ReadKey(job.site.repository), key).await?;
     Ok(())
@@ -83,11 +83,7 @@ async fn send_read_key(context: &ImportContext, job: &Job, grant: &Grant) -> Res
 
 /// Restores the pool settings, and the placement rules of the directories that exist, so that files are written in their final
 /// form and only to allowed nodes.
-pub async fn add_placement_early(
-    context: &ImportContext,
-    job: &Job,
-    repository: &Repository<Listed>,
-) -> Result<(), ImportError> {
+pub async fn add_placement_early(context: &ImportContext, job: &Job, repository: &Repository<Listed>) -> Result<()> {
     if !job.scope.is_recovery() || job.scope.is_instant() || job.is_repetition() {
         return Ok(());
     }
@@ -99,12 +95,7 @@ pub async fn add_placement_early(
 }
 
 /// Restores the saved configuration.
-pub async fn run(
-    context: &ImportContext,
-    job: &mut Job,
-    grant: &Grant,
-    repository: &Repository<Listed>,
-) -> Result<(), ImportError> {
+pub async fn run(context: &ImportContext, job: &mut Job, grant: &Grant, repository: &Repository<Listed>) -> Result<()> {
     let mut saved = read_configuration(repository, &job.sources).await?;
     apply_withdrawals(repository, &mut saved).await?.into_iter().for_each(|warning| job.warn(warning));
     if job.scope.is_instant() {
@@ -133,7 +124,7 @@ pub async fn run(
 }
 
 /// Like [`run`], for a promotion that does not adopt the repository. It needs neither the bucket nor the grant.
-pub async fn detach(context: &ImportContext, job: &mut Job) -> Result<(), ImportError> {
+pub async fn detach(context: &ImportContext, job: &mut Job) -> Result<()> {
     context.reserve_lins(job, context.random_gap(SKIPPED_LINS)).await?;
     let grant = Grant::load(context, job.id).await.ok();
     let Some(mut saved) = kept::of_primary(context, job).await? else {
@@ -166,7 +157,7 @@ pub async fn detach(context: &ImportContext, job: &mut Job) -> Result<(), Import
 }
 
 /// Returns the settings with which a job reaches its site, completed with the saved ones that concern uploads.
-fn tuned(context: &ImportContext, site: &Site, saved: &SiteSettings) -> Result<SiteSettings, ImportError> {
+fn tuned(context: &ImportContext, site: &Site, saved: &SiteSettings) -> Result<SiteSettings> {
     let SiteSettings { storage_class, checksum, upload_concurrency, .. } = saved.clone();
     let checksum = site.settings.checksum.clone().or(checksum);
     let mut tuned = SiteSettings { storage_class, checksum, upload_concurrency, ..(*site.settings).clone() };
@@ -199,7 +190,7 @@ impl Configurer<'_> {
         saved: &mut Configuration,
         newest: Option<Configuration>,
         grant: Option<&Grant>,
-    ) -> Result<(), ImportError> {
+    ) -> Result<()> {
         spare_own_admins(self.context, saved).await?;
         if self.job.scope.has_new_authority() {
             withdrawals::shut_out_intruder(self.job, saved);
@@ -218,7 +209,7 @@ impl Configurer<'_> {
     }
 
     /// Adds the saved policies and sites, all of which await their adoption.
-    async fn finish_detached(&mut self, saved: &Configuration) -> Result<(), ImportError> {
+    async fn finish_detached(&mut self, saved: &Configuration) -> Result<()> {
         for policy in &saved.policies {
             self.add_policy(policy, saved).await?;
         }
@@ -227,7 +218,7 @@ impl Configurer<'_> {
 
     /// On a standby, marks all sites but the `adopted` one, and pauses the policies that it did not follow. That includes
     /// those which a former primary has kept.
-    async fn finish_promotion(&mut self, saved: &Configuration, adopted: Option<SiteId>) -> Result<(), ImportError> {
+    async fn finish_promotion(&mut self, saved: &Configuration, adopted: Option<SiteId>) -> Result<()> {
         let Some(standby) = self.job.standby().cloned() else { return Ok(()) };
         let state = &self.context.state;
         for site in &saved.sites {
@@ -254,12 +245,7 @@ impl Configurer<'_> {
     }
 
     /// Adds the site as it was saved, but with the URL, access settings and credentials of the recovery.
-    async fn attach_site(
-        &self,
-        saved: Option<&Site>,
-        grant: &Grant,
-        repository: &Repository<Listed>,
-    ) -> Result<Site, ImportError> {
+    async fn attach_site(&self, saved: Option<&Site>, grant: &Grant, repository: &Repository<Listed>) -> Result<Site> {
         let ImportContext { state, host, seed, .. } = self.context;
         let id = repository.id();
         let keys = repository.keys();
@@ -285,7 +271,7 @@ impl Configurer<'_> {
     }
 
     /// Adds a saved site to await adoption with its own kit, unless the cluster has it. Returns its ID here.
-    async fn attach_unadopted(&mut self, old: &Site) -> Result<Option<SiteId>, ImportError> {
+    async fn attach_unadopted(&mut self, old: &Site) -> Result<Option<SiteId>> {
         let (state, repository) = (&self.context.state, old.repository);
         let find = move |view: namespace::View| {
             view.sites().map(|sites| sites.into_iter().find(|site| site.repository == repository))
@@ -300,7 +286,7 @@ impl Configurer<'_> {
     }
 
     /// Creates a saved policy, and those of its sites that are missing.
-    async fn add_policy(&mut self, policy: &Policy, saved: &Configuration) -> Result<(), ImportError> {
+    async fn add_policy(&mut self, policy: &Policy, saved: &Configuration) -> Result<()> {
         let mut spec = PolicySpec { sites: Vec::new(), ..policy.spec.clone() };
         for &id in &policy.spec.sites {
             let Some(old) = saved.sites.iter().find(|site| site.id == id) else { continue };
@@ -317,7 +303,7 @@ impl Configurer<'_> {
         saved: &Target,
         site: &Site,
         repository: &Repository<Listed>,
-    ) -> Result<(), ImportError> {
+    ) -> Result<()> {
         let state = &self.context.state;
         let policies = state.read(|view| view.policies()).await?;
         let Some(created) = policies.into_iter().find(|created| created.spec.name == name) else { return Ok(()) };
@@ -340,7 +326,7 @@ impl Configurer<'_> {
         self.add(format!("the base of policy {name:?}"), set_base).await
     }
 
-    async fn add_settings(&mut self, saved: &Configuration) -> Result<(), ImportError> {
+    async fn add_settings(&mut self, saved: &Configuration) -> Result<()> {
         for schedule in &saved.snapshot_schedules {
             let create = Operation::Schedule(ScheduleOperation::Create(schedule.clone()));
             self.add(format!("snapshot schedule {:?}", schedule.name), create).await?;
@@ -366,7 +352,7 @@ impl Configurer<'_> {
         Ok(())
     }
 
-    async fn delete_unused_snapshots(&self) -> Result<(), ImportError> {
+    async fn delete_unused_snapshots(&self) -> Result<()> {
         for source in &self.job.sources {
             let Some(snapshot) = source.snapshot else { continue };
             let found = self.context.state.read(move |view| optional(view.snapshot(snapshot))).await?;
@@ -377,13 +363,13 @@ impl Configurer<'_> {
         Ok(())
     }
 
-    async fn add(&mut self, what: String, operation: Operation) -> Result<(), ImportError> {
+    async fn add(&mut self, what: String, operation: Operation) -> Result<()> {
         let result = self.context.state.propose(operation).await;
         self.check(what, result)
     }
 
     /// Turns a rejection into a warning, so that one setting cannot fail the recovery.
-    fn check(&mut self, what: String, result: Result<Outcome, StateError>) -> Result<(), ImportError> {
+    fn check(&mut self, what: String, result: Result<Outcome, StateError>) -> Result<()> {
         match result {
             Err(StateError::Rejected(error)) if error.kind() == ErrorKind::AlreadyExists => {}
             Err(StateError::Rejected(error)) => self.job.warn(format!("{what} was not restored: {error}")),

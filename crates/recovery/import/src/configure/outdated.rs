@@ -5,12 +5,12 @@ use backup::Configuration;
 use types::{ClusterRole, Operation, Policy, Registration, Revision, ScheduleOperation, SnapshotSchedule};
 
 use super::Configurer;
-use crate::ImportError;
+use crate::Result;
 
 impl Configurer<'_> {
     /// Replaces or removes what has not changed since this cluster was the primary, and warns about other differences from
     /// `saved`. Later steps add what is missing.
-    pub(super) async fn retire_outdated(&mut self, saved: &Configuration) -> Result<(), ImportError> {
+    pub(super) async fn retire_outdated(&mut self, saved: &Configuration) -> Result<()> {
         let state = &self.context.state;
         let own = state.read(|view| Configuration::current(&view)).await?;
         let role = state.read(|view| view.record::<ClusterRole>(ClusterRole::NAME)).await?;

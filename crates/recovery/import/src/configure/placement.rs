@@ -8,10 +8,10 @@ use types::encoding::Feature;
 use types::{ErrorKind, Labels, Lin, Operation, Pool, PoolId, PoolOperation};
 
 use super::Configurer;
-use crate::ImportError;
+use crate::Result;
 
 impl Configurer<'_> {
-    pub(super) async fn add_placement(&mut self, saved: &Configuration) -> Result<(), ImportError> {
+    pub(super) async fn add_placement(&mut self, saved: &Configuration) -> Result<()> {
         self.add_rules(saved).await?;
         let nodes = self.context.state.read(|view| view.nodes()).await?.len();
         for SavedPool { pool, directories, .. } in &saved.pools {
@@ -27,7 +27,7 @@ impl Configurer<'_> {
     }
 
     /// Without this, blocks would be replicated until the balancer has added the groups.
-    async fn add_coded_groups(&self) -> Result<(), ImportError> {
+    async fn add_coded_groups(&self) -> Result<()> {
         let topology = self.context.host.topology().await?;
         let coded = topology.pools.iter().filter(|pool| pool.shards.is_some());
         let additions: Vec<_> = coded.filter_map(|pool| topology.new_groups(pool)).collect();
@@ -39,7 +39,7 @@ impl Configurer<'_> {
     }
 
     /// Restores the rules, and the labels and replica counts that decide whether they can be met.
-    async fn add_rules(&mut self, saved: &Configuration) -> Result<(), ImportError> {
+    async fn add_rules(&mut self, saved: &Configuration) -> Result<()> {
         let state = &self.context.state;
         let nodes = state.read(|view| view.nodes()).await?;
         for (name, labels) in &saved.labels {
@@ -71,7 +71,7 @@ impl Configurer<'_> {
         Ok(())
     }
 
-    async fn set_replicas(&mut self, saved: &Pool, nodes: usize) -> Result<(), ImportError> {
+    async fn set_replicas(&mut self, saved: &Pool, nodes: usize) -> Result<()> {
         let replicas = saved.replicas_chosen.unwrap_or(saved.replicas);
         let what = format!("the replica count {replicas} of pool {:?}", saved.name());
         if usize::from(replicas) > nodes {
@@ -91,7 +91,7 @@ impl Configurer<'_> {
         if pool.replicas_fixed { Ok(()) } else { self.add(what, Operation::Pool(set)).await }
     }
 
-    async fn set_erasure(&mut self, saved: &Pool, nodes: usize) -> Result<(), ImportError> {
+    async fn set_erasure(&mut self, saved: &Pool, nodes: usize) -> Result<()> {
         let Some(policy) = saved.erasure else { return Ok(()) };
         let what = format!("the erasure coding {} of pool {:?}", policy.scheme, saved.name());
         let pools = self.context.state.read(|view| view.pools()).await?;
@@ -104,12 +104,7 @@ impl Configurer<'_> {
         if pool.erasure.is_some() { Ok(()) } else { self.add(what, Operation::Pool(set)).await }
     }
 
-    async fn add_rule(
-        &mut self,
-        directory: Lin,
-        Pool { constraint, .. }: &Pool,
-        best_effort: bool,
-    ) -> Result<(), ImportError> {
+    async fn add_rule(&mut self, directory: Lin, Pool { constraint, .. }: &Pool, best_effort: bool) -> Result<()> {
         let path = self.context.state.read(move |view| optional(view.directory_path(directory))).await?;
         let Some(path) = path else {
             self.job.warn(format!("a placement rule ({constraint}) was not restored: no backup has its directory"));

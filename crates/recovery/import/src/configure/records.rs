@@ -13,7 +13,7 @@ use types::{
 
 use super::{Configurer, FirstId};
 use crate::settings::recovered_lists;
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, Result};
 
 /// Records written concurrently.
 const RECORDS_PER_BATCH: usize = 64;
@@ -31,11 +31,7 @@ pub fn saved_records<R: Record>(saved: &Configuration) -> impl Iterator<Item = (
 }
 
 /// Writes records that may include accounts. Each proposal also has the writes of `guard`.
-pub async fn write_records(
-    context: &ImportContext,
-    writes: &[RecordWrite],
-    guard: RecordUpdate,
-) -> Result<(), ImportError> {
+pub async fn write_records(context: &ImportContext, writes: &[RecordWrite], guard: RecordUpdate) -> Result<()> {
     for batch in writes.chunks(RECORDS_PER_BATCH) {
         let update = RecordUpdate { writes: [batch, guard.writes.as_slice()].concat(), audit: None };
         context.state.propose(cluster::accounts::changed(update)).await?;
@@ -52,7 +48,7 @@ pub fn needs_access_lists(saved: &Configuration) -> bool {
 
 impl Configurer<'_> {
     /// Adds the access lists of the directories that have none yet. Returns whether the exports may follow.
-    async fn add_access_lists(&mut self, saved: &Configuration) -> Result<bool, ImportError> {
+    async fn add_access_lists(&mut self, saved: &Configuration) -> Result<bool> {
         if !needs_access_lists(saved) {
             return Ok(true);
         }
@@ -83,7 +79,7 @@ impl Configurer<'_> {
         &mut self,
         saved: &Configuration,
         secrets: &BTreeMap<SharedSecret, String>,
-    ) -> Result<(), ImportError> {
+    ) -> Result<()> {
         for export in Vec::from_iter(saved_records(saved).map(|(_, export)| export)) {
             self.check_export(export).await?;
         }
@@ -132,7 +128,7 @@ impl Configurer<'_> {
         &mut self,
         saved: &'a Configuration,
         secrets: &BTreeMap<SharedSecret, String>,
-    ) -> Result<BTreeSet<&'a str>, ImportError> {
+    ) -> Result<BTreeSet<&'a str>> {
         let mut names = BTreeSet::new();
         for (name, NotificationSecret { id }) in Vec::from_iter(saved_records(saved)) {
             let secret = SharedSecret::Notification(id);
@@ -174,7 +170,7 @@ impl Configurer<'_> {
         names
     }
 
-    async fn check_export(&mut self, Export { name, root, path, .. }: Export) -> Result<(), ImportError> {
+    async fn check_export(&mut self, Export { name, root, path, .. }: Export) -> Result<()> {
         if self.context.state.read(move |view| optional(view.attributes(root))).await?.is_none() {
             self.job.warn(format!(
                 "export {name:?} cannot be mounted, because no backup has its directory {path}: delete the export, or \

@@ -14,7 +14,7 @@ use types::{
 use super::records::{overwrite, write_records};
 use super::withdrawals::{blocklist, by_name};
 use crate::job::Job;
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, ImportError, Result};
 
 /// Starts the warnings about the end of a test.
 pub const PREFIX: &str = "after the test, ";
@@ -39,12 +39,7 @@ struct Rule {
 
 impl Plan {
     /// Compares `view` with the settings from `before` a test that has run `since` a revision. Performs blocking I/O.
-    pub fn new(
-        view: &View,
-        mut before: Configuration,
-        since: Revision,
-        is_promoted: bool,
-    ) -> Result<Self, ImportError> {
+    pub fn new(view: &View, mut before: Configuration, since: Revision, is_promoted: bool) -> Result<Self> {
         let now = Configuration::current(view)?;
         keep_revocations(&mut before, &now);
         let mut plan = Self { warnings: settle_blocks(&mut before, &now, is_promoted), ..Self::default() };
@@ -102,12 +97,7 @@ impl Plan {
     /// Makes the changes, except to the quotas and rules of directories that are missing. Returns warnings.
     ///
     /// Operations that cannot depend on the job's lock are made in `session`, which must be new.
-    pub async fn apply(
-        mut self,
-        context: &ImportContext,
-        job: &Job,
-        session: SessionId,
-    ) -> Result<Vec<String>, ImportError> {
+    pub async fn apply(mut self, context: &ImportContext, job: &Job, session: SessionId) -> Result<Vec<String>> {
         let guard = RecordUpdate::default().put(&job.step_lock(), &ImportLock, Condition::Present);
         write_records(context, &self.records, guard.clone()).await?;
         if runtime::host::fault_point("slow-rewind") {

@@ -15,12 +15,12 @@ use super::Configurer;
 use super::credentials::{UserCredentials, UserRecords, read_user};
 use super::records::saved_records;
 use super::withdrawals::blocklist;
-use crate::ImportError;
+use crate::Result;
 use crate::grant::Grant;
 
 impl Configurer<'_> {
     /// Adds the saved blocks to this cluster's. They must precede the users that they stop.
-    pub(super) async fn add_blocks(&self, saved: &Configuration) -> Result<(), ImportError> {
+    pub(super) async fn add_blocks(&self, saved: &Configuration) -> Result<()> {
         let saved = blocklist(saved);
         let read = |view: &View| view.record::<Blocklist>(Blocklist::NAME);
         let plan = |stored: Option<Stored<Blocklist>>| {
@@ -44,7 +44,7 @@ impl Configurer<'_> {
         secrets: &BTreeMap<SharedSecret, String>,
         newest: Option<Configuration>,
         grant: Option<&Grant>,
-    ) -> Result<(), ImportError> {
+    ) -> Result<()> {
         let keeps_authority = !self.job.scope.has_new_authority();
         if !keeps_authority {
             // This cluster may know them from before a switch of roles.
@@ -102,7 +102,7 @@ impl Configurer<'_> {
         Ok(())
     }
 
-    async fn add_user(&mut self, saved: User) -> Result<(), ImportError> {
+    async fn add_user(&mut self, saved: User) -> Result<()> {
         let cluster = self.context.cluster;
         let name = saved.name.clone();
         let read = move |view: &View| read_user(view, &name);

@@ -20,7 +20,7 @@ use super::records::saved_records;
 use super::users::users;
 use crate::job::Job;
 use crate::prepare::latest_configuration;
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, Result};
 
 /// The most names in one warning.
 const NAMES_MAX: usize = 100;
@@ -41,10 +41,7 @@ const LINK: &str = "these share links ended, and are left out";
 
 /// Applies the withdrawals of the repository's newest configuration to `saved`. Returns warnings that name them.
 #[runtime::boxed]
-pub async fn apply_withdrawals(
-    repository: &Repository<Listed>,
-    saved: &mut Configuration,
-) -> Result<Vec<String>, ImportError> {
+pub async fn apply_withdrawals(repository: &Repository<Listed>, saved: &mut Configuration) -> Result<Vec<String>> {
     let (newest, warnings) = newest_configuration(repository).await?;
     Ok([warnings, narrow(saved, &newest)].concat())
 }
@@ -58,9 +55,7 @@ pub fn policies_at(saved: &Configuration, repository: RepositoryId) -> Vec<Strin
 
 /// Reads the repository's newest intact configuration, which may be an interim one. Returns it with warnings about damage.
 #[runtime::boxed]
-pub async fn newest_configuration(
-    repository: &Repository<Listed>,
-) -> Result<(Configuration, Vec<String>), ImportError> {
+pub async fn newest_configuration(repository: &Repository<Listed>) -> Result<(Configuration, Vec<String>)> {
     let newest = latest_configuration(repository).await?;
     let mut warnings = Vec::new();
     let mut interim = repository.interim_states().await?;
@@ -381,7 +376,7 @@ fn union(one: &[Network], other: &[Network]) -> Vec<Network> {
 /// Keeps the blocks in `saved` from stopping this cluster's own admins of the same names. The saved role is revoked instead,
 /// so that it is not merged with theirs.
 #[runtime::boxed]
-pub async fn spare_own_admins(context: &ImportContext, saved: &mut Configuration) -> Result<(), ImportError> {
+pub async fn spare_own_admins(context: &ImportContext, saved: &mut Configuration) -> Result<()> {
     let mut list = blocklist(saved);
     let mut users = by_name::<User>(saved);
     for name in own_admins(context, saved).await? {
@@ -397,7 +392,7 @@ pub async fn spare_own_admins(context: &ImportContext, saved: &mut Configuration
 }
 
 /// Returns the admins to whom this cluster has given a key or a password that `saved` does not know.
-pub async fn own_admins(context: &ImportContext, saved: &Configuration) -> Result<Vec<String>, ImportError> {
+pub async fn own_admins(context: &ImportContext, saved: &Configuration) -> Result<Vec<String>> {
     let (cluster, users, logins) = (context.cluster, by_name::<User>(saved), by_name::<Login>(saved));
     Ok(context.state.read(move |view| read_own_admins(&view, cluster, &users, &logins)).await?)
 }

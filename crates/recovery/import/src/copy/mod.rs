@@ -29,7 +29,7 @@ pub use self::postponed::remaining;
 use self::session::{NewBlock, Publisher};
 use crate::job::{Job, PathFailure, Report, Scope};
 use crate::plan::{Data, Item, UNIT_BYTES, UNIT_ROWS};
-use crate::{ImportContext, ImportError, overwrite};
+use crate::{ImportContext, ImportError, Result, overwrite};
 
 /// Smaller files use the placement group of their directory (docs/protocols/storage-data.md#block-integrity).
 const SMALL_FILE_LENGTH: u64 = 1 << 20;
@@ -50,7 +50,7 @@ pub async fn run(
     unit: u64,
     items: Vec<Item>,
     stop: &Shutdown,
-) -> Result<Option<Report>, ImportError> {
+) -> Result<Option<Report>> {
     let reader = BlockReader::new(backup.clone(), fallbacks.to_vec(), read_options());
     let session = Publisher::open(context, job).await?;
     let copier = Copier { context, job, backup, reader, costs: Mutex::default(), unit, session };
@@ -90,7 +90,7 @@ enum Found {
 
 impl Copier<'_> {
     /// Returns the failure of each item, if any.
-    async fn restore(&self, items: &[Item]) -> Result<Vec<Option<PathFailure>>, ImportError> {
+    async fn restore(&self, items: &[Item]) -> Result<Vec<Option<PathFailure>>> {
         let found = find(self.context, self.job, items).await?;
         let mut parts = Vec::with_capacity(items.len());
         for (item, found) in items.iter().zip(&found) {
@@ -126,7 +126,7 @@ impl Copier<'_> {
     }
 
     /// Copies data from the repository into blocks, and returns the content of each part.
-    async fn store(&self, parts: &[Part<'_>]) -> Result<Vec<Result<Content, PathFailure>>, ImportError> {
+    async fn store(&self, parts: &[Part<'_>]) -> Result<Vec<Result<Content, PathFailure>>> {
         let is_wanted = |(_, extent): &&(u64, ExtentRecord)| !self.job.scope.defers(extent);
         let mut wanted = Vec::new();
         let mut contents = Vec::new();
@@ -171,12 +171,7 @@ impl Copier<'_> {
     }
 
     /// Writes a file without a name, continuing after the first `written` bytes.
-    async fn write_large(
-        &self,
-        item: &Item,
-        source: Lin,
-        mut written: u64,
-    ) -> Result<Result<(), PathFailure>, ImportError> {
+    async fn write_large(&self, item: &Item, source: Lin, mut written: u64) -> Result<Result<(), PathFailure>> {
         if let Some(rejection) = self.apply(self.create(item, Content::Empty, false)).await? {
             return Ok(Err(rejection));
         }
@@ -211,7 +206,7 @@ impl Copier<'_> {
         }
     }
 
-    async fn apply(&self, step: ImportStep) -> Result<Option<PathFailure>, ImportError> {
+    async fn apply(&self, step: ImportStep) -> Result<Option<PathFailure>> {
         Ok(self.session.apply(vec![vec![step]]).await?.pop().flatten().as_ref().map(rejected))
     }
 
@@ -241,7 +236,7 @@ impl Copier<'_> {
     }
 
     /// Counts the results. If the destination itself was rejected, the job fails.
-    async fn report(&self, items: &[Item], failures: Vec<Option<PathFailure>>) -> Result<Report, ImportError> {
+    async fn report(&self, items: &[Item], failures: Vec<Option<PathFailure>>) -> Result<Report> {
         let is_archived = |(_, failure): &(&Item, &Option<PathFailure>)| **failure == Some(PathFailure::Archived);
         let archived: Vec<_> = items.iter().zip(&failures).filter(is_archived).map(|(item, _)| item).collect();
         let mut needed = restore::Summary::default();
@@ -274,7 +269,7 @@ impl Copier<'_> {
     }
 
     /// Updates the modification time of a directory, by which clients notice its new entry.
-    async fn touch(&self, lin: Lin) -> Result<(), ImportError> {
+    async fn touch(&self, lin: Lin) -> Result<()> {
         let mtime = Some(self.context.view().await?.state_time());
         let touch = Change::SetAttributes { lin, changes: AttributeChanges { mtime, ..AttributeChanges::default() } };
         match self.context.state.propose(Operation::Change(touch)).await {
@@ -283,7 +278,7 @@ impl Copier<'_> {
         }
     }
 
-    async fn path(&self, item: &Item) -> Result<String, ImportError> {
+    async fn path(&self, item: &Item) -> Result<String> {
         let Some((parent, name)) = item.links.first() else { return Ok("/".to_owned()) };
         let parent = self.job.lin(*parent);
         let directory = self.context.state.read_local(move |view| optional(view.directory_path(parent))).await?;
@@ -292,7 +287,7 @@ impl Copier<'_> {
     }
 }
 
-async fn find(context: &ImportContext, job: &Job, items: &[Item]) -> Result<Vec<Found>, ImportError> {
+async fn find(context: &ImportContext, job: &Job, items: &[Item]) -> Result<Vec<Found>> {
     let lins: Vec<_> = items.iter().map(|item| job.lin(item.lin)).collect();
     let find = |view: &View, lin| {
         Ok(match optional(view.attributes(lin))? {
@@ -363,7 +358,7 @@ async fn next_part(
     rows: &mut RowStream<ExtentRow>,
     start: u64,
     scope: &Scope,
-) -> Result<Option<Vec<(u64, ExtentRecord)>>, ImportError> {
+) -> Result<Option<Vec<(u64, ExtentRecord)>>> {
     let mut extents = Vec::new();
     let mut bytes = 0;
     while bytes < UNIT_BYTES

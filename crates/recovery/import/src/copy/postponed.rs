@@ -10,7 +10,7 @@ use types::{CloudCopy, Extent, NewExtent, PgId, PgVersion, ReplicaSet};
 use super::{Copier, Found, Part, find, next_part, read_options, versions};
 use crate::job::Job;
 use crate::plan::{Data, Item, Plan};
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, Result};
 
 impl Copier<'_> {
     /// Returns those of a file's extents that the job defers, with tiered blocks. Reads only the table of objects.
@@ -43,12 +43,7 @@ impl Copier<'_> {
 }
 
 /// Returns the downloads for those items of a plan that the cluster does not have yet.
-pub async fn remaining(
-    context: &ImportContext,
-    job: &Job,
-    backup: &Backup,
-    plan: &Plan,
-) -> Result<Summary, ImportError> {
+pub async fn remaining(context: &ImportContext, job: &Job, backup: &Backup, plan: &Plan) -> Result<Summary> {
     let mut summary = Summary::default();
     for unit in 0..plan.summary.units {
         let items = plan.read(unit).await?;
@@ -69,7 +64,7 @@ pub(super) async fn add_downloads(
     job: &Job,
     backup: &Backup,
     items: Vec<&Item>,
-) -> Result<(), ImportError> {
+) -> Result<()> {
     let mut listed = Vec::new();
     for item in items {
         listed.push((item, item.extents()));
@@ -84,12 +79,7 @@ pub(super) async fn add_downloads(
 }
 
 /// Adds what it takes to download together those extents of `parts` that the cluster lacks.
-async fn add_parts(
-    summary: &mut Summary,
-    context: &ImportContext,
-    backup: &Backup,
-    parts: &[Part<'_>],
-) -> Result<(), ImportError> {
+async fn add_parts(summary: &mut Summary, context: &ImportContext, backup: &Backup, parts: &[Part<'_>]) -> Result<()> {
     let found = versions::find(context, backup, parts).await?;
     let mut blocks = Vec::new();
     for (position, (_, extent)) in parts.iter().flat_map(|(_, extents)| *extents).enumerate() {

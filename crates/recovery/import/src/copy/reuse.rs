@@ -14,7 +14,7 @@ use types::{Content, Digest, ImportStep, NewExtent, NewInode, NodeId, OperationE
 use super::fetch::{Payload, Wanted, fetch, payload};
 use super::{Copier, Part, versions};
 use crate::job::{Job, PathFailure, Report};
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, Result};
 
 /// Blocks of up to 4 MiB that are read at once.
 pub const READS_IN_FLIGHT: usize = 4;
@@ -28,7 +28,7 @@ impl Copier<'_> {
         &self,
         parts: &[Part<'_>],
         wanted: Vec<Wanted>,
-    ) -> Result<(Vec<Result<Payload, PathFailure>>, Report), ImportError> {
+    ) -> Result<(Vec<Result<Payload, PathFailure>>, Report)> {
         let mut reused = if self.job.scope.is_recovery() {
             self.reuse(&wanted).await?
         } else {
@@ -45,7 +45,7 @@ impl Copier<'_> {
     }
 
     /// Returns the data that previous volumes have, by position in `wanted`.
-    async fn reuse(&self, wanted: &[Wanted]) -> Result<BTreeMap<usize, Payload>, ImportError> {
+    async fn reuse(&self, wanted: &[Wanted]) -> Result<BTreeMap<usize, Payload>> {
         let Some(previous) = self.context.host.previous_blocks() else {
             return Ok(BTreeMap::new());
         };

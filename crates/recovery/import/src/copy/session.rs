@@ -21,7 +21,7 @@ use wire::{ErrorCode, Failure};
 
 use super::reuse;
 use crate::job::Job;
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, Result};
 
 /// Placement groups tried for each request, when some lack a quorum or space.
 const GROUPS_TRIED: u32 = 8;
@@ -74,7 +74,7 @@ pub struct Publisher<'a> {
 }
 
 impl<'a> Publisher<'a> {
-    pub async fn open(context: &'a ImportContext, job: &'a Job) -> Result<Self, ImportError> {
+    pub async fn open(context: &'a ImportContext, job: &'a Job) -> Result<Self> {
         match context.state.propose(Operation::OpenSession { label: format!("restore job {}", job.id) }).await? {
             Outcome::Session(id) => Ok(Self {
                 context,
@@ -135,7 +135,7 @@ impl<'a> Publisher<'a> {
     }
 
     /// Stores blocks as replicas or shards, and returns their extents in order.
-    pub async fn put(&self, blocks: Vec<NewBlock>) -> Result<Vec<NewExtent>, ImportError> {
+    pub async fn put(&self, blocks: Vec<NewBlock>) -> Result<Vec<NewExtent>> {
         if blocks.is_empty() {
             return Ok(Vec::new());
         }
@@ -226,7 +226,7 @@ impl<'a> Publisher<'a> {
 
     /// Applies the steps of several inodes, in order. Returns for each inode the first rejection that retrying cannot
     /// overcome.
-    pub async fn apply(&self, inodes: Vec<Vec<ImportStep>>) -> Result<Vec<Option<OperationError>>, ImportError> {
+    pub async fn apply(&self, inodes: Vec<Vec<ImportStep>>) -> Result<Vec<Option<OperationError>>> {
         self.context.host.check_growth()?;
         let digests = reuse::digests(self.job, &inodes);
         let mut rejections = vec![None; inodes.len()];

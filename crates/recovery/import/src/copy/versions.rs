@@ -17,14 +17,10 @@ use super::fetch::{Payload, Wanted};
 use super::reuse::{READS_IN_FLIGHT, Uses, payloads};
 use crate::plan::Versions;
 use crate::standby::local::{is_same, piece_at};
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, Result};
 
 /// Returns the pieces in the cluster that equal extents of `parts`, by the position of the extent among all of those.
-pub async fn find(
-    context: &ImportContext,
-    backup: &Backup,
-    parts: &[Part<'_>],
-) -> Result<BTreeMap<usize, Piece>, ImportError> {
+pub async fn find(context: &ImportContext, backup: &Backup, parts: &[Part<'_>]) -> Result<BTreeMap<usize, Piece>> {
     if parts.iter().all(|(item, _)| item.versions == Versions::default()) {
         return Ok(BTreeMap::new());
     }

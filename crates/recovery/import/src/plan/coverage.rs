@@ -4,7 +4,7 @@ use policy::exclude::Excludes;
 use repo::BackupInfo;
 use types::{ErrorKind, FileKind, SetDefinition};
 
-use crate::ImportError;
+use crate::{ImportError, Result};
 
 /// The paths that one backup's set selects (docs/protocols/protection-backups.md#set-membership).
 pub struct Coverage {
@@ -25,7 +25,7 @@ pub struct Candidate<'a> {
 
 impl Coverage {
     /// Without its definition, a backup counts as excluding nothing.
-    pub fn new(backup: &BackupInfo, definition: Option<SetDefinition>) -> Result<Self, ImportError> {
+    pub fn new(backup: &BackupInfo, definition: Option<SetDefinition>) -> Result<Self> {
         let roots = backup.roots.iter().map(|root| root.path.strip_suffix(b"/").unwrap_or(&root.path).to_vec());
         let definition = definition.unwrap_or_default();
         let excludes = Excludes::new(&definition.excludes, &definition.paths);

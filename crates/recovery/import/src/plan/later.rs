@@ -11,11 +11,11 @@ use restore::sites::is_before;
 use types::encoding::Feature;
 use types::{AccessLists, FileKind, Lin, Name, Timestamp};
 
-use crate::ImportError;
 use crate::configure::{apply_withdrawals, saved_directory, saved_records};
 use crate::job::{Job, PathRestore, Recovery, Scope};
 use crate::permissions::{Decision, Inode, Notes, PermissionCheck, Present};
 use crate::prepare::{choose_sources, read_configuration};
+use crate::{ImportError, Result};
 
 /// The later versions of a backup's inodes.
 pub struct Later {
@@ -49,7 +49,7 @@ impl Later {
         view: &View,
         repository: &Repository<Listed>,
         backup: &BackupInfo,
-    ) -> Result<Option<Self>, ImportError> {
+    ) -> Result<Option<Self>> {
         // A node of the previous release must arrive at the same plan.
         let may_widen = job.scope.path().is_some_and(|restore| restore.restores_permissions)
             || !view.has_feature(Feature::AccessLists)?;
@@ -85,7 +85,7 @@ impl Later {
         repository: &Repository<Listed>,
         backup: &BackupInfo,
         at: Timestamp,
-    ) -> Result<(), ImportError> {
+    ) -> Result<()> {
         let mut saved = read_configuration(repository, &choose_sources(repository, None)?).await?;
         apply_withdrawals(repository, &mut saved).await?;
         self.check.accounts = Arc::new(saved_directory(&saved));
@@ -104,7 +104,7 @@ impl Later {
     }
 
     /// Damage to the newest backup may be the reason for recovering an older one, so it only ends the comparison.
-    fn unless_damaged<T>(&mut self, result: Result<T, ImportError>) -> Result<Option<T>, ImportError> {
+    fn unless_damaged<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
         match result {
             Err(error) if error.is_damage() => {
                 self.backups.clear();
@@ -116,7 +116,7 @@ impl Later {
     }
 
     /// Takes from an inode the access that has been withdrawn since. Returns whether there was any.
-    pub async fn narrow(&mut self, record: &mut InodeRecord, to: &Destination<'_>) -> Result<bool, ImportError> {
+    pub async fn narrow(&mut self, record: &mut InodeRecord, to: &Destination<'_>) -> Result<bool> {
         let decision = match &self.present {
             Some(present) => {
                 // No inode has LIN 0.
@@ -135,7 +135,7 @@ impl Later {
         Ok(!decision.refused.is_empty())
     }
 
-    async fn decide_by_backups(&mut self, saved: Inode, to: &Destination<'_>) -> Result<Option<Decision>, ImportError> {
+    async fn decide_by_backups(&mut self, saved: Inode, to: &Destination<'_>) -> Result<Option<Decision>> {
         for backup in &self.backups {
             if let Some(latest) = find(backup, to.source).await? {
                 return Ok(Some(self.check.decide(saved, Some(&latest), None)));
@@ -161,6 +161,6 @@ fn inode(lin: Lin, record: &InodeRecord) -> Inode {
     Inode { file: record.attributes(lin), xattrs: record.xattrs.clone() }
 }
 
-async fn find(backup: &Backup, lin: Lin) -> Result<Option<Inode>, ImportError> {
+async fn find(backup: &Backup, lin: Lin) -> Result<Option<Inode>> {
     Ok(backup.inode(lin).await?.and_then(|row| row.inode).map(|record| inode(lin, &record)))
 }

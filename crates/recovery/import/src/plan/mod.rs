@@ -31,7 +31,7 @@ use self::walk::Walk;
 use crate::in_place::Findings;
 use crate::job::{Job, PlanSummary, Scope};
 use crate::runner::no_source;
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, ImportError, Result};
 
 /// A unit is closed at this many bytes of data and metadata. A larger file is written in parts of this size.
 pub const UNIT_BYTES: u64 = 16 << 20;
@@ -61,7 +61,7 @@ impl Plan {
         job: &Job,
         index: usize,
         repository: &Repository<Listed>,
-    ) -> Result<Self, ImportError> {
+    ) -> Result<Self> {
         let (source, restored) = job.sources.get(..=index).and_then(<[_]>::split_last).ok_or_else(no_source)?;
         let backup = repository.at(source.set, source.epoch)?;
         let mut coverage = Vec::new();
@@ -112,7 +112,7 @@ impl Plan {
         Ok(Self { pruned: repository.manifest().pruned, ..planned.await? })
     }
 
-    pub async fn read(&self, unit: u64) -> Result<Vec<Item>, ImportError> {
+    pub async fn read(&self, unit: u64) -> Result<Vec<Item>> {
         let corrupt = move || ImportError::rejected(ErrorKind::Internal, format!("work unit {unit} is unreadable"));
         let range = usize::try_from(unit).ok().and_then(|unit| self.units.get(unit)).cloned().ok_or_else(corrupt)?;
         let file = self.file.clone();

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use types::{ErrorKind, FileKind, Lin, Name, Timestamp};
 
 use super::coverage::{Candidate, Coverage};
-use crate::ImportError;
+use crate::{ImportError, Result};
 
 /// The backups that were restored first, and the snapshot taken after the last of them.
 pub struct Newer {
@@ -60,33 +60,33 @@ impl Origin {
 
 impl Newer {
     /// Returns a directory's path without a trailing slash. One that is too long counts as outside every root but `/`.
-    pub fn path(&self, directory: Lin) -> Result<Vec<u8>, ImportError> {
+    pub fn path(&self, directory: Lin) -> Result<Vec<u8>> {
         let path = self.view.directory_path(directory)?.unwrap_or_else(|| "/...".into());
         Ok(path.strip_suffix(b"/").unwrap_or(&path).to_vec())
     }
 
-    pub fn entry(&self, directory: Lin, name: &Name) -> Result<Option<(Lin, FileKind)>, ImportError> {
+    pub fn entry(&self, directory: Lin, name: &Name) -> Result<Option<(Lin, FileKind)>> {
         Ok(optional(self.view.lookup(directory, name))?.map(|entry| (entry.lin, entry.kind)))
     }
 
-    pub fn has_inode(&self, lin: Lin) -> Result<bool, ImportError> {
+    pub fn has_inode(&self, lin: Lin) -> Result<bool> {
         Ok(optional(self.view.attributes(lin))?.is_some())
     }
 
     /// Returns whether the LIN of an inode that a journal has created, and last changed at `ctime`, may denote another one
     /// here (docs/protocols/protection-repository.md#reverted-owner).
-    pub fn may_have_reused(&self, lin: Lin, ctime: Timestamp) -> Result<bool, ImportError> {
+    pub fn may_have_reused(&self, lin: Lin, ctime: Timestamp) -> Result<bool> {
         Ok(self.anchor_lin.is_some_and(|anchor| lin > anchor)
             && optional(self.view.attributes(lin))?.is_some_and(|inode| inode.ctime > ctime))
     }
 
-    pub fn spare_lin(&mut self) -> Result<Lin, ImportError> {
+    pub fn spare_lin(&mut self) -> Result<Lin> {
         let message = "too many inodes differ between the policies: recover to an earlier time with --at";
         self.spare_lins.next().map(Lin).ok_or_else(|| ImportError::rejected(ErrorKind::Unsupported, message))
     }
 
     /// Returns the change time of a file that an earlier attempt has restored.
-    pub fn restored_version(&self, lin: Lin) -> Result<Option<Timestamp>, ImportError> {
+    pub fn restored_version(&self, lin: Lin) -> Result<Option<Timestamp>> {
         for view in &self.attempts {
             if let Some(file) = optional(view.attributes(lin))?.filter(|file| file.nlink > 0) {
                 return Ok(Some(file.ctime));

@@ -16,10 +16,10 @@ use super::existing::{ContentHash, Existing, Place};
 use super::later::{Destination, Later};
 use super::newer::{Newer, Origin};
 use super::{Data, Item, Plan, UNIT_BYTES, UNIT_ROWS, UnitWriter, Versions, components};
-use crate::ImportError;
 use crate::job::{PathRestore, Scope};
 use crate::space::stored_bytes;
 use crate::standby::clones::{BlockIndex, Position};
+use crate::{ImportError, Result};
 
 /// Memory of each of the three sorters that exist at a time.
 const SORT_BYTES: usize = 24 << 20;
@@ -109,7 +109,7 @@ impl Walk {
         }
     }
 
-    pub async fn run(mut self) -> Result<Plan, ImportError> {
+    pub async fn run(mut self) -> Result<Plan> {
         self.backup.prefetch().await?;
         let mut level = Sorter::new(&self.spill, SORT_BYTES);
         match self.top().await? {
@@ -144,7 +144,7 @@ impl Walk {
         }
     }
 
-    async fn top(&mut self) -> Result<(Link, FileKind), ImportError> {
+    async fn top(&mut self) -> Result<(Link, FileKind)> {
         let Scope::Path(PathRestore { path, names, .. }) = &self.scope else {
             return Ok((
                 Link { source: Lin::ROOT, entry: None, ancestor: None, origin: None, place: None, path: String::new() },
@@ -161,7 +161,7 @@ impl Walk {
         Ok((Link { source: entry.lin, entry: name, ancestor: None, origin: None, place, path }, entry.kind))
     }
 
-    async fn plan_directory(&mut self, link: Link, next_level: &mut Sorter<Link>) -> Result<(), ImportError> {
+    async fn plan_directory(&mut self, link: Link, next_level: &mut Sorter<Link>) -> Result<()> {
         let Link { source, ancestor, .. } = link;
         let (lin, origin, is_new) = match self.target(&link).await? {
             Target::Nowhere => return Ok(()),
@@ -207,13 +207,7 @@ impl Walk {
 
     /// Applies later permissions to an item. They depend on accounts and snapshots that may change during the job, so they must
     /// not decide which items a plan has.
-    async fn narrow(
-        &mut self,
-        item: &mut Item,
-        source: Lin,
-        path: &str,
-        place: Option<&Place>,
-    ) -> Result<(), ImportError> {
+    async fn narrow(&mut self, item: &mut Item, source: Lin, path: &str, place: Option<&Place>) -> Result<()> {
         let Some(later) = &mut self.later else { return Ok(()) };
         let to = Destination { source, path, entry: item.links.first(), replaced: place.and_then(|place| place.inode) };
         self.is_exact &= !later.narrow(&mut item.inode, &to).await?;
@@ -221,7 +215,7 @@ impl Walk {
     }
 
     /// Plans a new directory, or the update of one that is overwritten. Returns its LIN in the plan.
-    async fn add_directory(&mut self, link: &Link) -> Result<Lin, ImportError> {
+    async fn add_directory(&mut self, link: &Link) -> Result<Lin> {
         let mut item = self.item(link.entry.iter().cloned().collect(), self.inode(link.source).await?, true)?;
         let kept = match self.existing.as_mut().zip(link.place.as_deref()) {
             Some((existing, place)) => existing.keep_directory(place, &item.inode)?,
@@ -236,7 +230,7 @@ impl Walk {
     }
 
     /// Returns whether a newer backup has replaced or deleted an entry of an existing directory.
-    async fn is_superseded(&self, directory: Lin, name: &Name, entry: EntryRecord) -> Result<bool, ImportError> {
+    async fn is_superseded(&self, directory: Lin, name: &Name, entry: EntryRecord) -> Result<bool> {
         let Some(newer) = &self.newer else { return Ok(false) };
         let named = newer.entry(directory, name)?;
         // A directory is merged with one of its name, or else where it has moved to.
@@ -260,7 +254,7 @@ impl Walk {
     }
 
     /// Returns whether a superseded entry may have stayed behind when its directory moved.
-    async fn may_have_stayed(&self, origin: &Origin, name: &Name, entry: EntryRecord) -> Result<bool, ImportError> {
+    async fn may_have_stayed(&self, origin: &Origin, name: &Name, entry: EntryRecord) -> Result<bool> {
         let Some(newer) = self.newer.as_ref().filter(|_| !origin.moved.is_empty()) else { return Ok(false) };
         if newer.has_inode(entry.lin)? {
             return Ok(false);
@@ -271,7 +265,7 @@ impl Walk {
     }
 
     /// Creates the missing directories of a former path, and returns the last.
-    async fn recreate(&mut self, origin: &Origin) -> Result<Lin, ImportError> {
+    async fn recreate(&mut self, origin: &Origin) -> Result<Lin> {
         let mut parent = origin.anchor;
         for (source, name) in &origin.moved {
             let inode = self.inode(*source).await?;
@@ -288,12 +282,12 @@ impl Walk {
         Ok(parent)
     }
 
-    async fn inode(&self, lin: Lin) -> Result<InodeRecord, ImportError> {
+    async fn inode(&self, lin: Lin) -> Result<InodeRecord> {
         self.backup.inode(lin).await?.and_then(|row| row.inode).ok_or_else(|| self.damaged("an entry has no inode"))
     }
 
     /// Finds a directory among those already restored: by name, or by LIN if it has been moved since.
-    async fn target(&mut self, link: &Link) -> Result<Target, ImportError> {
+    async fn target(&mut self, link: &Link) -> Result<Target> {
         let Some(newer) = &self.newer else { return Ok(Target::New) };
         let named = match &link.entry {
             Some((parent, name)) => newer.entry(*parent, name)?.filter(|(_, kind)| *kind == FileKind::Directory),
@@ -320,7 +314,7 @@ impl Walk {
         Ok(if is_complete && newer.selects_all(&origin.path) { Target::Nowhere } else { Target::Existing(lin, origin) })
     }
 
-    async fn plan_files(&mut self) -> Result<(), ImportError> {
+    async fn plan_files(&mut self) -> Result<()> {
         let links = std::mem::replace(&mut self.files, Sorter::new(&self.spill, SORT_BYTES)).finish();
         let mut reader = links.read().await?;
         let mut items = Sorter::new(&self.spill, SORT_BYTES);
@@ -382,14 +376,14 @@ impl Walk {
     }
 
     /// Returns an item whose LIN is still to be assigned.
-    fn item(&self, links: Vec<(Lin, Name)>, inode: InodeRecord, is_directory: bool) -> Result<Item, ImportError> {
+    fn item(&self, links: Vec<(Lin, Name)>, inode: InodeRecord, is_directory: bool) -> Result<Item> {
         if (inode.kind == FileKind::Directory) != is_directory {
             return Err(self.damaged("an entry differs in type from its inode"));
         }
         Ok(Item::new(Item::DESTINATION, links, inode))
     }
 
-    fn new_lin(&mut self, source: Lin, inode: &InodeRecord) -> Result<Lin, ImportError> {
+    fn new_lin(&mut self, source: Lin, inode: &InodeRecord) -> Result<Lin> {
         self.count += 1;
         if let Some(newer) = &mut self.newer
             && newer.may_have_reused(source, inode.ctime)?

@@ -29,10 +29,10 @@ use crate::copy::{XATTRS_PER_STEP, new_inode, placement};
 use crate::in_place::lookup;
 use crate::job::{Job, PathFailure};
 use crate::plan::{UNIT_BYTES, UNIT_ROWS};
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, ImportError, Result};
 
 /// Returns the steps that carry out one change, given the head and the salt of temporary names. Performs blocking I/O.
-type Planner<T> = fn(&View, &T, u64) -> Result<Vec<ImportStep>, ImportError>;
+type Planner<T> = fn(&View, &T, u64) -> Result<Vec<ImportStep>>;
 
 /// Makes the head equal to the target of `difference`, whose blocks `source` has. Returns the bytes that it has downloaded.
 /// With an `index`, it clones the blocks that the cluster has already.
@@ -43,7 +43,7 @@ pub async fn run(
     difference: &Difference,
     index: Option<Arc<Mutex<BlockIndex>>>,
     spill: &Arc<SpillDir>,
-) -> Result<u64, ImportError> {
+) -> Result<u64> {
     let applier = Applier { index, ..Applier::open(context, job, spill).await? };
     let result = Box::pin(applier.apply(difference, source)).await;
     applier.session.close().await;
@@ -51,12 +51,7 @@ pub async fn run(
 }
 
 /// Makes the head equal to one of its snapshots. It needs neither the repository nor space for data, apart from tails.
-pub async fn revert(
-    context: &ImportContext,
-    job: &Job,
-    snapshot: SnapshotId,
-    spill: &Arc<SpillDir>,
-) -> Result<(), ImportError> {
+pub async fn revert(context: &ImportContext, job: &Job, snapshot: SnapshotId, spill: &Arc<SpillDir>) -> Result<()> {
     let head = context.view().await?;
     let dir = Arc::clone(spill);
     let compare = move || async move { Box::pin(Difference::of_snapshot(&head, snapshot, &dir)).await };
@@ -101,25 +96,20 @@ struct Write {
 }
 
 impl<'a> Applier<'a> {
-    async fn open(context: &'a ImportContext, job: &'a Job, spill: &'a Arc<SpillDir>) -> Result<Self, ImportError> {
+    async fn open(context: &'a ImportContext, job: &'a Job, spill: &'a Arc<SpillDir>) -> Result<Self> {
         let salt = job.standby().map_or(0, |standby| standby.salt);
         let served = job.standby().and_then(|standby| Some(standby.served?.snapshot));
         Ok(Self { context, spill, salt, served, index: None, session: Publisher::open(context, job).await? })
     }
 
     /// Applies everything but the extents.
-    async fn arrange(&self, difference: &Difference) -> Result<(), ImportError> {
+    async fn arrange(&self, difference: &Difference) -> Result<()> {
         self.repeat(&difference.entries, free_name).await?;
         self.repeat(&difference.inodes, place_inode).await?;
         self.repeat(&difference.entries, remove_name).await
     }
 
-    async fn revert(
-        &self,
-        difference: &Difference,
-        files: &Sorted<FileChange>,
-        snapshot: SnapshotId,
-    ) -> Result<(), ImportError> {
+    async fn revert(&self, difference: &Difference, files: &Sorted<FileChange>, snapshot: SnapshotId) -> Result<()> {
         Box::pin(self.arrange(difference)).await?;
         let head = self.context.view().await?;
         let mut files = files.read().await?;
@@ -131,7 +121,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Gives the file `lin` the data of a version. The caller applies the last `steps`.
-    async fn restore(&self, version: Version, lin: Lin, steps: &mut Vec<ImportStep>) -> Result<(), ImportError> {
+    async fn restore(&self, version: Version, lin: Lin, steps: &mut Vec<ImportStep>) -> Result<()> {
         let mut from = Some(0);
         while let Some(offset) = from {
             let version = version.clone();
@@ -148,12 +138,12 @@ impl<'a> Applier<'a> {
     }
 
     /// Fails if any step is rejected.
-    async fn apply_all(&self, steps: Vec<Vec<ImportStep>>) -> Result<(), ImportError> {
+    async fn apply_all(&self, steps: Vec<Vec<ImportStep>>) -> Result<()> {
         let rejection = self.session.apply(steps).await?.into_iter().flatten().next();
         rejection.map_or(Ok(()), |rejection| Err(rejection.into()))
     }
 
-    async fn apply(&self, difference: &Difference, source: &Backup) -> Result<u64, ImportError> {
+    async fn apply(&self, difference: &Difference, source: &Backup) -> Result<u64> {
         Box::pin(self.arrange(difference)).await?;
         if let Some(snapshot) = self.served.filter(|_| !difference.lag.versions.is_empty()) {
             let head = self.context.view().await?;
@@ -176,7 +166,7 @@ impl<'a> Applier<'a> {
 
     /// Carries out changes, and repeats the rejected ones for as long as others succeed. That finds an order in which
     /// parents precede their entries, no move forms a cycle, and only empty directories are removed.
-    async fn repeat<T: Sortable>(&self, changes: &Sorted<T>, plan: Planner<T>) -> Result<(), ImportError> {
+    async fn repeat<T: Sortable>(&self, changes: &Sorted<T>, plan: Planner<T>) -> Result<()> {
         let mut left = Box::pin(self.pass(changes, plan)).await?;
         while let Some(before) = left {
             left = Box::pin(self.pass(&before.changes, plan)).await?;
@@ -187,11 +177,7 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
-    async fn pass<T: Sortable>(
-        &self,
-        changes: &Sorted<T>,
-        plan: Planner<T>,
-    ) -> Result<Option<Rejected<T>>, ImportError> {
+    async fn pass<T: Sortable>(&self, changes: &Sorted<T>, plan: Planner<T>) -> Result<Option<Rejected<T>>> {
         let mut reader = changes.read().await?;
         let mut rejected = sorter(self.spill);
         let mut count = 0;
@@ -218,7 +204,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Applies some extents, and returns the bytes that it has downloaded.
-    async fn write(&self, page: Vec<ExtentChange>, source: &Backup) -> Result<u64, ImportError> {
+    async fn write(&self, page: Vec<ExtentChange>, source: &Backup) -> Result<u64> {
         let view = self.context.view().await?;
         let keys = source.keys().clone();
         let (index, served) = (self.index.clone(), self.served);
@@ -270,7 +256,7 @@ struct SavedData {
 
 impl SavedData {
     /// Performs blocking I/O.
-    fn read(version: &Version, lin: Lin, from: u64) -> Result<Self, ImportError> {
+    fn read(version: &Version, lin: Lin, from: u64) -> Result<Self> {
         let &Version { ref head, snapshot, source } = version;
         let saved = &head.at(snapshot)?;
         let Attributes { size, atime, mtime, .. } = saved.attributes(source)?;
@@ -339,7 +325,7 @@ fn temporary_name(name: &Name, salt: u64) -> Name {
 }
 
 /// Renames an entry whose name another inode gets. It is not removed yet, because its inode may get another name.
-fn free_name(view: &View, change: &EntryChange, salt: u64) -> Result<Vec<ImportStep>, ImportError> {
+fn free_name(view: &View, change: &EntryChange, salt: u64) -> Result<Vec<ImportStep>> {
     let Keyed { key: (Reverse(parent), name), value: Some(wanted), .. } = change else { return Ok(Vec::new()) };
     if lookup(view, *parent, name)?.is_none_or(|lin| lin == wanted.lin) {
         return Ok(Vec::new());
@@ -349,7 +335,7 @@ fn free_name(view: &View, change: &EntryChange, salt: u64) -> Result<Vec<ImportS
 }
 
 /// Removes an entry that is deleted, or that [`free_name`] has renamed.
-fn remove_name(view: &View, change: &EntryChange, salt: u64) -> Result<Vec<ImportStep>, ImportError> {
+fn remove_name(view: &View, change: &EntryChange, salt: u64) -> Result<Vec<ImportStep>> {
     let (Reverse(parent), name) = &change.key;
     let name = if change.value.is_some() { temporary_name(name, salt) } else { name.clone() };
     let exists = lookup(view, *parent, &name)?.is_some();
@@ -357,7 +343,7 @@ fn remove_name(view: &View, change: &EntryChange, salt: u64) -> Result<Vec<Impor
 }
 
 /// Creates or updates an inode, and gives it its new names.
-fn place_inode(view: &View, change: &InodeChange, _: u64) -> Result<Vec<ImportStep>, ImportError> {
+fn place_inode(view: &View, change: &InodeChange, _: u64) -> Result<Vec<ImportStep>> {
     let (is_file, lin) = change.key;
     let record = change.value.record.as_ref();
     let mut links = change.value.links.iter();
@@ -387,7 +373,7 @@ fn create(lin: Lin, record: &InodeRecord, (parent, name): &(Lin, Name)) -> Vec<I
     std::iter::once(create).chain(rest.map(|xattrs| ImportStep::AddXattrs { lin, xattrs: xattrs.to_vec() })).collect()
 }
 
-fn update(view: &View, local: &namespace::File, record: &InodeRecord) -> Result<Vec<ImportStep>, ImportError> {
+fn update(view: &View, local: &namespace::File, record: &InodeRecord) -> Result<Vec<ImportStep>> {
     let lin = local.attributes.lin;
     let has_other_target = matches!(&local.content, StoredContent::Target(target) if *target != record.target);
     if local.attributes.kind != record.kind || has_other_target {
@@ -416,7 +402,7 @@ fn compare_extents(
     view: &View,
     page: &[ExtentChange],
     keys: &WriterKeys,
-) -> Result<(BTreeMap<Lin, Write>, Vec<Missing>), ImportError> {
+) -> Result<(BTreeMap<Lin, Write>, Vec<Missing>)> {
     let mut writes = BTreeMap::<Lin, Write>::new();
     let mut missing = Vec::new();
     for &Keyed { key: (lin, offset), value, .. } in page {
@@ -446,7 +432,7 @@ fn take_clones(
     head: &View,
     snapshot: Option<SnapshotId>,
     keys: &WriterKeys,
-) -> Result<Vec<ImportStep>, ImportError> {
+) -> Result<Vec<ImportStep>> {
     let served = snapshot.map(|snapshot| head.at(snapshot)).transpose()?;
     let changing = BTreeSet::from_iter(page.iter().map(|change| change.key.0));
     // The page may overwrite any other extent of the head before it is cloned.

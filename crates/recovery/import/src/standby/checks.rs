@@ -9,7 +9,7 @@ use wire::v1::{self, PromotionCheck};
 use super::requests::event;
 use super::sites;
 use crate::job::Job;
-use crate::{ImportContext, ImportError, prepare};
+use crate::{ImportContext, ImportError, Result, prepare};
 
 /// Less free space than the capacity divided by this gets a warning.
 const FREE_DIVISOR: u64 = 10;
@@ -32,7 +32,7 @@ impl ImportContext {
         principal: Principal,
         request: v1::PromoteRequest,
         alerts: Vec<v1::Alert>,
-    ) -> Result<v1::PromoteResponse, ImportError> {
+    ) -> Result<v1::PromoteResponse> {
         let promoted = Box::pin(self.promote(principal, v1::PromoteRequest { dry_run: true, ..request.clone() }));
         let Some(job) = self.standby_job().await? else { return promoted.await };
         job.clone().apply(&event(&request, [0; 32]))?;
@@ -45,7 +45,7 @@ impl ImportContext {
     }
 
     /// Tries the credentials of each site that the promotion would write to.
-    async fn check_sites(&self, job: &Job, request: &v1::PromoteRequest) -> Result<Vec<PromotionCheck>, ImportError> {
+    async fn check_sites(&self, job: &Job, request: &v1::PromoteRequest) -> Result<Vec<PromotionCheck>> {
         let mut checks = Vec::new();
         if request.test {
             return Ok(checks);
@@ -77,7 +77,7 @@ impl ImportContext {
     }
 
     /// Writes a probe object to the followed site, as the promotion would write its owner object.
-    async fn try_credentials(&self, job: &Job, request: &v1::PromoteRequest) -> Result<(), ImportError> {
+    async fn try_credentials(&self, job: &Job, request: &v1::PromoteRequest) -> Result<()> {
         let grant = self.promotion_grant(job, request).await?;
         let checksum = prepare::saved_checksum(&grant.open(job, self).await?).await?;
         let mut promoted = job.clone();
@@ -88,7 +88,7 @@ impl ImportContext {
         probed.map(drop).map_err(|error| ImportError::Open(error.into()))
     }
 
-    async fn check_addresses(&self, alerts: &[v1::Alert]) -> Result<PromotionCheck, ImportError> {
+    async fn check_addresses(&self, alerts: &[v1::Alert]) -> Result<PromotionCheck> {
         let addresses = self.state.read(|view| view.records::<FloatingAddress>()).await?;
         let names = Vec::from_iter(addresses.into_iter().map(|address| address.name)).join(", ");
         let result = match alerts {
@@ -101,7 +101,7 @@ impl ImportContext {
         Ok(check("addresses", Outcome::Warning, result))
     }
 
-    async fn check_space(&self) -> Result<PromotionCheck, ImportError> {
+    async fn check_space(&self) -> Result<PromotionCheck> {
         let topology = self.host.topology().await?;
         let mut found = Vec::from_iter(self.host.check_growth().err().map(|error| error.to_string()));
         let mut is_enough = found.is_empty();

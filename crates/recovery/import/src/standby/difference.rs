@@ -17,7 +17,7 @@ use types::{FileKind, Lin, Name, SnapshotId};
 use super::Base;
 use super::lagging::Lag;
 use super::local::{LocalEntries, PAGE, has_attributes, is_same, piece_at, xattrs};
-use crate::ImportError;
+use crate::Result;
 use crate::in_place::lookup;
 
 /// Memory of each of the four sorters.
@@ -70,7 +70,7 @@ impl Earlier {
     /// Returns the inodes that have changed since this backup in `backup` or in `head`, or whose entries have. Returns `None`
     /// if they are unknown, or so many that a scan is faster than lookups. Performs blocking I/O between its reads of
     /// the repository.
-    async fn changed(&self, backup: &Backup, head: &View) -> Result<Option<Vec<Lin>>, ImportError> {
+    async fn changed(&self, backup: &Backup, head: &View) -> Result<Option<Vec<Lin>>> {
         let limit =
             usize::try_from(head.usage().inodes / ROWS_PER_LOOKUP).unwrap_or(usize::MAX).clamp(PAGE, CHANGED_MAX);
         if !self.is_retained || !backup.info().unreadable.is_empty() {
@@ -92,7 +92,7 @@ impl Earlier {
 
 impl Difference {
     /// Collects the rows of some entries of a journal. Performs blocking I/O between its reads of the repository.
-    pub async fn of_journal(rows: &Backup, lag: Lag, spill: &Arc<SpillDir>) -> Result<Self, ImportError> {
+    pub async fn of_journal(rows: &Backup, lag: Lag, spill: &Arc<SpillDir>) -> Result<Self> {
         let mut builder = Builder::new(spill, lag);
         let mut inodes = rows.inodes().await?;
         while let Some(mut versions) = inodes.next_versions().await? {
@@ -117,12 +117,7 @@ impl Difference {
 
     /// Compares some files of a backup with `view`, and gives them all their names. `lins` must be sorted. Performs blocking
     /// I/O between its reads of the repository.
-    pub async fn of_files(
-        backup: &Backup,
-        view: &View,
-        lins: &[Lin],
-        spill: &Arc<SpillDir>,
-    ) -> Result<Self, ImportError> {
+    pub async fn of_files(backup: &Backup, view: &View, lins: &[Lin], spill: &Arc<SpillDir>) -> Result<Self> {
         let mut comparison = Comparison { backup, view, earlier: None, builder: Builder::new(spill, Lag::default()) };
         Box::pin(comparison.only(lins)).await?;
         let mut entries = backup.entries().await?;
@@ -140,7 +135,7 @@ impl Difference {
         head: &View,
         snapshot: SnapshotId,
         spill: &Arc<SpillDir>,
-    ) -> Result<(Self, Sorted<FileChange>), ImportError> {
+    ) -> Result<(Self, Sorted<FileChange>)> {
         let saved = head.at(snapshot)?;
         let mut builder = Builder::new(spill, Lag::default());
         let mut files = sorter(spill);
@@ -173,7 +168,7 @@ impl Difference {
         earlier: Option<&Earlier>,
         lag: Lag,
         spill: &Arc<SpillDir>,
-    ) -> Result<Self, ImportError> {
+    ) -> Result<Self> {
         let changed = match earlier {
             Some(earlier) => Box::pin(earlier.changed(backup, view)).await?,
             None => None,
@@ -215,7 +210,7 @@ impl Builder {
         self.inodes.push(Keyed { key, value: Inode { record: Some(record), links: Vec::new() }, heap }).await
     }
 
-    async fn entry(&mut self, parent: Lin, name: Name, entry: Option<EntryRecord>) -> Result<(), ImportError> {
+    async fn entry(&mut self, parent: Lin, name: Name, entry: Option<EntryRecord>) -> Result<()> {
         let may_link = entry.map_or(Ok(false), |entry| self.lag.may_link(entry.lin, parent, &name))?;
         let entry = entry.filter(|_| may_link);
         let heap = size_of::<(Lin, Name)>() + name.as_bytes().len();
@@ -228,7 +223,7 @@ impl Builder {
 
     /// Adds the entries in which a directory differs between two views. It may be missing in either, or be a file.
     /// Performs blocking I/O.
-    async fn entries_between(&mut self, from: &View, to: &View, lin: Lin) -> Result<(), ImportError> {
+    async fn entries_between(&mut self, from: &View, to: &View, lin: Lin) -> Result<()> {
         let mut wanted = LocalEntries::of(to, lin)?;
         while let Some((_, entry)) = wanted.next_if(|_, _| true)? {
             if lookup(from, lin, &entry.name)? != Some(entry.lin) {
@@ -251,7 +246,7 @@ impl Builder {
         self.extents.push(Keyed { key: (lin, offset), value: extent, heap: 0 }).await
     }
 
-    async fn finish(mut self, spill: &Arc<SpillDir>) -> Result<Difference, ImportError> {
+    async fn finish(mut self, spill: &Arc<SpillDir>) -> Result<Difference> {
         let lag = std::mem::take(&mut self.lag);
         for &lin in &lag.files {
             if let Some(record) = lag.record(lin, self.lagging.remove(&lin))? {
@@ -287,12 +282,12 @@ struct Extents {
 }
 
 impl Extents {
-    async fn new(mut rows: RowStream<ExtentRow>) -> Result<Self, ImportError> {
+    async fn new(mut rows: RowStream<ExtentRow>) -> Result<Self> {
         Ok(Self { next: rows.next().await?, rows })
     }
 
     /// Returns the next extent of a file, and skips those of lower LINs.
-    async fn next_of(&mut self, lin: Lin) -> Result<Option<ExtentRow>, ImportError> {
+    async fn next_of(&mut self, lin: Lin) -> Result<Option<ExtentRow>> {
         while self.next.as_ref().is_some_and(|row| row.lin <= lin) {
             let row = std::mem::replace(&mut self.next, self.rows.next().await?);
             if let Some(row) = row.filter(|row| row.lin == lin) {
@@ -305,7 +300,7 @@ impl Extents {
 
 impl Comparison<'_> {
     /// Compares some inodes, with their extents or entries.
-    async fn only(&mut self, lins: &[Lin]) -> Result<(), ImportError> {
+    async fn only(&mut self, lins: &[Lin]) -> Result<()> {
         for page in lins.chunks(PAGE) {
             let view = self.view.with_read_ahead(page.iter().copied());
             for &lin in page {
@@ -323,7 +318,7 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    async fn all_inodes(&mut self) -> Result<(), ImportError> {
+    async fn all_inodes(&mut self) -> Result<()> {
         let mut inodes = self.backup.inodes().await?;
         let mut extents = Extents::new(self.backup.extents().await?).await?;
         loop {
@@ -346,13 +341,7 @@ impl Comparison<'_> {
         }
     }
 
-    async fn inode(
-        &mut self,
-        view: &View,
-        lin: Lin,
-        record: InodeRecord,
-        extents: &mut Extents,
-    ) -> Result<(), ImportError> {
+    async fn inode(&mut self, view: &View, lin: Lin, record: InodeRecord, extents: &mut Extents) -> Result<()> {
         let local = optional(view.file(lin))?.filter(|local| local.attributes.nlink > 0);
         if record.kind == FileKind::File {
             let content = local.as_ref().map(|local| local.content.clone());
@@ -371,7 +360,7 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    async fn extents(&mut self, lin: Lin, mut local: Pieces, saved: &mut Extents) -> Result<(), ImportError> {
+    async fn extents(&mut self, lin: Lin, mut local: Pieces, saved: &mut Extents) -> Result<()> {
         loop {
             let row = saved.next_of(lin).await?;
             let until = row.as_ref().map_or(u64::MAX, |row| row.offset);
@@ -399,11 +388,7 @@ impl Comparison<'_> {
         }
     }
 
-    async fn entries(
-        &mut self,
-        mut saved: RowStream<EntryRow>,
-        mut local: LocalEntries<'_>,
-    ) -> Result<(), ImportError> {
+    async fn entries(&mut self, mut saved: RowStream<EntryRow>, mut local: LocalEntries<'_>) -> Result<()> {
         loop {
             let row = saved.next().await?;
             let mut is_equal = false;

@@ -23,7 +23,7 @@ use super::{Base, Damage, Head, OUTDATED, Point, Served, Standby, Step, apply, s
 use crate::grant::Grant;
 use crate::job::{Job, Report, Source, Stage, Worker};
 use crate::prepare::read_configuration;
-use crate::{ImportContext, ImportError, configure, journal};
+use crate::{ImportContext, ImportError, Result, configure, journal};
 
 /// The pause after a listing of the journal that had nothing new. Each costs two requests.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -77,13 +77,7 @@ struct Applied {
 }
 
 /// Follows until the job is promoted or ends, or another node has taken over.
-pub async fn run(
-    context: &ImportContext,
-    scratch: PathBuf,
-    worker: Worker,
-    grant: Grant,
-    job: &Job,
-) -> Result<(), ImportError> {
+pub async fn run(context: &ImportContext, scratch: PathBuf, worker: Worker, grant: Grant, job: &Job) -> Result<()> {
     let repository = grant.open(job, context).await?;
     let standby = job.standby().cloned().unwrap_or_default();
     let commits_listed = context.clock.now();
@@ -124,7 +118,7 @@ pub async fn run(
 }
 
 impl Follower<'_> {
-    async fn poll(&mut self) -> Result<(), ImportError> {
+    async fn poll(&mut self) -> Result<()> {
         // This also reads what others have changed.
         self.record(|_, _| {}).await?;
         let now = self.context.state.view()?.state_time();
@@ -150,13 +144,13 @@ impl Follower<'_> {
     }
 
     /// Returns whether the standby can follow a recovery point that lacks the data of so many files.
-    fn may_lag(&self, files: usize) -> Result<bool, ImportError> {
+    fn may_lag(&self, files: usize) -> Result<bool> {
         Ok(files == 0 || (files <= lagging::FILES_MAX && self.has_feature(Feature::StandbyFiles)?))
     }
 
     /// Applies the withdrawals that the primary has uploaded since its last backup, unless it has looked within `interval`.
     /// They do not wait for the files.
-    async fn follow_withdrawals(&mut self, interval: Duration) -> Result<(), ImportError> {
+    async fn follow_withdrawals(&mut self, interval: Duration) -> Result<()> {
         let now = self.context.clock.now();
         let is_due = self.applied.is_none() || now - self.configurations_listed >= interval;
         if !is_due || self.standby.served_time().is_none() {
@@ -181,7 +175,7 @@ impl Follower<'_> {
     }
 
     /// Takes over the settings of a backup, less what has been withdrawn since. The job's warnings name that.
-    async fn mirror(&mut self, saved: &mut Configuration) -> Result<(), ImportError> {
+    async fn mirror(&mut self, saved: &mut Configuration) -> Result<()> {
         let (newest, mut warnings) = configure::newest_configuration(&self.repository).await?;
         warnings.extend(configure::narrow(saved, &newest));
         self.is_abandoned = !configure::policies_at(&newest, self.repository.id()).contains(&self.standby.policy);
@@ -197,12 +191,12 @@ impl Follower<'_> {
         .await
     }
 
-    fn has_feature(&self, feature: Feature) -> Result<bool, ImportError> {
+    fn has_feature(&self, feature: Feature) -> Result<bool> {
         Ok(self.context.state.peek(|view| view.has_feature(feature))?)
     }
 
     /// Brings the repository up to date, and lists the intervals after the head's.
-    async fn list(&mut self) -> Result<Option<Journals>, ImportError> {
+    async fn list(&mut self) -> Result<Option<Journals>> {
         let now = self.context.clock.now();
         if now - self.commits_listed >= COMMIT_POLL_INTERVAL || self.applied.is_none() {
             self.repository.check_not_moved().await.map_err(ImportError::Open)?;
@@ -218,7 +212,7 @@ impl Follower<'_> {
     }
 
     /// Changes the job, unless another attempt has begun. Also ends this run if the site or its credentials have changed.
-    async fn record(&mut self, change: impl Fn(&mut Job, &mut Standby) + Send + Sync) -> Result<(), ImportError> {
+    async fn record(&mut self, change: impl Fn(&mut Job, &mut Standby) + Send + Sync) -> Result<()> {
         let known = &self.standby;
         let worker = self.worker;
         let update = |job: &mut Job| {
@@ -244,7 +238,7 @@ impl Follower<'_> {
     }
 
     /// Lets the promotion go on with the files that clients read.
-    async fn give_up(&mut self, reason: String) -> Result<(), ImportError> {
+    async fn give_up(&mut self, reason: String) -> Result<()> {
         self.record(|job, standby| {
             standby.obstacle = Some(reason.clone());
             job.enter(Stage::Revert);
@@ -253,7 +247,7 @@ impl Follower<'_> {
     }
 
     /// Fences all earlier attempts. Without `pending`, nothing is known about the head from now on.
-    async fn begin(&mut self, pending: Option<Interval>) -> Result<(), ImportError> {
+    async fn begin(&mut self, pending: Option<Interval>) -> Result<()> {
         self.last_news = self.context.clock.now();
         if self.standby.is_settled {
             snapshots::extend_history(self.context, &self.job).await?;
@@ -272,7 +266,7 @@ impl Follower<'_> {
         .await
     }
 
-    async fn follow_backup(&mut self, info: &BackupInfo) -> Result<(), ImportError> {
+    async fn follow_backup(&mut self, info: &BackupInfo) -> Result<()> {
         let source = Source::of(info);
         let is_copy = |copied: &Source| copied.is_exact && copied.epoch == info.epoch;
         let is_copied = self.standby.attempt == 0 && self.job.sources.iter().any(is_copy);
@@ -310,7 +304,7 @@ impl Follower<'_> {
         .await
     }
 
-    async fn compare(&self, backup: &Backup, spill: &Arc<SpillDir>) -> Result<Difference, ImportError> {
+    async fn compare(&self, backup: &Backup, spill: &Arc<SpillDir>) -> Result<Difference> {
         let view = self.context.view().await?;
         let base = self.standby.base.filter(|base| base.set == backup.info().set && base.epoch <= backup.info().epoch);
         let is_retained = |base: &Base| self.repository.at(base.set, base.epoch).is_ok();
@@ -338,7 +332,7 @@ impl Follower<'_> {
     }
 
     /// Prepares a step to `target` for the files that it lacks. The head has the served versions of those that are `known`.
-    async fn lag(&self, target: &Backup, known: LaggingFiles) -> Result<Lag, ImportError> {
+    async fn lag(&self, target: &Backup, known: LaggingFiles) -> Result<Lag> {
         let (files, served) = (target.info().unreadable.clone(), self.standby.served);
         let read = move |view: namespace::View| {
             Lag::new(files, served.map(|served| view.at(served.snapshot)).transpose()?, &known)
@@ -347,7 +341,7 @@ impl Follower<'_> {
     }
 
     /// Brings the files up to date that lag, but are readable at `last`. The new `rows` have only their latest changes.
-    async fn catch_up(&self, rows: &Backup, last: Interval, spill: &Arc<SpillDir>) -> Result<(), ImportError> {
+    async fn catch_up(&self, rows: &Backup, last: Interval, spill: &Arc<SpillDir>) -> Result<()> {
         let lins =
             Vec::from_iter(self.standby.lagging.keys().copied().filter(|lin| !rows.info().unreadable.contains(lin)));
         if lins.is_empty() {
@@ -363,12 +357,7 @@ impl Follower<'_> {
         self.apply(&backup, &difference, Revision(0), spill).await.map(drop)
     }
 
-    async fn follow_journal(
-        &mut self,
-        journals: &Journals,
-        last: Interval,
-        listed: Timestamp,
-    ) -> Result<(), ImportError> {
+    async fn follow_journal(&mut self, journals: &Journals, last: Interval, listed: Timestamp) -> Result<()> {
         let Err(error) = Box::pin(self.apply_entries(journals, last, listed)).await else { return Ok(()) };
         let first = self.standby.head.point().map_or(0, |head| head.cursor.interval.number) + 1;
         let number = match &error {
@@ -390,12 +379,7 @@ impl Follower<'_> {
         .await
     }
 
-    async fn apply_entries(
-        &mut self,
-        journals: &Journals,
-        last: Interval,
-        listed: Timestamp,
-    ) -> Result<(), ImportError> {
+    async fn apply_entries(&mut self, journals: &Journals, last: Interval, listed: Timestamp) -> Result<()> {
         let Some(Point { set, cursor: from }) = self.standby.head.point() else { return Ok(()) };
         let (chain, cursor) = journals.read_after(&from, last).await?;
         if !self.may_lag(chain.last.unreadable.len())? {
@@ -437,7 +421,7 @@ impl Follower<'_> {
         difference: &Difference,
         revision: Revision,
         spill: &Arc<SpillDir>,
-    ) -> Result<Applied, ImportError> {
+    ) -> Result<Applied> {
         if let Some(missing) = revision.0.checked_sub(self.context.view().await?.revision().0) {
             self.context.reserve_lins(&self.job, missing).await?;
         }
@@ -456,11 +440,7 @@ impl Follower<'_> {
     }
 
     /// Lets clients read the head, which equals `point`.
-    async fn publish(
-        &mut self,
-        point: Point,
-        also: impl Fn(&mut Job, &mut Standby) + Send + Sync,
-    ) -> Result<(), ImportError> {
+    async fn publish(&mut self, point: Point, also: impl Fn(&mut Job, &mut Standby) + Send + Sync) -> Result<()> {
         snapshots::extend_history(self.context, &self.job).await?;
         let snapshot = snapshots::take(self.context, &self.job).await?;
         self.record(|job, standby| {
@@ -476,7 +456,7 @@ impl Follower<'_> {
     }
 
     /// Handles a listing without a step to take. `partial` names a newer recovery point that lacks too much data.
-    async fn rest(&mut self, partial: Option<String>, listed: Timestamp) -> Result<(), ImportError> {
+    async fn rest(&mut self, partial: Option<String>, listed: Timestamp) -> Result<()> {
         let is_promoted = self.standby.role.promotion().is_some();
         // Without a known obstacle, an earlier time means that the primary's clock was set back.
         let is_blocked = self.standby.damage.is_some() || partial.is_some();
@@ -515,7 +495,7 @@ impl Follower<'_> {
         self.pause().await
     }
 
-    async fn pause(&mut self) -> Result<(), ImportError> {
+    async fn pause(&mut self) -> Result<()> {
         let now = self.context.clock.now();
         let end = now + ((now - self.last_news) / BACKOFF_DIVISOR).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX);
         let id = self.job.id;

@@ -37,7 +37,7 @@ pub use self::requests::{admit, step_down};
 pub use self::unsent::unsent_settings;
 use crate::configure::rewind;
 use crate::job::{Job, Scope, Stage, running};
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, ImportError, Result};
 
 /// The warning of a standby whose format level is too low for its primary's exports. It also raises an alert.
 pub const OUTDATED: &str = "no exports are served, because the primary's access lists need format level 3";
@@ -57,7 +57,7 @@ pub fn role(view: &View) -> Result<Role, StoreError> {
 }
 
 /// Runs [`Stage::Revert`] or [`Stage::EndTest`], which make the head equal to what clients read. A [test](rehearsal) starts and ends so.
-pub async fn revert(context: &ImportContext, scratch: &Path, id: u64) -> Result<(), ImportError> {
+pub async fn revert(context: &ImportContext, scratch: &Path, id: u64) -> Result<()> {
     let salt = context.seed.u64();
     let now = policy::schedule::utc(Timestamp { nanoseconds: 0, ..context.jobs().now() });
     let begin = |job: &mut Job| {
@@ -245,7 +245,7 @@ impl Standby {
     }
 
     /// Returns the newest backup of the policy.
-    pub fn newest_backup<'a>(&self, repository: &'a Repository<Listed>) -> Result<&'a BackupInfo, ImportError> {
+    pub fn newest_backup<'a>(&self, repository: &'a Repository<Listed>) -> Result<&'a BackupInfo> {
         repository.backups().iter().find(|backup| backup.policy == self.policy).ok_or_else(|| {
             ImportError::rejected(
                 ErrorKind::NotFound,

@@ -16,7 +16,7 @@ use wire::JobName;
 use crate::configure::{FirstId, kept, rewind};
 use crate::context::import;
 use crate::job::Job;
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, ImportError, Result};
 
 /// The fewest LINs that a test leaves to the primary. Tests are repeated, and mounts read snapshots only of LINs below 2⁴⁴.
 const SKIPPED_LINS: u64 = 1 << 32;
@@ -27,7 +27,7 @@ const WRITING_JOBS: [&str; 3] = [JobName::SNAPSHOT_RESTORE, "snapshot-rollback",
 
 /// Saves the settings, and skips the account IDs and LINs that the primary may use. Returns the revision at which the test
 /// begins.
-pub async fn start(context: &ImportContext, job: &Job) -> Result<Revision, ImportError> {
+pub async fn start(context: &ImportContext, job: &Job) -> Result<Revision> {
     let settings = read(context, job, |view| Ok(Configuration::current(view)?)).await?;
     kept::save(context, kept::BEFORE_TEST, &settings).await?;
     let primary = kept::load(context, kept::PRIMARY).await?.unwrap_or(settings);
@@ -40,8 +40,8 @@ pub async fn end(
     context: &ImportContext,
     job: &Job,
     since: Revision,
-    revert: impl Future<Output = Result<(), ImportError>>,
-) -> Result<Vec<String>, ImportError> {
+    revert: impl Future<Output = Result<()>>,
+) -> Result<Vec<String>> {
     tracing::info!(job = job.id, "discarding the changes of the test");
     // The test's accounts and exports go at once. Quotas and placement rules must wait for their directories.
     let mut warnings = Box::pin(restore_settings(context, job, since)).await?;
@@ -56,14 +56,14 @@ pub async fn end(
 async fn read<T: Send + 'static>(
     context: &ImportContext,
     job: &Job,
-    read: impl FnOnce(&View) -> Result<T, ImportError> + Send + 'static,
-) -> Result<T, ImportError> {
+    read: impl FnOnce(&View) -> Result<T> + Send + 'static,
+) -> Result<T> {
     let view = context.view().await?;
     view.record::<ImportLock>(&job.step_lock())?.ok_or(ImportError::Superseded)?;
     runtime::blocking(move || read(&view)).await
 }
 
-async fn restore_settings(context: &ImportContext, job: &Job, since: Revision) -> Result<Vec<String>, ImportError> {
+async fn restore_settings(context: &ImportContext, job: &Job, since: Revision) -> Result<Vec<String>> {
     if runtime::host::fault_point("planted-kept-test-settings") {
         return Ok(Vec::new());
     }
@@ -89,7 +89,7 @@ async fn close_sessions(
     context: &ImportContext,
     job: &Job,
     is_match: impl Fn(&SessionState) -> bool + Send + 'static,
-) -> Result<(), ImportError> {
+) -> Result<()> {
     let sessions = read(context, job, move |view| Ok(view.find_sessions(is_match)?)).await?;
     let closings = sessions.iter().map(|session| Operation::CloseSession { session: session.id }).collect();
     context.state.submit_all(closings).await?;
@@ -97,7 +97,7 @@ async fn close_sessions(
 }
 
 /// Ends the test's jobs and sessions, with their open files, locks and leases. Their change logs can never be replayed.
-async fn stop_writers(context: &ImportContext, job: &Job, since: Revision) -> Result<(), ImportError> {
+async fn stop_writers(context: &ImportContext, job: &Job, since: Revision) -> Result<()> {
     let jobs = context.jobs();
     let now = jobs.now();
     for other in read(context, job, move |view| Ok(control::job::list(view, now)?)).await? {
@@ -119,12 +119,12 @@ async fn stop_writers(context: &ImportContext, job: &Job, since: Revision) -> Re
 }
 
 /// Returns the revision at which the last test began to close its sessions.
-fn last_end(view: &View) -> Result<Revision, ImportError> {
+fn last_end(view: &View) -> Result<Revision> {
     Ok(view.record::<EndedTest>(ClusterRole::NAME)?.map(|ended| ended.modified).unwrap_or_default())
 }
 
 /// Deletes the test's snapshots, and takes the one in which a promotion keeps its files. Returns warnings.
-async fn replace_snapshots(context: &ImportContext, job: &Job, since: Revision) -> Result<Vec<String>, ImportError> {
+async fn replace_snapshots(context: &ImportContext, job: &Job, since: Revision) -> Result<Vec<String>> {
     let kept = job.standby().and_then(|standby| standby.test_snapshot.clone());
     let mut snapshots = read(context, job, |view| Ok(view.snapshots()?)).await?;
     snapshots

@@ -20,7 +20,7 @@ use crate::configure::{UserCredentials, WithdrawnTokens, kept};
 use crate::grant::Grant;
 use crate::job::{Job, Stage, running};
 use crate::prepare::{self, choose_sources};
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, ImportError, Result};
 
 /// How long a promotion waits for its first answer from a site. The client must still be listening for the advice.
 const SITE_TIMEOUT: Duration = Duration::from_mins(2);
@@ -43,7 +43,7 @@ pub async fn admit(
     principal: &Principal,
     repository: &Repository<Listed>,
     policy: &str,
-) -> Result<Standby, ImportError> {
+) -> Result<Standby> {
     let policies: Vec<_> = choose_sources(repository, None)?.into_iter().map(|source| source.policy).collect();
     let policy = match policies.as_slice() {
         [only] if policy.is_empty() => only.clone(),
@@ -95,7 +95,7 @@ fn check_former_primary(
     owner: Generation,
     promotion: Option<Generation>,
     covers_all: bool,
-) -> Result<(), ImportError> {
+) -> Result<()> {
     let name = &site.name;
     if owner <= site.generation {
         return Err(conflict(format!(
@@ -128,7 +128,7 @@ fn check_former_primary(
 
 /// The first stage on a former primary. It keeps the files in a snapshot, and deletes the users' credentials, the site and
 /// its policies. A promotion brings those back from the repository.
-pub async fn step_down(context: &ImportContext, job: &mut Job) -> Result<(), ImportError> {
+pub async fn step_down(context: &ImportContext, job: &mut Job) -> Result<()> {
     let Some(Standby { unsent: Some(unsent), served, .. }) = job.standby_mut() else { return Ok(()) };
     let state = &context.state;
     // The new primary accepts them too, and whoever steals one there must not be able to delete this cluster's history.
@@ -157,11 +157,11 @@ pub async fn step_down(context: &ImportContext, job: &mut Job) -> Result<(), Imp
 
 impl ImportContext {
     /// Returns the location of the repository that this cluster follows, if it is a standby.
-    pub async fn followed_site(&self) -> Result<Option<Site>, ImportError> {
+    pub async fn followed_site(&self) -> Result<Option<Site>> {
         Ok(self.standby_job().await?.map(|job| job.site))
     }
 
-    pub(super) async fn standby_job(&self) -> Result<Option<Job>, ImportError> {
+    pub(super) async fn standby_job(&self) -> Result<Option<Job>> {
         Ok(self.state.read(|view| running(&view)).await?.into_iter().find(|job| job.standby().is_some()))
     }
 
@@ -169,11 +169,7 @@ impl ImportContext {
     ///
     /// # Errors
     /// The cluster is the primary, its credentials cannot write, or it cannot reach the newest recovery point. Nothing has changed then.
-    pub async fn promote(
-        &self,
-        principal: Principal,
-        request: v1::PromoteRequest,
-    ) -> Result<v1::PromoteResponse, ImportError> {
+    pub async fn promote(&self, principal: Principal, request: v1::PromoteRequest) -> Result<v1::PromoteResponse> {
         let job = self.standby_job().await?;
         check_new_authority(job.as_ref(), &request)?;
         let Some(job) = job else {
@@ -194,7 +190,7 @@ impl ImportContext {
     }
 
     /// Returns the grant of a standby's job, with the credentials of the request if it has any.
-    pub(super) async fn promotion_grant(&self, job: &Job, request: &v1::PromoteRequest) -> Result<Grant, ImportError> {
+    pub(super) async fn promotion_grant(&self, job: &Job, request: &v1::PromoteRequest) -> Result<Grant> {
         let mut grant = Grant::load(self, job.id).await?;
         if let Some(credentials) = request.credentials.clone().map(site::Credentials::from) {
             let proxy_login = credentials.proxy_login.or(grant.credentials.proxy_login);
@@ -208,7 +204,7 @@ impl ImportContext {
         principal: Principal,
         mut job: Job,
         request: v1::PromoteRequest,
-    ) -> Result<v1::PromoteResponse, ImportError> {
+    ) -> Result<v1::PromoteResponse> {
         let standby = job.standby().cloned().unwrap_or_default();
         let served = standby.served_time().unwrap_or_default();
         let grant = self.promotion_grant(&job, &request).await?;
@@ -249,7 +245,7 @@ impl ImportContext {
         principal: Principal,
         job: Job,
         request: &v1::PromoteRequest,
-    ) -> Result<v1::PromoteResponse, ImportError> {
+    ) -> Result<v1::PromoteResponse> {
         let name = JobName::restore(job.id);
         let purpose = if request.test { "for a test, " } else { "" };
         let by = By::user(principal, Action::PromoteCluster, format!("{purpose}without adopting {}", job.site.url));
@@ -279,7 +275,7 @@ impl ImportContext {
     ///
     /// # Errors
     /// The cluster is not a standby, or is being promoted.
-    pub async fn end_test(&self, principal: Principal) -> Result<JobName, ImportError> {
+    pub async fn end_test(&self, principal: Principal) -> Result<JobName> {
         let advice =
             "this cluster is not a standby, so it has no test to end: to follow a repository, give its kit with --kit";
         let job = self.standby_job().await?.ok_or_else(|| conflict(advice))?;
@@ -290,7 +286,7 @@ impl ImportContext {
 
     /// Fails if the job makes this cluster a standby that has files to serve. Cancelling it would make the cluster writable,
     /// possibly in the middle of a step.
-    pub async fn check_cancellable(&self, name: &JobName) -> Result<(), ImportError> {
+    pub async fn check_cancellable(&self, name: &JobName) -> Result<()> {
         match self.standby_job().await? {
             Some(mut job) if *name == JobName::restore(job.id) => Ok(job.apply(&Event::Cancel)?),
             _ => Ok(()),
@@ -305,7 +301,7 @@ impl ImportContext {
         job: &mut Job,
         grant: &Grant,
         repository: &Repository<Listed>,
-    ) -> Result<(), ImportError> {
+    ) -> Result<()> {
         // Another cluster may have adopted the repository since an earlier request.
         let is_owner = job.scope.adopts()
             && match repo::check_owner(repository.site(), repository.id(), job.site.generation).await {
@@ -339,7 +335,7 @@ impl ImportContext {
     }
 
     /// Makes a demoted cluster writable, if it still owns its repositories.
-    async fn resume(&self, principal: Principal, request: &v1::PromoteRequest) -> Result<(), ImportError> {
+    async fn resume(&self, principal: Principal, request: &v1::PromoteRequest) -> Result<()> {
         let read = |view: View| {
             Ok::<_, StoreError>((role(&view)?, view.record::<ClusterRole>(ClusterRole::NAME)?, view.sites()?))
         };
@@ -379,7 +375,7 @@ impl ImportContext {
         Ok(())
     }
 
-    async fn find_takeover(&self, site: &Site) -> Result<Option<Takeover>, ImportError> {
+    async fn find_takeover(&self, site: &Site) -> Result<Option<Takeover>> {
         let check =
             async { repo::check_owner(&self.connect(site, None).await?, site.repository, site.generation).await };
         match self.clock.timeout(SITE_TIMEOUT, Box::pin(check)).await.map_err(|_| site_is_silent())? {
@@ -392,7 +388,7 @@ impl ImportContext {
     ///
     /// # Errors
     /// The cluster has no policy that is not paused, is not the primary, or is restoring files.
-    pub async fn demote(&self, principal: Principal, event: Event) -> Result<(), ImportError> {
+    pub async fn demote(&self, principal: Principal, event: Event) -> Result<()> {
         let read = |view: &View| {
             let record = view.record::<ClusterRole>(ClusterRole::NAME)?;
             let policies = view.policies()?.iter().filter(|policy| !policy.spec.schedule.paused).count();
@@ -431,7 +427,7 @@ pub(super) const fn event(request: &v1::PromoteRequest, grant: [u8; 32]) -> Even
 }
 
 /// Fails if a request has `--new-authority`, but the cluster may accept the primary's certificates already.
-fn check_new_authority(job: Option<&Job>, request: &v1::PromoteRequest) -> Result<(), ImportError> {
+fn check_new_authority(job: Option<&Job>, request: &v1::PromoteRequest) -> Result<()> {
     if !request.new_authority || job.is_some_and(|job| job.stage != Stage::Configure || job.scope.has_new_authority()) {
         return Ok(());
     }
@@ -455,7 +451,7 @@ async fn newest_point(
     standby: &Standby,
     failure: Option<String>,
     repository: &Repository<Listed>,
-) -> Result<Timestamp, ImportError> {
+) -> Result<Timestamp> {
     let refuse = |problem: String| {
         conflict(format!(
             "the standby cannot reach the newest recovery point: {problem}; fix that, or pass --force to give up the later changes"

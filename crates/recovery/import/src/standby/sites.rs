@@ -9,7 +9,7 @@ use crate::configure::kept;
 use crate::grant::Access;
 use crate::job::Job;
 use crate::requests::parse_access;
-use crate::{ImportContext, ImportError, prepare};
+use crate::{ImportContext, Result, prepare};
 
 /// One unreachable site must not delay a promotion for longer.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ pub async fn fence_others(
     job: &Job,
     grants: &[v1::RepositoryGrant],
     dry_run: bool,
-) -> Result<Vec<SiteFence>, ImportError> {
+) -> Result<Vec<SiteFence>> {
     let grants = &grants.iter().cloned().map(parse_access).collect::<Result<Vec<_>, _>>()?;
     let mut sites = kept::of_primary(context, job).await?.map(|saved| saved.sites).unwrap_or_default();
     sites.retain(|site| site.repository != job.site.repository && !site.is_read_only());

@@ -7,7 +7,7 @@ use types::{Change, ErrorKind, ImportStep, Operation, Outcome, Snapshot, Snapsho
 
 use crate::context::import;
 use crate::job::Job;
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, Result};
 
 /// Starts the names of the history. The hour in UTC follows, as in `2027-01-05T10`.
 const HISTORY_PREFIX: &str = "standby-";
@@ -23,7 +23,7 @@ fn working_prefix() -> String {
 }
 
 /// Takes a snapshot for clients to read, or as a base. Fails unless `job` has the current attempt.
-pub async fn take(context: &ImportContext, job: &Job) -> Result<SnapshotId, ImportError> {
+pub async fn take(context: &ImportContext, job: &Job) -> Result<SnapshotId> {
     let name = format!("{}{:016x}", working_prefix(), context.seed.u64());
     match context.state.propose(import(job, ImportStep::Standby(StandbyStep::Snapshot { name }))).await? {
         Outcome::Snapshot(snapshot) => Ok(snapshot.id),
@@ -33,7 +33,7 @@ pub async fn take(context: &ImportContext, job: &Job) -> Result<SnapshotId, Impo
 
 /// Adds the head to the history, unless that has this hour already, and deletes what expires. This cluster's clock decides,
 /// so the primary cannot displace anything.
-pub async fn extend_history(context: &ImportContext, job: &Job) -> Result<(), ImportError> {
+pub async fn extend_history(context: &ImportContext, job: &Job) -> Result<()> {
     let snapshots = context.state.read_local(|view| view.snapshots()).await?;
     // State time would stay behind after an outage. A wrong date does no harm, because expiry only counts snapshots.
     let now = control::wall_time(&context.clock);
@@ -69,10 +69,7 @@ fn expired(history: &BTreeMap<SnapshotId, &str>) -> Vec<SnapshotId> {
 }
 
 /// Deletes the snapshots from [`take`] that `is_unused` selects, unless they are pinned.
-pub async fn delete_working(
-    context: &ImportContext,
-    is_unused: impl Fn(SnapshotId) -> bool,
-) -> Result<(), ImportError> {
+pub async fn delete_working(context: &ImportContext, is_unused: impl Fn(SnapshotId) -> bool) -> Result<()> {
     let prefix = working_prefix();
     let mut snapshots = context.state.read(|view| view.snapshots()).await?;
     snapshots.retain(|snapshot| snapshot.state == SnapshotState::Live && snapshot.pins == 0);
@@ -80,7 +77,7 @@ pub async fn delete_working(
     delete(context, snapshots.into_iter().map(|snapshot| snapshot.id).collect()).await
 }
 
-async fn delete(context: &ImportContext, snapshots: Vec<SnapshotId>) -> Result<(), ImportError> {
+async fn delete(context: &ImportContext, snapshots: Vec<SnapshotId>) -> Result<()> {
     for snapshot in snapshots {
         // It stays if it is locked or being read.
         context.try_propose(Operation::Change(Change::DeleteSnapshot { snapshot })).await?;

@@ -9,7 +9,7 @@ use types::{AccountHistory, ClusterRole, Record as _};
 
 use crate::job::Source;
 use crate::prepare::{latest_configuration, read_configuration};
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, Result};
 
 /// A job has a limited number of warnings, and its promotion needs some too.
 const REPORTED_MAX: usize = 20;
@@ -32,10 +32,7 @@ type Settings = BTreeMap<String, Setting>;
 
 /// Returns a warning for each policy, schedule, quota, export, account or share link that this cluster has changed since its last
 /// backup, and that differs from the newest backup. There are none unless the repository is one of its sites.
-pub async fn unsent_settings(
-    context: &ImportContext,
-    repository: &Repository<Listed>,
-) -> Result<Vec<String>, ImportError> {
+pub async fn unsent_settings(context: &ImportContext, repository: &Repository<Listed>) -> Result<Vec<String>> {
     let id = repository.id();
     let own = context.state.read(|view| Configuration::current(&view)).await?;
     let Some(site) = own.sites.iter().find(|site| site.repository == id) else { return Ok(Vec::new()) };

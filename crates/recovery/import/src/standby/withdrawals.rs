@@ -13,7 +13,7 @@ use types::{ErrorKind, Site};
 use crate::configure::{kept, merge_withdrawals, newest_configuration};
 use crate::grant::{Grant, connect};
 use crate::job::Job;
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, ImportError, Result};
 
 /// The longest pause between two listings of the withdrawals. Each costs two requests.
 pub const POLL_MAX: Duration = Duration::from_secs(10);
@@ -34,7 +34,7 @@ pub async fn during<T>(context: &ImportContext, job: &Job, work: impl Future<Out
     }
 }
 
-async fn watch(context: &ImportContext, job: &Job) -> Result<Infallible, ImportError> {
+async fn watch(context: &ImportContext, job: &Job) -> Result<Infallible> {
     let grant = Grant::load(context, job.id).await?;
     loop {
         let repository = grant.open(job, context).await?;
@@ -54,10 +54,7 @@ async fn watch(context: &ImportContext, job: &Job) -> Result<Infallible, ImportE
 }
 
 /// Returns the repository's newest configuration, if that is later than `known`.
-async fn successor(
-    known: &Configuration,
-    repository: &Repository<Listed>,
-) -> Result<Option<Configuration>, ImportError> {
+async fn successor(known: &Configuration, repository: &Repository<Listed>) -> Result<Option<Configuration>> {
     match newest_configuration(repository).await {
         Ok((later, _)) => Ok(Some(later).filter(|later| later.revision > known.revision)),
         Err(ImportError::Rejected { kind: ErrorKind::NotFound, .. }) => Ok(None),
@@ -72,7 +69,7 @@ impl ImportContext {
         record: &Site,
         keys: &WriterKeys,
         credentials: &Credentials,
-    ) -> Result<(), ImportError> {
+    ) -> Result<()> {
         let id = record.id;
         let pending = self.state.read(move |view| PendingPromotion::of(&view, id)).await?;
         let Some(known) = pending.and(kept::load(self, kept::PRIMARY).await?) else { return Ok(()) };
