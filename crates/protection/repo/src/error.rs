@@ -8,6 +8,9 @@ use types::{Epoch, ErrorKind, RepositoryId, SetId, Timestamp};
 
 use crate::names::{BOOTSTRAP_NAME, ObjectNumber, TABLES_PREFIX};
 
+/// A result whose error is a [`RepoError`], unless it names another.
+pub(crate) type Result<T, E = RepoError> = std::result::Result<T, E>;
+
 /// An error reading or writing a repository. Each message names the affected object once.
 #[derive(Debug, Error)]
 #[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
@@ -291,7 +294,7 @@ impl RepoError {
 }
 
 /// Turns damage into `None`, for callers that have recorded it and can do without the object.
-pub(crate) fn unless_damaged<T>(result: Result<T, RepoError>) -> Result<Option<T>, RepoError> {
+pub(crate) fn unless_damaged<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(error) if error.is_damage() => Ok(None),
         result => result.map(Some),
@@ -299,6 +302,6 @@ pub(crate) fn unless_damaged<T>(result: Result<T, RepoError>) -> Result<Option<T
 }
 
 /// Verifies an entire object against the BLAKE3 recorded in a commit.
-pub(crate) fn verify_hash(name: &str, bytes: &[u8], hash: [u8; 32]) -> Result<(), RepoError> {
+pub(crate) fn verify_hash(name: &str, bytes: &[u8], hash: [u8; 32]) -> Result<()> {
     if blake3::hash(bytes) == hash { Ok(()) } else { Err(RepoError::damaged(name, "hash mismatch")) }
 }

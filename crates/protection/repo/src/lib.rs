@@ -33,6 +33,7 @@ mod tables;
 mod write;
 
 pub use error::RepoError;
+use error::Result;
 pub use format::keys::{
     KeyObject, KitError, NewKeys, PASSPHRASE_LENGTH_MIN, PassphraseCost, PrivateKey, ReaderKeys, RecoveryKit,
     SealedSecrets, Secret, WrappedKey, WriterKeys,

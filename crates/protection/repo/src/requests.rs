@@ -7,7 +7,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use site::{Listed, Site, SiteError};
 
-use crate::RepoError;
+use crate::{RepoError, Result};
 
 /// Requests in flight. Each takes a socket or a file descriptor.
 pub(crate) const REQUESTS_MAX: usize = 32;
@@ -21,10 +21,10 @@ pub(crate) async fn try_all<T, E>(futures: Vec<impl Future<Output = Result<T, E>
 
 /// Runs `read`, and if that finds damage, runs it again on a new connection
 /// (docs/protocols/protection-repository.md#second-reads).
-pub(crate) async fn confirming_damage<T, F: Future<Output = Result<T, RepoError>>>(
+pub(crate) async fn confirming_damage<T, F: Future<Output = Result<T>>>(
     site: &Site,
     read: impl Fn() -> F,
-) -> Result<T, RepoError> {
+) -> Result<T> {
     match read().await {
         Err(error) if error.is_damage() => site.reconnect(),
         result => return result,
@@ -33,7 +33,7 @@ pub(crate) async fn confirming_damage<T, F: Future<Output = Result<T, RepoError>
 }
 
 /// Fails unless an object exists and has `expected` bytes.
-pub(crate) async fn check_size(site: &Site, name: &str, expected: u64, needed_by: &str) -> Result<(), RepoError> {
+pub(crate) async fn check_size(site: &Site, name: &str, expected: u64, needed_by: &str) -> Result<()> {
     let check = || async move {
         match site.size(name).await {
             Ok(size) if size == expected => Ok(()),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::RepoError;
+use crate::{RepoError, Result};
 
 #[derive(Deserialize)]
 struct Versioned {
@@ -22,7 +22,7 @@ pub(crate) fn decode<T: DeserializeOwned>(
     bytes: &[u8],
     supported: u32,
     malformed: &'static str,
-) -> Result<T, RepoError> {
+) -> Result<T> {
     let head: Result<Versioned, _> = serde_json::from_slice(bytes);
     let found = head.map_err(|_| RepoError::damaged(name, "not JSON with a format version"))?.format_version;
     if found != supported {

@@ -14,7 +14,7 @@ use site::{Site, SiteError};
 use types::ErrorKind;
 
 use crate::names::{MIRROR_PREFIX, Name};
-use crate::{RepoError, requests};
+use crate::{RepoError, Result, requests};
 
 /// Returns the primary and mirror names of an object or prefix.
 pub fn names(name: &str) -> [String; 2] {
@@ -85,7 +85,7 @@ impl DamageLog {
     }
 
     /// Picks the intact copy and records the other. With none intact, returns the more informative error.
-    fn choose<T>(&self, name: &str, copies: [Result<T, RepoError>; 2]) -> Result<T, RepoError> {
+    fn choose<T>(&self, name: &str, copies: [Result<T>; 2]) -> Result<T> {
         let [primary, mirror] = names(name);
         let (failed, error, intact) = match copies {
             [Ok(value), Ok(_)] => return Ok(value),
@@ -105,12 +105,12 @@ impl DamageLog {
 
 /// Calls `read` with the name of the primary copy and, if that fails, with the name of the mirror. A copy that seems damaged
 /// is read again on a new connection before it enters `log`.
-pub(crate) async fn read_either<T, F: Future<Output = Result<T, RepoError>>>(
+pub(crate) async fn read_either<T, F: Future<Output = Result<T>>>(
     site: &Site,
     name: &str,
     log: &DamageLog,
     read: impl Fn(String) -> F,
-) -> Result<T, RepoError> {
+) -> Result<T> {
     let [primary, mirror] = names(name);
     let mut is_second_read = false;
     loop {
@@ -132,14 +132,14 @@ pub(crate) async fn read_either<T, F: Future<Output = Result<T, RepoError>>>(
 }
 
 /// Reads one entire copy.
-pub(crate) async fn get(site: &Site, copy: &str) -> Result<Bytes, RepoError> {
+pub(crate) async fn get(site: &Site, copy: &str) -> Result<Bytes> {
     site.get(copy).await.map_err(|error| RepoError::missing(error, "the repository"))
 }
 
 /// Both copies of an object, not yet verified.
 pub(crate) struct Copies {
     pub(crate) name: String,
-    contents: [Result<Bytes, RepoError>; 2],
+    contents: [Result<Bytes>; 2],
 }
 
 impl Copies {
@@ -195,7 +195,7 @@ impl Copies {
 
     /// Returns the name of a copy that exists but that `is_intact` rejects.
     pub(crate) fn corrupt(&self, is_intact: impl Fn(&Bytes) -> bool) -> Option<String> {
-        let is_corrupt = |read: &Result<Bytes, RepoError>| match read {
+        let is_corrupt = |read: &Result<Bytes>| match read {
             Ok(bytes) => !is_intact(bytes),
             Err(error) => error.is_damage() && !error.is_missing(),
         };
@@ -203,11 +203,7 @@ impl Copies {
     }
 
     /// Decodes both copies, given name and content, and returns an intact one.
-    pub(crate) fn verify<T>(
-        self,
-        log: &DamageLog,
-        decode: impl Fn(&str, &Bytes) -> Result<T, RepoError>,
-    ) -> Result<T, RepoError> {
+    pub(crate) fn verify<T>(self, log: &DamageLog, decode: impl Fn(&str, &Bytes) -> Result<T>) -> Result<T> {
         log.choose(&self.name, self.contents.map(|read| decode(&self.name, &read?)))
     }
 }

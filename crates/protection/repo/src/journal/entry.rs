@@ -10,7 +10,7 @@ use types::{Lin, RepositoryId, Revision, SetDefinition, encoding};
 use crate::format::metadata::sealed::Kind;
 use crate::names::{Interval, Name};
 use crate::repository::Shared;
-use crate::{ObjectSummary, RepoError, RootRecord, WriterKeys};
+use crate::{ObjectSummary, RepoError, Result, RootRecord, WriterKeys};
 
 /// Journal entry format version.
 pub(crate) const VERSION: u8 = 2;
@@ -43,24 +43,18 @@ impl JournalEntry {
     ///
     /// # Errors
     /// [`RepoError::Limit`] if it exceeds 64 MiB.
-    pub fn seal(
-        &self,
-        interval: Interval,
-        repository: RepositoryId,
-        keys: &WriterKeys,
-        seed: &Seed,
-    ) -> Result<Bytes, RepoError> {
+    pub fn seal(&self, interval: Interval, repository: RepositoryId, keys: &WriterKeys, seed: &Seed) -> Result<Bytes> {
         let plain = encoding::encode(self);
         KIND.seal(&Name::Journal(interval).to_string(), repository, keys, seed, &plain)
     }
 
     /// Decrypts an entry read from the site. Also returns the hash that its successor stores.
-    pub(crate) fn open(shared: &Shared, name: &str, bytes: &[u8]) -> Result<(Self, [u8; 32]), RepoError> {
+    pub(crate) fn open(shared: &Shared, name: &str, bytes: &[u8]) -> Result<(Self, [u8; 32])> {
         let entry = Self::decode(name, &KIND.open(name, shared.id, &shared.keys, bytes)?)?;
         Ok((entry, *blake3::hash(bytes).as_bytes()))
     }
 
-    pub(crate) fn decode(name: &str, plain: &[u8]) -> Result<Self, RepoError> {
+    pub(crate) fn decode(name: &str, plain: &[u8]) -> Result<Self> {
         encoding::decode(plain).map_err(|error| RepoError::undecodable(name, &error, "malformed journal entry"))
     }
 }

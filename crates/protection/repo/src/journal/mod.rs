@@ -24,7 +24,7 @@ use crate::names::{Interval, JOURNAL_PREFIX, JournalId, Name};
 use crate::repository::Shared;
 use crate::repository::verify::Verifier;
 use crate::requests::{REQUESTS_MAX, try_all};
-use crate::{BackupInfo, Listed, Manifest, ObjectSummary, RepoError, Repository};
+use crate::{BackupInfo, Listed, Manifest, ObjectSummary, RepoError, Repository, Result};
 
 /// Entries that are read before they are added to a chain.
 const BATCH: usize = 8 * REQUESTS_MAX;
@@ -56,7 +56,7 @@ pub struct Chain {
 
 impl Repository<Listed> {
     /// Lists the journals of the retained backups, at two requests per thousand intervals.
-    pub async fn journals(&self) -> Result<Journals, RepoError> {
+    pub async fn journals(&self) -> Result<Journals> {
         let shown: BTreeSet<_> = self.backups().iter().map(|backup| backup.epoch).collect();
         let mut manifest = self.manifest().clone();
         manifest.backups.retain(|backup| shown.contains(&backup.epoch));
@@ -65,7 +65,7 @@ impl Repository<Listed> {
 }
 
 impl Journals {
-    pub(crate) async fn list(shared: Arc<Shared>, manifest: &Manifest) -> Result<Self, RepoError> {
+    pub(crate) async fn list(shared: Arc<Shared>, manifest: &Manifest) -> Result<Self> {
         let names = mirror::list(&shared.site, JOURNAL_PREFIX).await?;
         Ok(Self::of(shared, manifest, &names))
     }
@@ -118,7 +118,7 @@ impl Journals {
     ///
     /// # Errors
     /// [`RepoError::JournalGap`] if an entry that is missing from the listing could be the answer.
-    pub fn newest(&self, backup: &BackupInfo, until: Option<Timestamp>) -> Result<Option<Interval>, RepoError> {
+    pub fn newest(&self, backup: &BackupInfo, until: Option<Timestamp>) -> Result<Option<Interval>> {
         // A cluster that was fenced before the backup may have gone on for one more interval.
         let generation = backup.commit.parse::<Name>().ok().and_then(|name| name.writer()).map(|of| of.generation);
         // Times on either side of a backup of uncertain date cannot be compared.
@@ -162,22 +162,17 @@ impl Journals {
     ///
     /// # Errors
     /// [`RepoError::JournalGap`], or a site request failed.
-    pub async fn read(&self, interval: Interval) -> Result<Chain, RepoError> {
+    pub async fn read(&self, interval: Interval) -> Result<Chain> {
         self.read_with(interval, None).await
     }
 
     /// Like [`Self::read`]. With a verifier, both copies of each entry are read.
-    pub(crate) async fn read_with(&self, last: Interval, verifier: Option<Verifier<'_>>) -> Result<Chain, RepoError> {
+    pub(crate) async fn read_with(&self, last: Interval, verifier: Option<Verifier<'_>>) -> Result<Chain> {
         self.read_from(Chain::default(), last, verifier).await
     }
 
     /// Extends `chain` up to `last`.
-    async fn read_from(
-        &self,
-        mut chain: Chain,
-        last: Interval,
-        verifier: Option<Verifier<'_>>,
-    ) -> Result<Chain, RepoError> {
+    async fn read_from(&self, mut chain: Chain, last: Interval, verifier: Option<Verifier<'_>>) -> Result<Chain> {
         let wanted = |interval: &&Interval| interval.journal == last.journal && interval.number <= last.number;
         let intervals: Vec<Interval> = self.intervals.iter().filter(wanted).copied().collect();
         let mut reason = None;
@@ -208,7 +203,7 @@ impl Journals {
         &self,
         interval: Interval,
         verifier: Option<Verifier<'_>>,
-    ) -> Result<Result<(JournalEntry, [u8; 32]), String>, RepoError> {
+    ) -> Result<Result<(JournalEntry, [u8; 32]), String>> {
         let shared @ Shared { site, damage, .. } = &*self.shared;
         let name = &Name::Journal(interval).to_string();
         let read = |copy: String| async move { JournalEntry::open(shared, name, &mirror::get(site, &copy).await?) };

@@ -15,8 +15,8 @@ use crate::names::{Interval, Writer};
 use crate::write::checkpoint::EpochChoice;
 use crate::write::coalesce::{ObjectList, coalesce_list};
 use crate::{
-    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Listed, ObjectSummary, RebuildOptions, RepoError,
-    Repository, RunReference,
+    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Listed, ObjectSummary, RebuildOptions, Repository, Result,
+    RunReference,
 };
 
 /// The epoch in the numbers of an overlay's objects. No backup has it, and its rows win over those of the anchor.
@@ -43,7 +43,7 @@ pub(crate) struct Overlay {
 
 impl Overlay {
     /// Creates the directory of an overlay that has no runs yet.
-    pub(crate) async fn create(interval: Option<Interval>, options: &RebuildOptions) -> Result<Self, RepoError> {
+    pub(crate) async fn create(interval: Option<Interval>, options: &RebuildOptions) -> Result<Self> {
         let RebuildOptions { files, dir, .. } = options.clone();
         blocking(move || {
             files.create_dirs(&dir)?;
@@ -66,13 +66,13 @@ impl Journals {
     /// verified chain. `options.dir` must not exist; it is removed with the last reader.
     ///
     /// # Errors
-    /// [`RepoError::JournalGap`], a site request failed, or the directory is unusable.
+    /// [`JournalGap`](crate::RepoError::JournalGap), a site request failed, or the directory is unusable.
     pub async fn replay(
         &self,
         repository: &Repository<Listed>,
         interval: Interval,
         options: &RebuildOptions,
-    ) -> Result<(Repository<Listed>, Chain), RepoError> {
+    ) -> Result<(Repository<Listed>, Chain)> {
         let chain = Box::pin(self.read(interval)).await?;
         let overlay = Box::pin(self.overlay(repository, interval, &chain, &[], options)).await?;
         let info = self.describe(interval, &chain);
@@ -87,7 +87,7 @@ impl Journals {
         chain: &Chain,
         earlier: &[ObjectSummary],
         options: &RebuildOptions,
-    ) -> Result<Overlay, RepoError> {
+    ) -> Result<Overlay> {
         let mut overlay = Overlay::create(Some(interval), options).await?;
         let dir = options.dir.join("merge");
         let context = options.context(repository, &dir);
@@ -102,13 +102,13 @@ impl Journals {
     /// must be the last backup that its set ever had.
     ///
     /// # Errors
-    /// [`RepoError::JournalGap`], a site request failed, or the scratch directory is unusable.
+    /// [`JournalGap`](crate::RepoError::JournalGap), a site request failed, or the scratch directory is unusable.
     pub async fn promote(
         &self,
         context: CoalesceContext<'_>,
         writer: Writer,
         interval: Interval,
-    ) -> Result<(BackupInfo, Vec<RunReference>, Chain), RepoError> {
+    ) -> Result<(BackupInfo, Vec<RunReference>, Chain)> {
         let chain = Box::pin(self.read(interval)).await?;
         let merged = Box::pin(merge(context, context.site, writer, writer.epoch, &chain, &[])).await;
         let Coalesced { runs, totals, .. } = self.unless_gap(merged, &chain, interval)?;
@@ -118,12 +118,7 @@ impl Journals {
     }
 
     /// Turns damage to an object of `chain` into the gap that it leaves before `interval`.
-    pub(super) fn unless_gap<T>(
-        &self,
-        result: Result<T, RepoError>,
-        chain: &Chain,
-        interval: Interval,
-    ) -> Result<T, RepoError> {
+    pub(super) fn unless_gap<T>(&self, result: Result<T>, chain: &Chain, interval: Interval) -> Result<T> {
         match result {
             Err(error) if error.is_damage() => {
                 let name = error.finding().map(|(name, _)| name.to_owned());
@@ -156,7 +151,7 @@ async fn merge(
     numbers: Epoch,
     chain: &Chain,
     earlier: &[ObjectSummary],
-) -> Result<Coalesced, RepoError> {
+) -> Result<Coalesced> {
     let objects = earlier.iter().chain(chain.objects.iter().map(|(_, object)| object)).copied().collect();
     let mut listed = ObjectList::in_order(numbers, objects)?;
     listed.referenced = earlier.iter().map(|object| object.writer).collect();

@@ -11,7 +11,7 @@ use super::{Chain, Journals};
 use crate::format::object::ObjectReader;
 use crate::names::{Interval, JOURNAL_PREFIX, JournalId, Name};
 use crate::requests::{confirming_damage, try_all};
-use crate::{Backup, BackupInfo, Listed, ObjectSummary, RebuildOptions, RepoError, Repository, mirror};
+use crate::{Backup, BackupInfo, Listed, ObjectSummary, RebuildOptions, RepoError, Repository, Result, mirror};
 
 /// Bytes fetched along with an object's trailer; enough for the directory of its footer.
 const DIRECTORY_READ_AHEAD: u64 = 16 << 10;
@@ -49,7 +49,7 @@ impl JournalCursor {
 impl Repository {
     /// Returns whether the site lists an entry of `journal` after its first `length`, or a later journal of the same
     /// anchor. Costs two requests.
-    pub async fn has_entries_after(&self, journal: JournalId, length: u64) -> Result<bool, RepoError> {
+    pub async fn has_entries_after(&self, journal: JournalId, length: u64) -> Result<bool> {
         let prefix = format!("{JOURNAL_PREFIX}{:016x}-{:016x}-", journal.generation.0, journal.anchor.0);
         let after = format!("{prefix}{:016x}-{:016x}", journal.revision, length.saturating_add(1));
         Ok(!mirror::list_after(&self.shared.site, &prefix, Some(&after)).await?.is_empty())
@@ -58,7 +58,7 @@ impl Repository {
 
 impl Repository<Listed> {
     /// Lists the intervals that sort after a position, which include those of all later journals. Costs two requests.
-    pub async fn journals_after(&self, cursor: &JournalCursor) -> Result<Journals, RepoError> {
+    pub async fn journals_after(&self, cursor: &JournalCursor) -> Result<Journals> {
         let after = Name::Journal(cursor.interval).to_string();
         let names = mirror::list_after(&self.shared.site, JOURNAL_PREFIX, Some(&after)).await?;
         Ok(Journals::of(Arc::clone(&self.shared), self.manifest(), &names))
@@ -70,11 +70,7 @@ impl Journals {
     ///
     /// # Errors
     /// [`RepoError::JournalGap`], or a site request failed.
-    pub async fn read_after(
-        &self,
-        cursor: &JournalCursor,
-        last: Interval,
-    ) -> Result<(Chain, JournalCursor), RepoError> {
+    pub async fn read_after(&self, cursor: &JournalCursor, last: Interval) -> Result<(Chain, JournalCursor)> {
         let start = Chain { length: cursor.interval.number, hash: cursor.hash, ..Chain::default() };
         let chain = Box::pin(self.read_from(start, last, None)).await?;
         let cursor = JournalCursor { interval: last, hash: chain.hash };
@@ -94,7 +90,7 @@ impl Journals {
         last: Interval,
         chain: &Chain,
         options: &RebuildOptions,
-    ) -> Result<Backup, RepoError> {
+    ) -> Result<Backup> {
         let earlier = self.unless_gap(Box::pin(self.earlier_objects(chain)).await, chain, last)?;
         let overlay = Box::pin(self.overlay(repository, last, chain, &earlier, options)).await?;
         let info = BackupInfo { set, epoch: last.journal.anchor, ..self.describe(last, chain) };
@@ -102,7 +98,7 @@ impl Journals {
     }
 
     /// Returns the objects of earlier entries whose blocks the rows of `chain` use.
-    async fn earlier_objects(&self, chain: &Chain) -> Result<Vec<ObjectSummary>, RepoError> {
+    async fn earlier_objects(&self, chain: &Chain) -> Result<Vec<ObjectSummary>> {
         let shared = &*self.shared;
         let references = chain.objects.iter().map(|&(_, object)| async move {
             let opening =

@@ -6,9 +6,9 @@ use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
 
 use super::ranges::Wanted;
-use crate::{Backup, Inventory, Listed, RepoError, Repository, WriterKeys};
+use crate::{Backup, Inventory, Listed, RepoError, Repository, Result, WriterKeys};
 
-type Open = dyn Fn() -> BoxFuture<'static, Result<Repository<Listed>, RepoError>> + Send + Sync;
+type Open = dyn Fn() -> BoxFuture<'static, Result<Repository<Listed>>> + Send + Sync;
 
 /// A repository that may have the blocks which another has lost. Clones share its caches.
 #[derive(Clone, derive_more::Debug)]
@@ -28,18 +28,14 @@ impl Fallback {
 
     /// Opens a repository once a block is lost, so that a site which is down delays nothing until then.
     pub fn on_demand(
-        open: impl Fn() -> BoxFuture<'static, Result<Repository<Listed>, RepoError>> + Send + Sync + 'static,
+        open: impl Fn() -> BoxFuture<'static, Result<Repository<Listed>>> + Send + Sync + 'static,
     ) -> Self {
         Self { open: Arc::new(open), opened: Arc::default() }
     }
 
     /// Returns the newest copy of each block that this repository has, and a backup that reads them. The digests of
     /// `lost` are keyed with `keys`.
-    pub(super) async fn locate(
-        &self,
-        keys: &WriterKeys,
-        lost: Vec<Wanted>,
-    ) -> Result<Option<(Backup, Vec<Wanted>)>, RepoError> {
+    pub(super) async fn locate(&self, keys: &WriterKeys, lost: Vec<Wanted>) -> Result<Option<(Backup, Vec<Wanted>)>> {
         let open = || async {
             let repository = (self.open)().await?.with_deleted();
             let Some(newest) = repository.backups().first() else { return Ok(None) };

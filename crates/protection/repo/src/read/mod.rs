@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 
 pub use self::fallback::Fallback;
 use self::ranges::{Range, Slot, Wanted, ranges};
-use crate::{Backup, BlockRow, KeyedDigest, MemberCodec, ObjectKey, RepoError};
+use crate::{Backup, BlockRow, KeyedDigest, MemberCodec, ObjectKey, RepoError, Result};
 
 /// How a [`BlockReader`] uses requests and memory. Lengths are in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -160,7 +160,7 @@ impl BlockReader {
         &self,
         blocks: Vec<BlockRow>,
         convert: impl Fn(usize, &Block) -> T + Send + Sync + 'static,
-    ) -> Result<(Vec<Option<T>>, ReadOutcome), RepoError> {
+    ) -> Result<(Vec<Option<T>>, ReadOutcome)> {
         let results = Arc::new(Mutex::new(Vec::from_iter(blocks.iter().map(|_| None))));
         let shared = Arc::clone(&results);
         let store = move |index: usize, block: &Block| {
@@ -311,7 +311,7 @@ impl Read {
     }
 
     /// Records blocks as lost, unless the error is of a kind that ends the read.
-    fn lose<'a>(&self, error: RepoError, blocks: impl IntoIterator<Item = &'a Wanted>) -> Result<(), RepoError> {
+    fn lose<'a>(&self, error: RepoError, blocks: impl IntoIterator<Item = &'a Wanted>) -> Result<()> {
         if !error.is_damage() && error.archived_object().is_none() {
             return Err(error);
         }

@@ -20,7 +20,7 @@ use crate::tables::rows::{
     EntryRecord, EntryRow, ExtentRow, InodeRow, KeyedDigest, Location, ObjectNumber, ObjectRow, Row, Table, Version,
 };
 use crate::tables::run::{RunCursor, RunReader, RunReference};
-use crate::{BackupInfo, Interval, RepoError};
+use crate::{BackupInfo, Interval, RepoError, Result};
 
 /// Capacity of the object row and key cache. A restore reads objects mostly in order.
 const OBJECTS_MAX: usize = 4096;
@@ -62,7 +62,7 @@ impl RunSet {
     }
 
     /// Returns the reader for a run, opening it on first use.
-    pub(crate) async fn reader(&self, shared: &Shared, reference: &RunReference) -> Result<Arc<RunReader>, RepoError> {
+    pub(crate) async fn reader(&self, shared: &Shared, reference: &RunReference) -> Result<Arc<RunReader>> {
         let slot = Arc::clone(self.readers.lock().entry(reference.name()).or_default());
         let mut slot = slot.lock().await;
         if let Some(reader) = &*slot {
@@ -80,17 +80,12 @@ impl RunSet {
     }
 
     /// Merges the rows of a table that match a key prefix.
-    pub(crate) async fn merge<R: Row>(
-        &self,
-        shared: &Shared,
-        key: &[u64],
-        access: Access,
-    ) -> Result<RowMerge<R>, RepoError> {
+    pub(crate) async fn merge<R: Row>(&self, shared: &Shared, key: &[u64], access: Access) -> Result<RowMerge<R>> {
         self.merge_filtered(shared, key, access, &|_| true).await
     }
 
     /// Looks up an upload object's row.
-    pub(crate) async fn object(&self, shared: &Shared, number: ObjectNumber) -> Result<Option<ObjectRow>, RepoError> {
+    pub(crate) async fn object(&self, shared: &Shared, number: ObjectNumber) -> Result<Option<ObjectRow>> {
         self.merge(shared, &[number.0], Access::Lookup).await?.next().await
     }
 
@@ -101,7 +96,7 @@ impl RunSet {
         key: &[u64],
         access: Access,
         may_contain: &(dyn Fn(&RunReference) -> bool + Sync),
-    ) -> Result<RowMerge<R>, RepoError> {
+    ) -> Result<RowMerge<R>> {
         let readers = self.open_runs(shared, R::TABLE, key, may_contain).await?;
         let cache = (access == Access::Lookup).then_some(&shared.groups);
         let sources =
@@ -115,7 +110,7 @@ impl RunSet {
         table: Table,
         key: &[u64],
         may_contain: &(dyn Fn(&RunReference) -> bool + Sync),
-    ) -> Result<Vec<Arc<RunReader>>, RepoError> {
+    ) -> Result<Vec<Arc<RunReader>>> {
         let runs = self.runs.iter().filter(|run| run.table == table && run.may_contain(key) && may_contain(run));
         try_all(runs.map(|run| self.reader(shared, run)).collect()).await
     }
@@ -135,7 +130,7 @@ impl Repository<Listed> {
     ///
     /// # Errors
     /// [`RepoError::NoBackup`] or [`RepoError::LostBackup`].
-    pub fn at(&self, set: SetId, epoch: Epoch) -> Result<Backup, RepoError> {
+    pub fn at(&self, set: SetId, epoch: Epoch) -> Result<Backup> {
         let Some(info) = self.backups().iter().find(|backup| backup.set == set && backup.epoch == epoch) else {
             let lost = self.lost().iter().find(|lost| lost.epoch == epoch);
             return Err(lost.map_or(RepoError::NoBackup { epoch, set }, LostBackup::error));
@@ -195,7 +190,7 @@ impl Backup {
     /// # Errors
     /// A site request failed. A damaged run fails only the reads that need it.
     #[runtime::boxed]
-    pub async fn prefetch(&self) -> Result<(), RepoError> {
+    pub async fn prefetch(&self) -> Result<()> {
         let runs = self.runs.references().iter().filter(|run| run.table != Table::Blocks);
         // Only very large tables have more runs than that, and a lookup needs few of those.
         let open = |run| async move { unless_damaged(self.runs.reader(&self.shared, run).await) };
@@ -203,24 +198,24 @@ impl Backup {
     }
 
     /// Scans all inodes in LIN order.
-    pub async fn inodes(&self) -> Result<RowStream<InodeRow>, RepoError> {
+    pub async fn inodes(&self) -> Result<RowStream<InodeRow>> {
         self.rows(&[], Access::Scan).await
     }
 
     /// Scans all directory entries, ordered by directory and name.
-    pub async fn entries(&self) -> Result<RowStream<EntryRow>, RepoError> {
+    pub async fn entries(&self) -> Result<RowStream<EntryRow>> {
         self.rows(&[], Access::Scan).await
     }
 
     /// Scans all extents, ordered by LIN and offset. Callers must ignore extents whose inode is not in this backup.
-    pub async fn extents(&self) -> Result<RowStream<ExtentRow>, RepoError> {
+    pub async fn extents(&self) -> Result<RowStream<ExtentRow>> {
         self.rows(&[], Access::Scan).await
     }
 
     /// Returns the inodes whose attributes, entries or extents have a version after the backup `earlier` of the same set, or
     /// `None` if there are more than `limit`. It reads only runs that have such versions. The result is complete if the
     /// repository still has that backup.
-    pub async fn changed_after(&self, earlier: Epoch, limit: usize) -> Result<Option<BTreeSet<Lin>>, RepoError> {
+    pub async fn changed_after(&self, earlier: Epoch, limit: usize) -> Result<Option<BTreeSet<Lin>>> {
         let mut lins = BTreeSet::new();
         self.add_changed::<InodeRow>(earlier, limit, &mut lins).await?;
         self.add_changed::<EntryRow>(earlier, limit, &mut lins).await?;
@@ -228,12 +223,7 @@ impl Backup {
         Ok((lins.len() <= limit).then_some(lins))
     }
 
-    async fn add_changed<R: Version>(
-        &self,
-        earlier: Epoch,
-        limit: usize,
-        lins: &mut BTreeSet<Lin>,
-    ) -> Result<(), RepoError> {
+    async fn add_changed<R: Version>(&self, earlier: Epoch, limit: usize, lins: &mut BTreeSet<Lin>) -> Result<()> {
         let Visibility { set, epoch, .. } = self.visibility;
         let is_later = |run: &RunReference| run.epochs.1 > earlier && earlier < epoch;
         let mut rows = self.runs.merge_filtered::<R>(&self.shared, &[set.0], Access::Scan, &is_later).await?;
@@ -249,24 +239,24 @@ impl Backup {
 
     /// Looks up an inode.
     #[runtime::boxed]
-    pub async fn inode(&self, lin: Lin) -> Result<Option<InodeRow>, RepoError> {
+    pub async fn inode(&self, lin: Lin) -> Result<Option<InodeRow>> {
         self.rows(&[lin.0], Access::Lookup).await?.next().await
     }
 
     /// Returns the [versions](RowStream::next_versions) of an inode up to this backup.
     #[runtime::boxed]
-    pub async fn inode_versions(&self, lin: Lin) -> Result<Vec<InodeRow>, RepoError> {
+    pub async fn inode_versions(&self, lin: Lin) -> Result<Vec<InodeRow>> {
         Ok(self.rows(&[lin.0], Access::Lookup).await?.next_versions().await?.unwrap_or_default())
     }
 
     /// Lists a directory in name order.
-    pub async fn directory(&self, directory: Lin) -> Result<RowStream<EntryRow>, RepoError> {
+    pub async fn directory(&self, directory: Lin) -> Result<RowStream<EntryRow>> {
         self.rows(&[directory.0], Access::Lookup).await
     }
 
     /// Lists a directory in name order, from the first name that is not below `from`. The earlier entries are not read.
     #[runtime::boxed]
-    pub async fn directory_from(&self, directory: Lin, from: &[u8]) -> Result<RowStream<EntryRow>, RepoError> {
+    pub async fn directory_from(&self, directory: Lin, from: &[u8]) -> Result<RowStream<EntryRow>> {
         let key = [self.visibility.set.0, directory.0];
         let readers = self.runs.open_runs(&self.shared, Table::Entries, &key, &|_| true).await?;
         let mut sources = Vec::new();
@@ -279,13 +269,13 @@ impl Backup {
 
     /// Looks up a directory entry.
     #[runtime::boxed]
-    pub async fn entry(&self, directory: Lin, name: &Name) -> Result<Option<EntryRow>, RepoError> {
+    pub async fn entry(&self, directory: Lin, name: &Name) -> Result<Option<EntryRow>> {
         let mut entries = self.directory_from(directory, name.as_bytes()).await?;
         Ok(entries.next().await?.filter(|entry| entry.name == *name))
     }
 
     /// Resolves the components of an absolute path, without following symbolic links.
-    pub async fn lookup(&self, components: Vec<&[u8]>) -> Result<Option<EntryRecord>, RepoError> {
+    pub async fn lookup(&self, components: Vec<&[u8]>) -> Result<Option<EntryRecord>> {
         let mut found = Some(EntryRecord { lin: Lin::ROOT, kind: FileKind::Directory });
         for component in components {
             let (Some(parent), Ok(name)) = (found, Name::new(component.to_vec())) else { return Ok(None) };
@@ -296,11 +286,11 @@ impl Backup {
 
     /// Lists a file's extents in offset order.
     #[runtime::boxed]
-    pub async fn extents_of(&self, lin: Lin) -> Result<RowStream<ExtentRow>, RepoError> {
+    pub async fn extents_of(&self, lin: Lin) -> Result<RowStream<ExtentRow>> {
         self.rows(&[lin.0], Access::Lookup).await
     }
 
-    pub(crate) async fn rows<R: Version>(&self, key: &[u64], access: Access) -> Result<RowStream<R>, RepoError> {
+    pub(crate) async fn rows<R: Version>(&self, key: &[u64], access: Access) -> Result<RowStream<R>> {
         let key: Vec<u64> = std::iter::once(self.visibility.set.0).chain(key.iter().copied()).collect();
         Ok(RowStream::new(self.runs.merge(&self.shared, &key, access).await?, self.visibility.clone()))
     }
@@ -310,11 +300,11 @@ impl Backup {
     /// # Errors
     /// [`RepoError::UnknownObject`], or as for [`Backup::inodes`].
     #[runtime::boxed]
-    pub async fn object(&self, number: ObjectNumber) -> Result<Arc<ObjectRow>, RepoError> {
+    pub async fn object(&self, number: ObjectNumber) -> Result<Arc<ObjectRow>> {
         Ok(self.cached(number).await?.row)
     }
 
-    async fn cached(&self, number: ObjectNumber) -> Result<CachedObject, RepoError> {
+    async fn cached(&self, number: ObjectNumber) -> Result<CachedObject> {
         if let Some(cached) = self.runs.objects.lock().get(&number) {
             return Ok(cached.clone());
         }
@@ -332,7 +322,7 @@ impl Backup {
     }
 
     /// Reads a byte range of an upload object, covering one or more sealed slots.
-    pub async fn fetch(&self, object: ObjectNumber, range: Range<u64>) -> Result<Bytes, RepoError> {
+    pub async fn fetch(&self, object: ObjectNumber, range: Range<u64>) -> Result<Bytes> {
         let row = self.object(object).await?;
         let bytes = self.shared.site.get_range(&crate::names::Name::Object(row.writer).to_string(), range).await;
         bytes.map_err(|error| RepoError::missing(error, &self.info.commit))
@@ -342,7 +332,7 @@ impl Backup {
     ///
     /// # Errors
     /// [`RepoError::NeedsPrivateKey`], or as for [`Backup::fetch`].
-    pub async fn slot(&self, location: &Location) -> Result<OpenedSlot, RepoError> {
+    pub async fn slot(&self, location: &Location) -> Result<OpenedSlot> {
         if !location.is_within_limits() {
             return Err(RepoError::damaged(
                 &self.info.commit,
@@ -361,22 +351,17 @@ impl Backup {
     /// # Errors
     /// [`RepoError::Damaged`] or [`RepoError::NeedsPrivateKey`].
     #[runtime::boxed]
-    pub async fn member(
-        &self,
-        slot: &OpenedSlot,
-        location: &Location,
-        digest: &KeyedDigest,
-    ) -> Result<Bytes, RepoError> {
+    pub async fn member(&self, slot: &OpenedSlot, location: &Location, digest: &KeyedDigest) -> Result<Bytes> {
         self.key(location.object).await?.member(slot, location, digest, &self.shared.keys)
     }
 
     /// Fetches, decrypts and verifies one block. A [`crate::BlockReader`] reads many with fewer requests.
     #[runtime::boxed]
-    pub async fn block(&self, location: &Location, digest: &KeyedDigest) -> Result<Bytes, RepoError> {
+    pub async fn block(&self, location: &Location, digest: &KeyedDigest) -> Result<Bytes> {
         self.member(&self.slot(location).await?, location, digest).await
     }
 
-    pub(crate) async fn key(&self, object: ObjectNumber) -> Result<Arc<ObjectKey>, RepoError> {
+    pub(crate) async fn key(&self, object: ObjectNumber) -> Result<Arc<ObjectKey>> {
         let CachedObject { row, key } = self.cached(object).await?;
         let name = || crate::names::Name::Object(row.writer).to_string();
         key.ok_or_else(|| RepoError::NeedsPrivateKey { name: name() })

@@ -14,7 +14,7 @@ use crate::journal::Overlay;
 use crate::mirror::{self, Sizes};
 use crate::names::{COMMITS_PREFIX, Name, Writer};
 use crate::requests::try_all;
-use crate::{BackupInfo, Commit, Head, Manifest, RepoError};
+use crate::{BackupInfo, Commit, Head, Manifest, RepoError, Result};
 
 /// Commits fetched concurrently, so that skipping a stray or detecting a fork adds no round trip.
 const RECENT: usize = 4;
@@ -71,7 +71,7 @@ impl CommitName {
     }
 
     /// Fails if two of these sorted, authentic commits claim the same position in the chain.
-    pub(crate) fn check_no_fork(authentic: &[Self]) -> Result<(), RepoError> {
+    pub(crate) fn check_no_fork(authentic: &[Self]) -> Result<()> {
         match authentic.array_windows().find(|[first, second]| first.conflicts_with(second)) {
             Some([first, second]) => Err(RepoError::Fork { first: first.name.clone(), second: second.name.clone() }),
             None => Ok(()),
@@ -85,7 +85,7 @@ impl CommitName {
 
 impl Shared {
     /// Reads a commit. The outer error is a site failure; the inner one describes why no copy is usable.
-    async fn commit(&self, name: &CommitName) -> Result<Result<OpenedCommit, String>, RepoError> {
+    async fn commit(&self, name: &CommitName) -> Result<Result<OpenedCommit, String>> {
         match Commit::read(self, &name.name).await {
             Err(error) if error.is_missing() => Ok(Err("missing".to_owned())),
             Err(error) if error.is_damage() => Ok(Err(error.reason())),
@@ -95,7 +95,7 @@ impl Shared {
 
     /// Reads the listed commits, newest first, until the head is found. Also returns whether older names, had there
     /// been any, would have been irrelevant.
-    async fn find_head(&self, sizes: &Sizes) -> Result<(Listed, bool), RepoError> {
+    async fn find_head(&self, sizes: &Sizes) -> Result<(Listed, bool)> {
         let names: Vec<_> = sizes.keys().filter_map(|name| CommitName::parse(name)).collect();
         let mut listed = Listed::default();
         let mut authentic = Vec::new();
@@ -141,7 +141,7 @@ impl Repository<Opened> {
     ///
     /// # Errors
     /// [`RepoError::Fork`], or a site request failed.
-    pub async fn list(self) -> Result<Repository<Listed>, RepoError> {
+    pub async fn list(self) -> Result<Repository<Listed>> {
         let (sizes, is_complete) = mirror::list_first(&self.shared.site, COMMITS_PREFIX, FIRST_PAGE).await?;
         let (mut state, is_final) = Box::pin(self.shared.find_head(&sizes)).await?;
         if !is_final && !is_complete {
@@ -157,7 +157,7 @@ impl Repository<Opened> {
     /// # Errors
     /// [`RepoError::NoCommit`], or as for [`Repository::list`].
     #[runtime::boxed]
-    pub async fn list_at(self, number: u64) -> Result<Repository<Listed>, RepoError> {
+    pub async fn list_at(self, number: u64) -> Result<Repository<Listed>> {
         let mut sizes = mirror::list(&self.shared.site, COMMITS_PREFIX).await?;
         sizes.retain(|name, _| CommitName::parse(name).is_some_and(|name| name.number == number));
         if sizes.is_empty() {
@@ -213,14 +213,14 @@ impl Repository<Listed> {
 
     /// Lists the repository again, and returns it if it has been pruned since. A reader that outlasts the grace period
     /// finds objects missing that the newer tables no longer need.
-    pub async fn after_prune(&self) -> Result<Option<Self>, RepoError> {
+    pub async fn after_prune(&self) -> Result<Option<Self>> {
         let newer = Box::pin(Repository { shared: Arc::clone(&self.shared), state: Opened }.list()).await?;
         let newer = if self.state.includes_deleted { newer.with_deleted() } else { newer };
         Ok((newer.manifest().pruned > self.manifest().pruned).then_some(newer))
     }
 
     /// Returns whether the site lists a commit that sorts before the head, and so may be newer. Costs two requests.
-    pub async fn may_be_outdated(&self) -> Result<bool, RepoError> {
+    pub async fn may_be_outdated(&self) -> Result<bool> {
         let (first, _) = mirror::list_first(&self.shared.site, COMMITS_PREFIX, 1).await?;
         Ok(first.into_keys().next() != self.head().map(|head| head.name().to_string()))
     }

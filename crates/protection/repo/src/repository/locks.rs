@@ -13,7 +13,7 @@ use types::{Epoch, Timestamp};
 use super::{Listed, Repository};
 use crate::names::{BOOTSTRAP_NAME, Name};
 use crate::requests::try_all;
-use crate::{Head, RepoError, Writer};
+use crate::{Head, Result, Writer};
 
 /// How far an extension has come.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,11 +40,7 @@ impl LockExtension {
     /// Begins an extension, or continues it at `cursor`. Returns `None` if none is due, or the bucket has no default retention.
     ///
     /// A wrong `now` cannot lock objects for too long, because S3 rejects requests signed with a wrong time.
-    pub async fn begin(
-        repository: Repository,
-        cursor: Option<LockCursor>,
-        now: Timestamp,
-    ) -> Result<Option<Self>, RepoError> {
+    pub async fn begin(repository: Repository, cursor: Option<LockCursor>, now: Timestamp) -> Result<Option<Self>> {
         let site = repository.site().clone();
         let Some(default) = site.default_lock().await? else { return Ok(None) };
         let in_tenths = |tenths: u32| now.plus(default.period / 10 * tenths);
@@ -62,7 +58,7 @@ impl LockExtension {
     }
 
     /// Extends the locks of one page of objects, at two requests each. Returns `None` when the extension is complete.
-    pub async fn advance(&mut self) -> Result<Option<LockCursor>, RepoError> {
+    pub async fn advance(&mut self) -> Result<Option<LockCursor>> {
         let limit = self.site.page_max();
         let page = self.site.list("", self.after.as_deref(), limit).await?;
         self.after = page.get(limit - 1).map(|last| last.name.clone());
@@ -100,7 +96,7 @@ async fn extend(site: &Site, name: String, lock: Lock) -> Result<(), SiteError> 
 
 impl Repository<Listed> {
     /// Returns the time until which everything that the retained backups need is locked, if it is locked at all.
-    pub async fn locked_until(&self) -> Result<Option<Timestamp>, RepoError> {
+    pub async fn locked_until(&self) -> Result<Option<Timestamp>> {
         let (site, Some(head)) = (self.site(), self.head()) else { return Ok(None) };
         // Objects newer than the last extension have the default retention, which may have been shortened since.
         let head = head.name().to_string();

@@ -10,7 +10,7 @@ use crate::error::unless_damaged;
 use crate::format::metadata::sealed::Kind;
 use crate::names::{MOVED_PREFIX, Name};
 use crate::requests::{confirming_damage, list_all};
-use crate::{RepoError, Repository, mirror};
+use crate::{RepoError, Repository, Result, mirror};
 
 const POINTER: Kind = Kind { magic: b"HFmoved", version: 1, purpose: "holdfast repository pointer v1" };
 /// A URL with eight certificates is shorter.
@@ -21,7 +21,7 @@ const COPIES_MAX: usize = 4;
 impl<S> Repository<S> {
     /// Records that the repository is at the URL `to` from `generation` on, or else here. The latter overrides the former,
     /// which a tool may still copy from the old place.
-    pub async fn write_pointer(&self, generation: Generation, to: Option<&str>, seed: &Seed) -> Result<(), RepoError> {
+    pub async fn write_pointer(&self, generation: Generation, to: Option<&str>, seed: &Seed) -> Result<()> {
         let place = if to.is_some() { "there" } else { "here" };
         let name = format!("{MOVED_PREFIX}{:016x}-{place}-{:016x}", !generation.0, seed.u64());
         let bytes = POINTER.seal(&name, self.id(), self.keys(), seed, to.unwrap_or_default().as_bytes())?;
@@ -29,7 +29,7 @@ impl<S> Repository<S> {
     }
 
     /// Fails with [`RepoError::Moved`] if the newest authentic pointer leads elsewhere. Costs a listing.
-    pub async fn check_not_moved(&self) -> Result<(), RepoError> {
+    pub async fn check_not_moved(&self) -> Result<()> {
         let site = self.site();
         let pointers = match site.list(MOVED_PREFIX, None, site::LIST_LIMIT_MAX).await {
             Err(error) if error.kind() == ErrorKind::Denied => return Ok(()),
@@ -52,7 +52,7 @@ impl<S> Repository<S> {
     ///
     /// # Errors
     /// [`RepoError::Damaged`] if an object is shorter here, or a site request failed.
-    pub async fn complete_from(&self, source: &Site, copied: &(dyn Fn(u64) + Sync)) -> Result<(), RepoError> {
+    pub async fn complete_from(&self, source: &Site, copied: &(dyn Fn(u64) + Sync)) -> Result<()> {
         let site = self.site();
         let mut theirs = list_all(source, String::new(), source.page_max());
         let mut ours = list_all(site, String::new(), site.page_max());

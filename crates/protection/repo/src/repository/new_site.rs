@@ -4,7 +4,7 @@ use bytes::Bytes;
 use runtime::Seed;
 use types::{ClusterId, Generation, RepositoryId, Site};
 
-use crate::{KeyObject, NewKeys, NewRepository, PassphraseCost, ReaderKeys, RepoError};
+use crate::{KeyObject, NewKeys, NewRepository, PassphraseCost, ReaderKeys, Result};
 
 const FIRST_GENERATION: Generation = Generation(1);
 
@@ -23,14 +23,8 @@ impl NewSite {
     /// Generates the repository's ID and keys. Blocks while it derives a key from the passphrase.
     ///
     /// # Errors
-    /// [`RepoError::ShortPassphrase`].
-    pub fn generate(
-        name: String,
-        url: String,
-        cluster: ClusterId,
-        passphrase: &str,
-        seed: &Seed,
-    ) -> Result<Self, RepoError> {
+    /// [`RepoError::ShortPassphrase`](crate::RepoError::ShortPassphrase).
+    pub fn generate(name: String, url: String, cluster: ClusterId, passphrase: &str, seed: &Seed) -> Result<Self> {
         let repository = RepositoryId(seed.uuid());
         let cost = PassphraseCost::for_new_passphrase();
         let NewKeys { keys, object } = KeyObject::create(repository, passphrase, cost, seed)?;

@@ -6,7 +6,7 @@ use types::{ErrorKind, RepositoryId};
 
 use super::list::CommitName;
 use crate::names::COMMITS_PREFIX;
-use crate::{Commit, RepoError, Repository, WriterKeys, mirror, requests};
+use crate::{Commit, Repository, Result, WriterKeys, mirror, requests};
 
 /// Names per listing request. The newest sort first, so one page nearly always suffices.
 const PAGE: usize = 16;
@@ -15,12 +15,8 @@ const PAGE: usize = 16;
 /// others are skipped.
 ///
 /// # Errors
-/// [`RepoError::Fork`], or a site request failed.
-pub async fn newest_commit(
-    site: &Site,
-    repository: RepositoryId,
-    keys: &WriterKeys,
-) -> Result<Option<String>, RepoError> {
+/// [`RepoError::Fork`](crate::RepoError::Fork), or a site request failed.
+pub async fn newest_commit(site: &Site, repository: RepositoryId, keys: &WriterKeys) -> Result<Option<String>> {
     let repository = Repository::with_keys(site, repository, keys);
     let [primary, mirror] = mirror::names(COMMITS_PREFIX).map(|prefix| newest_under(&repository, prefix));
     let (mut newest, mirrored) = futures::try_join!(primary, mirror)?;
@@ -32,7 +28,7 @@ pub async fn newest_commit(
 }
 
 /// Returns the authentic commits with the highest generation and number under one prefix.
-async fn newest_under(repository: &Repository, prefix: String) -> Result<Vec<CommitName>, RepoError> {
+async fn newest_under(repository: &Repository, prefix: String) -> Result<Vec<CommitName>> {
     let mut newest: Vec<CommitName> = Vec::new();
     let mut objects = requests::list_all(repository.site(), prefix, PAGE);
     while let Some(object) = objects.try_next().await? {

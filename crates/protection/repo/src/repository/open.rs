@@ -14,7 +14,7 @@ use crate::error::unless_damaged;
 use crate::format::keys::KeyObject;
 use crate::mirror::{self, Copies, DamageLog};
 use crate::names::{BOOTSTRAP_NAME, COMMITS_PREFIX, KEYS_PREFIX, OWNER_PREFIX};
-use crate::{Bootstrap, OwnerObject, PrivateKey, ReaderKeys, RecoveryKit, RepoError, WriterKeys};
+use crate::{Bootstrap, OwnerObject, PrivateKey, ReaderKeys, RecoveryKit, RepoError, Result, WriterKeys};
 
 /// State of a [`Repository`] whose keys have been verified but whose commits have not been read.
 #[derive(Clone, Copy, Debug)]
@@ -65,7 +65,7 @@ impl Repository<Opened> {
     ///
     /// # Errors
     /// [`site::SiteError::Different`] if the site holds another repository, or a site request failed.
-    pub async fn create(site: &Site, new: &NewRepository) -> Result<(), RepoError> {
+    pub async fn create(site: &Site, new: &NewRepository) -> Result<()> {
         for (name, bytes) in new.objects() {
             site.put_same(&name, bytes).await?;
         }
@@ -79,7 +79,7 @@ impl Repository<Opened> {
     /// [`RepoError::NoRepository`]; [`RepoError::Foreign`] for the kit of another repository; the secret is wrong; no
     /// key object is intact; or a site request failed.
     #[runtime::boxed]
-    pub async fn open(site: &Site, unlock: Unlock) -> Result<Self, RepoError> {
+    pub async fn open(site: &Site, unlock: Unlock) -> Result<Self> {
         let headers = Headers::fetch(site).await?;
         let repository = match unlock {
             Unlock::Kit(kit) => Self::with_kit(site, kit),
@@ -95,7 +95,7 @@ impl Repository<Opened> {
 
     /// Opens a repository and reads its head, concurrently if `unlock` is a kit.
     #[runtime::boxed]
-    pub async fn open_head(site: &Site, unlock: Unlock) -> Result<Repository<Listed>, RepoError> {
+    pub async fn open_head(site: &Site, unlock: Unlock) -> Result<Repository<Listed>> {
         let Unlock::Kit(kit) = unlock else { return Self::open(site, unlock).await?.list().await };
         let repository = Self::with_kit(site, kit);
         let verified = async { Headers::fetch(site).await?.verify(&repository.shared).await };
@@ -122,7 +122,7 @@ impl Repository<Opened> {
     ///
     /// # Errors
     /// [`RepoError::TwoOwners`]; none is intact; or a site request failed.
-    pub async fn owner(&self) -> Result<OwnerObject, RepoError> {
+    pub async fn owner(&self) -> Result<OwnerObject> {
         let missing = || RepoError::Missing { name: OWNER_PREFIX.into(), needed_by: BOOTSTRAP_NAME.into() };
         super::owner::sole_owner(&Verifier::read_only(&self.shared).owners().await?)?.ok_or_else(missing)
     }
@@ -135,14 +135,14 @@ pub(super) struct Headers {
 }
 
 impl Headers {
-    pub(super) async fn fetch(site: &Site) -> Result<Self, RepoError> {
+    pub(super) async fn fetch(site: &Site) -> Result<Self> {
         let (bootstrap, keys) =
             futures::join!(Copies::fetch(site, BOOTSTRAP_NAME.into()), fetch_series(site, KEYS_PREFIX));
         Ok(Self { bootstrap, keys: keys? })
     }
 
     /// Tries the secret on each intact key object, newest first.
-    async fn unlock(&self, site: &Site, unlock: &Unlock) -> Result<Repository, RepoError> {
+    async fn unlock(&self, site: &Site, unlock: &Unlock) -> Result<Repository> {
         let bootstraps: Vec<_> = self.bootstrap.contents().filter_map(|bytes| Bootstrap::decode(bytes).ok()).collect();
         let mut rejection = None;
         let mut damage = None;
@@ -176,7 +176,7 @@ impl Headers {
     }
 
     /// Records damage. Fails only if nothing at the site suggests that it holds this repository.
-    async fn verify(self, shared: &Shared) -> Result<(), RepoError> {
+    async fn verify(self, shared: &Shared) -> Result<()> {
         let verifier = Verifier::read_only(shared);
         let has_key = verifier.keys(self.keys).await?;
         match verifier.bootstrap(self.bootstrap).await {
@@ -191,7 +191,7 @@ impl Headers {
     }
 }
 
-fn unlock_with(site: &Site, name: String, object: &KeyObject, unlock: Unlock) -> Result<Repository, RepoError> {
+fn unlock_with(site: &Site, name: String, object: &KeyObject, unlock: Unlock) -> Result<Repository> {
     let split = |keys: ReaderKeys| (keys.writer, Some(keys.private));
     let (keys, private) = match unlock {
         Unlock::Passphrase(passphrase) => split(object.open_with_passphrase(&name, &passphrase)?),

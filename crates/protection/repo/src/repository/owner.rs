@@ -6,13 +6,13 @@ use types::{ClusterId, Generation, RepositoryId};
 use crate::error::unless_damaged;
 use crate::mirror::{self, DamageLog};
 use crate::names::{Name, OWNER_PREFIX};
-use crate::{OwnerObject, RepoError};
+use crate::{OwnerObject, RepoError, Result};
 
 /// Fails unless `generation` may write to the repository. Costs two listings.
 ///
 /// # Errors
 /// [`RepoError::Fenced`], [`RepoError::NotAdopted`], or a site request failed.
-pub async fn check_owner(site: &Site, repository: RepositoryId, generation: Generation) -> Result<(), RepoError> {
+pub async fn check_owner(site: &Site, repository: RepositoryId, generation: Generation) -> Result<()> {
     let url = site.url().to_owned();
     if generation == Generation::READ_ONLY {
         return Err(RepoError::NotAdopted { site: url });
@@ -33,7 +33,7 @@ pub async fn adopt(
     repository: RepositoryId,
     cluster: ClusterId,
     newest: Generation,
-) -> Result<Generation, RepoError> {
+) -> Result<Generation> {
     let owners = owners_after(site, repository, newest).await?;
     let generation = match sole_owner(&owners) {
         Ok(Some(owner)) if owner.cluster == cluster => owner.generation,
@@ -46,7 +46,7 @@ pub async fn adopt(
 }
 
 /// Returns the first of `owners`, unless it shares its generation.
-pub(super) fn sole_owner(owners: &[OwnerObject]) -> Result<Option<OwnerObject>, RepoError> {
+pub(super) fn sole_owner(owners: &[OwnerObject]) -> Result<Option<OwnerObject>> {
     match owners {
         [first, second, ..] if first.generation == second.generation => {
             Err(RepoError::TwoOwners { first: first.name().to_string(), second: second.name().to_string() })
@@ -56,7 +56,7 @@ pub(super) fn sole_owner(owners: &[OwnerObject]) -> Result<Option<OwnerObject>, 
 }
 
 /// Returns the intact owner objects of later generations, newest first.
-async fn owners_after(site: &Site, repository: RepositoryId, after: Generation) -> Result<Vec<OwnerObject>, RepoError> {
+async fn owners_after(site: &Site, repository: RepositoryId, after: Generation) -> Result<Vec<OwnerObject>> {
     let mut owners = Vec::new();
     let log = DamageLog::default();
     for name in mirror::list(site, OWNER_PREFIX).await?.into_keys() {

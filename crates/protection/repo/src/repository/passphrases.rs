@@ -9,9 +9,9 @@ use zeroize::Zeroizing;
 
 use super::Repository;
 use super::verify::fetch_series;
-use crate::mirror;
 use crate::names::{KEYS_PREFIX, Name};
 use crate::{KeyObject, PassphraseCost, RepoError};
+use crate::{Result, mirror};
 
 /// An intact key object of a repository.
 #[derive(Clone, Debug)]
@@ -49,7 +49,7 @@ pub struct NewPassphrase {
 
 impl Repository {
     /// Lists the key objects that have an intact copy, newest first.
-    pub async fn passphrases(&self) -> Result<Vec<StoredKey>, RepoError> {
+    pub async fn passphrases(&self) -> Result<Vec<StoredKey>> {
         let mut keys = Vec::new();
         for copies in fetch_series(self.site(), KEYS_PREFIX).await? {
             let name = copies.name.clone();
@@ -72,7 +72,7 @@ impl Repository {
     ///
     /// # Errors
     /// [`RepoError::ShortPassphrase`], [`RepoError::NeedsPrivateKey`], or a site request failed.
-    pub async fn add_passphrase(&self, new: NewPassphrase, seed: &Seed) -> Result<StoredKey, RepoError> {
+    pub async fn add_passphrase(&self, new: NewPassphrase, seed: &Seed) -> Result<StoredKey> {
         let private = self.private_key().cloned().ok_or(RepoError::NeedsPrivateKey { name: KEYS_PREFIX.into() })?;
         let (number, cluster) = match self.passphrases().await?.first() {
             Some(newest) => (newest.number.saturating_add(1), newest.cluster),
@@ -95,7 +95,7 @@ impl Repository {
     ///
     /// # Errors
     /// [`RepoError::LastPassphrase`] if no other is intact, or a site request failed.
-    pub async fn remove_passphrase(&self, key: &StoredKey) -> Result<(), RepoError> {
+    pub async fn remove_passphrase(&self, key: &StoredKey) -> Result<()> {
         let mut keys = self.passphrases().await?;
         let mut is_deleted = false;
         while keys.iter().any(|other| other.name != key.name) {

@@ -15,7 +15,7 @@ use crate::error::unless_damaged;
 use crate::mirror::{self, Damage};
 use crate::names::{COMMITS_PREFIX, Name};
 use crate::requests::try_all;
-use crate::{Commit, Head, Inventory, Manifest, ManifestReference, ObjectNumber, RepoError, RunReference, Table};
+use crate::{Commit, Head, Inventory, Manifest, ManifestReference, ObjectNumber, Result, RunReference, Table};
 
 /// Maximum size of the sample of runs. Large runs that one listing covers count as one.
 const SAMPLE_RUNS: usize = 32;
@@ -38,7 +38,7 @@ pub struct Preflight {
 
 impl Preflight {
     /// Verifies the objects that a new backup of `set` would depend on. `head` is the newest confirmed commit.
-    pub async fn run(repository: Repository, head: Option<Head>, set: SetId) -> Result<Self, RepoError> {
+    pub async fn run(repository: Repository, head: Option<Head>, set: SetId) -> Result<Self> {
         let shared = &repository.shared;
         let history = async {
             match head {
@@ -54,7 +54,7 @@ impl Preflight {
         Self { damage: Vec::new(), lost_runs: Vec::new(), lost_objects: BTreeSet::new(), inventory }
     }
 
-    async fn history(shared: &Arc<Shared>, head: Head, set: SetId) -> Result<Self, RepoError> {
+    async fn history(shared: &Arc<Shared>, head: Head, set: SetId) -> Result<Self> {
         let verifier = Verifier::repairing(shared);
         let head = Arc::new(head);
         let inventory = Inventory::new(Arc::clone(shared), Some(Arc::clone(&head)));
@@ -82,7 +82,7 @@ impl Preflight {
 
 /// Reports stray names that could hide the newest backup, and rewrites missing copies of the newest commits, except those
 /// before the last prune, which a sweep may be deleting.
-async fn recent_commits(shared: &Shared, head: &Head) -> Result<(), RepoError> {
+async fn recent_commits(shared: &Shared, head: &Head) -> Result<()> {
     let verifier = Verifier::repairing(shared);
     for (name, [primary, mirror]) in mirror::list_first(&shared.site, COMMITS_PREFIX, COMMITS).await?.0 {
         let Ok(Name::Commit { number, .. }) = name.parse() else { continue };
@@ -99,7 +99,7 @@ async fn recent_commits(shared: &Shared, head: &Head) -> Result<(), RepoError> {
 
 /// Returns the names of the runs that a restore would need and that have no intact copy, given a small run or the large ones
 /// that one writer has made for a table.
-async fn lost_runs(shared: &Shared, runs: Vec<RunReference>) -> Result<Vec<String>, RepoError> {
+async fn lost_runs(shared: &Shared, runs: Vec<RunReference>) -> Result<Vec<String>> {
     let sizes = match runs.first().filter(|run| run.size > HASHED_LENGTH_MAX) {
         Some(run) => mirror::list(&shared.site, &sample_key(run)).await?,
         None => BTreeMap::new(),

@@ -26,7 +26,7 @@ use crate::tables::rows::{ObjectRow, Table};
 use crate::tables::run::RunReference;
 use crate::write::checkpoint::Footers;
 use crate::write::coalesce::{ObjectList, coalesce_list};
-use crate::{CoalesceContext, CoalesceOptions, Head, ObjectSummary, RepoError, requests};
+use crate::{CoalesceContext, CoalesceOptions, Head, ObjectSummary, RepoError, Result, requests};
 
 /// Options for [`Repository::rebuild`] and [`Journals::replay`](crate::Journals::replay).
 #[derive(Clone, Debug)]
@@ -81,7 +81,7 @@ impl Repository<Listed> {
     /// # Errors
     /// A site request failed, or the directory is unusable. Unrecoverable runs are reported in [`Rebuilt::failure`].
     #[runtime::boxed]
-    pub async fn rebuild(mut self, options: &RebuildOptions) -> Result<(Self, Vec<Rebuilt>), RepoError> {
+    pub async fn rebuild(mut self, options: &RebuildOptions) -> Result<(Self, Vec<Rebuilt>)> {
         let Some(head) = self.state.head.clone() else { return Ok((self, Vec::new())) };
         let damaged = self.damaged_runs(&head).await?;
         let files = options.files.clone();
@@ -114,7 +114,7 @@ impl Repository<Listed> {
     }
 
     /// Returns the runs that have no intact copy.
-    async fn damaged_runs(&self, head: &Head) -> Result<Vec<RunReference>, RepoError> {
+    async fn damaged_runs(&self, head: &Head) -> Result<Vec<RunReference>> {
         let mut damaged = Vec::new();
         for run in &head.manifest.runs {
             let verified = Verifier::read_only(&self.shared).hashed(run.name().to_string(), run.hash).await;
@@ -132,7 +132,7 @@ impl Repository<Listed> {
         damaged: &[RunReference],
         to: &Site,
         options: &RebuildOptions,
-    ) -> Result<Vec<RunReference>, RepoError> {
+    ) -> Result<Vec<RunReference>> {
         if let Some(run) = damaged.iter().find(|run| run.writer.epoch == epoch && run.level > 0) {
             return Err(RepoError::damaged(run.name(), "a run merged from several backups cannot be rebuilt"));
         }
@@ -165,7 +165,7 @@ impl Repository<Listed> {
     }
 
     /// Returns a backup's objects according to its `objects` table.
-    async fn objects_from_table(&self, runs: &[RunReference], epoch: Epoch) -> Result<Vec<ObjectSummary>, RepoError> {
+    async fn objects_from_table(&self, runs: &[RunReference], epoch: Epoch) -> Result<Vec<ObjectSummary>> {
         let runs = RunSet::new(runs.to_vec(), None);
         let is_wanted = |run: &RunReference| lists_objects(run, epoch);
         let mut rows = runs.merge_filtered::<ObjectRow>(&self.shared, &[], Access::Scan, &is_wanted).await?;
@@ -178,11 +178,7 @@ impl Repository<Listed> {
 
     /// Returns a backup's objects according to a site listing, and those that it resumed. Each is read in full to
     /// compute its hash.
-    async fn objects_from_listing(
-        &self,
-        context: CoalesceContext<'_>,
-        writer: Writer,
-    ) -> Result<Vec<ObjectSummary>, RepoError> {
+    async fn objects_from_listing(&self, context: CoalesceContext<'_>, writer: Writer) -> Result<Vec<ObjectSummary>> {
         let prefix = format!("{OBJECTS_PREFIX}{:016x}-{:016x}-", writer.generation.0, writer.epoch.0);
         let mut objects = Vec::new();
         let mut listed = requests::list_all(&self.shared.site, prefix, LIST_LIMIT_MAX);
@@ -203,7 +199,7 @@ impl Repository<Listed> {
 
     /// Fails unless `objects` is provably the backup's exact object list. A coordinator failover can leave unreferenced
     /// objects at the site.
-    fn verify_object_list(&self, epoch: Epoch, objects: &[ObjectSummary], is_listed: bool) -> Result<(), RepoError> {
+    fn verify_object_list(&self, epoch: Epoch, objects: &[ObjectSummary], is_listed: bool) -> Result<()> {
         let count = objects.len() as u64;
         let bytes = objects.iter().map(|object| object.size).sum::<u64>();
         match self.backups().iter().find(|backup| backup.epoch == epoch) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use types::{Epoch, Lin, SetId};
 
 use super::Backup;
-use crate::RepoError;
+use crate::Result;
 use crate::tables::merge::RowMerge;
 use crate::tables::rows::{ExtentRecord, ExtentRow, InodeRecord, InodeRow, Row, Version};
 use crate::write::checkpoint::EpochChoice;
@@ -38,7 +38,7 @@ impl<R: Version> RowStream<R> {
     }
 
     /// Returns the newest visible version of the next key, skipping deleted keys.
-    pub async fn next(&mut self) -> Result<Option<R>, RepoError> {
+    pub async fn next(&mut self) -> Result<Option<R>> {
         while self.merge.peek().is_some() {
             if let Some(row) = self.resolve_key().await? {
                 return Ok(Some(row));
@@ -48,7 +48,7 @@ impl<R: Version> RowStream<R> {
     }
 
     /// Returns the next row of an inode in the table `inodes` or `extents`, and skips those of lower LINs.
-    async fn next_of(&mut self, lin: Lin) -> Result<Option<R>, RepoError> {
+    async fn next_of(&mut self, lin: Lin) -> Result<Option<R>> {
         while let Some(next) = self.merge.peek().map(|row| Lin(row.key_numbers()[1])).filter(|next| *next <= lin) {
             if let Some(row) = self.resolve_key().await?.filter(|_| next == lin) {
                 return Ok(Some(row));
@@ -58,7 +58,7 @@ impl<R: Version> RowStream<R> {
     }
 
     /// Consumes the versions of the next key, and returns the newest visible one unless it is a tombstone.
-    async fn resolve_key(&mut self) -> Result<Option<R>, RepoError> {
+    async fn resolve_key(&mut self) -> Result<Option<R>> {
         let mut newest = None;
         while let Some(row) = self.merge.next().await? {
             let is_last = self.merge.peek().is_none_or(|next| next.key() != row.key());
@@ -75,7 +75,7 @@ impl<R: Version> RowStream<R> {
 
     /// Returns the versions of the next key in this backup and the earlier ones of its set, oldest first and including
     /// tombstones. There may be none.
-    pub async fn next_versions(&mut self) -> Result<Option<Vec<R>>, RepoError> {
+    pub async fn next_versions(&mut self) -> Result<Option<Vec<R>>> {
         let Some(key) = self.merge.peek().map(Row::key) else { return Ok(None) };
         let mut versions = Vec::new();
         while self.merge.peek().is_some_and(|row| row.key() == key) {
@@ -96,7 +96,7 @@ enum Reader {
 
 impl FileRows {
     /// Reads each table in one pass. For most of a backup's files, that takes far fewer requests than lookups.
-    pub async fn scan(backup: &Backup) -> Result<Self, RepoError> {
+    pub async fn scan(backup: &Backup) -> Result<Self> {
         let (inodes, extents) = futures::try_join!(backup.inodes(), backup.extents())?;
         Ok(Self(Reader::Scan { inodes, extents }))
     }
@@ -107,7 +107,7 @@ impl FileRows {
     }
 
     /// Returns an inode.
-    pub async fn inode(&mut self, lin: Lin) -> Result<Option<InodeRecord>, RepoError> {
+    pub async fn inode(&mut self, lin: Lin) -> Result<Option<InodeRecord>> {
         let row = match &mut self.0 {
             Reader::Scan { inodes, .. } => inodes.next_of(lin).await?,
             Reader::Lookup { backup, .. } => backup.inode(lin).await?,
@@ -116,7 +116,7 @@ impl FileRows {
     }
 
     /// Returns the next extent of a file, with its offset in bytes.
-    pub async fn extent(&mut self, lin: Lin) -> Result<Option<(u64, ExtentRecord)>, RepoError> {
+    pub async fn extent(&mut self, lin: Lin) -> Result<Option<(u64, ExtentRecord)>> {
         let rows = match &mut self.0 {
             Reader::Scan { extents, .. } => extents,
             Reader::Lookup { extents: Some((open, extents)), .. } if *open == lin => extents,

@@ -11,7 +11,7 @@ use crate::error::{unless_damaged, verify_hash};
 use crate::mirror::{self, Copies};
 use crate::names::{KEYS_PREFIX, OWNER_PREFIX};
 use crate::requests::try_all;
-use crate::{Bootstrap, Commit, JournalEntry, KeyObject, OwnerObject, ParentReference, RepoError};
+use crate::{Bootstrap, Commit, JournalEntry, KeyObject, OwnerObject, ParentReference, RepoError, Result};
 
 /// Verifies objects and records failures in the repository's damage log.
 #[derive(Clone, Copy)]
@@ -29,7 +29,7 @@ enum Repairs {
 }
 
 /// Fetches every object under a prefix, newest first.
-pub(crate) async fn fetch_series(site: &Site, prefix: &str) -> Result<Vec<Copies>, RepoError> {
+pub(crate) async fn fetch_series(site: &Site, prefix: &str) -> Result<Vec<Copies>> {
     let names = mirror::list(site, prefix).await?.into_keys();
     try_all(names.map(|name| Copies::fetch(site, name).map(Ok)).collect()).await
 }
@@ -50,18 +50,18 @@ impl<'a> Verifier<'a> {
     }
 
     /// Verifies bootstrap, key objects and owner objects. Fails only if the site does.
-    pub(crate) async fn headers(self) -> Result<(), RepoError> {
+    pub(crate) async fn headers(self) -> Result<()> {
         let (headers, _) = futures::try_join!(Headers::fetch(&self.shared.site), self.owners())?;
         unless_damaged(self.bootstrap(headers.bootstrap).await)?;
         self.keys(headers.keys).await.map(drop)
     }
 
-    pub(crate) async fn bootstrap(self, copies: Copies) -> Result<(), RepoError> {
+    pub(crate) async fn bootstrap(self, copies: Copies) -> Result<()> {
         self.verify(copies, |_, bytes| Bootstrap::new(self.shared.id).verify(bytes)).await
     }
 
     /// Returns whether any key object is intact.
-    pub(crate) async fn keys(self, objects: Vec<Copies>) -> Result<bool, RepoError> {
+    pub(crate) async fn keys(self, objects: Vec<Copies>) -> Result<bool> {
         let decode = |name: &str, bytes: &Bytes| {
             let object = KeyObject::decode(name, bytes)?;
             let is_ours =
@@ -73,24 +73,24 @@ impl<'a> Verifier<'a> {
     }
 
     /// Returns the intact owner objects, newest first.
-    pub(crate) async fn owners(self) -> Result<Vec<OwnerObject>, RepoError> {
+    pub(crate) async fn owners(self) -> Result<Vec<OwnerObject>> {
         let objects = fetch_series(&self.shared.site, OWNER_PREFIX).await?;
         let decode = |name: &str, bytes: &Bytes| OwnerObject::decode(name, bytes, self.shared.id);
         self.series(OWNER_PREFIX, "no owner object is intact", objects, decode).await
     }
 
-    pub(crate) async fn commit(self, name: String) -> Result<(Commit, ParentReference), RepoError> {
+    pub(crate) async fn commit(self, name: String) -> Result<(Commit, ParentReference)> {
         let copies = Copies::fetch(&self.shared.site, name).await;
         self.verify(copies, |name, bytes| Commit::open_as_parent(self.shared, name, bytes)).await
     }
 
-    pub(crate) async fn journal_entry(self, name: String) -> Result<(JournalEntry, [u8; 32]), RepoError> {
+    pub(crate) async fn journal_entry(self, name: String) -> Result<(JournalEntry, [u8; 32])> {
         let copies = Copies::fetch(&self.shared.site, name).await;
         self.verify(copies, |name, bytes| JournalEntry::open(self.shared, name, bytes)).await
     }
 
     /// Verifies a run, a manifest or a state against its BLAKE3.
-    pub(crate) async fn hashed(self, name: String, hash: [u8; 32]) -> Result<(), RepoError> {
+    pub(crate) async fn hashed(self, name: String, hash: [u8; 32]) -> Result<()> {
         self.verify(Copies::fetch(&self.shared.site, name).await, |name, bytes| verify_hash(name, bytes, hash)).await
     }
 
@@ -100,8 +100,8 @@ impl<'a> Verifier<'a> {
         prefix: &str,
         none: &'static str,
         objects: Vec<Copies>,
-        decode: impl Fn(&str, &Bytes) -> Result<T, RepoError>,
-    ) -> Result<Vec<T>, RepoError> {
+        decode: impl Fn(&str, &Bytes) -> Result<T>,
+    ) -> Result<Vec<T>> {
         let mut intact = Vec::new();
         for copies in objects {
             let name = copies.name.clone();
@@ -117,11 +117,7 @@ impl<'a> Verifier<'a> {
         Ok(intact)
     }
 
-    async fn verify<T>(
-        self,
-        copies: Copies,
-        decode: impl Fn(&str, &Bytes) -> Result<T, RepoError>,
-    ) -> Result<T, RepoError> {
+    async fn verify<T>(self, copies: Copies, decode: impl Fn(&str, &Bytes) -> Result<T>) -> Result<T> {
         let Shared { site, damage, .. } = self.shared;
         let missing = copies.missing().filter(|_| self.repairs != Repairs::Nothing);
         let replaces = self.repairs == Repairs::MissingAndCorrupt;

@@ -4,11 +4,11 @@ use std::cmp::Ordering;
 
 use types::Epoch;
 
-use crate::RepoError;
 use crate::format::object::FooterCursor;
 use crate::sort::{Merge, Source, SpillReader};
 use crate::tables::rows::{ObjectNumber, Row};
 use crate::tables::run::RunCursor;
+use crate::{RepoError, Result};
 
 /// A merge of rows, ordered by key, `from` and `seq`.
 pub(crate) type RowMerge<R> = Merge<RowSource<R>>;
@@ -40,7 +40,7 @@ impl<R: Row> Source for RowSource<R> {
         (a.key(), Row::from(a), a.seq()).cmp(&(b.key(), Row::from(b), b.seq()))
     }
 
-    async fn next(&mut self) -> Result<Option<R>, RepoError> {
+    async fn next(&mut self) -> Result<Option<R>> {
         match self {
             Self::Run(rows) => rows.next().await,
             Self::Footer(footer) => footer.next().await,
@@ -51,7 +51,7 @@ impl<R: Row> Source for RowSource<R> {
 }
 
 impl<R: Row> NumberedFooter<R> {
-    async fn next(&mut self) -> Result<Option<R>, RepoError> {
+    async fn next(&mut self) -> Result<Option<R>> {
         let Some(mut row) = self.cursor.next().await? else { return Ok(None) };
         if let Some((from, seq)) = row.version_mut() {
             *from = self.from.unwrap_or(*from);
@@ -79,7 +79,7 @@ impl<R: Row> NumberedFooter<R> {
 
 impl<R: Row> RowMerge<R> {
     /// Returns the last row of the next key and epoch. A work unit that ran twice leaves duplicate rows in two objects.
-    pub(crate) async fn next_deduplicated(&mut self) -> Result<Option<R>, RepoError> {
+    pub(crate) async fn next_deduplicated(&mut self) -> Result<Option<R>> {
         while let Some(row) = self.next().await? {
             if self.peek().is_none_or(|next| next.key() != row.key() || Row::from(next) != Row::from(&row)) {
                 return Ok(Some(row));

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use crate::repository::backup::{Access, RunSet};
 use crate::tables::rows::{BlockRow, EntryRow, ExtentRow, InodeRow, ObjectRow, Row};
 use crate::tables::run::TableWriter;
-use crate::{CoalesceContext, RepoError, Repository, RunOptions, RunReference, Writer};
+use crate::{CoalesceContext, Repository, Result, RunOptions, RunReference, Writer};
 
 /// Sequences per table that compaction leaves. A lookup costs a request for each, and one for the newest backup's.
 const SEQUENCES_MAX: usize = 5;
@@ -27,7 +27,7 @@ pub async fn compact(
     writer: Writer,
     mut runs: Vec<RunReference>,
     options: RunOptions,
-) -> Result<Vec<RunReference>, RepoError> {
+) -> Result<Vec<RunReference>> {
     compact_table::<InodeRow>(&context, writer, &mut runs, options).await?;
     compact_table::<EntryRow>(&context, writer, &mut runs, options).await?;
     compact_table::<ExtentRow>(&context, writer, &mut runs, options).await?;
@@ -41,7 +41,7 @@ async fn compact_table<R: Row>(
     mut writer: Writer,
     runs: &mut Vec<RunReference>,
     options: RunOptions,
-) -> Result<(), RepoError> {
+) -> Result<()> {
     let mut sequences = sequences(runs.iter().filter(|run| run.table == R::TABLE));
     while sequences.len() > SEQUENCES_MAX {
         let sizes: Vec<u64> = sequences.iter().map(|sequence| rows(sequence)).collect();
@@ -98,7 +98,7 @@ async fn merge<R: Row>(
     writer: Writer,
     inputs: &[RunReference],
     options: RunOptions,
-) -> Result<Vec<RunReference>, RepoError> {
+) -> Result<Vec<RunReference>> {
     let repository = Repository::with_keys(context.site, context.repository, context.keys);
     let inputs = RunSet::new(inputs.to_vec(), None);
     let mut rows = inputs.merge::<R>(&repository.shared, &[], Access::Scan).await?;

@@ -13,7 +13,7 @@ use crate::requests::{REQUESTS_MAX, try_all};
 use crate::sort::{Sorted, Sorter, SpillDir};
 use crate::{
     BlockRow, CoalesceContext, CoalesceOptions, Coalesced, Head, KeyedDigest, Location, ObjectNumber, ObjectSummary,
-    Presence, RepoError,
+    Presence, RepoError, Result,
 };
 
 /// Memory limit of the sort, in bytes.
@@ -25,7 +25,7 @@ pub struct Resumable(pub(super) Vec<ObjectSummary>);
 
 impl Resumable {
     /// Selects those objects that were written after the last prune commit of `head`, and that the site still lists.
-    pub async fn new(site: &Site, reports: &[ObjectReport], head: Option<&Head>) -> Result<Self, RepoError> {
+    pub async fn new(site: &Site, reports: &[ObjectReport], head: Option<&Head>) -> Result<Self> {
         let pruned = head.and_then(Head::last_prune).map(|prune| prune.writer);
         let mut objects = summaries(reports)?;
         objects.retain(|object| Some(object.writer) > pruned);
@@ -40,7 +40,7 @@ impl Resumable {
     }
 
     /// Reads the blocks of all objects whose footers are readable.
-    pub async fn blocks(&self, context: CoalesceContext<'_>) -> Result<Sorted<(KeyedDigest, Location)>, RepoError> {
+    pub async fn blocks(&self, context: CoalesceContext<'_>) -> Result<Sorted<(KeyedDigest, Location)>> {
         let mut blocks = Sorter::new(&SpillDir::cleared(context.files, context.dir).await?, MEMORY);
         let copies = &Footers::list(context.site, &self.0).await?;
         let read = |object: ObjectSummary| async move {
@@ -69,7 +69,7 @@ impl Resumable {
         context: CoalesceContext<'_>,
         writer: Writer,
         own: &[ObjectReport],
-    ) -> Result<Coalesced, RepoError> {
+    ) -> Result<Coalesced> {
         let mut objects = summaries(own)?;
         let footers = Footers::list(context.site, &[self.0.as_slice(), objects.as_slice()].concat()).await?;
         if !self.0.is_empty() {
@@ -92,7 +92,7 @@ impl Resumable {
 }
 
 /// Returns those of `objects` that a listing does not show with their size.
-async fn unlisted(site: &Site, objects: &[ObjectSummary]) -> Result<BTreeSet<Writer>, RepoError> {
+async fn unlisted(site: &Site, objects: &[ObjectSummary]) -> Result<BTreeSet<Writer>> {
     let sizes = objects.iter().map(|object| (object.writer, object.size)).collect();
     Ok(Presence::of(site, sizes).await?.unlisted)
 }

@@ -13,9 +13,9 @@ use super::aead::NONCE_LENGTH;
 use super::hex_array::Hex;
 use super::hpke::public_key;
 use super::{PassphraseCost, PrivateKey, ReaderKeys, Sealer, Secret};
-use crate::RepoError;
 use crate::format::json;
 use crate::names::Name;
+use crate::{RepoError, Result};
 
 /// Key object format version.
 pub(crate) const VERSION: u32 = 2;
@@ -63,12 +63,7 @@ impl KeyObject {
     ///
     /// # Errors
     /// [`RepoError::ShortPassphrase`], or [`RepoError::Limit`] if the cost is out of bounds.
-    pub fn create(
-        repository: RepositoryId,
-        passphrase: &str,
-        cost: PassphraseCost,
-        seed: &Seed,
-    ) -> Result<NewKeys, RepoError> {
+    pub fn create(repository: RepositoryId, passphrase: &str, cost: PassphraseCost, seed: &Seed) -> Result<NewKeys> {
         let private = PrivateKey::new(Secret::random(seed));
         let object = Self::wrap(&private, repository, passphrase, cost, seed)?;
         Ok(NewKeys { keys: ReaderKeys::derive(private), object })
@@ -81,7 +76,7 @@ impl KeyObject {
         passphrase: &str,
         cost: PassphraseCost,
         seed: &Seed,
-    ) -> Result<Self, RepoError> {
+    ) -> Result<Self> {
         if passphrase.chars().count() < PASSPHRASE_LENGTH_MIN {
             return Err(RepoError::ShortPassphrase { min: PASSPHRASE_LENGTH_MIN });
         }
@@ -116,7 +111,7 @@ impl KeyObject {
     ///
     /// # Errors
     /// [`RepoError::WrongPassphrase`] or [`RepoError::Damaged`].
-    pub fn open_with_passphrase(&self, name: &str, passphrase: &str) -> Result<ReaderKeys, RepoError> {
+    pub fn open_with_passphrase(&self, name: &str, passphrase: &str) -> Result<ReaderKeys> {
         let wrapped = &self.passphrase;
         let key = wrapped.argon2id.derive(passphrase, &wrapped.salt.0);
         let key = key.ok_or_else(|| RepoError::damaged(name, "passphrase cost is out of bounds"))?;
@@ -134,12 +129,12 @@ impl KeyObject {
     }
 
     /// Decodes the output of [`KeyObject::encode`]. `name` is only for errors.
-    pub fn parse(name: &str, bytes: &[u8]) -> Result<Self, RepoError> {
+    pub fn parse(name: &str, bytes: &[u8]) -> Result<Self> {
         json::decode(name, bytes, VERSION, "invalid key object")
     }
 
     /// Decodes the output of [`KeyObject::encode`] and verifies the checksum in `name`.
-    pub fn decode(name: &str, bytes: &[u8]) -> Result<Self, RepoError> {
+    pub fn decode(name: &str, bytes: &[u8]) -> Result<Self> {
         let object = Self::parse(name, bytes)?;
         match name.parse() {
             Ok(Name::Keys { checksum: expected, .. }) if expected == checksum(bytes) => Ok(object),

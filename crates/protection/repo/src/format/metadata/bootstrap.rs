@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 use site::Site;
 use types::RepositoryId;
 
-use crate::RepoError;
 use crate::format::json;
 use crate::mirror::{self, DamageLog};
 use crate::names::BOOTSTRAP_NAME;
+use crate::{RepoError, Result};
 
 /// Repository format version.
 pub(crate) const VERSION: u32 = 1;
@@ -34,7 +34,7 @@ impl Bootstrap {
     }
 
     /// Decodes the output of [`Bootstrap::encode`].
-    pub fn decode(bytes: &[u8]) -> Result<Self, RepoError> {
+    pub fn decode(bytes: &[u8]) -> Result<Self> {
         json::decode(BOOTSTRAP_NAME, bytes, VERSION, "invalid bootstrap object")
     }
 
@@ -42,12 +42,12 @@ impl Bootstrap {
     ///
     /// # Errors
     /// [`RepoError::Foreign`] if it holds another one. Also fails if neither copy is intact or a site request fails.
-    pub async fn confirm(self, site: &Site) -> Result<(), RepoError> {
+    pub async fn confirm(self, site: &Site) -> Result<()> {
         let read = |copy: String| async move { self.verify(&mirror::get(site, &copy).await?) };
         mirror::read_either(site, BOOTSTRAP_NAME, &DamageLog::default(), read).await
     }
 
-    pub(crate) fn verify(self, bytes: &[u8]) -> Result<(), RepoError> {
+    pub(crate) fn verify(self, bytes: &[u8]) -> Result<()> {
         let found = Self::decode(bytes)?.repository;
         let expected = self.repository;
         if found == expected {

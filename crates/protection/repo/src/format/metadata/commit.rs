@@ -15,7 +15,7 @@ use crate::format::metadata::sealed::Kind;
 use crate::mirror::{self};
 use crate::names::{Name, Writer};
 use crate::repository::Shared;
-use crate::{ManifestReference, RepoError, WriterKeys};
+use crate::{ManifestReference, RepoError, Result, WriterKeys};
 
 /// Commit format version.
 pub const COMMIT_VERSION: u8 = 4;
@@ -89,14 +89,14 @@ impl Commit {
     }
 
     /// Reads whichever copy of a commit is intact, and records a damaged one.
-    pub(crate) async fn read(shared: &Shared, name: &str) -> Result<OpenedCommit, RepoError> {
+    pub(crate) async fn read(shared: &Shared, name: &str) -> Result<OpenedCommit> {
         let read =
             |copy: String| async move { Self::open_as_parent(shared, name, &mirror::get(&shared.site, &copy).await?) };
         mirror::read_either(&shared.site, name, &shared.damage, read).await
     }
 
     /// Like [`Self::open`], but also returns the reference for its child.
-    pub(crate) fn open_as_parent(shared: &Shared, name: &str, bytes: &[u8]) -> Result<OpenedCommit, RepoError> {
+    pub(crate) fn open_as_parent(shared: &Shared, name: &str, bytes: &[u8]) -> Result<OpenedCommit> {
         let commit = Self::open(name, shared.id, &shared.keys, bytes)?;
         let reference = commit.as_parent(bytes);
         Ok((commit, reference))
@@ -111,7 +111,7 @@ impl Commit {
     ///
     /// # Errors
     /// [`RepoError::Limit`] if it exceeds 64 MiB.
-    pub fn seal(&self, keys: &WriterKeys, seed: &Seed) -> Result<Bytes, RepoError> {
+    pub fn seal(&self, keys: &WriterKeys, seed: &Seed) -> Result<Bytes> {
         let plain = encoding::encode(self);
         KIND.seal(&self.name().to_string(), self.repository, keys, seed, &plain)
     }
@@ -121,7 +121,7 @@ impl Commit {
     /// # Errors
     /// [`RepoError::Damaged`] (also if the contents do not match `name`), [`RepoError::Version`] or
     /// [`RepoError::Foreign`].
-    pub fn open(name: &str, repository: RepositoryId, keys: &WriterKeys, bytes: &[u8]) -> Result<Self, RepoError> {
+    pub fn open(name: &str, repository: RepositoryId, keys: &WriterKeys, bytes: &[u8]) -> Result<Self> {
         let plain = KIND.open(name, repository, keys, bytes)?;
         let commit: Self =
             encoding::decode(&plain).map_err(|error| RepoError::undecodable(name, &error, "malformed commit"))?;

@@ -9,7 +9,7 @@ use super::manifest::StoredManifest;
 use crate::names::{Name, Writer};
 use crate::repository::Shared;
 use crate::{
-    BackupInfo, Commit, CommitKind, HeadCopy, Manifest, ManifestReference, ParentReference, RepoError, Repository,
+    BackupInfo, Commit, CommitKind, HeadCopy, Manifest, ManifestReference, ParentReference, Repository, Result,
     WriterKeys,
 };
 
@@ -45,23 +45,23 @@ pub struct NewCommit<'a> {
 
 impl Head {
     /// Reads the commit `name` and its manifest.
-    pub async fn read(repository: &Repository, name: &str) -> Result<Self, RepoError> {
+    pub async fn read(repository: &Repository, name: &str) -> Result<Self> {
         let opened = Commit::read(&repository.shared, name).await?;
         Self::of_commit(&repository.shared, opened).await
     }
 
     /// Reads the manifest of a commit that is prepared, and may not be at the site yet.
-    pub async fn prepared(repository: &Repository, ticket: &CommitTicket) -> Result<Self, RepoError> {
+    pub async fn prepared(repository: &Repository, ticket: &CommitTicket) -> Result<Self> {
         let opened = Commit::open_as_parent(&repository.shared, &ticket.commit.name, &ticket.bytes)?;
         Self::of_commit(&repository.shared, opened).await
     }
 
-    pub(crate) async fn of_commit(shared: &Shared, opened: OpenedCommit) -> Result<Self, RepoError> {
+    pub(crate) async fn of_commit(shared: &Shared, opened: OpenedCommit) -> Result<Self> {
         Self::with_copy(shared, opened, &HeadCopy::default()).await
     }
 
     /// Takes each manifest from `copy` if that has it, and else from the site.
-    pub(crate) async fn with_copy(shared: &Shared, opened: OpenedCommit, copy: &HeadCopy) -> Result<Self, RepoError> {
+    pub(crate) async fn with_copy(shared: &Shared, opened: OpenedCommit, copy: &HeadCopy) -> Result<Self> {
         let (commit, reference) = opened;
         let read = |manifest: ManifestReference| async move {
             match copy.get(&manifest.name().to_string()) {
@@ -157,7 +157,7 @@ impl<'a> NewCommit<'a> {
     ///
     /// # Errors
     /// The manifest exceeds 64 MiB, or a site request failed.
-    pub async fn prepare(self, site: &Site, keys: &WriterKeys, seed: &Seed) -> Result<CommitTicket, RepoError> {
+    pub async fn prepare(self, site: &Site, keys: &WriterKeys, seed: &Seed) -> Result<CommitTicket> {
         let number = self.number();
         let Self { mut manifest, parent, repository, writer, kind, time } = self;
         manifest.backups.retain(|backup| !manifest.voids.contains(&backup.epoch));

@@ -16,7 +16,7 @@ use crate::format::metadata::sealed::Kind;
 use crate::mirror::{self};
 use crate::names::{Name, ObjectNumber, Writer};
 use crate::repository::Shared;
-use crate::{RepoError, RunReference, SoftDelete};
+use crate::{RepoError, Result, RunReference, SoftDelete};
 
 /// Manifest format version.
 pub const MANIFEST_VERSION: u8 = 3;
@@ -196,7 +196,7 @@ impl ManifestReference {
 
 impl StoredManifest {
     /// Reads whichever copy is intact. Also returns its sealed bytes.
-    pub(crate) async fn read(shared: &Shared, reference: ManifestReference) -> Result<(Self, Bytes), RepoError> {
+    pub(crate) async fn read(shared: &Shared, reference: ManifestReference) -> Result<(Self, Bytes)> {
         let read = |copy: String| async move {
             let bytes = mirror::get(&shared.site, &copy).await?;
             Ok((Self::open(shared, reference, &bytes)?, bytes))
@@ -205,18 +205,18 @@ impl StoredManifest {
     }
 
     /// Verifies and decrypts the sealed bytes.
-    pub(crate) fn open(shared: &Shared, reference: ManifestReference, bytes: &[u8]) -> Result<Self, RepoError> {
+    pub(crate) fn open(shared: &Shared, reference: ManifestReference, bytes: &[u8]) -> Result<Self> {
         let name = &reference.name().to_string();
         verify_hash(name, bytes, reference.hash)?;
         Self::decode(name, &KIND.open(name, shared.id, &shared.keys, bytes)?)
     }
 
-    pub(crate) fn decode(name: &str, plain: &[u8]) -> Result<Self, RepoError> {
+    pub(crate) fn decode(name: &str, plain: &[u8]) -> Result<Self> {
         encoding::decode(plain).map_err(|error| RepoError::undecodable(name, &error, "malformed manifest"))
     }
 
     /// Uploads both copies.
-    pub(super) async fn put(&self, to: &Shared, writer: Writer, seed: &Seed) -> Result<ManifestReference, RepoError> {
+    pub(super) async fn put(&self, to: &Shared, writer: Writer, seed: &Seed) -> Result<ManifestReference> {
         let name = Name::Manifest(writer).to_string();
         let plain = encoding::encode(self);
         let bytes = KIND.seal(&name, to.id, &to.keys, seed, &plain)?;

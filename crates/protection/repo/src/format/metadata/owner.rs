@@ -5,9 +5,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::{ClusterId, Generation, RepositoryId};
 
-use crate::RepoError;
 use crate::format::json;
 use crate::names::Name;
+use crate::{RepoError, Result};
 
 /// Owner object format version.
 pub(crate) const VERSION: u32 = 1;
@@ -46,7 +46,7 @@ impl OwnerObject {
     /// # Errors
     /// [`RepoError::Damaged`] (also if the contents do not match `name`), [`RepoError::Version`] or
     /// [`RepoError::Foreign`].
-    pub fn decode(name: &str, bytes: &[u8], repository: RepositoryId) -> Result<Self, RepoError> {
+    pub fn decode(name: &str, bytes: &[u8], repository: RepositoryId) -> Result<Self> {
         let owner: Self = json::decode(name, bytes, VERSION, "invalid owner object")?;
         if owner.repository != repository {
             let name = name.to_owned();

@@ -16,8 +16,8 @@ use runtime::Seed;
 use types::RepositoryId;
 use uuid::Uuid;
 
-use crate::RepoError;
 use crate::format::keys::{Sealer, WriterKeys, derive};
+use crate::{RepoError, Result};
 
 const HEADER_LENGTH: usize = 1 + 7 + 16 + 16 + 4;
 const NONCE: [u8; 12] = [0; 12];
@@ -40,7 +40,7 @@ impl Kind {
         keys: &WriterKeys,
         seed: &Seed,
         plain: &[u8],
-    ) -> Result<Bytes, RepoError> {
+    ) -> Result<Bytes> {
         let length = u32::try_from(plain.len()).ok().filter(|_| plain.len() <= LENGTH_MAX);
         let length = length.ok_or_else(|| RepoError::Limit { name: name.to_owned(), limit: "64 MiB" })?;
         let salt: [u8; 16] = seed.bytes();
@@ -62,7 +62,7 @@ impl Kind {
         repository: RepositoryId,
         keys: &WriterKeys,
         bytes: &[u8],
-    ) -> Result<Vec<u8>, RepoError> {
+    ) -> Result<Vec<u8>> {
         let damaged = |reason| RepoError::damaged(name, reason);
         let (header, payload) = bytes.split_first_chunk::<HEADER_LENGTH>().ok_or_else(|| damaged("truncated"))?;
         let [version, rest @ ..] = header;

@@ -13,7 +13,7 @@ use crate::format::metadata::manifest::StateReference;
 use crate::format::metadata::sealed::Kind;
 use crate::mirror::{self, DamageLog};
 use crate::names::{Name, STATE_PREFIX, Writer};
-use crate::{BackupInfo, JournalCursor, Listed, RepoError, Repository};
+use crate::{BackupInfo, JournalCursor, Listed, Repository, Result};
 
 const KIND: Kind = Kind { magic: b"HFstate", version: 1, purpose: "holdfast repository state v1" };
 
@@ -53,7 +53,7 @@ impl Omission {
 impl<S> Repository<S> {
     /// Returns what the cluster lacked when it made a backup. A manifest cannot say that, since earlier releases would
     /// reject it. A configuration that is lost counts as having none.
-    pub async fn omissions(&self, backup: &BackupInfo) -> Result<BTreeSet<Omission>, RepoError> {
+    pub async fn omissions(&self, backup: &BackupInfo) -> Result<BTreeSet<Omission>> {
         #[derive(Deserialize)]
         struct Saved {
             omissions: BTreeSet<Omission>,
@@ -73,12 +73,12 @@ impl<S> Repository<S> {
     }
 
     /// Reads and decrypts whichever copy of a configuration is intact.
-    pub async fn read_state(&self, state: StateReference) -> Result<Vec<u8>, RepoError> {
+    pub async fn read_state(&self, state: StateReference) -> Result<Vec<u8>> {
         self.read_state_of(state.writer).await
     }
 
     /// Like [`Self::read_state`], for a configuration that no commit needs to refer to.
-    pub async fn read_state_of(&self, writer: Writer) -> Result<Vec<u8>, RepoError> {
+    pub async fn read_state_of(&self, writer: Writer) -> Result<Vec<u8>> {
         let name = &Name::State(writer).to_string();
         let read = |copy: String| async move {
             KIND.open(name, self.id(), self.keys(), &mirror::get(self.site(), &copy).await?)
@@ -89,8 +89,8 @@ impl<S> Repository<S> {
     /// Compresses, encrypts and uploads a configuration. Returns the reference to store in the commit.
     ///
     /// # Errors
-    /// [`RepoError::Limit`] if it exceeds 64 MiB, or a site request failed.
-    pub async fn write_state(&self, writer: Writer, seed: &Seed, plain: &[u8]) -> Result<StateReference, RepoError> {
+    /// [`RepoError::Limit`](crate::RepoError::Limit) if it exceeds 64 MiB, or a site request failed.
+    pub async fn write_state(&self, writer: Writer, seed: &Seed, plain: &[u8]) -> Result<StateReference> {
         let name = Name::State(writer).to_string();
         let bytes = KIND.seal(&name, self.id(), self.keys(), seed, plain)?;
         let reference = StateReference { writer, size: bytes.len() as u64, hash: *blake3::hash(&bytes).as_bytes() };
@@ -104,7 +104,7 @@ impl Repository<Listed> {
     ///
     /// Those of a cluster that was replaced before the last backup are left out.
     #[runtime::boxed]
-    pub async fn interim_states(&self) -> Result<Vec<Writer>, RepoError> {
+    pub async fn interim_states(&self) -> Result<Vec<Writer>> {
         let backups = self.backups();
         let generation = backups.iter().map(|backup| JournalCursor::at(backup).interval.journal.generation).max();
         let mut policies = BTreeSet::new();

@@ -13,7 +13,7 @@ use super::{CopiedSlot, OpenedSlot, SlotKey};
 use crate::names::Name;
 use crate::requests::confirming_damage;
 use crate::tables::rows::{Location, MemberCodec, ObjectRow};
-use crate::{PrivateKey, RepoError, WriterKeys};
+use crate::{PrivateKey, RepoError, Result, WriterKeys};
 
 /// Everything needed to read a block, besides a key. It holds no secret, and is valid until a prune repacks the
 /// object.
@@ -37,7 +37,7 @@ impl BlockAddress {
     }
 
     /// Downloads the slot that holds the block.
-    pub async fn fetch_slot(&self, site: &Site) -> Result<SealedSlot, RepoError> {
+    pub async fn fetch_slot(&self, site: &Site) -> Result<SealedSlot> {
         if !self.location.is_within_limits() {
             return Err(RepoError::damaged(self.name(), "slot is larger than the format allows"));
         }
@@ -46,7 +46,7 @@ impl BlockAddress {
     }
 
     /// Returns what [`SealedSlot::key`] would be. That costs two small requests if a prune wrote the object, and else none.
-    pub async fn slot_key(&self, site: &Site) -> Result<SlotKey, RepoError> {
+    pub async fn slot_key(&self, site: &Site) -> Result<SlotKey> {
         if !self.object.number.is_repacked() {
             return Ok(SlotKey::of(&self.object));
         }
@@ -66,12 +66,12 @@ impl BlockAddress {
         CopiedSlot::key_in(&self.object, start).unwrap_or_else(|| SlotKey::of(&self.object))
     }
 
-    async fn fetch(&self, site: &Site, range: Range<u64>) -> Result<Bytes, RepoError> {
+    async fn fetch(&self, site: &Site, range: Range<u64>) -> Result<Bytes> {
         site.get_range(&self.name(), range).await.map_err(|error| RepoError::missing(error, "a block"))
     }
 
     /// Verifies the block in its slot, and returns it in the block store's encoding. Blocks.
-    pub fn extract(&self, slot: &OpenedSlot, digest: &Digest, keys: &WriterKeys) -> Result<Bytes, RepoError> {
+    pub fn extract(&self, slot: &OpenedSlot, digest: &Digest, keys: &WriterKeys) -> Result<Bytes> {
         let damaged = |reason: &'static str| RepoError::damaged(self.name(), reason);
         let plain = slot.member(&self.location, &keys.keyed(digest), keys).map_err(damaged)?;
         let stored = match self.location.codec {
@@ -98,7 +98,7 @@ pub struct SealedSlot {
 
 impl SealedSlot {
     /// Decrypts the slot, given its key as it is wrapped to `private`. Blocks.
-    pub fn open(&self, id: RepositoryId, key: &SlotKey, private: &PrivateKey) -> Result<OpenedSlot, RepoError> {
+    pub fn open(&self, id: RepositoryId, key: &SlotKey, private: &PrivateKey) -> Result<OpenedSlot> {
         open_slot(&self.address.object, id, &key.unwrap(id, private)?, self.address.location.slot, &self.bytes)
     }
 }

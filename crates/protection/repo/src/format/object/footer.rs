@@ -11,7 +11,7 @@ use super::reader::ObjectReader;
 use crate::format::keys::{Sealer, WriterKeys, derive};
 use crate::requests::slice_of_tail;
 use crate::tables::rows::Row;
-use crate::{RepoError, Table};
+use crate::{RepoError, Result, Table};
 
 /// A page is closed once its plaintext reaches this many bytes.
 const PAGE_LENGTH: usize = 64 << 10;
@@ -167,7 +167,7 @@ impl<R: Row> FooterCursor<R> {
         }
     }
 
-    pub(crate) async fn next(&mut self) -> Result<Option<R>, RepoError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<R>> {
         loop {
             if let Some(row) = self.rows.next() {
                 return Ok(Some(row));
@@ -182,12 +182,12 @@ impl<R: Row> FooterCursor<R> {
         }
     }
 
-    async fn rows_of(&mut self, index: u32, page: &PagePlace) -> Result<Vec<R>, RepoError> {
+    async fn rows_of(&mut self, index: u32, page: &PagePlace) -> Result<Vec<R>> {
         let sealed = self.sealed(page).await?;
         self.key.open_page(index, page, &sealed).map_err(|reason| RepoError::damaged(self.reader.name(), reason))
     }
 
-    async fn sealed(&mut self, page: &PagePlace) -> Result<Bytes, RepoError> {
+    async fn sealed(&mut self, page: &PagePlace) -> Result<Bytes> {
         if self.buffered(page).is_none() {
             let end_of = |page: &PagePlace| page.offset.saturating_add(u64::from(page.sealed_length));
             let limit = page.offset.saturating_add(self.read_ahead);

@@ -7,7 +7,7 @@ use super::{CopiedSlot, SlotKey};
 use crate::format::keys::{PrivateKey, Secret};
 use crate::names::Name;
 use crate::tables::rows::{Location, ObjectRow};
-use crate::{KeyedDigest, RepoError, WriterKeys};
+use crate::{KeyedDigest, RepoError, Result, WriterKeys};
 
 /// The unwrapped key of one upload object, which decrypts its slots.
 #[derive(Debug)]
@@ -22,14 +22,14 @@ pub struct ObjectKey {
 
 impl ObjectKey {
     /// Unwraps an object's key.
-    pub fn unwrap(row: &ObjectRow, repository: RepositoryId, private: &PrivateKey) -> Result<Self, RepoError> {
+    pub fn unwrap(row: &ObjectRow, repository: RepositoryId, private: &PrivateKey) -> Result<Self> {
         let name = Name::Object(row.writer).to_string();
         let key = SlotKey::of(row).unwrap(repository, private)?;
         Ok(Self { name, row: row.clone(), repository, key, private: private.clone() })
     }
 
     /// Decrypts a sealed slot.
-    pub fn open(&self, slot: u32, sealed: &[u8]) -> Result<OpenedSlot, RepoError> {
+    pub fn open(&self, slot: u32, sealed: &[u8]) -> Result<OpenedSlot> {
         let copied = CopiedSlot::key_in(&self.row, sealed).map(|key| key.unwrap(self.repository, &self.private));
         let copied =
             copied.transpose().map_err(|_| RepoError::damaged(&self.name, "cannot unwrap a copied slot's key"))?;
@@ -43,7 +43,7 @@ impl ObjectKey {
         location: &Location,
         digest: &KeyedDigest,
         keys: &WriterKeys,
-    ) -> Result<bytes::Bytes, RepoError> {
+    ) -> Result<bytes::Bytes> {
         slot.member(location, digest, keys).map_err(|reason| RepoError::damaged(&self.name, reason))
     }
 }
@@ -56,7 +56,7 @@ pub(super) fn open_slot(
     key: &Secret,
     slot: u32,
     sealed: &[u8],
-) -> Result<OpenedSlot, RepoError> {
+) -> Result<OpenedSlot> {
     let opened = match CopiedSlot::decode(sealed) {
         Some(copied) if object.number.is_repacked() => copied.open(key),
         Some(_) => Err("copied slot in an object that no prune wrote"),

@@ -12,7 +12,7 @@ use super::trailer::{STRIPE_LENGTH, Trailer};
 use crate::names::{Name, Writer};
 use crate::requests::{confirming_damage, slice_of_tail};
 use crate::tables::rows::{ObjectNumber, ObjectRow};
-use crate::{RepoError, WriterKeys};
+use crate::{RepoError, Result, WriterKeys};
 
 /// Stripes fetched per request by [`ObjectReader::check`].
 const STRIPES_PER_READ: usize = 8;
@@ -31,7 +31,7 @@ pub struct ObjectReader {
 }
 
 /// Reads a range of an object. From the offset `copy` on, it reads the copy of the footer instead.
-async fn fetch(site: &Site, writer: Writer, copy: Option<u64>, range: Range<u64>) -> Result<Bytes, RepoError> {
+async fn fetch(site: &Site, writer: Writer, copy: Option<u64>, range: Range<u64>) -> Result<Bytes> {
     let bytes = match copy.and_then(|copy| Some(range.start.checked_sub(copy)?..range.end.checked_sub(copy)?)) {
         Some(range) => site.get_range(&Name::Footer(writer).to_string(), range).await,
         None => site.get_range(&Name::Object(writer).to_string(), range).await,
@@ -41,7 +41,7 @@ async fn fetch(site: &Site, writer: Writer, copy: Option<u64>, range: Range<u64>
 
 impl ObjectReader {
     /// Reads an object's trailer. Needs no key.
-    pub async fn open(site: &Site, writer: Writer, repository: RepositoryId) -> Result<Self, RepoError> {
+    pub async fn open(site: &Site, writer: Writer, repository: RepositoryId) -> Result<Self> {
         let open = || async move {
             let size = site.size(&Name::Object(writer).to_string()).await;
             let size = size.map_err(|error| RepoError::missing(error, "a commit"))?;
@@ -57,7 +57,7 @@ impl ObjectReader {
         repository: RepositoryId,
         size: u64,
         read_ahead: u64,
-    ) -> Result<Self, RepoError> {
+    ) -> Result<Self> {
         Box::pin(confirming_damage(site, || Self::open_once(site, writer, repository, size, read_ahead, None))).await
     }
 
@@ -69,7 +69,7 @@ impl ObjectReader {
         size: u64,
         read_ahead: u64,
         copy: Option<u64>,
-    ) -> Result<Self, RepoError> {
+    ) -> Result<Self> {
         let name = Name::Object(writer).to_string();
         let short = || RepoError::damaged(&name, "too short to hold a trailer");
         let trailer_start = size.checked_sub(Trailer::length_for(size)).ok_or_else(short)?;
@@ -106,7 +106,7 @@ impl ObjectReader {
     }
 
     /// Verifies the CRC of every stripe and returns the object's BLAKE3. Needs no key.
-    pub async fn check(&self) -> Result<[u8; 32], RepoError> {
+    pub async fn check(&self) -> Result<[u8; 32]> {
         let mut hasher = blake3::Hasher::new();
         let body = self.trailer.body_length();
         let mut offset = 0;
@@ -120,12 +120,12 @@ impl ObjectReader {
     }
 
     /// Like [`Self::check`], but also verifies the object's BLAKE3.
-    pub(crate) async fn check_hash(&self, expected: [u8; 32]) -> Result<(), RepoError> {
+    pub(crate) async fn check_hash(&self, expected: [u8; 32]) -> Result<()> {
         if self.check().await? == expected { Ok(()) } else { Err(RepoError::damaged(&self.name, "hash mismatch")) }
     }
 
     /// Reads a range and verifies the CRCs of the stripes that it touches. Also returns the number of bytes fetched.
-    pub(crate) async fn read_checked(&self, range: Range<u64>) -> Result<(Bytes, u64), RepoError> {
+    pub(crate) async fn read_checked(&self, range: Range<u64>) -> Result<(Bytes, u64)> {
         let stripe = STRIPE_LENGTH as u64;
         let start = range.start - range.start % stripe;
         let end = range.end.div_ceil(stripe).saturating_mul(stripe).min(self.trailer.body_length()).max(start);
@@ -142,7 +142,7 @@ impl ObjectReader {
     }
 
     /// Reads the directory of the footer.
-    pub(crate) async fn directory(&self, keys: &WriterKeys) -> Result<Directory, RepoError> {
+    pub(crate) async fn directory(&self, keys: &WriterKeys) -> Result<Directory> {
         let start = self.trailer.directory_offset;
         let open = |sealed: Bytes| {
             self.footer_key(keys).open_directory(&sealed).map_err(|reason| RepoError::damaged(&self.name, reason))
@@ -155,11 +155,7 @@ impl ObjectReader {
     }
 
     /// Reads a range and returns what `verify` makes of it. If that is damage, reads it again.
-    pub(crate) async fn read_verified<T>(
-        &self,
-        range: Range<u64>,
-        verify: impl Fn(Bytes) -> Result<T, RepoError>,
-    ) -> Result<T, RepoError> {
+    pub(crate) async fn read_verified<T>(&self, range: Range<u64>, verify: impl Fn(Bytes) -> Result<T>) -> Result<T> {
         match self.read(range.clone()).await.and_then(&verify) {
             Err(error) if error.is_damage() => {}
             result => return result,
@@ -174,7 +170,7 @@ impl ObjectReader {
     }
 
     /// Reads a range of the object.
-    pub(super) async fn read(&self, range: Range<u64>) -> Result<Bytes, RepoError> {
+    pub(super) async fn read(&self, range: Range<u64>) -> Result<Bytes> {
         if let Some(bytes) = slice_of_tail(&self.tail, self.trailer.length, &range) {
             return Ok(bytes);
         }
@@ -182,7 +178,7 @@ impl ObjectReader {
     }
 
     /// Returns the footer and the trailer as they are stored, and keeps them for later reads.
-    pub(crate) async fn load_footer(&mut self) -> Result<Bytes, RepoError> {
+    pub(crate) async fn load_footer(&mut self) -> Result<Bytes> {
         self.tail = self.read(self.trailer.footer_offset..self.trailer.length).await?;
         Ok(self.tail.clone())
     }

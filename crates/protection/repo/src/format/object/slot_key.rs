@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use types::{RepositoryId, encoding};
 
 use super::key::key_context;
-use crate::RepoError;
 use crate::format::keys::{PrivateKey, Secret, WrappedKey, unwrap_object_key, wrap_object_key};
 use crate::names::{Name, Writer};
 use crate::tables::rows::ObjectRow;
+use crate::{RepoError, Result};
 
 /// A wrapped key of some slots of an object: its own, or for copied slots that of the object that first held them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,23 +51,17 @@ impl SlotKey {
         private: &PrivateKey,
         public: &[u8; 32],
         seed: &Seed,
-    ) -> Result<Self, RepoError> {
+    ) -> Result<Self> {
         self.wrap(repository, &self.unwrap(repository, private)?, public, seed)
     }
 
-    pub(super) fn wrap(
-        &self,
-        repository: RepositoryId,
-        key: &Secret,
-        public: &[u8; 32],
-        seed: &Seed,
-    ) -> Result<Self, RepoError> {
+    pub(super) fn wrap(&self, repository: RepositoryId, key: &Secret, public: &[u8; 32], seed: &Seed) -> Result<Self> {
         let name = self.name();
         let wrapped = wrap_object_key(public, &key_context(repository, &self.salt, &name), key, seed);
         Ok(Self { wrapped: wrapped.map_err(|_| RepoError::WrongKey { name })?, ..*self })
     }
 
-    pub(super) fn unwrap(&self, repository: RepositoryId, private: &PrivateKey) -> Result<Secret, RepoError> {
+    pub(super) fn unwrap(&self, repository: RepositoryId, private: &PrivateKey) -> Result<Secret> {
         let name = self.name();
         let key = unwrap_object_key(private, &key_context(repository, &self.salt, &name), &self.wrapped);
         key.map_err(|_| RepoError::damaged(name, "cannot unwrap the object key"))

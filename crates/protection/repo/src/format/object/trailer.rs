@@ -21,8 +21,8 @@ use uuid::Uuid;
 
 use super::OBJECT_VERSION;
 use super::parts::Parts;
-use crate::RepoError;
 use crate::format::keys::WrappedKey;
+use crate::{RepoError, Result};
 
 /// Bytes covered by one CRC-32, regardless of block boundaries.
 pub const STRIPE_LENGTH: usize = 1 << 20;
@@ -83,7 +83,7 @@ impl Trailer {
     }
 
     /// Parses and validates the trailer of an object of `object_size` bytes.
-    pub(crate) fn parse(name: &str, object_size: u64, tail: &[u8]) -> Result<Self, RepoError> {
+    pub(crate) fn parse(name: &str, object_size: u64, tail: &[u8]) -> Result<Self> {
         let damaged = |reason| RepoError::damaged(name, reason);
         let (checked, end) = tail.split_last_chunk::<END_LENGTH>().ok_or_else(|| damaged("trailer is truncated"))?;
         let [version, magic @ ..] = end;

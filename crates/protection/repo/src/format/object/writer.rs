@@ -20,7 +20,7 @@ use crate::tables::rows::{
     BUNDLED_LENGTH_MAX, BlockRow, EntryRow, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location, MemberCodec,
     ObjectNumber, ObjectRow, Row, SLOT_LENGTH_MAX,
 };
-use crate::{RepoError, WriterKeys};
+use crate::{RepoError, Result, WriterKeys};
 
 const MAGIC: &[u8; 7] = b"HFobjct";
 /// Estimated size of a row in bytes, excluding names, link targets and extended attributes.
@@ -156,7 +156,7 @@ impl ObjectWriter {
         keys: &WriterKeys,
         seed: &Seed,
         options: ObjectOptions,
-    ) -> Result<Self, RepoError> {
+    ) -> Result<Self> {
         let name = Name::Object(writer).to_string();
         let key = Secret::random(seed);
         let salt = seed.bytes();
@@ -203,7 +203,7 @@ impl ObjectWriter {
     ///
     /// # Errors
     /// [`RepoError::Limit`] if the block exceeds the maximum slot size.
-    pub fn add_block(&mut self, block: &StoredBlock<'_>, is_bundled: bool) -> Result<Location, RepoError> {
+    pub fn add_block(&mut self, block: &StoredBlock<'_>, is_bundled: bool) -> Result<Location> {
         let member = self.member_key(block.identity, MemberCodec::Frames);
         if let Some(location) = self.members.get(&member) {
             return Ok(*location);
@@ -220,7 +220,7 @@ impl ObjectWriter {
     }
 
     /// Like [`Self::add_plain`], for data whose digest is not known, such as inline file data or a tail.
-    pub fn add_inline(&mut self, plain: &[u8]) -> Result<(KeyedDigest, Location), RepoError> {
+    pub fn add_inline(&mut self, plain: &[u8]) -> Result<(KeyedDigest, Location)> {
         self.add_uncompressed(block::digest(plain), plain)
     }
 
@@ -229,11 +229,11 @@ impl ObjectWriter {
     ///
     /// # Errors
     /// [`RepoError::Limit`] if the data exceeds the maximum slot size.
-    pub fn add_plain(&mut self, digest: Digest, plain: &[u8]) -> Result<Location, RepoError> {
+    pub fn add_plain(&mut self, digest: Digest, plain: &[u8]) -> Result<Location> {
         self.add_uncompressed(digest, plain).map(|(_, location)| location)
     }
 
-    fn add_uncompressed(&mut self, digest: Digest, plain: &[u8]) -> Result<(KeyedDigest, Location), RepoError> {
+    fn add_uncompressed(&mut self, digest: Digest, plain: &[u8]) -> Result<(KeyedDigest, Location)> {
         let identity = BlockIdentity { digest, plain_length: self.slot_length(plain.len())? };
         let member = self.member_key(identity, MemberCodec::Plain);
         if let Some(location) = self.members.get(&member) {
@@ -308,7 +308,7 @@ impl ObjectWriter {
     ///
     /// # Errors
     /// [`RepoError::Limit`] if two rows of a table have the same key or a row is too large.
-    pub fn finish(mut self) -> Result<SealedObject, RepoError> {
+    pub fn finish(mut self) -> Result<SealedObject> {
         self.seal_bundle(MemberCodec::Frames);
         self.seal_bundle(MemberCodec::Plain);
         let footer_offset = self.body.len();
@@ -355,7 +355,7 @@ impl ObjectWriter {
         }
     }
 
-    fn write_rows(&mut self, key: &FooterKey) -> Result<Directory, RepoError> {
+    fn write_rows(&mut self, key: &FooterKey) -> Result<Directory> {
         let Rows { mut inodes, mut entries, mut extents, .. } = std::mem::take(&mut self.rows);
         let located = |location: &mut Location| *location = resolve(&self.slots, *location);
         extents.iter_mut().filter_map(|row| row.extent.as_mut()).for_each(|extent| located(&mut extent.location));
@@ -373,7 +373,7 @@ impl ObjectWriter {
         Ok(Directory { slots: self.slots.clone(), pages, references: std::mem::take(&mut self.references) })
     }
 
-    fn slot_length(&self, length: usize) -> Result<u32, RepoError> {
+    fn slot_length(&self, length: usize) -> Result<u32> {
         let valid = u32::try_from(length).ok().filter(|_| length <= SLOT_LENGTH_MAX);
         valid.ok_or_else(|| self.limit("at most 8 MiB per slot"))
     }
@@ -469,7 +469,7 @@ fn resolve(slots: &[SlotPlace], location: Location) -> Location {
 }
 
 /// Sorts rows by key and rejects duplicate keys.
-fn sorted<'a, R: Row>(rows: &'a mut [R], name: &str) -> Result<&'a [R], RepoError> {
+fn sorted<'a, R: Row>(rows: &'a mut [R], name: &str) -> Result<&'a [R]> {
     rows.sort_by_cached_key(Row::key);
     let has_duplicate = rows.windows(2).any(|pair| matches!(pair, [a, b] if a.key() == b.key()));
     let limit = "one row per key in an object";
@@ -483,7 +483,7 @@ impl SealedObject {
     }
 
     /// Wraps the object's key to a second recipient.
-    pub fn wrap_key(&self, public: &[u8; 32], seed: &Seed) -> Result<SlotKey, RepoError> {
+    pub fn wrap_key(&self, public: &[u8; 32], seed: &Seed) -> Result<SlotKey> {
         SlotKey::of(&self.row).wrap(self.repository, &self.key, public, seed)
     }
 

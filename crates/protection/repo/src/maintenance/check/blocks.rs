@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::Check;
-use crate::RepoError;
+use crate::Result;
 use crate::format::object::{FooterCursor, ObjectKey, ObjectReader};
 use crate::tables::rows::{BlockRow, ObjectRow};
 
 impl Check<'_> {
     /// Decrypts every slot listed in the object's footer and verifies each block's digest.
-    pub(super) async fn blocks(&mut self, reader: &ObjectReader, row: &ObjectRow) -> Result<(), RepoError> {
+    pub(super) async fn blocks(&mut self, reader: &ObjectReader, row: &ObjectRow) -> Result<()> {
         let shared = &self.repository.shared;
         let Some(private) = &shared.private else { return Ok(()) };
         let key = ObjectKey::unwrap(&reader.row(row.number, row.hash), shared.id, private)?;

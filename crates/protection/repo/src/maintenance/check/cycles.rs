@@ -13,7 +13,7 @@ use super::Workspace;
 use super::entries::Link;
 use super::findings::Findings;
 use super::inconsistency::Inconsistency;
-use crate::RepoError;
+use crate::Result;
 use crate::sort::{Sortable, Sorted, Sorter};
 use crate::tables::history::{InodeKey, Span};
 use crate::tables::rows::Table;
@@ -47,11 +47,7 @@ impl Sortable for ParentEdge {}
 impl Sortable for Walk {}
 
 /// Reports the directories whose ancestors form a cycle.
-pub(super) async fn find(
-    edges: &Sorted<ParentEdge>,
-    space: &Workspace,
-    findings: &mut Findings,
-) -> Result<(), RepoError> {
+pub(super) async fn find(edges: &Sorted<ParentEdge>, space: &Workspace, findings: &mut Findings) -> Result<()> {
     let mut walks = space.sorter();
     let mut rows = edges.read().await?;
     while let Some(ParentEdge { inode_key: (set, start), parent, span }) = rows.next().await? {
@@ -86,7 +82,7 @@ struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    async fn run(mut self, walks: &Sorted<Walk>, edges: &Sorted<ParentEdge>) -> Result<Sorter<Walk>, RepoError> {
+    async fn run(mut self, walks: &Sorted<Walk>, edges: &Sorted<ParentEdge>) -> Result<Sorter<Walk>> {
         let mut walks = walks.read().await?;
         let mut edges = edges.read().await?;
         while let Some(at) = walks.peek().map(|walk| walk.at) {
@@ -104,7 +100,7 @@ impl Pass<'_> {
         Ok(self.next)
     }
 
-    async fn step(&mut self, walk: Walk, edge: &ParentEdge) -> Result<(), RepoError> {
+    async fn step(&mut self, walk: Walk, edge: &ParentEdge) -> Result<()> {
         let (set, before) = walk.at;
         let checkpoint = if self.steps.is_power_of_two() { before } else { walk.checkpoint };
         let walk = Walk { at: (set, edge.parent), checkpoint, ..walk };

@@ -7,7 +7,7 @@ use types::{FileKind, Lin, Name};
 
 use super::Workspace;
 use super::cycles::ParentEdge;
-use crate::RepoError;
+use crate::Result;
 use crate::sort::{Sortable, Sorted};
 use crate::tables::history::{InodeKey, Span};
 use crate::tables::history::{Versions, Visible};
@@ -100,7 +100,7 @@ pub(super) struct Entries {
 
 impl Entries {
     /// Reads all entries, which arrive grouped by parent directory.
-    pub(super) async fn read(entries: &mut Versions<'_, EntryRow>, space: &Workspace) -> Result<Self, RepoError> {
+    pub(super) async fn read(entries: &mut Versions<'_, EntryRow>, space: &Workspace) -> Result<Self> {
         let mut links = space.sorter();
         let mut changes = space.sorter();
         let mut edges = space.sorter();

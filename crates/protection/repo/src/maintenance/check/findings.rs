@@ -8,7 +8,7 @@ use types::{Lin, Name, SetId};
 use super::entries::Link;
 use super::inconsistency::{Inconsistency, RowFinding};
 use super::report::CheckReport;
-use crate::RepoError;
+use crate::Result;
 use crate::sort::Sorted;
 use crate::tables::history::{InodeKey, Span, Timeline};
 use crate::tables::rows::Table;
@@ -63,11 +63,7 @@ impl Findings {
     }
 
     /// Returns the findings, with a path for each one that is reachable from a root.
-    pub(super) async fn resolve_paths(
-        self,
-        timeline: &Timeline<'_>,
-        links: &Sorted<Link>,
-    ) -> Result<Vec<RowFinding>, RepoError> {
+    pub(super) async fn resolve_paths(self, timeline: &Timeline<'_>, links: &Sorted<Link>) -> Result<Vec<RowFinding>> {
         let mut walks: Vec<PathWalk> = self.retained.iter().map(PathWalk::new).collect();
         for _ in 0..DEPTH_MAX {
             if !advance(&mut walks, timeline, links).await? {
@@ -117,7 +113,7 @@ impl PathWalk {
 }
 
 /// Extends each unfinished path by one level, in one pass over the entries. Returns whether any advanced.
-async fn advance(walks: &mut [PathWalk], timeline: &Timeline<'_>, links: &Sorted<Link>) -> Result<bool, RepoError> {
+async fn advance(walks: &mut [PathWalk], timeline: &Timeline<'_>, links: &Sorted<Link>) -> Result<bool> {
     let mut waiting: BTreeMap<InodeKey, Vec<&mut PathWalk>> = BTreeMap::new();
     for walk in walks.iter_mut().filter(|walk| walk.root(timeline).is_none()) {
         waiting.entry((walk.set, walk.at)).or_default().push(walk);

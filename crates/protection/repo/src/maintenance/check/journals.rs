@@ -4,10 +4,10 @@ use super::Check;
 use crate::format::object::ObjectReader;
 use crate::repository::verify::Verifier;
 use crate::requests::{REQUESTS_MAX, try_all};
-use crate::{ObjectSummary, RepoError};
+use crate::{ObjectSummary, RepoError, Result};
 
 impl Check<'_> {
-    pub(super) async fn journals(&mut self) -> Result<(), RepoError> {
+    pub(super) async fn journals(&mut self) -> Result<()> {
         let repository = self.repository;
         let journals = repository.journals().await?;
         self.report.intervals = journals.intervals().len() as u64;
@@ -22,7 +22,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    async fn journal_objects(&mut self, objects: &[(u64, ObjectSummary)]) -> Result<(), RepoError> {
+    async fn journal_objects(&mut self, objects: &[(u64, ObjectSummary)]) -> Result<()> {
         let site = self.repository.site();
         let id = self.repository.id();
         let open = |object: ObjectSummary| async move {

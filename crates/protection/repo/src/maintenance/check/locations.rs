@@ -6,7 +6,7 @@ use super::findings::Findings;
 use super::inconsistency::Inconsistency;
 use super::objects::{LostEpochs, Objects};
 use super::report::CheckReport;
-use crate::RepoError;
+use crate::Result;
 use crate::names::TABLES_PREFIX;
 use crate::sort::{Sortable, SortedReader};
 use crate::tables::history::{InodeKey, Span};
@@ -51,7 +51,7 @@ impl BlockJoin<'_> {
         mut self,
         mut references: SortedReader<BlockReference>,
         findings: &mut Findings,
-    ) -> Result<(), RepoError> {
+    ) -> Result<()> {
         while let Some(reference) = references.next().await? {
             while self.rows.peek().is_some_and(|row| row.key() < reference.key) {
                 self.advance().await?;
@@ -67,7 +67,7 @@ impl BlockJoin<'_> {
         Ok(())
     }
 
-    async fn advance(&mut self) -> Result<(), RepoError> {
+    async fn advance(&mut self) -> Result<()> {
         self.last = self.rows.next().await?;
         self.report.rows += 1;
         if let Some(reason) = self.last.as_ref().and_then(|row| self.objects.check_block_row(row)) {

@@ -9,11 +9,11 @@ use crate::names::{COMMITS_PREFIX, Name, TABLES_PREFIX};
 use crate::repository::list::CommitName;
 use crate::repository::verify::Verifier;
 use crate::requests::try_all;
-use crate::{Commit, ManifestReference, ParentReference, RepoError, mirror};
+use crate::{Commit, ManifestReference, ParentReference, Result, mirror};
 
 impl<'a> Check<'a> {
     /// Verifies everything but the runs.
-    pub(super) async fn metadata(&mut self) -> Result<(), RepoError> {
+    pub(super) async fn metadata(&mut self) -> Result<()> {
         let repository = self.repository;
         let verifier = Verifier::read_only(&repository.shared);
         verifier.headers().await?;
@@ -31,7 +31,7 @@ impl<'a> Check<'a> {
 
     /// Verifies that the commits since the last prune form one chain, and returns their manifests. Older commits may
     /// have been deleted.
-    async fn commits(&mut self, verifier: Verifier<'_>) -> Result<Vec<ManifestReference>, RepoError> {
+    async fn commits(&mut self, verifier: Verifier<'_>) -> Result<Vec<ManifestReference>> {
         let oldest = self.repository.manifest().pruned.unwrap_or(0);
         let listed = mirror::list(self.repository.site(), COMMITS_PREFIX).await?;
         let names: Vec<_> =
@@ -61,7 +61,7 @@ impl<'a> Check<'a> {
     }
 
     /// Verifies the runs. Those with no intact copy are excluded, so that each is reported once and not for every row.
-    pub(super) async fn runs(&mut self) -> Result<Runs<'a>, RepoError> {
+    pub(super) async fn runs(&mut self) -> Result<Runs<'a>> {
         let repository = self.repository;
         let shared = &repository.shared;
         let sizes = mirror::list(&shared.site, TABLES_PREFIX).await?;

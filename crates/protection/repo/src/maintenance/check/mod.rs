@@ -43,7 +43,7 @@ use crate::mirror::{Copies, DamageLog};
 use crate::names::{BOOTSTRAP_NAME, Name};
 use crate::repository::{Listed, Repository};
 use crate::sort::{Sortable, Sorter, SpillDir};
-use crate::{Bootstrap, RepoError, requests};
+use crate::{Bootstrap, RepoError, Result, requests};
 
 /// Options for [`Repository::check`].
 #[derive(Clone, Debug)]
@@ -71,7 +71,7 @@ impl Repository<Listed> {
     /// # Errors
     /// [`RepoError::NeedsPrivateKey`] for [`CheckDepth::Blocks`] without the private key; a site request failed; or the
     /// scratch directory is unusable. Damage is reported as findings instead.
-    pub async fn check(&self, options: &CheckOptions) -> Result<CheckReport, RepoError> {
+    pub async fn check(&self, options: &CheckOptions) -> Result<CheckReport> {
         let mut check = Check { repository: self, depth: options.depth, report: CheckReport::default() };
         check.metadata().await?;
         for lost in self.lost() {
@@ -103,7 +103,7 @@ impl Repository<Listed> {
 
 /// Verifies the checksums of every upload object at a site, committed or not, without any key
 /// (docs/protocols/protection-repository.md#keyless-checks).
-pub async fn check_without_key(site: &site::Site) -> Result<CheckReport, RepoError> {
+pub async fn check_without_key(site: &site::Site) -> Result<CheckReport> {
     let mut report = CheckReport::default();
     let log = DamageLog::default();
     let bootstrap = Copies::fetch(site, BOOTSTRAP_NAME.into()).await.verify(&log, |_, bytes| Bootstrap::decode(bytes));

@@ -6,7 +6,7 @@ use types::{Epoch, ErrorKind};
 
 use super::Uncommitted;
 use super::inconsistency::RowFinding;
-use crate::RepoError;
+use crate::Result;
 use crate::mirror::Damage;
 use crate::names::Name;
 
@@ -156,11 +156,7 @@ impl CheckReport {
 
     /// Records a damage error as a finding, against `name` unless the error names an object. Other errors, such as an
     /// unreachable site, are returned, because they prove nothing about the repository. Archived data is only counted.
-    pub(super) fn record_error<T>(
-        &mut self,
-        name: impl ToString,
-        outcome: Result<T, RepoError>,
-    ) -> Result<Option<T>, RepoError> {
+    pub(super) fn record_error<T>(&mut self, name: impl ToString, outcome: Result<T>) -> Result<Option<T>> {
         match outcome {
             Ok(value) => Ok(Some(value)),
             Err(error) if error.archived_object().is_some_and(|name| name.starts_with(site::DATA_PREFIX)) => {

@@ -10,7 +10,7 @@ use crate::repository::{Listed, Repository};
 use crate::tables::merge::RowMerge;
 use crate::tables::rows::{Row, Table};
 use crate::tables::run::RunReference;
-use crate::{BackupInfo, RepoError};
+use crate::{BackupInfo, RepoError, Result};
 
 pub(super) struct Runs<'a> {
     repository: &'a Repository<Listed>,
@@ -23,7 +23,7 @@ impl<'a> Runs<'a> {
         Self { repository, set: RunSet::new(repository.manifest().runs.clone(), None), damaged: Vec::new() }
     }
 
-    pub(super) async fn open(&self, reference: &RunReference) -> Result<(), RepoError> {
+    pub(super) async fn open(&self, reference: &RunReference) -> Result<()> {
         self.set.reader(&self.repository.shared, reference).await.map(drop)
     }
 
@@ -42,7 +42,7 @@ impl<'a> Runs<'a> {
     }
 
     /// Merges a table's rows from all runs that are not excluded.
-    pub(super) async fn merge<R: Row>(&self) -> Result<RowMerge<R>, RepoError> {
+    pub(super) async fn merge<R: Row>(&self) -> Result<RowMerge<R>> {
         let is_intact = |run: &RunReference| !self.damaged.contains(run);
         self.set.merge_filtered(&self.repository.shared, &[], Access::Scan, &is_intact).await
     }

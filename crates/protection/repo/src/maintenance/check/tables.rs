@@ -11,17 +11,17 @@ use crate::tables::history::Timeline;
 
 use super::tree::TreeJoin;
 use super::{Check, CheckDepth};
-use crate::BackupInfo;
 use crate::RepoError;
 use crate::format::object::ObjectReader;
 use crate::names::Name;
 use crate::requests::check_size;
 use crate::tables::history::Versions;
 use crate::tables::rows::{ObjectRow, Table};
+use crate::{BackupInfo, Result};
 
 impl Check<'_> {
     /// Checks all objects, then joins the rows of every backup whose runs are intact.
-    pub(super) async fn tables(&mut self, runs: &Runs<'_>, space: &Workspace) -> Result<(), RepoError> {
+    pub(super) async fn tables(&mut self, runs: &Runs<'_>, space: &Workspace) -> Result<()> {
         let repository = self.repository;
         let objects = self.objects(runs).await?;
         self.report.rebuildable = runs.damaged_epochs().filter(|epoch| objects.is_complete(*epoch)).collect();
@@ -62,7 +62,7 @@ impl Check<'_> {
     }
 
     /// Checks every upload object in the `objects` table.
-    async fn objects(&mut self, runs: &Runs<'_>) -> Result<Objects, RepoError> {
+    async fn objects(&mut self, runs: &Runs<'_>) -> Result<Objects> {
         let mut objects = Objects::new(runs.lost(Table::Objects));
         let mut rows = runs.merge::<ObjectRow>().await?;
         while let Some(row) = rows.next().await? {
@@ -79,7 +79,7 @@ impl Check<'_> {
     }
 
     /// Checks an object and returns the end offset of its slots.
-    async fn object(&mut self, row: &ObjectRow) -> Result<u64, RepoError> {
+    async fn object(&mut self, row: &ObjectRow) -> Result<u64> {
         let shared = &self.repository.shared;
         let reader = ObjectReader::open(&shared.site, row.writer, shared.id).await;
         let reader = self.check_if_archived(reader, row.size).await?;
@@ -91,11 +91,7 @@ impl Check<'_> {
     }
 
     /// Returns the result of opening an object, unless that is archived and does not have `size` bytes.
-    pub(super) async fn check_if_archived(
-        &self,
-        opened: Result<ObjectReader, RepoError>,
-        size: u64,
-    ) -> Result<ObjectReader, RepoError> {
+    pub(super) async fn check_if_archived(&self, opened: Result<ObjectReader>, size: u64) -> Result<ObjectReader> {
         if let Some(name) = opened.as_ref().err().and_then(RepoError::archived_object) {
             check_size(self.repository.site(), name, size, "a backup").await?;
         }
@@ -103,7 +99,7 @@ impl Check<'_> {
     }
 
     /// Reads as much of an object as the depth demands.
-    pub(super) async fn contents(&mut self, reader: &ObjectReader, row: &ObjectRow) -> Result<(), RepoError> {
+    pub(super) async fn contents(&mut self, reader: &ObjectReader, row: &ObjectRow) -> Result<()> {
         if self.depth >= CheckDepth::Bytes {
             self.report.bytes += row.size;
             reader.check_hash(row.hash).await?;

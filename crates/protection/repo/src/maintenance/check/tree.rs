@@ -13,7 +13,7 @@ use super::findings::Findings;
 use super::inconsistency::Inconsistency;
 use super::locations::BlockReference;
 use super::objects::Objects;
-use crate::RepoError;
+use crate::Result;
 use crate::sort::{SortedReader, Sorter};
 use crate::tables::history::{InodeKey, Span};
 use crate::tables::history::{Versions, Visible};
@@ -78,7 +78,7 @@ impl History {
 
 impl<'a, R: Iterator<Item = (InodeKey, Span)>> TreeJoin<'a, R> {
     /// Runs the join. Returns the extents' block references and the number of rows read.
-    pub(super) async fn join(mut self) -> Result<(Sorter<BlockReference>, u64), RepoError> {
+    pub(super) async fn join(mut self) -> Result<(Sorter<BlockReference>, u64)> {
         while let Some(inode_key) = self.next_inode() {
             self.check_inode(inode_key).await?;
         }
@@ -96,7 +96,7 @@ impl<'a, R: Iterator<Item = (InodeKey, Span)>> TreeJoin<'a, R> {
         heads.into_iter().flatten().min()
     }
 
-    async fn check_inode(&mut self, inode_key: InodeKey) -> Result<(), RepoError> {
+    async fn check_inode(&mut self, inode_key: InodeKey) -> Result<()> {
         let mut history = History::default();
         while let Some(visible) = self.inodes.next_if(|row| (row.set, row.lin) == inode_key).await? {
             history.add(visible);
@@ -117,7 +117,7 @@ impl<'a, R: Iterator<Item = (InodeKey, Span)>> TreeJoin<'a, R> {
     }
 
     /// Checks every extent of an inode.
-    async fn check_extents(&mut self, inode_key: InodeKey, history: &History) -> Result<(), RepoError> {
+    async fn check_extents(&mut self, inode_key: InodeKey, history: &History) -> Result<()> {
         let mut ends = ExtentEnds::default();
         while let Some(Visible { row, span }) = self.extents.next_if(|row| (row.set, row.lin) == inode_key).await? {
             let ExtentRow { set, lin, offset, extent: Some(extent), .. } = row else { continue };

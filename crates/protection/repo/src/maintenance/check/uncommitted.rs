@@ -10,7 +10,7 @@ use super::Check;
 use super::runs::Runs;
 use crate::error::unless_damaged;
 use crate::names::Name;
-use crate::{Head, ObjectRow, RepoError, requests};
+use crate::{Head, ObjectRow, Result, requests};
 
 /// The objects of a backup that has no commit. Its job may be running or abandoned, or the commit may have been
 /// deleted; the repository alone cannot distinguish these.
@@ -27,7 +27,7 @@ const UNCOMMITTED_MAX: usize = 1000;
 
 impl Check<'_> {
     /// Lists the entire site, reporting foreign files and the newest backups that have objects but no commit.
-    pub(super) async fn uncommitted(&mut self) -> Result<(), RepoError> {
+    pub(super) async fn uncommitted(&mut self) -> Result<()> {
         let mut committed: BTreeSet<Epoch> = self.repository.backups().iter().map(|backup| backup.epoch).collect();
         // What is older than the last prune is either in use or about to be deleted.
         let pruned = self.repository.head_state().and_then(Head::last_prune).map(|prune| prune.writer);
@@ -56,7 +56,7 @@ impl Check<'_> {
     }
 
     /// Leaves out the objects that a later backup has resumed.
-    async fn subtract_resumed(&self, counts: &mut BTreeMap<Epoch, u64>) -> Result<(), RepoError> {
+    async fn subtract_resumed(&self, counts: &mut BTreeMap<Epoch, u64>) -> Result<()> {
         let mut rows = Runs::new(self.repository).merge::<ObjectRow>().await?;
         while let Some(ObjectRow { writer, number, .. }) = rows.next().await? {
             if writer.epoch < number.epoch() && !writer.is_journal() {

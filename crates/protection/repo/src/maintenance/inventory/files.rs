@@ -8,7 +8,7 @@ use types::{Epoch, Lin, SetId};
 use super::Inventory;
 use crate::repository::backup::Access;
 use crate::tables::history::{Span, Timeline, Versions, Visible};
-use crate::{EntryRow, ExtentRow, InodeRow, ObjectNumber, RepoError, RunReference, Version};
+use crate::{EntryRow, ExtentRow, InodeRow, ObjectNumber, Result, RunReference, Version};
 
 /// Maximum depth of a resolved path. Each level costs one pass over all entries.
 const DEPTH_MAX: usize = 256;
@@ -59,7 +59,7 @@ impl Inventory {
         lost: &BTreeSet<ObjectNumber>,
         set: Option<SetId>,
         limit: usize,
-    ) -> Result<DamagedFiles, RepoError> {
+    ) -> Result<DamagedFiles> {
         let mut found = DamagedFiles::default();
         let mut walks = Vec::new();
         let Some(manifest) = self.head.as_ref().map(|head| &head.manifest) else { return Ok(found) };
@@ -98,12 +98,7 @@ impl Inventory {
     }
 
     /// Extends the paths by at least one level, in one pass over the entries. Returns whether any advanced.
-    async fn climb(
-        &self,
-        timeline: &Timeline<'_>,
-        set: Option<SetId>,
-        walks: &mut [PathWalk],
-    ) -> Result<bool, RepoError> {
+    async fn climb(&self, timeline: &Timeline<'_>, set: Option<SetId>, walks: &mut [PathWalk]) -> Result<bool> {
         let mut entries = self.versions::<EntryRow>(timeline, set).await?;
         let mut advanced = false;
         while let Some(Visible { row, span }) = entries.next_if(|_| true).await? {
@@ -122,7 +117,7 @@ impl Inventory {
         &self,
         timeline: &'a Timeline<'a>,
         set: Option<SetId>,
-    ) -> Result<Versions<'a, R>, RepoError> {
+    ) -> Result<Versions<'a, R>> {
         let backups = self.backups();
         let is_needed = |run: &RunReference| backups.iter().any(|backup| run.is_needed_by(backup.set, backup.epoch));
         let key = Vec::from_iter(set.map(|set| set.0));

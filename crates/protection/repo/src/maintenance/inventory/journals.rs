@@ -11,7 +11,7 @@ use crate::mirror::Damage;
 use crate::names::{Interval, JournalId, Name, OBJECTS_PREFIX};
 use crate::repository::verify::Verifier;
 use crate::requests::{check_size, list_all};
-use crate::{Chain, JournalEntry, Journals, ObjectReader, RepoError};
+use crate::{Chain, JournalEntry, Journals, ObjectReader, Result};
 
 /// What the two copies of an entry count against the budget, in bytes. Their requests cost about as much as such a download.
 const ENTRY_COST: u64 = 8 << 10;
@@ -36,7 +36,7 @@ impl Inventory {
         checksums: &BTreeMap<u64, u64>,
         mut entry_budget: u64,
         mut budget: u64,
-    ) -> Result<JournalFindings, RepoError> {
+    ) -> Result<JournalFindings> {
         let site = &self.shared.site;
         let Some(head) = &self.head else { return Ok(JournalFindings::default()) };
         let journals = Journals::list(Arc::clone(&self.shared), &head.manifest).await?;
@@ -63,7 +63,7 @@ impl Inventory {
         Ok(found)
     }
 
-    async fn verify_objects(&self, listed: Vec<Listed>, chain: &Chain, budget: &mut u64) -> Result<(), RepoError> {
+    async fn verify_objects(&self, listed: Vec<Listed>, chain: &Chain, budget: &mut u64) -> Result<()> {
         let site = &self.shared.site;
         let sizes: BTreeMap<String, u64> = listed.into_iter().map(|object| (object.name, object.size)).collect();
         for (_, object) in &chain.objects {

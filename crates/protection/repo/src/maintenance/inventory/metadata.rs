@@ -6,7 +6,7 @@ use crate::mirror::{self, Damage, Sizes};
 use crate::names::{COMMITS_PREFIX, Name, STATE_PREFIX, TABLES_PREFIX};
 use crate::repository::verify::Verifier;
 use crate::requests::try_all;
-use crate::{Head, RepoError};
+use crate::{Head, Result};
 
 /// What a request counts against the budget, in bytes.
 const REQUEST_COST: u64 = 64 << 10;
@@ -26,7 +26,7 @@ impl Inventory {
     ///
     /// Bootstrap, keys, owners and manifests are always read. Commits, runs and states are read if a listing shows that a
     /// copy is missing or truncated, and otherwise in rotation: about `budget` bytes, starting after `cursor`.
-    pub async fn repair_metadata(&self, cursor: &str, mut budget: u64) -> Result<(Vec<Damage>, String), RepoError> {
+    pub async fn repair_metadata(&self, cursor: &str, mut budget: u64) -> Result<(Vec<Damage>, String)> {
         let verifier = Verifier::replacing(&self.shared);
         let mut cursor = cursor.to_owned();
         Box::pin(verifier.headers()).await?;

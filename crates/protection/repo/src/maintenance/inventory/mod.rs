@@ -26,8 +26,8 @@ use crate::repository::backup::{Access, RunSet};
 use crate::requests::try_all;
 use crate::tables::merge::RowMerge;
 use crate::{
-    BackupInfo, BlockAddress, BlockRow, Head, KeyedDigest, Listed, Location, RepoError, Repository, Row, RunReference,
-    Table, WriterKeys,
+    BackupInfo, BlockAddress, BlockRow, Head, KeyedDigest, Listed, Location, RepoError, Repository, Result, Row,
+    RunReference, Table, WriterKeys,
 };
 
 /// The contents of a repository as of one commit.
@@ -43,14 +43,14 @@ pub struct TableScan<R: Row>(RowMerge<R>);
 
 impl<R: Row> TableScan<R> {
     /// Returns the next row.
-    pub async fn next(&mut self) -> Result<Option<R>, RepoError> {
+    pub async fn next(&mut self) -> Result<Option<R>> {
         self.0.next().await
     }
 }
 
 impl Inventory {
     /// Reads the commit `head` with a node's keys.
-    pub async fn open(site: &Site, id: RepositoryId, keys: &WriterKeys, head: Option<&str>) -> Result<Self, RepoError> {
+    pub async fn open(site: &Site, id: RepositoryId, keys: &WriterKeys, head: Option<&str>) -> Result<Self> {
         let head = match head {
             Some(name) => Some(Head::read(&Repository::with_keys(site, id, keys), name).await?),
             None => None,
@@ -94,13 +94,13 @@ impl Inventory {
     }
 
     /// Scans a table. A run without an intact copy is recorded as damage and skipped, so that it hides no other rows.
-    pub async fn scan<R: Row>(&self) -> Result<TableScan<R>, RepoError> {
+    pub async fn scan<R: Row>(&self) -> Result<TableScan<R>> {
         let runs = self.runs().iter().filter(|run| run.table == R::TABLE).copied().collect();
         self.scan_runs(runs).await
     }
 
     /// Scans some runs of a table.
-    pub async fn scan_runs<R: Row>(&self, runs: Vec<RunReference>) -> Result<TableScan<R>, RepoError> {
+    pub async fn scan_runs<R: Row>(&self, runs: Vec<RunReference>) -> Result<TableScan<R>> {
         let open = |run: RunReference| async move {
             unless_damaged(self.runs.reader(&self.shared, &run).await).map(|reader| reader.map(|_| run))
         };
@@ -110,10 +110,7 @@ impl Inventory {
     }
 
     /// Returns all copies of some blocks, oldest first. Reads only the row groups of the `blocks` table that may list one.
-    pub async fn find_blocks(
-        &self,
-        digests: &BTreeSet<KeyedDigest>,
-    ) -> Result<BTreeMap<KeyedDigest, Vec<BlockRow>>, RepoError> {
+    pub async fn find_blocks(&self, digests: &BTreeSet<KeyedDigest>) -> Result<BTreeMap<KeyedDigest, Vec<BlockRow>>> {
         let mut found = BTreeMap::<_, Vec<BlockRow>>::new();
         for run in self.runs() {
             if run.table != Table::Blocks || digests.is_empty() {
@@ -139,7 +136,7 @@ impl Inventory {
     }
 
     /// Returns the address of a block, or `None` if its object is not in the table.
-    pub async fn address(&self, location: Location) -> Result<Option<BlockAddress>, RepoError> {
+    pub async fn address(&self, location: Location) -> Result<Option<BlockAddress>> {
         let object = Box::pin(self.runs.object(&self.shared, location.object)).await?;
         Ok(object.map(|object| BlockAddress { location, object }))
     }
@@ -148,7 +145,7 @@ impl Inventory {
     ///
     /// # Errors
     /// [`RepoError::NeedsPrivateKey`], or a site request failed.
-    pub async fn read_block(&self, copies: &[BlockRow]) -> Result<Option<Bytes>, RepoError> {
+    pub async fn read_block(&self, copies: &[BlockRow]) -> Result<Option<Bytes>> {
         for copy in copies.iter().rev() {
             if let Some(data) = unless_damaged(Box::pin(self.read_copy(copy)).await)?.flatten() {
                 return Ok(Some(data));
@@ -157,7 +154,7 @@ impl Inventory {
         Ok(None)
     }
 
-    async fn read_copy(&self, BlockRow { digest, location }: &BlockRow) -> Result<Option<Bytes>, RepoError> {
+    async fn read_copy(&self, BlockRow { digest, location }: &BlockRow) -> Result<Option<Bytes>> {
         let Shared { site, id, keys, private, .. } = &*self.shared;
         let Some(address) = self.address(*location).await? else { return Ok(None) };
         let name = Name::Object(address.object.writer).to_string();

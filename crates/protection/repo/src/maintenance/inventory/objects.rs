@@ -10,7 +10,7 @@ use crate::error::unless_damaged;
 use crate::mirror::Damage;
 use crate::names::Name;
 use crate::requests::{REQUESTS_MAX, check_size, try_all};
-use crate::{ObjectNumber, ObjectReader, ObjectRow, Presence, RepoError, Table};
+use crate::{ObjectNumber, ObjectReader, ObjectRow, Presence, Result, Table};
 
 /// Rows that are compared with listings at a time: about 50 MiB.
 const COMPARED_MAX: usize = 250_000;
@@ -36,7 +36,7 @@ pub struct ObjectListing {
 
 impl Inventory {
     /// Compares all objects with a listing, at one request per thousand.
-    pub async fn list_objects(&self) -> Result<ObjectListing, RepoError> {
+    pub async fn list_objects(&self) -> Result<ObjectListing> {
         let mut scan = self.scan::<ObjectRow>().await?;
         let mut listing = ObjectListing::default();
         let mut rows = Vec::new();
@@ -54,7 +54,7 @@ impl Inventory {
     }
 
     /// Returns the lost objects among the newest ones and a range of the others. Consecutive `turn`s cover all ranges.
-    pub(crate) async fn sample_objects(&self, turn: u64) -> Result<Vec<ObjectNumber>, RepoError> {
+    pub(crate) async fn sample_objects(&self, turn: u64) -> Result<Vec<ObjectNumber>> {
         let total: u64 = self.runs().iter().filter(|run| run.table == Table::Objects).map(|run| run.rows).sum();
         let older = total.saturating_sub(SAMPLE_NEWEST);
         let start = turn % older.div_ceil(SAMPLE_OLDER).max(1) * SAMPLE_OLDER;
@@ -73,7 +73,7 @@ impl Inventory {
     }
 
     /// Reads rows of `objects` by their positions, counted through the runs from the oldest. Skips damaged runs.
-    async fn objects_at(&self, positions: Range<u64>) -> Result<Vec<ObjectRow>, RepoError> {
+    async fn objects_at(&self, positions: Range<u64>) -> Result<Vec<ObjectRow>> {
         let mut runs: Vec<_> = self.runs().iter().filter(|run| run.table == Table::Objects).copied().collect();
         runs.sort_by_key(|run| run.keys.1);
         let mut reads = Vec::new();
@@ -91,7 +91,7 @@ impl Inventory {
     }
 
     /// Adds the lost and archived objects among `rows` to `listing`.
-    async fn compare(&self, mut rows: Vec<ObjectRow>, listing: &mut ObjectListing) -> Result<(), RepoError> {
+    async fn compare(&self, mut rows: Vec<ObjectRow>, listing: &mut ObjectListing) -> Result<()> {
         let sizes = rows.iter().map(|row| (row.writer, row.size)).collect();
         let Presence { unlisted, archived } = Presence::of(&self.shared.site, sizes).await?;
         rows.retain(|row| unlisted.contains(&row.writer));
@@ -101,13 +101,13 @@ impl Inventory {
     }
 
     /// Returns whether an object is in the table and exists with its recorded size.
-    pub async fn has_object(&self, number: ObjectNumber) -> Result<bool, RepoError> {
+    pub async fn has_object(&self, number: ObjectNumber) -> Result<bool> {
         let Some(Some(row)) = unless_damaged(self.runs.object(&self.shared, number).await)? else { return Ok(false) };
         Ok(self.lost_among(vec![row]).await?.is_empty())
     }
 
     /// Reads an object, and returns its damage if it fails its CRCs or its hash.
-    pub async fn read_object(&self, row: &ObjectRow) -> Result<Option<Damage>, RepoError> {
+    pub async fn read_object(&self, row: &ObjectRow) -> Result<Option<Damage>> {
         let read = async {
             let reader = ObjectReader::open_sized(&self.shared.site, row.writer, self.shared.id, row.size, 0).await?;
             reader.check_hash(row.hash).await
@@ -115,7 +115,7 @@ impl Inventory {
         damage(row, Box::pin(read).await)
     }
 
-    async fn lost_among(&self, rows: Vec<ObjectRow>) -> Result<Vec<(ObjectNumber, Damage)>, RepoError> {
+    async fn lost_among(&self, rows: Vec<ObjectRow>) -> Result<Vec<(ObjectNumber, Damage)>> {
         let confirm = |row: ObjectRow| async move {
             let name = Name::Object(row.writer).to_string();
             let result = check_size(&self.shared.site, &name, row.size, "the objects table").await;
@@ -126,7 +126,7 @@ impl Inventory {
 }
 
 /// Separates the damage of an object from a failure to reach it.
-fn damage(row: &ObjectRow, result: Result<(), RepoError>) -> Result<Option<Damage>, RepoError> {
+fn damage(row: &ObjectRow, result: Result<()>) -> Result<Option<Damage>> {
     match result {
         Err(error) if error.is_damage() => Ok(Some(Damage::new(&Name::Object(row.writer).to_string(), &error, false))),
         result => result.map(|()| None),

@@ -14,7 +14,7 @@ use crate::error::unless_damaged;
 use crate::names::{COMMITS_PREFIX, MANIFESTS_PREFIX, Name};
 use crate::repository::Shared;
 use crate::requests::{REQUESTS_MAX, list_all};
-use crate::{Commit, CommitKind, Head, Manifest, ParentReference, RepoError, Repository, mirror};
+use crate::{Commit, CommitKind, Head, Manifest, ParentReference, Repository, Result, mirror};
 
 /// The authentic commits, newest first.
 pub(super) struct Commits {
@@ -38,7 +38,7 @@ struct Upload {
     modified: Option<i64>,
 }
 
-async fn uploads(site: &Site, prefix: &str) -> Result<BTreeMap<String, Upload>, RepoError> {
+async fn uploads(site: &Site, prefix: &str) -> Result<BTreeMap<String, Upload>> {
     let mut uploads = BTreeMap::<String, Upload>::new();
     for prefix in mirror::names(prefix) {
         let mut objects = list_all(site, prefix, site.page_max());
@@ -53,7 +53,7 @@ async fn uploads(site: &Site, prefix: &str) -> Result<BTreeMap<String, Upload>, 
 }
 
 impl Commits {
-    pub(super) async fn read(shared: &Shared) -> Result<Self, RepoError> {
+    pub(super) async fn read(shared: &Shared) -> Result<Self> {
         let Shared { site, id, keys, .. } = shared;
         let names = uploads(site, COMMITS_PREFIX).await?;
         let manifests = uploads(site, MANIFESTS_PREFIX).await?;
@@ -89,12 +89,7 @@ impl Commits {
 
     /// Returns the newest prune commit whose grace period is over, unless an earlier sweep has deleted it. It is in the
     /// chain that was the newest when the grace period began.
-    pub(super) async fn due_prune(
-        &self,
-        shared: &Shared,
-        head: &Head,
-        options: SweepOptions,
-    ) -> Result<Option<Head>, RepoError> {
+    pub(super) async fn due_prune(&self, shared: &Shared, head: &Head, options: SweepOptions) -> Result<Option<Head>> {
         let mut next = if options.grace.is_zero() {
             head.last_prune()
         } else {
@@ -122,7 +117,7 @@ impl Commits {
         head: &Head,
         options: SweepOptions,
         mut keep: impl FnMut(&Head, Option<Name>) + Send,
-    ) -> Result<(), RepoError> {
+    ) -> Result<()> {
         // The caller's clock may be ahead, but the store's has at least reached its last upload.
         let store_time = self.dated.iter().map(|dated| dated.stored).max().unwrap_or_default();
         let remaining = Remaining::of(&head.manifest);
@@ -154,7 +149,7 @@ impl Dated {
     }
 
     /// Returns `None` if its manifest is damaged or gone.
-    async fn head(&self, shared: &Shared) -> Result<Option<Head>, RepoError> {
+    async fn head(&self, shared: &Shared) -> Result<Option<Head>> {
         unless_damaged(Box::pin(Head::of_commit(shared, (self.commit.clone(), self.reference.clone()))).await)
     }
 }

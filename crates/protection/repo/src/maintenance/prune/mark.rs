@@ -13,7 +13,7 @@ use crate::sort::{Sortable, Sorted, SortedReader, Sorter};
 use crate::tables::history::{Span, Visible};
 use crate::tables::merge::RowMerge;
 use crate::tables::rows::{ExtentRow, InodeRow, KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow, Table};
-use crate::{Presence, RepoError, RunReference, Writer};
+use crate::{Presence, RepoError, Result, RunReference, Writer};
 
 /// Bytes of footer that count as live for each live block and object. Without them, an object of tiny files would be
 /// repacked by every prune.
@@ -71,7 +71,7 @@ struct Usage {
     live: u64,
 }
 
-pub(super) async fn mark(input: &Input<'_>, roots: Roots) -> Result<Marked, RepoError> {
+pub(super) async fn mark(input: &Input<'_>, roots: Roots) -> Result<Marked> {
     let mut references = references(input).await?;
     Box::pin(roots.mark(input, &mut references)).await?;
     let references = references.finish();
@@ -115,7 +115,7 @@ pub(super) async fn mark(input: &Input<'_>, roots: Roots) -> Result<Marked, Repo
 }
 
 /// Joins extents with inodes, because deleting a file leaves no tombstones for its extents.
-async fn references(input: &Input<'_>) -> Result<Sorter<Reference>, RepoError> {
+async fn references(input: &Input<'_>) -> Result<Sorter<Reference>> {
     let mut inodes = input.versions::<InodeRow>().await?;
     let mut extents = input.versions::<ExtentRow>().await?;
     let mut references = input.sorter();
@@ -138,9 +138,7 @@ async fn references(input: &Input<'_>) -> Result<Sorter<Reference>, RepoError> {
 }
 
 /// Returns a location in the next slot, and that slot's live blocks in offset order.
-pub(super) async fn next_slot(
-    references: &mut SortedReader<Reference>,
-) -> Result<Option<(Location, Vec<LiveBlock>)>, RepoError> {
+pub(super) async fn next_slot(references: &mut SortedReader<Reference>) -> Result<Option<(Location, Vec<LiveBlock>)>> {
     let Some(first) = references.peek().map(|reference| reference.location) else { return Ok(None) };
     let is_in_slot = |next: &Reference| (next.location.object, next.location.slot) == (first.object, first.slot);
     let mut blocks: Vec<LiveBlock> = Vec::new();
@@ -174,7 +172,7 @@ fn live_bytes(slot: &Location, blocks: &[LiveBlock]) -> u64 {
     data + BLOCK_OVERHEAD * blocks.len() as u64
 }
 
-async fn object_runs(input: &Input<'_>, live: &BTreeMap<ObjectNumber, u64>) -> Result<Vec<RunReference>, RepoError> {
+async fn object_runs(input: &Input<'_>, live: &BTreeMap<ObjectNumber, u64>) -> Result<Vec<RunReference>> {
     let mut runs = Vec::new();
     for run in input.runs.references().iter().filter(|run| run.table == Table::Objects) {
         let ([first, ..], [last, ..]) = run.keys;
@@ -188,7 +186,7 @@ async fn object_runs(input: &Input<'_>, live: &BTreeMap<ObjectNumber, u64>) -> R
 
 impl Marked {
     /// Scans the table `objects`.
-    pub(super) async fn objects(&self, input: &Input<'_>) -> Result<RowMerge<ObjectRow>, RepoError> {
+    pub(super) async fn objects(&self, input: &Input<'_>) -> Result<RowMerge<ObjectRow>> {
         let is_included = |run: &RunReference| self.object_runs.contains(run);
         input.runs.merge_filtered(&input.repository.shared, &[], Access::Scan, &is_included).await
     }

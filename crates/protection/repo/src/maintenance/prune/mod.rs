@@ -30,7 +30,7 @@ use crate::sort::{Sortable, Sorter, SpillDir};
 use crate::tables::history::{Timeline, Versions};
 use crate::tables::rows::Version;
 use crate::{
-    CoalesceContext, Manifest, ObjectNumber, ObjectOptions, RepoError, Repository, RunOptions, RunReference, SlotKey,
+    CoalesceContext, Manifest, ObjectNumber, ObjectOptions, Repository, Result, RunOptions, RunReference, SlotKey,
     Table, Writer,
 };
 
@@ -163,7 +163,7 @@ impl<'a> Prune<'a> {
         manifest: &'a Manifest,
         roots: Roots,
         mut options: PruneOptions,
-    ) -> Result<Self, RepoError> {
+    ) -> Result<Self> {
         options.replacements.retain(|replacement| replacement.has_current_keys(options.second.as_ref()));
         // `blocks` is derived from the extents again, so losing one of its runs does not prevent a prune.
         let runs = manifest.runs.iter().filter(|run| match run.table {
@@ -198,7 +198,7 @@ impl<'a> Prune<'a> {
     /// Writes the new tables, in which blocks move to the earlier replacements and to the `added` ones.
     ///
     /// Runs are numbered from `writer.sequence`. `writer.epoch` must be the last that the site has assigned.
-    pub async fn apply(self, writer: Writer, mut added: Vec<Replacement>) -> Result<Rewritten, RepoError> {
+    pub async fn apply(self, writer: Writer, mut added: Vec<Replacement>) -> Result<Rewritten> {
         let Self { mut input, marked } = self;
         added.append(&mut input.options.replacements);
         Box::pin(rewrite::rewrite(&input, marked, added, writer)).await
@@ -207,7 +207,7 @@ impl<'a> Prune<'a> {
 
 impl Input<'_> {
     /// Scans the versions of a table that are visible in a retained backup.
-    async fn versions<R: Version>(&self) -> Result<Versions<'_, R>, RepoError> {
+    async fn versions<R: Version>(&self) -> Result<Versions<'_, R>> {
         Versions::new(self.runs.merge(&self.repository.shared, &[], Access::Scan).await?, &self.timeline).await
     }
 

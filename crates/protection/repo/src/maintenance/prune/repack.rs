@@ -21,7 +21,7 @@ use crate::format::object::CopiedSlot;
 use crate::requests::try_all;
 use crate::sort::SortedReader;
 use crate::tables::rows::{BUNDLED_LENGTH_MAX, KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow};
-use crate::{ObjectReader, ObjectWriter, RepoError, SlotKey, StoredBlock, Writer, WriterKeys};
+use crate::{ObjectReader, ObjectWriter, Result, SlotKey, StoredBlock, Writer, WriterKeys};
 
 /// The most objects in a batch, which bounds the size of its record.
 const SOURCES_MAX: usize = 1000;
@@ -116,7 +116,7 @@ struct Verified {
 }
 
 impl Verified {
-    fn add_to(&self, object: &mut ObjectWriter, plain_length: u32) -> Result<Location, RepoError> {
+    fn add_to(&self, object: &mut ObjectWriter, plain_length: u32) -> Result<Location> {
         let stored = StoredBlock::new(self.digest, plain_length, &self.bytes);
         match self.codec {
             MemberCodec::Plain => object.add_plain(self.digest, &self.bytes),
@@ -150,7 +150,7 @@ struct Output {
 
 impl Batches<'_> {
     /// Returns the next batch.
-    pub async fn next(&mut self) -> Result<Option<Batch>, RepoError> {
+    pub async fn next(&mut self) -> Result<Option<Batch>> {
         let Prune { input, marked } = self.prune;
         while let Some(number) = self.next_object().filter(|next| marked.selected.range(*next..).next().is_some()) {
             let mut slots = Vec::new();
@@ -180,17 +180,12 @@ impl Batches<'_> {
 
 impl Prune<'_> {
     /// Returns what remains to be repacked.
-    pub async fn batches(&self) -> Result<Batches<'_>, RepoError> {
+    pub async fn batches(&self) -> Result<Batches<'_>> {
         Ok(Batches { prune: self, references: self.marked.references.read().await?, open: BTreeMap::new() })
     }
 
     /// Uploads the blocks of a batch as the object `writer`. Returns `None` if none of them can be read.
-    pub async fn repack(
-        &self,
-        batch: &Batch,
-        writer: Writer,
-        local: &dyn LocalBlocks,
-    ) -> Result<Option<Replacement>, RepoError> {
+    pub async fn repack(&self, batch: &Batch, writer: Writer, local: &dyn LocalBlocks) -> Result<Option<Replacement>> {
         let input @ Input { context, options, .. } = &self.input;
         let opened = try_all(batch.sources.iter().map(|source| source.open(input).boxed()).collect()).await?;
         let sources: Vec<OpenSource<'_>> = opened.into_iter().flatten().collect();
@@ -222,7 +217,7 @@ struct OpenSource<'a> {
 
 impl Source {
     /// Returns `None` for an archived object that needs no healing. Listings do not show all archive tiers.
-    async fn open(&self, input: &Input<'_>) -> Result<Option<OpenSource<'_>>, RepoError> {
+    async fn open(&self, input: &Input<'_>) -> Result<Option<OpenSource<'_>>> {
         let ObjectRow { number, writer, size, .. } = self.row;
         match ObjectReader::open_sized(input.context.site, writer, input.context.repository, size, 0).await {
             Err(error) if error.archived_object().is_some() && !input.options.damaged.contains(&number) => Ok(None),
@@ -238,7 +233,7 @@ impl OpenSource<'_> {
         local: &dyn LocalBlocks,
         slot: &Location,
         blocks: &[LiveBlock],
-    ) -> Result<SlotContents, RepoError> {
+    ) -> Result<SlotContents> {
         let found = try_all(blocks.iter().map(|block| read_local(local, input.context.keys, block)).collect()).await?;
         // Members that are compressed together can only be copied together.
         let copies_all = slot.codec == MemberCodec::Plain && found.iter().any(Option::is_none);
@@ -259,7 +254,7 @@ impl OpenSource<'_> {
         input: &Input<'_>,
         slot: &Location,
         copied_members: Vec<(Location, KeyedDigest)>,
-    ) -> Result<Option<SlotContents>, RepoError> {
+    ) -> Result<Option<SlotContents>> {
         let Some(reader) = self.reader.as_ref().filter(|_| !copied_members.is_empty()) else { return Ok(None) };
         let read = unless_unreadable(reader.read_checked(slot.slot_range()).await)?;
         let Some((sealed, bytes_downloaded)) = read else { return Ok(None) };
@@ -272,7 +267,7 @@ impl OpenSource<'_> {
 }
 
 impl Output {
-    fn with(mut self, contents: SlotContents) -> Result<Self, RepoError> {
+    fn with(mut self, contents: SlotContents) -> Result<Self> {
         self.is_empty &= contents.copied.is_none() && contents.local.is_empty();
         self.bytes_downloaded += contents.bytes_downloaded;
         if let Some(copied) = &contents.copied {
@@ -288,7 +283,7 @@ impl Output {
         Ok(self)
     }
 
-    async fn upload(self, input: &Input<'_>, sources: &[OpenSource<'_>]) -> Result<Replacement, RepoError> {
+    async fn upload(self, input: &Input<'_>, sources: &[OpenSource<'_>]) -> Result<Replacement> {
         let object = blocking(move || self.object.finish()).await?;
         input.context.site.put_same(&object.name, object.bytes.clone()).await?;
         let second = input.options.second.as_ref();
@@ -313,11 +308,7 @@ impl Output {
     }
 }
 
-async fn read_local(
-    local: &dyn LocalBlocks,
-    keys: &WriterKeys,
-    block: &LiveBlock,
-) -> Result<Option<Verified>, RepoError> {
+async fn read_local(local: &dyn LocalBlocks, keys: &WriterKeys, block: &LiveBlock) -> Result<Option<Verified>> {
     for (lin, offset) in &block.extents {
         let Some(found) = local.read(*lin, *offset, block.digest).await else { continue };
         let location = block.location;
@@ -345,7 +336,7 @@ fn verify(block: LocalBlock, old: &Location) -> Option<Verified> {
 }
 
 /// Turns the error for a damaged, missing or archived object into `None`. An outage of the site remains an error.
-fn unless_unreadable<T>(result: Result<T, RepoError>) -> Result<Option<T>, RepoError> {
+fn unless_unreadable<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(error) if error.kind() != ErrorKind::Unavailable => Ok(None),
         result => result.map(Some),

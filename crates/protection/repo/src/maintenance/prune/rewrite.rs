@@ -15,7 +15,7 @@ use crate::tables::rows::{
     BlockRow, EntryRow, ExtentRecord, ExtentRow, InodeRow, KeyedDigest, Location, ObjectNumber, Row, Version,
 };
 use crate::tables::run::TableWriter;
-use crate::{ObjectReader, RepoError, RunReference, Writer};
+use crate::{ObjectReader, RepoError, Result, RunReference, Writer};
 
 /// Footers of replacements that are read concurrently.
 const FOOTERS_MAX: usize = 16;
@@ -53,7 +53,7 @@ pub(super) async fn rewrite(
     marked: Marked,
     mut replacements: Vec<Replacement>,
     writer: Writer,
-) -> Result<Rewritten, RepoError> {
+) -> Result<Rewritten> {
     let Input { manifest, options, .. } = input;
     number(&mut replacements, manifest.last_repacked, writer)?;
     let live = Box::pin(relocate(input, &marked, &replacements)).await?;
@@ -95,7 +95,7 @@ pub(super) async fn rewrite(
 }
 
 /// Sorts the replacements by their first source, and gives them the numbers after `last`.
-fn number(replacements: &mut [Replacement], mut last: ObjectNumber, writer: Writer) -> Result<(), RepoError> {
+fn number(replacements: &mut [Replacement], mut last: ObjectNumber, writer: Writer) -> Result<()> {
     replacements.sort_by_key(|replacement| replacement.sources.first().copied());
     for replacement in replacements {
         let limit = || RepoError::Limit { name: writer.to_string(), limit: "at most 2^23 objects repacked per backup" };
@@ -106,7 +106,7 @@ fn number(replacements: &mut [Replacement], mut last: ObjectNumber, writer: Writ
 }
 
 /// Reads the blocks of a replacement from its footer. Returns none if it has been lost or archived since its upload.
-async fn blocks_of(input: &Input<'_>, new: &Replacement) -> Result<BTreeMap<KeyedDigest, Location>, RepoError> {
+async fn blocks_of(input: &Input<'_>, new: &Replacement) -> Result<BTreeMap<KeyedDigest, Location>> {
     let context = input.context;
     let row = &new.object;
     let read = async {
@@ -131,7 +131,7 @@ async fn blocks_of(input: &Input<'_>, new: &Replacement) -> Result<BTreeMap<Keye
 
 /// Moves each referenced block to its object's replacement, if that has it. A block that was dead when its object was repacked
 /// therefore stays, and keeps that object.
-async fn relocate(input: &Input<'_>, marked: &Marked, replacements: &[Replacement]) -> Result<Live, RepoError> {
+async fn relocate(input: &Input<'_>, marked: &Marked, replacements: &[Replacement]) -> Result<Live> {
     let mut references = marked.references.read().await?;
     let footers: Vec<_> = replacements.iter().map(|new| blocks_of(input, new).boxed()).collect();
     let mut footers = stream::iter(footers).buffered(FOOTERS_MAX);
@@ -164,7 +164,7 @@ async fn relocate(input: &Input<'_>, marked: &Marked, replacements: &[Replacemen
     Ok(Live { extents: extents.finish(), blocks: blocks.finish(), objects, left })
 }
 
-async fn copy<R: Version>(input: &Input<'_>, writer: Writer) -> Result<Vec<RunReference>, RepoError> {
+async fn copy<R: Version>(input: &Input<'_>, writer: Writer) -> Result<Vec<RunReference>> {
     let mut versions = input.versions::<R>().await?;
     let mut output = VersionWriter::new(input, writer);
     while let Some(Visible { row, .. }) = versions.next_if(|_| true).await? {
@@ -173,7 +173,7 @@ async fn copy<R: Version>(input: &Input<'_>, writer: Writer) -> Result<Vec<RunRe
     output.table.finish().await
 }
 
-async fn extents(input: &Input<'_>, live: &Sorted<Placement>, writer: Writer) -> Result<Vec<RunReference>, RepoError> {
+async fn extents(input: &Input<'_>, live: &Sorted<Placement>, writer: Writer) -> Result<Vec<RunReference>> {
     let mut versions = input.versions::<ExtentRow>().await?;
     let mut output = VersionWriter::new(input, writer);
     let mut placements = live.read().await?;
@@ -193,7 +193,7 @@ async fn blocks(
     input: &Input<'_>,
     live: &Sorted<(KeyedDigest, Location)>,
     writer: Writer,
-) -> Result<Vec<RunReference>, RepoError> {
+) -> Result<Vec<RunReference>> {
     let mut blocks = live.read().await?;
     let mut output = TableWriter::new(&input.context, writer, input.options.runs);
     while let Some((digest, location)) = blocks.next().await? {
@@ -210,7 +210,7 @@ impl<'a, R: Version> VersionWriter<'a, R> {
         Self { table: TableWriter::new(&input.context, writer, input.options.runs), present: None }
     }
 
-    async fn push(&mut self, row: R) -> Result<(), RepoError> {
+    async fn push(&mut self, row: R) -> Result<()> {
         let previous = std::mem::replace(&mut self.present, (!row.is_removal()).then(|| row.key()));
         if row.is_removal() && previous != Some(row.key()) { Ok(()) } else { self.table.push(row).await }
     }

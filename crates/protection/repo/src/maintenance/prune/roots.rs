@@ -11,7 +11,7 @@ use crate::error::unless_damaged;
 use crate::repository::backup::{Access, RunSet};
 use crate::sort::{Sortable, Sorted, Sorter, SpillDir};
 use crate::tables::rows::{BlockRow, KeyedDigest, Location, Table};
-use crate::{CoalesceContext, RepoError};
+use crate::{CoalesceContext, RepoError, Result};
 
 /// Memory limit of the sort, in bytes.
 const MEMORY: usize = 16 << 20;
@@ -29,20 +29,20 @@ pub struct Roots(Sorter<Root>);
 
 impl Roots {
     /// Creates an empty set, which spills next to the directory of `context`.
-    pub async fn new(context: CoalesceContext<'_>) -> Result<Self, RepoError> {
+    pub async fn new(context: CoalesceContext<'_>) -> Result<Self> {
         let dir = SpillDir::cleared(context.files, &context.dir.with_extension("roots")).await?;
         Ok(Self(Sorter::new(&dir, MEMORY)))
     }
 
     /// Keeps the copies of a block, if the repository has any. `known` is where the cluster last saw it in this one.
-    pub async fn add(&mut self, digest: KeyedDigest, known: Option<Location>) -> Result<(), RepoError> {
+    pub async fn add(&mut self, digest: KeyedDigest, known: Option<Location>) -> Result<()> {
         Ok(self.0.push(Root { digest, known }).await?)
     }
 
     /// Adds a reference to each copy of each root, except damaged copies that have an alternative.
     ///
     /// If a run of `blocks` is damaged, a root's known location stands in for it. Fails if that is outdated.
-    pub(super) async fn mark(self, input: &Input<'_>, references: &mut Sorter<Reference>) -> Result<(), RepoError> {
+    pub(super) async fn mark(self, input: &Input<'_>, references: &mut Sorter<Reference>) -> Result<()> {
         if self.0.is_empty() {
             return Ok(());
         }
@@ -80,7 +80,7 @@ impl Roots {
 }
 
 /// Returns the readable runs of `blocks`, and the name of one that is not, if any.
-async fn intact_block_runs(input: &Input<'_>) -> Result<(RunSet, Option<String>), RepoError> {
+async fn intact_block_runs(input: &Input<'_>) -> Result<(RunSet, Option<String>)> {
     let all = RunSet::new(input.manifest.runs.clone(), None);
     let mut intact = Vec::new();
     let mut damage = None;

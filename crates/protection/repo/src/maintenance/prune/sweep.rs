@@ -22,7 +22,7 @@ use crate::names::{MIRROR_PREFIX, Name};
 use crate::repository::Shared;
 use crate::repository::backup::{Access, RunSet};
 use crate::requests::{REQUESTS_MAX, list_all};
-use crate::{Head, Listed, ManifestReference, ObjectRow, RepoError, Repository, RunReference, Table, Writer};
+use crate::{Head, Listed, ManifestReference, ObjectRow, Repository, Result, RunReference, Table, Writer};
 
 /// Options for [`Repository::sweep`].
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +71,7 @@ enum Outcome {
 }
 
 impl Garbage {
-    async fn of(shared: &Shared, head: &Head) -> Result<Self, RepoError> {
+    async fn of(shared: &Shared, head: &Head) -> Result<Self> {
         Ok(Self {
             before: head.commit.writer,
             except: referenced(shared, head).await?,
@@ -80,12 +80,7 @@ impl Garbage {
     }
 
     /// Returns what the due prune commit has released, and no commit that is still protected references.
-    async fn due(
-        shared: &Shared,
-        commits: &Commits,
-        head: &Head,
-        options: SweepOptions,
-    ) -> Result<Option<Self>, RepoError> {
+    async fn due(shared: &Shared, commits: &Commits, head: &Head, options: SweepOptions) -> Result<Option<Self>> {
         let Some(prune) = commits.due_prune(shared, head, options).await? else { return Ok(None) };
         let mut garbage = Self::of(shared, &prune).await?;
         garbage.except_protected(shared, commits, head, options).await?;
@@ -99,7 +94,7 @@ impl Garbage {
         commits: &Commits,
         head: &Head,
         options: SweepOptions,
-    ) -> Result<(), RepoError> {
+    ) -> Result<()> {
         // Most commits share most of their runs, so each is read once.
         let mut runs = BTreeMap::new();
         let keep = |older: &Head, successor: Option<Name>| {
@@ -125,7 +120,7 @@ impl Garbage {
 
 impl Repository<Listed> {
     /// Returns the objects that the head references, and the head itself. Readers also need the bootstrap and the keys.
-    pub async fn referenced(&self) -> Result<BTreeSet<Name>, RepoError> {
+    pub async fn referenced(&self) -> Result<BTreeSet<Name>> {
         match self.head_state() {
             Some(head) => referenced(&self.shared, head).await,
             None => Ok(BTreeSet::new()),
@@ -137,7 +132,7 @@ impl Repository<Listed> {
     ///
     /// # Errors
     /// The table `objects` is damaged, or a site request failed for a reason other than a lock or a permission.
-    pub async fn sweep(&self, options: SweepOptions) -> Result<SweepReport, RepoError> {
+    pub async fn sweep(&self, options: SweepOptions) -> Result<SweepReport> {
         let mut report = SweepReport::default();
         let Some(head) = self.head_state() else { return Ok(report) };
         let shared = &*self.shared;
@@ -190,7 +185,7 @@ impl Repository {
         writer: Writer,
         unused: &BTreeSet<Writer>,
         options: SweepOptions,
-    ) -> Result<Amount, RepoError> {
+    ) -> Result<Amount> {
         let commits = Box::pin(Commits::read(&self.shared)).await?;
         if commits.foreign.is_some() {
             return Ok(Amount::default());
@@ -228,7 +223,7 @@ impl Repository {
     }
 }
 
-async fn referenced(shared: &Shared, head: &Head) -> Result<BTreeSet<Name>, RepoError> {
+async fn referenced(shared: &Shared, head: &Head) -> Result<BTreeSet<Name>> {
     let mut names = metadata(head);
     add_objects(shared, head.manifest.runs.clone(), &mut names).await?;
     Ok(names)
@@ -244,7 +239,7 @@ fn metadata(head: &Head) -> BTreeSet<Name> {
 }
 
 /// Adds the upload objects that `runs` list.
-async fn add_objects(shared: &Shared, runs: Vec<RunReference>, names: &mut BTreeSet<Name>) -> Result<(), RepoError> {
+async fn add_objects(shared: &Shared, runs: Vec<RunReference>, names: &mut BTreeSet<Name>) -> Result<()> {
     let runs = RunSet::new(runs, None);
     let mut objects = runs.merge::<ObjectRow>(shared, &[], Access::Scan).await?;
     while let Some(object) = objects.next().await? {

@@ -1,7 +1,7 @@
 //! Iterates over a table's row versions, each with the backups in which it is visible.
 
 use super::timeline::{Span, Timeline};
-use crate::RepoError;
+use crate::Result;
 use crate::tables::merge::RowMerge;
 use crate::tables::rows::{Row, Version};
 
@@ -20,7 +20,7 @@ pub(crate) struct Versions<'a, R: Row> {
 }
 
 impl<'a, R: Version> Versions<'a, R> {
-    pub(crate) async fn new(merge: RowMerge<R>, timeline: &'a Timeline<'a>) -> Result<Self, RepoError> {
+    pub(crate) async fn new(merge: RowMerge<R>, timeline: &'a Timeline<'a>) -> Result<Self> {
         let mut versions = Self { merge, timeline, next: None, rows: 0 };
         versions.advance().await?;
         Ok(versions)
@@ -31,10 +31,7 @@ impl<'a, R: Version> Versions<'a, R> {
     }
 
     /// Consumes the next version if it satisfies the predicate.
-    pub(crate) async fn next_if(
-        &mut self,
-        predicate: impl FnOnce(&R) -> bool,
-    ) -> Result<Option<Visible<R>>, RepoError> {
+    pub(crate) async fn next_if(&mut self, predicate: impl FnOnce(&R) -> bool) -> Result<Option<Visible<R>>> {
         if !self.peek().is_some_and(predicate) {
             return Ok(None);
         }
@@ -48,7 +45,7 @@ impl<'a, R: Version> Versions<'a, R> {
         self.rows
     }
 
-    async fn advance(&mut self) -> Result<(), RepoError> {
+    async fn advance(&mut self) -> Result<()> {
         while let Some(row) = self.merge.next().await? {
             self.rows += 1;
             self.skip_voided(&row).await?;
@@ -63,7 +60,7 @@ impl<'a, R: Version> Versions<'a, R> {
     }
 
     /// Skips the following voided versions of the same key, which must not end the span of `row`.
-    async fn skip_voided(&mut self, row: &R) -> Result<(), RepoError> {
+    async fn skip_voided(&mut self, row: &R) -> Result<()> {
         let timeline = self.timeline;
         let is_void = |next: &R| timeline.is_void(Row::from(next)) && next.key() == row.key();
         while self.merge.peek().is_some_and(is_void) {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::reader::RunReader;
-use crate::RepoError;
+use crate::Result;
 use crate::names::Name;
 use crate::tables::rows::Row;
 
@@ -101,7 +101,7 @@ impl<R: Row> RunCursor<R> {
         Self { groups: groups.into_iter(), first_name: name.to_vec(), ..self }
     }
 
-    pub(crate) async fn next(&mut self) -> Result<Option<R>, RepoError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<R>> {
         loop {
             if let Some(row) = self.remaining.next().and_then(|index| self.rows.get(index)) {
                 return Ok(Some(row.clone()));
@@ -112,7 +112,7 @@ impl<R: Row> RunCursor<R> {
         }
     }
 
-    async fn group(&self, group: usize) -> Result<Arc<Vec<R>>, RepoError> {
+    async fn group(&self, group: usize) -> Result<Arc<Vec<R>>> {
         let id = (self.reader.name(), group);
         if let Some(rows) = self.cache.as_ref().and_then(|cache| cache.get(id)) {
             return Ok(rows);

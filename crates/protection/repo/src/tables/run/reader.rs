@@ -25,13 +25,13 @@ use super::RunReference;
 use super::decrypt::{END_LENGTH, Modules, footer_length};
 use super::pages::BoundedPages;
 use super::thrift::{skip_metadata, take_page};
-use crate::RepoError;
 use crate::error::verify_hash;
 use crate::format::keys::WriterKeys;
 use crate::mirror::{self, DamageLog};
 use crate::names::Name;
 use crate::requests::slice_of_tail;
 use crate::tables::rows::{Column, GROUP_LENGTH_MAX, KeyedDigest, Row, Table, schema_of};
+use crate::{RepoError, Result};
 
 /// Runs up to this many bytes are read in one request, which is faster than a second round trip.
 const SINGLE_READ_LENGTH_MAX: u64 = 2 << 20;
@@ -82,7 +82,7 @@ impl RunReader {
         reference: &RunReference,
         keys: &WriterKeys,
         log: &DamageLog,
-    ) -> Result<Self, RepoError> {
+    ) -> Result<Self> {
         let open = |copy| Self::open_copy(site, copy, reference, keys, log);
         mirror::read_either(site, &reference.name().to_string(), log, open).await
     }
@@ -94,7 +94,7 @@ impl RunReader {
         reference: &RunReference,
         keys: &WriterKeys,
         log: &DamageLog,
-    ) -> Result<Self, RepoError> {
+    ) -> Result<Self> {
         let name = reference.name().to_string();
         let size = reference.size;
         let missing = |error| RepoError::missing(error, "a commit");
@@ -165,7 +165,7 @@ impl RunReader {
     }
 
     /// Reads and decodes a row group. The request may extend to the end of group `last`.
-    pub(crate) async fn group<R: Row>(self: Arc<Self>, group: usize, last: usize) -> Result<Vec<R>, RepoError> {
+    pub(crate) async fn group<R: Row>(self: Arc<Self>, group: usize, last: usize) -> Result<Vec<R>> {
         if R::TABLE != self.reference.table {
             return Err(RepoError::damaged(&self.name, "run belongs to another table"));
         }
@@ -174,7 +174,7 @@ impl RunReader {
     }
 
     /// Reads the rows at a range of positions.
-    pub(crate) async fn rows_at<R: Row>(self: Arc<Self>, positions: Range<u64>) -> Result<Vec<R>, RepoError> {
+    pub(crate) async fn rows_at<R: Row>(self: Arc<Self>, positions: Range<u64>) -> Result<Vec<R>> {
         let mut found = Vec::new();
         let mut first = 0_u64;
         for (group, metadata) in self.metadata.row_groups().iter().enumerate() {
@@ -188,7 +188,7 @@ impl RunReader {
         Ok(found)
     }
 
-    async fn rows(self: Arc<Self>, group: usize, last: usize, convert: Convert) -> Result<AnyRows, RepoError> {
+    async fn rows(self: Arc<Self>, group: usize, last: usize, convert: Convert) -> Result<AnyRows> {
         let read = |copy| Arc::clone(&self).rows_of_copy(copy, group, last, convert);
         mirror::read_either(&self.site, &self.name, &self.log, read).await
     }
@@ -200,7 +200,7 @@ impl RunReader {
         group: usize,
         last: usize,
         convert: Convert,
-    ) -> Result<AnyRows, RepoError> {
+    ) -> Result<AnyRows> {
         let damaged = |reason| RepoError::damaged(&self.name, reason);
         let metadata = self.metadata.row_groups().get(group).ok_or_else(|| damaged("row group is missing"))?;
         let range = range_of(metadata).ok_or_else(|| damaged("row group is out of bounds"))?;
@@ -213,7 +213,7 @@ impl RunReader {
     }
 
     /// Returns bytes that start with `range`.
-    async fn fetch(&self, copy: String, range: &Range<u64>, last: usize) -> Result<Bytes, RepoError> {
+    async fn fetch(&self, copy: String, range: &Range<u64>, last: usize) -> Result<Bytes> {
         let (cached, end, bytes) = self.window.lock().clone();
         if let Some(bytes) = slice_of_tail(&bytes, end, range).filter(|_| cached == copy) {
             return Ok(bytes);

@@ -4,7 +4,7 @@ use site::Site;
 
 use super::{FinishedRun, RunOptions, RunReference, RunWriter};
 use crate::tables::rows::Row;
-use crate::{CoalesceContext, RepoError, Writer, mirror};
+use crate::{CoalesceContext, Result, Writer, mirror};
 
 /// The level of runs that hold rows of several backups.
 const MERGED_LEVEL: u8 = 1;
@@ -24,7 +24,7 @@ impl<'a, R: Row> TableWriter<'a, R> {
     }
 
     /// Adds a row, which must not sort before the previous one.
-    pub async fn push(&mut self, row: R) -> Result<(), RepoError> {
+    pub async fn push(&mut self, row: R) -> Result<()> {
         if let Some(run) = self.writer.push(row).await? {
             self.runs.push(upload(self.site, run).await?);
         }
@@ -32,7 +32,7 @@ impl<'a, R: Row> TableWriter<'a, R> {
     }
 
     /// Uploads the last run, and returns all.
-    pub async fn finish(mut self) -> Result<Vec<RunReference>, RepoError> {
+    pub async fn finish(mut self) -> Result<Vec<RunReference>> {
         if let Some(run) = self.writer.finish().await? {
             self.runs.push(upload(self.site, run).await?);
         }
@@ -40,7 +40,7 @@ impl<'a, R: Row> TableWriter<'a, R> {
     }
 }
 
-async fn upload(site: &Site, run: FinishedRun) -> Result<RunReference, RepoError> {
+async fn upload(site: &Site, run: FinishedRun) -> Result<RunReference> {
     Box::pin(mirror::put(site, &run.reference.name().to_string(), run.bytes)).await?;
     Ok(run.reference)
 }

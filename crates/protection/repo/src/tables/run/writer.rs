@@ -14,10 +14,10 @@ use runtime::{Seed, blocking};
 use types::Epoch;
 
 use super::RunReference;
-use crate::RepoError;
 use crate::format::keys::WriterKeys;
 use crate::names::{Name, Writer};
 use crate::tables::rows::{Column, GROUP_LENGTH_MAX, Row, Table, schema_of};
+use crate::{RepoError, Result};
 
 /// A row group is flushed at this many bytes regardless of its row count, because extended attributes can be large.
 const GROUP_LENGTH: usize = GROUP_LENGTH_MAX / 4;
@@ -78,7 +78,7 @@ impl<'a, R: Row> RunWriter<'a, R> {
     }
 
     /// Adds a row, which must sort after the previous one by key, `from` and `seq`. Returns a run when one is full.
-    pub(crate) async fn push(&mut self, row: R) -> Result<Option<FinishedRun>, RepoError> {
+    pub(crate) async fn push(&mut self, row: R) -> Result<Option<FinishedRun>> {
         if self.rows.last().is_some_and(|last| order(last) >= order(&row)) {
             return Err(RepoError::Limit { name: R::TABLE.to_string(), limit: "rows must be sorted and unique" });
         }
@@ -96,7 +96,7 @@ impl<'a, R: Row> RunWriter<'a, R> {
     }
 
     /// Flushes the remaining rows and returns the last run, if any.
-    pub(crate) async fn finish(mut self) -> Result<Option<FinishedRun>, RepoError> {
+    pub(crate) async fn finish(mut self) -> Result<Option<FinishedRun>> {
         if !self.rows.is_empty() {
             self.flush().await?;
         }
@@ -104,7 +104,7 @@ impl<'a, R: Row> RunWriter<'a, R> {
     }
 
     /// Encodes the buffered rows as a row group, on the blocking pool because it is CPU-heavy.
-    async fn flush(&mut self) -> Result<(), RepoError> {
+    async fn flush(&mut self) -> Result<()> {
         let rows = std::mem::take(&mut self.rows);
         self.length = 0;
         let mut file = match self.file.take() {
@@ -121,7 +121,7 @@ impl<'a, R: Row> RunWriter<'a, R> {
         Ok(())
     }
 
-    fn open(&self) -> Result<OpenFile, RepoError> {
+    fn open(&self) -> Result<OpenFile> {
         let table = R::TABLE;
         let level = self.level;
         let writer = self.writer;
@@ -134,7 +134,7 @@ impl<'a, R: Row> RunWriter<'a, R> {
         Ok(OpenFile { parquet, reference })
     }
 
-    async fn close(&mut self) -> Result<Option<FinishedRun>, RepoError> {
+    async fn close(&mut self) -> Result<Option<FinishedRun>> {
         let Some(OpenFile { parquet, mut reference }) = self.file.take() else { return Ok(None) };
         self.writer = self.writer.with_sequence(self.writer.sequence + 1);
         let closed = blocking(move || {

@@ -21,7 +21,9 @@ use crate::format::object::{Directory, FooterCursor, ObjectReader};
 use crate::names::{CHECKPOINTS_PREFIX, FOOTERS_PREFIX, Name, Writer};
 use crate::repository::Shared;
 use crate::requests::{REQUESTS_MAX, list_after, try_all};
-use crate::{BackupInfo, CoalesceContext, EntryRow, InodeRow, ObjectSummary, RepoError, Row, WriterKeys, mirror};
+use crate::{
+    BackupInfo, CoalesceContext, EntryRow, InodeRow, ObjectSummary, RepoError, Result, Row, WriterKeys, mirror,
+};
 
 const KIND: Kind = Kind { magic: b"HFcheck", version: 1, purpose: "holdfast repository checkpoint v1" };
 /// Bytes fetched along with a trailer; enough for the footer of an object with large files.
@@ -57,7 +59,7 @@ async fn read_last(
     shared: &Shared,
     oldest: Option<Writer>,
     is_wanted: impl Fn(Writer) -> bool,
-) -> Result<BTreeMap<Epoch, Checkpoint>, RepoError> {
+) -> Result<BTreeMap<Epoch, Checkpoint>> {
     let after = oldest.map(|oldest| before_epoch(CHECKPOINTS_PREFIX, oldest));
     let mut found = BTreeMap::new();
     for name in mirror::list_after(&shared.site, CHECKPOINTS_PREFIX, after.as_deref()).await?.keys().rev() {
@@ -81,7 +83,7 @@ pub(crate) struct Footers(pub(super) BTreeMap<Writer, u64>);
 
 impl Footers {
     /// Lists the copies that `objects` and any later ones have.
-    pub(super) async fn list(site: &Site, objects: &[ObjectSummary]) -> Result<Self, RepoError> {
+    pub(super) async fn list(site: &Site, objects: &[ObjectSummary]) -> Result<Self> {
         let mut copies = Self::default();
         let Some(oldest) = objects.iter().map(|object| object.writer).min() else { return Ok(copies) };
         let after = before_epoch(FOOTERS_PREFIX, oldest);
@@ -98,7 +100,7 @@ impl Footers {
         context: CoalesceContext<'_>,
         ObjectSummary { writer, size, .. }: ObjectSummary,
         read_ahead: u64,
-    ) -> Result<(ObjectReader, Directory), RepoError> {
+    ) -> Result<(ObjectReader, Directory)> {
         let CoalesceContext { site, repository, keys, .. } = context;
         let mut copied = None;
         if let Some(copy) = self.0.get(&writer).and_then(|length| size.checked_sub(*length)) {
@@ -118,7 +120,7 @@ impl Footers {
         &self,
         context: CoalesceContext<'_>,
         objects: &[ObjectSummary],
-    ) -> Result<BTreeSet<Writer>, RepoError> {
+    ) -> Result<BTreeSet<Writer>> {
         let mut references = BTreeSet::new();
         for batch in objects.chunks(REQUESTS_MAX) {
             let footers = try_all(batch.iter().map(|object| self.open(context, *object, READ_AHEAD)).collect()).await?;
@@ -131,11 +133,7 @@ impl Footers {
 }
 
 /// Reads the rows of one table in a footer.
-pub(super) async fn rows<R: Row>(
-    reader: &ObjectReader,
-    keys: &WriterKeys,
-    directory: &Directory,
-) -> Result<Vec<R>, RepoError> {
+pub(super) async fn rows<R: Row>(reader: &ObjectReader, keys: &WriterKeys, directory: &Directory) -> Result<Vec<R>> {
     let mut cursor = FooterCursor::new(reader.clone(), keys, directory, 1 << 20);
     let mut rows = Vec::new();
     while let Some(row) = cursor.next().await? {
@@ -145,7 +143,7 @@ pub(super) async fn rows<R: Row>(
 }
 
 /// Returns `None` if a footer is missing, damaged or archived.
-pub(super) fn if_readable<T>(result: Result<T, RepoError>) -> Result<Option<T>, RepoError> {
+pub(super) fn if_readable<T>(result: Result<T>) -> Result<Option<T>> {
     if result.as_ref().is_err_and(|error| error.archived_object().is_some()) {
         Ok(None)
     } else {

@@ -15,7 +15,7 @@ use crate::tables::rows::{InodeRow, Row, Version};
 use crate::write::coalesce::{ObjectList, coalesce_list};
 use crate::{
     Backup, BackupInfo, CoalesceContext, CoalesceOptions, Head, Listed, ObjectSummary, RebuildOptions, RepoError,
-    Repository,
+    Repository, Result,
 };
 
 /// The epoch from which an unfinished backup takes each inode.
@@ -30,7 +30,7 @@ impl Repository<Listed> {
     /// Returns the unfinished backups that no later one has superseded, newest first. A policy has one for each of its attempts
     /// and snapshots.
     #[runtime::boxed]
-    pub async fn unfinished_backups(&self) -> Result<Vec<BackupInfo>, RepoError> {
+    pub async fn unfinished_backups(&self) -> Result<Vec<BackupInfo>> {
         let backups = &self.manifest().backups;
         let mut unfinished = Vec::from_iter(self.checkpoints().await?.into_values().rev().map(|last| last.backup));
         unfinished.retain(|own| {
@@ -47,7 +47,7 @@ impl Repository<Listed> {
     /// # Errors
     /// [`RepoError::NoBackup`], a footer has no intact copy, a site request failed, or the directory is unusable.
     #[runtime::boxed]
-    pub async fn open_unfinished(&self, mut info: BackupInfo, options: &RebuildOptions) -> Result<Self, RepoError> {
+    pub async fn open_unfinished(&self, mut info: BackupInfo, options: &RebuildOptions) -> Result<Self> {
         let BackupInfo { set, base, epoch, .. } = info;
         let mut checkpoints = self.checkpoints().await?;
         let objects =
@@ -75,7 +75,7 @@ impl Repository<Listed> {
     }
 
     /// Reads the last checkpoints of the epochs that are neither committed nor released by a prune.
-    async fn checkpoints(&self) -> Result<BTreeMap<Epoch, Checkpoint>, RepoError> {
+    async fn checkpoints(&self) -> Result<BTreeMap<Epoch, Checkpoint>> {
         let pruned = self.head_state().and_then(Head::last_prune).map(|prune| prune.writer);
         let committed: BTreeSet<_> = self.manifest().backups.iter().map(|backup| backup.epoch).collect();
         read_last(&self.shared, pruned, |writer| Some(writer) > pruned && !committed.contains(&writer.epoch)).await
@@ -87,7 +87,7 @@ async fn merge_inputs(
     context: CoalesceContext<'_>,
     checkpoints: &BTreeMap<Epoch, Checkpoint>,
     known: BTreeMap<Writer, ObjectSummary>,
-) -> Result<ObjectList, RepoError> {
+) -> Result<ObjectList> {
     let footers = Footers::list(context.site, &Vec::from_iter(known.values().copied())).await?;
     let mut objects: Vec<_> = checkpoints.values().flat_map(Checkpoint::own_objects).copied().collect();
     let resumed = footers.references(context, &objects).await?;
@@ -103,7 +103,7 @@ async fn merge_inputs(
 impl EpochChoice {
     /// Scans a view that has the rows of all epochs. A deletion is never chosen, because the file may have been replaced by one
     /// that is not uploaded yet.
-    async fn of(all: &Backup, checkpoints: &BTreeMap<Epoch, Checkpoint>) -> Result<Self, RepoError> {
+    async fn of(all: &Backup, checkpoints: &BTreeMap<Epoch, Checkpoint>) -> Result<Self> {
         let mut choice = Self { base: all.info().base, ranges: BTreeMap::new() };
         let mut inodes = all.inodes().await?;
         while let Some(versions) = inodes.next_versions().await? {
@@ -134,7 +134,7 @@ impl EpochChoice {
 
 /// Returns whether an inode of an unfinished unit has all its rows: if it is a directory, which the checkpoint completes, or the
 /// extents of its epoch cover it. Names precede extents. A gap may be a hole or a row that is yet to come.
-async fn is_whole(all: &Backup, row: &InodeRow) -> Result<bool, RepoError> {
+async fn is_whole(all: &Backup, row: &InodeRow) -> Result<bool> {
     let Some(inode) = row.inode.as_ref().filter(|inode| inode.kind != FileKind::Directory) else { return Ok(true) };
     let mut covered = 0_u64;
     let mut extents = all.extents_of(row.lin).await?;

@@ -9,7 +9,7 @@ use super::{Checkpoint, Footers, KIND, READ_AHEAD, if_readable, read_last, rows}
 use crate::names::{Name, Writer};
 use crate::requests::try_all;
 use crate::write::coalesce::summaries;
-use crate::{CoalesceContext, ExtentRow, InodeRow, ObjectSummary, RepoError, Repository, Resumable, mirror};
+use crate::{CoalesceContext, ExtentRow, InodeRow, ObjectSummary, Repository, Result, Resumable, mirror};
 
 /// Whole footers that are read at a time. Each may take several MiB.
 const READS_MAX: usize = 8;
@@ -30,7 +30,7 @@ impl CheckpointWriter {
         writer: Writer,
         own: &[ObjectReport],
         resumable: Resumable,
-    ) -> Result<Self, RepoError> {
+    ) -> Result<Self> {
         let repository = Repository::with_keys(context.site, context.repository, context.keys);
         let mut resumed = resumable.0;
         let oldest = resumed.iter().map(|object| object.writer).fold(writer, Writer::min);
@@ -51,7 +51,7 @@ impl CheckpointWriter {
     }
 
     /// Adds those of the epoch's objects that are new. Returns whether all could be read.
-    pub async fn add(&mut self, context: CoalesceContext<'_>, own: &[ObjectReport]) -> Result<bool, RepoError> {
+    pub async fn add(&mut self, context: CoalesceContext<'_>, own: &[ObjectReport]) -> Result<bool> {
         let mut new = summaries(own)?;
         new.retain(|object| !self.added.contains_key(&object.writer));
         self.add_objects(context, &new).await?;
@@ -59,7 +59,7 @@ impl CheckpointWriter {
     }
 
     /// Adds the objects whose footers are readable, and copies those that their workers have not.
-    async fn add_objects(&mut self, context: CoalesceContext<'_>, objects: &[ObjectSummary]) -> Result<(), RepoError> {
+    async fn add_objects(&mut self, context: CoalesceContext<'_>, objects: &[ObjectSummary]) -> Result<()> {
         let copies = &Footers::list(context.site, objects).await?;
         let read = |object: ObjectSummary| async move {
             let (mut reader, directory) = copies.open(context, object, READ_AHEAD).await?;
@@ -82,12 +82,7 @@ impl CheckpointWriter {
     }
 
     /// Uploads a checkpoint with the added objects.
-    pub async fn put(
-        &self,
-        context: CoalesceContext<'_>,
-        writer: Writer,
-        mut new: Checkpoint,
-    ) -> Result<(), RepoError> {
+    pub async fn put(&self, context: CoalesceContext<'_>, writer: Writer, mut new: Checkpoint) -> Result<()> {
         let CoalesceContext { site, repository, keys, seed, .. } = context;
         new.backup.commit = Name::Checkpoint(writer).to_string();
         new.objects = self.added.values().copied().collect();

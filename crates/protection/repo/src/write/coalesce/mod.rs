@@ -30,7 +30,7 @@ use crate::sort::SpillDir;
 use crate::tables::merge::{NumberedFooter, RowMerge, RowSource};
 use crate::tables::rows::{BlockRow, EntryRow, ExtentRow, InodeRow, ObjectNumber, ObjectRow, Row, Table};
 use crate::tables::run::{FinishedRun, RunOptions, RunReference, RunWriter};
-use crate::{CommitTotals, ObjectSummary, RepoError, WriterKeys, mirror};
+use crate::{CommitTotals, ObjectSummary, RepoError, Result, WriterKeys, mirror};
 
 /// Bytes fetched along with an object's trailer; enough for the footer of a few thousand files.
 const FOOTER_READ_AHEAD: u64 = 512 << 10;
@@ -156,11 +156,11 @@ pub async fn coalesce<'a>(
     writer: Writer,
     objects: &'a [ObjectReport],
     options: CoalesceOptions,
-) -> Result<Coalesced, RepoError> {
+) -> Result<Coalesced> {
     coalesce_list(context, context.site, writer, 0, ObjectList::new(writer.epoch, summaries(objects)?)?, options).await
 }
 
-pub(super) fn summaries(reports: &[ObjectReport]) -> Result<Vec<ObjectSummary>, RepoError> {
+pub(super) fn summaries(reports: &[ObjectReport]) -> Result<Vec<ObjectSummary>> {
     let misnamed = |report: &ObjectReport| RepoError::damaged(&report.name, "not an upload object name");
     reports.iter().map(|report| ObjectSummary::of(report).ok_or_else(|| misnamed(report))).collect()
 }
@@ -173,7 +173,7 @@ pub(crate) async fn coalesce_list(
     level: u8,
     listed: ObjectList,
     options: CoalesceOptions,
-) -> Result<Coalesced, RepoError> {
+) -> Result<Coalesced> {
     let mut epoch =
         EpochMerge { context, to, options, writer, level, coalesced: Coalesced::default(), pending: Vec::new() };
     let totals = &mut epoch.coalesced.totals;
@@ -208,12 +208,12 @@ pub(crate) async fn coalesce_list(
 
 impl ObjectList {
     /// Numbers the objects of a backup in name order.
-    pub(crate) fn new(epoch: Epoch, objects: Vec<ObjectSummary>) -> Result<Self, RepoError> {
+    pub(crate) fn new(epoch: Epoch, objects: Vec<ObjectSummary>) -> Result<Self> {
         let by_writer: BTreeMap<_, _> = objects.into_iter().map(|object| (object.writer, object)).collect();
         Ok(Self { resumed_before: Some(epoch), ..Self::in_order(epoch, by_writer.into_values().collect())? })
     }
 
-    pub(crate) fn in_order(epoch: Epoch, objects: Vec<ObjectSummary>) -> Result<Self, RepoError> {
+    pub(crate) fn in_order(epoch: Epoch, objects: Vec<ObjectSummary>) -> Result<Self> {
         let mut numbers = BTreeMap::new();
         for (ordinal, object) in objects.iter().enumerate() {
             let limit =
@@ -223,7 +223,7 @@ impl ObjectList {
         Ok(Self { objects, numbers, ..Self::default() })
     }
 
-    fn number_of(&self, object: Writer, needed_by: Writer) -> Result<ObjectNumber, RepoError> {
+    fn number_of(&self, object: Writer, needed_by: Writer) -> Result<ObjectNumber> {
         let name = |writer| Name::Object(writer).to_string();
         let unknown = || RepoError::Missing { name: name(object), needed_by: name(needed_by) };
         self.numbers.get(&object).copied().ok_or_else(unknown)
@@ -236,7 +236,7 @@ async fn open(
     listed: &ObjectList,
     part: &[ObjectSummary],
     read_ahead: u64,
-) -> Result<Vec<OpenObject>, RepoError> {
+) -> Result<Vec<OpenObject>> {
     let opened = part.iter().map(|&object| async move {
         let ObjectSummary { writer, hash, .. } = object;
         let (reader, mut directory) = listed.footers.open(*context, object, read_ahead).await?;
@@ -252,7 +252,7 @@ async fn open(
 }
 
 /// Returns the next `rows_max` rows, or fewer if they are large or the last.
-async fn next_rows<R: Row>(merge: &mut RowMerge<R>, rows_max: usize) -> Result<Vec<R>, RepoError> {
+async fn next_rows<R: Row>(merge: &mut RowMerge<R>, rows_max: usize) -> Result<Vec<R>> {
     let mut rows = Vec::new();
     let mut length = 0;
     while let Some(row) = merge.next_deduplicated().await? {
@@ -301,7 +301,7 @@ impl EpochMerge<'_> {
     }
 
     /// Merges all tables into runs.
-    async fn write(mut self, mut sources: Sources, checkpoints: Vec<Checkpoint>) -> Result<Coalesced, RepoError> {
+    async fn write(mut self, mut sources: Sources, checkpoints: Vec<Checkpoint>) -> Result<Coalesced> {
         for checkpoint in checkpoints {
             sources.inodes.push(RowSource::Memory(checkpoint.inodes.into_iter()));
             sources.entries.push(RowSource::Memory(checkpoint.entries.into_iter()));
@@ -315,7 +315,7 @@ impl EpochMerge<'_> {
         Ok(self.coalesced)
     }
 
-    async fn write_table<R: Row>(&mut self, sources: Vec<RowSource<R>>) -> Result<(), RepoError> {
+    async fn write_table<R: Row>(&mut self, sources: Vec<RowSource<R>>) -> Result<()> {
         let mut merge = RowMerge::new(sources).await?;
         let keys = self.context.keys;
         let seed = self.context.seed;
@@ -332,7 +332,7 @@ impl EpochMerge<'_> {
         Ok(())
     }
 
-    async fn write_rows<R: Row>(&mut self, runs: &mut RunWriter<'_, R>, rows: Vec<R>) -> Result<(), RepoError> {
+    async fn write_rows<R: Row>(&mut self, runs: &mut RunWriter<'_, R>, rows: Vec<R>) -> Result<()> {
         for row in rows {
             if let Some(run) = runs.push(row).await? {
                 self.put(run).await?;
@@ -341,7 +341,7 @@ impl EpochMerge<'_> {
         Ok(())
     }
 
-    async fn put(&mut self, run: FinishedRun) -> Result<(), RepoError> {
+    async fn put(&mut self, run: FinishedRun) -> Result<()> {
         let table = run.reference.table;
         let index = Table::ALL.iter().position(|known| *known == table);
         if let Some(rows) = index.and_then(|index| self.coalesced.totals.rows.get_mut(index)) {
@@ -356,7 +356,7 @@ impl EpochMerge<'_> {
         Ok(())
     }
 
-    async fn flush(&mut self) -> Result<(), RepoError> {
+    async fn flush(&mut self) -> Result<()> {
         let site = self.to;
         let put =
             |run: FinishedRun| async move { mirror::put(site, &run.reference.name().to_string(), run.bytes).await };

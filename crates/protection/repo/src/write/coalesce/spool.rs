@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{CoalesceOptions, Sources};
-use crate::RepoError;
+use crate::Result;
 use crate::sort::{SpillDir, SpillFile};
 use crate::tables::merge::{RowMerge, RowSource};
 use crate::tables::rows::{Row, Table};
@@ -28,7 +28,7 @@ impl Spool {
     }
 
     /// Merges `sources` into a new batch.
-    pub(super) async fn add(&mut self, sources: Sources) -> Result<(), RepoError> {
+    pub(super) async fn add(&mut self, sources: Sources) -> Result<()> {
         let largest = [
             self.add_table(sources.inodes).await?,
             self.add_table(sources.entries).await?,
@@ -41,7 +41,7 @@ impl Spool {
     }
 
     /// Writes one sorted run and returns the size of its largest row.
-    async fn add_table<R: Row>(&mut self, sources: Vec<RowSource<R>>) -> Result<u64, RepoError> {
+    async fn add_table<R: Row>(&mut self, sources: Vec<RowSource<R>>) -> Result<u64> {
         let file = self.tables.entry(R::TABLE).or_insert_with(|| SpillFile::new(&self.dir));
         let mut merge = RowMerge::new(sources).await?;
         let mut largest = 0;
@@ -69,11 +69,7 @@ impl Spool {
     }
 
     /// Runs another pass, merging the batches into fewer, larger ones.
-    pub(super) async fn reduce(
-        self,
-        options: &CoalesceOptions,
-        mut record_fan_in: impl FnMut(usize),
-    ) -> Result<Self, RepoError> {
+    pub(super) async fn reduce(self, options: &CoalesceOptions, mut record_fan_in: impl FnMut(usize)) -> Result<Self> {
         let mut next = Self::new(Arc::clone(&self.dir));
         let mut start = 0;
         while start < self.batches() {

@@ -6,7 +6,7 @@ use types::{Epoch, Lin, SetId};
 
 use crate::repository::backup::Access;
 use crate::{
-    Backup, EntryRow, ExtentRecord, ExtentRow, InodeRow, ObjectNumber, RepoError, RowStream, Version, WriterKeys,
+    Backup, EntryRow, ExtentRecord, ExtentRow, InodeRow, ObjectNumber, Result, RowStream, Version, WriterKeys,
 };
 
 /// The backup that rows are rewritten for.
@@ -85,7 +85,7 @@ struct Side<'a, R: CopiedRow> {
 }
 
 impl<'a, R: CopiedRow> Side<'a, R> {
-    async fn open(backup: &'a Backup, to: Target<'a>) -> Result<Self, RepoError> {
+    async fn open(backup: &'a Backup, to: Target<'a>) -> Result<Self> {
         let mut side =
             Self { backup, to, rows: Box::pin(backup.rows(&[], Access::Scan)).await?, current: None, inodes: None };
         side.take().await?;
@@ -93,7 +93,7 @@ impl<'a, R: CopiedRow> Side<'a, R> {
     }
 
     /// Returns the current row, and moves on.
-    async fn take(&mut self) -> Result<Option<R>, RepoError> {
+    async fn take(&mut self) -> Result<Option<R>> {
         let taken = self.current.take();
         while let Some(row) = self.rows.next().await? {
             if self.has_inode(row.owner()).await? {
@@ -104,7 +104,7 @@ impl<'a, R: CopiedRow> Side<'a, R> {
         Ok(taken)
     }
 
-    async fn has_inode(&mut self, lin: Option<Lin>) -> Result<bool, RepoError> {
+    async fn has_inode(&mut self, lin: Option<Lin>) -> Result<bool> {
         let Some(lin) = lin else { return Ok(true) };
         if self.inodes.is_none() {
             self.inodes = Some((Box::pin(self.backup.inodes()).await?, Some(Lin(0))));
@@ -124,7 +124,7 @@ pub struct Changes<'a, R: CopiedRow> {
 }
 
 impl<'a, R: CopiedRow> Changes<'a, R> {
-    pub async fn open(old: Option<&'a Backup>, new: &'a Backup, to: Target<'a>) -> Result<Self, RepoError> {
+    pub async fn open(old: Option<&'a Backup>, new: &'a Backup, to: Target<'a>) -> Result<Self> {
         let old = match old {
             Some(old) => Some(Box::pin(Side::open(old, to)).await?),
             None => None,
@@ -132,7 +132,7 @@ impl<'a, R: CopiedRow> Changes<'a, R> {
         Ok(Self { old, new: Box::pin(Side::open(new, to)).await? })
     }
 
-    pub async fn next(&mut self) -> Result<Option<R>, RepoError> {
+    pub async fn next(&mut self) -> Result<Option<R>> {
         let Some(old) = &mut self.old else { return self.new.take().await };
         loop {
             let order = match (&old.current, &self.new.current) {

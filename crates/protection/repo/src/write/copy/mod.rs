@@ -19,7 +19,7 @@ use crate::tables::rows::BUNDLED_LENGTH_MAX;
 use crate::{
     Backup, BlockReader, BlockRow, CoalesceContext, CoalesceOptions, Coalesced, EntryRow, ExtentRecord, ExtentRow,
     Fallback, InodeRow, Inventory, KeyedDigest, Location, ObjectNumber, ObjectOptions, ObjectSummary, ObjectWriter,
-    ReadOptions, RepoError, StoredBlock, Writer,
+    ReadOptions, RepoError, Result, StoredBlock, Writer,
 };
 
 /// Extents per pass over the target's `blocks` table: about 20 MiB of rows.
@@ -71,7 +71,7 @@ impl BackupCopier<'_> {
         previous: Option<&Backup>,
         set: SetId,
         writer: Writer,
-    ) -> Result<Coalesced, RepoError> {
+    ) -> Result<Coalesced> {
         let to = Target { set, epoch: writer.epoch, keys: self.context.keys };
         let mut upload = Upload { copier: self, writer, open: None, uploaded: Vec::new() };
         let mut inodes = Changes::<InodeRow>::open(previous, source, to).await?;
@@ -105,7 +105,7 @@ impl BackupCopier<'_> {
 
 impl Upload<'_> {
     /// Adds extents with their blocks, which come from the target itself, the source, or else a fallback.
-    async fn add_extents(&mut self, source: &Backup, mut waiting: Waiting) -> Result<(), RepoError> {
+    async fn add_extents(&mut self, source: &Backup, mut waiting: Waiting) -> Result<()> {
         let BackupCopier { context, existing, lost, fallbacks, .. } = self.copier;
         let digests: BTreeSet<_> = waiting.keys().copied().collect();
         for (digest, rows) in Box::pin(existing.find_blocks(&digests)).await? {
@@ -136,11 +136,7 @@ impl Upload<'_> {
     }
 
     /// Adds blocks, each followed by the extents that wait for it. That compresses and encrypts, so it runs on a blocking thread.
-    async fn add_blocks(
-        &mut self,
-        reader: &BlockReader,
-        batch: Vec<(BlockRow, Vec<ExtentRow>)>,
-    ) -> Result<(), RepoError> {
+    async fn add_blocks(&mut self, reader: &BlockReader, batch: Vec<(BlockRow, Vec<ExtentRow>)>) -> Result<()> {
         let (wanted, extents): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         let (blocks, outcome) = Box::pin(reader.collect(wanted, |_, block| Block::of(block))).await?;
         if let Some((error, _)) = outcome.lost.into_iter().next() {
@@ -168,13 +164,13 @@ impl Upload<'_> {
     }
 
     /// Returns an object that has room, after uploading a full one.
-    async fn object(&mut self) -> Result<&mut ObjectWriter, RepoError> {
+    async fn object(&mut self) -> Result<&mut ObjectWriter> {
         let object = self.take_object().await?;
         Ok(self.open.insert(object))
     }
 
     /// Like [`Self::object`], but the caller puts it back.
-    async fn take_object(&mut self) -> Result<ObjectWriter, RepoError> {
+    async fn take_object(&mut self) -> Result<ObjectWriter> {
         if self.open.as_ref().is_some_and(ObjectWriter::is_full) {
             self.flush().await?;
         }
@@ -185,7 +181,7 @@ impl Upload<'_> {
         }
     }
 
-    async fn flush(&mut self) -> Result<(), RepoError> {
+    async fn flush(&mut self) -> Result<()> {
         let Some(open) = self.open.take() else { return Ok(()) };
         let object = blocking(move || open.finish()).await?;
         self.copier.context.site.put_same(&object.name, object.bytes.clone()).await?;
@@ -202,7 +198,7 @@ impl Block {
         encoded.map_or_else(|| Self::Inline(Bytes::copy_from_slice(&block.plain)), Self::Encoded)
     }
 
-    fn add_to(&self, object: &mut ObjectWriter) -> Result<Location, RepoError> {
+    fn add_to(&self, object: &mut ObjectWriter) -> Result<Location> {
         let encoded = match self {
             Self::Inline(plain) => return Ok(object.add_inline(plain)?.1),
             Self::Encoded(encoded) => encoded,
