@@ -6,10 +6,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use crate::{DefaultLock, Listed, Lock, Put, SiteError, ThawTier};
+use crate::{DefaultLock, Listed, Lock, Put, Result, SiteError, ThawTier};
 
 /// The result of a backend request.
-pub type Reply<'a, T> = BoxFuture<'a, Result<T, SiteError>>;
+pub type Reply<'a, T> = BoxFuture<'a, Result<T>>;
 
 /// An object store that can hold a repository.
 ///

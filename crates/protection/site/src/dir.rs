@@ -28,7 +28,7 @@ use types::ErrorKind;
 use walkdir::WalkDir;
 
 use crate::error::{is_symlink_loop, kind_of_cause};
-use crate::{Backend, Listed, Operation, Put, READ_LENGTH_MAX, Reply, SiteError};
+use crate::{Backend, Listed, Operation, Put, READ_LENGTH_MAX, Reply, Result, SiteError};
 
 /// Stores objects as files in a directory. Slashes in names create subdirectories.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl Dir {
     ///
     /// # Errors
     /// [`SiteError::Dir`] if it does not exist or cannot be read.
-    pub fn open(path: &Path) -> Result<Self, SiteError> {
+    pub fn open(path: &Path) -> Result<Self> {
         let site = format!("file://{}", path.display());
         let files = Files::real();
         let handle = files.open_dir(path).map_err(|cause| dir_error(&site, cause))?;
@@ -54,7 +54,7 @@ impl Dir {
     }
 
     /// Checks that the path still refers to the directory that was opened.
-    async fn check_mount(&self) -> Result<(), SiteError> {
+    async fn check_mount(&self) -> Result<()> {
         let handle = Arc::clone(&self.handle);
         match blocking(move || handle.is_at_path()).await {
             Ok(true) => Ok(()),
@@ -63,7 +63,7 @@ impl Dir {
         }
     }
 
-    fn object_path(&self, name: &str) -> Result<ObjectPath, SiteError> {
+    fn object_path(&self, name: &str) -> Result<ObjectPath> {
         // `#` is reserved for staging files. Names that parsing would normalize are rejected, so that objects have no
         // aliases.
         let path = ObjectPath::parse(name).ok().filter(|path| path.as_ref() == name && !name.contains('#'));
@@ -72,12 +72,7 @@ impl Dir {
     }
 
     /// Converts the error of a request, if it has failed.
-    async fn checked<T>(
-        &self,
-        operation: Operation,
-        name: &str,
-        result: Result<T, StoreError>,
-    ) -> Result<T, SiteError> {
+    async fn checked<T>(&self, operation: Operation, name: &str, result: Result<T, StoreError>) -> Result<T> {
         match result {
             Ok(value) => Ok(value),
             Err(cause) => Err(self.map_error(operation, name, cause).await),
@@ -96,7 +91,7 @@ impl Dir {
         }
     }
 
-    async fn put(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
+    async fn put(&self, name: &str, bytes: Bytes) -> Result<Put> {
         let path = self.object_path(name)?;
         self.check_mount().await?;
         let put = match self.store.put_opts(&path, PutPayload::from(bytes), PutMode::Create.into()).await {
@@ -111,14 +106,14 @@ impl Dir {
     }
 
     /// Syncs the directory entry of an object created by another writer.
-    async fn sync_parent(&self, name: &str) -> Result<(), SiteError> {
+    async fn sync_parent(&self, name: &str) -> Result<()> {
         let directory = self.path.join(name).parent().map_or_else(|| self.path.clone(), Path::to_owned);
         let files = self.files.clone();
         let synced = blocking(move || files.sync_dir(&directory)).await;
         synced.map_err(|cause| SiteError::store(&self.site, name, Operation::Put, cause))
     }
 
-    async fn range(&self, name: &str, range: Range<u64>) -> Result<Bytes, SiteError> {
+    async fn range(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
         let path = self.object_path(name)?;
         let out_of_range = |range| SiteError::OutOfRange { site: self.site.clone(), name: name.to_owned(), range };
         if range.start >= range.end {
@@ -135,7 +130,7 @@ impl Dir {
         }
     }
 
-    async fn list_page(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>, SiteError> {
+    async fn list_page(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
         let directory = prefix.rsplit_once('/').map(|(directory, _)| self.object_path(directory)).transpose()?;
         let root = self.path.clone();
         let start = self.path.join(directory.unwrap_or_default().as_ref());

@@ -8,7 +8,7 @@ use runtime::{Files, error_chain};
 use types::SiteSettings;
 
 use crate::settings::read_certificates;
-use crate::{Identity, Provider, SiteError};
+use crate::{Identity, Provider, Result, SiteError};
 
 /// Where to look for credentials. Its methods read files.
 #[derive(Clone)]
@@ -46,7 +46,7 @@ impl Environment {
     ///
     /// # Errors
     /// [`SiteError::Config`]: a source is unreadable or incomplete, or was named explicitly and holds no credentials.
-    pub fn identity(&self, provider: Provider) -> Result<Identity, SiteError> {
+    pub fn identity(&self, provider: Provider) -> Result<Identity> {
         let (found, expected) = match provider {
             Provider::S3 => (self.aws_identity()?, "aws_access_key_id and aws_secret_access_key"),
             Provider::Azure => (azure_identity(&self.azure()?), "AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN"),
@@ -62,7 +62,7 @@ impl Environment {
     ///
     /// # Errors
     /// [`SiteError::Config`]: a file is unreadable or malformed, or the profile does not exist.
-    pub fn complete(&self, provider: Provider, mut settings: SiteSettings) -> Result<SiteSettings, SiteError> {
+    pub fn complete(&self, provider: Provider, mut settings: SiteSettings) -> Result<SiteSettings> {
         match provider {
             Provider::S3 => {
                 let profile = self.aws_profile()?;
@@ -100,7 +100,7 @@ impl Environment {
         self.variables.first(&[name])
     }
 
-    fn aws_identity(&self) -> Result<Option<Identity>, SiteError> {
+    fn aws_identity(&self) -> Result<Option<Identity>> {
         if self.file.is_none()
             && self.profile.is_none()
             && let Some(key) = aws_key(&self.variables)?
@@ -119,7 +119,7 @@ impl Environment {
     }
 
     /// The selected profile: from the given file alone, or from the shared config and credentials files.
-    fn aws_profile(&self) -> Result<Variables, SiteError> {
+    fn aws_profile(&self) -> Result<Variables> {
         let shared = [("AWS_CONFIG_FILE", "config"), ("AWS_SHARED_CREDENTIALS_FILE", "credentials")];
         let shared = shared.into_iter().filter_map(|(variable, name)| {
             self.variable(variable).or_else(|| Some(format!("{}/.aws/{name}", self.variable("HOME")?)))
@@ -140,7 +140,7 @@ impl Environment {
     }
 
     /// The Azure variables, and the fields of the connection string among them.
-    fn azure(&self) -> Result<Variables, SiteError> {
+    fn azure(&self) -> Result<Variables> {
         let mut azure =
             self.file.as_ref().map_or_else(|| Ok(self.variables.clone()), |file| read_section(file, "default"))?;
         let connection = azure.first(&["AZURE_STORAGE_CONNECTION_STRING"]).unwrap_or_default();
@@ -148,7 +148,7 @@ impl Environment {
         Ok(azure)
     }
 
-    fn google_identity(&self) -> Result<Option<Identity>, SiteError> {
+    fn google_identity(&self) -> Result<Option<Identity>> {
         let named = self.variables.first(&["GOOGLE_APPLICATION_CREDENTIALS", "GOOGLE_SERVICE_ACCOUNT"]);
         let Some(file) = self.file.clone().or(named.map(PathBuf::from)) else {
             return Ok(self.variable("GOOGLE_SERVICE_ACCOUNT_KEY").map(Identity::GoogleKey));
@@ -161,7 +161,7 @@ impl Environment {
     }
 }
 
-fn aws_key(source: &Variables) -> Result<Option<Identity>, SiteError> {
+fn aws_key(source: &Variables) -> Result<Option<Identity>> {
     match ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"].map(|name| source.first(&[name])) {
         [Some(id), Some(secret), token] => Ok(Some(Identity::AwsKey { id, secret, token })),
         [None, None, _] => Ok(None),
@@ -180,7 +180,7 @@ fn azure_identity(source: &Variables) -> Option<Identity> {
 }
 
 /// Reads `[name]` or `[profile name]`, and the lines before any section, so that a file of variables works too.
-fn read_section(file: &Path, name: &str) -> Result<Variables, SiteError> {
+fn read_section(file: &Path, name: &str) -> Result<Variables> {
     let ini = Ini::load_from_str_noescape(&read_text(file)?).map_err(|error| {
         SiteError::config(format!("{file:?}, line {}: expected [profile] or name = value", error.line))
     })?;
@@ -188,7 +188,7 @@ fn read_section(file: &Path, name: &str) -> Result<Variables, SiteError> {
     Ok(Variables::new(sections.flat_map(|(_, properties)| properties.iter())))
 }
 
-fn read_text(file: &Path) -> Result<String, SiteError> {
+fn read_text(file: &Path) -> Result<String> {
     let bytes = Files::real().read(file).map_err(|error| SiteError::config(error_chain(&error)))?;
     String::from_utf8(bytes).map_err(|_| SiteError::config(format!("{file:?} is not a text file")))
 }

@@ -43,6 +43,9 @@ pub enum Operation {
     Thaw,
 }
 
+/// A result whose error is a [`SiteError`], unless it names another.
+pub(crate) type Result<T, E = SiteError> = std::result::Result<T, E>;
+
 /// An error from a site. Variants name the site and, where applicable, the object.
 #[derive(Debug, Error)]
 #[expect(missing_docs, reason = "the messages explain the fields that have no comment")]

@@ -8,7 +8,7 @@ use types::ErrorKind;
 
 use crate::probe::PROBE_PREFIX;
 use crate::{
-    Backend, DefaultLock, Listed, Lock, Operation, Put, Recording, Reply, Site, SiteError, ThawTier, Throttle,
+    Backend, DefaultLock, Listed, Lock, Operation, Put, Recording, Reply, Result, Site, SiteError, ThawTier, Throttle,
 };
 
 /// Why a request is not sent.
@@ -102,7 +102,7 @@ impl Guard {
         }
     }
 
-    async fn put(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
+    async fn put(&self, name: &str, bytes: Bytes) -> Result<Put> {
         self.admit(Operation::Put, name, bytes.len() as u64).await;
         // A probe must see what the store itself does.
         if self.checks_puts && !name.starts_with(PROBE_PREFIX) {

@@ -30,6 +30,7 @@ pub use backend::{Backend, Reply};
 pub use cloud::Config;
 pub use dir::Dir;
 pub use environment::Environment;
+use error::Result;
 pub use error::{Operation, SiteError};
 pub use guard::Veto;
 pub use location::{Bucket, Location, Provider};

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use crate::SiteError;
+use crate::{Result, SiteError};
 
 /// The magic numbers of NFS, CIFS, SMB2, CephFS and FUSE, from statfs(2).
 const REMOTE_FILE_SYSTEMS: [u32; 5] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x6573_5546];
@@ -71,7 +71,7 @@ impl Location {
 impl FromStr for Location {
     type Err = SiteError;
 
-    fn from_str(url: &str) -> Result<Self, SiteError> {
+    fn from_str(url: &str) -> Result<Self> {
         let parsed = match url.split_once("://") {
             Some(("file", path)) => directory(path),
             // Not echoed: it probably holds a password or a signature.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use types::{ErrorKind, Timestamp};
 
-use crate::{Operation, Site, SiteError};
+use crate::{Operation, Result, Site, SiteError};
 
 /// Who can lift a lock. The stronger mode is the greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,12 +35,12 @@ pub struct DefaultLock {
 
 impl Site {
     /// Returns the bucket's default retention; `None` if it has none or the credentials may not read it.
-    pub async fn default_lock(&self) -> Result<Option<DefaultLock>, SiteError> {
+    pub async fn default_lock(&self) -> Result<Option<DefaultLock>> {
         self.backend().default_lock().await
     }
 
     /// Returns an object's retention; `None` if it has none, does not exist, or the credentials may not read it.
-    pub async fn lock_of(&self, name: &str) -> Result<Option<Lock>, SiteError> {
+    pub async fn lock_of(&self, name: &str) -> Result<Option<Lock>> {
         self.backend().lock_of(name).await
     }
 
@@ -49,14 +49,14 @@ impl Site {
     ///
     /// # Errors
     /// [`SiteError::NotFound`], or the request failed.
-    pub async fn extend_lock(&self, name: &str, lock: Lock) -> Result<(), SiteError> {
+    pub async fn extend_lock(&self, name: &str, lock: Lock) -> Result<()> {
         let current = self.lock_of(name).await?;
         let lock = current.map_or(lock, |current| Lock { until: current.until.max(lock.until), ..current });
         if current == Some(lock) { Ok(()) } else { self.backend().set_lock(name, lock).await }
     }
 
     /// Fails if an object is locked. The store would accept its deletion, but only hide it behind a delete marker.
-    pub(crate) async fn check_unlocked(&self, name: &str) -> Result<(), SiteError> {
+    pub(crate) async fn check_unlocked(&self, name: &str) -> Result<()> {
         let Some(Lock { until, .. }) = self.lock_of(name).await? else { return Ok(()) };
         if until.seconds < runtime::Clock::real().wall().seconds {
             return Ok(());

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
 
-use crate::{Backend, Listed, Put, Reply, SiteError};
+use crate::{Backend, Listed, Put, Reply, Result, SiteError};
 
 /// Stores objects in memory.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ impl Memory {
         self.objects.lock().clone()
     }
 
-    fn find(&self, name: &str) -> Result<Bytes, SiteError> {
+    fn find(&self, name: &str) -> Result<Bytes> {
         let missing = || SiteError::NotFound { site: "memory".into(), name: name.to_owned() };
         self.objects.lock().get(name).cloned().ok_or_else(missing)
     }
@@ -45,7 +45,7 @@ impl Memory {
         }
     }
 
-    fn range(&self, name: &str, range: Range<u64>) -> Result<Bytes, SiteError> {
+    fn range(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
         let bytes = self.find(name)?;
         if range.start > range.end || range.end > bytes.len() as u64 {
             return Err(SiteError::OutOfRange { site: "memory".into(), name: name.to_owned(), range });

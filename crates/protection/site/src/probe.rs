@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use types::ErrorKind;
 
-use crate::{Put, Site, SiteError};
+use crate::{Put, Result, Site, SiteError};
 
 pub const PROBE_PREFIX: &str = "probe/";
 
@@ -18,7 +18,7 @@ pub struct ProbeReport {
     pub can_delete: bool,
 }
 
-pub(crate) async fn probe(site: &Site, token: &str) -> Result<ProbeReport, SiteError> {
+pub(crate) async fn probe(site: &Site, token: &str) -> Result<ProbeReport> {
     let name = format!("{PROBE_PREFIX}{token}");
     let require =
         |holds, broken| if holds { Ok(()) } else { Err(SiteError::Probe { site: site.url().to_owned(), broken }) };
@@ -43,7 +43,7 @@ pub(crate) async fn probe(site: &Site, token: &str) -> Result<ProbeReport, SiteE
 impl Site {
     /// Returns whether `other` is this very store under another address, rather than a copy. Uses the object `probe/<token>`,
     /// which remains if deletion is not permitted.
-    pub async fn is_same_store(&self, other: &Self, token: &str) -> Result<bool, SiteError> {
+    pub async fn is_same_store(&self, other: &Self, token: &str) -> Result<bool> {
         let name = format!("{PROBE_PREFIX}{token}");
         self.put_same(&name, Bytes::from_static(b"holdfast probe")).await?;
         let listed = other.list(&name, None, 1).await;
@@ -53,7 +53,7 @@ impl Site {
 }
 
 /// Stores reject by policy, retention rule or missing feature, each with its own status, so any permanent error counts.
-fn if_permitted<T>(result: Result<T, SiteError>) -> Result<Option<T>, SiteError> {
+fn if_permitted<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::InvalidRequest) => Ok(None),
         result => result.map(Some),

@@ -11,7 +11,7 @@ use types::SiteSettings;
 use url::Url;
 
 use crate::location::is_word;
-use crate::{Location, Provider, SiteError};
+use crate::{Location, Provider, Result, SiteError};
 
 /// Certificates go into the site's record and the kit, which are no place for a system bundle.
 const CA_CERTIFICATES_MAX: usize = 8;
@@ -24,7 +24,7 @@ const SOFT_DELETE_MAX: Duration = Duration::from_hours(365 * 24);
 ///
 /// # Errors
 /// [`SiteError::Config`] names the option.
-pub fn validate(location: &Location, settings: &SiteSettings) -> Result<(), SiteError> {
+pub fn validate(location: &Location, settings: &SiteSettings) -> Result<()> {
     let require = |holds: bool, message: &str| if holds { Ok(()) } else { Err(SiteError::config(message)) };
     require(settings.soft_delete() <= SOFT_DELETE_MAX, "--soft-delete must be at most 365d")?;
     require(
@@ -73,7 +73,7 @@ pub fn validate(location: &Location, settings: &SiteSettings) -> Result<(), Site
 }
 
 /// Parses a base URL. The error does not echo it, since it may hold a password.
-pub(crate) fn http_url(what: &str, text: &str) -> Result<Url, SiteError> {
+pub(crate) fn http_url(what: &str, text: &str) -> Result<Url> {
     let is_plain = !text.contains(['@', '?', '#', '&']) && text.contains("://") && text.parse::<http::Uri>().is_ok();
     let url = Url::parse(text).ok().filter(|url| is_plain && matches!(url.scheme(), "http" | "https"));
     url.ok_or_else(|| SiteError::config(format!("{what} must be http(s)://host[:port], without credentials or query")))
@@ -90,7 +90,7 @@ pub fn split_proxy(url: &str) -> (String, String) {
 ///
 /// # Errors
 /// [`SiteError::Config`]: the file is unreadable, or does not hold one to eight certificates.
-pub fn read_certificates(path: &Path) -> Result<Vec<String>, SiteError> {
+pub fn read_certificates(path: &Path) -> Result<Vec<String>> {
     let pem = Files::real().read(path).map_err(|error| SiteError::config(error_chain(&error)))?;
     let certificates: Vec<_> = CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().unwrap_or_default();
     if !(1..=CA_CERTIFICATES_MAX).contains(&certificates.len()) {
@@ -115,7 +115,7 @@ pub fn to_kit_url(url: &str, settings: &SiteSettings) -> String {
 }
 
 /// The inverse of [`to_kit_url`].
-pub fn from_kit_url(url: &str) -> Result<(Location, SiteSettings), SiteError> {
+pub fn from_kit_url(url: &str) -> Result<(Location, SiteSettings)> {
     let (url, query) = url.split_once('?').filter(|_| !url.starts_with("file:")).unwrap_or((url, ""));
     let mut settings = SiteSettings::default();
     for parameter in query.split_terminator('&') {

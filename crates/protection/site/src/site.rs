@@ -9,7 +9,7 @@ use types::Timestamp;
 
 use crate::cloud::{Cloud, VersionsAt};
 use crate::retry::Retrying;
-use crate::{Backend, Config, Dir, Location, ProbeReport, Provider, Retry, SiteError, probe};
+use crate::{Backend, Config, Dir, Location, ProbeReport, Provider, Result, Retry, SiteError, probe};
 
 /// The prefix of file data objects. Only these use the site's storage class; metadata uses the default class.
 pub const DATA_PREFIX: &str = "objects/";
@@ -60,7 +60,7 @@ pub trait Connector: Send + Sync {
     ///
     /// # Errors
     /// As for [`Site::connect`].
-    fn connect(&self, location: &Location) -> Result<Arc<dyn Backend>, SiteError>;
+    fn connect(&self, location: &Location) -> Result<Arc<dyn Backend>>;
 }
 
 /// A backup destination. Clones share the backend.
@@ -73,7 +73,7 @@ pub struct Site {
 
 impl Site {
     /// Opens a site with default settings and this process's own credentials.
-    pub fn open(url: &str) -> Result<Self, SiteError> {
+    pub fn open(url: &str) -> Result<Self> {
         Self::connect(&url.parse()?, || Ok(Config::default()))
     }
 
@@ -81,10 +81,7 @@ impl Site {
     ///
     /// An object store calls `load` now and again, on a blocking thread, after each failed request. That is how long
     /// operations pick up rotated credentials and changed settings.
-    pub fn connect(
-        location: &Location,
-        load: impl Fn() -> Result<Config, SiteError> + Send + Sync + 'static,
-    ) -> Result<Self, SiteError> {
+    pub fn connect(location: &Location, load: impl Fn() -> Result<Config> + Send + Sync + 'static) -> Result<Self> {
         if let Some(connector) = runtime::host::service::<dyn Connector>() {
             return Ok(Self::over(&location.to_string(), connector.connect(location)?));
         }
@@ -102,8 +99,8 @@ impl Site {
     pub fn connect_at(
         location: &Location,
         time: Timestamp,
-        load: impl Fn() -> Result<Config, SiteError> + Send + Sync + 'static,
-    ) -> Result<Self, SiteError> {
+        load: impl Fn() -> Result<Config> + Send + Sync + 'static,
+    ) -> Result<Self> {
         match location {
             Location::Bucket(bucket) if bucket.provider == Provider::S3 => {
                 let backend = VersionsAt::new(Cloud::open(bucket.clone(), Arc::new(load))?, time);
@@ -142,7 +139,7 @@ impl Site {
     ///
     /// # Errors
     /// The request failed. The object may have been created anyway.
-    pub async fn put_new(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
+    pub async fn put_new(&self, name: &str, bytes: Bytes) -> Result<Put> {
         self.backend.put_new(name, bytes).await
     }
 
@@ -151,7 +148,7 @@ impl Site {
     ///
     /// # Errors
     /// [`SiteError::Different`] if the object has other content, or the request failed.
-    pub async fn put_same(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
+    pub async fn put_same(&self, name: &str, bytes: Bytes) -> Result<Put> {
         let put = self.backend.put_new(name, bytes.clone()).await?;
         if put != Put::AlreadyExists || self.backend.get(name).await? == bytes {
             return Ok(put);
@@ -168,7 +165,7 @@ impl Site {
     ///
     /// # Errors
     /// [`SiteError::NotFound`], [`SiteError::TooLong`], or the request failed.
-    pub async fn get(&self, name: &str) -> Result<Bytes, SiteError> {
+    pub async fn get(&self, name: &str) -> Result<Bytes> {
         self.backend.get(name).await
     }
 
@@ -177,7 +174,7 @@ impl Site {
     /// # Errors
     /// [`SiteError::NotFound`], [`SiteError::OutOfRange`] if the object is too short, [`SiteError::TooLong`] if the
     /// range exceeds [`READ_LENGTH_MAX`], or the request failed.
-    pub async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, SiteError> {
+    pub async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
         let length = range.end.saturating_sub(range.start);
         if length > READ_LENGTH_MAX {
             return Err(SiteError::TooLong { site: self.url.to_string(), name: name.to_owned(), length });
@@ -189,18 +186,18 @@ impl Site {
     ///
     /// # Errors
     /// [`SiteError::NotFound`], or the request failed.
-    pub async fn size(&self, name: &str) -> Result<u64, SiteError> {
+    pub async fn size(&self, name: &str) -> Result<u64> {
         self.backend.size(name).await
     }
 
     /// Lists objects after `after` in name order, up to the smaller of `limit` and [`Site::page_max`]. A shorter result
     /// is the last page.
-    pub async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>, SiteError> {
+    pub async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
         self.backend.list(prefix, after, limit.min(self.page_max())).await
     }
 
     /// Asks the store to make an archived object readable, which takes hours. Repeating the request is harmless.
-    pub async fn thaw(&self, name: &str, tier: ThawTier) -> Result<(), SiteError> {
+    pub async fn thaw(&self, name: &str, tier: ThawTier) -> Result<()> {
         self.backend.thaw(name, tier).await
     }
 
@@ -218,13 +215,13 @@ impl Site {
     ///
     /// # Errors
     /// The request failed; with [`types::ErrorKind::Denied`] if the object is locked.
-    pub async fn delete(&self, name: &str) -> Result<(), SiteError> {
+    pub async fn delete(&self, name: &str) -> Result<()> {
         self.check_unlocked(name).await?;
         self.backend.delete(name).await
     }
 
     /// Returns whether the store would keep this object as a noncurrent version if it were deleted.
-    pub async fn is_versioned(&self, name: &str) -> Result<bool, SiteError> {
+    pub async fn is_versioned(&self, name: &str) -> Result<bool> {
         self.backend.is_versioned(name).await
     }
 
@@ -233,7 +230,7 @@ impl Site {
     ///
     /// # Errors
     /// [`SiteError::Probe`] names the failed check, or a request failed.
-    pub async fn probe(&self, token: &str) -> Result<ProbeReport, SiteError> {
+    pub async fn probe(&self, token: &str) -> Result<ProbeReport> {
         probe::probe(self, token).await
     }
 }

@@ -28,7 +28,8 @@ use self::providers::Client;
 pub use self::versions::VersionsAt;
 use crate::probe::PROBE_PREFIX;
 use crate::{
-    Backend, Bucket, Credentials, DATA_PREFIX, DefaultLock, Listed, Lock, Operation, Put, Reply, SiteError, ThawTier,
+    Backend, Bucket, Credentials, DATA_PREFIX, DefaultLock, Listed, Lock, Operation, Put, Reply, Result, SiteError,
+    ThawTier,
 };
 
 /// The delay before each attempt with reloaded credentials. The second gives a rotation time to reach this node.
@@ -43,7 +44,7 @@ pub struct Config {
     pub credentials: Credentials,
 }
 
-type Load = Arc<dyn Fn() -> Result<Config, SiteError> + Send + Sync>;
+type Load = Arc<dyn Fn() -> Result<Config> + Send + Sync>;
 
 #[derive(derive_more::Debug)]
 #[debug("Cloud({bucket})")]
@@ -59,7 +60,7 @@ pub struct Cloud {
 }
 
 impl Cloud {
-    pub fn open(bucket: Bucket, load: Load) -> Result<Self, SiteError> {
+    pub fn open(bucket: Bucket, load: Load) -> Result<Self> {
         let client = Mutex::new(Arc::new(Client::new(&bucket, load()?, false)?));
         Ok(Self {
             bucket,
@@ -72,12 +73,7 @@ impl Cloud {
     }
 
     /// Sends a request, and repeats it with fresh credentials if they are rejected.
-    async fn request<T, F>(
-        &self,
-        operation: Operation,
-        name: &str,
-        send: impl Fn(Arc<Client>) -> F,
-    ) -> Result<T, SiteError>
+    async fn request<T, F>(&self, operation: Operation, name: &str, send: impl Fn(Arc<Client>) -> F) -> Result<T>
     where
         F: Future<Output = Result<T, Fault>>,
     {
@@ -177,7 +173,7 @@ impl Cloud {
         operation: Operation,
         name: &str,
         send: impl Fn(Arc<Client>, Path) -> F,
-    ) -> Result<T, SiteError>
+    ) -> Result<T>
     where
         F: Future<Output = Result<T, Fault>>,
     {
@@ -188,19 +184,14 @@ impl Cloud {
     }
 
     /// Reads a version of an object; by default the current one.
-    async fn get_version(&self, name: &str, version: Option<&str>) -> Result<Bytes, SiteError> {
+    async fn get_version(&self, name: &str, version: Option<&str>) -> Result<Bytes> {
         let read = self.on_object(Operation::Get, name, |client, path| async move {
             Ok(client.store.get_opts(&path, GetOptions::new().with_version(version)).await?.bytes().await?)
         });
         read.await
     }
 
-    async fn get_version_range(
-        &self,
-        name: &str,
-        version: Option<&str>,
-        range: Range<u64>,
-    ) -> Result<Bytes, SiteError> {
+    async fn get_version_range(&self, name: &str, version: Option<&str>, range: Range<u64>) -> Result<Bytes> {
         let Range { start, end } = range;
         let read = self.on_object(Operation::GetRange, name, move |client, path| async move {
             let options = GetOptions::new().with_version(version).with_range(Some(start..end));
@@ -213,7 +204,7 @@ impl Cloud {
         read.await?.ok_or_else(|| SiteError::OutOfRange { site: self.bucket.to_string(), name: name.to_owned(), range })
     }
 
-    async fn thaw_version(&self, name: &str, version: Option<&str>, tier: ThawTier) -> Result<(), SiteError> {
+    async fn thaw_version(&self, name: &str, version: Option<&str>, tier: ThawTier) -> Result<()> {
         let request = self.on_object(Operation::Thaw, name, |client, path| async move {
             let result = match &client.azure {
                 Some(azure) => azure.rehydrate(&self.bucket.name, &path).await.map_err(Fault::from),

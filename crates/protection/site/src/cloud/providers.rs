@@ -14,7 +14,7 @@ use super::fault::{Class, Fault};
 use super::s3::S3;
 use super::transport::{Connector, Pool};
 use crate::settings::{http_url, validate};
-use crate::{Bucket, Config, Environment, Identity, Location, Provider, SiteError};
+use crate::{Bucket, Config, Environment, Identity, Location, Provider, Result, SiteError};
 
 const AWS_HELP: &str =
     "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, pass --credentials-file, or attach an instance role";
@@ -39,7 +39,7 @@ pub struct Client {
 
 impl Client {
     /// Reads files, but sends no request.
-    pub fn new(bucket: &Bucket, config: Config, is_virtual_hosted: bool) -> Result<Self, SiteError> {
+    pub fn new(bucket: &Bucket, config: Config, is_virtual_hosted: bool) -> Result<Self> {
         let Config { settings, credentials } = &config;
         validate(&Location::Bucket(bucket.clone()), settings)?;
         let environment = Environment::new(None, None);
@@ -139,7 +139,7 @@ pub fn virtual_endpoint(bucket: &Bucket, settings: &SiteSettings) -> Option<Stri
     Some(endpoint.replacen("://", &format!("://{}.", bucket.name), 1))
 }
 
-fn boxed(built: object_store::Result<impl Store>) -> Result<Box<dyn Store>, SiteError> {
+fn boxed(built: object_store::Result<impl Store>) -> Result<Box<dyn Store>> {
     Ok(Box::new(built.map_err(|error| SiteError::config(format!("the credentials are malformed: {error}")))?))
 }
 
@@ -148,7 +148,7 @@ fn s3(
     settings: &SiteSettings,
     identity: &Identity,
     environment: &Environment,
-) -> Result<AmazonS3Builder, SiteError> {
+) -> Result<AmazonS3Builder> {
     let builder = AmazonS3Builder::new().with_config(S3Key::DisableBulkDelete, "true");
     let mut builder = match settings.checksum.as_deref() {
         Some("none" | "md5") => builder,

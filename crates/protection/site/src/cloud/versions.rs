@@ -15,7 +15,7 @@ use super::Cloud;
 use super::fault::{Class, Fault};
 use super::s3::{self, S3};
 use crate::lock::parse_time;
-use crate::{Backend, LIST_LIMIT_MAX, Listed, Operation, Put, Reply, SiteError, ThawTier};
+use crate::{Backend, LIST_LIMIT_MAX, Listed, Operation, Put, Reply, Result, SiteError, ThawTier};
 
 /// Objects whose version is remembered. Any other costs a listing before it is read.
 const CACHED_MAX: usize = 1 << 14;
@@ -43,12 +43,7 @@ impl VersionsAt {
     }
 
     /// Returns the first `limit` objects that existed at the time.
-    async fn objects(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        limit: usize,
-    ) -> Result<Vec<(String, Version)>, SiteError> {
+    async fn objects(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<(String, Version)>> {
         let found = self.cloud.request(Operation::List, prefix, |client| async move {
             self.list_versions(client.s3()?, prefix, after, limit).await
         });
@@ -94,7 +89,7 @@ impl VersionsAt {
         }
     }
 
-    async fn version(&self, name: &str) -> Result<Version, SiteError> {
+    async fn version(&self, name: &str) -> Result<Version> {
         if let Some(version) = self.current.get(name) {
             return Ok(version);
         }

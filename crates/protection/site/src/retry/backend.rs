@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use types::ErrorKind;
 
-use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Reply, Retry, SiteError, ThawTier};
+use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Reply, Result, Retry, SiteError, ThawTier};
 
 /// Adds a deadline and retries to every request.
 #[derive(Debug)]
@@ -27,12 +27,7 @@ pub struct Retrying {
 }
 
 impl Retrying {
-    async fn request<'a, T>(
-        &self,
-        operation: Operation,
-        name: &str,
-        request: impl Fn() -> Reply<'a, T>,
-    ) -> Result<T, SiteError> {
+    async fn request<'a, T>(&self, operation: Operation, name: &str, request: impl Fn() -> Reply<'a, T>) -> Result<T> {
         let attempt = || async {
             if self.inner.detects_stalls() {
                 return request().await;
