@@ -9,7 +9,7 @@ use runtime::{Files, Seed};
 use types::{Attributes, Device, FileKind, Lin};
 
 use crate::browse::{BlockCache, Change, Diff, Difference, FileReader};
-use crate::{Plan, RelativePath, RestoreError, Selection, Source, Spool};
+use crate::{Plan, RelativePath, RestoreError, Result, Selection, Source, Spool};
 
 /// Bytes compared at a time.
 const CHUNK: u32 = 8 << 20;
@@ -32,7 +32,7 @@ pub async fn choose(
     info: &BackupInfo,
     count: usize,
     mut bytes_max: u64,
-) -> Result<Vec<Item>, RestoreError> {
+) -> Result<Vec<Item>> {
     let spool = Spool::default();
     let seed = Seed::from_os();
     let plan = async |repository: &Repository<Listed>, name| {

@@ -8,6 +8,9 @@ use types::{ErrorKind, NameError};
 
 use crate::TargetError;
 
+/// A result whose error is a [`RestoreError`], unless it names another.
+pub type Result<T, E = RestoreError> = std::result::Result<T, E>;
+
 /// An error that aborts a restore. Failures of single files go in the [`Report`](crate::Report) instead.
 #[derive(Debug, Error)]
 #[expect(missing_docs, reason = "the messages explain the fields that have no comment")]

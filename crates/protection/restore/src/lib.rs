@@ -28,6 +28,7 @@ mod spool;
 mod target;
 
 pub use error::RestoreError;
+use error::Result;
 pub use estimate::Estimate;
 pub use filter::{Filter, Matcher};
 pub use keyed::Keyed;

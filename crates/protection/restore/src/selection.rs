@@ -3,7 +3,7 @@
 use repo::Backup;
 use types::{FileKind, Lin};
 
-use crate::{RelativePath, RestoreError};
+use crate::{RelativePath, RestoreError, Result};
 
 /// The part of a backup to restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl Selection {
     ///
     /// # Errors
     /// The backup has no such path, or the repository cannot be read.
-    pub(crate) async fn resolve(&self, backup: &Backup) -> Result<ResolvedSelection, RestoreError> {
+    pub(crate) async fn resolve(&self, backup: &Backup) -> Result<ResolvedSelection> {
         let path = match self {
             Self::Everything => RelativePath::root(),
             Self::Path(path) => parse(path)?,
@@ -55,7 +55,7 @@ impl Selection {
     }
 }
 
-fn parse(path: &[u8]) -> Result<RelativePath, RestoreError> {
+fn parse(path: &[u8]) -> Result<RelativePath> {
     let text = || String::from_utf8_lossy(path).into_owned();
     RelativePath::parse(path).map_err(|source| RestoreError::InvalidPath { path: text(), source })
 }

@@ -7,7 +7,7 @@ use types::{FileKind, Lin};
 
 use crate::keyed::Keyed;
 use crate::plan::{Inodes, Selected, metadata};
-use crate::{Metadata, Plan, RelativePath, RestoreError};
+use crate::{Metadata, Plan, RelativePath, Result};
 
 /// How a path differs in the second backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub struct Diff {
 
 impl Diff {
     /// Compares what two plans select. `None` stands for a backup that lacks the selected path.
-    pub async fn new(old: Option<&Plan>, new: Option<&Plan>) -> Result<Option<Self>, RestoreError> {
+    pub async fn new(old: Option<&Plan>, new: Option<&Plan>) -> Result<Option<Self>> {
         let Some(either) = old.or(new) else { return Ok(None) };
         let sorter = || Sorter::new(&either.spill, either.options.names_in_memory);
         let old = Box::pin(list(old, sorter())).await?;
@@ -65,7 +65,7 @@ impl Diff {
     }
 
     /// Returns the next difference.
-    pub async fn next(&mut self) -> Result<Option<Difference>, RestoreError> {
+    pub async fn next(&mut self) -> Result<Option<Difference>> {
         while let Some(path) = self.old.peek().into_iter().chain(self.new.peek()).min().map(|entry| entry.key.clone()) {
             let old = self.old.next_if(|entry| entry.key == path).await?.map(|entry| entry.value);
             let new = self.new.next_if(|entry| entry.key == path).await?.map(|entry| entry.value);
@@ -100,7 +100,7 @@ fn compare(old: &State, new: &State) -> Option<Change> {
     }
 }
 
-async fn list(plan: Option<&Plan>, mut sorter: Sorter<Entry>) -> Result<Sorted<Entry>, RestoreError> {
+async fn list(plan: Option<&Plan>, mut sorter: Sorter<Entry>) -> Result<Sorted<Entry>> {
     let Some(plan) = plan else { return Ok(sorter.finish()) };
     let mut inodes = plan.inodes().await?;
     let info = plan.backup.info();
@@ -117,7 +117,7 @@ async fn list(plan: Option<&Plan>, mut sorter: Sorter<Entry>) -> Result<Sorted<E
 }
 
 /// Hashes what the extents contain, but not where it is stored.
-async fn hash_extents(inodes: &mut Inodes, lin: Lin) -> Result<[u8; 32], RestoreError> {
+async fn hash_extents(inodes: &mut Inodes, lin: Lin) -> Result<[u8; 32]> {
     let mut hasher = blake3::Hasher::new();
     while let Some((offset, extent)) = inodes.rows.extent(lin).await? {
         hasher.update(&offset.to_be_bytes()).update(&extent.length.to_be_bytes());

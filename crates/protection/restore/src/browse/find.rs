@@ -16,7 +16,7 @@ use types::{FileKind, Lin, SetId};
 
 use crate::keyed::Keyed;
 use crate::plan::{Directories, Link};
-use crate::{RelativePath, RestoreError, RestoreOptions};
+use crate::{RelativePath, RestoreOptions, Result};
 
 /// A pattern in the syntax of gitignore(5), except that only a leading slash anchors it.
 pub struct Pattern {
@@ -87,7 +87,7 @@ impl Matches {
         pattern: &Pattern,
         files: &Files,
         options: &RestoreOptions,
-    ) -> Result<Self, RestoreError> {
+    ) -> Result<Self> {
         backups.sort_by_key(|backup| backup.epoch);
         let mut sets: BTreeMap<_, Vec<_>> = BTreeMap::new();
         backups.into_iter().for_each(|backup| sets.entry(backup.set).or_default().push(backup));
@@ -104,7 +104,7 @@ impl Matches {
     }
 
     /// Returns the next version.
-    pub async fn next(&mut self) -> Result<Option<FileVersion<'_>>, RestoreError> {
+    pub async fn next(&mut self) -> Result<Option<FileVersion<'_>>> {
         let Some(Keyed { key: (path, set, start), value: Span { mut end, lin, inode }, .. }) =
             self.reader.next().await?
         else {
@@ -132,12 +132,7 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    async fn run(
-        &self,
-        found: &mut Sorter<Found>,
-        spill: &Arc<SpillDir>,
-        memory_max: usize,
-    ) -> Result<(), RestoreError> {
+    async fn run(&self, found: &mut Sorter<Found>, spill: &Arc<SpillDir>, memory_max: usize) -> Result<()> {
         let mut directories = Sorter::new(spill, memory_max);
         let mut candidates = Sorter::new(spill, memory_max);
         let mut entries = self.newest.entries().await?;
@@ -164,12 +159,7 @@ impl Search<'_> {
     }
 
     /// Splits the span of an entry wherever its inode or the path of its parent changes.
-    async fn add_versions(
-        &self,
-        link: &Link,
-        directories: &mut Directories,
-        found: &mut Sorter<Found>,
-    ) -> Result<(), RestoreError> {
+    async fn add_versions(&self, link: &Link, directories: &mut Directories, found: &mut Sorter<Found>) -> Result<()> {
         for (span, row) in self.spans(self.newest.inode_versions(link.lin).await?) {
             let Some(inode) = row.inode.map(|inode| InodeRecord { xattrs: Vec::new(), ..inode }) else { continue };
             let mut start = span.start.max(link.start);

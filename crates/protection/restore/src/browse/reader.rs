@@ -17,7 +17,7 @@ use repo::{Backup, ExtentRecord, KeyedDigest, Location, ObjectNumber, OpenedSlot
 use runtime::{OnError, Tasks, blocking_future};
 use types::Lin;
 
-use crate::RestoreError;
+use crate::{RestoreError, Result};
 
 const BLOCK_CACHE_BYTES: u64 = 128 << 20;
 const BUNDLE_CACHE_BYTES: u64 = 32 << 20;
@@ -148,7 +148,7 @@ impl FileReader {
     ///
     /// # Errors
     /// [`RestoreError::Unreadable`] if the backup is partial and lacks the file's content.
-    pub fn open(backup: &Backup, lin: Lin, size: u64, cache: &Arc<BlockCache>) -> Result<Self, RestoreError> {
+    pub fn open(backup: &Backup, lin: Lin, size: u64, cache: &Arc<BlockCache>) -> Result<Self> {
         if backup.info().unreadable.contains(&lin) {
             return Err(RestoreError::Unreadable);
         }

@@ -5,7 +5,7 @@ use repo::{FileRows, InodeRecord};
 use types::{FileKind, Lin};
 
 use super::paths::{Item, Role};
-use crate::{RelativePath, RestoreError};
+use crate::{RelativePath, Result};
 
 /// An inode with its selected paths.
 pub struct Selected {
@@ -24,7 +24,7 @@ pub struct Inodes {
 }
 
 impl Inodes {
-    pub async fn next(&mut self) -> Result<Option<Selected>, RestoreError> {
+    pub async fn next(&mut self) -> Result<Option<Selected>> {
         let Some(Item { lin, role, path }) = self.items.next().await? else { return Ok(None) };
         let mut paths = vec![path];
         while let Some(item) = self.items.next_if(|item| (item.lin, item.role) == (lin, role)).await? {

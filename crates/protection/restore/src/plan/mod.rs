@@ -25,7 +25,7 @@ use types::{Epoch, SetId};
 
 use self::paths::Paths;
 use crate::selection::ResolvedSelection;
-use crate::{RelativePath, RestoreError, RestoreOptions, Selection};
+use crate::{RelativePath, RestoreOptions, Result, Selection};
 
 /// The backup to restore from.
 #[derive(Clone, Debug)]
@@ -52,12 +52,7 @@ impl Plan {
     /// Resolves a selection. A full restore scans the `entries` table; a partial one reads only the row groups it
     /// needs.
     #[runtime::boxed]
-    pub async fn build(
-        source: &Source,
-        selection: &Selection,
-        files: &Files,
-        options: RestoreOptions,
-    ) -> Result<Self, RestoreError> {
+    pub async fn build(source: &Source, selection: &Selection, files: &Files, options: RestoreOptions) -> Result<Self> {
         let backup = source.repository.at(source.set, source.epoch)?;
         backup.prefetch().await?;
         let selection = selection.resolve(&backup).await?;
@@ -68,13 +63,13 @@ impl Plan {
         Ok(Self { backup, options, selection, paths, spill })
     }
 
-    pub(crate) async fn inodes(&self) -> Result<Inodes, RestoreError> {
+    pub(crate) async fn inodes(&self) -> Result<Inodes> {
         let rows =
             if self.selection.is_full { FileRows::scan(&self.backup).await? } else { FileRows::lookup(&self.backup) };
         Ok(Inodes { items: self.paths.by_inode.read().await?, rows })
     }
 
-    pub(crate) async fn windows(&self) -> Result<Windows<'_>, RestoreError> {
+    pub(crate) async fn windows(&self) -> Result<Windows<'_>> {
         Ok(Windows::new(self.inodes().await?, self.backup.info(), &self.options))
     }
 }

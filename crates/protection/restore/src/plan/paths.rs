@@ -14,7 +14,7 @@ use types::{FileKind, Lin, Name};
 use super::directories::{Directories, Link, PathError};
 use crate::keyed::Keyed;
 use crate::selection::ResolvedSelection;
-use crate::{Matcher, RelativePath, RestoreError};
+use crate::{Matcher, RelativePath, Result};
 
 /// Directories that are listed one by one. A larger selection is found by scanning the table.
 const WALKED_MAX: usize = 1 << 18;
@@ -58,7 +58,7 @@ impl Paths {
         matcher: &Matcher,
         dir: &Arc<SpillDir>,
         memory_max: usize,
-    ) -> Result<Self, RestoreError> {
+    ) -> Result<Self> {
         let mut collector = Collector::new(dir, memory_max);
         let is_walked = !selection.is_full && collector.walk(backup, selection.directory).await?;
         if !is_walked {
@@ -93,7 +93,7 @@ impl Collector {
     }
 
     /// Adds every entry in the backup.
-    async fn scan(&mut self, backup: &Backup) -> Result<(), RestoreError> {
+    async fn scan(&mut self, backup: &Backup) -> Result<()> {
         let mut entries = backup.entries().await?;
         while let Some(row) = entries.next().await? {
             self.add(row).await?;
@@ -103,7 +103,7 @@ impl Collector {
 
     /// Adds the entries under `top`, lowest directory first so that reads move forward through the table. Returns
     /// `false` if it gives up because there are too many directories.
-    async fn walk(&mut self, backup: &Backup, top: Option<Lin>) -> Result<bool, RestoreError> {
+    async fn walk(&mut self, backup: &Backup, top: Option<Lin>) -> Result<bool> {
         let mut seen = BTreeSet::from_iter(top);
         let mut pending = seen.clone();
         while let Some(directory) = pending.pop_first() {
@@ -119,7 +119,7 @@ impl Collector {
     }
 
     /// Adds an entry. Returns its LIN if it is a directory.
-    async fn add(&mut self, EntryRow { parent, name, entry, .. }: EntryRow) -> Result<Option<Lin>, RestoreError> {
+    async fn add(&mut self, EntryRow { parent, name, entry, .. }: EntryRow) -> Result<Option<Lin>> {
         let Some(entry) = entry else { return Ok(None) };
         let directory = (entry.kind == FileKind::Directory).then_some(entry.lin);
         if let Some(lin) = directory {
@@ -143,7 +143,7 @@ struct Resolver<'a> {
 
 impl Resolver<'_> {
     /// Adds the selected directory or file itself.
-    async fn add_top(&mut self) -> Result<(), RestoreError> {
+    async fn add_top(&mut self) -> Result<()> {
         match (self.selection.directory, self.selection.file.clone()) {
             (Some(lin), _) => self.push(Item { lin, role: Role::Directory, path: RelativePath::root() }).await,
             (_, Some((lin, path))) if self.matcher.selects(&self.selection.base.concat(&path), false) => {
@@ -153,7 +153,7 @@ impl Resolver<'_> {
         }
     }
 
-    async fn add(&mut self, parent: Lin, name: &Name, entry: EntryRecord) -> Result<(), RestoreError> {
+    async fn add(&mut self, parent: Lin, name: &Name, entry: EntryRecord) -> Result<()> {
         let lin = entry.lin;
         let is_directory = entry.kind == FileKind::Directory;
         let directory = match self.directories.resolve(parent, 0).await?.path {
@@ -176,7 +176,7 @@ impl Resolver<'_> {
     }
 
     /// Adds a directory and its ancestors, up to the first that the filter selects by itself.
-    async fn add_ancestors(&mut self, mut lin: Lin, mut path: RelativePath) -> Result<(), RestoreError> {
+    async fn add_ancestors(&mut self, mut lin: Lin, mut path: RelativePath) -> Result<()> {
         while !self.matcher.selects(&self.selection.base.concat(&path), true)
             && let Some(above) = path.split().map(|(above, _)| above)
             && let Some(link) = self.directories.link(lin, 0).await?
@@ -187,7 +187,7 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    async fn push(&mut self, item: Item) -> Result<(), RestoreError> {
+    async fn push(&mut self, item: Item) -> Result<()> {
         if item.role == Role::Directory {
             self.by_path.push(item.path.clone()).await?;
         }

@@ -7,7 +7,7 @@ use repo::{Backup, BlockRow, ObjectNumber, ReadOptions, RepoError};
 use super::{Part, Plan};
 use crate::archive::Objects;
 use crate::target::Partial;
-use crate::{Counts, Found, LocalTarget, RelativePath, RestoreError};
+use crate::{Counts, Found, LocalTarget, RelativePath, Result};
 
 /// Totals of a plan, as for a dry run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,12 +61,12 @@ pub(crate) async fn load_objects(backup: &Backup, objects: BTreeSet<ObjectNumber
 
 impl Plan {
     /// Computes the totals of a restore into an empty directory. Reads the same tables as that would, but no file data.
-    pub async fn summary(&self) -> Result<Summary, RestoreError> {
+    pub async fn summary(&self) -> Result<Summary> {
         self.summary_over(None).await
     }
 
     /// Like [`Self::summary`], but leaves out the content that `target` already has. Blocks while it reads those files.
-    pub async fn summary_over(&self, target: Option<&LocalTarget>) -> Result<Summary, RestoreError> {
+    pub async fn summary_over(&self, target: Option<&LocalTarget>) -> Result<Summary> {
         let mut summary = Summary::default();
         let mut windows = self.windows().await?;
         while let Some(mut window) = windows.next().await? {

@@ -6,7 +6,7 @@ use repo::{BackupInfo, ExtentRecord, InodeRecord};
 use types::{FileKind, Lin};
 
 use super::{Inodes, Selected};
-use crate::{Metadata, RelativePath, RestoreError, RestoreOptions};
+use crate::{Metadata, RelativePath, RestoreOptions, Result};
 
 /// Approximate memory for the paths, attributes and extents of one window, in bytes.
 const WINDOW_MEMORY_MAX: usize = 16 << 20;
@@ -78,7 +78,7 @@ impl<'a> Windows<'a> {
     }
 
     /// Returns the next window.
-    pub async fn next(&mut self) -> Result<Option<Window>, RestoreError> {
+    pub async fn next(&mut self) -> Result<Option<Window>> {
         let mut window = Window::default();
         if let Some((file, extent)) = self.open.take() {
             self.add_file(&mut window, file, Some(extent)).await?;
@@ -100,13 +100,7 @@ impl<'a> Windows<'a> {
         Ok((!is_empty).then_some(window))
     }
 
-    async fn add(
-        &mut self,
-        window: &mut Window,
-        lin: Lin,
-        paths: Vec<RelativePath>,
-        inode: InodeRecord,
-    ) -> Result<(), RestoreError> {
+    async fn add(&mut self, window: &mut Window, lin: Lin, paths: Vec<RelativePath>, inode: InodeRecord) -> Result<()> {
         window.memory += inode.variable_length();
         match inode.kind {
             FileKind::File if self.backup.unreadable.contains(&lin) => window.unreadable.extend(paths),
@@ -133,7 +127,7 @@ impl<'a> Windows<'a> {
         window: &mut Window,
         file: Arc<PlannedFile>,
         first: Option<(u64, ExtentRecord)>,
-    ) -> Result<(), RestoreError> {
+    ) -> Result<()> {
         let mut part = Part { file, extents: Vec::new(), is_first: false, is_last: true };
         let mut next = first;
         while let Some((offset, extent)) = next {

@@ -6,7 +6,7 @@ use repo::{Block, BlockRow, ExtentRecord};
 
 use super::Restore;
 use super::open_file::{OpenFile, OpenWindow, Sink};
-use crate::{PathFailure, RestoreError};
+use crate::{PathFailure, Result};
 
 /// An extent of a window.
 struct Piece {
@@ -19,7 +19,7 @@ struct Piece {
 
 impl Restore {
     /// Fetches and writes the data of a window. Returns the files that end in it.
-    pub(super) async fn fill(self: &Arc<Self>, window: OpenWindow) -> Result<Vec<OpenFile>, RestoreError> {
+    pub(super) async fn fill(self: &Arc<Self>, window: OpenWindow) -> Result<Vec<OpenFile>> {
         let OpenWindow { parts, sinks, files, .. } = window;
         let mut pieces = Vec::new();
         for (part, planned) in parts.into_iter().enumerate() {
@@ -49,7 +49,7 @@ impl Restore {
         Ok(files)
     }
 
-    fn write(&self, sinks: &[Sink], piece: &Piece, block: &[u8]) -> Result<(), RestoreError> {
+    fn write(&self, sinks: &[Sink], piece: &Piece, block: &[u8]) -> Result<()> {
         let Some(file) = sinks.get(piece.part) else { return Ok(()) };
         let from = piece.extent.block_offset as usize;
         let Some(bytes) = block.get(from..from.saturating_add(piece.extent.length as usize)) else {

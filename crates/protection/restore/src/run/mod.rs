@@ -25,7 +25,7 @@ use types::FileKind;
 use self::open_file::OpenWindow;
 use crate::keyed::Keyed;
 use crate::plan::{Plan, load_objects, metadata};
-use crate::{LocalTarget, PathFailure, Progress, RelativePath, Report, RestoreError, TargetError, Warnings};
+use crate::{LocalTarget, PathFailure, Progress, RelativePath, Report, RestoreError, Result, TargetError, Warnings};
 
 /// Windows in flight, so that later ones fetch while an earlier one waits for its last range.
 const WINDOWS_MAX: usize = 3;
@@ -53,7 +53,7 @@ struct Restore {
 /// # Errors
 /// The repository or the target became unusable. Failures of single files go in the report instead.
 #[runtime::boxed(?Send)]
-pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> Result<Report, RestoreError> {
+pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> Result<Report> {
     let restore = Arc::new(Restore {
         reader: BlockReader::new(plan.backup.clone(), plan.options.fallbacks.clone(), plan.options.reads),
         backup: plan.backup.clone(),
@@ -75,7 +75,7 @@ pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> R
 
 /// Keeps the disk busy while files are restored. Linux would otherwise leave gigabytes to the final sync. A sync is never
 /// abandoned, because each write error is reported only once.
-async fn write_back(restore: &Arc<Restore>, mut ended: oneshot::Receiver<()>) -> Result<(), RestoreError> {
+async fn write_back(restore: &Arc<Restore>, mut ended: oneshot::Receiver<()>) -> Result<()> {
     let mut synced = 0;
     while runtime::Clock::real().timeout(WRITEBACK_INTERVAL, &mut ended).await.is_err() {
         let written = restore.report().restored.bytes;
@@ -92,8 +92,8 @@ async fn write_back(restore: &Arc<Restore>, mut ended: oneshot::Receiver<()>) ->
 async fn for_each<T: Sortable>(
     restore: &Arc<Restore>,
     records: &Sorted<T>,
-    action: fn(&Restore, T) -> Result<(), RestoreError>,
-) -> Result<(), RestoreError> {
+    action: fn(&Restore, T) -> Result<()>,
+) -> Result<()> {
     let mut records = records.read().await?;
     while records.peek().is_some() {
         let restore = Arc::clone(restore);
@@ -111,7 +111,7 @@ async fn for_each<T: Sortable>(
 }
 
 /// Restores all non-directories and returns the directories.
-async fn restore_files(restore: &Arc<Restore>, plan: &Plan) -> Result<Sorted<Directory>, RestoreError> {
+async fn restore_files(restore: &Arc<Restore>, plan: &Plan) -> Result<Sorted<Directory>> {
     let mut directories = Sorter::new(&plan.spill, plan.options.names_in_memory);
     let start = (plan.windows().await?, &mut directories, None);
     let opened = stream::try_unfold(start, |(mut windows, directories, carried)| async move {
@@ -159,13 +159,13 @@ impl Restore {
     }
 
     /// Records the failure of one path, or aborts if the disk is full.
-    fn record_failure(&self, path: &RelativePath, error: TargetError) -> Result<(), RestoreError> {
+    fn record_failure(&self, path: &RelativePath, error: TargetError) -> Result<()> {
         let error = open_file::abort_if_full(error)?;
         self.report().fail(path, PathFailure::target(path, &error));
         Ok(())
     }
 
-    fn create_directory(&self, path: RelativePath) -> Result<(), RestoreError> {
+    fn create_directory(&self, path: RelativePath) -> Result<()> {
         self.create_with_ancestors(&path).or_else(|error| self.record_failure(&path, error))
     }
 
@@ -191,7 +191,7 @@ impl Restore {
         }
     }
 
-    fn finish_directory(&self, Keyed { key: Reverse(path), value: inode, .. }: Directory) -> Result<(), RestoreError> {
+    fn finish_directory(&self, Keyed { key: Reverse(path), value: inode, .. }: Directory) -> Result<()> {
         match self.target.finish_directory(&path, &metadata(inode)) {
             Ok(warnings) => self.record_inode(FileKind::Directory, warnings),
             Err(error) => self.record_failure(&path, error)?,

@@ -9,7 +9,7 @@ use super::Restore;
 use crate::plan::{Part, PlannedFile, Window, metadata};
 use crate::report::PathFailure;
 use crate::target::Partial;
-use crate::{Found, LocalFile, LocalTarget, NewFile, RelativePath, RestoreError, TargetError, Warnings};
+use crate::{Found, LocalFile, LocalTarget, NewFile, RelativePath, Result, TargetError, Warnings};
 
 /// A file that is being restored.
 pub(super) struct OpenFile {
@@ -55,7 +55,7 @@ impl Continued {
     }
 
     /// Saves the progress for a later restore.
-    pub(super) fn record(self) -> Result<(), RestoreError> {
+    pub(super) fn record(self) -> Result<()> {
         if let (None, Some(file)) = (self.sink.failure.get(), &self.sink.handle)
             && let Err(error) = self.partial.record(file, self.end)
         {
@@ -126,7 +126,7 @@ impl Restore {
         &self,
         window: Window,
         mut carried: Option<OpenFile>,
-    ) -> Result<(OpenWindow, Option<OpenFile>), RestoreError> {
+    ) -> Result<(OpenWindow, Option<OpenFile>)> {
         for path in &window.unreadable {
             self.report().fail(path, PathFailure::Unreadable);
         }
@@ -171,7 +171,7 @@ impl Restore {
     }
 
     /// Writes one extent. For a single part this creates and finishes the file too.
-    pub(super) fn write_extent(&self, sink: &Sink, bytes: &[u8], offset: u64) -> Result<(), RestoreError> {
+    pub(super) fn write_extent(&self, sink: &Sink, bytes: &[u8], offset: u64) -> Result<()> {
         let (None, Some(path)) = (sink.failure.get(), sink.plan.paths.first()) else { return Ok(()) };
         let written = match &sink.handle {
             Some(handle) => handle.write_at(bytes, offset).map(|()| None),
@@ -196,7 +196,7 @@ impl Restore {
     }
 
     /// Creates a file that has no data at its first path and hard-links the others.
-    fn create_and_link(&self, paths: &[RelativePath], inode: InodeRecord) -> Result<(), RestoreError> {
+    fn create_and_link(&self, paths: &[RelativePath], inode: InodeRecord) -> Result<()> {
         let Some(first) = paths.first() else { return Ok(()) };
         let target = inode.target.clone();
         let device = inode.device().unwrap_or_default();
@@ -215,7 +215,7 @@ impl Restore {
         paths: &[RelativePath],
         kind: FileKind,
         created: Result<Warnings, PathFailure>,
-    ) -> Result<(), RestoreError> {
+    ) -> Result<()> {
         let Some((first, others)) = paths.split_first() else { return Ok(()) };
         self.progress.add_file();
         match created {
@@ -234,7 +234,7 @@ impl Restore {
         Ok(())
     }
 
-    fn open_file(&self, plan: &Arc<PlannedFile>, is_deferred: bool) -> Result<OpenFile, RestoreError> {
+    fn open_file(&self, plan: &Arc<PlannedFile>, is_deferred: bool) -> Result<OpenFile> {
         let mut file = OpenFile::unopened(plan);
         let path = file.plan.paths.first().cloned().unwrap_or_default();
         if let Err(error) = self.with_ancestors(&path, || self.begin(&mut file, is_deferred)) {
@@ -344,7 +344,7 @@ impl Restore {
     }
 
     /// Applies a complete file's metadata and links it into place, or reports its failure.
-    pub(super) fn finish_file(&self, file: OpenFile) -> Result<(), RestoreError> {
+    pub(super) fn finish_file(&self, file: OpenFile) -> Result<()> {
         let OpenFile { plan, old, new, partial, failure, .. } = file;
         let is_kept = new.is_none();
         let finished = match (failure.get().cloned(), new, old) {
@@ -371,15 +371,15 @@ impl Restore {
 }
 
 /// Separates the failure of one file (inner error) from one that aborts the restore (outer error).
-fn outcome<T>(paths: &[RelativePath], result: Result<T, TargetError>) -> Result<Result<T, PathFailure>, RestoreError> {
+fn outcome<T>(paths: &[RelativePath], result: Result<T, TargetError>) -> Result<Result<T, PathFailure>> {
     result.map(Ok).or_else(|error| failure_of(paths, error).map(Err))
 }
 
-fn failure_of(paths: &[RelativePath], error: TargetError) -> Result<PathFailure, RestoreError> {
+fn failure_of(paths: &[RelativePath], error: TargetError) -> Result<PathFailure> {
     Ok(PathFailure::target(&paths.first().cloned().unwrap_or_default(), &abort_if_full(error)?))
 }
 
 /// Aborts the restore if the disk is full. Any other error affects only one file.
-pub(super) fn abort_if_full(error: TargetError) -> Result<TargetError, RestoreError> {
+pub(super) fn abort_if_full(error: TargetError) -> Result<TargetError> {
     if error.kind() == ErrorKind::NoSpace { Err(error.into()) } else { Ok(error) }
 }

@@ -8,7 +8,7 @@ use rustix::fs::{self, AtFlags, CWD, Gid, Mode, Timespec, Timestamps, Uid, Xattr
 use rustix::io::{self, Errno};
 use types::{FileKind, Timestamp};
 
-use super::TargetError;
+use super::{Result, TargetError};
 use crate::{Metadata, RelativePath, Warnings};
 
 const SET_ID_BITS: u32 = 0o6000;
@@ -26,11 +26,7 @@ pub(super) enum Inode<'a> {
 
 /// Makes an inode's metadata exactly the saved one. The owner comes first, because changing it clears set-id bits and
 /// capabilities; the times come last.
-pub(super) fn set_metadata(
-    inode: Inode<'_>,
-    path: &RelativePath,
-    metadata: &Metadata,
-) -> Result<Warnings, TargetError> {
+pub(super) fn set_metadata(inode: Inode<'_>, path: &RelativePath, metadata: &Metadata) -> Result<Warnings> {
     let fail = |action| move |source| TargetError::Entry { path: path.clone(), action, source };
     let mut warnings = Warnings::default();
     let mut mode = metadata.mode;

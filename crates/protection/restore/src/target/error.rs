@@ -8,6 +8,9 @@ use types::ErrorKind;
 
 use crate::RelativePath;
 
+/// A result whose error is a [`TargetError`], unless it names another.
+pub type Result<T, E = TargetError> = std::result::Result<T, E>;
+
 /// Why an operation on the target failed.
 #[derive(Debug, Error)]
 #[expect(missing_docs, reason = "the messages explain the fields that have no comment")]

@@ -11,8 +11,8 @@ use repo::{ExtentRecord, WriterKeys};
 use rustix::fs::{self, AtFlags, SeekFrom};
 use rustix::io::{self, Errno};
 
-use super::TargetError;
 use super::attributes::{Inode, set_metadata};
+use super::{Result, TargetError};
 use crate::{Metadata, RelativePath, Warnings};
 
 /// Bytes compared or copied per read.
@@ -98,12 +98,7 @@ impl NewFile {
 
 impl LocalFile {
     /// Returns an extent's bytes if the file has them at `offset`. Only an entire block can be verified by its digest.
-    pub(crate) fn read_block(
-        &self,
-        offset: u64,
-        extent: &ExtentRecord,
-        keys: &WriterKeys,
-    ) -> Result<Option<Vec<u8>>, TargetError> {
+    pub(crate) fn read_block(&self, offset: u64, extent: &ExtentRecord, keys: &WriterKeys) -> Result<Option<Vec<u8>>> {
         let location = extent.location;
         if extent.block_offset != 0 || extent.length != location.plain_length || !location.is_within_limits() {
             return Ok(None);
@@ -113,19 +108,19 @@ impl LocalFile {
     }
 
     /// Returns the size in bytes.
-    pub fn length(&self) -> Result<u64, TargetError> {
+    pub fn length(&self) -> Result<u64> {
         let stat = fs::fstat(&self.handle).map_err(|source| self.error("stat", source))?;
         Ok(u64::try_from(stat.st_size).unwrap_or_default())
     }
 
     /// Writes bytes at an offset.
-    pub fn write_at(&self, bytes: &[u8], offset: u64) -> Result<(), TargetError> {
+    pub fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()> {
         let written = self.handle.write_all_at(bytes, offset);
         written.map_err(|error| self.error("write", Errno::from_io_error(&error).unwrap_or(Errno::IO)))
     }
 
     /// Reads a range. The result is shorter if the range extends past the end of the file.
-    pub fn read_at(&self, offset: u64, length: usize) -> Result<Vec<u8>, TargetError> {
+    pub fn read_at(&self, offset: u64, length: usize) -> Result<Vec<u8>> {
         let mut bytes = vec![0; length];
         let read = runtime::read_up_to(&self.handle, offset, &mut bytes);
         bytes.truncate(read.map_err(|error| self.error("read", Errno::from_io_error(&error).unwrap_or(Errno::IO)))?);
@@ -133,37 +128,33 @@ impl LocalFile {
     }
 
     /// Truncates the file or extends it with a hole.
-    pub fn set_length(&self, length: u64) -> Result<(), TargetError> {
+    pub fn set_length(&self, length: u64) -> Result<()> {
         fs::ftruncate(&self.handle, length).map_err(|source| self.error("set length of", source))
     }
 
     /// Returns whether a range contains only zeros. Holes are skipped without being read.
-    pub fn is_zero(&self, range: Range<u64>) -> Result<bool, TargetError> {
+    pub fn is_zero(&self, range: Range<u64>) -> Result<bool> {
         self.for_each_chunk(range, |_, bytes| Ok(bytes.iter().all(|byte| *byte == 0)))
     }
 
     /// Overwrites the data in a range with zeros.
-    pub(crate) fn clear(&self, range: Range<u64>) -> Result<(), TargetError> {
+    pub(crate) fn clear(&self, range: Range<u64>) -> Result<()> {
         self.for_each_chunk(range, |offset, bytes| self.write_at(&vec![0; bytes.len()], offset).map(|()| true))
             .map(drop)
     }
 
-    pub(super) fn sync(&self) -> Result<(), TargetError> {
+    pub(super) fn sync(&self) -> Result<()> {
         fs::fdatasync(&self.handle).map_err(|source| self.error("sync", source))
     }
 
     /// Copies the first `end` bytes to `other`, preserving holes.
-    pub fn copy_to(&self, other: &Self, end: u64) -> Result<(), TargetError> {
+    pub fn copy_to(&self, other: &Self, end: u64) -> Result<()> {
         self.for_each_chunk(0..end, |offset, bytes| other.write_at(&bytes, offset).map(|()| true)).map(drop)
     }
 
     /// Passes the data in a range to `visit` in chunks until it returns `false`. Returns whether it accepted all of
     /// them.
-    fn for_each_chunk(
-        &self,
-        range: Range<u64>,
-        mut visit: impl FnMut(u64, Vec<u8>) -> Result<bool, TargetError>,
-    ) -> Result<bool, TargetError> {
+    fn for_each_chunk(&self, range: Range<u64>, mut visit: impl FnMut(u64, Vec<u8>) -> Result<bool>) -> Result<bool> {
         let mut at = range.start;
         while let Some(data) = self.next_data(at..range.end)? {
             at = data.start;
@@ -184,7 +175,7 @@ impl LocalFile {
     }
 
     /// Returns the first data region in a range, or the entire range if `SEEK_DATA` is unsupported.
-    fn next_data(&self, range: Range<u64>) -> Result<Option<Range<u64>>, TargetError> {
+    fn next_data(&self, range: Range<u64>) -> Result<Option<Range<u64>>> {
         if range.is_empty() {
             return Ok(None);
         }
@@ -202,7 +193,7 @@ impl LocalFile {
     }
 
     /// Sets owner, extended attributes, mode and times. Call after the last write.
-    pub fn finish(&self, metadata: &Metadata) -> Result<Warnings, TargetError> {
+    pub fn finish(&self, metadata: &Metadata) -> Result<Warnings> {
         set_metadata(Inode::Open(self.handle.as_fd()), &self.path, metadata)
     }
 

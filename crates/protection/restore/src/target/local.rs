@@ -25,10 +25,10 @@ use runtime::Seed;
 use rustix::fs::{self, AtFlags, CWD, FileType, Mode, OFlags, Stat, XattrFlags};
 use rustix::io::{self, Errno};
 
-use super::TargetError;
 use super::attributes::{Inode, set_metadata, set_owner, supported, times};
 use super::file::{LocalFile, NewFile, Temporary};
 use super::partial::PARTIAL_PREFIX;
+use super::{Result, TargetError};
 use crate::options::descriptor_share;
 use crate::{Metadata, RelativePath, Warnings};
 
@@ -91,7 +91,7 @@ impl LocalTarget {
     /// # Errors
     /// [`TargetError::NotEmpty`] if it has entries and `existing` forbids that; [`TargetError::Root`] if it cannot be
     /// created or opened.
-    pub fn open(path: &Path, existing: Existing) -> Result<Self, TargetError> {
+    pub fn open(path: &Path, existing: Existing) -> Result<Self> {
         let fail = |action| move |source| TargetError::Root { path: path.to_owned(), action, source };
         match mkdir_writable(CWD, path.as_os_str()) {
             Ok(()) | Err(Errno::EXIST) => {}
@@ -127,7 +127,7 @@ impl LocalTarget {
     ///
     /// # Errors
     /// Writeback failed since the target was opened (reported by Linux 5.8 and later).
-    pub fn sync(&self) -> Result<(), TargetError> {
+    pub fn sync(&self) -> Result<()> {
         let file_systems = self.file_systems.lock();
         let synced = file_systems.values().try_for_each(fs::syncfs);
         synced.map_err(|source| TargetError::Root { path: self.path.clone(), action: "sync", source })
@@ -137,7 +137,7 @@ impl LocalTarget {
     ///
     /// # Errors
     /// Fails if another file occupies the path and cannot be removed.
-    pub fn create_directory(&self, path: &RelativePath) -> Result<(), TargetError> {
+    pub fn create_directory(&self, path: &RelativePath) -> Result<()> {
         let fail = |source| TargetError::Entry { path: path.clone(), action: "create", source };
         let Some((parent, name)) = path.split() else {
             let stat = fs::fstat(&self.root).map_err(fail)?;
@@ -176,7 +176,7 @@ impl LocalTarget {
     }
 
     /// Opens the existing file at `path` for reading. `names` lists all hard links of the file being restored.
-    pub fn find_file(&self, path: &RelativePath, names: &[RelativePath]) -> Result<Found, TargetError> {
+    pub fn find_file(&self, path: &RelativePath, names: &[RelativePath]) -> Result<Found> {
         let (parent, name) = self.parent_and_name(path)?;
         let existing = stat_at(parent.as_fd(), name).ok().flatten();
         let Some(existing) = existing.filter(|stat| FileType::from_raw_mode(stat.st_mode).is_file()) else {
@@ -195,7 +195,7 @@ impl LocalTarget {
     }
 
     /// Creates an empty file that [`Self::finish_file`] will move to `path`.
-    pub fn new_file(&self, path: &RelativePath) -> Result<NewFile, TargetError> {
+    pub fn new_file(&self, path: &RelativePath) -> Result<NewFile> {
         let fail = |source| TargetError::Entry { path: path.clone(), action: "create", source };
         let (parent, _) = self.parent_and_name(path)?;
         let file = |handle: OwnedFd| Arc::new(LocalFile { handle: handle.into(), path: path.clone() });
@@ -218,7 +218,7 @@ impl LocalTarget {
     /// # Errors
     /// Fails if the mode or times cannot be set, or a non-empty directory occupies the path. The existing entry is then
     /// unchanged.
-    pub fn finish_file(&self, file: NewFile, metadata: &Metadata) -> Result<Warnings, TargetError> {
+    pub fn finish_file(&self, file: NewFile, metadata: &Metadata) -> Result<Warnings> {
         if !file.has_its_name() {
             return Err(rename_error(&file.path, "link", Errno::NOENT));
         }
@@ -240,12 +240,7 @@ impl LocalTarget {
     /// # Errors
     /// Fails if the link cannot be created or a non-empty directory occupies the path. The existing entry is then
     /// unchanged.
-    pub fn create_symlink(
-        &self,
-        path: &RelativePath,
-        target: &[u8],
-        metadata: &Metadata,
-    ) -> Result<Warnings, TargetError> {
+    pub fn create_symlink(&self, path: &RelativePath, target: &[u8], metadata: &Metadata) -> Result<Warnings> {
         let create = |parent: &OwnedFd, name: &OsStr| fs::symlinkat(OsStr::from_bytes(target), parent, name);
         self.create_atomically(path, create, |parent, name| finish_symlink(parent, name, path, metadata))
     }
@@ -255,8 +250,8 @@ impl LocalTarget {
         &self,
         path: &RelativePath,
         create: impl FnOnce(&OwnedFd, &OsStr) -> io::Result<()>,
-        finish: impl FnOnce(&OwnedFd, &OsStr) -> Result<Warnings, TargetError>,
-    ) -> Result<Warnings, TargetError> {
+        finish: impl FnOnce(&OwnedFd, &OsStr) -> Result<Warnings>,
+    ) -> Result<Warnings> {
         let (parent, name) = self.parent_and_name(path)?;
         let temporary = self.temporary_name();
         let fail = |source| TargetError::Entry { path: path.clone(), action: "create", source };
@@ -272,7 +267,7 @@ impl LocalTarget {
     /// # Errors
     /// Fails if hard links are unsupported or a non-empty directory occupies the path. The existing entry is then
     /// unchanged.
-    pub fn link(&self, first: &RelativePath, path: &RelativePath) -> Result<(), TargetError> {
+    pub fn link(&self, first: &RelativePath, path: &RelativePath) -> Result<()> {
         let fail = |source| rename_error(path, "link", source);
         let (first_parent, first_name) = self.parent_and_name(first)?;
         let (parent, name) = self.parent_and_name(path)?;
@@ -304,7 +299,7 @@ impl LocalTarget {
     }
 
     /// Sets a directory's metadata. Call after its entries are complete, because adding one updates its times.
-    pub fn finish_directory(&self, path: &RelativePath, metadata: &Metadata) -> Result<Warnings, TargetError> {
+    pub fn finish_directory(&self, path: &RelativePath, metadata: &Metadata) -> Result<Warnings> {
         let fail = |source| TargetError::Entry { path: path.clone(), action: "open", source };
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::RDONLY;
         let handle = match path.split() {
@@ -316,14 +311,14 @@ impl LocalTarget {
         set_metadata(Inode::Open(handle.as_fd()), path, metadata)
     }
 
-    pub(super) fn parent_and_name<'a>(&self, path: &'a RelativePath) -> Result<(Arc<OwnedFd>, &'a OsStr), TargetError> {
+    pub(super) fn parent_and_name<'a>(&self, path: &'a RelativePath) -> Result<(Arc<OwnedFd>, &'a OsStr)> {
         let Some((parent, name)) = path.split() else {
             return Err(TargetError::DirectoryInTheWay { path: path.clone() });
         };
         Ok((self.directory(&parent)?, OsStr::from_bytes(name)))
     }
 
-    fn directory(&self, path: &RelativePath) -> Result<Arc<OwnedFd>, TargetError> {
+    fn directory(&self, path: &RelativePath) -> Result<Arc<OwnedFd>> {
         let Some((parent, name)) = path.split() else { return Ok(self.root.clone()) };
         if let Some(handle) = self.handles.lock().get(path) {
             return Ok(handle.clone());
@@ -341,7 +336,7 @@ impl LocalTarget {
     }
 
     /// Opens a directory component by component, starting at its deepest cached ancestor.
-    fn walk(&self, path: &RelativePath) -> Result<Arc<OwnedFd>, TargetError> {
+    fn walk(&self, path: &RelativePath) -> Result<Arc<OwnedFd>> {
         let mut known = path.clone();
         let mut names = Vec::new();
         let mut handle = loop {
@@ -361,7 +356,7 @@ impl LocalTarget {
     }
 
     /// Returns whether every hard link of `existing` is in `names`, so that modifying it affects nothing else.
-    fn has_no_other_names(&self, existing: &Stat, names: &[RelativePath]) -> Result<bool, TargetError> {
+    fn has_no_other_names(&self, existing: &Stat, names: &[RelativePath]) -> Result<bool> {
         if existing.st_nlink == 1 {
             return Ok(true);
         }
@@ -382,12 +377,7 @@ fn mkdir_writable(parent: BorrowedFd<'_>, name: &OsStr) -> io::Result<()> {
     if mode.contains(WORKING_MODE) { Ok(()) } else { fs::chmodat(parent, name, mode | WORKING_MODE, AtFlags::empty()) }
 }
 
-fn finish_symlink(
-    parent: &OwnedFd,
-    name: &OsStr,
-    path: &RelativePath,
-    metadata: &Metadata,
-) -> Result<Warnings, TargetError> {
+fn finish_symlink(parent: &OwnedFd, name: &OsStr, path: &RelativePath, metadata: &Metadata) -> Result<Warnings> {
     let fail = |action| move |source| TargetError::Entry { path: path.clone(), action, source };
     let mut warnings = Warnings::default();
     let set = |uid, gid| fs::chownat(parent, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW);

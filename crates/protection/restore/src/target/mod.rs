@@ -9,6 +9,7 @@ mod special;
 #[cfg(test)]
 mod tests;
 
+use error::Result;
 pub use error::TargetError;
 pub use file::{LocalFile, NewFile};
 pub use local::{Existing, Found, LocalTarget};

@@ -13,7 +13,7 @@ use rustix::fs::{self, AtFlags, FileType, FlockOperation, OFlags};
 
 use super::file::Temporary;
 use super::local::FILE_MODE;
-use super::{LocalFile, LocalTarget, NewFile, TargetError};
+use super::{LocalFile, LocalTarget, NewFile, Result};
 use crate::RelativePath;
 use crate::plan::PlannedFile;
 
@@ -79,7 +79,7 @@ impl Partial {
     }
 
     /// Durably removes the trailer of another version. Call before writing to the result of [`Self::open`].
-    pub fn claim(&self, file: &LocalFile) -> Result<(), TargetError> {
+    pub fn claim(&self, file: &LocalFile) -> Result<()> {
         if self.complete > 0 {
             return Ok(());
         }
@@ -95,7 +95,7 @@ impl Partial {
     }
 
     /// Records that all extents before the offset `end` have been written.
-    pub fn record(&self, file: &LocalFile, end: u64) -> Result<(), TargetError> {
+    pub fn record(&self, file: &LocalFile, end: u64) -> Result<()> {
         file.sync()?;
         file.write_at(&[&self.version[..], &end.to_be_bytes()].concat(), self.size)
     }
