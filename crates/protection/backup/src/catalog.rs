@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status};
 use types::{Epoch, ErrorKind, FileKind, Lin, RepositoryId, SiteId};
 use wire::{ErrorCode, Failure, v1};
 
+use crate::sites::maintenance::Result;
 use crate::sites::{OpenError, Repositories};
 use crate::{BackupContext, MaintenanceError, Options};
 
@@ -45,7 +46,7 @@ impl CatalogService {
         (self.context)().ok_or_else(starting)
     }
 
-    async fn open(&self, context: &BackupContext, site: SiteId, epoch: Epoch) -> Result<Backup, MaintenanceError> {
+    async fn open(&self, context: &BackupContext, site: SiteId, epoch: Epoch) -> Result<Backup> {
         let site = context.state.read(move |view| view.site(site)).await?;
         let key = (site.repository, site.state.head.as_ref().map(|head| head.number), epoch);
         let latest = self.latest.lock().clone();
@@ -104,7 +105,7 @@ fn failure(error: impl Into<MaintenanceError>) -> Failure {
     Failure::new(error.kind(), if is_site { ErrorCode::Site } else { ErrorCode::Catalog }, error.to_string())
 }
 
-async fn open_repository(context: &BackupContext, site: &types::Site) -> Result<Repository<Listed>, MaintenanceError> {
+async fn open_repository(context: &BackupContext, site: &types::Site) -> Result<Repository<Listed>> {
     let options = Options { retries_max: 0, check_deadline: DEADLINE, ..Options::default() };
     let requests = (DEADLINE, Retry::new(&context.clock, 1, options.retry_first));
     let open = Repositories { requests, ..context.repositories(&options) }.open(site).await?;

@@ -20,7 +20,7 @@ use types::{Epoch, JobPhase};
 
 use super::{Pruned, Purpose, sweep};
 use crate::sites::maintenance::session::{ClaimedSite, Lock};
-use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
+use crate::sites::maintenance::{Maintainer, MaintenanceError, Result, tiered};
 use crate::sites::upkeep::SavedReplacement;
 use crate::sites::{SiteSpace, Verification, space};
 
@@ -29,7 +29,7 @@ const DISCARDED_MAX: usize = 10_000;
 
 impl Maintainer {
     /// Makes room for the deletion of a backup. Without soft delete, that includes the data that no other backup needs.
-    pub(super) async fn delete_from_full_site(&self, lock: &Lock<'_>, backup: Epoch) -> Result<(), MaintenanceError> {
+    pub(super) async fn delete_from_full_site(&self, lock: &Lock<'_>, backup: Epoch) -> Result<()> {
         match lock.wait_for_jobs().await {
             Err(MaintenanceError::CommitDoesNotFit { .. }) => {}
             result => result?,
@@ -51,7 +51,7 @@ impl Maintainer {
         grace: Duration,
         progress: &Progress,
         deleted: &mut Amount,
-    ) -> Result<Pruned, MaintenanceError> {
+    ) -> Result<Pruned> {
         let record = &lock.session.record;
         let mut discarded = BTreeSet::new();
         let mut repacks = !matches!(purpose, Purpose::Deletion(_));
@@ -101,7 +101,7 @@ impl Maintainer {
         purpose: Purpose,
         grace: Duration,
         discarded: &mut BTreeSet<ObjectNumber>,
-    ) -> Result<Amount, MaintenanceError> {
+    ) -> Result<Amount> {
         let record = &lock.session.record;
         let (head, policies) = lock.session.head().await?;
         let (state, jobs) = lock.state().await?;
@@ -153,11 +153,7 @@ impl Maintainer {
     }
 
     /// Returns objects that neither the backups of `manifest` nor tiered blocks use.
-    async fn unused(
-        &self,
-        session: &ClaimedSite,
-        manifest: &Manifest,
-    ) -> Result<BTreeMap<Writer, ObjectNumber>, MaintenanceError> {
+    async fn unused(&self, session: &ClaimedSite, manifest: &Manifest) -> Result<BTreeMap<Writer, ObjectNumber>> {
         let roots = Box::pin(tiered::roots(session, session.view().await?)).await?;
         let prune = Box::pin(repo::Prune::plan(session.resources(), manifest, roots, PruneOptions::default())).await?;
         // The journal that an adopted backup came from may still be retained.

@@ -31,7 +31,7 @@ use crate::Options;
 use crate::retention::{self, Decision, Reason, Suspension};
 use crate::sites::history::{Change, apply_soft_delete};
 use crate::sites::maintenance::session::{ClaimedSite, Lock};
-use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
+use crate::sites::maintenance::{Maintainer, MaintenanceError, Result, tiered};
 use crate::sites::upkeep::{MarkSummary, SavedReplacement, SiteUpkeep};
 use crate::sites::{GrantedKey, SiteHead, SiteHistory, SiteSpace};
 
@@ -69,7 +69,7 @@ impl Purpose {
         policies: &[PolicyTarget],
         site: &Site,
         view: &View,
-    ) -> Result<Vec<Decision>, MaintenanceError> {
+    ) -> Result<Vec<Decision>> {
         if self == Self::Healing {
             return Ok(Vec::new());
         }
@@ -105,7 +105,7 @@ impl Maintainer {
     /// Applies retention, repacks, and deletes what has been unused for `grace`. Gives way to backups.
     ///
     /// Dropping the future is safe at any point.
-    pub async fn prune(&self, site: SiteId, grace: Duration) -> Result<Pruned, MaintenanceError> {
+    pub async fn prune(&self, site: SiteId, grace: Duration) -> Result<Pruned> {
         self.prune_for(Purpose::ManualPrune, site, grace, &Progress::default()).await
     }
 
@@ -115,7 +115,7 @@ impl Maintainer {
         site: SiteId,
         grace: Duration,
         progress: &Progress,
-    ) -> Result<Pruned, MaintenanceError> {
+    ) -> Result<Pruned> {
         let prepared = Box::pin(self.prepare(site, PruneOptions::default(), purpose, progress)).await?;
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let session = session.stopping_at_hold(&[Operation::Put, Operation::Delete]);
@@ -154,7 +154,7 @@ impl Maintainer {
     }
 
     /// Returns what [`Maintainer::prune`] would do, without changing anything.
-    pub(crate) async fn prune_dry_run(&self, site: SiteId, grace: Duration) -> Result<Pruned, MaintenanceError> {
+    pub(crate) async fn prune_dry_run(&self, site: SiteId, grace: Duration) -> Result<Pruned> {
         let session = Box::pin(ClaimedSite::open(self, site)).await?.with_scratch("dry-run");
         let (head, policies) = session.head().await?;
         let options = self.prune_options(&session, head.as_ref(), &policies, PruneOptions::default()).await?;
@@ -170,7 +170,7 @@ impl Maintainer {
 
     /// Returns what retention would decide for the backups of `spec.name` at the site `id`, oldest first, if the policy
     /// had these settings. Someone is waiting for it, so it neither retries nor waits for a prune.
-    pub async fn preview_retention(&self, spec: PolicySpec, id: SiteId) -> Result<Vec<Decision>, MaintenanceError> {
+    pub async fn preview_retention(&self, spec: PolicySpec, id: SiteId) -> Result<Vec<Decision>> {
         let read = move |view: View| Ok::<_, StateError>((view.site(id)?, view.policies_at(id)?));
         let (record, policies) = self.context.state.read(read).await?;
         let Some(head) = &record.state.head else { return Ok(Vec::new()) };
@@ -187,7 +187,7 @@ impl Maintainer {
 
     /// Uploads the blocks of lost or corrupt objects again, so that all retained backups use the new copies. Its commit
     /// interrupts running backups. Expires and deletes nothing.
-    pub async fn evacuate(&self, site: SiteId, damaged: BTreeSet<ObjectNumber>) -> Result<(), MaintenanceError> {
+    pub async fn evacuate(&self, site: SiteId, damaged: BTreeSet<ObjectNumber>) -> Result<()> {
         let options = PruneOptions { damaged, unused_percent_max: None, ..PruneOptions::default() };
         let prepared = Box::pin(self.prepare(site, options.clone(), Purpose::Healing, &Progress::default())).await?;
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
@@ -207,7 +207,7 @@ impl Maintainer {
     ///
     /// # Errors
     /// There is no such backup, it may not be deleted, or as for [`Maintainer::prune`].
-    pub async fn edit(&self, site: SiteId, backup: Epoch, edit: Edit) -> Result<(), MaintenanceError> {
+    pub async fn edit(&self, site: SiteId, backup: Epoch, edit: Edit) -> Result<()> {
         let session = Box::pin(ClaimedSite::open(self, site)).await?.stopping_at_hold(&[Operation::Delete]);
         if edit == Edit::Delete {
             Box::pin(self.check_minimum_retention(&session, backup)).await?;
@@ -232,7 +232,7 @@ impl Maintainer {
     }
 
     /// Fails if a backup is within the minimum retention of its policy, even of one that no longer uses the site.
-    async fn check_minimum_retention(&self, session: &ClaimedSite, epoch: Epoch) -> Result<(), MaintenanceError> {
+    async fn check_minimum_retention(&self, session: &ClaimedSite, epoch: Epoch) -> Result<()> {
         let backups = session.head().await?.0.map(|head| head.manifest.backups).unwrap_or_default();
         let Some(backup) = backups.into_iter().find(|backup| backup.epoch == epoch) else {
             return Err(MaintenanceError::NoBackup { site: session.record.name.clone(), epoch });
@@ -267,7 +267,7 @@ impl Maintainer {
         purpose: Purpose,
         prepared: Option<&Prepared>,
         progress: &Progress,
-    ) -> Result<Pruned, MaintenanceError> {
+    ) -> Result<Pruned> {
         let session @ ClaimedSite { record, .. } = lock.session;
         progress.begin("waiting for backups");
         if purpose == Purpose::Healing {
@@ -332,7 +332,7 @@ impl TableRewrite<'_> {
         maintainer: &Maintainer,
         manifest: &mut Manifest,
         mut options: PruneOptions,
-    ) -> Result<PruneReport, MaintenanceError> {
+    ) -> Result<PruneReport> {
         let Self { lock, purpose, prepared, progress, .. } = self;
         let session = lock.session;
         // Since the first mark, a backup, a hold or tiering may have revived any block. So everything is marked again.
@@ -374,7 +374,7 @@ fn is_worthwhile(planned: &PruneReport, options: &Options) -> bool {
         || planned.repacked.objects > objects_uploaded + planned.objects_live * AUTOMATIC_GAIN_PERCENT_MIN / 100
 }
 
-async fn sweep(session: &ClaimedSite, grace: Duration, dry_run: bool) -> Result<SweepReport, MaintenanceError> {
+async fn sweep(session: &ClaimedSite, grace: Duration, dry_run: bool) -> Result<SweepReport> {
     // An adoption that is under way builds on runs that this cluster may since have released.
     session.check_owner().await?;
     let now = session.view().await?.time_excluding_jumps(grace);
@@ -389,7 +389,7 @@ impl Edit {
         site: &str,
         epoch: Epoch,
         now: Timestamp,
-    ) -> Result<(), MaintenanceError> {
+    ) -> Result<()> {
         let Some(backup) = manifest.backups.iter_mut().find(|backup| backup.epoch == epoch) else {
             return Err(MaintenanceError::NoBackup { site: site.to_owned(), epoch });
         };

@@ -19,7 +19,7 @@ use super::local::ClusterBlocks;
 use super::{AUTOMATIC_GAIN_PERCENT_MIN, Purpose, is_worthwhile};
 use crate::sites::SiteSpace;
 use crate::sites::maintenance::session::{ClaimedSite, Lock};
-use crate::sites::maintenance::{Maintainer, MaintenanceError, open_jobs_at, tiered};
+use crate::sites::maintenance::{Maintainer, MaintenanceError, Result, open_jobs_at, tiered};
 use crate::sites::upkeep::{MarkSummary, SavedReplacement, SiteUpkeep};
 
 /// Objects that are repacked at once, unless the site has a setting. One is filled while two are uploaded.
@@ -66,7 +66,7 @@ impl Maintainer {
         options: PruneOptions,
         purpose: Purpose,
         progress: &Progress,
-    ) -> Result<Option<Prepared>, MaintenanceError> {
+    ) -> Result<Option<Prepared>> {
         if !self.context.state.read(|view| view.has_feature(Feature::SiteUpkeep)).await? {
             return Ok(None);
         }
@@ -87,7 +87,7 @@ impl Maintainer {
         options: PruneOptions,
         purpose: Purpose,
         progress: &Progress,
-    ) -> Result<Prepared, MaintenanceError> {
+    ) -> Result<Prepared> {
         // A new fencing token makes the names sort after every prune commit so far, and before the next.
         let lock = session.lock().await?;
         let writer = lock.writer();
@@ -129,11 +129,7 @@ impl Maintainer {
     }
 
     /// Takes the lock at a moment when no backup runs. Waiting with the lock would hold up all later backups.
-    pub(super) async fn lock_when_idle<'a>(
-        &self,
-        session: &'a ClaimedSite,
-        progress: &Progress,
-    ) -> Result<Lock<'a>, MaintenanceError> {
+    pub(super) async fn lock_when_idle<'a>(&self, session: &'a ClaimedSite, progress: &Progress) -> Result<Lock<'a>> {
         let site = session.record.id;
         loop {
             // The footers of the new objects cannot be read during a pause, and holds need the lock too.
@@ -175,7 +171,7 @@ impl Maintainer {
 
 impl Repacker<'_> {
     /// Returns the new objects.
-    pub async fn run(&self, policies: &[PolicyTarget]) -> Result<Vec<Replacement>, MaintenanceError> {
+    pub async fn run(&self, policies: &[PolicyTarget]) -> Result<Vec<Replacement>> {
         let context = &self.maintainer.context;
         // A prune can download a block that it does not find. For healing, any snapshot may have the last copy.
         let further = if self.purpose == Purpose::Healing {
@@ -198,7 +194,7 @@ impl Repacker<'_> {
         Ok(uploads.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
     }
 
-    async fn repack(&self, batch: Batch, shared: &Shared) -> Result<Option<Replacement>, MaintenanceError> {
+    async fn repack(&self, batch: Batch, shared: &Shared) -> Result<Option<Replacement>> {
         let site = self.session.record.id;
         let gives_way = !self.has_lock && self.purpose != Purpose::Healing;
         let replacement = loop {
@@ -224,7 +220,7 @@ impl Repacker<'_> {
     }
 
     /// Fails if no commit would accept objects with the reserved names any more.
-    async fn check_names(&self) -> Result<(), MaintenanceError> {
+    async fn check_names(&self) -> Result<()> {
         let site = self.session.record.id;
         let writer = self.writer;
         let are_valid = move |view: View| {

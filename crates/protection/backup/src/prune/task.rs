@@ -13,7 +13,7 @@ use types::{Fence, Maintenance, MaintenanceStep, NodeId, Policy, Site, SiteId, T
 
 use super::Prune;
 use crate::sites::maintenance::session::Claim;
-use crate::sites::maintenance::{Maintainer, MaintenanceError, open_jobs_at};
+use crate::sites::maintenance::{Maintainer, MaintenanceError, Result, open_jobs_at};
 use crate::sites::unfinished::awaits_resumption;
 use crate::sites::upkeep::SiteUpkeep;
 
@@ -30,7 +30,7 @@ struct MaintenanceTask {
 impl Task for MaintenanceTask {
     type Error = MaintenanceError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, MaintenanceError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         let maintainer = &self.maintainer;
         let Maintainer { context, options, .. } = maintainer;
         let interval = options.prune_interval;
@@ -80,7 +80,7 @@ impl Maintainer {
     }
 
     /// Completes the commit of an interrupted operation and releases its lock. If this node cannot, the next one tries.
-    async fn release_abandoned(self, _claim: Claim, site: Site, lock: Maintenance) -> Result<(), MaintenanceError> {
+    async fn release_abandoned(self, _claim: Claim, site: Site, lock: Maintenance) -> Result<()> {
         let fence = lock.fence;
         let step = match self.complete_commit(&site, &lock).await {
             Ok(()) => MaintenanceStep::Unlock { fence, pruned: false },
@@ -94,7 +94,7 @@ impl Maintainer {
     }
 
     /// Returns the next live node in ring order, or this one.
-    async fn next_node(&self) -> Result<NodeId, MaintenanceError> {
+    async fn next_node(&self) -> Result<NodeId> {
         let here = self.context.node;
         let nodes = self.context.state.read_local(|view| view.nodes()).await?;
         let live = nodes.into_iter().map(|node| node.id).filter(|node| self.context.peers.is_alive(*node));

@@ -27,7 +27,7 @@ use types::{Epoch, MaintenanceStep, PolicyTarget, SetId, SiteId};
 use wire::v1::RebuildReport;
 
 use crate::sites::maintenance::session::{ClaimedSite, Lock};
-use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
+use crate::sites::maintenance::{Maintainer, MaintenanceError, Result, tiered};
 use crate::sites::{Repositories, Verification};
 
 /// The sets of copied backups are numbered from here, far above the revisions that number all others.
@@ -72,7 +72,7 @@ impl Maintainer {
         kits: Vec<RecoveryKit>,
         key: Option<KeyObject>,
         progress: &Progress,
-    ) -> Result<RebuildReport, MaintenanceError> {
+    ) -> Result<RebuildReport> {
         let read = move |view: View| Ok::<_, StateError>((view.site(site)?, view.sites()?));
         let (record, sites) = self.context.state.read(read).await?;
         let mut sources = Vec::new();
@@ -121,7 +121,7 @@ impl Maintainer {
         target: &types::Site,
         source: &types::Site,
         kit: RecoveryKit,
-    ) -> Result<Repository<Listed>, MaintenanceError> {
+    ) -> Result<Repository<Listed>> {
         let repositories = self.context.repositories(&self.options);
         if repositories.shares_storage(target, source).await {
             let reason = format!("it is on the same storage system as site {}", source.name);
@@ -137,7 +137,7 @@ impl Maintainer {
     }
 
     /// Creates the repository again if it is lost. `record` must have been read before this lists the site.
-    async fn recreate(&self, record: &types::Site, key: Option<KeyObject>) -> Result<(), MaintenanceError> {
+    async fn recreate(&self, record: &types::Site, key: Option<KeyObject>) -> Result<()> {
         let id = record.repository;
         let cluster = self.context.cluster;
         let repositories = self.context.repositories(&self.options.impatient());
@@ -181,7 +181,7 @@ impl Copying<'_> {
         }
     }
 
-    async fn run(&mut self) -> Result<(), MaintenanceError> {
+    async fn run(&mut self) -> Result<()> {
         self.progress.begin("waiting for backups");
         self.lock.wait_for_jobs().await?;
         self.progress.begin("comparing");
@@ -243,13 +243,13 @@ impl Copying<'_> {
         Ok(damaged)
     }
 
-    async fn inventory(&self) -> Result<(Inventory, Vec<PolicyTarget>), MaintenanceError> {
+    async fn inventory(&self) -> Result<(Inventory, Vec<PolicyTarget>)> {
         let (head, policies) = self.lock.session.head().await?;
         Ok((Inventory::at(self.lock.session.repository(), head), policies))
     }
 
     /// Copies a backup from the first of its sources that is intact.
-    async fn copy_any(&mut self, candidates: Vec<Candidate>) -> Result<(), MaintenanceError> {
+    async fn copy_any(&mut self, candidates: Vec<Candidate>) -> Result<()> {
         let mut problems = Vec::new();
         for (source, site) in candidates {
             match Box::pin(self.copy(&source)).await {
@@ -268,7 +268,7 @@ impl Copying<'_> {
         Ok(())
     }
 
-    async fn copy(&mut self, source: &Backup) -> Result<BackupInfo, MaintenanceError> {
+    async fn copy(&mut self, source: &Backup) -> Result<BackupInfo> {
         let epoch = self.lock.next_epoch().await?;
         let (existing, policies) = Box::pin(self.inventory()).await?;
         let context = self.lock.session.resources();

@@ -35,6 +35,7 @@ use super::maintenance::{Maintainer, MaintenanceError, tiered};
 use super::revert::{ProbedStore, is_ahead};
 use super::upkeep::SiteUpkeep;
 use super::{SiteAdmin, SiteHead, SiteHistory, SiteSpace, Verification, site_credentials};
+use crate::sites::maintenance::Result;
 use crate::{Activity, BackupContext};
 
 /// After this time without an answer, a place counts as unreachable.
@@ -98,7 +99,7 @@ impl SiteAdmin {
         record: &types::Site,
         settings: &types::SiteSettings,
         new: &Site,
-    ) -> Result<(), MaintenanceError> {
+    ) -> Result<()> {
         let context = self.context();
         let compare = async {
             let old = context.repositories(&self.maintainer.options.impatient()).open_site(record).await.ok()?;
@@ -173,7 +174,7 @@ impl Move {
         current.state.arrival == self.to.generation && is_same_place(current, &self.to)
     }
 
-    async fn attempt(&self, mover: &Mover, progress: &Progress) -> Result<v1::SiteMoveReport, MaintenanceError> {
+    async fn attempt(&self, mover: &Mover, progress: &Progress) -> Result<v1::SiteMoveReport> {
         let Self { from, to, .. } = self;
         let (old, new) = futures::join!(Box::pin(mover.open(from)), Box::pin(mover.open(to)));
         let new =
@@ -186,12 +187,12 @@ impl Move {
 }
 
 impl Mover {
-    async fn record(&self, id: SiteId) -> Result<types::Site, MaintenanceError> {
+    async fn record(&self, id: SiteId) -> Result<types::Site> {
         Ok(self.maintainer.context.state.read(move |view| view.site(id)).await?)
     }
 
     /// Opens a place, whether or not the site is there now, and checks that it holds the repository.
-    async fn open(&self, record: &types::Site) -> Result<Repository, MaintenanceError> {
+    async fn open(&self, record: &types::Site) -> Result<Repository> {
         let Maintainer { context, options, .. } = &self.maintainer.clone().doing(Activity::Move);
         let keystore = self.keystore.clone();
         let owned = record.clone();
@@ -212,7 +213,7 @@ struct Attempt<'a> {
     job: &'a Move,
     mover: &'a Mover,
     /// The old place, which a complete copy can do without.
-    old: Result<Repository, MaintenanceError>,
+    old: Result<Repository>,
     new: Repository,
     progress: &'a Progress,
     report: Mutex<v1::SiteMoveReport>,
@@ -221,7 +222,7 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    async fn run(&self) -> Result<(), MaintenanceError> {
+    async fn run(&self) -> Result<()> {
         let maintainer @ Maintainer { context, .. } = &self.mover.maintainer;
         let id = self.job.to.id;
         let current = self.mover.record(id).await?;
@@ -261,7 +262,7 @@ impl Attempt<'_> {
 
     /// Fails unless the site is unchanged but for its limit, this cluster owns both places, and the new one has no commit or
     /// passphrase of its own, and no weaker Object Lock. Returns whether it has one.
-    async fn check(&self) -> Result<bool, MaintenanceError> {
+    async fn check(&self) -> Result<bool> {
         let Self { job: Move { from, .. }, mover, new, .. } = self;
         let current = mover.record(from.id).await?;
         let settings = with_limit_of(&current.settings, &from.settings);
@@ -290,7 +291,7 @@ impl Attempt<'_> {
         check_lock(&mover.maintainer.context, from, self.old.as_ref().ok().map(Repository::site), new.site()).await
     }
 
-    async fn check_old_place(&self, old: &Repository) -> Result<(), MaintenanceError> {
+    async fn check_old_place(&self, old: &Repository) -> Result<()> {
         let from = &self.job.from;
         // Without a later owner, a pointer has only been copied here.
         if repo::check_owner(old.site(), old.id(), from.generation).await.is_err() {
@@ -315,7 +316,7 @@ impl Attempt<'_> {
         }
     }
 
-    async fn copy(&self) -> Result<(), MaintenanceError> {
+    async fn copy(&self) -> Result<()> {
         let Ok(old) = &self.old else { return Ok(()) };
         self.progress.begin_transfer("copying", 0);
         let count = |bytes: u64| {
@@ -328,7 +329,7 @@ impl Attempt<'_> {
 
     /// Completes the copy, and checks the size of every object. Reads tiered data, and `metadata_budget` bytes of tables.
     /// Losses that the site already had are accepted. Returns the copy's head if that is older than the site's.
-    async fn complete(&self, metadata_budget: u64) -> Result<Option<CommitReference>, MaintenanceError> {
+    async fn complete(&self, metadata_budget: u64) -> Result<Option<CommitReference>> {
         let Self { job: Move { from, accepts_older, .. }, mover, new, .. } = self;
         let view = mover.maintainer.context.state.latest().await?;
         let head = view.site(from.id)?.state.head;
@@ -371,7 +372,7 @@ impl Attempt<'_> {
         self.refuse_damage(&damage).map(|()| older)
     }
 
-    fn refuse_damage(&self, damage: &[Damage]) -> Result<(), MaintenanceError> {
+    fn refuse_damage(&self, damage: &[Damage]) -> Result<()> {
         let named = damage.iter().take(NAMED_MAX).map(|found| format!("{}: {}", found.name, found.reason));
         let named = Vec::from_iter(named).join("; ");
         if named.is_empty() { Ok(()) } else { Err(self.incomplete(&format!("{named}; {} in all", damage.len()))) }
@@ -390,7 +391,7 @@ impl Attempt<'_> {
     }
 
     /// Takes steps 1 to 3 under the lock, which stops prunes, tiering and new backups.
-    async fn switch(&self, lock: &Lock<'_>) -> Result<(), MaintenanceError> {
+    async fn switch(&self, lock: &Lock<'_>) -> Result<()> {
         let Self { job: Move { from, to, .. }, mover, new, .. } = self;
         let context = &mover.maintainer.context;
         let probed = new.site().probe(&context.seed.uuid().to_string()).await?;
@@ -427,7 +428,7 @@ impl Attempt<'_> {
     }
 
     /// Closes the old place, and fetches the last journal entries and withdrawals, whose writers take no lock.
-    async fn leave(&self) -> Result<(), MaintenanceError> {
+    async fn leave(&self) -> Result<()> {
         let Move { from, to, accepts_older } = self.job;
         let view = self.mover.maintainer.context.state.latest().await?;
         let Some(left) = place_without_pointer(&view, to.id)? else { return Ok(()) };
@@ -457,12 +458,7 @@ async fn key_objects(site: &Site) -> Result<BTreeSet<String>, SiteError> {
 }
 
 /// Fails if the Object Lock of `new` is weaker than the site's. Returns whether it has one.
-async fn check_lock(
-    context: &BackupContext,
-    record: &types::Site,
-    old: Option<&Site>,
-    new: &Site,
-) -> Result<bool, MaintenanceError> {
+async fn check_lock(context: &BackupContext, record: &types::Site, old: Option<&Site>, new: &Site) -> Result<bool> {
     let before = if let Some(old) = old { old.default_lock().await? } else { None };
     let after = new.default_lock().await?;
     let needed = match before {

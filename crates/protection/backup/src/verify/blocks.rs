@@ -10,7 +10,8 @@ use types::{BlockLocation, Digest, ErrorKind, Extent, FileKind, Lin, SiteId};
 use wire::v1;
 
 use crate::plan::{Descent, Item, Piece, Pieces, Visit, path_of, walk};
-use crate::{BackupContext, Maintainer, MaintenanceError, PlanError};
+use crate::sites::maintenance::Result;
+use crate::{BackupContext, Maintainer, PlanError};
 
 /// Concurrent block reads. Few, because clients use the same disks.
 const READS_MAX: usize = 4;
@@ -121,11 +122,7 @@ impl Maintainer {
     ///
     /// # Errors
     /// The site cannot be read.
-    pub async fn blocks_at(
-        &self,
-        site: SiteId,
-        wanted: &BTreeSet<Digest>,
-    ) -> Result<BTreeSet<Digest>, MaintenanceError> {
+    pub async fn blocks_at(&self, site: SiteId, wanted: &BTreeSet<Digest>) -> Result<BTreeSet<Digest>> {
         let target = self.target(site).await?;
         let mut found = BTreeSet::new();
         if target.site.state.head.is_none() {

@@ -32,6 +32,7 @@ pub(crate) use self::job::job_error;
 pub use self::protection::{describe_path, resolve};
 use self::scan::{Findings, Scan};
 use crate::continuous::Journal;
+use crate::sites::maintenance::Result;
 use crate::sites::verification::Checkpoint;
 pub use crate::sites::verification::{Drill, ReadData, Verification};
 use crate::sites::{OpenRepository, SiteHead};
@@ -58,12 +59,7 @@ impl Maintainer {
     ///
     /// # Errors
     /// The verification could not be completed, which is recorded as well.
-    pub async fn verify(
-        &self,
-        id: SiteId,
-        read: ReadData,
-        progress: &Progress,
-    ) -> Result<v1::VerifyReport, MaintenanceError> {
+    pub async fn verify(&self, id: SiteId, read: ReadData, progress: &Progress) -> Result<v1::VerifyReport> {
         let target = self.target(id).await?;
         let site = target.site.clone();
         let result = Box::pin(self.verify_and_heal(target, read, progress)).await;
@@ -74,12 +70,7 @@ impl Maintainer {
         result
     }
 
-    async fn verify_and_heal(
-        &self,
-        target: Target,
-        read: ReadData,
-        progress: &Progress,
-    ) -> Result<v1::VerifyReport, MaintenanceError> {
+    async fn verify_and_heal(&self, target: Target, read: ReadData, progress: &Progress) -> Result<v1::VerifyReport> {
         let lost_head = Box::pin(self.heal_head(&target.site)).await?;
         let reported_head = target.record.lost_head.clone().filter(|_| lost_head.is_none());
         let target = if lost_head.is_some() { self.target(target.site.id).await? } else { target };
@@ -120,7 +111,7 @@ impl Maintainer {
     }
 
     /// Rewrites the newest commit if the site has lost it, or supersedes it if its corrupt copies cannot be deleted.
-    async fn heal_head(&self, record: &types::Site) -> Result<Option<Damage>, MaintenanceError> {
+    async fn heal_head(&self, record: &types::Site) -> Result<Option<Damage>> {
         let Some(commit) = &record.state.head else { return Ok(None) };
         let OpenRepository { site, keys, .. } = self.context.repositories(&self.options).open(record).await?;
         let head = SiteHead::new(&*self.context.state, record, &site, &keys);
@@ -139,12 +130,7 @@ impl Maintainer {
 
     /// Scans the repository. What seems lost may have been pruned meanwhile, so new damage is confirmed against the newest
     /// commit.
-    async fn scan_head(
-        &self,
-        target: Target,
-        read: ReadData,
-        progress: &Progress,
-    ) -> Result<(Target, Findings), MaintenanceError> {
+    async fn scan_head(&self, target: Target, read: ReadData, progress: &Progress) -> Result<(Target, Findings)> {
         let found = self.scan(&target, read, progress).await;
         if !found.as_ref().is_ok_and(|found| found.is_known(&target.record)) {
             let newest = self.target(target.site.id).await?;
@@ -156,7 +142,7 @@ impl Maintainer {
         Ok((target, found?))
     }
 
-    async fn scan(&self, target: &Target, read: ReadData, progress: &Progress) -> Result<Findings, MaintenanceError> {
+    async fn scan(&self, target: &Target, read: ReadData, progress: &Progress) -> Result<Findings> {
         let inventory = Box::pin(self.inventory(&target.site)).await?;
         Ok(Box::pin(Scan { context: &self.context, inventory: &inventory, target, progress }.run(read)).await?)
     }
@@ -184,7 +170,7 @@ impl Maintainer {
     }
 
     /// Uploads the blocks of lost objects again. Returns what remains damaged.
-    async fn heal(&self, target: &Target, found: &Findings) -> Result<DamagedFiles, MaintenanceError> {
+    async fn heal(&self, target: &Target, found: &Findings) -> Result<DamagedFiles> {
         let lost: BTreeSet<_> = found.lost.keys().copied().collect();
         if lost.is_empty() {
             return Ok(DamagedFiles::default());
@@ -209,7 +195,7 @@ impl Maintainer {
         Box::pin(self.damaged_files(site.id, &lost)).await
     }
 
-    async fn damaged_files(&self, id: SiteId, lost: &BTreeSet<ObjectNumber>) -> Result<DamagedFiles, MaintenanceError> {
+    async fn damaged_files(&self, id: SiteId, lost: &BTreeSet<ObjectNumber>) -> Result<DamagedFiles> {
         let inventory = Box::pin(self.inventory(&self.target(id).await?.site)).await?;
         Ok(Box::pin(inventory.damaged_files(lost, None, NAMED_MAX)).await?)
     }
@@ -240,7 +226,7 @@ impl Maintainer {
         self.context.state.read(read).await
     }
 
-    async fn inventory(&self, record: &types::Site) -> Result<Inventory, MaintenanceError> {
+    async fn inventory(&self, record: &types::Site) -> Result<Inventory> {
         let OpenRepository { site, keys, .. } = self.context.repositories(&self.options).open(record).await?;
         repo::check_owner(&site, record.repository, record.generation).await?;
         let head = record.state.head.as_ref().map(|head| head.name.as_str());

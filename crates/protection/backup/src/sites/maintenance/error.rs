@@ -12,6 +12,9 @@ use crate::retention::Reason;
 use crate::sites::OpenError;
 use crate::sites::history::held_space;
 
+/// A result whose error is a [`MaintenanceError`], unless it names another.
+pub type Result<T, E = MaintenanceError> = std::result::Result<T, E>;
+
 /// An error that stops a maintenance operation.
 #[derive(Debug, Error)]
 #[expect(missing_docs, reason = "the messages explain the fields that have no comment")]

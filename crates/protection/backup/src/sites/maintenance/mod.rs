@@ -18,6 +18,7 @@ use repo::ObjectOptions;
 use types::{Job, PolicyTarget, SiteId};
 
 pub use self::error::MaintenanceError;
+pub(crate) use self::error::Result;
 use crate::{Activity, BackupContext, Options};
 
 /// Runs maintenance operations on one node.

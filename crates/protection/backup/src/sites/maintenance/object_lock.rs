@@ -12,7 +12,7 @@ use runtime::Clock;
 use types::{SiteId, Timestamp};
 
 use super::session::ClaimedSite;
-use super::{Maintainer, MaintenanceError};
+use super::{Maintainer, MaintenanceError, Result};
 use crate::sites::upkeep::SiteUpkeep;
 use crate::sites::{SiteHistory, Verification};
 
@@ -72,7 +72,7 @@ impl Maintainer {
     }
 
     /// Extends the locks if that is due, and returns the earliest expiry.
-    async fn extend_locks(&self, id: SiteId) -> Result<Option<Timestamp>, MaintenanceError> {
+    async fn extend_locks(&self, id: SiteId) -> Result<Option<Timestamp>> {
         let session = Box::pin(ClaimedSite::open(self, id)).await?;
         match session.check_owner().await {
             Err(MaintenanceError::Repository(RepoError::Fenced { .. })) => return Ok(None),

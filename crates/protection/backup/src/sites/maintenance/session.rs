@@ -17,7 +17,7 @@ use types::{
     Epoch, ErrorKind, Fence, Job, JobOperation, Maintenance, MaintenanceStep, Outcome, PolicyTarget, SiteId, SiteState,
 };
 
-use super::{Maintainer, MaintenanceError, open_jobs_at};
+use super::{Maintainer, MaintenanceError, Result, open_jobs_at};
 use crate::BackupContext;
 use crate::sites::history::{Change, apply_soft_delete};
 use crate::sites::{OpenRepository, SiteHead, SiteHistory, SiteSpace, revert};
@@ -30,7 +30,7 @@ const ROWS_PER_STEP: u32 = 1000;
 const NAMES_MAX: u64 = 1 << 24;
 
 /// Changes the manifest of a new commit, given the site's policies.
-pub type ManifestChange<'a> = dyn Fn(&mut NewCommit<'_>, &[PolicyTarget]) -> Result<(), MaintenanceError> + Sync + 'a;
+pub type ManifestChange<'a> = dyn Fn(&mut NewCommit<'_>, &[PolicyTarget]) -> Result<()> + Sync + 'a;
 
 /// Marks the lock of a site as in use by this process. A lock that this node holds without a claim has been abandoned.
 pub struct Claim {
@@ -78,11 +78,7 @@ impl Maintainer {
     }
 
     /// Uploads and confirms the lock's prepared commit, if it has one.
-    pub(crate) async fn complete_commit(
-        &self,
-        record: &types::Site,
-        lock: &Maintenance,
-    ) -> Result<(), MaintenanceError> {
+    pub(crate) async fn complete_commit(&self, record: &types::Site, lock: &Maintenance) -> Result<()> {
         let Some(ticket) = &lock.ticket else { return Ok(()) };
         let repositories = self.context.repositories(&self.options.without_retries());
         let upload = || async {
@@ -99,7 +95,7 @@ impl Maintainer {
     }
 
     /// Writes a commit that leaves the backups as they are.
-    pub(crate) async fn commit_unchanged(&self, site: SiteId, kind: CommitKind) -> Result<(), MaintenanceError> {
+    pub(crate) async fn commit_unchanged(&self, site: SiteId, kind: CommitKind) -> Result<()> {
         self.commit_change(site, kind, &|_, _| Ok(())).await
     }
 
@@ -109,7 +105,7 @@ impl Maintainer {
         site: SiteId,
         kind: CommitKind,
         change: &ManifestChange<'_>,
-    ) -> Result<(), MaintenanceError> {
+    ) -> Result<()> {
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
         let result = Box::pin(lock.commit(kind, change)).await;
@@ -124,7 +120,7 @@ impl Maintainer {
 
 impl ClaimedSite {
     /// Opens a site. Its scratch directory is for the holder of the lock.
-    pub async fn open(maintainer: &Maintainer, id: SiteId) -> Result<Self, MaintenanceError> {
+    pub async fn open(maintainer: &Maintainer, id: SiteId) -> Result<Self> {
         let Maintainer { context, options, .. } = maintainer;
         let record = context.state.read(move |view| view.site(id)).await?;
         let OpenRepository { site, keys, .. } = context.repositories(options).open(&record).await?;
@@ -176,13 +172,13 @@ impl ClaimedSite {
 
     /// Fails if another cluster has adopted the repository, or this one has not
     /// (docs/protocols/protection-repository.md#repository-owner).
-    pub async fn check_owner(&self) -> Result<(), MaintenanceError> {
+    pub async fn check_owner(&self) -> Result<()> {
         Ok(Box::pin(repo::check_owner(&self.site, self.record.repository, self.record.generation)).await?)
     }
 
     /// Returns the head, and the site's policies as of that commit. Verifies that the site has no other head
     /// (docs/protocols/protection-repository.md#repository-owner).
-    pub async fn head(&self) -> Result<(Option<Head>, Vec<PolicyTarget>), MaintenanceError> {
+    pub async fn head(&self) -> Result<(Option<Head>, Vec<PolicyTarget>)> {
         self.check_owner().await?;
         let id = self.record.id;
         let repository = self.record.repository;
@@ -212,7 +208,7 @@ impl ClaimedSite {
     }
 
     /// Takes the site's lock. Jobs that start from now on wait until it is released.
-    pub async fn lock(&self) -> Result<Lock<'_>, MaintenanceError> {
+    pub async fn lock(&self) -> Result<Lock<'_>> {
         let maintainer = &self.maintainer;
         let node = maintainer.context.node;
         let started = maintainer.context.clock.now();
@@ -254,7 +250,7 @@ impl Lock<'_> {
 
     /// Gives the running jobs a moment to finish, and then makes those that are still packing wait for the lock. They keep
     /// their snapshots and their uploads.
-    pub async fn interrupt_jobs(&self) -> Result<(), MaintenanceError> {
+    pub async fn interrupt_jobs(&self) -> Result<()> {
         let Maintainer { context, options, .. } = &self.session.maintainer;
         if !context.state.read(|view| view.has_feature(types::encoding::Feature::LongBackups)).await? {
             return Ok(());
@@ -273,7 +269,7 @@ impl Lock<'_> {
     ///
     /// # Errors
     /// [`MaintenanceError::CommitDoesNotFit`] if one of them would never finish.
-    pub async fn wait_for_jobs(&self) -> Result<(), MaintenanceError> {
+    pub async fn wait_for_jobs(&self) -> Result<()> {
         let maintainer = &self.session.maintainer;
         let clock = &maintainer.context.clock;
         let id = self.session.record.id;
@@ -299,7 +295,7 @@ impl Lock<'_> {
     ///
     /// # Errors
     /// [`MaintenanceError::LockLost`], or the state cannot be read.
-    pub async fn state(&self) -> Result<(SiteState, Vec<Job>), MaintenanceError> {
+    pub async fn state(&self) -> Result<(SiteState, Vec<Job>)> {
         let id = self.session.record.id;
         let read = move |view: View| Ok::<_, StateError>((view.site(id)?.state, open_jobs_at(&view, id)?));
         let (state, mut jobs) = self.session.state().read(read).await?;
@@ -311,7 +307,7 @@ impl Lock<'_> {
     }
 
     /// Keeps later jobs from resuming those that have failed (docs/protocols/protection-repository.md#resumed-backups).
-    pub async fn forget_failed_jobs(&self) -> Result<(), MaintenanceError> {
+    pub async fn forget_failed_jobs(&self) -> Result<()> {
         let id = self.session.record.id;
         let jobs = self.session.state().read(move |view| view.resumable_jobs(id)).await?;
         for job in jobs.into_iter().filter(|job| job.epoch <= self.epoch) {
@@ -322,13 +318,13 @@ impl Lock<'_> {
     }
 
     /// Uploads and confirms the commit that an earlier attempt under this lock has prepared, if there is one.
-    pub async fn complete_commit(&self) -> Result<(), MaintenanceError> {
+    pub async fn complete_commit(&self) -> Result<()> {
         let Some(lock) = self.state().await?.0.maintenance else { return Ok(()) };
         self.session.maintainer.complete_commit(&self.session.record, &lock).await
     }
 
     /// Takes an epoch for a new backup. Later names have it.
-    pub async fn next_epoch(&mut self) -> Result<Epoch, MaintenanceError> {
+    pub async fn next_epoch(&mut self) -> Result<Epoch> {
         let record = &self.session.record;
         let state = self.session.maintainer.step(record.id, MaintenanceStep::NextEpoch { fence: self.fence }).await?;
         if state.maintenance.is_none_or(|lock| lock.fence != self.fence) {
@@ -339,7 +335,7 @@ impl Lock<'_> {
     }
 
     /// Commits a change to the head's manifest. Starts over if a backup commits first.
-    pub async fn commit(&self, kind: CommitKind, change: &ManifestChange<'_>) -> Result<(), MaintenanceError> {
+    pub async fn commit(&self, kind: CommitKind, change: &ManifestChange<'_>) -> Result<()> {
         let ClaimedSite { record, site, keys, .. } = self.session;
         let maintainer = &self.session.maintainer;
         loop {

@@ -8,8 +8,8 @@ use namespace::View;
 use repo::{BlockAddress, Inventory, Location, ObjectNumber, ObjectRow, Roots, SecondRecipient, Table};
 use types::{BlockId, BlockLocation, CloudCopy, Condition, NewLocation, Operation, RecordUpdate, Relocation, SiteId};
 
-use super::MaintenanceError;
 use super::session::ClaimedSite;
+use super::{MaintenanceError, Result};
 use crate::sites::{GrantedKey, TieringKey, Verification};
 
 /// Blocks read per page, and relocated per operation.
@@ -19,7 +19,7 @@ const LOOKUPS_MAX: usize = 1 << 16;
 
 /// Returns the tiered blocks. Those of other sites count, because this one may have their only other copy. While its
 /// lock is held, no block can be tiered to this site.
-pub async fn roots(session: &ClaimedSite, view: View) -> Result<Roots, MaintenanceError> {
+pub async fn roots(session: &ClaimedSite, view: View) -> Result<Roots> {
     let mut roots = Roots::new(session.resources()).await?;
     let mut blocks = TieredBlocks::of(view, None).await?;
     while let Some(page) = blocks.next().await? {
@@ -49,7 +49,7 @@ pub async fn second_recipient(session: &ClaimedSite) -> Result<Option<SecondReci
 
 /// Returns the names of the granted keys of objects that the head no longer lists. Those that a prune is about to release stay
 /// until the next one, because the addresses of tiered blocks still name them. No backup may be running.
-pub async fn unused_keys(session: &ClaimedSite) -> Result<Vec<String>, MaintenanceError> {
+pub async fn unused_keys(session: &ClaimedSite) -> Result<Vec<String>> {
     let mut keys = second_recipient(session).await?.map(|second| second.keys).unwrap_or_default();
     let site = session.record.id;
     // No table lists the objects of an unfinished backup.
@@ -113,7 +113,7 @@ pub(crate) async fn locate(
     site: SiteId,
     inventory: &Inventory,
     lost: &BTreeSet<ObjectNumber>,
-) -> Result<(BTreeMap<ObjectNumber, Location>, usize), MaintenanceError> {
+) -> Result<(BTreeMap<ObjectNumber, Location>, usize)> {
     let mut blocks = TieredBlocks::of(view, Some(site)).await?;
     let mut objects = BTreeMap::new();
     // An address is out of date in an older copy, after a rebuild, or if a prune has failed to update it.
@@ -154,7 +154,7 @@ pub async fn update_addresses(session: &ClaimedSite) {
     }
 }
 
-async fn try_update_addresses(session: &ClaimedSite) -> Result<(), MaintenanceError> {
+async fn try_update_addresses(session: &ClaimedSite) -> Result<()> {
     let mut blocks = TieredBlocks::of(session.view().await?, Some(session.record.id)).await?;
     if blocks.is_done {
         return Ok(());
@@ -180,7 +180,7 @@ async fn try_update_addresses(session: &ClaimedSite) -> Result<(), MaintenanceEr
     Ok(())
 }
 
-async fn look_up(session: &ClaimedSite, moved: Vec<(BlockId, CloudCopy)>) -> Result<(), MaintenanceError> {
+async fn look_up(session: &ClaimedSite, moved: Vec<(BlockId, CloudCopy)>) -> Result<()> {
     let Some((inventory, commit)) = head(session).await? else { return Ok(()) };
     let digests: BTreeSet<_> = moved.iter().map(|(_, copy)| session.keys.keyed(&copy.digest)).collect();
     let found = inventory.find_blocks(&digests).await?;
@@ -208,7 +208,7 @@ async fn look_up(session: &ClaimedSite, moved: Vec<(BlockId, CloudCopy)>) -> Res
 }
 
 /// Opens the site's newest commit, and returns its number too.
-async fn head(session: &ClaimedSite) -> Result<Option<(Inventory, u64)>, MaintenanceError> {
+async fn head(session: &ClaimedSite) -> Result<Option<(Inventory, u64)>> {
     let id = session.record.id;
     let Some(head) = session.state().read(move |view| view.site(id)).await?.state.head else { return Ok(None) };
     let read = session.site_head().read::<MaintenanceError>(Some(&head)).await?;
