@@ -11,7 +11,6 @@
 use std::collections::BTreeMap;
 
 use client::{FilePath, temporary_name};
-use cluster::ClusterError;
 use control::optional;
 use import::in_place::{Difference, Findings, lookup, quotas_in};
 use import::permissions::{Inode, Notes, Present};
@@ -19,6 +18,7 @@ use namespace::{StoredContent, View};
 use types::{Account, Attributes, Change, ErrorKind, FileKind, Lin, Name, Removal, RenameMode};
 use wire::{ErrorCode, Failure};
 
+use crate::Result;
 use crate::copy::RestoreEntry;
 use crate::moves::Moves;
 
@@ -114,13 +114,7 @@ struct Quotas {
 impl Comparison {
     /// Starts a comparison of `path`. `source` is the inode that the snapshot has there. Fails if a live ancestor of
     /// the path is no longer a directory.
-    pub fn start(
-        present: Present,
-        saved: View,
-        path: &FilePath,
-        source: Lin,
-        matching: Matching,
-    ) -> Result<Self, ClusterError> {
+    pub fn start(present: Present, saved: View, path: &FilePath, source: Lin, matching: Matching) -> Result<Self> {
         let mut this = Self {
             saved,
             live: present.live.clone(),
@@ -164,7 +158,7 @@ impl Comparison {
     }
 
     /// Compares some more entries and returns their steps, or `None` at the end.
-    pub fn advance(&mut self) -> Result<Option<Steps>, ClusterError> {
+    pub fn advance(&mut self) -> Result<Option<Steps>> {
         if self.pending.is_empty() && self.steps.additions.is_empty() {
             return Ok(None);
         }
@@ -184,7 +178,7 @@ impl Comparison {
 
     /// Fails if the steps would take a user, group or directory over its quota. Call it once, after [`Self::advance`]
     /// has returned `None`.
-    pub fn check_quotas(&mut self) -> Result<(), ClusterError> {
+    pub fn check_quotas(&mut self) -> Result<()> {
         for (lin, (inode, quotas)) in std::mem::take(&mut self.added_links) {
             if !self.kept.contains_key(&lin) {
                 self.findings.growth.add(&inode, &quotas);
@@ -193,18 +187,12 @@ impl Comparison {
         self.findings.growth.check(&self.live, "rollback")
     }
 
-    fn live_entry(&self, parent: &Directory, name: &Name) -> Result<Option<Lin>, ClusterError> {
+    fn live_entry(&self, parent: &Directory, name: &Name) -> Result<Option<Lin>> {
         let Some(parent) = parent.live else { return Ok(None) };
         Ok(lookup(&self.live, parent, name)?)
     }
 
-    fn directory(
-        &self,
-        saved: Option<Lin>,
-        live: Option<Lin>,
-        path: FilePath,
-        above: &Quotas,
-    ) -> Result<Directory, ClusterError> {
+    fn directory(&self, saved: Option<Lin>, live: Option<Lin>, path: FilePath, above: &Quotas) -> Result<Directory> {
         let own = quotas_in(&self.live, live, &[])?;
         let with_own = |above: &[Account]| [above, &own].concat();
         let quotas = Quotas { now: with_own(&above.now), after_rollback: with_own(&above.after_rollback) };
@@ -212,7 +200,7 @@ impl Comparison {
     }
 
     /// Compares the next page of a directory, and returns the number of names in it.
-    fn compare_page(&mut self, mut directory: Directory) -> Result<usize, ClusterError> {
+    fn compare_page(&mut self, mut directory: Directory) -> Result<usize> {
         let list = |view: &View, lin: Option<Lin>| {
             lin.map_or(Ok(Vec::new()), |lin| view.read_directory(lin, directory.after.as_ref(), PAGE))
         };
@@ -238,7 +226,7 @@ impl Comparison {
         Ok(count)
     }
 
-    fn compare_metadata(&mut self, directory: Directory) -> Result<(), ClusterError> {
+    fn compare_metadata(&mut self, directory: Directory) -> Result<()> {
         let Some((source, copy)) = directory.saved.zip(directory.live) else { return Ok(()) };
         let mut saved = self.decide(source, Some(copy), &directory.path)?;
         let live = self.live.attributes(copy)?;
@@ -258,13 +246,7 @@ impl Comparison {
 
     /// Compares the entry `name` of `parent`, given its inode on each side, and plans its steps. Returns whether the
     /// entry is added, removed or replaced.
-    fn compare(
-        &mut self,
-        parent: &Directory,
-        name: Name,
-        saved: Option<Lin>,
-        live: Option<Lin>,
-    ) -> Result<bool, ClusterError> {
+    fn compare(&mut self, parent: &Directory, name: Name, saved: Option<Lin>, live: Option<Lin>) -> Result<bool> {
         let path = parent.path.join(&name);
         let is_in_place = saved == live;
         let mut saved = saved.map(|lin| self.saved.attributes(lin)).transpose()?;
@@ -297,13 +279,7 @@ impl Comparison {
 
     /// Returns whether the live inode can stay in the place of the snapshot's. Two directories always match, and their
     /// entries are queued for comparison.
-    fn keep(
-        &mut self,
-        saved: &Attributes,
-        live: &Attributes,
-        parent: &Directory,
-        path: &FilePath,
-    ) -> Result<bool, ClusterError> {
+    fn keep(&mut self, saved: &Attributes, live: &Attributes, parent: &Directory, path: &FilePath) -> Result<bool> {
         if saved.kind == FileKind::Directory && live.kind == FileKind::Directory {
             let directory = self.directory(Some(saved.lin), Some(live.lin), path.clone(), &parent.quotas)?;
             self.pending.push(Task::List(directory));
@@ -316,13 +292,7 @@ impl Comparison {
 
     /// Plans to move a renamed directory back into `parent`, and queues its entries for comparison. `ancestors` are the
     /// directories above it now, nearest first.
-    fn move_back(
-        &mut self,
-        saved: &Attributes,
-        ancestors: &[Lin],
-        parent: &Directory,
-        path: FilePath,
-    ) -> Result<(), ClusterError> {
+    fn move_back(&mut self, saved: &Attributes, ancestors: &[Lin], parent: &Directory, path: FilePath) -> Result<()> {
         let mut above = Quotas { now: Vec::new(), after_rollback: parent.quotas.after_rollback.clone() };
         for ancestor in ancestors.iter().rev() {
             above.now = quotas_in(&self.live, Some(*ancestor), &above.now)?;
@@ -343,7 +313,7 @@ impl Comparison {
         parent: &Directory,
         mut name: Name,
         path: FilePath,
-    ) -> Result<(), ClusterError> {
+    ) -> Result<()> {
         let is_directory = |inode: &Attributes| inode.kind == FileKind::Directory;
         let both = saved.as_ref().zip(live.as_ref());
         let replace = both.is_some_and(|(saved, live)| !is_directory(saved) && !is_directory(live));
@@ -394,18 +364,18 @@ impl Comparison {
     }
 
     /// Returns an inode of the snapshot with the permissions that it gets in the place of `replaced`.
-    fn decide(&mut self, source: Lin, replaced: Option<Lin>, path: &FilePath) -> Result<Inode, ClusterError> {
+    fn decide(&mut self, source: Lin, replaced: Option<Lin>, path: &FilePath) -> Result<Inode> {
         let decision = self.present.decide_in(&self.saved, source, replaced)?;
         self.notes.add(&self.present.check, path, &decision);
         Ok(decision.inode)
     }
 
-    fn has_same_metadata(&self, wanted: &Inode, live: &Attributes) -> Result<bool, ClusterError> {
+    fn has_same_metadata(&self, wanted: &Inode, live: &Attributes) -> Result<bool> {
         Ok(wanted.file.is_like(live) && wanted.xattrs == self.live.xattrs(live.lin)?)
     }
 
     /// Compares the extents, since size and mtime can be forged. A clone of the snapshot's file is the same file.
-    fn is_same_file(&mut self, saved: &Attributes, live: &Attributes, path: &FilePath) -> Result<bool, ClusterError> {
+    fn is_same_file(&mut self, saved: &Attributes, live: &Attributes, path: &FilePath) -> Result<bool> {
         if saved.lin == live.lin && saved.revision == live.revision {
             return Ok(true);
         }
@@ -419,7 +389,7 @@ impl Comparison {
         Ok(has_same_content && self.has_same_metadata(&wanted, live)?)
     }
 
-    fn has_same_content(&self, saved: &Attributes, live: &Attributes) -> Result<bool, ClusterError> {
+    fn has_same_content(&self, saved: &Attributes, live: &Attributes) -> Result<bool> {
         if saved.kind == FileKind::File && saved.size == 0 {
             return Ok(true);
         }
@@ -441,7 +411,7 @@ impl Comparison {
 }
 
 /// If `inode` is a directory that lies below `root` in `view`, returns all its ancestors in that view, nearest first.
-fn ancestors_within(view: &View, inode: Option<&Attributes>, root: Lin) -> Result<Option<Vec<Lin>>, ClusterError> {
+fn ancestors_within(view: &View, inode: Option<&Attributes>, root: Lin) -> Result<Option<Vec<Lin>>> {
     let mut ancestors = Vec::new();
     let mut next = inode.filter(|inode| inode.kind == FileKind::Directory).map(|inode| inode.lin);
     while let Some(lin) = next {

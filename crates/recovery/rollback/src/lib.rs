@@ -28,3 +28,6 @@ pub use self::restore::SnapshotRestore;
 pub use self::rollback::Rollback;
 pub use self::safeguards::Safeguards;
 pub use self::settings::missing_export_alerts;
+
+/// A result whose error is a [`cluster::ClusterError`], unless it names another.
+type Result<T, E = cluster::ClusterError> = std::result::Result<T, E>;

@@ -1,7 +1,7 @@
 //! Validates requests for a restore from a snapshot or a rollback, and starts their jobs.
 
+use cluster::ReplicatedState;
 use cluster::accounts::{actor_filter, read_directory};
-use cluster::{ClusterError, ReplicatedState};
 use control::job::Jobs;
 use import::in_place::undo_snapshot_name;
 use namespace::View;
@@ -10,7 +10,7 @@ use types::{ErrorKind, Principal, SnapshotId, UseKind, User, UserRole};
 use wire::{ErrorCode, Failure, invalid_setting, v1};
 
 use crate::undo::{ChangedBy, Gaps};
-use crate::{Rollback, SnapshotRestore};
+use crate::{Result, Rollback, SnapshotRestore};
 
 /// Linux's `PATH_MAX`, which bounds the size of a job's record.
 const PATH_LENGTH_MAX: usize = 4096;
@@ -110,7 +110,7 @@ fn select_changes(
     path: &[u8],
     user: &str,
     network: &str,
-) -> Result<Option<ChangedBy>, ClusterError> {
+) -> Result<Option<ChangedBy>> {
     let given: Vec<_> = [user, network].into_iter().filter(|text| !text.is_empty()).collect();
     if given.is_empty() {
         return Ok(None);

@@ -1,23 +1,21 @@
 //! Handles the exports, quotas and placement rules whose directory has been removed: reattaches them when the directory
 //! is restored, and raises an alert for such exports until then.
 
+use cluster::ReplicatedState;
 use cluster::leases::Holders;
-use cluster::{ClusterError, ReplicatedState};
 use control::State;
 use import::{Provenance, RestoredTree};
 use namespace::View;
 use types::{Export, Stored};
 use wire::{AlertCode, v1};
 
+use crate::Result;
+
 /// Gives the restored directories at and beneath `path` the exports, quotas and placement rules that the originals had
 /// when they were removed. `provenance` says which restored directory stands for which original.
 ///
 /// Returns a message for the user about each setting. It is safe to call again.
-pub async fn reattach(
-    state: &ReplicatedState,
-    provenance: Provenance,
-    path: &[u8],
-) -> Result<Vec<String>, ClusterError> {
+pub async fn reattach(state: &ReplicatedState, provenance: Provenance, path: &[u8]) -> Result<Vec<String>> {
     let tree = RestoredTree { path: path.to_vec(), provenance };
     let records: &(dyn State + 'static) = state;
     let messages = Box::pin(tree.reattach(records)).await?;
@@ -28,13 +26,13 @@ pub async fn reattach(
 }
 
 /// Gives the directories of a tree that exist so far their access lists, and returns a message for each.
-pub async fn attach_lists(state: &ReplicatedState, tree: &RestoredTree) -> Result<Vec<String>, ClusterError> {
+pub async fn attach_lists(state: &ReplicatedState, tree: &RestoredTree) -> Result<Vec<String>> {
     let records: &(dyn State + 'static) = state;
     Ok(Box::pin(tree.attach_lists(records)).await?)
 }
 
 /// Returns an alert for each export whose directory has been removed. Performs blocking I/O.
-pub fn missing_export_alerts(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
+pub fn missing_export_alerts(view: &View) -> Result<Vec<v1::Alert>> {
     let alert = |Stored { name, value, .. }: Stored<Export>| {
         AlertCode::ExportMissing
             .alert(&name, format!("The directory of export {name}, {}, has been removed.", value.path))

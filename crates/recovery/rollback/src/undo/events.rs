@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 
 use client::{TEMPORARY_PREFIX, is_temporary, temporary_name};
-use cluster::ClusterError;
 use namespace::View;
 use types::{EventPlace, FileAction, FileEvent, FileKind, Lin, Name, Protocol, Revision};
+
+use crate::Result;
 
 /// How many events are read from the file audit at a time.
 const PAGE: usize = 4096;
@@ -72,8 +73,8 @@ pub fn effects(event: &FileEvent) -> impl Iterator<Item = Effect> {
 pub fn for_each_change(
     view: &View,
     mut after: Revision,
-    mut visit: impl FnMut(&FileEvent) -> Result<(), ClusterError>,
-) -> Result<(), ClusterError> {
+    mut visit: impl FnMut(&FileEvent) -> Result<()>,
+) -> Result<()> {
     let is_change = |event: &&FileEvent| !matches!(event.action, FileAction::Read | FileAction::Denied);
     while after < view.revision() {
         let events = view.file_events_after(after, PAGE)?;

@@ -7,12 +7,12 @@
 
 use std::collections::BTreeMap;
 
-use cluster::ClusterError;
 use control::optional;
 use namespace::{DirectoryEntry, View};
 use types::{Attributes, FileEvent, FileKind, Lin, Revision, SnapshotId, SnapshotState};
 
 use super::events::{Copied, Slot, Temporaries, for_each_change};
+use crate::Result;
 
 /// One version of a file: its inode in a particular snapshot.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +57,7 @@ pub struct Files {
 }
 
 impl Files {
-    pub fn new(live: View, snapshot: SnapshotId) -> Result<Self, ClusterError> {
+    pub fn new(live: View, snapshot: SnapshotId) -> Result<Self> {
         let base = SnapshotView { id: snapshot, view: live.at(snapshot)? };
         let mut later = Vec::new();
         for found in live.snapshots()?.into_iter().rev() {
@@ -93,7 +93,7 @@ impl Files {
     }
 
     /// Returns those of a file's original and copies that have at least one name in `view`, newest first.
-    fn inodes(&self, view: &View, file: Lin) -> Result<Vec<Attributes>, ClusterError> {
+    fn inodes(&self, view: &View, file: Lin) -> Result<Vec<Attributes>> {
         let mut inodes = Vec::new();
         for lin in self.copies.get(&file).into_iter().flatten().rev().copied().chain([file]) {
             inodes.extend(optional(view.attributes(lin))?.filter(|inode| inode.nlink > 0));
@@ -103,13 +103,13 @@ impl Files {
 
     /// Returns the newest of a file's original and copies that has a name in `view`, or `None` if the file does not
     /// exist there.
-    pub fn inode(&self, view: &View, file: Lin) -> Result<Option<Attributes>, ClusterError> {
+    pub fn inode(&self, view: &View, file: Lin) -> Result<Option<Attributes>> {
         Ok(self.inodes(view, file)?.into_iter().next())
     }
 
     /// Returns the names that a file has in `view`, each with the inode (the original or a copy) that it refers to.
     /// Temporary entries of undo jobs are left out.
-    pub fn names(&self, view: &View, file: Lin) -> Result<BTreeMap<Slot, Lin>, ClusterError> {
+    pub fn names(&self, view: &View, file: Lin) -> Result<BTreeMap<Slot, Lin>> {
         #[cfg(test)]
         super::tests::NAME_SCANS.with(|scans| scans.set(scans.get() + 1));
         let mut names = BTreeMap::new();
@@ -122,14 +122,14 @@ impl Files {
     }
 
     /// Returns the entry that `view` has in a slot, if any.
-    pub fn lookup(&self, view: &View, slot: &Slot) -> Result<Option<DirectoryEntry>, ClusterError> {
+    pub fn lookup(&self, view: &View, slot: &Slot) -> Result<Option<DirectoryEntry>> {
         let Some(parent) = self.inode(view, slot.parent)? else { return Ok(None) };
         Ok(optional(view.lookup(parent.lin, &slot.name))?)
     }
 
     /// Returns the version of a file in the newest snapshot that has it and was taken before the revision `before`.
     /// Snapshots older than `base` are not considered.
-    pub fn newest(&self, file: Lin, before: Revision) -> Result<Option<Version>, ClusterError> {
+    pub fn newest(&self, file: Lin, before: Revision) -> Result<Option<Version>> {
         for saved in self.later.iter().chain([&self.base]).filter(|saved| saved.view.revision() < before) {
             if let Some(inode) = self.inode(&saved.view, file)? {
                 return Ok(Some(saved.version(&inode)));
@@ -141,7 +141,7 @@ impl Files {
 
 /// Maps the LIN of each removed directory that an undo has recreated since the snapshot to the LIN of its newest copy.
 /// Performs blocking I/O.
-pub fn recreated_directories(live: &View, snapshot: SnapshotId) -> Result<BTreeMap<Lin, Lin>, ClusterError> {
+pub fn recreated_directories(live: &View, snapshot: SnapshotId) -> Result<BTreeMap<Lin, Lin>> {
     let mut files = Files::new(live.clone(), snapshot)?;
     let since = files.base.view.revision();
     for_each_change(live, since, |event| {

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use client::printable;
-use cluster::ClusterError;
 use cluster::accounts::read_directory;
 use namespace::{ChangeFlags, View};
 use types::{
@@ -19,6 +18,7 @@ use super::Selection;
 use super::events::{for_each_change, is_by_undo};
 use super::files::Files;
 use super::history::{History, Relocation, Scope, check_count};
+use crate::Result;
 
 /// How many rows of the change index are read at a time.
 const PAGE: usize = 4096;
@@ -43,7 +43,7 @@ impl Gaps {
         path: &[u8],
         filter: &ActorFilter,
         until: Option<Revision>,
-    ) -> Result<Self, ClusterError> {
+    ) -> Result<Self> {
         let base = view.snapshot(snapshot)?;
         // A restore from a repository changes files without events.
         let has_restored = control::job::list(view, view.state_time())?.iter().any(|job| {
@@ -62,12 +62,12 @@ impl Gaps {
     }
 
     /// Fails with `AuditGap` if changes at a path are missing, and cannot be inferred.
-    pub fn check(&self, view: &View, path: &[u8]) -> Result<(), ClusterError> {
+    pub fn check(&self, view: &View, path: &[u8]) -> Result<()> {
         self.refuse(view, |gap| gap.concerns(path))
     }
 
     /// The error names the oldest snapshot that can be used, if there is one.
-    fn refuse(&self, view: &View, matters: impl Fn(&FileAuditGap) -> bool) -> Result<(), ClusterError> {
+    fn refuse(&self, view: &View, matters: impl Fn(&FileAuditGap) -> bool) -> Result<()> {
         let Some(gap) = self.others.iter().find(|gap| matters(gap)) else { return Ok(()) };
         let users = read_directory(view)?;
         let flooder = gap.actor.as_ref().map(|actor| actor.describe(&users));
@@ -107,7 +107,7 @@ pub fn infer(
     selection: &Selection,
     until: Revision,
     histories: &mut BTreeMap<Lin, History>,
-) -> Result<(), ClusterError> {
+) -> Result<()> {
     let written = add_differences(files, scope, histories)?;
     for_each_change(&files.live, files.base.view.revision(), |event| {
         let is_earlier_attempt = is_by_undo(event) && event.revision > until;
@@ -128,11 +128,7 @@ pub fn infer(
 }
 
 /// Adds an empty history for each file in `scope` that differs from the snapshot. Returns those whose data may differ.
-fn add_differences(
-    files: &Files,
-    scope: &mut Scope,
-    histories: &mut BTreeMap<Lin, History>,
-) -> Result<BTreeSet<Lin>, ClusterError> {
+fn add_differences(files: &Files, scope: &mut Scope, histories: &mut BTreeMap<Lin, History>) -> Result<BTreeSet<Lin>> {
     let mut written = BTreeSet::new();
     let mut cursor = None;
     loop {
@@ -153,7 +149,7 @@ fn add_differences(
 }
 
 /// Returns the history of a file that only the user has changed, as if he had done it all right after the snapshot.
-fn from_difference(files: &Files, file: Lin, is_written: bool, recorded: History) -> Result<History, ClusterError> {
+fn from_difference(files: &Files, file: Lin, is_written: bool, recorded: History) -> Result<History> {
     let since = files.base.view.revision();
     let saved = files.inode(&files.base.view, file)?;
     let live = files.inode(&files.live, file)?;

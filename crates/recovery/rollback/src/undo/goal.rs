@@ -7,12 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use cluster::ClusterError;
 use types::{FileKind, Lin, Revision};
 
 use super::events::Slot;
 use super::files::{Files, Version};
 use super::history::{AspectHistory, History, Relocation};
+use crate::Result;
 
 pub const CHANGED: &str = "someone else has changed it since";
 const ATTRIBUTES_SHARED: &str = "its attributes stay, because no snapshot has them as others had set them";
@@ -100,7 +100,7 @@ impl Goal {
     }
 
     /// Derives the goal of a file from what the user and others have done to it.
-    pub fn of(files: &Files, file: Lin, history: &History) -> Result<Self, ClusterError> {
+    pub fn of(files: &Files, file: Lin, history: &History) -> Result<Self> {
         let live_names = files.names(&files.live, file)?;
         let inode = files.inode(&files.live, file)?.filter(|_| !live_names.is_empty() || file == Lin::ROOT);
         let kind = inode.as_ref().map(|inode| inode.kind).or(history.kind).unwrap_or(FileKind::File);
@@ -152,7 +152,7 @@ impl Goal {
 
     /// Chooses the version whose attributes are restored, if the user has changed them. A version that lacks a change
     /// by someone else is not used for a live file, because restoring it would revert that change too.
-    fn choose_metadata(&mut self, files: &Files, file: Lin, history: &History) -> Result<(), ClusterError> {
+    fn choose_metadata(&mut self, files: &Files, file: Lin, history: &History) -> Result<()> {
         let Some(before) = history.attributes.first_by_user else { return Ok(()) };
         match version(files, file, history.attributes, before)? {
             Some(version) if self.current.is_none() || !history.attributes.has_other_change_after(version.taken) => {
@@ -169,7 +169,7 @@ impl Goal {
     }
 
     /// Chooses the version whose data is restored, if the user has written to the file or removed it.
-    fn choose_content(&mut self, files: &Files, file: Lin, history: &History) -> Result<(), ClusterError> {
+    fn choose_content(&mut self, files: &Files, file: Lin, history: &History) -> Result<()> {
         let mut data = history.data;
         if self.current.is_none() {
             // Treat the removal as the user's last change of the data, so that a version from before it is chosen.
@@ -213,7 +213,7 @@ impl Goal {
 
     /// Returns the file of the same type that the base snapshot has under one of the wanted names. Many programs save a
     /// document by replacing it with a new inode, so this is the earlier version of a file that no snapshot has.
-    fn predecessor(&self, files: &Files) -> Result<Option<Version>, ClusterError> {
+    fn predecessor(&self, files: &Files) -> Result<Option<Version>> {
         let base = &files.base;
         for slot in &self.wanted {
             if let Some(entry) = files.lookup(&base.view, slot)?.filter(|entry| entry.kind == self.kind) {
@@ -252,12 +252,7 @@ fn wanted_names(kind: FileKind, live_names: &BTreeMap<Slot, Lin>, history: &Hist
 }
 
 /// Returns whether `version` exists and includes everything that others have written to the file.
-fn has_writes_of_others(
-    files: &Files,
-    file: Lin,
-    data: AspectHistory,
-    version: Option<Version>,
-) -> Result<bool, ClusterError> {
+fn has_writes_of_others(files: &Files, file: Lin, data: AspectHistory, version: Option<Version>) -> Result<bool> {
     let Some(version) = version.filter(|version| !data.has_other_change_after(version.taken)) else { return Ok(false) };
     // If the snapshot has both the original and an earlier undo's copy, others may have written to the inode that is
     // not this version.
@@ -267,7 +262,7 @@ fn has_writes_of_others(
 /// Returns the version to restore for one aspect (data or attributes) of a file. That is the base snapshot's if nobody
 /// else has changed the aspect. Otherwise it is the newest from before the revision `before`, which has the most of
 /// their changes.
-fn version(files: &Files, file: Lin, aspect: AspectHistory, before: Revision) -> Result<Option<Version>, ClusterError> {
+fn version(files: &Files, file: Lin, aspect: AspectHistory, before: Revision) -> Result<Option<Version>> {
     match files.inode(&files.base.view, file)? {
         Some(inode) if aspect.last_by_others.is_none() => Ok(Some(files.base.version(&inode))),
         _ => files.newest(file, before),

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use cluster::ClusterError;
 use control::optional;
 use import::in_place::lookup;
 use namespace::View;
@@ -13,6 +12,7 @@ use wire::{ErrorCode, Failure};
 
 use super::events::{Entry, Slot, Temporaries, additions, for_each_change, is_by_undo};
 use super::plan::{Edit, Target, metadata_change};
+use crate::Result;
 
 /// The result of checking an [`Edit`] against the live file system.
 pub enum Next {
@@ -46,7 +46,7 @@ impl Guard {
 
     /// Reads the events up to the revision of `head`. Fails with `AuditGap` if the file audit has already dropped some
     /// of them.
-    pub fn catch_up(&mut self, head: &View) -> Result<(), ClusterError> {
+    pub fn catch_up(&mut self, head: &View) -> Result<()> {
         if head.file_audit()?.complete_after > self.seen {
             let message = "the file audit has lost events during the undo, so the changes of others are not known";
             return Err(Failure::new(ErrorKind::Conflict, ErrorCode::AuditGap, message).into());
@@ -74,7 +74,7 @@ impl Guard {
     }
 
     /// Returns what remains to be done for an edit. `head` must be the view that was last passed to [`Self::catch_up`].
-    pub fn next(&self, head: &View, edit: &Edit) -> Result<Next, ClusterError> {
+    pub fn next(&self, head: &View, edit: &Edit) -> Result<Next> {
         match edit {
             Edit::Move { from, to } => self.next_move(head, from, to),
             Edit::Remove(entry) if !self.untouched.contains(&entry.lin) => Ok(Next::Conflict),
@@ -100,7 +100,7 @@ impl Guard {
 
     /// Like [`Self::next`], for a rename. The inode that it replaces must be unchanged. Clients may go on writing to the
     /// renamed one, unless the rename would take their data to another directory.
-    fn next_move(&self, head: &View, from: &Entry, to: &Target) -> Result<Next, ClusterError> {
+    fn next_move(&self, head: &View, from: &Entry, to: &Target) -> Result<Next> {
         let occupant = lookup(head, to.slot.parent, &to.slot.name)?;
         if lookup(head, from.slot.parent, &from.slot.name)? != Some(from.lin) {
             return Ok(if occupant == Some(from.lin) { Next::Done } else { Next::Conflict });
@@ -127,7 +127,7 @@ fn expect_entry(slot: &Slot, lin: Option<Lin>) -> Expected {
 }
 
 /// Returns the condition that an inode is still as `head` has it.
-fn expect_unchanged(head: &View, lin: Lin) -> Result<Expected, ClusterError> {
+fn expect_unchanged(head: &View, lin: Lin) -> Result<Expected> {
     Ok(Expected::Revision { lin, revision: head.attributes(lin)?.revision })
 }
 

@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use cluster::ClusterError;
 use control::optional;
 use namespace::View;
 use types::{FileAction, FileEvent, FileKind, Lin, Name, Revision, path_components};
@@ -17,6 +16,7 @@ use super::Selection;
 use super::events::{Copied, Effect, Slot, effects, for_each_change, is_by_undo};
 use super::files::Files;
 use super::gaps::{self, Gaps};
+use crate::Result;
 
 /// The most files that one undo handles, because it keeps a [`History`] of each in memory.
 const FILES_MAX: usize = 2_000_000;
@@ -189,7 +189,7 @@ pub struct Scope {
 }
 
 impl Scope {
-    pub fn new(files: &Files, selection: &Selection) -> Result<Self, ClusterError> {
+    pub fn new(files: &Files, selection: &Selection) -> Result<Self> {
         let mut live = Some(Lin::ROOT);
         for component in path_components(&selection.path) {
             let Some((parent, name)) = live.zip(Name::new(component.to_vec()).ok()) else { break };
@@ -217,7 +217,7 @@ impl Scope {
     }
 
     /// Returns whether a file is at or below the selected path in the event, in the snapshot or live.
-    pub fn has_file(&mut self, files: &Files, file: Lin, event: Option<&FileEvent>) -> Result<bool, ClusterError> {
+    pub fn has_file(&mut self, files: &Files, file: Lin, event: Option<&FileEvent>) -> Result<bool> {
         let places = || event.into_iter().flat_map(FileEvent::places);
         if self.roots.contains(&file) || places().any(|place| place.is_within(&self.path)) {
             return Ok(true);
@@ -239,7 +239,7 @@ impl Scope {
     }
 
     /// Returns whether a directory is at or below the selected path, in the snapshot or live.
-    pub fn has_directory(&mut self, files: &Files, directory: Lin) -> Result<bool, ClusterError> {
+    pub fn has_directory(&mut self, files: &Files, directory: Lin) -> Result<bool> {
         if let Some(known) = self.directories.get(&directory) {
             return Ok(*known);
         }
@@ -260,7 +260,7 @@ impl Scope {
 }
 
 /// Returns the ancestors of `path` in `view` except the root, each with its parent and name.
-fn ancestors(view: &View, path: &[u8]) -> Result<BTreeMap<Lin, Slot>, ClusterError> {
+fn ancestors(view: &View, path: &[u8]) -> Result<BTreeMap<Lin, Slot>> {
     let mut names: Vec<_> = path_components(path).filter_map(|name| Name::new(name.to_vec()).ok()).collect();
     names.pop();
     let mut ancestors = BTreeMap::new();
@@ -274,11 +274,7 @@ fn ancestors(view: &View, path: &[u8]) -> Result<BTreeMap<Lin, Slot>, ClusterErr
 }
 
 /// Reads the file audit since the snapshot, and returns the history of each file in `scope` that the user has changed.
-pub fn read(
-    files: &mut Files,
-    scope: &mut Scope,
-    selection: &Selection,
-) -> Result<BTreeMap<Lin, History>, ClusterError> {
+pub fn read(files: &mut Files, scope: &mut Scope, selection: &Selection) -> Result<BTreeMap<Lin, History>> {
     let gaps = Gaps::read(&files.live, selection.snapshot, &selection.path, &selection.filter, selection.until)?;
     let mut histories = select(files, scope, selection)?;
     let files = &*files;
@@ -304,7 +300,7 @@ pub fn read(
 }
 
 /// Fails if there are too many histories to keep in memory.
-pub fn check_count(histories: &BTreeMap<Lin, History>) -> Result<(), ClusterError> {
+pub fn check_count(histories: &BTreeMap<Lin, History>) -> Result<()> {
     if histories.len() > FILES_MAX {
         let message = format!("the user has changed more than {FILES_MAX} files there: choose a smaller path");
         return Err(invalid_setting(message).into());
@@ -314,7 +310,7 @@ pub fn check_count(histories: &BTreeMap<Lin, History>) -> Result<(), ClusterErro
 
 /// Finds the files in `scope` that the user has changed, and returns an empty history for each. A second pass over the
 /// events fills those in, because they must include what others did before the user's first change.
-fn select(files: &mut Files, scope: &mut Scope, selection: &Selection) -> Result<BTreeMap<Lin, History>, ClusterError> {
+fn select(files: &mut Files, scope: &mut Scope, selection: &Selection) -> Result<BTreeMap<Lin, History>> {
     let mut histories = BTreeMap::new();
     let live = files.live.clone();
     let since = files.base.view.revision();

@@ -8,7 +8,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster::ClusterError;
 use types::{FileKind, Lin, Name, Revision};
 
 use super::events::{Slot, additions, for_each_change, is_by_undo};
@@ -16,6 +15,7 @@ use super::files::Files;
 use super::goal::Goal;
 use super::history::CACHED_MAX;
 use super::{LISTED_MAX, Selection};
+use crate::Result;
 
 /// How many directory entries are read at a time.
 const PAGE: usize = 256;
@@ -44,7 +44,7 @@ pub struct Layout {
 
 impl Layout {
     /// Adjusts the goals until none conflicts with another, or with a file that the undo does not change.
-    pub fn resolve(files: Files, goals: BTreeMap<Lin, Goal>, selection: &Selection) -> Result<Self, ClusterError> {
+    pub fn resolve(files: Files, goals: BTreeMap<Lin, Goal>, selection: &Selection) -> Result<Self> {
         let mut this = Self { files, goals, additions: BTreeSet::new(), cached_names: BTreeMap::new() };
         this.keep_additions_in_place(selection)?;
         this.provide_parents()?;
@@ -72,7 +72,7 @@ impl Layout {
 
     /// Cancels each move back that would take along what others have added or written since the user's move. They chose
     /// that place for their data, and other people may be able to read the former one.
-    fn keep_additions_in_place(&mut self, selection: &Selection) -> Result<(), ClusterError> {
+    fn keep_additions_in_place(&mut self, selection: &Selection) -> Result<()> {
         let moves = self.goals.values().filter_map(|goal| goal.relocation.as_ref());
         let Some(first) = moves.map(|moved| moved.since).min() else { return Ok(()) };
         // Only a file's last addition matters, and it may have very many.
@@ -86,13 +86,13 @@ impl Layout {
         self.keep_all_in_place(added)
     }
 
-    fn keep_all_in_place(&mut self, added: BTreeMap<Lin, Revision>) -> Result<(), ClusterError> {
+    fn keep_all_in_place(&mut self, added: BTreeMap<Lin, Revision>) -> Result<()> {
         let ordered = BTreeSet::from_iter(added.into_iter().map(|(file, revision)| (revision, file)));
         ordered.into_iter().try_for_each(|(revision, file)| self.keep_in_place(file, revision))
     }
 
     /// Cancels the moves back of a file, and of the directories above it, that the user moved before the revision `added`.
-    fn keep_in_place(&mut self, file: Lin, added: Revision) -> Result<(), ClusterError> {
+    fn keep_in_place(&mut self, file: Lin, added: Revision) -> Result<()> {
         let names = match self.goals.get_mut(&file) {
             Some(goal) => {
                 goal.stay_if_moved_before(added);
@@ -116,7 +116,7 @@ impl Layout {
 
     /// Adds a goal for each removed directory in which a file is to be restored, and for its removed ancestors. It does
     /// not matter who removed them.
-    fn provide_parents(&mut self) -> Result<(), ClusterError> {
+    fn provide_parents(&mut self) -> Result<()> {
         let mut pending: BTreeSet<_> =
             self.goals.values().flat_map(|goal| &goal.wanted).map(|slot| slot.parent).collect();
         let files = &self.files;
@@ -136,7 +136,7 @@ impl Layout {
 
     /// Keeps each file with which the user has replaced one that no snapshot has. The undo would otherwise delete the
     /// only remaining version of that document.
-    fn keep_replacements(&mut self) -> Result<(), ClusterError> {
+    fn keep_replacements(&mut self) -> Result<()> {
         let lost: Vec<_> = self.goals.values().flat_map(|goal| goal.unrestorable.iter().cloned()).collect();
         for slot in lost {
             if let Some(entry) = self.files.lookup(&self.files.live, &slot)?
@@ -151,7 +151,7 @@ impl Layout {
 
     /// Runs one round: drops the wanted names that are not available, and keeps the directories that would not be empty
     /// when removed. Returns whether any goal has changed, in which case another round is needed.
-    fn resolve_conflicts(&mut self, order: &[Lin]) -> Result<bool, ClusterError> {
+    fn resolve_conflicts(&mut self, order: &[Lin]) -> Result<bool> {
         let mut is_changed = false;
         let mut claims = BTreeSet::new();
         for &file in order {
@@ -181,7 +181,7 @@ impl Layout {
 
     /// Reserves a slot for a file by adding it to `claims`, and returns `None`. If its directory cannot be restored or
     /// another file has the name, returns that reason for the report.
-    fn try_claim(&mut self, slot: &Slot, claims: &mut BTreeSet<Slot>) -> Result<Option<&'static str>, ClusterError> {
+    fn try_claim(&mut self, slot: &Slot, claims: &mut BTreeSet<Slot>) -> Result<Option<&'static str>> {
         if self.ancestry(slot, Time::After)?.is_none() {
             return Ok(Some(NO_DIRECTORY));
         }
@@ -195,7 +195,7 @@ impl Layout {
     }
 
     /// Returns whether any live entry of a directory is still there after the undo.
-    fn keeps_entries(&self, parent: Lin) -> Result<bool, ClusterError> {
+    fn keeps_entries(&self, parent: Lin) -> Result<bool> {
         let mut after = None;
         loop {
             let entries = self.files.live.read_directory(parent, after.as_ref(), PAGE)?;
@@ -212,7 +212,7 @@ impl Layout {
 
     /// Returns `slot` followed by the slots of its ancestors, nearest first. Returns `None` if an ancestor is missing
     /// or the ancestors form a cycle.
-    pub fn ancestry(&mut self, slot: &Slot, time: Time) -> Result<Option<Vec<Slot>>, ClusterError> {
+    pub fn ancestry(&mut self, slot: &Slot, time: Time) -> Result<Option<Vec<Slot>>> {
         let mut slots = vec![slot.clone()];
         let mut seen = BTreeSet::new();
         let mut directory = slot.parent;
@@ -227,7 +227,7 @@ impl Layout {
     }
 
     /// Returns the parent and name of a directory, or `None` if it has none at that time.
-    pub fn name_of(&mut self, directory: Lin, time: Time) -> Result<Option<Slot>, ClusterError> {
+    pub fn name_of(&mut self, directory: Lin, time: Time) -> Result<Option<Slot>> {
         if let Some(goal) = self.goals.get(&directory) {
             let wanted = goal.wanted.first().filter(|_| time == Time::After);
             return Ok(wanted.or_else(|| goal.live_names.keys().next()).cloned());

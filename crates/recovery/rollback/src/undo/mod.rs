@@ -39,8 +39,8 @@ use self::apply::Applier;
 use self::files::recreated_directories;
 pub use self::gaps::Gaps;
 use self::plan::Plan;
-use crate::Rollback;
 use crate::settings::reattach;
+use crate::{Result, Rollback};
 
 /// How many paths a [`Listing`] names. Further ones are only counted.
 const LISTED_MAX: usize = 200;
@@ -135,7 +135,7 @@ impl Undo<'_> {
 
     /// Reattaches the exports, quotas and placement rules of removed directories that this job or an earlier one has
     /// recreated. Returns a message for each.
-    async fn restore_settings(&self) -> Result<Vec<String>, ClusterError> {
+    async fn restore_settings(&self) -> Result<Vec<String>> {
         let snapshot = self.job.restore.snapshot;
         let copies = self.state.read(move |head: View| recreated_directories(&head, snapshot)).await?;
         // Search from the root, because a recreated directory may lie outside the selected path.

@@ -8,7 +8,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::{FilePath, metadata_changes, printable};
-use cluster::ClusterError;
 use import::in_place::{Difference, Differences, Growth, quotas_in};
 use import::permissions::{Inode, Notes, PermissionCheck};
 use namespace::View;
@@ -20,6 +19,7 @@ use super::goal::{Content, Goal, Metadata};
 use super::history::{self, Scope};
 use super::layout::{Layout, Time};
 use super::{Listing, Selection};
+use crate::Result;
 
 /// The phases of an undo, in the order in which they run. The steps within a phase do not depend on each other, so they
 /// can be batched.
@@ -119,7 +119,7 @@ impl Plan {
     ///
     /// # Errors
     /// `AuditGap` if the file audit lacks changes that the plan depends on.
-    pub fn new(live: View, selection: &Selection) -> Result<Self, ClusterError> {
+    pub fn new(live: View, selection: &Selection) -> Result<Self> {
         let mut plan = Self { revision: live.revision(), common_path: selection.path.clone(), ..Self::default() };
         let check = PermissionCheck::new(&live, selection.may_widen)?;
         let mut files = Files::new(live, selection.snapshot)?;
@@ -215,7 +215,7 @@ impl Changes {
 impl Builder {
     /// Plans to remove the temporary entries that interrupted jobs have left below the selected path, or in directories
     /// where files are restored. Those elsewhere stay, because they may belong to a job that is still running.
-    fn discard_leftovers(&mut self, scope: &mut Scope) -> Result<(), ClusterError> {
+    fn discard_leftovers(&mut self, scope: &mut Scope) -> Result<()> {
         let filled: BTreeSet<_> =
             self.layout.goals.values().flat_map(|goal| &goal.wanted).map(|slot| slot.parent).collect();
         let leftovers: Vec<_> = self.layout.files.temporaries.0.values().cloned().collect();
@@ -231,7 +231,7 @@ impl Builder {
 
     /// Reports the directories above the selected path that the user has renamed. They are not moved back, because that
     /// would also move files that the administrator has not selected.
-    fn list_renamed_ancestors(&mut self, scope: &Scope) -> Result<(), ClusterError> {
+    fn list_renamed_ancestors(&mut self, scope: &Scope) -> Result<()> {
         for (&directory, former) in &scope.renamed_ancestors {
             let is_listed = self.layout.goals.get(&directory).is_some_and(|goal| goal.reason.is_some());
             let slot = self.layout.name_of(directory, Time::After)?;
@@ -243,7 +243,7 @@ impl Builder {
         Ok(())
     }
 
-    fn list_additions(&mut self) -> Result<(), ClusterError> {
+    fn list_additions(&mut self) -> Result<()> {
         for slot in std::mem::take(&mut self.layout.additions) {
             let path = self.path(&slot, Time::After)?;
             self.plan.left.add(path, "someone else has added or written it since its directory was moved here");
@@ -253,7 +253,7 @@ impl Builder {
 
     /// Frees the names that `file` gets back. A non-directory that the undo removes anyway is simply replaced; any
     /// other occupant is first renamed out of the way.
-    fn make_room(&mut self, file: Lin) -> Result<(), ClusterError> {
+    fn make_room(&mut self, file: Lin) -> Result<()> {
         let Some(changes) = self.layout.goals.get(&file).map(|goal| Changes::of(file, goal)) else { return Ok(()) };
         for Target { slot, .. } in changes.arrivals.into_iter().filter(|target| target.replaced.is_none()) {
             let Some(found) = self.layout.files.lookup(&self.layout.files.live, &slot)? else { continue };
@@ -276,7 +276,7 @@ impl Builder {
     }
 
     /// Plans all steps of one file, and reports the file if it cannot be restored in full.
-    fn add(&mut self, file: Lin) -> Result<(), ClusterError> {
+    fn add(&mut self, file: Lin) -> Result<()> {
         let Some(goal) = self.layout.goals.get(&file) else { return Ok(()) };
         let mut changes = Changes::of(file, goal);
         let reason = goal.reason;
@@ -301,7 +301,7 @@ impl Builder {
     }
 
     /// Makes a file keep its latest attributes if the earlier ones would admit more.
-    fn keep_narrower_permissions(&mut self, changes: &mut Changes, path: &FilePath) -> Result<(), ClusterError> {
+    fn keep_narrower_permissions(&mut self, changes: &mut Changes, path: &FilePath) -> Result<()> {
         let files = &self.layout.files;
         let ((Some(Metadata::Saved { version, .. }), _) | (None, Some(Content::Copy(version)))) =
             (changes.metadata, changes.content)
@@ -325,7 +325,7 @@ impl Builder {
     }
 
     /// Plans to restore the times of a recreated directory, or the attributes of an inode that is not replaced.
-    fn add_metadata(&mut self, changes: &Changes, path: FilePath) -> Result<(), ClusterError> {
+    fn add_metadata(&mut self, changes: &Changes, path: FilePath) -> Result<()> {
         let file = changes.file;
         match (changes.content, changes.current.zip(changes.metadata)) {
             (Some(Content::Copy(version)), _) if changes.kind == FileKind::Directory && changes.metadata.is_none() => {
@@ -342,11 +342,7 @@ impl Builder {
     }
 
     /// Plans the step that gives a file one of its wanted names.
-    fn add_arrival(
-        &mut self,
-        changes: &mut Changes,
-        Target { slot, mut replaced }: Target,
-    ) -> Result<(), ClusterError> {
+    fn add_arrival(&mut self, changes: &mut Changes, Target { slot, mut replaced }: Target) -> Result<()> {
         if self.replaced.contains(&slot) {
             replaced = self.layout.files.lookup(&self.layout.files.live, &slot)?.map(|entry| entry.lin);
         }
@@ -373,7 +369,7 @@ impl Builder {
 
     /// Chooses how a file gets the name `slot`. If it needs a new inode, its first name creates that. An existing inode
     /// is renamed from a name that it loses. Every other name is a hard link.
-    fn arrival(&mut self, changes: &mut Changes, slot: &Slot, to: Target) -> Result<Action, ClusterError> {
+    fn arrival(&mut self, changes: &mut Changes, slot: &Slot, to: Target) -> Result<Action> {
         if let Some(content) = changes.content.take() {
             changes.current = None;
             self.charge(content, slot)?;
@@ -389,7 +385,7 @@ impl Builder {
         Ok(Action::Edit(Edit::Move { from: self.departure(from)?, to }))
     }
 
-    fn add_removal(&mut self, file: Lin, entry: Entry) -> Result<(), ClusterError> {
+    fn add_removal(&mut self, file: Lin, entry: Entry) -> Result<()> {
         if self.replaced.contains(&entry.slot) {
             return Ok(());
         }
@@ -407,25 +403,25 @@ impl Builder {
 
     /// Returns a live entry with the parent and name that it will have when its step runs, since it may have been moved
     /// aside by then.
-    fn departure(&self, entry: Entry) -> Result<Entry, ClusterError> {
+    fn departure(&self, entry: Entry) -> Result<Entry> {
         let slot = self.live_slot(self.moved_aside.get(&entry.slot).unwrap_or(&entry.slot))?;
         Ok(Entry { slot, ..entry })
     }
 
     /// Replaces the parent of a slot by its live inode, which differs if an earlier undo has recreated the directory.
-    fn live_slot(&self, slot: &Slot) -> Result<Slot, ClusterError> {
+    fn live_slot(&self, slot: &Slot) -> Result<Slot> {
         let files = &self.layout.files;
         let parent = files.inode(&files.live, slot.parent)?.map_or(slot.parent, |inode| inode.lin);
         Ok(Slot { parent, name: slot.name.clone() })
     }
 
-    fn path(&mut self, slot: &Slot, time: Time) -> Result<FilePath, ClusterError> {
+    fn path(&mut self, slot: &Slot, time: Time) -> Result<FilePath> {
         let slots = self.layout.ancestry(slot, time)?.unwrap_or_else(|| vec![slot.clone()]);
         Ok(slots.iter().rev().fold(FilePath::root(), |path, slot| path.join(&slot.name)))
     }
 
     /// Counts a copy that is created at `slot` against the quotas.
-    fn charge(&mut self, content: Content, slot: &Slot) -> Result<(), ClusterError> {
+    fn charge(&mut self, content: Content, slot: &Slot) -> Result<()> {
         let Content::Copy(version) = content else { return Ok(()) };
         let inode = self.layout.files.live.at(version.snapshot)?.attributes(version.lin)?;
         let quotas = self.quotas(slot)?;
@@ -434,7 +430,7 @@ impl Builder {
     }
 
     /// Accounts for an inode that moves from one directory's quotas to another's.
-    fn move_usage(&mut self, from: &Entry, to: &Slot) -> Result<(), ClusterError> {
+    fn move_usage(&mut self, from: &Entry, to: &Slot) -> Result<()> {
         let inode = self.layout.files.live.attributes(from.lin)?;
         let old = self.quotas(&from.slot)?;
         let new = self.quotas(to)?;
@@ -443,14 +439,14 @@ impl Builder {
     }
 
     /// Accounts for the quota usage that is freed when `lin` loses the name `slot`.
-    fn credit(&mut self, lin: Lin, slot: &Slot) -> Result<(), ClusterError> {
+    fn credit(&mut self, lin: Lin, slot: &Slot) -> Result<()> {
         let quotas = self.quotas(slot)?;
         self.plan.growth.unlink(&self.layout.files.live.attributes(lin)?, &quotas);
         Ok(())
     }
 
     /// Returns the directory quotas that cover a slot after the undo.
-    fn quotas(&mut self, slot: &Slot) -> Result<Vec<Account>, ClusterError> {
+    fn quotas(&mut self, slot: &Slot) -> Result<Vec<Account>> {
         let mut quotas = Vec::new();
         for above in self.layout.ancestry(slot, Time::After)?.unwrap_or_default() {
             quotas = quotas_in(&self.layout.files.live, Some(self.live_slot(&above)?.parent), &quotas)?;
