@@ -20,7 +20,7 @@ use crate::jobs::Recall;
 use crate::pins::Pins;
 use crate::policy::{AccessesReset, Scope, last_uses, moved};
 use crate::scan::{Filter, LocatedExtent, Scan};
-use crate::{Tiering, Totals};
+use crate::{Result, Tiering, Totals};
 
 /// Positions of the change index per page.
 const PAGE: usize = 1024;
@@ -63,7 +63,7 @@ struct Conditions {
 }
 
 impl Conditions {
-    fn of(view: &View, scope: &Scope) -> Result<Self, ClusterError> {
+    fn of(view: &View, scope: &Scope) -> Result<Self> {
         let jobs = job::list(view, view.state_time())?.into_iter();
         Ok(Self {
             definition: scope.definition.clone(),
@@ -109,23 +109,13 @@ struct Pass<'a> {
 impl Tiering {
     /// Tiers the files of a policy that were neither read nor changed for `age`, and returns their bytes. The cursor stays
     /// valid after an error, and if the future is dropped.
-    pub(crate) async fn tier_by_age(
-        &self,
-        spec: &PolicySpec,
-        age: Duration,
-        cursor: &mut AgeCursor,
-    ) -> Result<u64, ClusterError> {
+    pub(crate) async fn tier_by_age(&self, spec: &PolicySpec, age: Duration, cursor: &mut AgeCursor) -> Result<u64> {
         let Some(scope) = self.scope(spec).await? else { return Ok(0) };
         moved(&self.follow_changes(scope, age, cursor).await?)
     }
 
     /// Runs one pass over a scope, and returns its totals.
-    pub(crate) async fn follow_changes(
-        &self,
-        scope: Scope,
-        age: Duration,
-        cursor: &mut AgeCursor,
-    ) -> Result<Totals, ClusterError> {
+    pub(crate) async fn follow_changes(&self, scope: Scope, age: Duration, cursor: &mut AgeCursor) -> Result<Totals> {
         let read =
             move |view: View| Conditions::of(&view, &scope).map(|conditions| (conditions, scope, view.state_time()));
         let (conditions, scope, now) = self.state.read_local(read).await?;
@@ -139,7 +129,7 @@ impl Tiering {
 
 impl Pass<'_> {
     /// Examines the waiting parts that are due.
-    async fn revisit(&self, waiting: &mut Vec<(Part, Timestamp)>) -> Result<(), ClusterError> {
+    async fn revisit(&self, waiting: &mut Vec<(Part, Timestamp)>) -> Result<()> {
         let mut index = 0;
         while let Some((part, due)) = waiting.get_mut(index) {
             let next = if *due <= self.now { self.examine(*part).await? } else { Some(*due) };
@@ -154,7 +144,7 @@ impl Pass<'_> {
     }
 
     /// Examines what has been backed up since the last pass.
-    async fn advance(&self, cursor: &mut AgeCursor) -> Result<(), ClusterError> {
+    async fn advance(&self, cursor: &mut AgeCursor) -> Result<()> {
         let snapshot = self.scope.snapshot;
         loop {
             let AgeCursor { after, reached, .. } = *cursor;
@@ -177,7 +167,7 @@ impl Pass<'_> {
 
     /// Returns the directories that were moved between `since` and the backup, and have changed again after it. When the cursor
     /// reaches them, it will take their moves for old ones.
-    async fn trees_beyond_backup(&self, since: SnapshotId) -> Result<Vec<Part>, ClusterError> {
+    async fn trees_beyond_backup(&self, since: SnapshotId) -> Result<Vec<Part>> {
         let snapshot = self.scope.snapshot;
         let mut trees = Vec::new();
         let mut next = Some(ChangeCursor::end_of(snapshot));
@@ -195,7 +185,7 @@ impl Pass<'_> {
     }
 
     /// Examines parts for the first time. After an error none of them waits, because the next pass finds them again.
-    async fn examine_new(&self, parts: Vec<Part>, waiting: &mut Vec<(Part, Timestamp)>) -> Result<(), ClusterError> {
+    async fn examine_new(&self, parts: Vec<Part>, waiting: &mut Vec<(Part, Timestamp)>) -> Result<()> {
         let mut unfinished = Vec::new();
         for part in parts {
             unfinished.extend(self.examine(part).await?.map(|due| (part, due)));
@@ -206,7 +196,7 @@ impl Pass<'_> {
     }
 
     /// Tiers the cold files of a part. Returns when to examine it again, if it has other files with replicas.
-    async fn examine(&self, part: Part) -> Result<Option<Timestamp>, ClusterError> {
+    async fn examine(&self, part: Part) -> Result<Option<Timestamp>> {
         let state = &self.tiering.state;
         let roots = match part {
             Part::Page { after, last } => state.read_local(move |view| files_of_page(&view, after, last)).await?,
@@ -229,7 +219,7 @@ impl Pass<'_> {
     }
 }
 
-fn files_of_page(view: &View, after: Option<ChangeCursor>, last: ChangeCursor) -> Result<Vec<Lin>, ClusterError> {
+fn files_of_page(view: &View, after: Option<ChangeCursor>, last: ChangeCursor) -> Result<Vec<Lin>> {
     let mut files = Vec::new();
     for position in view.change_index(after, last, PAGE)? {
         files.extend(has_kind(view, position.lin(), FileKind::File)?.then_some(position.lin()));
@@ -244,7 +234,7 @@ fn moved_directories(
     page: &[ChangeCursor],
     since: Option<SnapshotId>,
     until: SnapshotId,
-) -> Result<Vec<Lin>, ClusterError> {
+) -> Result<Vec<Lin>> {
     let Some(SnapshotId(since)) = since else { return Ok(Vec::new()) };
     let new_parent = |directory: Lin| {
         // A LIN is at most the revision that created it.
@@ -265,7 +255,7 @@ fn moved_directories(
     Ok(moved)
 }
 
-fn has_kind(view: &View, lin: Lin, kind: FileKind) -> Result<bool, ClusterError> {
+fn has_kind(view: &View, lin: Lin, kind: FileKind) -> Result<bool> {
     Ok(optional(view.attributes(lin))?.is_some_and(|attributes| attributes.kind == kind))
 }
 
@@ -276,7 +266,7 @@ fn cold_extents(
     mut batch: Vec<LocatedExtent>,
     age: Duration,
     changed_by: Timestamp,
-) -> Result<(Vec<LocatedExtent>, Option<Timestamp>), ClusterError> {
+) -> Result<(Vec<LocatedExtent>, Option<Timestamp>)> {
     let reset = view.record::<AccessesReset>(AccessesReset::NAME)?.map(|reset| reset.value.0);
     let mut cold = BTreeSet::new();
     let mut next_cold: Option<Timestamp> = None;

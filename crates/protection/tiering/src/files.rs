@@ -3,23 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use backup::sites::TieringKey;
-use cluster::ClusterError;
 use namespace::View;
 use types::{BlockId, ErrorKind, Extent, Lin, Revision, Site, SiteId, SnapshotId};
 use wire::{ErrorCode, Failure};
 
 use crate::pins::Pins;
 use crate::scan::{LocatedExtent, Scan};
-use crate::{Tiering, Totals};
+use crate::{Result, Tiering, Totals};
 
 impl Tiering {
     /// Tiers the blocks of a file or tree that are not pinned, each to the first site that has it.
-    pub(crate) async fn tier(
-        &self,
-        root: Lin,
-        snapshot: Option<SnapshotId>,
-        progress: &Totals,
-    ) -> Result<(), ClusterError> {
+    pub(crate) async fn tier(&self, root: Lin, snapshot: Option<SnapshotId>, progress: &Totals) -> Result<()> {
         let sites = self.state.read(|view| readable_sites(&view)).await?;
         if sites.is_empty() {
             let message = "no policy has a site with a tiering key";
@@ -38,7 +32,7 @@ impl Tiering {
         sites: &[SiteId],
         mut batch: Vec<LocatedExtent>,
         progress: &Totals,
-    ) -> Result<bool, ClusterError> {
+    ) -> Result<bool> {
         let mut seen = BTreeSet::new();
         batch.retain(|found| !found.is_tiered() && seen.insert(found.extent.block));
         if batch.is_empty() {
@@ -93,7 +87,7 @@ struct Locks {
 }
 
 impl Locks {
-    fn load(view: &View) -> Result<Self, ClusterError> {
+    fn load(view: &View) -> Result<Self> {
         let locked = view.snapshots()?.into_iter().filter(|snapshot| snapshot.locked_until.is_some());
         // The ID of a site is the revision that added it.
         let since = |site: Site| (site.id, site.state.rerouted.max(Revision(site.id.0)));
@@ -111,7 +105,7 @@ impl Locks {
 }
 
 /// Returns the sites of all policies that have a tiering key, preferred ones first.
-fn readable_sites(view: &View) -> Result<Vec<SiteId>, ClusterError> {
+fn readable_sites(view: &View) -> Result<Vec<SiteId>> {
     let mut sites = Vec::new();
     for site in view.policies()?.into_iter().flat_map(|policy| policy.spec.sites) {
         if !sites.contains(&site) && TieringKey::of(view, view.site(site)?.repository)?.is_some() {
@@ -122,7 +116,7 @@ fn readable_sites(view: &View) -> Result<Vec<SiteId>, ClusterError> {
 }
 
 /// Returns the extents whose blocks are not pinned, and the bytes of the others.
-fn unpinned(view: &View, batch: Vec<LocatedExtent>) -> Result<(Vec<Extent>, u64), ClusterError> {
+fn unpinned(view: &View, batch: Vec<LocatedExtent>) -> Result<(Vec<Extent>, u64)> {
     let pins = Pins::load(view)?;
     let mut extents = Vec::new();
     let mut pinned_bytes = 0;

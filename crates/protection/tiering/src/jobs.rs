@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use cluster::ClusterError;
 use control::job::{JobError, JobKind, Progress};
 use futures::future::BoxFuture;
 use namespace::View;
@@ -13,7 +12,7 @@ use wire::v1::MoveReport;
 use wire::{ErrorCode, Failure};
 
 use crate::scan::{LocatedExtent, Scan};
-use crate::{Tiering, Totals};
+use crate::{Result, Tiering, Totals};
 
 /// Bounds the memory with which the size of a recall is estimated. Further blocks are not counted.
 const COUNTED_BLOCKS_MAX: usize = 1 << 20;
@@ -40,7 +39,7 @@ impl Tree {
     ///
     /// # Errors
     /// The inode or the snapshot does not exist.
-    pub fn new(head: &View, root: Lin, snapshot: Option<SnapshotId>) -> Result<Self, ClusterError> {
+    pub fn new(head: &View, root: Lin, snapshot: Option<SnapshotId>) -> Result<Self> {
         let path = match snapshot {
             Some(id) => format!("/.snapshot/{}{}", head.snapshot(id)?.name, path(&head.at(id)?, root)?),
             None => path(head, root)?,
@@ -49,7 +48,7 @@ impl Tree {
     }
 
     /// Returns the bytes of its blocks that are tiered, or of those that are not. A shared block counts for each use.
-    async fn measure(&self, tiering: &Tiering, is_tiered: bool) -> Result<u64, ClusterError> {
+    async fn measure(&self, tiering: &Tiering, is_tiered: bool) -> Result<u64> {
         let mut scan = Scan::new(vec![self.root], self.snapshot);
         let mut bytes = 0;
         while let Some(batch) = scan.next(&*tiering.state).await? {
@@ -60,7 +59,7 @@ impl Tree {
     }
 
     /// Fails if its tiered blocks, which have at most `plain_bytes` before compression, cannot fit into the cluster.
-    async fn check_room(&self, tiering: &Tiering, plain_bytes: u64) -> Result<(), ClusterError> {
+    async fn check_room(&self, tiering: &Tiering, plain_bytes: u64) -> Result<()> {
         let room = tiering.mover.room().await?;
         if plain_bytes <= room {
             return Ok(());
@@ -92,7 +91,7 @@ impl Tree {
 }
 
 /// Returns a path of an inode, for people. Blocks.
-pub fn path(view: &View, lin: Lin) -> Result<String, ClusterError> {
+pub fn path(view: &View, lin: Lin) -> Result<String> {
     view.attributes(lin)?;
     let Some((parent, name)) = view.links(lin)?.into_iter().next() else {
         return Ok(if lin == Lin::ROOT { "/".to_owned() } else { format!("inode {lin}") });
@@ -154,7 +153,7 @@ impl JobKind for Recall {
 
 /// Runs `work`, and reports its `totals` as the progress of the job.
 async fn follow(
-    mut work: BoxFuture<'_, Result<(), ClusterError>>,
+    mut work: BoxFuture<'_, Result<()>>,
     totals: &Totals,
     progress: &Progress,
 ) -> Result<MoveReport, JobError> {

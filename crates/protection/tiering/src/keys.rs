@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use backup::sites::{GrantedKey, ReadKey, TieringKey};
-use cluster::ClusterError;
 use control::secrets::{Distributor, SharedSecret};
 use control::{By, StateError};
 use namespace::View;
@@ -21,7 +20,7 @@ use wire::{ErrorCode, Failure};
 
 use crate::cloud::{BlockIndex, Source};
 use crate::scan::Scan;
-use crate::{TierError, Tiering};
+use crate::{Result, TierError, Tiering};
 
 /// A read may have to try every version.
 const VERSIONS_MAX: usize = 100;
@@ -202,7 +201,7 @@ impl MissingKeys {
         Ok(Some(blocking(move || not_granted(&source, keys)).await?))
     }
 
-    async fn next_blocks(&mut self) -> Result<Option<Vec<Block>>, ClusterError> {
+    async fn next_blocks(&mut self) -> Result<Option<Vec<Block>>> {
         let state = &*self.tiering.state;
         match &mut self.blocks {
             Blocks::Done => Ok(None),

@@ -71,3 +71,6 @@ pub struct Tiering {
     /// Stores recalled blocks.
     pub mover: Arc<dyn Mover>,
 }
+
+/// A result whose error is a [`cluster::ClusterError`], unless it names another.
+type Result<T, E = cluster::ClusterError> = std::result::Result<T, E>;

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use cluster::ClusterError;
 use control::optional;
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{Action, BlockId, Condition, ErrorKind, Lin, Record, RecordUpdate};
 use wire::{ErrorCode, Failure};
+
+use crate::Result;
 
 /// Each batch of blocks is checked against all pins.
 const PINS_MAX: usize = 10_000;
@@ -27,7 +28,7 @@ impl Record for Pin {
 pub struct Pins(BTreeSet<Lin>);
 
 impl Pins {
-    pub fn load(view: &View) -> Result<Self, ClusterError> {
+    pub fn load(view: &View) -> Result<Self> {
         Ok(Self(view.records::<Pin>()?.iter().filter_map(|pin| pin.name.parse().ok().map(Lin)).collect()))
     }
 
@@ -36,7 +37,7 @@ impl Pins {
     }
 
     /// Returns whether an inode is pinned, or has a name below a pinned directory.
-    pub fn covers(&self, view: &View, lin: Lin) -> Result<bool, ClusterError> {
+    pub fn covers(&self, view: &View, lin: Lin) -> Result<bool> {
         let mut pending = Vec::from_iter((!self.0.is_empty()).then_some(lin));
         while let Some(lin) = pending.pop() {
             if self.0.contains(&lin) {
@@ -48,7 +49,7 @@ impl Pins {
     }
 
     /// Returns whether a block of the file `lin` must keep its replicas, for that file or for a clone.
-    pub fn covers_block(&self, view: &View, lin: Lin, block: BlockId) -> Result<bool, ClusterError> {
+    pub fn covers_block(&self, view: &View, lin: Lin, block: BlockId) -> Result<bool> {
         if self.0.is_empty() {
             return Ok(false);
         }
@@ -61,7 +62,7 @@ impl Pins {
     }
 
     /// Returns the pinned inodes that exist, and an update that deletes the pins of the others.
-    pub fn existing(self, view: &View) -> Result<(Vec<Lin>, RecordUpdate), ClusterError> {
+    pub fn existing(self, view: &View) -> Result<(Vec<Lin>, RecordUpdate)> {
         let mut existing = Vec::new();
         let mut update = RecordUpdate::default();
         for lin in self.0 {
@@ -78,7 +79,7 @@ impl Pins {
 ///
 /// # Errors
 /// The inode does not exist, or there are too many pins.
-pub fn set_pin(view: &View, lin: Lin, pinned: bool) -> Result<RecordUpdate, ClusterError> {
+pub fn set_pin(view: &View, lin: Lin, pinned: bool) -> Result<RecordUpdate> {
     view.attributes(lin)?;
     let name = lin.0.to_string();
     let resource = format!("inode {lin}");

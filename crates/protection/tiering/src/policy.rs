@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use backup::sites::TieringKey;
-use cluster::ClusterError;
 use control::optional;
 use namespace::View;
 use types::{ErrorKind, Lin, Name, PolicySpec, SetDefinition, SetId, SiteId, SnapshotId, Target, Timestamp};
 use wire::{ErrorCode, Failure, v1};
 
 use crate::scan::{Filter, LocatedExtent, Scan};
-use crate::{Tiering, Totals};
+use crate::{Result, Tiering, Totals};
 
 /// The record of when the cluster was recovered. Backups do not save last accesses, so every file counts as read then.
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
@@ -46,7 +45,7 @@ pub struct Scope {
 
 impl Scope {
     /// Returns `None` until the policy has its required number of copies.
-    pub fn of(view: &View, spec: &PolicySpec, targets: &[Target]) -> Result<Option<Self>, ClusterError> {
+    pub fn of(view: &View, spec: &PolicySpec, targets: &[Target]) -> Result<Option<Self>> {
         let mut sites = Vec::new();
         for &site in &spec.sites {
             sites.extend(TieringKey::of(view, view.site(site)?.repository)?.map(|_| site));
@@ -71,7 +70,7 @@ impl Scope {
 }
 
 /// Returns those of a policy's roots that exist. Blocks.
-pub fn roots(view: &View, spec: &PolicySpec) -> Result<Vec<Lin>, ClusterError> {
+pub fn roots(view: &View, spec: &PolicySpec) -> Result<Vec<Lin>> {
     let mut roots = Vec::new();
     for path in &spec.definition.paths {
         let components = types::path_components(path.as_bytes());
@@ -83,7 +82,7 @@ pub fn roots(view: &View, spec: &PolicySpec) -> Result<Vec<Lin>, ClusterError> {
 
 impl Tiering {
     /// Tiers about `bytes` of the files of a policy, the least recently used first.
-    pub(crate) async fn tier_coldest(&self, spec: &PolicySpec, bytes: u64) -> Result<u64, ClusterError> {
+    pub(crate) async fn tier_coldest(&self, spec: &PolicySpec, bytes: u64) -> Result<u64> {
         let Some(scope) = self.scope(spec).await? else { return Ok(0) };
         let filter = Filter { definition: scope.definition, changed_by: Some(scope.changed_by) };
         let mut scan = Scan::new(scope.roots, None).filtered(filter);
@@ -112,7 +111,7 @@ impl Tiering {
         moved(&progress)
     }
 
-    pub(crate) async fn scope(&self, spec: &PolicySpec) -> Result<Option<Scope>, ClusterError> {
+    pub(crate) async fn scope(&self, spec: &PolicySpec) -> Result<Option<Scope>> {
         let spec = spec.clone();
         let read = move |view: View| {
             let policy = view.policies()?.into_iter().find(|policy| policy.spec.name == spec.name);
@@ -123,7 +122,7 @@ impl Tiering {
 }
 
 /// Returns the bytes that a pass has tiered, or the damage that it has found.
-pub fn moved(progress: &Totals) -> Result<u64, ClusterError> {
+pub fn moved(progress: &Totals) -> Result<u64> {
     let v1::MoveReport { moved_bytes, damage, lacks_keys, .. } = progress.borrow().clone();
     if lacks_keys {
         let message = "data keeps its replicas because the nodes lack the keys of its backup: run `holdfast policy update` \
@@ -149,7 +148,7 @@ fn count_reaching(batch: &[LocatedExtent], bytes: u64) -> usize {
 }
 
 /// Returns when each file that has a local block in the batch was last read or changed.
-pub fn last_uses(view: &View, batch: &[LocatedExtent]) -> Result<BTreeMap<Lin, Timestamp>, ClusterError> {
+pub fn last_uses(view: &View, batch: &[LocatedExtent]) -> Result<BTreeMap<Lin, Timestamp>> {
     let files: BTreeSet<_> = batch.iter().filter(|found| !found.is_tiered()).map(|found| found.lin).collect();
     let mut uses = BTreeMap::new();
     for lin in files {

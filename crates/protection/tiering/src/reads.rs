@@ -5,7 +5,6 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster::ClusterError;
 use cluster::data::CloudSource;
 use control::State;
 use futures::future::{BoxFuture, join_all};
@@ -16,7 +15,7 @@ use tokio::sync::Semaphore;
 use types::{BlockRange, Change, CloudCopy, FileExtent, Lin, Operation, SnapshotId};
 use wire::{ErrorCode, Failure};
 
-use crate::{CloudTier, Tiering};
+use crate::{CloudTier, Result, Tiering};
 
 /// Read-ahead starts at this block of a sequential run. A small read can straddle two.
 const RUN_MIN: u64 = 3;
@@ -153,12 +152,7 @@ impl Reads {
     }
 }
 
-fn tiered_in(
-    view: &View,
-    lin: Lin,
-    snapshot: Option<SnapshotId>,
-    range: Range<u64>,
-) -> Result<Vec<CloudCopy>, ClusterError> {
+fn tiered_in(view: &View, lin: Lin, snapshot: Option<SnapshotId>, range: Range<u64>) -> Result<Vec<CloudCopy>> {
     let view = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(snapshot))?;
     let mut copies = Vec::new();
     for extent in view.list_extents(lin, range.start, BLOCKS_MAX)?.extents {
@@ -173,7 +167,7 @@ fn tiered_in(
 
 impl Tiering {
     /// Records that files were read. Those that have been deleted are rejected individually.
-    pub(crate) async fn mark_read(&self, files: BTreeSet<Lin>) -> Result<(), ClusterError> {
+    pub(crate) async fn mark_read(&self, files: BTreeSet<Lin>) -> Result<()> {
         let operations: Vec<_> = files.into_iter().map(|lin| Operation::Change(Change::MarkRead { lin })).collect();
         for operations in operations.chunks(PROPOSAL_LENGTH) {
             self.state.submit_all(operations.to_vec()).await?;

@@ -10,7 +10,7 @@ use types::{BlockId, CloudCopy, ErasurePolicy, ErrorKind, Lin, PgId, PlacementRu
 use wire::{ErrorCode, Failure};
 
 use crate::scan::{LocatedExtent, Scan};
-use crate::{Tiering, Totals};
+use crate::{Result, Tiering, Totals};
 
 /// Blocks are placed together until they have this many bytes.
 const BATCH_BYTES: u64 = 8 << 20;
@@ -62,7 +62,7 @@ impl Tiering {
     ///
     /// # Errors
     /// The cluster is full, or a site is unusable. If it only lacks some blocks, the others are recalled first.
-    pub async fn recall(&self, root: Lin, snapshot: Option<SnapshotId>, progress: &Totals) -> Result<(), ClusterError> {
+    pub async fn recall(&self, root: Lin, snapshot: Option<SnapshotId>, progress: &Totals) -> Result<()> {
         let mut damage = None;
         if !self.state.read(|view| view.tiered_usage()).await?.is_empty() {
             let mut scan = Scan::new(vec![root], snapshot);
@@ -81,7 +81,7 @@ impl Tiering {
 
     /// Recalls the regular files of a recovery, as shards where their pool has erasure coding. That does not count as reading
     /// them. Returns those that the sites have lost data of, each with a reason.
-    pub async fn recall_files(&self, files: Vec<Lin>) -> Result<BTreeMap<Lin, String>, ClusterError> {
+    pub async fn recall_files(&self, files: Vec<Lin>) -> Result<BTreeMap<Lin, String>> {
         let mut scan = Scan::new(files, None);
         let progress = Totals::new(wire::v1::MoveReport::default());
         let mut lost = BTreeMap::new();
@@ -100,11 +100,7 @@ impl Tiering {
     }
 
     /// Recalls every tiered block, into the pool of the root directory if no rule governs it. Sets `damage` if the sites have lost some.
-    pub async fn recall_remaining(
-        &self,
-        progress: &Totals,
-        damage: &mut Option<ClusterError>,
-    ) -> Result<(), ClusterError> {
+    pub async fn recall_remaining(&self, progress: &Totals, damage: &mut Option<ClusterError>) -> Result<()> {
         // Nothing leads from a block to its files, so the trees with rules come first.
         for rule in self.state.read(|view| view.records::<PlacementRule>()).await? {
             self.recall_governed(rule.name.parse().unwrap_or_default(), progress, damage).await?;
@@ -129,7 +125,7 @@ impl Tiering {
         directory: Lin,
         progress: &Totals,
         damage: &mut Option<ClusterError>,
-    ) -> Result<(), ClusterError> {
+    ) -> Result<()> {
         let mut walk = PlacementWalk::for_tiered_blocks(directory);
         while !walk.is_finished() {
             let step = move |view: View| view.misplaced_blocks(&mut walk).map(|found| (found, walk));
@@ -146,7 +142,7 @@ impl Tiering {
         items: Vec<RecallItem>,
         progress: &Totals,
         damage: &mut Option<ClusterError>,
-    ) -> Result<(), ClusterError> {
+    ) -> Result<()> {
         let batches = self.state.read_local(move |view| batches(&view, items)).await?;
         let recalls: Vec<_> = batches.into_iter().map(|batch| self.recall_batch(batch)).collect();
         let mut recalls = stream::iter(recalls).buffer_unordered(BATCHES_MAX);
@@ -163,7 +159,7 @@ impl Tiering {
     }
 
     /// Returns the bytes recalled. A move is skipped if the block's address is updated meanwhile, and is then repeated.
-    async fn recall_batch(&self, Batch { coded, groups, mut blocks }: Batch) -> Result<u64, ClusterError> {
+    async fn recall_batch(&self, Batch { coded, groups, mut blocks }: Batch) -> Result<u64> {
         let bytes = blocks.values().sum();
         let mut failure =
             Failure::new(ErrorKind::Unavailable, ErrorCode::NoPlacement, "no placement group accepts the blocks");
@@ -191,7 +187,7 @@ impl Tiering {
     }
 }
 
-fn still_tiered(view: &View, blocks: BTreeMap<BlockId, u64>) -> Result<BTreeMap<BlockId, u64>, ClusterError> {
+fn still_tiered(view: &View, blocks: BTreeMap<BlockId, u64>) -> Result<BTreeMap<BlockId, u64>> {
     let mut tiered = BTreeMap::new();
     for (block, length) in blocks {
         tiered.extend(view.block_location(block)?.filter(|at| at.cloud().is_some()).map(|_| (block, length)));
@@ -200,7 +196,7 @@ fn still_tiered(view: &View, blocks: BTreeMap<BlockId, u64>) -> Result<BTreeMap<
 }
 
 /// Cuts items into batches of consecutive blocks that belong in the same pool, and have the same form.
-fn batches(view: &View, mut items: Vec<RecallItem>) -> Result<Vec<Batch>, ClusterError> {
+fn batches(view: &View, mut items: Vec<RecallItem>) -> Result<Vec<Batch>> {
     let pools = view.pools()?;
     let map = cluster::rules::placement_map(view, &view.placement_groups()?)?;
     let has_erasure = pools.iter().any(|pool| pool.erasure.is_some());

@@ -4,10 +4,11 @@
 
 use std::collections::VecDeque;
 
-use cluster::ClusterError;
 use control::{State, optional};
 use namespace::View;
 use types::{BlockLocation, Extent, FileExtent, FileKind, Lin, Name, SetDefinition, SnapshotId, Timestamp};
+
+use crate::Result;
 
 /// Directory entries or extents read per page. A batch has fewer than twice as many blocks.
 const PAGE: usize = 256;
@@ -68,7 +69,7 @@ impl Scan {
     }
 
     /// Returns the next batch, which may be empty, or `None` at the end. An error ends the scan.
-    pub async fn next(&mut self, state: &dyn State) -> Result<Option<Vec<LocatedExtent>>, ClusterError> {
+    pub async fn next(&mut self, state: &dyn State) -> Result<Option<Vec<LocatedExtent>>> {
         if self.is_finished() {
             return Ok(None);
         }
@@ -83,7 +84,7 @@ impl Scan {
     }
 
     /// Reads the next batch from a view of the head. Blocks.
-    pub fn batch(&mut self, head: &View) -> Result<Vec<LocatedExtent>, ClusterError> {
+    pub fn batch(&mut self, head: &View) -> Result<Vec<LocatedExtent>> {
         let view = self.snapshot.map_or_else(|| Ok(head.clone()), |snapshot| head.at(snapshot))?;
         let mut batch = Vec::new();
         for _ in 0..BATCH_PAGES {
@@ -103,13 +104,7 @@ impl Scan {
         Ok(batch)
     }
 
-    fn list_extents(
-        &mut self,
-        view: &View,
-        lin: Lin,
-        from: u64,
-        batch: &mut Vec<LocatedExtent>,
-    ) -> Result<(), ClusterError> {
+    fn list_extents(&mut self, view: &View, lin: Lin, from: u64, batch: &mut Vec<LocatedExtent>) -> Result<()> {
         let Some(page) = optional(view.list_extents(lin, from, PAGE))? else { return Ok(()) };
         let mut next = page.next;
         let mut bytes = 0;
@@ -129,7 +124,7 @@ impl Scan {
         Ok(())
     }
 
-    fn list_roots(&mut self, view: &View) -> Result<(), ClusterError> {
+    fn list_roots(&mut self, view: &View) -> Result<()> {
         let mut inodes = Vec::new();
         for lin in self.roots.drain(self.roots.len().saturating_sub(PAGE)..).rev() {
             inodes.extend(optional(view.attributes(lin))?.map(|attributes| (lin, attributes.kind)));
@@ -137,7 +132,7 @@ impl Scan {
         self.visit(view, inodes)
     }
 
-    fn list_directory(&mut self, view: &View, directory: Lin, after: Option<&Name>) -> Result<(), ClusterError> {
+    fn list_directory(&mut self, view: &View, directory: Lin, after: Option<&Name>) -> Result<()> {
         let entries = optional(view.read_directory(directory, after, PAGE))?.unwrap_or_default();
         if let Some(last) = entries.last().filter(|_| entries.len() == PAGE) {
             self.directories.push((directory, Some(last.name.clone())));
@@ -145,7 +140,7 @@ impl Scan {
         self.visit(view, entries.iter().map(|entry| (entry.lin, entry.kind)).collect())
     }
 
-    fn visit(&mut self, view: &View, inodes: Vec<(Lin, FileKind)>) -> Result<(), ClusterError> {
+    fn visit(&mut self, view: &View, inodes: Vec<(Lin, FileKind)>) -> Result<()> {
         let mut files = Vec::new();
         for (lin, kind) in inodes {
             match kind {
@@ -163,7 +158,7 @@ impl Scan {
 }
 
 impl Filter {
-    fn apply(&self, view: &View, files: Vec<Lin>) -> Result<Vec<Lin>, ClusterError> {
+    fn apply(&self, view: &View, files: Vec<Lin>) -> Result<Vec<Lin>> {
         let mut unchanged = Vec::new();
         for lin in files {
             let ctime = view.attributes(lin)?.ctime;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use backup::sites::{ReadKey, TieringKey};
-use cluster::ClusterError;
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{FileKind, Lin, Record, SnapshotId};
 use wire::v1;
 
+use crate::Result;
 use crate::pins::Pins;
 use crate::scan::{LocatedExtent, Scan};
 
@@ -23,13 +23,13 @@ impl Record for Problems {
 impl Problems {
     pub const NAME: &'static str = "policies";
 
-    pub fn load(view: &View) -> Result<Self, ClusterError> {
+    pub fn load(view: &View) -> Result<Self> {
         Ok(view.record::<Self>(Self::NAME)?.map(|stored| stored.value).unwrap_or_default())
     }
 }
 
 /// Reports on all sites and policies. `has_key` says whether this node holds a version of a tiering key. Blocks.
-pub fn status(view: &View, has_key: impl Fn(u64) -> bool) -> Result<v1::TieringStatus, ClusterError> {
+pub fn status(view: &View, has_key: impl Fn(u64) -> bool) -> Result<v1::TieringStatus> {
     let usage = view.tiered_usage()?;
     let mut sites = Vec::new();
     for site in view.sites()? {
@@ -51,7 +51,7 @@ pub fn status(view: &View, has_key: impl Fn(u64) -> bool) -> Result<v1::TieringS
 ///
 /// # Errors
 /// The inode or the snapshot does not exist.
-pub fn describe(head: &View, lin: Lin, snapshot: Option<SnapshotId>) -> Result<v1::FileTiering, ClusterError> {
+pub fn describe(head: &View, lin: Lin, snapshot: Option<SnapshotId>) -> Result<v1::FileTiering> {
     let view = snapshot.map_or_else(|| Ok(head.clone()), |snapshot| head.at(snapshot))?;
     let mut tiered_bytes = 0;
     if view.attributes(lin)?.kind == FileKind::File && !head.tiered_usage()?.is_empty() {

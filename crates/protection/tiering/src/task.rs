@@ -25,7 +25,7 @@ use crate::jobs::Tier;
 use crate::pins::Pins;
 use crate::policy::{excess, roots};
 use crate::status::Problems;
-use crate::{Reads, Tiering, TieringKeys, Totals};
+use crate::{Reads, Result, Tiering, TieringKeys, Totals};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between passes by age is a quarter of the age, at most this. Accesses are recorded with the same resolution.
@@ -75,7 +75,7 @@ struct Inputs {
 }
 
 impl Inputs {
-    fn of(view: View) -> Result<Self, ClusterError> {
+    fn of(view: View) -> Result<Self> {
         Ok(Self {
             last_change: view.last_change(),
             policies: view.policies()?,
@@ -136,7 +136,7 @@ impl TieringTask {
 impl Task for TieringTask {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let policies = self.tiering.state.read_local(|view| tiering_policies(&view)).await?;
         self.record_accesses(&policies).await?;
         self.update_metrics().await?;
@@ -229,11 +229,7 @@ impl TieringTask {
     }
 
     /// Runs a walk that returns the bytes it has moved, unless the last one moved none and nothing has changed since.
-    async fn unless_fruitless(
-        &self,
-        memory: &mut Memory,
-        walk: impl Future<Output = Result<u64, ClusterError>>,
-    ) -> Result<u64, ClusterError> {
+    async fn unless_fruitless(&self, memory: &mut Memory, walk: impl Future<Output = Result<u64>>) -> Result<u64> {
         let inputs = Some(self.tiering.state.read_local(Inputs::of).await?);
         let bytes = if memory.fruitless == inputs { 0 } else { walk.await? };
         memory.fruitless = inputs.filter(|_| bytes == 0);
@@ -246,7 +242,7 @@ impl TieringTask {
         percent: u8,
         memory: &mut Memory,
         clock: &Clock,
-    ) -> Result<u64, ClusterError> {
+    ) -> Result<u64> {
         let pools = self.tiering.state.read_local(|view| view.pools()).await?;
         let replicas = pools.first().map_or(1, |pool| u64::from(pool.replicas));
         let nodes = self.survey.nodes().await?;
@@ -272,7 +268,7 @@ impl TieringTask {
         Ok(bytes)
     }
 
-    async fn recall_pinned(&self) -> Result<u64, ClusterError> {
+    async fn recall_pinned(&self) -> Result<u64> {
         let state = &self.tiering.state;
         let (roots, deleted) = state.read_local(|view| Pins::load(&view)?.existing(&view)).await?;
         if !deleted.writes.is_empty() {
@@ -287,7 +283,7 @@ impl TieringTask {
         result.map(|()| bytes)
     }
 
-    async fn record_accesses(&self, policies: &[PolicySpec]) -> Result<(), ClusterError> {
+    async fn record_accesses(&self, policies: &[PolicySpec]) -> Result<()> {
         let files = self.reads.take_accesses();
         if files.is_empty() {
             return Ok(());
@@ -306,7 +302,7 @@ impl TieringTask {
         self.tiering.mark_read(self.tiering.state.read_local(outdated).await?).await
     }
 
-    async fn update_metrics(&self) -> Result<(), ClusterError> {
+    async fn update_metrics(&self) -> Result<()> {
         let usage = self.tiering.state.read_local(|view| view.tiered_usage()).await?;
         let tiered: u64 = usage.values().map(|usage| usage.bytes).sum();
         self.tiered_bytes.set(i64::try_from(tiered).unwrap_or(i64::MAX));
@@ -314,7 +310,7 @@ impl TieringTask {
         Ok(())
     }
 
-    async fn publish_problems(&self) -> Result<(), ClusterError> {
+    async fn publish_problems(&self) -> Result<()> {
         let mut problems = Problems::default();
         for (pass, (_, problem)) in &self.passes {
             let subject = match pass {
@@ -332,14 +328,14 @@ impl TieringTask {
     }
 
     /// Gives a key to each site that a policy tiers to, for example after a recovery.
-    async fn create_keys(&self) -> Result<(), ClusterError> {
+    async fn create_keys(&self) -> Result<()> {
         for site in self.tiering.state.read_local(|view| sites_without_keys(&view)).await? {
             self.keys.prepare(By::NODE, &site, false).await?;
         }
         Ok(())
     }
 
-    async fn give_up_private_keys(&self) -> Result<(), ClusterError> {
+    async fn give_up_private_keys(&self) -> Result<()> {
         let is_recovering = self.is_recovering;
         let read = move |view: View| {
             let granted = view.records::<ReadKey>()?;
@@ -374,7 +370,7 @@ impl TieringTask {
 
     /// Deletes a page of what is wrapped to each unneeded key, or else the key. Keys that are deleted just as they become
     /// needed can be granted again, so no data depends on this timing.
-    async fn delete_keys(&mut self, now: Instant) -> Result<(), ClusterError> {
+    async fn delete_keys(&mut self, now: Instant) -> Result<()> {
         let state = &self.tiering.state;
         let keys = state.read_local(|view| unneeded_keys(&view)).await?;
         self.unneeded.retain(|name, _| keys.iter().any(|(key, _)| key.name == *name));
@@ -402,7 +398,7 @@ impl TieringTask {
 }
 
 /// Returns whether a node has yet to delete replicas or shards that tiering has freed. They are queued without a quarantine.
-fn is_deleting(view: &View, nodes: &[NodeId]) -> Result<bool, ClusterError> {
+fn is_deleting(view: &View, nodes: &[NodeId]) -> Result<bool> {
     for &node in nodes {
         if view.freed(node, None, 1)?.iter().any(|replica| replica.since == FreedReplica::NO_QUARANTINE) {
             return Ok(true);
@@ -415,12 +411,12 @@ fn age_interval(age: Duration) -> Duration {
     (age / 4).min(AGE_INTERVAL_MAX)
 }
 
-fn tiering_policies(view: &View) -> Result<Vec<PolicySpec>, ClusterError> {
+fn tiering_policies(view: &View) -> Result<Vec<PolicySpec>> {
     let specs = view.policies()?.into_iter().map(|policy| policy.spec);
     Ok(specs.filter(PolicySpec::tiers).collect())
 }
 
-fn sites_without_keys(view: &View) -> Result<Vec<types::Site>, ClusterError> {
+fn sites_without_keys(view: &View) -> Result<Vec<types::Site>> {
     let mut sites = Vec::new();
     for id in tiering_policies(view)?.into_iter().flat_map(|spec| spec.sites) {
         let site = view.site(id)?;
@@ -431,7 +427,7 @@ fn sites_without_keys(view: &View) -> Result<Vec<types::Site>, ClusterError> {
 
 /// Returns the tiering keys that nothing needs, with the names of their sites. While any block is tiered, every site is a
 /// possible source of it.
-fn unneeded_keys(view: &View) -> Result<Vec<(types::Stored<TieringKey>, String)>, ClusterError> {
+fn unneeded_keys(view: &View) -> Result<Vec<(types::Stored<TieringKey>, String)>> {
     let is_reading = !view.tiered_usage()?.is_empty() || job::is_open(view, Tier::NAME)?;
     let sites = view.sites()?;
     let policies = tiering_policies(view)?;
