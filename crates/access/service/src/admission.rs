@@ -27,7 +27,7 @@ use types::{
 use wire::{CREDENTIALS_HEADER, EXPORT_HEADER, ErrorCode, Failure};
 
 use super::attribution::Attribution;
-use crate::{FileContext, existing, is_from_node, principal};
+use crate::{FileContext, Result, existing, is_from_node, principal};
 
 /// How long after a user has been blocked a mount that serves several users may still commit the changes that it has
 /// buffered for that user. The mount learns of the block within seconds, and has reported those changes as successful
@@ -80,7 +80,7 @@ struct Claim {
 pub fn admit<'a, T>(
     context: &'a FileContext,
     request: &Request<T>,
-) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
+) -> impl Future<Output = Result<Admission>> + use<'a, T> {
     admit_with(context, request, None, Admission::check_user)
 }
 
@@ -94,7 +94,7 @@ pub fn admit_holder<'a, T>(
     context: &'a FileContext,
     request: &Request<T>,
     holder: Option<SessionId>,
-) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
+) -> impl Future<Output = Result<Admission>> + use<'a, T> {
     admit_with(context, request, holder, |admission, blocked| {
         if admission.attribution.is_shared() { Ok(()) } else { admission.check_user(blocked) }
     })
@@ -104,8 +104,8 @@ fn admit_with<'a, T>(
     context: &'a FileContext,
     request: &Request<T>,
     holder: Option<SessionId>,
-    check_user: fn(&Admission, &Blocklist) -> Result<(), ClusterError>,
-) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
+    check_user: fn(&Admission, &Blocklist) -> Result<()>,
+) -> impl Future<Output = Result<Admission>> + use<'a, T> {
     let is_gateway = is_from_this_process(request);
     let attribution = Attribution::of(context, request, is_gateway);
     let claim = Claim::of(request, &attribution);
@@ -150,8 +150,8 @@ fn is_from_this_process<T>(request: &Request<T>) -> bool {
 /// the test is then repeated on a linearizable read, whose result counts.
 pub async fn check<T: Send + 'static>(
     context: &FileContext,
-    test: impl Fn(&View) -> Result<T, ClusterError> + Clone + Send + 'static,
-) -> Result<T, ClusterError> {
+    test: impl Fn(&View) -> Result<T> + Clone + Send + 'static,
+) -> Result<T> {
     let first = test.clone();
     if let Ok(passed) = context.state.read_local(move |view| first(&view)).await {
         return Ok(passed);
@@ -163,8 +163,8 @@ pub async fn check<T: Send + 'static>(
 /// rows, which are usually cached.
 pub async fn check_cached<T: Send + 'static>(
     context: &FileContext,
-    test: impl Fn(&View) -> Result<T, ClusterError> + Send + 'static,
-) -> Result<T, ClusterError> {
+    test: impl Fn(&View) -> Result<T> + Send + 'static,
+) -> Result<T> {
     if let Ok(passed) = context.state.peek(|view| test(&view)) {
         return Ok(passed);
     }
@@ -193,7 +193,7 @@ impl Claim {
         }))
     }
 
-    fn admit_holder(&self, view: &View, holder: Option<SessionId>) -> Result<Admission, ClusterError> {
+    fn admit_holder(&self, view: &View, holder: Option<SessionId>) -> Result<Admission> {
         let current = self.admit(view);
         let Some(session) = holder else { return current };
         let allowance = view.allowance(session)?.filter(|allowance| allowance.has_exclusive_leases);
@@ -204,7 +204,7 @@ impl Claim {
         if is_unchanged || !is_same_export || !is_owner { current } else { self.admit_under(view, terms) }
     }
 
-    fn admit_under(&self, view: &View, terms: ExportTerms) -> Result<Admission, ClusterError> {
+    fn admit_under(&self, view: &View, terms: ExportTerms) -> Result<Admission> {
         let client = match &self.caller {
             Caller::User { name, role: UserRole::Client, generation, .. } => {
                 Some(current_user(view, name, *generation)?)
@@ -230,7 +230,7 @@ impl Claim {
         Ok(Admission { subject: Some(subject), client, has_former_terms: true, attribution, ..Admission::default() })
     }
 
-    fn check_address(&self, export: &Export) -> Result<(), ClusterError> {
+    fn check_address(&self, export: &Export) -> Result<()> {
         let Some(address) = self.attribution.actor.origin.address.filter(|address| export.blocks(*address)) else {
             return Ok(());
         };
@@ -243,7 +243,7 @@ impl Claim {
         Some(self.principal.clone()).filter(|principal| !matches!(principal, Principal::Node(_)))
     }
 
-    fn admit(&self, view: &View) -> Result<Admission, ClusterError> {
+    fn admit(&self, view: &View) -> Result<Admission> {
         let (export, client) = match &self.caller {
             Caller::User { name, role: UserRole::Client, generation, address } => {
                 let user = current_user(view, name, *generation)?;
@@ -260,7 +260,7 @@ impl Claim {
         Ok(Admission { export: Some(export), subject: Some(subject), client, attribution, ..Admission::default() })
     }
 
-    fn export_of(&self, view: &View, user: &User, address: Option<IpAddr>) -> Result<Export, ClusterError> {
+    fn export_of(&self, view: &View, user: &User, address: Option<IpAddr>) -> Result<Export> {
         let name = match (&self.export, &user.exports[..]) {
             (Some(name), granted) if granted.contains(name) => name,
             (None, [only]) => only,
@@ -279,22 +279,22 @@ impl Claim {
 }
 
 impl Admission {
-    fn check_certificate(&self, list: &Blocklist) -> Result<(), ClusterError> {
+    fn check_certificate(&self, list: &Blocklist) -> Result<()> {
         list.find(None, self.attribution.actor.client()).map_or(Ok(()), |user| Err(blocked_user(&user.name)))
     }
 
     /// Fails with `Denied` if the request is confined to an export and runs as a UID that is blocked or retired.
-    pub fn check_user(&self, list: &Blocklist) -> Result<(), ClusterError> {
+    pub fn check_user(&self, list: &Blocklist) -> Result<()> {
         self.check_user_unless(list, |_| false)
     }
 
     /// Like [`Self::check_user`], but ignores a block that is only seconds old. It is for buffered changes, which a
     /// mount has already reported as successful, and must save to its rescue directory if they are refused.
-    pub fn check_logged_user(&self, list: &Blocklist, now: Timestamp) -> Result<(), ClusterError> {
+    pub fn check_logged_user(&self, list: &Blocklist, now: Timestamp) -> Result<()> {
         self.check_user_unless(list, |since| now < since.plus(BLOCK_GRACE))
     }
 
-    fn check_user_unless(&self, list: &Blocklist, is_recent: impl Fn(Timestamp) -> bool) -> Result<(), ClusterError> {
+    fn check_user_unless(&self, list: &Blocklist, is_recent: impl Fn(Timestamp) -> bool) -> Result<()> {
         let Some(subject) = &self.subject else { return Ok(()) };
         if let Some(uid) = self.retired_uid {
             return Err(blocked(format!(
@@ -317,25 +317,25 @@ impl Admission {
 
     /// Checks that the inode `lin` is inside the export, and that its permissions grant `need`. An unrestricted request
     /// always passes.
-    pub fn authorize(&self, view: &View, lin: Lin, need: Need) -> Result<(), ClusterError> {
+    pub fn authorize(&self, view: &View, lin: Lin, need: Need) -> Result<()> {
         Ok(self.subject.as_ref().map_or(Ok(()), |subject| view.authorize(subject, lin, need))?)
     }
 
     /// Fails with [`OperationError::Leased`] if another session may have buffered changes to these inodes.
-    pub fn check_leases(&self, view: &View, lins: impl IntoIterator<Item = Lin>) -> Result<(), ClusterError> {
+    pub fn check_leases(&self, view: &View, lins: impl IntoIterator<Item = Lin>) -> Result<()> {
         let root = self.subject.as_ref().map(|subject| subject.root);
         Ok(view.check_leases(Accessor { session: self.reading_session, root }, lins)?)
     }
 
     /// Checks that an inode may be read, and audits a denial. The leases are checked first, because another session's
     /// buffered changes may grant or deny the access.
-    pub fn authorize_read(&self, view: &View, lin: Lin, need: Need) -> Result<(), ClusterError> {
+    pub fn authorize_read(&self, view: &View, lin: Lin, need: Need) -> Result<()> {
         self.check_leases(view, [lin])?;
         self.audit_refusal(lin, self.authorize(view, lin, need))
     }
 
     /// Checks that a caller with the client role is the owner of `session`. Admins and nodes may use any session.
-    pub async fn check_session(&self, context: &FileContext, session: SessionId) -> Result<(), ClusterError> {
+    pub async fn check_session(&self, context: &FileContext, session: SessionId) -> Result<()> {
         if self.client.is_none() {
             return Ok(());
         }
@@ -344,7 +344,7 @@ impl Admission {
     }
 
     /// Like [`Self::check_session`], on a given view.
-    pub fn check_session_in(&self, view: &View, session: SessionId) -> Result<(), ClusterError> {
+    pub fn check_session_in(&self, view: &View, session: SessionId) -> Result<()> {
         let Some(user) = &self.client else { return Ok(()) };
         match view.session(session)?.ok_or(OperationError::NoSession { session })?.owner {
             Some(Principal::Client(owner)) if owner == user.name => Ok(()),
@@ -354,13 +354,13 @@ impl Admission {
 }
 
 /// Returns the record of the user that holds a certificate, unless the certificate is revoked.
-pub fn current_user(view: &View, name: &str, generation: u64) -> Result<User, ClusterError> {
+pub fn current_user(view: &View, name: &str, generation: u64) -> Result<User> {
     let user = view.cached_record::<User>(name)?.map(|user| user.value);
     let revoked = || denied(format!("the certificate of user {name:?} has been revoked"));
     user.filter(|user| user.generation == generation && !user.revoked).ok_or_else(revoked)
 }
 
-fn find_export(view: &View, name: &str) -> Result<Export, ClusterError> {
+fn find_export(view: &View, name: &str) -> Result<Export> {
     match existing::<Export>(view, name) {
         // Programs on a mount of a deleted export have lost their access, which is not an I/O error.
         Err(ClusterError::Operation(missing)) => Err(Failure { errno: Some(Errno::EACCES), ..missing.into() }.into()),

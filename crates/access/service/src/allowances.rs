@@ -4,7 +4,6 @@
 //! the cluster never has to reject a change that the mount has reported as successful. Changes that it covers are
 //! therefore accepted even if metadata space is low, or the settings of the export have changed.
 
-use cluster::ClusterError;
 use namespace::{Coverage, Need, View};
 use types::{
     Account, AllowanceRequest, Change, Credentials, ExportTerms, FileKind, FileOwner, Headroom, LeaseMode, Lin,
@@ -14,7 +13,7 @@ use wire::v1;
 
 use super::admission::{Admission, check, check_cached, denied};
 use super::namespace::{check_space, client_changes};
-use crate::FileContext;
+use crate::{FileContext, Result};
 
 /// Opens, extends or releases a session's allowance. A reservation is made in the quotas that apply to a file of
 /// `owner` at the inode `lin`.
@@ -24,7 +23,7 @@ pub async fn grant(
     lin: Lin,
     owner: FileOwner,
     request: v1::AllowanceRequest,
-) -> Result<v1::HeadroomResponse, ClusterError> {
+) -> Result<v1::HeadroomResponse> {
     let v1::AllowanceRequest { session, generation, release, reserve, wanted_bytes, wanted_inodes } = request;
     let session = SessionId(session);
     admission.check_session(context, session).await?;
@@ -53,7 +52,7 @@ pub async fn grant(
 
 /// Returns whether the caller could itself write files of `owner` at `lin`. Otherwise it must not reserve room in their
 /// quotas, because the other users of a quota have to wait while a reservation is taken back.
-fn may_reserve(view: &View, admission: &Admission, lin: Lin, owner: FileOwner) -> Result<bool, ClusterError> {
+fn may_reserve(view: &View, admission: &Admission, lin: Lin, owner: FileOwner) -> Result<bool> {
     admission.authorize(view, lin, Need::Attributes)?;
     let Some(mut terms) = admission.terms() else { return Ok(true) };
     // If the certificate fixes the credentials, use those of the subject, which also has the groups of the account with
@@ -111,11 +110,7 @@ pub fn withhold_exclusive_leases(requests: &mut [types::Request]) {
 
 /// Checks that `requests` continue the session's log of buffered changes without a gap, and that its allowance has
 /// enough changes and bytes left for those that have not been applied yet.
-pub async fn check_covered(
-    context: &FileContext,
-    session: SessionId,
-    requests: &[types::Request],
-) -> Result<(), ClusterError> {
+pub async fn check_covered(context: &FileContext, session: SessionId, requests: &[types::Request]) -> Result<()> {
     let cost = |request: &types::Request| match &request.operation {
         Operation::Logged(logged) => Some(Cost { index: logged.position.index, bytes: logged.change.written_bytes() }),
         _ => None,

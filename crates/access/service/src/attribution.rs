@@ -16,7 +16,7 @@ use types::{
 use wire::{Relay, RequestId};
 
 use super::admission::Admission;
-use crate::FileContext;
+use crate::{FileContext, Result};
 
 /// Who has made a request. The default is the cluster itself.
 #[derive(Clone)]
@@ -96,7 +96,7 @@ impl Admission {
 
     /// Returns `result`, the outcome of authorizing a read of `lin`, after recording it in the file audit if it is a
     /// denial.
-    pub fn audit_refusal(&self, lin: Lin, result: Result<(), ClusterError>) -> Result<(), ClusterError> {
+    pub fn audit_refusal(&self, lin: Lin, result: Result<()>) -> Result<()> {
         let is_denied = matches!(&result, Err(ClusterError::Operation(error)) if error.kind() == ErrorKind::Denied);
         if is_denied && !self.attribution.is_relayed {
             self.attribution.observe(true, lin, None);
@@ -110,7 +110,7 @@ impl Admission {
         &self,
         context: &FileContext,
         requests: Vec<Request>,
-    ) -> Result<Vec<Result<Outcome, OperationError>>, ClusterError> {
+    ) -> Result<Vec<Result<Outcome, OperationError>>> {
         let Some(subject) = self.subject.as_ref().filter(|_| self.attribution.actor.origin.protocol != Protocol::Smb)
         else {
             return context.state.propose_all(requests).await;

@@ -15,7 +15,7 @@ use wire::v1::blocks_server::Blocks;
 use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, v1};
 
 use super::admission::{Admission, admit, admit_holder, check, check_cached, denied};
-use crate::{FileContext, IoKind, Provider, budget, principal, too_many};
+use crate::{FileContext, IoKind, Provider, Result, budget, principal, too_many};
 
 /// The most blocks in one request. The limit on the size of a message bounds their bytes.
 const BLOCKS_MAX: usize = 4096;
@@ -123,12 +123,7 @@ impl Blocks for BlocksService {
 
 /// Checks that the blocks of an upload belong to the writer's own sessions, and may still be *published*, that is, made
 /// part of a file. This keeps a client from overwriting the data of existing files.
-fn check_writable(
-    view: &View,
-    admission: &Admission,
-    writer: &Principal,
-    blocks: &[BlockId],
-) -> Result<(), ClusterError> {
+fn check_writable(view: &View, admission: &Admission, writer: &Principal, blocks: &[BlockId]) -> Result<()> {
     if admission.export.as_ref().is_some_and(|export| export.read_only) {
         return Err(OperationError::ReadOnlyExport.into());
     }
@@ -155,7 +150,7 @@ fn check_writable(
 }
 
 /// Checks that blocks belong to a client's own sessions, and are not yet part of a file.
-fn check_unpublished(view: &View, admission: &Admission, blocks: &[BlockId]) -> Result<(), ClusterError> {
+fn check_unpublished(view: &View, admission: &Admission, blocks: &[BlockId]) -> Result<()> {
     for &block in blocks {
         admission.check_session_in(view, block.session)?;
         if !view.may_be_published(block)? {
@@ -166,7 +161,7 @@ fn check_unpublished(view: &View, admission: &Admission, blocks: &[BlockId]) -> 
 }
 
 /// Checks that blocks hold data of a file that a client may read. Block IDs are sequential, so knowing one proves nothing.
-fn check_used_by(view: &View, admission: &Admission, file: &v1::BlockUse, ids: &[BlockId]) -> Result<(), ClusterError> {
+fn check_used_by(view: &View, admission: &Admission, file: &v1::BlockUse, ids: &[BlockId]) -> Result<()> {
     if file.offsets.len() != ids.len() {
         return Err(too_many("offsets", file.offsets.len()).into());
     }
@@ -195,9 +190,9 @@ pub struct Page {
 
 /// Calls `read` for each of `parts`, several at a time, until the response is full. Blocks for which it returns `None`
 /// are omitted.
-pub async fn read_until_full<F>(parts: Vec<BlockPart>, read: impl Fn(BlockPart) -> F) -> Result<Page, ClusterError>
+pub async fn read_until_full<F>(parts: Vec<BlockPart>, read: impl Fn(BlockPart) -> F) -> Result<Page>
 where
-    F: Future<Output = Result<Option<v1::StoredBlock>, ClusterError>>,
+    F: Future<Output = Result<Option<v1::StoredBlock>>>,
 {
     let mut remaining = u32::try_from(parts.len()).unwrap_or(u32::MAX);
     let mut reads = stream::iter(parts).map(read).buffered(READS_IN_FLIGHT);
@@ -232,11 +227,7 @@ pub fn block_parts(ids: Vec<v1::BlockId>, ranges: Vec<v1::BlockRange>) -> Result
 ///
 /// # Errors
 /// `StalePlacement` if the versions differ, after which the sender must fetch the group again.
-pub async fn placement_group(
-    context: &FileContext,
-    id: PgId,
-    given: PgVersion,
-) -> Result<PlacementGroup, ClusterError> {
+pub async fn placement_group(context: &FileContext, id: PgId, given: PgVersion) -> Result<PlacementGroup> {
     let known = context.state.peek(|view| Ok::<_, ClusterError>(view.placement_group(id).ok()))?;
     let group = match known.filter(|group| group.version >= given) {
         Some(group) => group,

@@ -14,7 +14,7 @@ use tokio::sync::OnceCell;
 use types::{Auditor, ErrorKind};
 use wire::{ErrorCode, Failure};
 
-use crate::{AuditContext, IoHistory, SessionCharges};
+use crate::{AuditContext, IoHistory, Result, SessionCharges};
 
 /// What a node needs to serve file system clients. A node creates one when it becomes a member of a cluster.
 pub struct FileContext {
@@ -71,7 +71,7 @@ impl FileContext {
 
     /// Fails until the first pool exists, without which blocks cannot be placed. The first success also ensures that no
     /// new session gets the ID of blocks that are already on the volumes.
-    pub async fn require_formed(&self) -> Result<(), ClusterError> {
+    pub async fn require_formed(&self) -> Result<()> {
         if self.is_formed.initialized() {
             return Ok(());
         }

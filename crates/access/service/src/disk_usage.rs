@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use cluster::ClusterError;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use namespace::{DirectoryEntry, Need, View};
 use runtime::blocking;
@@ -12,6 +11,7 @@ use types::{Attributes, ErrorKind, FileKind, Lin, Name, Subject};
 use wire::{ErrorCode, Failure, v1};
 
 use super::admission::Admission;
+use crate::Result;
 
 /// Directory entries that are read at once.
 const PAGE: usize = 256;
@@ -40,7 +40,7 @@ pub struct Walk {
 
 impl Walk {
     /// Starts a walk of the directory `root`. Fails unless the caller may list and search it.
-    pub fn start(view: View, admission: Admission, root: Lin) -> Result<Self, ClusterError> {
+    pub fn start(view: View, admission: Admission, root: Lin) -> Result<Self> {
         admission.authorize_read(&view, root, Need::List)?;
         admission.authorize(&view, root, Need::Search)?;
         let children = view.read_directory(root, None, PAGE)?.into();
@@ -63,7 +63,7 @@ impl Walk {
     }
 
     /// Advances the walk by a bounded amount of work. Returns the totals of the root's entries that are now complete.
-    fn step(&mut self) -> Result<Vec<v1::EntryUsage>, ClusterError> {
+    fn step(&mut self) -> Result<Vec<v1::EntryUsage>> {
         let mut finished = Vec::new();
         let mut cost = 0;
         while cost < STEP_COST {
@@ -91,7 +91,7 @@ impl Walk {
         Ok(finished)
     }
 
-    fn count(&mut self, lin: Lin, usage: &mut v1::EntryUsage) -> Result<(), ClusterError> {
+    fn count(&mut self, lin: Lin, usage: &mut v1::EntryUsage) -> Result<()> {
         let inode = self.view.stat(lin)?;
         match inode.kind {
             FileKind::Directory if self.may_read(lin)? => self.pending.push((lin, None)),
@@ -107,7 +107,7 @@ impl Walk {
         Ok(())
     }
 
-    fn may_read(&self, directory: Lin) -> Result<bool, ClusterError> {
+    fn may_read(&self, directory: Lin) -> Result<bool> {
         let Some(subject) = &self.subject else { return Ok(true) };
         let authorize = |need| self.view.authorize_entry(subject, directory, need);
         match authorize(Need::List).and_then(|()| authorize(Need::Search)) {

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use auth::Caller;
-use cluster::ClusterError;
 use cluster::net::Peers;
 use namespace::View;
 use tonic::Request;
 use types::{ConditionFault, ErrorKind, OperationError, Principal, Record, Stored};
 use wire::{ErrorCode, Failure, InvalidMessage, invalid_setting};
+
+use crate::Result;
 
 /// The longest name of a user or export, in bytes. It is the limit of a certificate's common name (RFC 5280, appendix
 /// A.1).
@@ -44,7 +45,7 @@ pub fn is_from_node<T>(request: &Request<T>) -> bool {
 
 /// Returns the record of type `R` with this name. If there is none, fails with the same `NotFound` error as an update
 /// of it would.
-pub fn existing<R: Record + Clone + Send + 'static>(view: &View, name: &str) -> Result<Stored<R>, ClusterError> {
+pub fn existing<R: Record + Clone + Send + 'static>(view: &View, name: &str) -> Result<Stored<R>> {
     let found = if name.contains('\0') { None } else { view.cached_record(name)? };
     found.ok_or_else(|| {
         let kind = R::KIND.to_owned();

@@ -22,7 +22,7 @@ use super::admission::{Admission, admit, admit_holder, denied};
 use super::allowances;
 use super::namespace::{CHANGES_MAX, check_changes, check_space};
 use crate::mount_losses::{self, Loss};
-use crate::{FileContext, IoKind, Origin, Provider, principal, too_many};
+use crate::{FileContext, IoKind, Origin, Provider, Result, principal, too_many};
 
 /// The most directories in one page of a list of leases. It is small because each can have 256 holders and a path of 4
 /// KiB.
@@ -129,7 +129,7 @@ impl Leases for LeasesService {
 
     async fn list(&self, request: Request<v1::ListLeasesRequest>) -> RpcResult<v1::ListLeasesResponse> {
         let after = Lin(request.into_inner().after);
-        let read = move |view: View| -> Result<Vec<_>, ClusterError> {
+        let read = move |view: View| -> Result<Vec<_>> {
             view.leases(after, LISTED_MAX)?.into_iter().map(|lease| message(&view, lease)).collect()
         };
         Ok(Response::new(v1::ListLeasesResponse { leases: self.0.context()?.state.read(read).await? }))
@@ -221,7 +221,7 @@ fn logged_requests(
     (0..).zip(changes).map(logged).collect()
 }
 
-fn message(view: &View, lease: Lease) -> Result<v1::Lease, ClusterError> {
+fn message(view: &View, lease: Lease) -> Result<v1::Lease> {
     let holder = view.session(lease.session)?;
     let holder = holder.as_ref();
     Ok(v1::Lease {

@@ -61,3 +61,6 @@ pub fn methods(context: Arc<dyn Provider<FileContext>>) -> Vec<wire::ServedMetho
     methods.extend(v1::files_server::methods(files::FilesService(context)));
     methods
 }
+
+/// A result whose error is a [`cluster::ClusterError`], unless it names another.
+type Result<T, E = cluster::ClusterError> = std::result::Result<T, E>;

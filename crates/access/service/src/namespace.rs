@@ -20,7 +20,7 @@ use wire::{ErrorCode, Failure, InvalidMessage, Numbered as _, RpcResult, v1};
 use super::admission::{Admission, admit, admit_holder, check_cached};
 use super::results::named_results;
 use super::{allowances, attribution, disk_usage, reads, sessions};
-use crate::{FileContext, IoKind, Origin, Provider, budget, principal, too_many};
+use crate::{FileContext, IoKind, Origin, Provider, Result, budget, principal, too_many};
 
 /// The most changes in one request, chosen so that they fit in one entry of the Raft log.
 pub const CHANGES_MAX: usize = 1024;
@@ -42,7 +42,7 @@ impl NamespaceService {
     async fn read_attributes_at<T: Send + 'static>(
         &self,
         snapshot: Option<u64>,
-        read: impl FnOnce(View) -> Result<T, ClusterError> + Clone + Send + Sync + 'static,
+        read: impl FnOnce(View) -> Result<T> + Clone + Send + Sync + 'static,
     ) -> Result<T, Status> {
         let state = &self.0.context()?.state;
         match snapshot {
@@ -57,7 +57,7 @@ impl NamespaceService {
     async fn read_at<T: Send + 'static>(
         &self,
         snapshot: Option<u64>,
-        read: impl FnOnce(View) -> Result<T, ClusterError> + Clone + Send + Sync + 'static,
+        read: impl FnOnce(View) -> Result<T> + Clone + Send + Sync + 'static,
     ) -> Result<T, Status> {
         let state = &self.0.context()?.state;
         let Some(snapshot) = snapshot.map(SnapshotId) else {
@@ -74,7 +74,7 @@ impl NamespaceService {
 
 /// Adapts a read of the current state for a standby cluster, whose clients must see the last completely applied backup
 /// instead of one that is partly applied. It changes nothing on other clusters.
-fn served<T>(read: impl FnOnce(View) -> Result<T, ClusterError>) -> impl FnOnce(View) -> Result<T, ClusterError> {
+fn served<T>(read: impl FnOnce(View) -> Result<T>) -> impl FnOnce(View) -> Result<T> {
     move |view| read(view.served()?)
 }
 
@@ -347,7 +347,7 @@ fn online_nodes(context: &FileContext) -> Vec<v1::NodeAddress> {
 /// Decides whether there is metadata space for changes, given `local`, the result of checking this node's own disk. A
 /// full local disk is ignored while a majority of the voters has space: the changes made through them reach this node's
 /// log anyway, and its own clients may have no other node to turn to.
-pub fn check_space(context: &FileContext, local: Result<(), ClusterError>) -> Result<(), ClusterError> {
+pub fn check_space(context: &FileContext, local: Result<()>) -> Result<()> {
     local.or_else(|full| {
         let raft = context.state.consensus.status();
         let with_space = raft.voters().filter(|voter| context.peers.liveness.has_metadata_space(*voter)).count();
@@ -388,7 +388,7 @@ pub async fn check_changes(
     admission: &Admission,
     session: SessionId,
     requests: &mut [types::Request],
-) -> Result<(), ClusterError> {
+) -> Result<()> {
     if admission.subject.is_some() {
         client_changes(requests).try_for_each(|change| check_names(change))?;
         check_unblocked(context, admission, requests).await?;
@@ -440,11 +440,7 @@ fn check_names(change: &Change) -> Result<(), Failure> {
 
 /// Refuses the changes and locks of a blocked user. [`admit_holder`] admits such a user if the session also serves
 /// others, so that the user's files can still be closed.
-async fn check_unblocked(
-    context: &FileContext,
-    admission: &Admission,
-    requests: &[types::Request],
-) -> Result<(), ClusterError> {
+async fn check_unblocked(context: &FileContext, admission: &Admission, requests: &[types::Request]) -> Result<()> {
     let needs_access = |change: &Change| change.modifies_files() || matches!(change, Change::Lock { .. });
     let Some(first) = requests.iter().find(|request| request.operation.change().is_some_and(needs_access)) else {
         return Ok(());
@@ -469,7 +465,7 @@ async fn check_lease_requests(
     admission: &Admission,
     session: SessionId,
     requests: &mut [types::Request],
-) -> Result<(), ClusterError> {
+) -> Result<()> {
     let asks = client_changes(requests).any(|change| matches!(change, Change::AcquireLeases { .. }));
     let Some(address) = admission.address.filter(|_| asks) else { return Ok(()) };
     let client = admission.client.as_ref().map(|user| user.name.clone());

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use types::{ErrorKind, Operation, Outcome, Principal, SessionId};
 use wire::{ErrorCode, Failure};
 
-use crate::FileContext;
+use crate::{FileContext, Result};
 
 /// The shortest time between two searches for ended sessions. It bounds the work that a user at the limit causes by
 /// retrying.
@@ -37,7 +37,7 @@ impl SessionCharges {
         self.charges.lock().remove(&session);
     }
 
-    async fn release_ended(&self, context: &FileContext) -> Result<(), ClusterError> {
+    async fn release_ended(&self, context: &FileContext) -> Result<()> {
         let mut released = self.released.lock().await;
         let now = context.clock.now();
         if released.is_some_and(|released| now < released + RELEASE_INTERVAL) {
@@ -55,7 +55,7 @@ impl SessionCharges {
         Ok(())
     }
 
-    async fn charge(&self, context: &FileContext, allowance: &Allowance) -> Result<Charge, ClusterError> {
+    async fn charge(&self, context: &FileContext, allowance: &Allowance) -> Result<Charge> {
         if let Ok(charge) = allowance.sessions.charge(1) {
             return Ok(charge);
         }
@@ -74,7 +74,7 @@ pub async fn open(
     allowance: Option<Arc<Allowance>>,
     owner: Principal,
     label: String,
-) -> Result<Outcome, ClusterError> {
+) -> Result<Outcome> {
     let state = context.state.clone();
     // The label appears in errors, warnings and lists.
     let label = label.replace(types::is_deceptive, "?");

@@ -11,6 +11,7 @@ use wire::v1::describe_result::Result as Described;
 use wire::{Failure, v1};
 
 use super::admission::Admission;
+use crate::Result;
 
 /// The most extents that a `Describe` result includes for one file. That covers most files; the client lists the rest
 /// separately.
@@ -20,12 +21,7 @@ const DESCRIBE_EXTENTS_MAX: usize = 256;
 const RESPONSE_BYTES: usize = 4 << 20;
 
 /// Resolves `names` from `start` and returns the attributes at each step. Stops early at a non-directory.
-pub fn walk(
-    view: &View,
-    admission: &Admission,
-    start: Lin,
-    names: &[Name],
-) -> Result<Vec<v1::Attributes>, ClusterError> {
+pub fn walk(view: &View, admission: &Admission, start: Lin, names: &[Name]) -> Result<Vec<v1::Attributes>> {
     let subject = admission.subject.as_ref();
     admission.authorize_read(view, start, Need::Attributes)?;
     let mut at = view.stat(start)?;
@@ -54,7 +50,7 @@ fn has_other_leased_link(inode: &Attributes) -> bool {
 
 /// Returns the parent directory and name of each hard link to an inode. A caller that is confined to an export, given
 /// as `subject`, sees only those in directories that it may list.
-pub fn links(view: &View, subject: Option<&Subject>, lin: Lin) -> Result<Vec<(Lin, Name)>, ClusterError> {
+pub fn links(view: &View, subject: Option<&Subject>, lin: Lin) -> Result<Vec<(Lin, Name)>> {
     let Some(subject) = subject else { return Ok(view.links(lin)?) };
     view.authorize(subject, lin, Need::Attributes)?;
     let mut visible = Vec::new();
@@ -70,7 +66,7 @@ pub fn links(view: &View, subject: Option<&Subject>, lin: Lin) -> Result<Vec<(Li
 /// Returns the tightest quota that applies to a directory in the form of file system statistics, for `df`, or `None` if
 /// there is no quota. A quota on a directory above the caller's export is reported as one on the export's root, which
 /// hides that directory.
-pub fn quota(view: &View, admission: &Admission, directory: Lin) -> Result<Option<v1::StatFsResponse>, ClusterError> {
+pub fn quota(view: &View, admission: &Admission, directory: Lin) -> Result<Option<v1::StatFsResponse>> {
     admission.authorize(view, directory, Need::Attributes)?;
     let Some(mut quota) = view.tightest_quota(directory)? else { return Ok(None) };
     if let (Some(subject), Account::Directory(lin)) = (&admission.subject, &mut quota.account)
@@ -97,11 +93,7 @@ fn quota_stats(quota: &Quota) -> v1::StatFsResponse {
 
 /// Describes the requested inodes in order until the response is full. An inode that is missing or denied gets an error
 /// of its own, and does not fail the others.
-pub fn describe(
-    view: &View,
-    admission: &Admission,
-    request: &v1::DescribeRequest,
-) -> Result<v1::DescribeResponse, ClusterError> {
+pub fn describe(view: &View, admission: &Admission, request: &v1::DescribeRequest) -> Result<v1::DescribeResponse> {
     let mut results = Vec::new();
     let mut length = 0;
     let mut after = Some(&request.xattrs_after).filter(|name| !name.is_empty());
@@ -133,7 +125,7 @@ fn inode(
     request: &v1::DescribeRequest,
     after: Option<&Bytes>,
     bytes_max: usize,
-) -> Result<v1::Inode, ClusterError> {
+) -> Result<v1::Inode> {
     let file = view.file(lin)?;
     let has_data = request.with_content && file.attributes.kind == FileKind::File;
     let need = if has_data { Need::Read } else { Need::Attributes };
@@ -185,7 +177,7 @@ pub fn directory(
     request: &v1::ReadDirectoryRequest,
     after: Option<&Name>,
     limit: usize,
-) -> Result<v1::ReadDirectoryResponse, ClusterError> {
+) -> Result<v1::ReadDirectoryResponse> {
     admission.authorize_read(view, Lin(request.lin), Need::List)?;
     // Read one extra entry to learn whether more follow.
     let mut found = view.read_directory(Lin(request.lin), after, limit + 1)?;
@@ -199,7 +191,7 @@ pub fn directory(
         let kind = wire::Numbered::number(entry.kind);
         Ok(v1::DirectoryEntry { name: entry.name.to_bytes(), lin: entry.lin.0, kind, attributes })
     };
-    let entries = found.into_iter().map(entry).collect::<Result<_, ClusterError>>()?;
+    let entries = found.into_iter().map(entry).collect::<Result<_>>()?;
     admission.check_leases(view, linked_elsewhere)?;
     Ok(v1::ReadDirectoryResponse { entries, more })
 }
