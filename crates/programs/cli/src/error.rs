@@ -14,6 +14,9 @@ use wire::ErrorCode;
 
 use crate::exit::{Exit, Signal};
 
+/// A result whose error is a [`CliError`], unless it names another.
+pub type Result<T, E = CliError> = std::result::Result<T, E>;
+
 /// An error that fails a command.
 #[derive(Debug, Error)]
 pub enum CliError {

@@ -14,7 +14,7 @@ use runtime::{Tasks, blocking};
 use types::{FileKind, Lin, Name, SnapshotId};
 use wire::Failure;
 
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::ui::progress::Progress;
 
 /// Files read concurrently.
@@ -76,7 +76,7 @@ impl Download {
     }
 
     /// Copies a file or directory tree to `path`, relative to the target.
-    pub async fn run(mut self, lin: Lin, path: RelativePath) -> Result<DownloadReport, CliError> {
+    pub async fn run(mut self, lin: Lin, path: RelativePath) -> Result<DownloadReport> {
         let inode = self.ends.client.describe(lin, ALL_PARTS, self.ends.snapshot).await?;
         let mut stack = Vec::new();
         stack.extend(self.copy_inode(path, inode).await?);
@@ -104,11 +104,7 @@ impl Download {
     }
 
     /// Copies the entries of a directory and returns its subdirectories.
-    async fn directory(
-        &mut self,
-        path: &RelativePath,
-        mut listing: Listing,
-    ) -> Result<Vec<(RelativePath, Lin)>, CliError> {
+    async fn directory(&mut self, path: &RelativePath, mut listing: Listing) -> Result<Vec<(RelativePath, Lin)>> {
         let mut subdirectories = Vec::new();
         loop {
             let page = listing.finish().await??;
@@ -133,7 +129,7 @@ impl Download {
 
     /// Creates the local file for an inode. Returns a directory so that the caller can descend into it. An error is
     /// either fatal or means that this directory could not be created.
-    async fn copy_inode(&mut self, path: RelativePath, inode: Inode) -> Result<Option<(RelativePath, Lin)>, CliError> {
+    async fn copy_inode(&mut self, path: RelativePath, inode: Inode) -> Result<Option<(RelativePath, Lin)>> {
         let lin = inode.attributes.lin;
         let metadata = metadata(&inode);
         if inode.attributes.kind != FileKind::Directory && inode.attributes.nlink > 1 {
@@ -180,7 +176,7 @@ impl Download {
         path: &RelativePath,
         result: Result<Warnings, TargetError>,
         count: impl FnOnce(&mut Counts),
-    ) -> Result<(), CliError> {
+    ) -> Result<()> {
         match result {
             Ok(warnings) => {
                 self.report.warnings.add(warnings);
@@ -192,7 +188,7 @@ impl Download {
         }
     }
 
-    async fn file(&mut self, path: RelativePath, inode: Inode, metadata: Metadata) -> Result<(), CliError> {
+    async fn file(&mut self, path: RelativePath, inode: Inode, metadata: Metadata) -> Result<()> {
         while self.in_flight.len() >= IN_FLIGHT {
             self.wait_for_oldest().await?;
         }
@@ -208,7 +204,7 @@ impl Download {
         Ok(())
     }
 
-    async fn wait_for_oldest(&mut self) -> Result<(), CliError> {
+    async fn wait_for_oldest(&mut self) -> Result<()> {
         let Some((path, pending)) = self.in_flight.pop_front() else { return Ok(()) };
         match pending.finish().await? {
             Ok((warnings, bytes)) => {
@@ -222,7 +218,7 @@ impl Download {
         Ok(())
     }
 
-    async fn create_links(&mut self) -> Result<(), CliError> {
+    async fn create_links(&mut self) -> Result<()> {
         for (first, path) in std::mem::take(&mut self.links) {
             let result = self.write(&path, move |target, at| target.link(&first, at)).await;
             self.record(&path, result.map(|()| Warnings::default()), |copied| copied.hard_links += 1)?;
@@ -230,7 +226,7 @@ impl Download {
         Ok(())
     }
 
-    async fn finish_directories(&mut self) -> Result<(), CliError> {
+    async fn finish_directories(&mut self) -> Result<()> {
         while let Some((path, metadata)) = self.directories.pop() {
             match self.write(&path, move |target, at| target.finish_directory(at, &metadata)).await {
                 Ok(warnings) => {
@@ -243,7 +239,7 @@ impl Download {
         Ok(())
     }
 
-    fn handle_error(&mut self, path: &RelativePath, error: CliError) -> Result<(), CliError> {
+    fn handle_error(&mut self, path: &RelativePath, error: CliError) -> Result<()> {
         if !error.is_per_file() {
             return Err(error);
         }
@@ -270,7 +266,7 @@ struct Page {
 }
 
 /// A file copy in flight. Yields the metadata warnings and the file size.
-type PendingCopy = Pending<Result<(Warnings, u64), CliError>>;
+type PendingCopy = Pending<Result<(Warnings, u64)>>;
 
 type Listing = Pending<Result<Page, ClientError>>;
 
@@ -292,7 +288,7 @@ impl Endpoints {
         path: RelativePath,
         inode: Inode,
         metadata: Metadata,
-    ) -> Result<(Warnings, u64), CliError> {
+    ) -> Result<(Warnings, u64)> {
         let mut reader = self.client.read_inode(inode, self.snapshot)?;
         let size = reader.size();
         let creator = Arc::clone(&self);

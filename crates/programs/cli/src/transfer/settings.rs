@@ -6,7 +6,7 @@ use bytes::Bytes;
 use client::{Client, FilePath, LastLink};
 use types::{ErrorKind, Lin, Name};
 
-use crate::error::CliError;
+use crate::error::Result;
 
 /// The most settings that a description names.
 const NAMED_MAX: usize = 10;
@@ -22,7 +22,7 @@ struct Setting {
 
 impl Settings {
     /// Reads them. The clients of an export may not.
-    pub async fn list(client: &Client) -> Result<Self, CliError> {
+    pub async fn list(client: &Client) -> Result<Self> {
         let new = |path: Bytes, description: String| Some(Setting { path: FilePath::new(path).ok()?, description });
         let exports = client.exports().await?.into_iter();
         let mut all =
@@ -33,7 +33,7 @@ impl Settings {
     }
 
     /// Describes those on the directory `lin`, which is called `name`, and beneath it. Returns `None` if there are none.
-    pub async fn describe(&self, client: &Client, name: &Name, lin: Lin) -> Result<Option<String>, CliError> {
+    pub async fn describe(&self, client: &Client, name: &Name, lin: Lin) -> Result<Option<String>> {
         let affected = self.affected(client, name, lin).await?;
         let named = Vec::from_iter(affected.iter().take(NAMED_MAX).map(String::as_str)).join(", ");
         Ok(match affected.len().saturating_sub(NAMED_MAX) {
@@ -44,7 +44,7 @@ impl Settings {
     }
 
     /// Compares LINs, because the user's path may lead through symbolic links.
-    async fn affected(&self, client: &Client, name: &Name, directory: Lin) -> Result<Vec<String>, CliError> {
+    async fn affected(&self, client: &Client, name: &Name, directory: Lin) -> Result<Vec<String>> {
         let mut lins = BTreeMap::<Vec<u8>, Option<Lin>>::new();
         let mut affected = Vec::new();
         for Setting { path, description } in &self.0 {

@@ -13,7 +13,7 @@ use crate::commands::examples;
 use crate::commands::files::mount::is_in_mount;
 use crate::commands::protection::settings;
 use crate::commands::protection::tiering_keys::TieringKeyOptions;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, Output, warn};
 
@@ -92,7 +92,7 @@ pub struct Flags {
     tiering_keys: TieringKeyOptions,
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = &invocation.connect().await?;
     let output = &mut invocation.output;
     let policy = match command {
@@ -126,7 +126,7 @@ fn warn_about_removed_paths(before: &[String], spec: &PolicySpec, output: &Outpu
 
 impl Flags {
     /// Returns `spec` with the given flags applied, after granting the keys that its tiering needs.
-    async fn apply_to(mut self, mut spec: PolicySpec, client: &Client, format: Format) -> Result<PolicySpec, CliError> {
+    async fn apply_to(mut self, mut spec: PolicySpec, client: &Client, format: Format) -> Result<PolicySpec> {
         if !self.site.is_empty() {
             spec.sites = site_ids(client, &self.site).await?;
         }
@@ -145,7 +145,7 @@ impl Flags {
 }
 
 /// Catches a mistyped path now rather than at the first backup.
-pub async fn check_root(client: &Client, path: &str) -> Result<(), CliError> {
+pub async fn check_root(client: &Client, path: &str) -> Result<()> {
     let Err(error) = client.resolve(&FilePath::new(path.to_owned())?, LastLink::Keep, None).await else {
         return Ok(());
     };
@@ -155,7 +155,7 @@ pub async fn check_root(client: &Client, path: &str) -> Result<(), CliError> {
     Err(error.into())
 }
 
-fn read_patterns(file: &Path) -> Result<Vec<Pattern>, CliError> {
+fn read_patterns(file: &Path) -> Result<Vec<Pattern>> {
     let text = std::fs::read_to_string(file).map_err(|source| CliError::local("read", file, source))?;
     let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
     let invalid = |number: u64, reason| CliError::usage(format!("{}:{number}: {reason}", file.display()));
@@ -163,7 +163,7 @@ fn read_patterns(file: &Path) -> Result<Vec<Pattern>, CliError> {
 }
 
 /// Finds sites by name.
-pub async fn site_ids(client: &Client, names: &[String]) -> Result<Vec<SiteId>, CliError> {
+pub async fn site_ids(client: &Client, names: &[String]) -> Result<Vec<SiteId>> {
     let mut ids = Vec::new();
     for name in names {
         ids.push(client.get_site(name).await?.id);
@@ -181,7 +181,7 @@ pub fn site_name(id: SiteId, sites: &[Site]) -> String {
     sites.iter().find(|site| site.id == id).map_or_else(|| id.to_string(), |site| site.name.clone())
 }
 
-async fn list(client: &Client, only: Option<&str>, output: &mut Output) -> Result<(), CliError> {
+async fn list(client: &Client, only: Option<&str>, output: &mut Output) -> Result<()> {
     let rows = rows(client, only).await?;
     let rows: Vec<_> = rows.into_iter().map(|(cells, fields)| (cells, Value::from_iter(fields))).collect();
     output.table(&[&["NAME"][..], &status::COLUMNS, &["SITE", "PATHS"]].concat(), &rows)?;
@@ -192,14 +192,14 @@ async fn list(client: &Client, only: Option<&str>, output: &mut Output) -> Resul
     Ok(())
 }
 
-async fn show(client: &Client, name: &str, output: &mut Output) -> Result<(), CliError> {
+async fn show(client: &Client, name: &str, output: &mut Output) -> Result<()> {
     let missing = || CliError::NotFound { what: "policy", name: name.to_owned() };
     let (_, fields) = rows(client, Some(name)).await?.pop().ok_or_else(missing)?;
     settings::show(fields, output)
 }
 
 /// Returns the table cells and fields of each policy, or of the named one.
-async fn rows(client: &Client, only: Option<&str>) -> Result<Vec<(Vec<String>, settings::Fields)>, CliError> {
+async fn rows(client: &Client, only: Option<&str>) -> Result<Vec<(Vec<String>, settings::Fields)>> {
     let policies = client.policies().await?;
     let sites = client.sites().await?;
     let statuses = client.schedule_status().await?.policies;

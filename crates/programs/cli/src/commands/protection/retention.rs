@@ -7,7 +7,7 @@ use types::Site;
 use wire::v1;
 use wire::v1::edit_backup_request::Edit;
 
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::ui::output::Output;
 
 /// Selects backups at one site.
@@ -22,7 +22,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    pub async fn edit(self, edit: Edit, client: &Client, output: &mut Output) -> Result<(), CliError> {
+    pub async fn edit(self, edit: Edit, client: &Client, output: &mut Output) -> Result<()> {
         let site = self.site(client).await?;
         let (state, note) = match edit {
             Edit::Hold => ("held", ""),
@@ -41,7 +41,7 @@ impl Selection {
         Ok(())
     }
 
-    async fn site(&self, client: &Client) -> Result<Site, CliError> {
+    async fn site(&self, client: &Client) -> Result<Site> {
         if let Some(name) = &self.site {
             return Ok(client.get_site(name).await?);
         }

@@ -5,7 +5,7 @@ use policy::{PolicyPatch, SchedulePatch, Setting};
 use serde_json::{Value, json};
 use types::{PolicySpec, SnapshotSchedule};
 
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::ui::output::Output;
 use crate::ui::text;
 
@@ -46,7 +46,7 @@ pub fn is_set(value: &Value) -> bool {
 }
 
 /// Prints the fields that are set, one per line, or all as JSON.
-pub fn show(fields: Fields, output: &mut Output) -> Result<(), CliError> {
+pub fn show(fields: Fields, output: &mut Output) -> Result<()> {
     let line = |(name, value): &(&str, Value)| {
         let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let value = match (*name, value.as_u64(), value.as_array()) {
@@ -68,7 +68,7 @@ pub fn clearable<S>(settings: &[Setting<S>], required: &str) -> PossibleValuesPa
 }
 
 /// Resets the settings that `--clear` names.
-pub fn clear<S>(settings: &[Setting<S>], flags: &[String], spec: &mut S) -> Result<(), CliError> {
+pub fn clear<S>(settings: &[Setting<S>], flags: &[String], spec: &mut S) -> Result<()> {
     let is_named = |key: &str| {
         flags.iter().any(|flag| flag.replace('-', "_") == key || flag == RETENTION && RETENTION_RULES.contains(&key))
     };

@@ -13,7 +13,7 @@ use wire::v1;
 
 use crate::commands::recovery::repo::kit::{key_objects, open_registered};
 use crate::commands::recovery::repo::open::read_kit;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::ui::output::{Format, notify, warn};
 use crate::ui::passphrase::{PassphraseSource, Prompt};
 
@@ -40,7 +40,7 @@ pub struct TieringKeyOptions {
 
 impl TieringKeyOptions {
     /// Grants the keys of what is backed up of a policy's files, if it tiers. Its later backups grant their own.
-    pub async fn grant_for(&self, spec: &PolicySpec, client: &Client, format: Format) -> Result<(), CliError> {
+    pub async fn grant_for(&self, spec: &PolicySpec, client: &Client, format: Format) -> Result<()> {
         if !spec.tiers() {
             return Ok(());
         }
@@ -54,7 +54,7 @@ impl TieringKeyOptions {
     }
 
     /// Returns the sites that the given kits are for.
-    pub async fn sites_of_kits(&self, client: &Client) -> Result<Vec<SiteId>, CliError> {
+    pub async fn sites_of_kits(&self, client: &Client) -> Result<Vec<SiteId>> {
         let kits = self.kit.iter().map(|file| read_kit(file)).collect::<Result<Vec<_>, _>>()?;
         let mut sites = client.sites().await?;
         sites.retain(|site| kits.iter().any(|kit| kit.repository == site.repository));
@@ -63,13 +63,7 @@ impl TieringKeyOptions {
 
     /// Grants the keys that are missing at `sites`. One site is enough, so failing to unlock another is only a warning.
     /// So is a site that cannot be read, which the job or policy reports if it matters.
-    pub async fn grant(
-        &self,
-        sites: &[SiteId],
-        needed: &Needed,
-        client: &Client,
-        format: Format,
-    ) -> Result<(), CliError> {
+    pub async fn grant(&self, sites: &[SiteId], needed: &Needed, client: &Client, format: Format) -> Result<()> {
         let mut has_any = false;
         let mut failures = Vec::new();
         for site in client.sites().await?.iter().filter(|site| sites.contains(&site.id)) {
@@ -100,7 +94,7 @@ impl TieringKeyOptions {
         fatal.map_or(Ok(()), Err)
     }
 
-    async fn unlock(&self, site: &Site, client: &Client, format: Format) -> Result<PrivateKey, CliError> {
+    async fn unlock(&self, site: &Site, client: &Client, format: Format) -> Result<PrivateKey> {
         for file in &self.kit {
             let kit = read_kit(file)?;
             if kit.repository == site.repository {
@@ -119,7 +113,7 @@ impl TieringKeyOptions {
     }
 }
 
-async fn missing_keys(site: &Site, needed: &Needed, client: &Client) -> Result<Vec<SlotKey>, CliError> {
+async fn missing_keys(site: &Site, needed: &Needed, client: &Client) -> Result<Vec<SlotKey>> {
     let request = v1::ListMissingKeysRequest {
         site: site.id.0,
         lins: needed.roots.iter().map(|lin| lin.0).collect(),
@@ -137,7 +131,7 @@ async fn send(
     public: &[u8; 32],
     client: &Client,
     format: Format,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let seed = Seed::from_os();
     for batch in missing.chunks(BATCH) {
         let mut keys = Vec::new();

@@ -11,7 +11,7 @@ use types::Timestamp;
 
 use super::restore::{date_line, date_value};
 use super::thaw;
-use crate::error::CliError;
+use crate::error::Result;
 use crate::ui::output::{Output, warn};
 use crate::ui::summary::counts_line;
 use crate::ui::text;
@@ -36,7 +36,7 @@ impl DryRun {
         estimate: Estimate,
         backup: &Backup,
         output: &mut Output,
-    ) -> Result<(), CliError> {
+    ) -> Result<()> {
         let Summary { restored, link_groups, requests, bytes_fetched, unreadable, .. } = summary;
         let Counts { directories, files, symlinks, special_files, bytes, .. } = restored;
         for path in unreadable {

@@ -19,7 +19,7 @@ use super::dry_run::DryRun;
 use super::thaw::{DownloadOptions, keep_thawed, thaw};
 use crate::commands::recovery::repo::kits::{Copies, Opened, find_copies, label};
 use crate::commands::recovery::repo::open::{BackupOptions, RecoveryPoint, warn_about_damage};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, notify, warn};
 use crate::ui::progress::Progress;
@@ -80,7 +80,7 @@ pub struct Arguments {
     target: PathBuf,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let wanted =
         arguments.source.for_path(arguments.path.as_deref().map(OsStrExt::as_bytes)).partial(arguments.partial);
     let Copies { sources, opened } = Box::pin(find_copies(&wanted, &invocation.output)).await?;
@@ -143,12 +143,7 @@ fn suggest_rebuild(error: CliError) -> CliError {
 }
 
 /// Restores from one repository. The others of `all` supply the blocks that it has lost.
-async fn restore(
-    arguments: Arguments,
-    all: &[Opened],
-    spool: &Spool,
-    invocation: &mut Invocation,
-) -> Result<(), CliError> {
+async fn restore(arguments: Arguments, all: &[Opened], spool: &Spool, invocation: &mut Invocation) -> Result<()> {
     let prices = arguments.prices.as_deref().map(crate::prices::read).transpose()?;
     let clock = Clock::real();
     let site = arguments.source.repository.site().await?;
@@ -247,7 +242,7 @@ async fn thaw_and_run(
     site: &Site,
     has_fallbacks: bool,
     output: &Output,
-) -> Result<Report, CliError> {
+) -> Result<Report> {
     let mut report = Report::default();
     for pass in 0..THAWS_MAX {
         let existing = if arguments.overwrite || pass > 0 { Existing::Overwrite } else { Existing::Reject };
@@ -276,7 +271,7 @@ async fn rebuild_tables(
     repository: Repository<Listed>,
     dir: PathBuf,
     invocation: &Invocation,
-) -> Result<Repository<Listed>, CliError> {
+) -> Result<Repository<Listed>> {
     let options = RebuildOptions { files: Files::real(), seed: Seed::from_os(), dir };
     let (repository, results) = repository.rebuild(&options).await?;
     for Rebuilt { epoch, runs, failure } in results {
@@ -294,7 +289,7 @@ async fn rebuild_tables(
 
 /// Maps a report to an error. Failures caused only by repository damage get their own exit code, because retrying
 /// cannot help.
-pub fn outcome(report: &Report, if_partial: &'static str) -> Result<(), CliError> {
+pub fn outcome(report: &Report, if_partial: &'static str) -> Result<()> {
     match report.failed {
         _ if report.archived > 0 => {
             Err(CliError::Archived { failed: report.archived, objects: report.archived_objects.len() })
@@ -341,7 +336,7 @@ pub fn date_value(backup: &Backup) -> Value {
     json!({ "backup": backup.info().epoch, "interval": interval, "time": text::exact_time(backup.info().snapshot_time) })
 }
 
-fn show_report(report: &Report, backup: &Backup, total: &Requests, output: &mut Output) -> Result<(), CliError> {
+fn show_report(report: &Report, backup: &Backup, total: &Requests, output: &mut Output) -> Result<()> {
     let mut line = format!("restored {} {}", counts_line(report.restored), date_line(backup));
     if report.files_kept > 0 || report.bytes_kept > 0 {
         let mut kept = text::nonzero_counts(&[(report.files_kept, "file", "files")]);

@@ -10,7 +10,7 @@ use runtime::Clock;
 use site::{Site, ThawTier};
 use wire::v1;
 
-use crate::error::CliError;
+use crate::error::Result;
 use crate::ui::output::{Output, notify};
 use crate::ui::text;
 
@@ -55,7 +55,7 @@ pub enum ArchivedJournal {
 }
 
 /// Thaws those of `objects` that are archived, and waits for them.
-pub async fn thaw(site: &Site, objects: Objects, tier: ThawTier, output: &Output) -> Result<(), CliError> {
+pub async fn thaw(site: &Site, objects: Objects, tier: ThawTier, output: &Output) -> Result<()> {
     let format = output.format();
     let report = |left: &Objects| {
         let line = format!(

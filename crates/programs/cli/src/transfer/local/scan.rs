@@ -14,7 +14,7 @@ use types::{Name, NewInode};
 
 use super::long_path::with_short_path;
 use super::source::{self, FileId, LocalInode};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 
 /// Batches that wait for the upload. Each may hold up to 2 MiB of file data.
 const QUEUE_CAPACITY: usize = 32;
@@ -54,7 +54,7 @@ pub struct ScannedEntry {
     pub directory: usize,
     pub name: Name,
     pub path: PathBuf,
-    pub result: Result<LocalInode, CliError>,
+    pub result: Result<LocalInode>,
 }
 
 /// Hard-linked files seen so far, so that their contents are read only once.
@@ -111,7 +111,7 @@ fn scan_one(
 }
 
 /// Returns the entry names sorted, so that uploads are deterministic.
-fn names(path: &Path) -> Result<Vec<OsString>, CliError> {
+fn names(path: &Path) -> Result<Vec<OsString>> {
     let failed = |error| CliError::local("list", path, error);
     let entries = with_short_path(path, Path::read_dir).map_err(failed)?;
     let mut names = entries.map(|entry| Ok(entry?.file_name())).collect::<Result<Vec<_>, _>>().map_err(failed)?;
@@ -119,7 +119,7 @@ fn names(path: &Path) -> Result<Vec<OsString>, CliError> {
     Ok(names)
 }
 
-fn load(path: &Path, seen_files: &SeenFiles, is_needed: impl Fn(&NewInode) -> bool) -> Result<LocalInode, CliError> {
+fn load(path: &Path, seen_files: &SeenFiles, is_needed: impl Fn(&NewInode) -> bool) -> Result<LocalInode> {
     let mut inode = source::inspect(path)?;
     if inode.link_id.is_none_or(|id| seen_files.lock().insert(id)) && is_needed(&inode.inode) {
         source::read(path, &mut inode)?;

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use types::{Content, Device, FileKind, NewInode, Timestamp};
 
 use super::long_path::with_short_path;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::ui::streams::StandardInput;
 
 /// Bytes per read.
@@ -27,7 +27,7 @@ const QUEUE_CAPACITY: usize = 4;
 pub type FileId = (u64, u64);
 
 /// A stream of file contents.
-pub type Pieces = mpsc::Receiver<Result<Piece, CliError>>;
+pub type Pieces = mpsc::Receiver<Result<Piece>>;
 
 /// A local file of any type.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub enum Body {
 }
 
 /// Reads the metadata of a file without following symbolic links.
-pub fn inspect(path: &Path) -> Result<LocalInode, CliError> {
+pub fn inspect(path: &Path) -> Result<LocalInode> {
     let metadata =
         with_short_path(path, Path::symlink_metadata).map_err(|error| CliError::local("read", path, error))?;
     let kind = match FileType::from_raw_mode(metadata.mode()) {
@@ -72,7 +72,7 @@ pub fn inspect(path: &Path) -> Result<LocalInode, CliError> {
 }
 
 /// Buffers the contents of a small file, or marks a large one for streaming.
-pub fn read(path: &Path, inode: &mut LocalInode) -> Result<(), CliError> {
+pub fn read(path: &Path, inode: &mut LocalInode) -> Result<()> {
     if inode.inode.kind != FileKind::File || inode.inode.size == 0 {
         return Ok(());
     }
@@ -91,7 +91,7 @@ pub fn read(path: &Path, inode: &mut LocalInode) -> Result<(), CliError> {
 }
 
 /// Fails if a regular file cannot be opened.
-pub fn check_readable(path: &Path) -> Result<(), CliError> {
+pub fn check_readable(path: &Path) -> Result<()> {
     LocalFile::open(path).map(drop)
 }
 
@@ -159,7 +159,7 @@ pub fn read_stream(tasks: &Tasks) -> Pieces {
     receiver
 }
 
-fn new_inode(path: &Path, kind: FileKind, metadata: &Metadata) -> Result<NewInode, CliError> {
+fn new_inode(path: &Path, kind: FileKind, metadata: &Metadata) -> Result<NewInode> {
     let target = match kind {
         FileKind::Symlink => {
             let target = with_short_path(path, Path::read_link)
@@ -191,7 +191,7 @@ fn time(seconds: i64, nanoseconds: i64) -> Timestamp {
 
 /// Reads extended attributes without following symbolic links. Skips those removed concurrently, and returns none if
 /// the file system does not support them.
-fn xattrs(path: &Path) -> Result<Vec<(Bytes, Bytes)>, CliError> {
+fn xattrs(path: &Path) -> Result<Vec<(Bytes, Bytes)>> {
     let failed = |error| CliError::local("read the extended attributes of", path, error);
     let names = match with_short_path(path, |path| xattr::list(path)) {
         Err(error) if error.raw_os_error() == Some(Errno::OPNOTSUPP.raw_os_error()) => return Ok(Vec::new()),
@@ -214,7 +214,7 @@ struct LocalFile {
 }
 
 impl LocalFile {
-    fn open(path: &Path) -> Result<Self, CliError> {
+    fn open(path: &Path) -> Result<Self> {
         // The file may have been replaced by a symlink or FIFO since `lstat`: do not follow or block.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NOCTTY | OFlags::NONBLOCK;
         let handle = with_short_path(path, |path| Ok(rustix::fs::open(path, flags, Mode::empty())?))
@@ -223,7 +223,7 @@ impl LocalFile {
     }
 
     /// Calls `emit` with the data in the first `size` bytes, skipping holes.
-    fn pieces(&self, size: u64, mut emit: impl FnMut(Piece) -> Result<(), CliError>) -> Result<(), CliError> {
+    fn pieces(&self, size: u64, mut emit: impl FnMut(Piece) -> Result<()>) -> Result<()> {
         let mut position = 0;
         while let Some((begin, end)) = self.next_data(position, size)? {
             position = begin;
@@ -243,7 +243,7 @@ impl LocalFile {
     }
 
     /// Returns the next data range, using `SEEK_DATA` and `SEEK_HOLE`.
-    fn next_data(&self, position: u64, size: u64) -> Result<Option<(u64, u64)>, CliError> {
+    fn next_data(&self, position: u64, size: u64) -> Result<Option<(u64, u64)>> {
         if position >= size {
             return Ok(None);
         }
@@ -258,7 +258,7 @@ impl LocalFile {
         Ok(Some((begin, end)))
     }
 
-    fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, CliError> {
+    fn read_at(&self, offset: u64, length: usize) -> Result<Bytes> {
         let mut buffer = vec![0; length];
         let read = runtime::read_up_to(&self.handle, offset, &mut buffer);
         buffer.truncate(read.map_err(|error| CliError::local("read", &self.path, error))?);

@@ -6,7 +6,7 @@ use client::{Parts, Session, metadata_changes};
 use types::{AttributeChanges, Change, Create, ErrorKind, FileKind, Lin, Name, NewInode, Outcome};
 
 use super::tally::Tally;
-use crate::error::CliError;
+use crate::error::Result;
 use crate::transfer::Inheritance;
 
 /// A directory that exists in the cluster and has yet to be filled.
@@ -30,11 +30,7 @@ pub struct NewDirectory {
 }
 
 /// Creates directories in one request. Existing directories are reused and their metadata is updated.
-pub async fn create_all(
-    session: &Session,
-    new: Vec<NewDirectory>,
-    tally: &mut Tally,
-) -> Result<Vec<Directory>, CliError> {
+pub async fn create_all(session: &Session, new: Vec<NewDirectory>, tally: &mut Tally) -> Result<Vec<Directory>> {
     // Without privileges, a directory must stay writable until it is filled.
     let owner_bits = if is_unprivileged(session) { 0o700 } else { 0 };
     let create = |NewDirectory { parent, name, inode, inheritance, .. }: &NewDirectory| {
@@ -70,11 +66,7 @@ pub fn is_unprivileged(session: &Session) -> bool {
 }
 
 /// Reuses the existing directory with this name. Returns `None` if the name belongs to another type of file.
-async fn reuse(
-    session: &Session,
-    new: &NewDirectory,
-    tally: &mut Tally,
-) -> Result<Option<(Lin, Inheritance)>, CliError> {
+async fn reuse(session: &Session, new: &NewDirectory, tally: &mut Tally) -> Result<Option<(Lin, Inheritance)>> {
     let NewDirectory { path, parent, name, inode, .. } = new;
     let steps = session.client().lookup(*parent, std::slice::from_ref(name), None).await?;
     let Some(found) = steps.last().filter(|found| found.kind == FileKind::Directory && found.lin != *parent) else {
@@ -93,7 +85,7 @@ pub async fn update_metadata(
     lin: Lin,
     inode: &NewInode,
     tally: &mut Tally,
-) -> Result<Inheritance, CliError> {
+) -> Result<Inheritance> {
     let parts = Parts { xattrs: true, content: false };
     let current = session.client().describe(lin, parts, None).await?;
     let inheritance = Inheritance::of(&current);
@@ -112,11 +104,7 @@ pub async fn update_metadata(
 }
 
 /// Sets directory times, which were changed by creating entries.
-pub async fn set_times(
-    session: &Session,
-    times: Vec<(Lin, AttributeChanges)>,
-    tally: &mut Tally,
-) -> Result<(), CliError> {
+pub async fn set_times(session: &Session, times: Vec<(Lin, AttributeChanges)>, tally: &mut Tally) -> Result<()> {
     let set = |(lin, changes): &(Lin, AttributeChanges)| Change::SetAttributes { lin: *lin, changes: changes.clone() };
     let results = session.execute(times.iter().map(set).collect()).await?;
     for ((lin, _), result) in times.iter().zip(results) {

@@ -4,7 +4,7 @@ use client::{ClientError, Session};
 use runtime::Tasks;
 use types::{Attributes, Create};
 
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::transfer::local::source::Pieces;
 use crate::ui::progress::Progress;
 
@@ -15,7 +15,7 @@ pub async fn write_stream(
     mut pieces: Pieces,
     target: Create,
     progress: &Progress,
-) -> Result<Attributes, CliError> {
+) -> Result<Attributes> {
     let size = target.inode.size;
     let mut writer = session.write_file(target);
     let shutdown = tasks.shutdown();

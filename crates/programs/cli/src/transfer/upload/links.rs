@@ -6,7 +6,7 @@ use client::{CHANGES_MAX, Session};
 use types::{AttributeChanges, Change, ErrorKind, Lin, Name};
 
 use super::tally::Tally;
-use crate::error::CliError;
+use crate::error::Result;
 use crate::transfer::local::source::FileId;
 
 /// Hard-linked files seen so far, and the links still to create.
@@ -77,7 +77,7 @@ impl Links {
 }
 
 /// Creates all queued hard links.
-pub async fn create_all(session: &Session, links: &mut Links, tally: &mut Tally) -> Result<(), CliError> {
+pub async fn create_all(session: &Session, links: &mut Links, tally: &mut Tally) -> Result<()> {
     let mut links = links.take().into_iter().peekable();
     while links.peek().is_some() {
         let mut batch = Vec::new();
@@ -92,7 +92,7 @@ pub async fn create_all(session: &Session, links: &mut Links, tally: &mut Tally)
     Ok(())
 }
 
-async fn create_batch(session: &Session, batch: Vec<(PendingLink, Lin)>, tally: &mut Tally) -> Result<(), CliError> {
+async fn create_batch(session: &Session, batch: Vec<(PendingLink, Lin)>, tally: &mut Tally) -> Result<()> {
     let results = session.execute(batch.iter().map(link_change).collect()).await?;
     for ((pending, lin), result) in batch.iter().zip(results) {
         let result = match result {

@@ -29,7 +29,7 @@ use self::links::{Links, PendingLink};
 use self::tally::Tally;
 use super::local::scan::{Scanned, ScannedEntry, SeenFiles, scan};
 use super::local::source::{self, Body, FileId, LocalInode, Stamp};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::transfer::Inheritance;
 use crate::ui::progress::Progress;
 
@@ -66,7 +66,7 @@ struct Origin {
 
 enum InFlight {
     Batch(Vec<Origin>, Pending<Result<Vec<ChangeResult>, ClientError>>),
-    Large(Origin, Pending<Result<Attributes, CliError>>),
+    Large(Origin, Pending<Result<Attributes>>),
     /// Directories whose times can be set, because all their entries precede this item in the queue.
     Finished(Vec<(Lin, AttributeChanges)>),
 }
@@ -88,7 +88,7 @@ impl Upload {
     }
 
     /// Uploads a single non-directory file.
-    pub async fn file(&mut self, path: &Path, parent: Lin, name: Name) -> Result<(), CliError> {
+    pub async fn file(&mut self, path: &Path, parent: Lin, name: Name) -> Result<()> {
         let mut inode = source::inspect(path)?;
         source::read(path, &mut inode)?;
         inode.link_id = None;
@@ -97,7 +97,7 @@ impl Upload {
     }
 
     /// Uploads a directory as `name`, merging it into an existing directory of that name.
-    pub async fn directory(&mut self, path: PathBuf, parent: Lin, name: Name) -> Result<(), CliError> {
+    pub async fn directory(&mut self, path: PathBuf, parent: Lin, name: Name) -> Result<()> {
         let LocalInode { inode, .. } = source::inspect(&path)?;
         let new = NewDirectory { path, parent, name, inode, inheritance: self.inheritance.clone() };
         let created = directories::create_all(&self.session, vec![new], &mut self.tally).await?;
@@ -105,14 +105,14 @@ impl Upload {
     }
 
     /// Uploads the contents and metadata of a directory into the existing directory `lin`.
-    pub async fn entries(&mut self, path: PathBuf, lin: Lin) -> Result<(), CliError> {
+    pub async fn entries(&mut self, path: PathBuf, lin: Lin) -> Result<()> {
         let LocalInode { inode, .. } = source::inspect(&path)?;
         let inheritance = directories::update_metadata(&self.session, &path, lin, &inode, &mut self.tally).await?;
         self.trees(vec![Directory { path, lin, times: times_of(&inode), inheritance }]).await
     }
 
     /// Waits for all uploads in flight, then creates the hard links.
-    pub async fn finish(mut self) -> Result<Report, CliError> {
+    pub async fn finish(mut self) -> Result<Report> {
         self.flush().await?;
         while !self.in_flight.is_empty() {
             self.wait_for_oldest().await?;
@@ -122,7 +122,7 @@ impl Upload {
         Ok(self.tally.report)
     }
 
-    async fn trees(&mut self, mut stack: Vec<Directory>) -> Result<(), CliError> {
+    async fn trees(&mut self, mut stack: Vec<Directory>) -> Result<()> {
         while !stack.is_empty() {
             let window = stack.split_off(stack.len().saturating_sub(WINDOW));
             let subdirectories = self.window(&window).await?;
@@ -135,7 +135,7 @@ impl Upload {
     }
 
     /// Uploads the files in `window` and returns the subdirectories to create.
-    async fn window(&mut self, window: &[Directory]) -> Result<Vec<NewDirectory>, CliError> {
+    async fn window(&mut self, window: &[Directory]) -> Result<Vec<NewDirectory>> {
         let paths = window.iter().map(|directory| directory.path.clone()).collect();
         let mut entries = scan(&self.tasks, paths, self.seen_files.clone(), |_, _, _| true);
         let mut subdirectories = Vec::new();
@@ -171,7 +171,7 @@ impl Upload {
         name: Name,
         mut found: LocalInode,
         directory: Option<AttributeChanges>,
-    ) -> Result<(), CliError> {
+    ) -> Result<()> {
         // The scan skips the further names of a file, even if it could not read the first.
         if matches!(found.body, Body::None)
             && !found.link_id.is_some_and(|id| self.links.is_registered(id))
@@ -208,7 +208,7 @@ impl Upload {
         Ok(())
     }
 
-    async fn add_large(&mut self, origin: Origin, target: Create) -> Result<(), CliError> {
+    async fn add_large(&mut self, origin: Origin, target: Create) -> Result<()> {
         self.wait_for_slot().await?;
         let session = self.session.clone();
         let progress = Arc::clone(&self.tally.progress);
@@ -220,7 +220,7 @@ impl Upload {
     }
 
     /// Sends the current batch.
-    async fn flush(&mut self) -> Result<(), CliError> {
+    async fn flush(&mut self) -> Result<()> {
         if self.batch.is_empty() {
             return Ok(());
         }
@@ -234,7 +234,7 @@ impl Upload {
         Ok(())
     }
 
-    async fn wait_for_slot(&mut self) -> Result<(), CliError> {
+    async fn wait_for_slot(&mut self) -> Result<()> {
         while self.in_flight.len() >= IN_FLIGHT {
             self.wait_for_oldest().await?;
         }
@@ -242,7 +242,7 @@ impl Upload {
     }
 
     /// Waits for the oldest item in flight and records its result.
-    async fn wait_for_oldest(&mut self) -> Result<(), CliError> {
+    async fn wait_for_oldest(&mut self) -> Result<()> {
         match self.in_flight.pop_front() {
             None => {}
             Some(InFlight::Batch(origins, pending)) => {

@@ -19,7 +19,7 @@ use types::{AttributeChanges, Change, Content, ErrorKind, FileKind, Lin, Name, N
 
 use super::directories::{self, Directory, NewDirectory, is_unprivileged, times_of};
 use super::{InFlight, Report, Upload, WINDOW};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::transfer::local::scan::{Scanned, ScannedEntry, scan};
 use crate::transfer::local::source::{self, Body, LocalInode};
 use crate::transfer::{Inheritance, Remover, Settings};
@@ -109,7 +109,7 @@ impl<'a> TreeSync<'a> {
     }
 
     /// Syncs the source to the existing directory `lin`.
-    pub async fn update(mut self, lin: Lin) -> Result<SyncReport, CliError> {
+    pub async fn update(mut self, lin: Lin) -> Result<SyncReport> {
         let LocalInode { inode, .. } = source::inspect(&self.source)?;
         let current = self.upload.session.client().describe(lin, WITH_XATTRS, None).await?;
         self.keep_directory(self.source.clone(), &current, inode, None)?;
@@ -117,7 +117,7 @@ impl<'a> TreeSync<'a> {
     }
 
     /// Copies the source to a new directory.
-    pub async fn create(mut self, parent: Lin, name: Name) -> Result<SyncReport, CliError> {
+    pub async fn create(mut self, parent: Lin, name: Name) -> Result<SyncReport> {
         let LocalInode { inode, .. } = source::inspect(&self.source)?;
         let path = self.source.clone();
         self.announce('+', &path)?;
@@ -126,7 +126,7 @@ impl<'a> TreeSync<'a> {
         self.run().await
     }
 
-    async fn run(mut self) -> Result<SyncReport, CliError> {
+    async fn run(mut self) -> Result<SyncReport> {
         self.finish_window(Vec::new()).await?;
         while !self.stack.is_empty() {
             let mut window = self.stack.split_off(self.stack.len().saturating_sub(WINDOW));
@@ -136,7 +136,7 @@ impl<'a> TreeSync<'a> {
         Ok(SyncReport { upload: self.upload.finish().await?, ..self.report })
     }
 
-    async fn compare_window(&mut self, window: &mut [Visit]) -> Result<(), CliError> {
+    async fn compare_window(&mut self, window: &mut [Visit]) -> Result<()> {
         let client = self.upload.session.client();
         let lists: Vec<_> = window.iter().map(|visit| list(client, visit)).collect();
         let listings: Arc<Vec<Listing>> = Arc::new(stream::iter(lists).buffered(LISTINGS_MAX).try_collect().await?);
@@ -175,7 +175,7 @@ impl<'a> TreeSync<'a> {
     }
 
     /// Sends what a window has queued, and then its directories' times.
-    async fn finish_window(&mut self, window: Vec<Visit>) -> Result<(), CliError> {
+    async fn finish_window(&mut self, window: Vec<Visit>) -> Result<()> {
         self.send_changes().await?;
         self.upload.flush().await?;
         let missing = mem::take(&mut self.missing);
@@ -209,7 +209,7 @@ impl<'a> TreeSync<'a> {
         directory: &Directory,
         ScannedEntry { name, path, result, .. }: ScannedEntry,
         current: Option<&Inode>,
-    ) -> Result<bool, CliError> {
+    ) -> Result<bool> {
         let mut found = match result {
             Ok(found) => found,
             Err(error) => {
@@ -265,7 +265,7 @@ impl<'a> TreeSync<'a> {
         Ok(true)
     }
 
-    async fn may_be_export(&mut self, lin: Lin) -> Result<bool, CliError> {
+    async fn may_be_export(&mut self, lin: Lin) -> Result<bool> {
         if self.export_roots.is_none() {
             self.export_roots = Some(match Box::pin(self.upload.session.client().exports()).await {
                 Err(error) if error.kind() == ErrorKind::Denied => ExportRoots::Hidden,
@@ -283,7 +283,7 @@ impl<'a> TreeSync<'a> {
         current: &Inode,
         mut wanted: NewInode,
         above: Option<&Inheritance>,
-    ) -> Result<(), CliError> {
+    ) -> Result<()> {
         let needs_times = wanted.mtime != Some(current.attributes.mtime);
         let mut times = times_of(&wanted);
         let mut inheritance = Inheritance::of(current);
@@ -303,7 +303,7 @@ impl<'a> TreeSync<'a> {
     }
 
     /// The mode is restored with the directory's times. If this is rejected, so is the change that follows.
-    async fn make_writable(&mut self, lin: Lin) -> Result<(), CliError> {
+    async fn make_writable(&mut self, lin: Lin) -> Result<()> {
         if let Some(mode) = self.read_only.remove(&lin) {
             let changes = AttributeChanges { mode: Some(mode | OWNER_WRITE), ..AttributeChanges::default() };
             self.upload.session.execute(vec![Change::SetAttributes { lin, changes }]).await?;
@@ -312,7 +312,7 @@ impl<'a> TreeSync<'a> {
     }
 
     /// Returns whether a file can stay: it has the same content, and the same names are linked to it as locally.
-    fn keep_file(&mut self, path: &Path, current: &Inode, found: &LocalInode) -> Result<bool, CliError> {
+    fn keep_file(&mut self, path: &Path, current: &Inode, found: &LocalInode) -> Result<bool> {
         let lin = current.attributes.lin;
         let links = &mut self.upload.links;
         if let Some(id) = found.link_id.filter(|id| links.is_registered(*id)) {
@@ -330,7 +330,7 @@ impl<'a> TreeSync<'a> {
         Ok(true)
     }
 
-    fn update_metadata(&mut self, path: &Path, current: &Inode, mut wanted: NewInode) -> Result<(), CliError> {
+    fn update_metadata(&mut self, path: &Path, current: &Inode, mut wanted: NewInode) -> Result<()> {
         if is_unprivileged(&self.upload.session) {
             wanted.uid = current.attributes.uid;
             wanted.gid = current.attributes.gid;
@@ -353,7 +353,7 @@ impl<'a> TreeSync<'a> {
         name: &Name,
         current: &Inode,
         found: &LocalInode,
-    ) -> Result<bool, CliError> {
+    ) -> Result<bool> {
         if current.attributes.size > 0 && !self.options.delete {
             let reason = "the destination is a directory that is not empty: use --delete to replace it";
             self.upload.tally.failed(&format!("{}: {reason}", path.display()));
@@ -380,7 +380,7 @@ impl<'a> TreeSync<'a> {
         directory: &Directory,
         listing: &Listing,
         names: &BTreeSet<Name>,
-    ) -> Result<bool, CliError> {
+    ) -> Result<bool> {
         if names.is_empty() && !listing.is_empty() && directory.path == self.source {
             return Err(CliError::usage(format!(
                 "{} is empty, so --delete would delete everything: mount it, or use `holdfast fs rm -r`",
@@ -401,7 +401,7 @@ impl<'a> TreeSync<'a> {
     }
 
     /// Returns whether an entry must stay for the sake of an export, a quota or a rule, and reports it if so.
-    async fn is_protected(&mut self, path: &Path, name: &Name, current: &Inode) -> Result<bool, CliError> {
+    async fn is_protected(&mut self, path: &Path, name: &Name, current: &Inode) -> Result<bool> {
         if current.attributes.kind != FileKind::Directory {
             return Ok(false);
         }
@@ -415,7 +415,7 @@ impl<'a> TreeSync<'a> {
     }
 
     /// Removes an entry. Only with `--delete` does it remove the contents of a directory.
-    async fn remove(&mut self, path: &Path, parent: Lin, name: &Name, current: &Inode) -> Result<(), CliError> {
+    async fn remove(&mut self, path: &Path, parent: Lin, name: &Name, current: &Inode) -> Result<()> {
         self.make_writable(parent).await?;
         let name = name.clone();
         let is_directory = current.attributes.kind == FileKind::Directory;
@@ -436,7 +436,7 @@ impl<'a> TreeSync<'a> {
         Ok(())
     }
 
-    async fn send_changes(&mut self) -> Result<(), CliError> {
+    async fn send_changes(&mut self) -> Result<()> {
         let (paths, changes): (Vec<_>, Vec<_>) = mem::take(&mut self.changes).into_iter().unzip();
         if self.options.dry_run {
             return Ok(());
@@ -450,7 +450,7 @@ impl<'a> TreeSync<'a> {
     }
 
     /// In a dry run, prints a change with its path relative to the source.
-    fn announce(&mut self, symbol: char, path: &Path) -> Result<(), CliError> {
+    fn announce(&mut self, symbol: char, path: &Path) -> Result<()> {
         if !self.options.dry_run {
             return Ok(());
         }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use wire::v1;
 
 use super::acl::{cluster_path, entry_text};
-use crate::error::CliError;
+use crate::error::Result;
 use crate::invocation::Invocation;
 use crate::ui::text;
 
@@ -22,7 +22,7 @@ pub struct Arguments {
     user: String,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let request = v1::CheckAccessRequest { path: cluster_path(&arguments.path, invocation)?, user: arguments.user };
     let client = invocation.connect().await?;
     let rows: Vec<_> = client.check_access(request).await?.verdicts.iter().map(row).collect();

@@ -7,7 +7,7 @@ use types::{Attributes, Change, Create, ErrorKind, FileKind, Lin};
 
 use super::destination::Location;
 use super::{new_inode_in, path};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::transfer::read_stream;
 use crate::ui::text;
@@ -19,7 +19,7 @@ pub struct Arguments {
     file: OsString,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let session = invocation.open_session().await?;
     let path = path(&arguments.file)?;
     let lin = find_or_create(&session, &path).await.map_err(CliError::at(&path))?;

@@ -5,7 +5,7 @@ use client::{FileReader, LastLink};
 use types::FileKind;
 
 use super::{At, for_each_path, path};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::Output;
 use crate::ui::text::parse_bytes;
@@ -29,7 +29,7 @@ pub struct Arguments {
     at: At,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let reading = arguments.at.open("fs cat", invocation).await?;
     let client = &reading.client;
     let snapshot = reading.snapshot;
@@ -49,7 +49,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     reading.finish().await
 }
 
-async fn print(mut reader: FileReader, mut position: u64, output: &mut Output) -> Result<(), CliError> {
+async fn print(mut reader: FileReader, mut position: u64, output: &mut Output) -> Result<()> {
     while let Some(piece) = reader.next().await? {
         zeros(output, piece.offset - position)?;
         output.bytes(&piece.bytes)?;
@@ -58,7 +58,7 @@ async fn print(mut reader: FileReader, mut position: u64, output: &mut Output) -
     zeros(output, reader.size().saturating_sub(position))
 }
 
-fn zeros(output: &mut Output, mut count: u64) -> Result<(), CliError> {
+fn zeros(output: &mut Output, mut count: u64) -> Result<()> {
     while count > 0 {
         let step = usize::try_from(count).unwrap_or(ZEROS.len()).min(ZEROS.len());
         output.bytes(ZEROS.get(..step).unwrap_or(&ZEROS))?;

@@ -7,7 +7,7 @@ use types::{Create, FileKind, Name};
 
 use super::destination::{Destination, Location};
 use super::{At, new_inode_in, path};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::text;
 
@@ -28,7 +28,7 @@ pub struct Arguments {
     at: At,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let session = invocation.open_session().await?;
     let client = session.client();
     let from = path(&arguments.source)?;

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use wire::v1;
 
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::Output;
 use crate::ui::text;
@@ -28,7 +28,7 @@ struct Totals {
     kept_blocks: u64,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let output = &mut invocation.output;
     let mut totals = Totals::default();
@@ -43,7 +43,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     }
 }
 
-async fn give_up(client: &Client, totals: &mut Totals) -> Result<(), CliError> {
+async fn give_up(client: &Client, totals: &mut Totals) -> Result<()> {
     let mut page_token = String::new();
     loop {
         let page = client.accept_loss(v1::AcceptLossRequest { page_token }).await?;
@@ -56,7 +56,7 @@ async fn give_up(client: &Client, totals: &mut Totals) -> Result<(), CliError> {
     }
 }
 
-async fn list(client: &Client, totals: &mut Totals, output: &mut Output) -> Result<(), CliError> {
+async fn list(client: &Client, totals: &mut Totals, output: &mut Output) -> Result<()> {
     let mut page_token = String::new();
     loop {
         let page = client.lost_files(v1::ListLostFilesRequest { page_token, offline: false }).await?;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use client::{Client, ClientError, FilePath, LastLink};
 use types::{ErrorKind, FileKind, Lin, Name};
 
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 
 /// A parent directory and an entry name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub enum Destination {
 }
 
 impl Destination {
-    pub async fn find(client: &Client, path: &FilePath) -> Result<Self, CliError> {
+    pub async fn find(client: &Client, path: &FilePath) -> Result<Self> {
         match client.resolve(path, LastLink::Follow, None).await {
             Ok(found) if found.kind == FileKind::Directory => return Ok(Self::Into(found.lin)),
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
@@ -34,7 +34,7 @@ impl Destination {
 
     /// Returns the location for a source of type `kind` named `source_name`. Sources without a name, such as `/` or
     /// `..`, need a named destination.
-    pub fn locate(&self, source_name: Option<&[u8]>, kind: FileKind) -> Result<Location, CliError> {
+    pub fn locate(&self, source_name: Option<&[u8]>, kind: FileKind) -> Result<Location> {
         match self {
             Self::Named(location, path) => {
                 path.check_new(kind)?;
@@ -58,7 +58,7 @@ impl Destination {
     }
 
     /// Fails if there are several sources and the destination is not a directory.
-    pub fn check_count(&self, sources: usize) -> Result<(), CliError> {
+    pub fn check_count(&self, sources: usize) -> Result<()> {
         match self {
             Self::Named(location, _) if sources > 1 => {
                 Err(CliError::usage(format!("{} is not a directory, but several sources were given", location.name)))

@@ -8,7 +8,7 @@ use types::ErrorKind;
 use super::path;
 use crate::commands::cluster::pool::erasure_lines;
 use crate::commands::protection::snapshot::retained_space;
-use crate::error::CliError;
+use crate::error::Result;
 use crate::invocation::Invocation;
 use crate::ui::output::Format;
 use crate::ui::text;
@@ -20,7 +20,7 @@ pub struct Arguments {
     directory: Option<OsString>,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let directory = match &arguments.directory {
         Some(text) => Some(client.resolve(&path(text)?, LastLink::Follow, None).await?.lin),

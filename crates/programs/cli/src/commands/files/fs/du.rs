@@ -9,7 +9,7 @@ use types::FileKind;
 use wire::v1::EntryUsage;
 
 use super::{At, path};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::warn;
 use crate::ui::text;
@@ -24,7 +24,7 @@ pub struct Arguments {
     at: At,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let path = path(&arguments.directory)?;
     let view = arguments.at.open("fs du", invocation).await?;
     let directory = view.client.resolve(&path, LastLink::Follow, view.snapshot).await?;

@@ -11,7 +11,7 @@ use serde_json::json;
 use types::{FileKind, Name};
 
 use super::{At, path, try_each_path};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::transfer::{Download, DownloadReport, Endpoints};
 use crate::ui::output::Output;
@@ -31,7 +31,7 @@ pub struct Arguments {
     at: At,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let Some((to, from)) = arguments.paths.split_last() else { return Ok(()) };
     let to = Path::new(to);
     if from.len() > 1 && !to.is_dir() {
@@ -41,7 +41,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let reading = arguments.at.open("fs get", invocation).await?;
     let progress = Arc::new(Progress::new("downloaded", &invocation.output));
     let mut total = DownloadReport::default();
-    let get_one = async |source: &OsString| -> Result<(), CliError> {
+    let get_one = async |source: &OsString| -> Result<()> {
         let source = path(source)?;
         let (client, snapshot) = (reading.client.clone(), reading.snapshot);
         let found = client.resolve(&source, LastLink::Follow, snapshot).await?;
@@ -66,7 +66,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 }
 
 /// Returns the local directory to open and the destination path relative to it.
-fn local_destination(to: &Path, source: &FilePath, is_directory: bool) -> Result<(PathBuf, RelativePath), CliError> {
+fn local_destination(to: &Path, source: &FilePath, is_directory: bool) -> Result<(PathBuf, RelativePath)> {
     let child = |name: &Name| RelativePath::root().join(name);
     if to.is_dir() {
         return Ok((to.to_owned(), source.last().map_or_else(RelativePath::root, child)));
@@ -89,7 +89,7 @@ fn local_destination(to: &Path, source: &FilePath, is_directory: bool) -> Result
     Ok((dir.to_owned(), child(&name)))
 }
 
-fn show(report: &DownloadReport, output: &mut Output) -> Result<(), CliError> {
+fn show(report: &DownloadReport, output: &mut Output) -> Result<()> {
     let mut line = format!("downloaded {}", summary::counts_line(report.copied));
     let mut value = text::merged(json!(report.copied), json!({ "failed": report.failed }));
     summary::add_warnings(&report.warnings, &mut line, &mut value);

@@ -7,7 +7,7 @@ use client::printable;
 use serde_json::{Value, json};
 use wire::v1;
 
-use crate::error::CliError;
+use crate::error::Result;
 use crate::invocation::Invocation;
 use crate::ui::text;
 
@@ -18,7 +18,7 @@ pub struct Arguments {
     path: Option<OsString>,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let mut leases = invocation.connect().await?.leases().await?;
     if let Some(path) = arguments.path {
         // Resolving the path would recall the leases along it.

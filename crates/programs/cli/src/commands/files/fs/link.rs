@@ -8,7 +8,7 @@ use types::{Change, Create, FileKind, NewInode};
 
 use super::destination::{Destination, Location};
 use super::{new_inode, path};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 
 /// Arguments of `fs ln`.
@@ -23,7 +23,7 @@ pub struct Arguments {
     symbolic: bool,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let session = invocation.open_session().await?;
     let link = path(&arguments.link)?;
     let destination = Destination::find(session.client(), &link).await?;

@@ -7,7 +7,7 @@ use types::{FileKind, Lin, Name, SnapshotId};
 
 use super::{At, for_each_path, path};
 use crate::accounts::prefetch;
-use crate::error::CliError;
+use crate::error::Result;
 use crate::invocation::Invocation;
 use crate::ui::listing::{self, ListEntry};
 use crate::ui::output::{Format, Output};
@@ -38,7 +38,7 @@ struct Lister<'a> {
     long: bool,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let reading = arguments.at.open("fs ls", invocation).await?;
     let client = reading.client.clone();
     let snapshot = reading.snapshot;
@@ -76,7 +76,7 @@ impl Lister<'_> {
         path: &FilePath,
         lin: Lin,
         mut on_subdirectory: impl FnMut(FilePath, Lin),
-    ) -> Result<(), CliError> {
+    ) -> Result<()> {
         let mut after: Option<Name> = None;
         loop {
             let (entries, more) = self.client.read_directory(lin, after.as_ref(), self.snapshot).await?;
@@ -108,7 +108,7 @@ impl Lister<'_> {
     }
 
     /// Fetches the inodes of symbolic links and devices, if the output includes their targets and device numbers.
-    async fn fetch_details(&self, entries: &[Entry]) -> Result<BTreeMap<Lin, Inode>, CliError> {
+    async fn fetch_details(&self, entries: &[Entry]) -> Result<BTreeMap<Lin, Inode>> {
         if !self.long && self.output.format() == Format::Text {
             return Ok(BTreeMap::new());
         }
@@ -124,7 +124,7 @@ impl Lister<'_> {
     }
 
     /// Lists depth first, so that memory holds only the directories along one path and their siblings.
-    async fn tree(&mut self, path: FilePath, lin: Lin) -> Result<(), CliError> {
+    async fn tree(&mut self, path: FilePath, lin: Lin) -> Result<()> {
         let mut stack = vec![(path, lin)];
         while let Some((path, lin)) = stack.pop() {
             listing::print_header(path.as_bytes(), self.output)?;

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use types::{Lock, LockKind, LockRange};
 
 use super::{for_each_path, resolve};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::text;
 
@@ -18,7 +18,7 @@ pub struct Arguments {
     paths: Vec<OsString>,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let mut rows = Vec::new();
     let done = for_each_path(&arguments.paths, invocation.output.format(), async |text| {

@@ -6,7 +6,7 @@ use types::{Change, Create, ErrorKind, FileKind};
 
 use super::destination::Location;
 use super::{for_each_path, new_inode, path};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::transfer::Inheritance;
 
@@ -24,7 +24,7 @@ pub struct Arguments {
     mode: Option<u32>,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let session = invocation.open_session().await?;
     for_each_path(&arguments.paths, invocation.output.format(), async |text| {
         let path = path(text)?;

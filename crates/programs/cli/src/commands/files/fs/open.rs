@@ -9,7 +9,7 @@ use wire::v1;
 
 use super::path;
 use crate::commands::cluster::file_audit::{actor_cells, actor_value};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::warn;
 use crate::ui::text;
@@ -24,7 +24,7 @@ pub struct Arguments {
     close: Option<String>,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let top = path(&arguments.path.unwrap_or_else(|| "/".into()))?;
     let client = invocation.connect().await?;
     if let Some(id) = arguments.close {

@@ -9,7 +9,7 @@ use types::{Create, FileKind};
 
 use super::destination::{Destination, Location};
 use super::{new_inode_in, path, try_each_path};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::transfer::{Inheritance, Report, Upload, read_stream, write_stream};
 use crate::ui::output::Output;
@@ -27,7 +27,7 @@ pub struct Arguments {
     recursive: bool,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let Some((to, from)) = arguments.paths.split_last() else { return Ok(()) };
     let session = invocation.open_session().await?;
     let destination = Destination::find(session.client(), &path(to)?).await?;
@@ -38,7 +38,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let mut upload = Upload::new(session.clone(), tasks.clone(), Arc::clone(&progress));
     upload.inheritance = Inheritance::read(session.client(), destination.parent()).await?;
     let mut streamed = 0;
-    let put_one = async |source: &OsString| -> Result<(), CliError> {
+    let put_one = async |source: &OsString| -> Result<()> {
         if source != "-" {
             return put_local(&mut upload, Path::new(source), &destination, arguments.recursive).await;
         }
@@ -60,7 +60,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 }
 
 /// Fails if any file has failed.
-pub fn outcome(report: &Report) -> Result<(), CliError> {
+pub fn outcome(report: &Report) -> Result<()> {
     match report.failed {
         0 => Ok(()),
         failed if failed == report.over_quota => Err(CliError::OverQuota { failed }),
@@ -78,7 +78,7 @@ fn total_size(sources: &[OsString]) -> Option<u64> {
 }
 
 /// Uploads a local file or directory.
-async fn put_local(upload: &mut Upload, source: &Path, to: &Destination, recursive: bool) -> Result<(), CliError> {
+async fn put_local(upload: &mut Upload, source: &Path, to: &Destination, recursive: bool) -> Result<()> {
     if !source.symlink_metadata().map_err(|error| CliError::local("read", source, error))?.is_dir() {
         let Location { parent, name } = to.locate(source.file_name().map(OsStrExt::as_bytes), FileKind::File)?;
         return upload.file(source, parent, name).await;
@@ -103,7 +103,7 @@ fn source_name(source: &Path) -> Option<&[u8]> {
     source.file_name().filter(|_| !ends_in_dot).map(OsStrExt::as_bytes)
 }
 
-fn show(report: &Report, output: &mut Output) -> Result<(), CliError> {
+fn show(report: &Report, output: &mut Output) -> Result<()> {
     let mut line = format!("uploaded {}", summary::counts_line(report.copied));
     let value =
         text::merged(json!(report.copied), json!({ "changed_while_read": report.changed, "failed": report.failed }));

@@ -7,7 +7,7 @@ use runtime::blocking;
 use types::{Change, ErrorKind, FileKind, Removal};
 
 use super::{for_each_path, path};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::transfer::{Remover, Settings};
 use crate::ui::streams;
@@ -29,7 +29,7 @@ pub struct Arguments {
     yes: bool,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let session = invocation.open_session().await?;
     // The clients of an export cannot see these settings.
     let asks = arguments.recursive && !arguments.yes && !invocation.has_export();
@@ -62,7 +62,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 }
 
 /// Asks whether to remove a directory, given the settings that would end with it.
-async fn confirm(path: &FilePath, affected: &str) -> Result<(), CliError> {
+async fn confirm(path: &FilePath, affected: &str) -> Result<()> {
     let warning = format!("{path} has {affected}");
     if streams::simulated().is_some() || !io::stdin().is_terminal() {
         return Err(CliError::usage(format!("{warning}: use --yes to remove it")));

@@ -5,7 +5,7 @@ use types::{Change, Name, Rename, RenameMode};
 
 use super::destination::{Destination, Location};
 use super::{for_each_path, path};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 
 /// Arguments of `fs mv`.
@@ -22,7 +22,7 @@ pub struct Arguments {
     exchange: bool,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     if arguments.exchange {
         return exchange(&arguments.paths, invocation).await;
     }
@@ -44,7 +44,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     Ok(session.close().await?)
 }
 
-async fn exchange(paths: &[OsString], invocation: &mut Invocation) -> Result<(), CliError> {
+async fn exchange(paths: &[OsString], invocation: &mut Invocation) -> Result<()> {
     let [one, other] = paths else {
         return Err(CliError::usage("--exchange requires exactly two paths"));
     };

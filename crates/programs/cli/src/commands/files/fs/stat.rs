@@ -10,7 +10,7 @@ use types::{ErrorKind, FileKind, FileOwner};
 use super::{At, for_each_path, path};
 use crate::accounts::{group_name, prefetch, user_name};
 use crate::commands::files::placement::{explanation_lines, explanation_value};
-use crate::error::CliError;
+use crate::error::Result;
 use crate::invocation::Invocation;
 use crate::ui::listing::file_value;
 use crate::ui::text;
@@ -25,7 +25,7 @@ pub struct Arguments {
     at: At,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let snapshot = arguments.at.find(&client).await?;
     let output = &mut invocation.output;

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::destination::{Destination, Location};
 use super::{path, put};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::transfer::{Settings, SyncOptions, SyncReport, TreeSync, Upload};
 use crate::ui::output::Output;
@@ -32,7 +32,7 @@ pub struct Arguments {
     yes: bool,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let Arguments { source, destination, delete, dry_run, yes } = arguments;
     let unreadable = |error| CliError::local("list", &source, error);
     source.read_dir().map_err(unreadable)?;
@@ -61,7 +61,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     put::outcome(&report.upload)
 }
 
-fn show(report: &SyncReport, dry_run: bool, output: &mut Output) -> Result<(), CliError> {
+fn show(report: &SyncReport, dry_run: bool, output: &mut Output) -> Result<()> {
     let SyncReport { upload, updated, deleted, unchanged } = *report;
     let verb = if dry_run { "dry run: would upload" } else { "uploaded" };
     let copied = summary::counts_line(upload.copied);

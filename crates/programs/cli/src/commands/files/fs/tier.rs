@@ -11,7 +11,7 @@ use wire::v1;
 use super::{At, for_each_path, resolve};
 use crate::commands::cluster::job;
 use crate::commands::protection::tiering_keys::{Needed, TieringKeyOptions};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
 use crate::ui::text;
@@ -39,7 +39,7 @@ pub struct PinArguments {
     paths: Vec<OsString>,
 }
 
-pub async fn tier(arguments: MoveArguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn tier(arguments: MoveArguments, invocation: &mut Invocation) -> Result<()> {
     let client = &invocation.connect().await?;
     let snapshot = arguments.at.find(client).await?;
     let output = &mut invocation.output;
@@ -53,7 +53,7 @@ pub async fn tier(arguments: MoveArguments, invocation: &mut Invocation) -> Resu
     .await
 }
 
-pub async fn recall(arguments: MoveArguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn recall(arguments: MoveArguments, invocation: &mut Invocation) -> Result<()> {
     let client = &invocation.connect().await?;
     let snapshot = arguments.at.find(client).await?;
     let output = &mut invocation.output;
@@ -75,7 +75,7 @@ pub async fn recall(arguments: MoveArguments, invocation: &mut Invocation) -> Re
     .await
 }
 
-pub async fn set_pin(arguments: PinArguments, pin: bool, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn set_pin(arguments: PinArguments, pin: bool, invocation: &mut Invocation) -> Result<()> {
     let client = &invocation.connect().await?;
     let output = &mut invocation.output;
     for_each_path(&arguments.paths, output.format(), async |text| {
@@ -99,7 +99,7 @@ fn request(lin: Lin, snapshot: Option<SnapshotId>) -> v1::MoveFilesRequest {
 }
 
 /// Returns the sites of the policies that back up something at, above or below `path`.
-async fn sites_for(client: &Client, path: &FilePath) -> Result<Vec<SiteId>, CliError> {
+async fn sites_for(client: &Client, path: &FilePath) -> Result<Vec<SiteId>> {
     let overlaps = |root: &String| types::paths_overlap(root.as_bytes(), path.as_bytes());
     let policies = client.policies().await?.into_iter().map(|policy| policy.spec);
     let sites: Vec<_> =
@@ -111,7 +111,7 @@ async fn sites_for(client: &Client, path: &FilePath) -> Result<Vec<SiteId>, CliE
 }
 
 /// Recalls a file or tree that has been pinned, and returns the bytes that this took.
-async fn recall_pinned(client: &Client, lin: Lin, output: &Output) -> Result<u64, CliError> {
+async fn recall_pinned(client: &Client, lin: Lin, output: &Output) -> Result<u64> {
     let started = client.recall(request(lin, None)).await?;
     let ended = job::watch(&job::name(&started)?, client, output).await?;
     job::check_outcome(&ended)?;
@@ -119,7 +119,7 @@ async fn recall_pinned(client: &Client, lin: Lin, output: &Output) -> Result<u64
 }
 
 /// Prints what a job has tiered or recalled, and fails if data without a pin has kept its replicas.
-pub fn print_moved(job: &v1::Job, moved: &v1::MoveReport, output: &mut Output) -> Result<(), CliError> {
+pub fn print_moved(job: &v1::Job, moved: &v1::MoveReport, output: &mut Output) -> Result<()> {
     let path = printable(job.subject.as_bytes());
     if job.kind == "recall" {
         let value = json!({ "job": job.name, "path": job.subject, "recalled_bytes": moved.moved_bytes });

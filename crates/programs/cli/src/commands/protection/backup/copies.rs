@@ -9,7 +9,7 @@ use wire::JobName;
 
 use super::{check_outcome, site_name, summary_line};
 use crate::commands::cluster::job::{show_progress, value};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::warn;
 use crate::ui::progress::Progress;
@@ -21,7 +21,7 @@ pub async fn follow(
     wait: bool,
     client: &Client,
     invocation: &mut Invocation,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let sites = client.sites().await?;
     let output = &mut invocation.output;
     let mut printed = BTreeSet::new();
@@ -52,7 +52,7 @@ pub async fn follow(
 }
 
 /// Fails unless enough jobs have made a complete copy or are still making one.
-async fn check_copies(policy: &Policy, jobs: &[Job], client: &Client) -> Result<(), CliError> {
+async fn check_copies(policy: &Policy, jobs: &[Job], client: &Client) -> Result<()> {
     let is_copy = |job: &&Job| !matches!(job.phase, JobPhase::Failed(_) | JobPhase::Cancelled);
     let made = jobs.iter().filter(is_copy).count();
     let required = policy.spec.required_copies();

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use types::Timestamp;
 use wire::v1;
 
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::ui::output::{Output, notify};
 use crate::ui::text;
 
@@ -28,7 +28,7 @@ pub struct Arguments {
 
 impl Arguments {
     /// Prints what is readable, but then fails if anything is not, so that the list is not mistaken for complete.
-    pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), CliError> {
+    pub async fn run(self, client: &Client, output: &mut Output) -> Result<()> {
         let sites = match &self.site {
             Some(name) => vec![client.get_site(name).await?],
             // The nodes have no keys for a site until it is adopted.

@@ -13,7 +13,7 @@ use crate::commands::cluster::job;
 use crate::commands::examples;
 use crate::commands::protection::policy::site_name;
 use crate::commands::protection::retention::Selection;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::text;
 
@@ -64,7 +64,7 @@ pub async fn run_now(
     detach: bool,
     client: &client::Client,
     invocation: &mut Invocation,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let started = client.run_backup(policy.id, shrinkage, full).await?;
     let name = JobName::backup(started.id);
     match (policy.targets.len() == 1, detach) {
@@ -74,7 +74,7 @@ pub async fn run_now(
     }
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     match command {
         Command::Run { policy, full, accept_shrunk, detach } => {
@@ -96,7 +96,7 @@ pub fn details(job: &v1::Job) -> Option<Job> {
 }
 
 /// Fails if a job has ended without a complete backup.
-pub fn check_outcome(job: &Job) -> Result<(), CliError> {
+pub fn check_outcome(job: &Job) -> Result<()> {
     if job.is_partial() {
         let advice = "`holdfast restore --dry-run` lists them, and the next backup will retry them";
         return Err(CliError::PartialBackup { files: job.totals.files_unreadable, advice });

@@ -21,7 +21,7 @@ pub use self::moves::print_moved;
 pub use self::options::{AccessOptions, SiteOptions, SiteSpec};
 pub use self::rebuild::{adopt, print_rebuilt, site_of_kit};
 use crate::commands::examples;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::notify;
 use crate::ui::passphrase::{PassphraseSource, Prompt};
@@ -116,7 +116,7 @@ pub struct Add {
     passphrase: PassphraseSource,
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     match command {
         Command::Add(add) => run_add(*add, invocation).await,
         Command::Update { name, options, replace_tiering_key: false } => run_update(&name, &options, invocation).await,
@@ -146,7 +146,7 @@ pub async fn add(
     spec: SiteSpec,
     options: &SiteOptions,
     passphrase: &PassphraseSource,
-) -> Result<Site, CliError> {
+) -> Result<Site> {
     let credentials = options.credentials(&spec.url.parse()?)?;
     let cluster = client.status().await?.cluster.parse::<ClusterId>();
     let cluster = cluster.map_err(|_| CliError::usage("the node does not belong to a cluster yet"))?;
@@ -169,7 +169,7 @@ pub async fn add(
 
 /// Makes a site match `spec`, and replaces its credentials if `options` names them. If nothing differs, nothing is
 /// committed; [`Site::credentials`] changes exactly when the credentials do.
-pub async fn update(client: &Client, site: &Site, spec: SiteSpec, options: &SiteOptions) -> Result<Site, CliError> {
+pub async fn update(client: &Client, site: &Site, spec: SiteSpec, options: &SiteOptions) -> Result<Site> {
     let url: site::Location = site.url.parse()?;
     if url != spec.url.parse()? {
         let message = format!("site {:?} is at {url}: only `holdfast site move` changes its URL", site.name);
@@ -180,7 +180,7 @@ pub async fn update(client: &Client, site: &Site, spec: SiteSpec, options: &Site
     send_update(client, site, spec, credentials).await
 }
 
-async fn send_update(client: &Client, site: &Site, spec: SiteSpec, credentials: Credentials) -> Result<Site, CliError> {
+async fn send_update(client: &Client, site: &Site, spec: SiteSpec, credentials: Credentials) -> Result<Site> {
     let SiteSpec { organization, location, settings, .. } = spec;
     let request = v1::UpdateSiteRequest {
         site: Some(Site { organization, location, settings: Box::new(settings), ..site.clone() }.into()),
@@ -190,7 +190,7 @@ async fn send_update(client: &Client, site: &Site, spec: SiteSpec, credentials: 
     Ok(client.update_site(request).await?)
 }
 
-async fn replace_tiering_key(name: &str, options: &SiteOptions, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn replace_tiering_key(name: &str, options: &SiteOptions, invocation: &mut Invocation) -> Result<()> {
     if *options != SiteOptions::default() {
         return Err(CliError::usage("--replace-tiering-key cannot be combined with other changes"));
     }
@@ -200,7 +200,7 @@ async fn replace_tiering_key(name: &str, options: &SiteOptions, invocation: &mut
     invocation.output.result(format!("site {name}: tiering key replaced"), &value(&site))
 }
 
-async fn run_update(name: &str, options: &SiteOptions, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn run_update(name: &str, options: &SiteOptions, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let site = client.get_site(name).await?;
     let spec = options.amend(SiteSpec::from(&site))?;
@@ -235,7 +235,7 @@ async fn run_update(name: &str, options: &SiteOptions, invocation: &mut Invocati
     invocation.output.result(line, &value(&updated))
 }
 
-async fn run_add(Add { name, url, options, passphrase }: Add, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn run_add(Add { name, url, options, passphrase }: Add, invocation: &mut Invocation) -> Result<()> {
     let spec = options.resolve(&url)?;
     let added = add(&invocation.connect().await?, &name, spec, &options, &passphrase).await?;
     let advice = "export its recovery kit before the first backup";
@@ -247,7 +247,7 @@ async fn run_add(Add { name, url, options, passphrase }: Add, invocation: &mut I
     invocation.output.result(line, &value(&added))
 }
 
-async fn remove(name: &str, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn remove(name: &str, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let site = client.get_site(name).await?;
     let uses = |policy: &Policy| policy.spec.sites.contains(&site.id).then(|| policy.spec.name.clone());
@@ -260,7 +260,7 @@ async fn remove(name: &str, invocation: &mut Invocation) -> Result<(), CliError>
     invocation.output.summary(line, &value(&site))
 }
 
-async fn test(name: &str, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn test(name: &str, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let site = client.get_site(name).await?;
     let tests = client.test_site(site.id).await?;

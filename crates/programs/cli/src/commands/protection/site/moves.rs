@@ -11,7 +11,7 @@ use wire::v1;
 use super::{SiteOptions, SiteSpec};
 use crate::commands::cluster::job;
 use crate::commands::recovery::repo::open::read_kit;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
 use crate::ui::text;
@@ -37,7 +37,7 @@ pub struct Move {
 }
 
 impl Move {
-    pub async fn run(&self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(&self, invocation: &mut Invocation) -> Result<()> {
         let client = invocation.connect().await?;
         let site = client.get_site(&self.name).await?;
         let kit = read_kit(&self.kit)?;
@@ -62,7 +62,7 @@ impl Move {
 }
 
 /// Prints the report of a move.
-pub fn print_moved(job: &v1::Job, report: &v1::SiteMoveReport, output: &mut Output) -> Result<(), CliError> {
+pub fn print_moved(job: &v1::Job, report: &v1::SiteMoveReport, output: &mut Output) -> Result<()> {
     let name = &job.subject;
     let v1::SiteMoveReport { url, objects_copied, bytes_copied, warning, was_older } = report;
     if *was_older {

@@ -17,7 +17,7 @@ use super::SiteOptions;
 use crate::commands::cluster::job;
 use crate::commands::protection::tiering_keys::{Needed, TieringKeyOptions};
 use crate::commands::recovery::repo::open::read_kit;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, Output, warn};
 use crate::ui::passphrase::{PassphraseSource, Prompt};
@@ -61,7 +61,7 @@ pub struct Adopt {
 }
 
 impl Rebuild {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         let client = invocation.connect().await?;
         let started = client.rebuild_site(self.request(&client).await?).await?;
         let result = Box::pin(job::follow(&started, self.detach, &client, &mut invocation.output)).await;
@@ -74,7 +74,7 @@ impl Rebuild {
     }
 
     /// The copies are new objects, whose keys the nodes do not have.
-    async fn grant_keys(&self, client: &Client, format: Format) -> Result<(), CliError> {
+    async fn grant_keys(&self, client: &Client, format: Format) -> Result<()> {
         let sites = client.tiering_status().await?.sites;
         let Some(site) = sites.iter().find(|site| site.name == self.name && site.has_tiering_key) else {
             return Ok(());
@@ -87,7 +87,7 @@ impl Rebuild {
         keys.grant(&[types::SiteId(site.site)], &needed, client, format).await
     }
 
-    async fn request(&self, client: &Client) -> Result<v1::RebuildRequest, CliError> {
+    async fn request(&self, client: &Client) -> Result<v1::RebuildRequest> {
         let name = &self.name;
         let site = client.get_site(&self.name).await?;
         let usage = |message| Err(CliError::usage(message));
@@ -125,7 +125,7 @@ impl Rebuild {
 }
 
 /// Prints the report of a rebuild, and fails if the site is still incomplete.
-pub fn print_rebuilt(job: &v1::Job, report: &v1::RebuildReport, output: &mut Output) -> Result<(), CliError> {
+pub fn print_rebuilt(job: &v1::Job, report: &v1::RebuildReport, output: &mut Output) -> Result<()> {
     let name = &job.subject;
     report.warnings.iter().for_each(|warning| warn(output.format(), warning));
     let copied = text::count(report.backups_copied, "backup", "backups");
@@ -150,7 +150,7 @@ pub fn print_rebuilt(job: &v1::Job, report: &v1::RebuildReport, output: &mut Out
 }
 
 impl Adopt {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         let Self { name, kit, credentials_file, profile, instance_role, trust_address } = self;
         let client = invocation.connect().await?;
         let site = client.get_site(&name).await?;
@@ -173,7 +173,7 @@ impl Adopt {
 }
 
 /// Adopts the site of a kit, and returns its name.
-pub async fn adopt(client: &Client, kit: &Path, options: SiteOptions, trust_address: bool) -> Result<String, CliError> {
+pub async fn adopt(client: &Client, kit: &Path, options: SiteOptions, trust_address: bool) -> Result<String> {
     let (site, kit) = site_of_kit(client, kit).await?;
     let keys = ReaderKeys::derive(kit.private).writer;
     let location = site.url.parse::<site::Location>()?;
@@ -204,7 +204,7 @@ pub async fn adopt(client: &Client, kit: &Path, options: SiteOptions, trust_addr
 }
 
 /// Describes the settings through which a site's requests could reach another host than the one in its kit.
-fn find_detour(url: &str, saved: &SiteSettings, kit_url: &str) -> Result<Option<String>, CliError> {
+fn find_detour(url: &str, saved: &SiteSettings, kit_url: &str) -> Result<Option<String>> {
     let (location, kit) = from_kit_url(kit_url)?;
     let mut detours = Vec::from_iter((location.to_string() != url).then(|| format!("the URL {url:?}")));
     let mut compare = |name: &str, saved: Option<&str>, expected: Option<&str>| {
@@ -221,7 +221,7 @@ fn find_detour(url: &str, saved: &SiteSettings, kit_url: &str) -> Result<Option<
 }
 
 /// Reads a kit, and finds its site without opening the repository.
-pub async fn site_of_kit(client: &Client, file: &Path) -> Result<(Site, RecoveryKit), CliError> {
+pub async fn site_of_kit(client: &Client, file: &Path) -> Result<(Site, RecoveryKit)> {
     let kit = read_kit(file)?;
     let site = client.sites().await?.into_iter().find(|site| site.repository == kit.repository);
     let missing =

@@ -7,7 +7,7 @@ use serde_json::json;
 use site::Usage;
 use wire::v1;
 
-use crate::error::CliError;
+use crate::error::Result;
 use crate::invocation::Invocation;
 use crate::ui::text;
 
@@ -25,7 +25,7 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         let prices = self.prices.as_deref().map(crate::prices::read).transpose()?;
         let prices = prices.as_ref();
         let client = invocation.connect().await?;

@@ -9,12 +9,12 @@ use serde_json::json;
 use types::{FileKind, Snapshot};
 use wire::{Numbered as _, v1};
 
-use crate::error::CliError;
+use crate::error::Result;
 use crate::ui::output::Output;
 use crate::ui::text;
 
 /// Prints one line or JSON object for each path, as the cluster finds them.
-pub async fn run(client: &Client, from: &Snapshot, to: &Snapshot, output: &mut Output) -> Result<(), CliError> {
+pub async fn run(client: &Client, from: &Snapshot, to: &Snapshot, output: &mut Output) -> Result<()> {
     let is_reversed = from.revision > to.revision;
     let (older, newer) = if is_reversed { (to, from) } else { (from, to) };
     let mut pages = pin!(client.diff_snapshots(older.id, newer.id).await?);
@@ -29,7 +29,7 @@ pub async fn run(client: &Client, from: &Snapshot, to: &Snapshot, output: &mut O
     Ok(())
 }
 
-fn print(change: &v1::PathChange, output: &mut Output) -> Result<(), CliError> {
+fn print(change: &v1::PathChange, output: &mut Output) -> Result<()> {
     let old = &change.old_path[..];
     let new = &change.new_path[..];
     let (symbol, verb, path, renamed_from) = match (old, new) {

@@ -12,7 +12,7 @@ use types::{Snapshot, SnapshotState};
 use wire::v1::RetainedSpace;
 
 use crate::commands::examples;
-use crate::error::CliError;
+use crate::error::Result;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
 use crate::ui::text;
@@ -92,7 +92,7 @@ fn snapshot_name(name: &str) -> Result<String, types::NameError> {
     types::Name::new(name.to_owned()).map(|_| name.to_owned())
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     match command {
         Command::Create { name } => {

@@ -7,7 +7,7 @@ use clap::Args;
 use client::FilePath;
 
 use crate::commands::cluster::job;
-use crate::error::CliError;
+use crate::error::Result;
 use crate::invocation::Invocation;
 
 /// Arguments of `snapshot restore`.
@@ -25,7 +25,7 @@ pub struct Arguments {
     detach: bool,
 }
 
-pub async fn run(Arguments { name, path, to, detach }: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(Arguments { name, path, to, detach }: Arguments, invocation: &mut Invocation) -> Result<()> {
     let parse = |path: &OsStr| FilePath::new(path.as_bytes().to_vec());
     let source = parse(&path)?;
     let destination = parse(to.as_ref().unwrap_or(&path))?;

@@ -11,7 +11,7 @@ use types::path_components;
 use wire::v1::{InPlaceChanges, Job, RollbackJob, StartRollbackRequest};
 
 use crate::commands::cluster::job;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
 use crate::ui::text;
@@ -40,7 +40,7 @@ pub struct Arguments {
     detach: bool,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let path = FilePath::new(arguments.path.as_bytes().to_vec())?;
     let client = invocation.connect().await?;
     let snapshot = client.get_snapshot(&arguments.name).await?.id;
@@ -62,7 +62,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 }
 
 /// Prints the result of a job, and fails if it had to leave a path out.
-pub fn print(job: &Job, report: &RollbackJob, output: &mut Output) -> Result<(), CliError> {
+pub fn print(job: &Job, report: &RollbackJob, output: &mut Output) -> Result<()> {
     let RollbackJob { snapshot, changes, failed, failures, changed_by, left, left_paths, reattached, .. } = report;
     failures.iter().for_each(|failure| warn(output.format(), &printable(failure.as_bytes())));
     let changes = changes.clone().unwrap_or_default();

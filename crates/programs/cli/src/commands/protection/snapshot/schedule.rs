@@ -10,7 +10,7 @@ use wire::v1;
 use crate::commands::cluster::status;
 use crate::commands::examples;
 use crate::commands::protection::settings;
-use crate::error::CliError;
+use crate::error::Result;
 use crate::ui::output::Output;
 
 /// Snapshot schedule commands.
@@ -73,7 +73,7 @@ pub struct Flags {
     patch: SchedulePatch,
 }
 
-pub async fn run(command: Command, client: &Client, output: &mut Output) -> Result<(), CliError> {
+pub async fn run(command: Command, client: &Client, output: &mut Output) -> Result<()> {
     let schedules = match command {
         Command::Create(Flags { name, patch }) => {
             let mut new = SnapshotSchedule { name: name.0, ..SnapshotSchedule::default() };

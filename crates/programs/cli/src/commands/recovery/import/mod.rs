@@ -21,7 +21,7 @@ use crate::commands::recovery::dry_run::DryRun;
 use crate::commands::recovery::repo::kits::Opened;
 use crate::commands::recovery::repo::open::{BackupOptions, RecoveryPoint};
 use crate::commands::recovery::restore::Arguments;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
 use crate::ui::progress::Progress;
@@ -41,7 +41,7 @@ pub async fn restore(
     wanted: v1::RestorePath,
     arguments: &Arguments,
     invocation: &mut Invocation,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let prices = arguments.prices.as_deref().map(crate::prices::read).transpose()?;
     let client = invocation.connect().await?;
     let if_archived = arguments.download.if_archived(wanted.dry_run);
@@ -72,18 +72,12 @@ pub async fn restore(
 }
 
 /// Waits for a job, and fails unless it restored everything.
-pub async fn wait(name: &JobName, until: Until, client: &Client, output: &mut Output) -> Result<(), CliError> {
+pub async fn wait(name: &JobName, until: Until, client: &Client, output: &mut Output) -> Result<()> {
     wait_with(name, until, &DryRun::default(), client, output).await
 }
 
 /// Like [`wait`]. If the job has an estimate, `dry_run` completes it.
-async fn wait_with(
-    name: &JobName,
-    until: Until,
-    dry_run: &DryRun,
-    client: &Client,
-    output: &mut Output,
-) -> Result<(), CliError> {
+async fn wait_with(name: &JobName, until: Until, dry_run: &DryRun, client: &Client, output: &mut Output) -> Result<()> {
     let progress = Progress::new("restored", output);
     let mut warned = BTreeSet::new();
     let show = |described: &v1::Job| {

@@ -21,7 +21,7 @@ use crate::commands::recovery::repo::kit::{KIT_MODE, check_kit_path};
 use crate::commands::recovery::repo::kits::newest_site;
 use crate::commands::recovery::repo::open::{BackupOptions, RepositoryOptions, read_kit};
 use crate::commands::recovery::thaw::{ArchivedJournal, DownloadOptions, thaw};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, notify, warn};
 use crate::ui::text;
@@ -54,7 +54,7 @@ pub struct Recover {
     detach: bool,
 }
 
-pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let mut others = arguments.repository.each()?;
     let (newest, answering) = match others.len() {
@@ -126,7 +126,7 @@ async fn thaw_policies(
     at: Option<Timestamp>,
     tier: ThawTier,
     output: &Output,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let repository = options.open_head(output).await?;
     let backups = repository.backups().iter().filter(|backup| at.is_none_or(|at| is_before(backup.snapshot_time, at)));
     let mut objects = Objects::new();
@@ -143,11 +143,7 @@ async fn thaw_policies(
 }
 
 /// Writes a kit for the location in `request`, if the kit in `file` leads elsewhere. Returns what to tell the user.
-fn renew_kit(
-    file: &Path,
-    target: Option<&Path>,
-    request: &v1::StartRestoreRequest,
-) -> Result<Option<String>, CliError> {
+fn renew_kit(file: &Path, target: Option<&Path>, request: &v1::StartRestoreRequest) -> Result<Option<String>> {
     let kit = read_kit(file)?;
     let settings: SiteSettings = request.settings.clone().unwrap_or_default().into();
     let (location, old) = from_kit_url(&kit.url)?;

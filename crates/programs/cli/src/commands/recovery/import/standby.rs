@@ -19,7 +19,7 @@ use crate::commands::cluster::upgrade::require_feature;
 use crate::commands::protection::backup;
 use crate::commands::protection::site::{AccessOptions, SiteOptions};
 use crate::commands::recovery::repo::open::{RepositoryOptions, locate, read_kit};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, notify, warn};
 use crate::ui::text;
@@ -73,7 +73,7 @@ pub struct Promote {
     profile: Option<String>,
 }
 
-pub async fn follow(arguments: Follow, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn follow(arguments: Follow, invocation: &mut Invocation) -> Result<()> {
     let Follow { repository, policy, detach } = arguments;
     if repository.deleted {
         return Err(CliError::usage("a standby does not follow deleted backups"));
@@ -93,7 +93,7 @@ pub async fn follow(arguments: Follow, invocation: &mut Invocation) -> Result<()
     wait(&job::name(&started)?, Until::Serving, &client, &mut invocation.output).await
 }
 
-pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     if arguments.test {
         // A node of release 0.3.0 would ignore the option, and fence the primary.
@@ -140,7 +140,7 @@ fn age(response: &v1::PromoteResponse) -> Option<String> {
 }
 
 /// Prints the result of a dry run, and fails if the promotion would.
-fn show_checks(response: &v1::PromoteResponse, output: &mut Output) -> Result<(), CliError> {
+fn show_checks(response: &v1::PromoteResponse, output: &mut Output) -> Result<()> {
     let result =
         |check: &v1::PromotionCheck| check.outcome().as_str_name().trim_start_matches("OUTCOME_").to_lowercase();
     let rows = response.checks.iter().map(|check| vec![check.name.clone(), result(check), check.detail.clone()]);
@@ -163,7 +163,7 @@ impl Promote {
         &self,
         followed: &v1::RestoreJob,
         request: &mut v1::PromoteRequest,
-    ) -> Result<Vec<(PathBuf, SiteOptions)>, CliError> {
+    ) -> Result<Vec<(PathBuf, SiteOptions)>> {
         let mut sites: Vec<(site::Location, _)> = Vec::new();
         for path in &self.kit {
             let kit = read_kit(path)?;
@@ -208,7 +208,7 @@ fn follows(job: &v1::RestoreJob, repository: &str, url: &str) -> bool {
     named.map_or_else(|| job.url == url, |standby| standby.repository == repository)
 }
 
-pub async fn demote(force: bool, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn demote(force: bool, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     client.demote(v1::DemoteRequest { force }).await?;
     let advice = "the cluster is read-only; do not promote the standby before this command has succeeded";
@@ -256,7 +256,7 @@ pub async fn demote(force: bool, invocation: &mut Invocation) -> Result<(), CliE
 }
 
 /// An interval that is later than the backup would keep the standby from using that backup as its base.
-async fn wait_for_journals(client: &Client) -> Result<(), CliError> {
+async fn wait_for_journals(client: &Client) -> Result<()> {
     for _ in 0..JOURNAL_POLLS_MAX {
         let exposures = client.schedule_status().await?.exposures;
         if !exposures.iter().any(|exposure| exposure.continuous && exposure.changed && exposure.problem.is_none()) {

@@ -12,7 +12,7 @@ use types::{FileKind, Lin};
 use super::ls::lookup;
 use super::open::BackupOptions;
 use crate::commands::recovery::thaw::ArchivedJournal;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::text;
 
@@ -36,7 +36,7 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         let backup = self.source.open(ArchivedJournal::Fail, &invocation.output).await?.backup;
         let cache = BlockCache::new(invocation.tasks.clone());
         for path in &self.paths {
@@ -55,7 +55,7 @@ impl Arguments {
 }
 
 /// Returns the LIN and size of a regular file.
-async fn find_file(backup: &Backup, path: &[u8]) -> Result<(Lin, u64), CliError> {
+async fn find_file(backup: &Backup, path: &[u8]) -> Result<(Lin, u64)> {
     let lin = lookup(backup, path).await?;
     let damaged = || repo::RepoError::Damaged { name: printable(path), reason: "its inode is missing" };
     let inode = backup.inode(lin).await?.and_then(|row| row.inode).ok_or_else(damaged)?;

@@ -8,7 +8,7 @@ use types::ErrorKind;
 
 use super::open::RepositoryOptions;
 use crate::commands::recovery::thaw::unread;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::text;
 
@@ -29,7 +29,7 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         let mut report = match self.check().await {
             // A repository too damaged to open is a finding, not a failure of the check.
             Err(CliError::Repository(error)) if error.kind() == ErrorKind::Corrupt => {
@@ -74,7 +74,7 @@ impl Arguments {
         }
     }
 
-    async fn check(&self) -> Result<CheckReport, CliError> {
+    async fn check(&self) -> Result<CheckReport> {
         if self.without_key {
             return Ok(check_without_key(&self.repository.site().await?).await?);
         }
@@ -97,7 +97,7 @@ fn finding_value(finding: &Finding) -> Value {
     text::merged(value, json!({ "backups": backups, "table": rows.table.to_string(), "lin": rows.lin, "path": path }))
 }
 
-fn show_report(report: &CheckReport, invocation: &mut Invocation) -> Result<(), CliError> {
+fn show_report(report: &CheckReport, invocation: &mut Invocation) -> Result<()> {
     let CheckReport { backups, intervals, runs, objects, rows, bytes, blocks, findings_total, .. } = report;
     let value = json!({
         "backups": backups,

@@ -12,7 +12,7 @@ use serde_json::json;
 use types::FileKind;
 
 use super::open::{BackupSelector, RepositoryOptions};
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, Output};
 use crate::ui::text;
@@ -38,7 +38,7 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         let repository = self.repository.open_head(&invocation.output).await?;
         let spool = Spool::default();
         let old = Box::pin(self.plan(&repository, self.old, spool.options("old"))).await?;
@@ -61,7 +61,7 @@ impl Arguments {
         repository: &Repository<Listed>,
         number: u64,
         options: RestoreOptions,
-    ) -> Result<Option<Plan>, CliError> {
+    ) -> Result<Option<Plan>> {
         let backup = BackupSelector::numbered(number).find(repository)?;
         let source = Source { repository: repository.clone(), set: backup.set, epoch: backup.epoch };
         let selection =
@@ -73,7 +73,7 @@ impl Arguments {
     }
 }
 
-fn show(Difference { path, change, inode }: &Difference, output: &mut Output) -> Result<(), CliError> {
+fn show(Difference { path, change, inode }: &Difference, output: &mut Output) -> Result<()> {
     let (letter, word) = match change {
         Change::Added => ("+ ", "added"),
         Change::Removed => ("- ", "removed"),

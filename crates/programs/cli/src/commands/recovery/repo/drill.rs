@@ -19,7 +19,7 @@ use wire::v1;
 use super::open::RepositoryOptions;
 use crate::commands::protection::site::site_of_kit;
 use crate::commands::recovery::thaw::unread;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
 use crate::ui::text;
@@ -61,7 +61,7 @@ struct Totals {
 }
 
 impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         let session = invocation.open_session().await?;
         let mut findings = 0;
         let mut without_findings = Ok(());
@@ -103,7 +103,7 @@ impl Arguments {
 }
 
 impl Drill<'_> {
-    async fn run(&mut self, options: &RepositoryOptions, site: &Site) -> Result<(), CliError> {
+    async fn run(&mut self, options: &RepositoryOptions, site: &Site) -> Result<()> {
         let policies = self.session.client().policies().await?;
         let policies: Vec<_> = policies.iter().filter_map(|policy| policy.at(site.id)).collect();
         let repository = Box::pin(options.open_head(self.output)).await?;
@@ -137,18 +137,14 @@ impl Drill<'_> {
         repository: &Repository<Listed>,
         journals: &Journals,
         backup: &BackupInfo,
-    ) -> Result<(), CliError> {
+    ) -> Result<()> {
         let Some(interval) = journals.newest(backup, None)? else { return Ok(()) };
         let (replayed, _) = Box::pin(journals.replay(repository, interval, &Spool::for_replay())).await?;
         Box::pin(self.check_backup(&replayed, Some(repository), backup, None)).await
     }
 
     /// Pins the snapshot that a backup is a copy of, if the cluster still has it.
-    async fn pin_snapshot(
-        &self,
-        backup: &BackupInfo,
-        policies: &[PolicyTarget],
-    ) -> Result<Option<SnapshotId>, CliError> {
+    async fn pin_snapshot(&self, backup: &BackupInfo, policies: &[PolicyTarget]) -> Result<Option<SnapshotId>> {
         let cluster = self.session.client().status().await?.cluster;
         let original =
             backup.origin.filter(|origin| origin.cluster.to_string() == cluster).map(|origin| origin.snapshot);
@@ -178,7 +174,7 @@ impl Drill<'_> {
         without_journal: Option<&Repository<Listed>>,
         info: &BackupInfo,
         snapshot: Option<SnapshotId>,
-    ) -> Result<(), CliError> {
+    ) -> Result<()> {
         let Arguments { sample, max_bytes, .. } = *self.arguments;
         let sample = Box::pin(choose(repository, without_journal, info, sample as usize, max_bytes)).await?;
         let backup = repository.at(info.set, info.epoch)?;
@@ -207,7 +203,7 @@ impl Drill<'_> {
     }
 
     /// Counts an error of the repository as a failure. Any other leaves the drill without a result.
-    fn note(&mut self, subject: &str, result: Result<(), CliError>) -> Result<(), CliError> {
+    fn note(&mut self, subject: &str, result: Result<()>) -> Result<()> {
         match result {
             _ if self.skips(&result) => Ok(()),
             Err(error @ (CliError::Repository(_) | CliError::Restore(_) | CliError::Site(_))) => {
@@ -219,7 +215,7 @@ impl Drill<'_> {
     }
 
     /// Returns whether something could not be read because its data is archived, and counts it if so.
-    fn skips<T>(&mut self, result: &Result<T, CliError>) -> bool {
+    fn skips<T>(&mut self, result: &Result<T>) -> bool {
         let Err(CliError::Repository(error)) = result else { return false };
         let is_archived = error.archived_object().is_some_and(|name| name.starts_with(site::DATA_PREFIX));
         self.totals.archived += u64::from(is_archived);
@@ -241,7 +237,7 @@ struct Original {
 impl drill::Snapshot for Original {
     type Error = CliError;
 
-    async fn inode(&self, path: &RelativePath) -> Result<Option<drill::Inode>, CliError> {
+    async fn inode(&self, path: &RelativePath) -> Result<Option<drill::Inode>> {
         let snapshot = Some(self.snapshot);
         let found = match self.client.resolve(&FilePath::new(path.absolute())?, LastLink::Keep, snapshot).await {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -252,7 +248,7 @@ impl drill::Snapshot for Original {
         Ok(Some(drill::Inode { attributes, target, device, xattrs }))
     }
 
-    async fn read(&self, lin: Lin, start: u64, length: u32) -> Result<Vec<u8>, CliError> {
+    async fn read(&self, lin: Lin, start: u64, length: u32) -> Result<Vec<u8>> {
         let mut reader =
             self.client.read_file(lin, Some(self.snapshot)).await?.within(start..start + u64::from(length));
         let mut bytes = Vec::with_capacity(length as usize);

@@ -8,7 +8,7 @@ use runtime::Files;
 use serde_json::json;
 
 use super::open::BackupsOptions;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, Output};
 use crate::ui::text;
@@ -27,7 +27,7 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         let pattern = Pattern::new(&self.pattern, self.ignore_case).map_err(RestoreError::from)?;
         let (repository, backups) = self.source.open(&invocation.output).await?;
         let width = backups.iter().map(|backup| backup.policy.len()).max().unwrap_or(0);
@@ -47,7 +47,7 @@ impl Arguments {
     }
 }
 
-fn show(version: &FileVersion<'_>, width: usize, output: &mut Output) -> Result<(), CliError> {
+fn show(version: &FileVersion<'_>, width: usize, output: &mut Output) -> Result<()> {
     let FileVersion { path, lin, inode, backups } = version;
     let (Some(first), Some(last)) = (backups.first(), backups.last()) else { return Ok(()) };
     let path = path.absolute();

@@ -16,7 +16,7 @@ use types::Extent;
 use wire::v1;
 
 use super::open::RepositoryOptions;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::Output;
 use crate::ui::text;
@@ -67,7 +67,7 @@ impl Outcome {
 }
 
 impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         let inventory = Inventory::of(&Box::pin(self.repository.list()).await?);
         let client = invocation.connect().await?;
         let output = &mut invocation.output;
@@ -114,7 +114,7 @@ async fn heal(
     extents: Vec<(Bytes, Extent)>,
     totals: &mut Totals,
     output: &mut Output,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let digests: BTreeSet<_> = extents.iter().map(|(_, extent)| inventory.keys().keyed(&extent.digest)).collect();
     let copies = inventory.find_blocks(&digests).await?;
     let mut blocks = BTreeMap::new();
@@ -150,12 +150,7 @@ async fn heal(
 }
 
 /// Writes a block back. Fails only if the cluster does not answer, so that one unwritable pool holds back no other.
-async fn restore(
-    client: &Client,
-    extent: Extent,
-    data: Option<Bytes>,
-    totals: &mut Totals,
-) -> Result<Outcome, CliError> {
+async fn restore(client: &Client, extent: Extent, data: Option<Bytes>, totals: &mut Totals) -> Result<Outcome> {
     let Some(data) = data else {
         totals.lost += 1;
         return Ok(Outcome::NoCopy);

@@ -10,7 +10,7 @@ use types::Timestamp;
 
 use super::open::{RepositoryOptions, warn_about_damage};
 use crate::commands::examples;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::ui::output::{Output, warn};
 use crate::ui::passphrase::read_new;
 use crate::ui::text;
@@ -55,7 +55,7 @@ pub struct NewKey {
     replace: bool,
 }
 
-pub async fn run(command: Command, output: &mut Output) -> Result<(), CliError> {
+pub async fn run(command: Command, output: &mut Output) -> Result<()> {
     match command {
         Command::List(options) => Box::pin(list(&options, output)).await,
         Command::Create(new) if new.replace => Box::pin(change(new, output)).await,
@@ -65,7 +65,7 @@ pub async fn run(command: Command, output: &mut Output) -> Result<(), CliError> 
 }
 
 /// Opens the repository and lists its keys, each with whether the passphrase in use opens it.
-async fn open(options: &RepositoryOptions, output: &Output) -> Result<(Repository, Vec<(StoredKey, bool)>), CliError> {
+async fn open(options: &RepositoryOptions, output: &Output) -> Result<(Repository, Vec<(StoredKey, bool)>)> {
     let site = options.site().await?;
     let unlock = options.unlock().await?;
     let repository = Repository::open(&site, unlock.clone()).await?;
@@ -82,7 +82,7 @@ async fn open(options: &RepositoryOptions, output: &Output) -> Result<(Repositor
     Ok((repository, keys))
 }
 
-async fn list(options: &RepositoryOptions, output: &mut Output) -> Result<(), CliError> {
+async fn list(options: &RepositoryOptions, output: &mut Output) -> Result<()> {
     let (_, keys) = open(options, output).await?;
     let row = |(key, is_current): &(StoredKey, bool)| {
         let label = key.object.label.as_deref();
@@ -102,7 +102,7 @@ async fn list(options: &RepositoryOptions, output: &mut Output) -> Result<(), Cl
 }
 
 impl NewKey {
-    async fn add_to(self, repository: &Repository) -> Result<StoredKey, CliError> {
+    async fn add_to(self, repository: &Repository) -> Result<StoredKey> {
         let passphrase = read_new(self.new_passphrase_file.as_deref()).await?;
         let now = Clock::real().wall();
         let created = Timestamp { seconds: now.seconds, nanoseconds: 0 };
@@ -111,14 +111,14 @@ impl NewKey {
     }
 }
 
-async fn add(new: NewKey, output: &mut Output) -> Result<(), CliError> {
+async fn add(new: NewKey, output: &mut Output) -> Result<()> {
     let repository = Repository::open(&new.repository.site().await?, new.repository.unlock().await?).await?;
     repository.check_not_moved().await?;
     let id = new.add_to(&repository).await?.id;
     output.summary(format!("added passphrase {id}"), &json!({ "id": id }))
 }
 
-async fn change(mut new: NewKey, output: &mut Output) -> Result<(), CliError> {
+async fn change(mut new: NewKey, output: &mut Output) -> Result<()> {
     let (repository, mut old) = open(&new.repository, output).await?;
     // With a kit, the passphrase to remove is unambiguous only if there is just one.
     if old.len() > 1 {
@@ -137,7 +137,7 @@ async fn change(mut new: NewKey, output: &mut Output) -> Result<(), CliError> {
     output.summary(format!("changed the passphrase; its ID is now {id}"), &json!({ "id": id }))
 }
 
-async fn remove(options: &RepositoryOptions, id: &str, output: &mut Output) -> Result<(), CliError> {
+async fn remove(options: &RepositoryOptions, id: &str, output: &mut Output) -> Result<()> {
     let (repository, keys) = open(options, output).await?;
     let (matching, others): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(key, _)| key.id.starts_with(id));
     let usage = |message: String| Err(CliError::usage(message));

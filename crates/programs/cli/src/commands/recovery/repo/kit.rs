@@ -10,7 +10,7 @@ use serde_json::json;
 use super::open::{open_site, read_kit, warn_about_damage, warn_about_unfinished};
 use crate::commands::files::mount::is_in_mount;
 use crate::commands::protection::site::AccessOptions;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::passphrase::{PassphraseSource, Prompt};
 use crate::ui::text;
@@ -37,7 +37,7 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         match (self.verify, self.site, self.output) {
             (Some(file), ..) => verify(&file, &self.access, invocation).await,
             (None, Some(site), Some(output)) => export(&site, &output, &self.passphrase, invocation).await,
@@ -47,7 +47,7 @@ impl Arguments {
 }
 
 /// Fails unless `path` names a new file in an existing directory, outside any Holdfast mount.
-pub fn check_kit_path(path: &Path) -> Result<(), CliError> {
+pub fn check_kit_path(path: &Path) -> Result<()> {
     if path.exists() {
         let advice = "choose another file; a kit is never overwritten";
         return Err(CliError::Exists { what: "file", name: path.display().to_string(), advice });
@@ -56,7 +56,7 @@ pub fn check_kit_path(path: &Path) -> Result<(), CliError> {
     check_outside_mounts(path)
 }
 
-fn check_outside_mounts(path: &Path) -> Result<(), CliError> {
+fn check_outside_mounts(path: &Path) -> Result<()> {
     if is_in_mount(path) || is_in_mount(&path.with_file_name(".")) {
         return Err(CliError::usage(format!(
             "{} is in a Holdfast mount, where the kit would be exposed to the nodes and lost with them: choose a local file",
@@ -72,7 +72,7 @@ pub async fn export(
     output: &Path,
     passphrase: &PassphraseSource,
     invocation: &mut Invocation,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let client = invocation.connect().await?;
     let site = client.get_site(name).await?;
     check_kit_path(output)?;
@@ -91,7 +91,7 @@ pub async fn export(
 }
 
 /// Checks that an existing file is the kit of a site, and marks the site as exported, which an interrupted [`export`] has not.
-pub async fn confirm(site: &types::Site, file: &Path, client: &client::Client) -> Result<(), CliError> {
+pub async fn confirm(site: &types::Site, file: &Path, client: &client::Client) -> Result<()> {
     check_outside_mounts(file)?;
     let kit = read_kit(file)?;
     if kit.repository != site.repository {
@@ -112,7 +112,7 @@ pub async fn confirm(site: &types::Site, file: &Path, client: &client::Client) -
 }
 
 /// Opens the repository of a site, and checks that its ID and keys are those registered in the cluster.
-pub async fn open_registered(record: &types::Site, site: &site::Site, unlock: Unlock) -> Result<Repository, CliError> {
+pub async fn open_registered(record: &types::Site, site: &site::Site, unlock: Unlock) -> Result<Repository> {
     let other = |found| CliError::OtherRepository { url: record.url.clone(), found, expected: record.repository };
     // Checked first, so that another repository is not reported as a wrong passphrase.
     match Bootstrap::new(record.repository).confirm(site).await {
@@ -130,7 +130,7 @@ pub async fn open_registered(record: &types::Site, site: &site::Site, unlock: Un
     Ok(repository)
 }
 
-async fn verify(file: &Path, access: &AccessOptions, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn verify(file: &Path, access: &AccessOptions, invocation: &mut Invocation) -> Result<()> {
     let site = open_site(&read_kit(file)?.url, None, access).await?;
     let repository = open_with_kit(file, &site).await?.list().await?;
     repository.check_not_moved().await?;
@@ -143,13 +143,13 @@ async fn verify(file: &Path, access: &AccessOptions, invocation: &mut Invocation
     invocation.output.result(line, &json!({ "repository": id, "backups": count }))
 }
 
-async fn open_with_kit(file: &Path, site: &site::Site) -> Result<Repository, CliError> {
+async fn open_with_kit(file: &Path, site: &site::Site) -> Result<Repository> {
     Ok(Repository::open(site, Unlock::Kit(read_kit(file)?)).await?)
 }
 
 /// Fetches the bootstrap and key objects into an in-memory site. A node reads them, because this machine may have no
 /// access to the store.
-pub async fn key_objects(client: &client::Client, record: &types::Site) -> Result<site::Site, CliError> {
+pub async fn key_objects(client: &client::Client, record: &types::Site) -> Result<site::Site> {
     let memory = site::Memory::default();
     for (name, bytes) in client.key_objects(record.id).await?.objects {
         memory.replace(&name, Some(bytes));

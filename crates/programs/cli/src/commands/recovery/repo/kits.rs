@@ -12,7 +12,7 @@ use types::Timestamp;
 
 use super::open::{BackupOptions, RepositoryOptions};
 use crate::commands::recovery::thaw::ArchivedJournal;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::ui::output::{Output, warn};
 use crate::ui::text;
 
@@ -36,7 +36,7 @@ pub struct Copies {
 }
 
 /// Opens repositories concurrently, and warns about those that fail or lag. Fails only if all do.
-async fn open_all(kits: &[RepositoryOptions], output: &Output) -> Result<Vec<Opened>, CliError> {
+async fn open_all(kits: &[RepositoryOptions], output: &Output) -> Result<Vec<Opened>> {
     let open = |(index, options): (usize, RepositoryOptions)| async move {
         let repository = Box::pin(options.open_head(output)).await;
         (index, options, repository)
@@ -67,7 +67,7 @@ async fn open_all(kits: &[RepositoryOptions], output: &Output) -> Result<Vec<Ope
 }
 
 /// Finds the newest backup that matches at any site, and its other copies. A number refers to the first kit.
-pub async fn find_copies(wanted: &BackupOptions, output: &Output) -> Result<Copies, CliError> {
+pub async fn find_copies(wanted: &BackupOptions, output: &Output) -> Result<Copies> {
     let kits = wanted.repository.each()?;
     if kits.len() < 2 {
         return Ok(Copies { sources: vec![wanted.clone()], opened: Vec::new() });
@@ -116,7 +116,7 @@ pub async fn newest_site(
     kits: &[RepositoryOptions],
     until: Option<Timestamp>,
     output: &Output,
-) -> Result<(usize, Vec<usize>), CliError> {
+) -> Result<(usize, Vec<usize>)> {
     let show = |warning: String| warn(output.format(), &warning);
     let opened = open_all(kits, output).await?;
     let mut surveyed = Vec::new();

@@ -10,7 +10,7 @@ use types::{FileKind, Lin};
 
 use super::open::BackupOptions;
 use crate::commands::recovery::thaw::ArchivedJournal;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::listing::{self, ListEntry};
 use crate::ui::output::{Output, warn};
@@ -40,7 +40,7 @@ struct Lister<'a> {
 }
 
 impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         let source = self.source.for_path(self.paths.first().map(|path| path.as_bytes())).partial(self.partial);
         let backup = source.open(ArchivedJournal::Skip, &invocation.output).await?.backup;
         let mut lister = Lister { backup, output: &mut invocation.output, long: self.long };
@@ -60,7 +60,7 @@ impl Arguments {
 
 impl Lister<'_> {
     /// Lists a directory, or shows a single file.
-    async fn path(&mut self, path: &[u8], lin: Lin, recursive: bool) -> Result<(), CliError> {
+    async fn path(&mut self, path: &[u8], lin: Lin, recursive: bool) -> Result<()> {
         let record = self.backup.inode(lin).await?.and_then(|row| row.inode);
         if record.is_some_and(|record| record.kind != FileKind::Directory) {
             return self.show(path, path, lin).await.map(drop);
@@ -69,7 +69,7 @@ impl Lister<'_> {
     }
 
     /// Lists depth first, so that memory holds only the directories along one path and their siblings.
-    async fn tree(&mut self, path: &[u8], lin: Lin) -> Result<(), CliError> {
+    async fn tree(&mut self, path: &[u8], lin: Lin) -> Result<()> {
         let mut stack = vec![(path.to_vec(), lin)];
         while let Some((path, lin)) = stack.pop() {
             listing::print_header(&path, self.output)?;
@@ -81,7 +81,7 @@ impl Lister<'_> {
         Ok(())
     }
 
-    async fn directory(&mut self, path: &[u8], lin: Lin) -> Result<Vec<(Vec<u8>, Lin)>, CliError> {
+    async fn directory(&mut self, path: &[u8], lin: Lin) -> Result<Vec<(Vec<u8>, Lin)>> {
         let mut directories = Vec::new();
         let mut entries = self.backup.directory(lin).await?;
         while let Some(row) = entries.next().await? {
@@ -96,7 +96,7 @@ impl Lister<'_> {
     }
 
     /// Prints a file and returns its type.
-    async fn show(&mut self, path: &[u8], name: &[u8], lin: Lin) -> Result<Option<FileKind>, CliError> {
+    async fn show(&mut self, path: &[u8], name: &[u8], lin: Lin) -> Result<Option<FileKind>> {
         let Some(record) = self.backup.inode(lin).await?.and_then(|row| row.inode) else { return Ok(None) };
         let attributes = record.attributes(lin);
         let target = (record.kind == FileKind::Symlink).then_some(&record.target[..]);
@@ -111,7 +111,7 @@ impl Lister<'_> {
 }
 
 /// Resolves a path as it was in the cluster, without following symbolic links.
-pub async fn lookup(backup: &Backup, path: &[u8]) -> Result<Lin, CliError> {
+pub async fn lookup(backup: &Backup, path: &[u8]) -> Result<Lin> {
     let components = types::path_components(path).collect();
     let missing = || CliError::NotFound { what: "backed-up path", name: path.escape_ascii().to_string() };
     Ok(backup.lookup(components).await?.ok_or_else(missing)?.lin)

@@ -25,7 +25,7 @@ use types::{Epoch, Timestamp};
 use self::open::{RepositoryOptions, deleted_backups_hint, warn_about_damage, warn_about_suspects};
 use crate::commands::examples;
 use crate::commands::protection::backup::list::state;
-use crate::error::CliError;
+use crate::error::Result;
 use crate::invocation::Invocation;
 use crate::ui::output::notify;
 use crate::ui::text;
@@ -127,7 +127,7 @@ pub enum Command {
     Key(key::Command),
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     match command {
         Command::List { repository, points: false } => list(&repository, invocation).await,
         Command::List { repository, points: true } => {
@@ -151,7 +151,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     }
 }
 
-async fn list(options: &RepositoryOptions, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn list(options: &RepositoryOptions, invocation: &mut Invocation) -> Result<()> {
     let repository = options.list().await?;
     warn_about_damage(&repository, &invocation.output);
     warn_about_suspects(&repository, &invocation.output);

@@ -7,7 +7,7 @@ use fuse::Mount;
 
 use super::open::BackupsOptions;
 use crate::commands::files::mount::serve;
-use crate::error::CliError;
+use crate::error::Result;
 use crate::invocation::Invocation;
 use crate::signals::StopSignals;
 
@@ -25,7 +25,7 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         let Self { source, path, allow_other } = self;
         let mut signals = StopSignals::watch()?;
         let (repository, backups) = tokio::select! {

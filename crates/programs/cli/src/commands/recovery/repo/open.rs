@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 use crate::commands::protection::site::{AccessOptions, SiteOptions, site_of_kit};
 use crate::commands::recovery::thaw::{self, ArchivedJournal};
 use crate::config::ClusterOptions;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::ui::output::{Output, warn};
 use crate::ui::passphrase::{PassphraseSource, Prompt};
 use crate::ui::text;
@@ -88,7 +88,7 @@ pub struct SiteSelector {
 }
 
 impl SiteSelector {
-    pub async fn find(&self, client: &Client) -> Result<types::Site, CliError> {
+    pub async fn find(&self, client: &Client) -> Result<types::Site> {
         match &self.kit {
             Some(kit) => Ok(site_of_kit(client, kit).await?.0),
             None => Ok(client.get_site(self.site.as_deref().unwrap_or_default()).await?),
@@ -145,7 +145,7 @@ pub struct BackupSelector {
 
 impl RepositoryOptions {
     /// Returns the options for each kit alone.
-    pub fn each(&self) -> Result<Vec<Self>, CliError> {
+    pub fn each(&self) -> Result<Vec<Self>> {
         if self.kit.len() < 2 {
             return Ok(vec![self.clone()]);
         }
@@ -166,7 +166,7 @@ impl RepositoryOptions {
     }
 
     /// Returns the path of the kit, if there is one.
-    pub fn kit(&self) -> Result<Option<&Path>, CliError> {
+    pub fn kit(&self) -> Result<Option<&Path>> {
         if self.kit.len() > 1 {
             return Err(CliError::usage("this command takes a single --kit"));
         }
@@ -174,7 +174,7 @@ impl RepositoryOptions {
     }
 
     /// Returns the cluster's record of the site that `--site` names.
-    pub async fn named_site(&self) -> Result<Option<types::Site>, CliError> {
+    pub async fn named_site(&self) -> Result<Option<types::Site>> {
         let Some(name) = &self.site_name else { return Ok(None) };
         let SelectedCluster { socket, context, config } = self.cluster.clone();
         let endpoints = ClusterOptions { socket, context, config }.endpoints()?;
@@ -183,7 +183,7 @@ impl RepositoryOptions {
     }
 
     /// Returns the URL of `--url` or `--site`.
-    async fn given_url(&self) -> Result<Option<String>, CliError> {
+    async fn given_url(&self) -> Result<Option<String>> {
         let named = Box::pin(self.named_site()).await?;
         Ok(named.map(|site| to_kit_url(&site.url, &site.settings)).or_else(|| self.url.clone()))
     }
@@ -194,7 +194,7 @@ impl RepositoryOptions {
     }
 
     /// Reads the kit or the passphrase.
-    pub async fn unlock(&self) -> Result<Unlock, CliError> {
+    pub async fn unlock(&self) -> Result<Unlock> {
         Ok(match self.kit()? {
             Some(file) => Unlock::Kit(read_kit(file)?),
             None => Unlock::Passphrase(self.passphrase.read(Prompt::Once).await?),
@@ -202,7 +202,7 @@ impl RepositoryOptions {
     }
 
     /// Connects to the repository's site.
-    pub async fn site(&self) -> Result<Site, CliError> {
+    pub async fn site(&self) -> Result<Site> {
         let in_kit = self.kit()?.map(read_kit).transpose()?.map(|kit| kit.url);
         let url = self.given_url().await?.or_else(|| in_kit.clone());
         let url = url.ok_or_else(|| CliError::usage("specify --kit, --site or --url"))?;
@@ -211,11 +211,7 @@ impl RepositoryOptions {
 
     /// Builds the request that lets the nodes read the repository for one job. `key` is the repository's ID and
     /// private key, if it has been opened. With a kit, this machine needs no access to the site.
-    pub async fn grant(
-        &self,
-        key: Option<(RepositoryId, PrivateKey)>,
-        scope: Scope,
-    ) -> Result<StartRestoreRequest, CliError> {
+    pub async fn grant(&self, key: Option<(RepositoryId, PrivateKey)>, scope: Scope) -> Result<StartRestoreRequest> {
         let RepositoryGrant { url, settings, repository, private_key, credentials } = self.access_to(key).await?;
         let scope = Some(scope);
         Ok(StartRestoreRequest {
@@ -231,7 +227,7 @@ impl RepositoryOptions {
     }
 
     /// Like [`Self::grant`], without a scope. A job reads the blocks that its own repository has lost through such grants.
-    pub async fn access_to(&self, key: Option<(RepositoryId, PrivateKey)>) -> Result<RepositoryGrant, CliError> {
+    pub async fn access_to(&self, key: Option<(RepositoryId, PrivateKey)>) -> Result<RepositoryGrant> {
         if self.at_commit.is_some() || self.access.version_at.is_some() {
             let message = "--at-commit and --version-at apply only to restores into a local directory; see --at";
             return Err(CliError::usage(message));
@@ -258,7 +254,7 @@ impl RepositoryOptions {
     }
 
     /// Opens the repository and reads its commits.
-    pub async fn list(&self) -> Result<Repository<Listed>, CliError> {
+    pub async fn list(&self) -> Result<Repository<Listed>> {
         let repository = Repository::open(&self.site().await?, self.unlock().await?).await?;
         self.check_place(&repository).await?;
         Ok(self.shown(match self.at_commit {
@@ -267,7 +263,7 @@ impl RepositoryOptions {
         }))
     }
 
-    async fn check_place<S>(&self, repository: &Repository<S>) -> Result<(), CliError> {
+    async fn check_place<S>(&self, repository: &Repository<S>) -> Result<()> {
         if self.old_location { Ok(()) } else { Ok(repository.check_not_moved().await?) }
     }
 
@@ -276,11 +272,11 @@ impl RepositoryOptions {
     }
 
     /// Opens the repository and reads its newest commit, warning about any damage found.
-    pub async fn open_head(&self, output: &Output) -> Result<Repository<Listed>, CliError> {
+    pub async fn open_head(&self, output: &Output) -> Result<Repository<Listed>> {
         self.open_head_at(&self.site().await?, output).await
     }
 
-    async fn open_head_at(&self, site: &Site, output: &Output) -> Result<Repository<Listed>, CliError> {
+    async fn open_head_at(&self, site: &Site, output: &Output) -> Result<Repository<Listed>> {
         let unlock = self.unlock().await?;
         let repository = match self.at_commit {
             None => Box::pin(Repository::open_head(site, unlock)).await?,
@@ -323,7 +319,7 @@ impl BackupOptions {
     }
 
     /// Opens the repository and the backup, warning about any damage found.
-    pub async fn open(&self, if_archived: ArchivedJournal, output: &Output) -> Result<RecoveryPoint, CliError> {
+    pub async fn open(&self, if_archived: ArchivedJournal, output: &Output) -> Result<RecoveryPoint> {
         Box::pin(self.open_at(&self.repository.site().await?, if_archived, output)).await
     }
 
@@ -334,12 +330,7 @@ impl BackupOptions {
 
     /// Like [`Self::open`], through a given connection. Unless a backup was named, the newest matching interval of a
     /// journal is replayed over it.
-    pub async fn open_at(
-        &self,
-        site: &Site,
-        if_archived: ArchivedJournal,
-        output: &Output,
-    ) -> Result<RecoveryPoint, CliError> {
+    pub async fn open_at(&self, site: &Site, if_archived: ArchivedJournal, output: &Output) -> Result<RecoveryPoint> {
         let mut skipped = Objects::new();
         let mut repository = self.backup.reveal(self.repository.open_head_at(site, output).await?);
         if self.backup.is_partial {
@@ -377,7 +368,7 @@ impl BackupOptions {
 }
 
 /// Warns that the journal after `backup` is left out, or fails if it must not be.
-fn skip_journal(backup: &BackupInfo, if_archived: ArchivedJournal, output: &Output) -> Result<(), CliError> {
+fn skip_journal(backup: &BackupInfo, if_archived: ArchivedJournal, output: &Output) -> Result<()> {
     let epoch = backup.epoch;
     let time = text::time(backup.snapshot_time);
     if if_archived != ArchivedJournal::Skip {
@@ -389,7 +380,7 @@ fn skip_journal(backup: &BackupInfo, if_archived: ArchivedJournal, output: &Outp
 
 impl BackupsOptions {
     /// Opens the repository and returns the matching backups, oldest first. Fails if a condition leaves none.
-    pub async fn open(&self, output: &Output) -> Result<(Repository<Listed>, Vec<BackupInfo>), CliError> {
+    pub async fn open(&self, output: &Output) -> Result<(Repository<Listed>, Vec<BackupInfo>)> {
         let BackupOptions { repository, backup: selector } = &self.options;
         let repository = selector.reveal(repository.open_head(output).await?);
         let matching: Vec<_> = selector.matching(repository.backups()).into_iter().cloned().collect();
@@ -425,13 +416,13 @@ impl BackupSelector {
     }
 
     /// Finds the newest matching backup.
-    pub fn find(&self, repository: &Repository<Listed>) -> Result<BackupInfo, CliError> {
+    pub fn find(&self, repository: &Repository<Listed>) -> Result<BackupInfo> {
         self.check_not_lost(repository, self.matching(repository.backups()).last().copied())?;
         self.choose(repository.backups())?.ok_or_else(|| self.not_found(deleted_backups_hint(repository)))
     }
 
     /// Returns the first of `backups` that matches. Fails if that would be a choice among several policies.
-    fn choose(&self, backups: &[BackupInfo]) -> Result<Option<BackupInfo>, CliError> {
+    fn choose(&self, backups: &[BackupInfo]) -> Result<Option<BackupInfo>> {
         let mut matching = self.matching(backups);
         let policies: BTreeSet<_> = matching.iter().map(|backup| backup.policy.as_str()).collect();
         if policies.len() > 1 {
@@ -460,7 +451,7 @@ impl BackupSelector {
     }
 
     /// Fails if the requested backup is known to be lost, so that an older one is never silently substituted.
-    fn check_not_lost(&self, repository: &Repository<Listed>, found: Option<&BackupInfo>) -> Result<(), CliError> {
+    fn check_not_lost(&self, repository: &Repository<Listed>, found: Option<&BackupInfo>) -> Result<()> {
         let is_requested = |lost: &&repo::LostBackup| match (self.epoch, found) {
             (Some(epoch), None) => lost.epoch == Epoch(epoch),
             (Some(_), Some(_)) => false,
@@ -501,7 +492,7 @@ pub fn locate(
 }
 
 /// Opens a site with this user's credentials, timeouts and retries.
-pub async fn open_site(url: &str, kit_url: Option<&str>, access: &AccessOptions) -> Result<Site, CliError> {
+pub async fn open_site(url: &str, kit_url: Option<&str>, access: &AccessOptions) -> Result<Site> {
     let (location, settings) = locate(url, kit_url, access)?;
     let options = SiteOptions::from(access.clone());
     let url = location.clone();
@@ -557,7 +548,7 @@ pub fn warn_about_suspects(repository: &Repository<Listed>, output: &Output) {
 }
 
 /// Reads a recovery kit.
-pub fn read_kit(file: &Path) -> Result<RecoveryKit, CliError> {
+pub fn read_kit(file: &Path) -> Result<RecoveryKit> {
     let bytes = Zeroizing::new(Files::real().read(file)?);
     let text = std::str::from_utf8(&bytes).unwrap_or_default();
     text.parse().map_err(|source| CliError::Kit { file: file.to_owned(), source })

@@ -5,12 +5,12 @@ use std::cmp::Reverse;
 use repo::{BackupInfo, Interval, Listed, RepoError, Repository};
 use serde_json::{Value, json};
 
-use crate::error::CliError;
+use crate::error::Result;
 use crate::ui::output::{Output, warn};
 use crate::ui::text;
 
 /// Lists the backups and the intervals of their journals, newest first. Fails afterwards if a journal has a gap.
-pub async fn list(repository: &Repository<Listed>, output: &mut Output) -> Result<(), CliError> {
+pub async fn list(repository: &Repository<Listed>, output: &mut Output) -> Result<()> {
     let journals = repository.journals().await?;
     let mut points: Vec<_> =
         repository.backups().iter().map(|backup| (backup.snapshot_time, row(backup, None))).collect();

@@ -11,7 +11,7 @@ use wire::v1;
 
 use super::open::{RepositoryOptions, warn_about_damage};
 use crate::commands::cluster::job;
-use crate::error::CliError;
+use crate::error::Result;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
 use crate::ui::text;
@@ -48,7 +48,7 @@ struct Deletion {
 }
 
 impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         let client = invocation.connect().await?;
         let site = self.site.find(&client).await?;
         let grace = self.deletion.grace.try_into().ok();
@@ -58,7 +58,7 @@ impl Arguments {
 }
 
 impl SweepArguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         let repository = self.repository.list().await?;
         let Deletion { dry_run, grace } = self.deletion;
         let now = Timestamp { seconds: Clock::real().wall().seconds, nanoseconds: 0 };
@@ -90,7 +90,7 @@ fn decision_row(backup: &v1::RetentionDecision) -> (Vec<String>, Value) {
 }
 
 /// Prints the report of a prune job.
-pub fn print(job: &str, pruned: &v1::PruneReport, output: &mut Output) -> Result<(), CliError> {
+pub fn print(job: &str, pruned: &v1::PruneReport, output: &mut Output) -> Result<()> {
     let dry_run = pruned.dry_run;
     let shown = pruned.backups.iter().rev().filter(|backup| dry_run || backup.reasons.is_empty());
     let rows: Vec<_> = shown.map(decision_row).collect();
@@ -156,7 +156,7 @@ fn show_sweep(
     report: &SweepReport,
     dry_run: bool,
     output: &mut Output,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let SweepReport { deleted, waiting, deferred, deferral, is_versioned } = report;
     let caveat = if dry_run && deleted.objects > 0 { ", unless Object Lock or the credentials forbid it" } else { "" };
     lines.push(format!("deleted:  {}{caveat}", describe(*deleted)));

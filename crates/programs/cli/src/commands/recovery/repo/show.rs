@@ -9,7 +9,7 @@ use serde_json::json;
 use site::{DATA_PREFIX, Site};
 
 use super::open::BackupsOptions;
-use crate::error::CliError;
+use crate::error::Result;
 use crate::invocation::Invocation;
 use crate::ui::text;
 use restore::Spool;
@@ -25,7 +25,7 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         let (repository, backups) = self.source.open(&invocation.output).await?;
         if self.duckdb {
             // Plain SQL even with `--json`, because keys must never appear in JSON output
@@ -80,7 +80,7 @@ impl Arguments {
 }
 
 /// Returns the number of objects at a site, referenced or not, their bytes, and the bytes of the data objects.
-async fn stored(site: &Site) -> Result<(u64, u64, u64), CliError> {
+async fn stored(site: &Site) -> Result<(u64, u64, u64)> {
     let (mut objects, mut bytes, mut data_bytes) = (0, 0, 0);
     let mut after = None;
     loop {

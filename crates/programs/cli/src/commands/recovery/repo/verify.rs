@@ -7,7 +7,7 @@ use wire::v1::read_data::Amount;
 
 use crate::commands::cluster::job;
 use crate::commands::cluster::status::repositories;
-use crate::error::CliError;
+use crate::error::{CliError, Result};
 use crate::invocation::Invocation;
 use crate::ui::output::Output;
 use crate::ui::text;
@@ -32,7 +32,7 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         let client = invocation.connect().await?;
         let output = &mut invocation.output;
         let site = self.site.find(&client).await?.id.0;
@@ -54,7 +54,7 @@ impl Arguments {
 }
 
 /// Prints the report of a verification job, and fails if damage remains.
-pub fn print(job: &str, report: &v1::VerifyReport, output: &mut Output) -> Result<(), CliError> {
+pub fn print(job: &str, report: &v1::VerifyReport, output: &mut Output) -> Result<()> {
     let status = report.status.clone().unwrap_or_default();
     for v1::VerifyFinding { name, problem, healed } in &report.findings {
         let line = format!("{name}: {problem}; {}", if *healed { "healed" } else { "not healed" });
