@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fuser::{Config, MountOption, SessionACL, SessionUnmounter};
-use repo::{BackupInfo, Listed, Repository};
+use repo::{BackupInfo, Repository};
 use runtime::{OnError, Tasks};
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 use rustix::mount::UnmountFlags;
@@ -120,7 +120,7 @@ impl Mount {
     /// # Errors
     /// Same as [`Self::new`].
     pub fn backups(
-        repository: Repository<Listed>,
+        repository: Repository,
         backups: Vec<BackupInfo>,
         path: &Path,
         allow_other: bool,

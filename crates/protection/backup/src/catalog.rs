@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
-use repo::{Backup, BackupInfo, InodeRecord, Listed, RepoError, Repository};
+use repo::{Backup, BackupInfo, InodeRecord, RepoError, Repository};
 use site::Retry;
 use tonic::{Request, Response, Status};
 use types::{Epoch, ErrorKind, FileKind, Lin, RepositoryId, SiteId};
@@ -105,7 +105,7 @@ fn failure(error: impl Into<MaintenanceError>) -> Failure {
     Failure::new(error.kind(), if is_site { ErrorCode::Site } else { ErrorCode::Catalog }, error.to_string())
 }
 
-async fn open_repository(context: &BackupContext, site: &types::Site) -> Result<Repository<Listed>> {
+async fn open_repository(context: &BackupContext, site: &types::Site) -> Result<Repository> {
     let options = Options { retries_max: 0, check_deadline: DEADLINE, ..Options::default() };
     let requests = (DEADLINE, Retry::new(&context.clock, 1, options.retry_first));
     let open = Repositories { requests, ..context.repositories(&options) }.open(site).await?;

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use repo::{Backup, BackupInfo, InodeRecord, Listed, RepoError, Repository};
+use repo::{Backup, BackupInfo, InodeRecord, RepoError, Repository};
 use runtime::{Files, Seed};
 use types::{Attributes, Device, FileKind, Lin};
 
@@ -27,15 +27,15 @@ pub struct Item {
 ///
 /// If `repository` has a journal replayed over the backup, `without_journal` limits the sample to the paths that it has changed.
 pub async fn choose(
-    repository: &Repository<Listed>,
-    without_journal: Option<&Repository<Listed>>,
+    repository: &Repository,
+    without_journal: Option<&Repository>,
     info: &BackupInfo,
     count: usize,
     mut bytes_max: u64,
 ) -> Result<Vec<Item>> {
     let spool = Spool::default();
     let seed = Seed::from_os();
-    let plan = async |repository: &Repository<Listed>, name| {
+    let plan = async |repository: &Repository, name| {
         let source = Source { repository: repository.clone(), set: info.set, epoch: info.epoch };
         Plan::build(&source, &Selection::Everything, &Files::real(), spool.options(name)).await
     };

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use policy::schedule::{Timing, utc};
-use repo::{BackupInfo, Journals, Listed, RepoError, Repository};
+use repo::{BackupInfo, Journals, RepoError, Repository};
 use thiserror::Error;
 use types::{Epoch, ScheduleState, Timestamp};
 
@@ -100,7 +100,7 @@ pub fn newest_backup(backups: &[BackupInfo]) -> Option<usize> {
 }
 
 /// Returns the number of a repository's copy of a backup, if it has one.
-pub fn copy_of(backup: &BackupInfo, repository: &Repository<Listed>) -> Option<Epoch> {
+pub fn copy_of(backup: &BackupInfo, repository: &Repository) -> Option<Epoch> {
     let is_copy = |info: &&BackupInfo| info.has_same_origin(backup) && info.snapshot_time == backup.snapshot_time;
     repository.backups().iter().find(is_copy).map(|copy| copy.epoch)
 }
@@ -108,7 +108,7 @@ pub fn copy_of(backup: &BackupInfo, repository: &Repository<Listed>) -> Option<E
 /// Finds the newest intact recovery point of each policy at the site of `kit`, and passes gaps to `warn`.
 pub async fn survey(
     kit: String,
-    repository: &Repository<Listed>,
+    repository: &Repository,
     until: Option<Timestamp>,
     warn: impl Fn(String),
 ) -> Result<Candidate, RepoError> {
@@ -140,7 +140,7 @@ pub async fn survey(
 /// `time` is that of `backup`, or of an interval of its journal.
 #[runtime::boxed]
 pub async fn age_warning(
-    repository: &Repository<Listed>,
+    repository: &Repository,
     backup: &BackupInfo,
     time: Timestamp,
     now: Timestamp,
@@ -167,7 +167,7 @@ pub fn is_before(time: Timestamp, at: Timestamp) -> bool {
 
 /// Checks that the newest interval after a backup can be replayed. Returns its time and its journal's period.
 async fn replay_newest(
-    repository: &Repository<Listed>,
+    repository: &Repository,
     journals: &Journals,
     backup: &BackupInfo,
     until: Option<Timestamp>,
@@ -179,7 +179,7 @@ async fn replay_newest(
 }
 
 /// Says how to restore each unfinished backup that `opened` does not include. A failure to find them is ignored.
-pub async fn unfinished_warnings(repository: &Repository<Listed>, opened: Option<&BackupInfo>) -> Vec<String> {
+pub async fn unfinished_warnings(repository: &Repository, opened: Option<&BackupInfo>) -> Vec<String> {
     let mut backups = repository.unfinished_backups().await.unwrap_or_default();
     let mut sets = BTreeSet::from_iter(opened.filter(|own| own.is_unfinished()).map(|own| own.set));
     backups.retain(|backup| sets.insert(backup.set));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use control::secrets::SharedSecret;
-use repo::{Fallback, Listed, PrivateKey, RecoveryKit, RepoError, Repository, Secret, Unlock};
+use repo::{Fallback, PrivateKey, RecoveryKit, RepoError, Repository, Secret, Unlock};
 use runtime::{Clock, blocking};
 use serde::{Deserialize, Serialize};
 use site::{Config, Credentials, Retry, Site};
@@ -87,7 +87,7 @@ impl Grant {
 
     /// Opens a job's repository at its newest commit, unless that lacks a source. It is
     /// read-only unless the job adopts it.
-    pub async fn open(&self, job: &Job, context: &ImportContext) -> Result<Repository<Listed>> {
+    pub async fn open(&self, job: &Job, context: &ImportContext) -> Result<Repository> {
         let url = job.site.url.clone();
         let repository = job.site.repository;
         let config = Config { settings: (*job.site.settings).clone(), credentials: self.credentials.clone() };
@@ -123,7 +123,7 @@ impl Grant {
 }
 
 impl Access {
-    pub async fn open(self, clock: Clock, is_writable: bool) -> Result<Repository<Listed>, RepoError> {
+    pub async fn open(self, clock: Clock, is_writable: bool) -> Result<Repository, RepoError> {
         let Self { url, settings, repository, private_key, credentials } = self;
         let site = connect(&url, Config { settings, credentials }, &clock).await?;
         let site = if is_writable { site } else { site.read_only() };

@@ -9,9 +9,7 @@ use std::cmp::Reverse;
 use std::path::Path;
 
 use backup::Configuration;
-use repo::{
-    BackupInfo, Chain, Interval, JournalEntry, Journals, Listed, RebuildOptions, RepoError, Repository, RunReference,
-};
+use repo::{BackupInfo, Chain, Interval, JournalEntry, Journals, RebuildOptions, RepoError, Repository, RunReference};
 use restore::sites::age_warning;
 use types::{Epoch, Lin, Policy, SiteId};
 
@@ -29,7 +27,7 @@ pub struct Promoted {
 struct Extension<'a> {
     context: &'a ImportContext,
     scratch: &'a Path,
-    repository: &'a Repository<Listed>,
+    repository: &'a Repository,
     journals: Journals,
     job: &'a mut Job,
     configuration: &'a mut Configuration,
@@ -40,7 +38,7 @@ struct Extension<'a> {
 pub async fn extend_sources(
     context: &ImportContext,
     scratch: &Path,
-    repository: &Repository<Listed>,
+    repository: &Repository,
     job: &mut Job,
     configuration: &mut Configuration,
 ) -> Result<Promoted, RepoError> {

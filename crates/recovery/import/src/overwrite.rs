@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use cluster::ClusterError;
 use control::optional;
-use repo::{InodeRecord, Listed, RepoError, Repository};
+use repo::{InodeRecord, RepoError, Repository};
 use types::{AttributeChanges, Change, ErrorKind, Lin, Operation, OperationError, Outcome, XattrMode};
 
 use crate::in_place::{Findings, undo_snapshot_name};
@@ -17,12 +17,7 @@ use crate::runner::no_source;
 use crate::{ImportContext, ImportError, Result, copy, parents};
 
 /// Records what differs. Unless that is nothing or this is a dry run, takes the snapshot and creates the missing parents.
-pub async fn compare(
-    context: &ImportContext,
-    scratch: PathBuf,
-    job: &mut Job,
-    repository: &Repository<Listed>,
-) -> Result<()> {
+pub async fn compare(context: &ImportContext, scratch: PathBuf, job: &mut Job, repository: &Repository) -> Result<()> {
     let Scope::Path(PathRestore { path, names, mode, .. }) = job.scope.clone() else { return Ok(()) };
     let source = job.sources.first().ok_or_else(no_source)?;
     let backup = repository.at(source.set, source.epoch)?;

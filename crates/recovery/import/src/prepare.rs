@@ -10,7 +10,7 @@ use backup::Configuration;
 use backup::sites::DivergentBackups;
 use control::optional;
 use namespace::View;
-use repo::{BackupInfo, CommitKind, Listed, NewCommit, Omission, RepoError, Repository, Writer};
+use repo::{BackupInfo, CommitKind, NewCommit, Omission, RepoError, Repository, Writer};
 use restore::sites::is_before;
 use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, SiteState, Timestamp};
 
@@ -35,7 +35,7 @@ pub async fn run(
     scratch: &Path,
     job: &mut Job,
     grant: &Grant,
-    mut repository: Repository<Listed>,
+    mut repository: Repository,
 ) -> Result<Option<CommitTicket>> {
     // The request checked this too, but only since then are clients unable to write.
     let view = context.view().await?;
@@ -95,7 +95,7 @@ pub async fn run(
 }
 
 /// Prepares the first copy of a standby.
-pub async fn follow(context: &ImportContext, job: &mut Job, repository: &Repository<Listed>) -> Result<()> {
+pub async fn follow(context: &ImportContext, job: &mut Job, repository: &Repository) -> Result<()> {
     let standby = job.standby().cloned().unwrap_or_default();
     let view = context.view().await?;
     runtime::blocking(move || check_empty(&view, "only a new cluster can follow")).await?;
@@ -110,7 +110,7 @@ pub async fn follow(context: &ImportContext, job: &mut Job, repository: &Reposit
 }
 
 /// Prepares the adoption by a standby, which has written its owner object and applied everything since.
-pub async fn promote(context: &ImportContext, job: &mut Job, repository: &Repository<Listed>) -> Result<CommitTicket> {
+pub async fn promote(context: &ImportContext, job: &mut Job, repository: &Repository) -> Result<CommitTicket> {
     let standby = job.standby().cloned().unwrap_or_default();
     let backup = standby.newest_backup(repository)?;
     let snapshot = standby.base.filter(|base| base.epoch == backup.epoch).map(|base| base.snapshot);
@@ -143,14 +143,14 @@ pub async fn promote(context: &ImportContext, job: &mut Job, repository: &Reposi
 }
 
 /// Writes this cluster's owner object, which fences the former owner. Returns the new generation.
-pub async fn adopt(context: &ImportContext, repository: &Repository<Listed>) -> Result<Generation, RepoError> {
+pub async fn adopt(context: &ImportContext, repository: &Repository) -> Result<Generation, RepoError> {
     repository.check_not_moved().await?;
     let newest = repository.head().map_or(Generation::default(), |head| head.writer.generation);
     repo::adopt(repository.site(), repository.id(), context.cluster, newest).await
 }
 
 /// Returns the upload checksum with which the repository was last written.
-pub async fn saved_checksum(repository: &Repository<Listed>) -> Result<Option<String>> {
+pub async fn saved_checksum(repository: &Repository) -> Result<Option<String>> {
     let saved = latest_configuration(repository).await?.sites;
     Ok(saved.into_iter().find(|site| site.repository == repository.id()).and_then(|site| site.settings.checksum))
 }
@@ -219,7 +219,7 @@ fn leave_out_divergent(job: &mut Job, configuration: &Configuration) {
 }
 
 /// Reports the files that the sources lack because they are backups of an incompletely restored cluster.
-async fn inherit_omissions(job: &mut Job, repository: &Repository<Listed>) -> Result<(), RepoError> {
+async fn inherit_omissions(job: &mut Job, repository: &Repository) -> Result<(), RepoError> {
     for (index, source) in job.sources.clone().into_iter().enumerate() {
         for omission in repository.omissions(repository.at(source.set, source.epoch)?.info()).await? {
             // The newest backup knows better about the other policies.
@@ -274,7 +274,7 @@ pub fn writer(context: &ImportContext, site: &types::Site) -> Writer {
 async fn prepare_adoption(
     context: &ImportContext,
     job: &mut Job,
-    repository: &Repository<Listed>,
+    repository: &Repository,
     promoted: Promoted,
     configuration: &Configuration,
 ) -> Result<CommitTicket> {
@@ -301,11 +301,7 @@ async fn prepare_adoption(
 }
 
 /// Uploads the commit that [`run`] has prepared.
-pub async fn upload_adoption(
-    job: &Job,
-    ticket: &CommitTicket,
-    repository: &Repository<Listed>,
-) -> Result<(), RepoError> {
+pub async fn upload_adoption(job: &Job, ticket: &CommitTicket, repository: &Repository) -> Result<(), RepoError> {
     repo::check_owner(repository.site(), repository.id(), job.site.generation).await?;
     Ok(repo::mirror::put(repository.site(), &ticket.commit.name, ticket.bytes.clone()).await?)
 }
@@ -328,7 +324,7 @@ pub fn check_empty(view: &View, advice: &str) -> Result<()> {
 
 /// Returns the newest backup of each policy up to the time `until`, newest first. An older backup never silently
 /// replaces a lost one.
-pub fn choose_sources(repository: &Repository<Listed>, until: Option<Timestamp>) -> Result<Vec<Source>> {
+pub fn choose_sources(repository: &Repository, until: Option<Timestamp>) -> Result<Vec<Source>> {
     let is_newest = |lost: &&repo::LostBackup| repository.head().is_none_or(|head| lost.number > head.number);
     if let Some(lost) = repository.lost().iter().find(is_newest) {
         return Err(lost.error().into());
@@ -353,17 +349,14 @@ pub fn choose_sources(repository: &Repository<Listed>, until: Option<Timestamp>)
 
 /// Returns whether the last backup that was committed is a source. If it has been deleted, its rows may remain in any set,
 /// and an incremental backup would inherit them.
-pub fn has_last_backup(repository: &Repository<Listed>, job: &Job) -> bool {
+pub fn has_last_backup(repository: &Repository, job: &Job) -> bool {
     let last = repository.manifest().last_backup;
     let backup = repository.backups().iter().find(|backup| Some(backup.number) == last);
     backup.is_some_and(|backup| job.sources.iter().any(|source| source.epoch == backup.epoch))
 }
 
 /// Reads the newest configuration that the sources saved. After a rebuild, that need not be the last one committed.
-pub async fn read_configuration(
-    repository: &Repository<Listed>,
-    sources: &[Source],
-) -> Result<Configuration, RepoError> {
+pub async fn read_configuration(repository: &Repository, sources: &[Source]) -> Result<Configuration, RepoError> {
     let is_source = |epoch| sources.iter().any(|source| source.epoch == epoch);
     let sources = repository.backups().iter().filter(|backup| is_source(backup.epoch));
     let states: Vec<_> = sources.filter_map(|backup| backup.state).collect();
@@ -379,12 +372,12 @@ pub async fn read_configuration(
 }
 
 /// Reads the configuration of the newest backups, whichever ones a job restores.
-pub async fn latest_configuration(repository: &Repository<Listed>) -> Result<Configuration> {
+pub async fn latest_configuration(repository: &Repository) -> Result<Configuration> {
     Ok(read_configuration(repository, &choose_sources(repository, None)?).await?)
 }
 
 /// Returns the state in which this cluster continues the repository, with counters above all that are in use.
-fn site_state(repository: &Repository<Listed>, configuration: &Configuration) -> SiteState {
+fn site_state(repository: &Repository, configuration: &Configuration) -> SiteState {
     let mut state = SiteState { kit_exported: true, ..SiteState::default() };
     let saved = configuration.sites.iter().filter(|site| site.repository == repository.id());
     let writers = repository.head().map(|head| (head.writer.epoch, head.writer.fence));

@@ -9,7 +9,7 @@ use control::job::shared;
 use control::secrets::SharedSecret;
 use control::{By, optional};
 use namespace::View;
-use repo::{Interval, Listed, Omission, PrivateKey, Repository, Secret};
+use repo::{Interval, Omission, PrivateKey, Repository, Secret};
 use roles::{Event, Refusal, Role};
 use site::Credentials;
 use types::encoding::Feature;
@@ -182,7 +182,7 @@ impl ImportContext {
         &self,
         v1::RestorePath { backup, interval, path, destination, overwrite, dry_run, restore_permissions }: v1::RestorePath,
         site: Site,
-        repository: &Repository<Listed>,
+        repository: &Repository,
     ) -> Result<Job> {
         let not_found = |message| ImportError::rejected(ErrorKind::NotFound, message);
         let info = repository.backups().iter().find(|info| info.epoch == Epoch(backup));

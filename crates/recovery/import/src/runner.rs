@@ -7,7 +7,7 @@ use std::time::Duration;
 use backup::sites::SiteHead;
 use control::job::{self, JobError, JobKind, Progress, shared};
 use futures::future::{join_all, try_join_all};
-use repo::{Backup, Fallback, Listed, RepoError, Repository};
+use repo::{Backup, Fallback, RepoError, Repository};
 use restore::archive::{self, RENEW_AFTER, RENEW_POLL};
 use roles::Role;
 use runtime::{Shutdown, blocking};
@@ -268,12 +268,7 @@ impl Runner {
     }
 
     /// Replays the journal of the source with this index, if it has one.
-    async fn with_journal(
-        &self,
-        job: &Job,
-        index: usize,
-        repository: &Repository<Listed>,
-    ) -> Result<Repository<Listed>, RepoError> {
+    async fn with_journal(&self, job: &Job, index: usize, repository: &Repository) -> Result<Repository, RepoError> {
         let Some(interval) = job.sources.get(index).and_then(|source| source.interval) else {
             return Ok(repository.clone());
         };
@@ -288,7 +283,7 @@ impl Runner {
         Ok(replayed?.0)
     }
 
-    async fn copy(&mut self, job: &Job, index: usize, committed: &Repository<Listed>) -> Result<()> {
+    async fn copy(&mut self, job: &Job, index: usize, committed: &Repository) -> Result<()> {
         let source = job.sources.get(index).ok_or_else(no_source)?;
         let repository = &self.with_journal(job, index, committed).await?;
         let deleted = |error: RepoError| ImportError::rejected(error.kind(), error.to_string());
@@ -378,7 +373,7 @@ impl Runner {
         worker: Worker,
         job: &Job,
         plan: &Plan,
-        repository: &Repository<Listed>,
+        repository: &Repository,
         backup: &Backup,
         fallbacks: &[Fallback],
     ) -> Result<()> {

@@ -8,7 +8,7 @@ use backup::Configuration;
 use cluster::balance::assume_offline_room;
 use cluster::data::PreviousBlocks;
 use placement::Topology;
-use repo::{Backup, ExtentRecord, FileRows, InodeRecord, InodeRow, Listed, RepoError, Repository, RowStream};
+use repo::{Backup, ExtentRecord, FileRows, InodeRecord, InodeRow, RepoError, Repository, RowStream};
 use types::{
     Digest, ErasurePolicy, ErasureScheme, ErrorKind, FileKind, INLINE_LENGTH_MAX, Pool, PoolId, WritePriority,
     rounded_bytes,
@@ -83,7 +83,7 @@ pub async fn check_restore(context: &ImportContext, job: &Job, plan: &Plan) -> R
 pub async fn check_recovery(
     context: &ImportContext,
     job: &Job,
-    repository: &Repository<Listed>,
+    repository: &Repository,
     saved: &Configuration,
 ) -> Result<()> {
     let previous = context.host.previous_blocks();
@@ -226,11 +226,7 @@ impl Reuse<'_> {
 }
 
 /// Returns the sources whose data will be stored in the cluster, newest first.
-fn recovered_backups(
-    job: &Job,
-    repository: &Repository<Listed>,
-    saved: &Configuration,
-) -> Result<Vec<Backup>, RepoError> {
+fn recovered_backups(job: &Job, repository: &Repository, saved: &Configuration) -> Result<Vec<Backup>, RepoError> {
     let tiers = |name: &str| saved.policies.iter().any(|policy| policy.spec.name == name && policy.spec.tiers());
     let stored = job.sources.iter().filter(|source| !(job.scope.is_instant() && tiers(&source.policy)));
     stored.map(|source| repository.at(source.set, source.epoch)).collect()

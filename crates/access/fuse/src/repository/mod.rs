@@ -15,7 +15,7 @@ use bytes::Bytes;
 use fuser::{Errno, FileAttr, Generation, INodeNo, ReplyDirectoryPlus};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
-use repo::{Backup, BackupInfo, EntryRow, InodeRecord, Listed, RepoError, Repository, RowStream};
+use repo::{Backup, BackupInfo, EntryRow, InodeRecord, RepoError, Repository, RowStream};
 use restore::browse::{BlockCache, FileReader};
 use runtime::Tasks;
 use types::{FileKind, Lin, Name, Timestamp};
@@ -35,7 +35,7 @@ type Result<T> = std::result::Result<T, Errno>;
 pub struct Backups(Arc<State>);
 
 struct State {
-    repository: Repository<Listed>,
+    repository: Repository,
     backups: Vec<BackupInfo>,
     /// The inodes above the backups.
     top: BTreeMap<u64, TopInode>,
@@ -114,12 +114,7 @@ fn top_inodes(backups: &[BackupInfo]) -> BTreeMap<u64, TopInode> {
 }
 
 impl Backups {
-    pub fn new(
-        repository: Repository<Listed>,
-        backups: Vec<BackupInfo>,
-        checks_permissions: bool,
-        tasks: Tasks,
-    ) -> Self {
+    pub fn new(repository: Repository, backups: Vec<BackupInfo>, checks_permissions: bool, tasks: Tasks) -> Self {
         Self(Arc::new(State {
             repository,
             top: top_inodes(&backups),

@@ -20,8 +20,8 @@ use control::job::Progress;
 use namespace::View;
 use repo::names::BOOTSTRAP_NAME;
 use repo::{
-    Backup, BackupCopier, BackupInfo, Bootstrap, CommitKind, Fallback, Inventory, KeyObject, Listed, NewCommit,
-    ObjectNumber, OwnerObject, RecoveryKit, RepoError, Repository, RunOptions, StateReference, Unlock, mirror,
+    Backup, BackupCopier, BackupInfo, Bootstrap, CommitKind, Fallback, Inventory, KeyObject, NewCommit, ObjectNumber,
+    OwnerObject, RecoveryKit, RepoError, Repository, RunOptions, StateReference, Unlock, mirror,
 };
 use types::{Epoch, MaintenanceStep, PolicyTarget, SetId, SiteId};
 use wire::v1::RebuildReport;
@@ -38,7 +38,7 @@ const WARNINGS_MAX: usize = 20;
 /// Another site, opened with its kit.
 struct Source {
     name: String,
-    repository: Repository<Listed>,
+    repository: Repository,
 }
 
 /// A backup at another site, and that site's name.
@@ -116,12 +116,7 @@ impl Maintainer {
         })
     }
 
-    async fn open_source(
-        &self,
-        target: &types::Site,
-        source: &types::Site,
-        kit: RecoveryKit,
-    ) -> Result<Repository<Listed>> {
+    async fn open_source(&self, target: &types::Site, source: &types::Site, kit: RecoveryKit) -> Result<Repository> {
         let repositories = self.context.repositories(&self.options);
         if repositories.shares_storage(target, source).await {
             let reason = format!("it is on the same storage system as site {}", source.name);

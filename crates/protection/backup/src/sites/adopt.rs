@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use control::StateError;
 use namespace::{StoreError, View};
-use repo::{BackupInfo, Bootstrap, CommitKind, Listed, NewCommit, RepoError, Repository, WriterKeys};
+use repo::{BackupInfo, Bootstrap, CommitKind, NewCommit, Opened, RepoError, Repository, WriterKeys};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use site::Credentials;
@@ -70,7 +70,7 @@ impl Maintainer {
 
     /// After a promotion, holds the backups that are newer than this cluster's recovery point, or whose journals are: the next ones
     /// lack their changes, and must not displace them. If it has changed a policy's retention too, holds all of that policy.
-    async fn hold_unseen(&self, site: &types::Site, repository: &Repository<Listed>) -> Result<(), MaintenanceError> {
+    async fn hold_unseen(&self, site: &types::Site, repository: &Repository) -> Result<(), MaintenanceError> {
         let id = site.id;
         let read = move |view: View| Ok::<_, StateError>((PendingPromotion::of(&view, id)?, view.policies()?));
         let (Some(pending), policies) = self.context.state.read(read).await? else { return Ok(()) };
@@ -314,7 +314,7 @@ impl SiteAdmin {
 /// Fences a repository's old owner (docs/protocols/protection-repository.md#repository-owner). Returns the new
 /// generation, and then the largest epoch and the head.
 async fn take_over(
-    repository: Repository,
+    repository: Repository<Opened>,
     cluster: ClusterId,
     above: Generation,
 ) -> Result<(Generation, Epoch, Option<CommitReference>), RepoError> {

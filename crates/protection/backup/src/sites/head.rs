@@ -4,7 +4,7 @@
 //! recorded before anything is rewritten, so that no crash hides it.
 
 use control::{By, State, StateError};
-use repo::{Corrupt, Head, HeadCopy, RepoError, Repository, WriterKeys};
+use repo::{Corrupt, Head, HeadCopy, Opened, RepoError, Repository, WriterKeys};
 use serde::{Deserialize, Serialize};
 use site::Site;
 use types::{CommitReference, CommitTicket, ErrorKind, Record};
@@ -23,7 +23,7 @@ impl Record for SavedCommit {
 pub struct SiteHead<'a> {
     state: &'a dyn State,
     record: &'a types::Site,
-    repository: Repository,
+    repository: Repository<Opened>,
 }
 
 impl<'a> SiteHead<'a> {

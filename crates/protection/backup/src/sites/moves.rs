@@ -20,7 +20,7 @@ use namespace::View;
 use parking_lot::Mutex;
 use repo::mirror::Damage;
 use repo::names::{COMMITS_PREFIX, KEYS_PREFIX, MIRROR_PREFIX, Name};
-use repo::{CommitKind, Inventory, ObjectNumber, OwnerObject, RepoError, Repository};
+use repo::{CommitKind, Inventory, ObjectNumber, Opened, OwnerObject, RepoError, Repository};
 use serde::{Deserialize, Serialize};
 use site::settings::to_kit_url;
 use site::{Credentials, Site, SiteError};
@@ -192,7 +192,7 @@ impl Mover {
     }
 
     /// Opens a place, whether or not the site is there now, and checks that it holds the repository.
-    async fn open(&self, record: &types::Site) -> Result<Repository> {
+    async fn open(&self, record: &types::Site) -> Result<Repository<Opened>> {
         let Maintainer { context, options, .. } = &self.maintainer.clone().doing(Activity::Move);
         let keystore = self.keystore.clone();
         let owned = record.clone();
@@ -213,8 +213,8 @@ struct Attempt<'a> {
     job: &'a Move,
     mover: &'a Mover,
     /// The old place, which a complete copy can do without.
-    old: Result<Repository>,
-    new: Repository,
+    old: Result<Repository<Opened>>,
+    new: Repository<Opened>,
     progress: &'a Progress,
     report: Mutex<v1::SiteMoveReport>,
     /// The objects with tiered data that have been read at the new place.
@@ -291,7 +291,7 @@ impl Attempt<'_> {
         check_lock(&mover.maintainer.context, from, self.old.as_ref().ok().map(Repository::site), new.site()).await
     }
 
-    async fn check_old_place(&self, old: &Repository) -> Result<()> {
+    async fn check_old_place(&self, old: &Repository<Opened>) -> Result<()> {
         let from = &self.job.from;
         // Without a later owner, a pointer has only been copied here.
         if repo::check_owner(old.site(), old.id(), from.generation).await.is_err() {
@@ -308,7 +308,7 @@ impl Attempt<'_> {
     }
 
     /// Fails if a place has been adopted since `record`, other than by an earlier attempt of this move.
-    async fn check_owner(&self, place: &Repository, record: &types::Site) -> Result<(), RepoError> {
+    async fn check_owner(&self, place: &Repository<Opened>, record: &types::Site) -> Result<(), RepoError> {
         let own = (self.mover.maintainer.context.cluster, self.job.to.generation);
         match repo::check_owner(place.site(), place.id(), record.generation).await {
             Err(RepoError::Fenced { cluster, generation, .. }) if (cluster, generation) == own => Ok(()),
@@ -420,7 +420,7 @@ impl Attempt<'_> {
     }
 
     /// Writes a pointer, and the owner object of the new generation, which fences every earlier writer.
-    async fn claim(&self, place: &Repository, url: Option<&str>) -> Result<(), RepoError> {
+    async fn claim(&self, place: &Repository<Opened>, url: Option<&str>) -> Result<(), RepoError> {
         let BackupContext { seed, cluster, .. } = &self.mover.maintainer.context;
         place.write_pointer(self.job.to.generation, url, seed).await?;
         let owner = OwnerObject::new(place.id(), self.job.to.generation, *cluster);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use repo::{Interval, Journals, Listed, RebuildOptions, Repository};
+use repo::{Interval, Journals, RebuildOptions, Repository};
 use restore::Source;
 use runtime::{Clock, Files, Seed};
 use types::{Lin, Policy};
@@ -47,7 +47,7 @@ pub async fn verify_sample(cluster: &Cluster, seed: &Seed) {
 
 async fn replay(
     cluster: &Cluster,
-    repository: &Repository<Listed>,
+    repository: &Repository,
     journals: &Journals,
     interval: Interval,
 ) -> (Source, repo::JournalEntry) {

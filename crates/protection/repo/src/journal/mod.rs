@@ -24,7 +24,7 @@ use crate::names::{Interval, JOURNAL_PREFIX, JournalId, Name};
 use crate::repository::Shared;
 use crate::repository::verify::Verifier;
 use crate::requests::{REQUESTS_MAX, try_all};
-use crate::{BackupInfo, Listed, Manifest, ObjectSummary, RepoError, Repository, Result};
+use crate::{BackupInfo, Manifest, ObjectSummary, RepoError, Repository, Result};
 
 /// Entries that are read before they are added to a chain.
 const BATCH: usize = 8 * REQUESTS_MAX;
@@ -54,7 +54,7 @@ pub struct Chain {
     hash: Option<[u8; 32]>,
 }
 
-impl Repository<Listed> {
+impl Repository {
     /// Lists the journals of the retained backups, at two requests per thousand intervals.
     pub async fn journals(&self) -> Result<Journals> {
         let shown: BTreeSet<_> = self.backups().iter().map(|backup| backup.epoch).collect();

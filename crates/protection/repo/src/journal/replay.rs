@@ -15,7 +15,7 @@ use crate::names::{Interval, Writer};
 use crate::write::checkpoint::EpochChoice;
 use crate::write::coalesce::{ObjectList, coalesce_list};
 use crate::{
-    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Listed, ObjectSummary, RebuildOptions, Repository, Result,
+    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, ObjectSummary, RebuildOptions, Repository, Result,
     RunReference,
 };
 
@@ -69,10 +69,10 @@ impl Journals {
     /// [`JournalGap`](crate::RepoError::JournalGap), a site request failed, or the directory is unusable.
     pub async fn replay(
         &self,
-        repository: &Repository<Listed>,
+        repository: &Repository,
         interval: Interval,
         options: &RebuildOptions,
-    ) -> Result<(Repository<Listed>, Chain)> {
+    ) -> Result<(Repository, Chain)> {
         let chain = Box::pin(self.read(interval)).await?;
         let overlay = Box::pin(self.overlay(repository, interval, &chain, &[], options)).await?;
         let info = self.describe(interval, &chain);
@@ -82,7 +82,7 @@ impl Journals {
     /// Merges a chain into local runs. Of the objects in `earlier`, it takes only the blocks.
     pub(super) async fn overlay(
         &self,
-        repository: &Repository<Listed>,
+        repository: &Repository,
         interval: Interval,
         chain: &Chain,
         earlier: &[ObjectSummary],

@@ -11,7 +11,7 @@ use super::{Chain, Journals};
 use crate::format::object::ObjectReader;
 use crate::names::{Interval, JOURNAL_PREFIX, JournalId, Name};
 use crate::requests::{confirming_damage, try_all};
-use crate::{Backup, BackupInfo, Listed, ObjectSummary, RebuildOptions, RepoError, Repository, Result, mirror};
+use crate::{Backup, BackupInfo, ObjectSummary, Opened, RebuildOptions, RepoError, Repository, Result, mirror};
 
 /// Bytes fetched along with an object's trailer; enough for the directory of its footer.
 const DIRECTORY_READ_AHEAD: u64 = 16 << 10;
@@ -46,7 +46,7 @@ impl JournalCursor {
     }
 }
 
-impl Repository {
+impl Repository<Opened> {
     /// Returns whether the site lists an entry of `journal` after its first `length`, or a later journal of the same
     /// anchor. Costs two requests.
     pub async fn has_entries_after(&self, journal: JournalId, length: u64) -> Result<bool> {
@@ -56,7 +56,7 @@ impl Repository {
     }
 }
 
-impl Repository<Listed> {
+impl Repository {
     /// Lists the intervals that sort after a position, which include those of all later journals. Costs two requests.
     pub async fn journals_after(&self, cursor: &JournalCursor) -> Result<Journals> {
         let after = Name::Journal(cursor.interval).to_string();
@@ -85,7 +85,7 @@ impl Journals {
     /// [`RepoError::JournalGap`], a site request failed, or the directory is unusable.
     pub async fn changes(
         &self,
-        repository: &Repository<Listed>,
+        repository: &Repository,
         set: SetId,
         last: Interval,
         chain: &Chain,

@@ -6,9 +6,9 @@ use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
 
 use super::ranges::Wanted;
-use crate::{Backup, Inventory, Listed, RepoError, Repository, Result, WriterKeys};
+use crate::{Backup, Inventory, RepoError, Repository, Result, WriterKeys};
 
-type Open = dyn Fn() -> BoxFuture<'static, Result<Repository<Listed>>> + Send + Sync;
+type Open = dyn Fn() -> BoxFuture<'static, Result<Repository>> + Send + Sync;
 
 /// A repository that may have the blocks which another has lost. Clones share its caches.
 #[derive(Clone, derive_more::Debug)]
@@ -21,15 +21,13 @@ pub struct Fallback {
 
 impl Fallback {
     /// Uses a repository that is open already.
-    pub fn new(repository: &Repository<Listed>) -> Self {
+    pub fn new(repository: &Repository) -> Self {
         let repository = repository.clone();
         Self::on_demand(move || Box::pin(std::future::ready(Ok(repository.clone()))))
     }
 
     /// Opens a repository once a block is lost, so that a site which is down delays nothing until then.
-    pub fn on_demand(
-        open: impl Fn() -> BoxFuture<'static, Result<Repository<Listed>>> + Send + Sync + 'static,
-    ) -> Self {
+    pub fn on_demand(open: impl Fn() -> BoxFuture<'static, Result<Repository>> + Send + Sync + 'static) -> Self {
         Self { open: Arc::new(open), opened: Arc::default() }
     }
 

@@ -10,7 +10,7 @@ use types::{Epoch, FileKind, Lin, Name, SetId};
 
 use super::rebuild::LocalRuns;
 use super::stream::{RowStream, Visibility};
-use super::{Listed, LostBackup, Repository, Shared};
+use super::{LostBackup, Repository, Shared};
 use crate::error::unless_damaged;
 use crate::format::object::{ObjectKey, OpenedSlot};
 use crate::journal::Overlay;
@@ -125,7 +125,7 @@ pub(crate) enum Access {
     Lookup,
 }
 
-impl Repository<Listed> {
+impl Repository {
     /// Opens a backup.
     ///
     /// # Errors

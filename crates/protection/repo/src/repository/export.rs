@@ -3,11 +3,11 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
-use super::{Listed, Repository};
+use super::Repository;
 use crate::tables::rows::{Table, schema_of};
 use crate::tables::run::RunReference;
 
-impl Repository<Listed> {
+impl Repository {
     /// Returns DuckDB statements that expose every table as of the newest commit: a key per run, a view per table, the
     /// tables `voids` and `backups`, and the view `files`. `FORMAT.md` has the SQL that resolves row versions.
     ///

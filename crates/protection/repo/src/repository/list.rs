@@ -141,7 +141,7 @@ impl Repository<Opened> {
     ///
     /// # Errors
     /// [`RepoError::Fork`], or a site request failed.
-    pub async fn list(self) -> Result<Repository<Listed>> {
+    pub async fn list(self) -> Result<Repository> {
         let (sizes, is_complete) = mirror::list_first(&self.shared.site, COMMITS_PREFIX, FIRST_PAGE).await?;
         let (mut state, is_final) = Box::pin(self.shared.find_head(&sizes)).await?;
         if !is_final && !is_complete {
@@ -157,7 +157,7 @@ impl Repository<Opened> {
     /// # Errors
     /// [`RepoError::NoCommit`], or as for [`Repository::list`].
     #[runtime::boxed]
-    pub async fn list_at(self, number: u64) -> Result<Repository<Listed>> {
+    pub async fn list_at(self, number: u64) -> Result<Repository> {
         let mut sizes = mirror::list(&self.shared.site, COMMITS_PREFIX).await?;
         sizes.retain(|name, _| CommitName::parse(name).is_some_and(|name| name.number == number));
         if sizes.is_empty() {
@@ -175,7 +175,7 @@ impl LostBackup {
     }
 }
 
-impl Repository<Listed> {
+impl Repository {
     /// Shows the deleted backups that are not purged yet like retained ones. Call it before replaying a journal.
     #[must_use]
     pub fn with_deleted(mut self) -> Self {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use site::{Lock, Site, SiteError};
 use types::{Epoch, Timestamp};
 
-use super::{Listed, Repository};
+use super::{Opened, Repository};
 use crate::names::{BOOTSTRAP_NAME, Name};
 use crate::requests::try_all;
 use crate::{Head, Result, Writer};
@@ -40,7 +40,11 @@ impl LockExtension {
     /// Begins an extension, or continues it at `cursor`. Returns `None` if none is due, or the bucket has no default retention.
     ///
     /// A wrong `now` cannot lock objects for too long, because S3 rejects requests signed with a wrong time.
-    pub async fn begin(repository: Repository, cursor: Option<LockCursor>, now: Timestamp) -> Result<Option<Self>> {
+    pub async fn begin(
+        repository: Repository<Opened>,
+        cursor: Option<LockCursor>,
+        now: Timestamp,
+    ) -> Result<Option<Self>> {
         let site = repository.site().clone();
         let Some(default) = site.default_lock().await? else { return Ok(None) };
         let in_tenths = |tenths: u32| now.plus(default.period / 10 * tenths);
@@ -94,7 +98,7 @@ async fn extend(site: &Site, name: String, lock: Lock) -> Result<(), SiteError> 
     }
 }
 
-impl Repository<Listed> {
+impl Repository {
     /// Returns the time until which everything that the retained backups need is locked, if it is locked at all.
     pub async fn locked_until(&self) -> Result<Option<Timestamp>> {
         let (site, Some(head)) = (self.site(), self.head()) else { return Ok(None) };

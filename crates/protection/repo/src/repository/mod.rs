@@ -41,7 +41,7 @@ use crate::{PrivateKey, WriterKeys};
 
 /// A repository at a site. `S` is its state: [`Opened`] or [`Listed`].
 #[derive(Clone, Debug)]
-pub struct Repository<S = Opened> {
+pub struct Repository<S = Listed> {
     pub(crate) shared: Arc<Shared>,
     pub(crate) state: S,
 }

@@ -6,7 +6,7 @@ use types::{ErrorKind, RepositoryId};
 
 use super::list::CommitName;
 use crate::names::COMMITS_PREFIX;
-use crate::{Commit, Repository, Result, WriterKeys, mirror, requests};
+use crate::{Commit, Opened, Repository, Result, WriterKeys, mirror, requests};
 
 /// Names per listing request. The newest sort first, so one page nearly always suffices.
 const PAGE: usize = 16;
@@ -28,7 +28,7 @@ pub async fn newest_commit(site: &Site, repository: RepositoryId, keys: &WriterK
 }
 
 /// Returns the authentic commits with the highest generation and number under one prefix.
-async fn newest_under(repository: &Repository, prefix: String) -> Result<Vec<CommitName>> {
+async fn newest_under(repository: &Repository<Opened>, prefix: String) -> Result<Vec<CommitName>> {
     let mut newest: Vec<CommitName> = Vec::new();
     let mut objects = requests::list_all(repository.site(), prefix, PAGE);
     while let Some(object) = objects.try_next().await? {

@@ -9,7 +9,7 @@ use types::{ClusterId, Generation, RepositoryId};
 use zeroize::Zeroizing;
 
 use super::verify::{Verifier, fetch_series};
-use super::{Listed, Repository, Shared};
+use super::{Repository, Shared};
 use crate::error::unless_damaged;
 use crate::format::keys::KeyObject;
 use crate::mirror::{self, Copies, DamageLog};
@@ -95,7 +95,7 @@ impl Repository<Opened> {
 
     /// Opens a repository and reads its head, concurrently if `unlock` is a kit.
     #[runtime::boxed]
-    pub async fn open_head(site: &Site, unlock: Unlock) -> Result<Repository<Listed>> {
+    pub async fn open_head(site: &Site, unlock: Unlock) -> Result<Repository> {
         let Unlock::Kit(kit) = unlock else { return Self::open(site, unlock).await?.list().await };
         let repository = Self::with_kit(site, kit);
         let verified = async { Headers::fetch(site).await?.verify(&repository.shared).await };
@@ -142,7 +142,7 @@ impl Headers {
     }
 
     /// Tries the secret on each intact key object, newest first.
-    async fn unlock(&self, site: &Site, unlock: &Unlock) -> Result<Repository> {
+    async fn unlock(&self, site: &Site, unlock: &Unlock) -> Result<Repository<Opened>> {
         let bootstraps: Vec<_> = self.bootstrap.contents().filter_map(|bytes| Bootstrap::decode(bytes).ok()).collect();
         let mut rejection = None;
         let mut damage = None;
@@ -191,7 +191,7 @@ impl Headers {
     }
 }
 
-fn unlock_with(site: &Site, name: String, object: &KeyObject, unlock: Unlock) -> Result<Repository> {
+fn unlock_with(site: &Site, name: String, object: &KeyObject, unlock: Unlock) -> Result<Repository<Opened>> {
     let split = |keys: ReaderKeys| (keys.writer, Some(keys.private));
     let (keys, private) = match unlock {
         Unlock::Passphrase(passphrase) => split(object.open_with_passphrase(&name, &passphrase)?),

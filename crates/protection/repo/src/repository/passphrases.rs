@@ -7,8 +7,8 @@ use runtime::{Seed, blocking};
 use types::{ClusterId, Timestamp};
 use zeroize::Zeroizing;
 
-use super::Repository;
 use super::verify::fetch_series;
+use super::{Opened, Repository};
 use crate::names::{KEYS_PREFIX, Name};
 use crate::{KeyObject, PassphraseCost, RepoError};
 use crate::{Result, mirror};
@@ -47,7 +47,7 @@ pub struct NewPassphrase {
     pub cost: PassphraseCost,
 }
 
-impl Repository {
+impl Repository<Opened> {
     /// Lists the key objects that have an intact copy, newest first.
     pub async fn passphrases(&self) -> Result<Vec<StoredKey>> {
         let mut keys = Vec::new();

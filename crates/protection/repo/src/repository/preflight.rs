@@ -10,7 +10,7 @@ use std::sync::Arc;
 use types::SetId;
 
 use super::verify::Verifier;
-use super::{Repository, Shared};
+use super::{Opened, Repository, Shared};
 use crate::error::unless_damaged;
 use crate::mirror::{self, Damage};
 use crate::names::{COMMITS_PREFIX, Name};
@@ -38,7 +38,7 @@ pub struct Preflight {
 
 impl Preflight {
     /// Verifies the objects that a new backup of `set` would depend on. `head` is the newest confirmed commit.
-    pub async fn run(repository: Repository, head: Option<Head>, set: SetId) -> Result<Self> {
+    pub async fn run(repository: Repository<Opened>, head: Option<Head>, set: SetId) -> Result<Self> {
         let shared = &repository.shared;
         let history = async {
             match head {

@@ -18,7 +18,7 @@ use types::{Epoch, ErrorKind};
 
 use super::backup::{Access, RunSet};
 use super::verify::Verifier;
-use super::{Listed, Repository, Shared};
+use super::{Repository, Shared};
 use crate::error::unless_damaged;
 use crate::format::object::ObjectReader;
 use crate::names::{Name, OBJECTS_PREFIX, Writer};
@@ -41,7 +41,7 @@ pub struct RebuildOptions {
 
 impl RebuildOptions {
     /// Returns the resources for a merge in `repository` that spills to `dir`.
-    pub fn context<'a>(&'a self, repository: &'a Repository<Listed>, dir: &'a Path) -> CoalesceContext<'a> {
+    pub fn context<'a>(&'a self, repository: &'a Repository, dir: &'a Path) -> CoalesceContext<'a> {
         let Shared { site, id, keys, .. } = &*repository.shared;
         CoalesceContext { site, repository: *id, keys, seed: &self.seed, files: &self.files, dir }
     }
@@ -74,7 +74,7 @@ impl LocalRuns {
     }
 }
 
-impl Repository<Listed> {
+impl Repository {
     /// Verifies every run and rebuilds those of each backup that has a damaged one. The returned repository reads the
     /// rebuilt runs.
     ///

@@ -40,7 +40,7 @@ async fn statements_include_every_run_and_key() {
 }
 
 /// Formats a backup's rows the way the script below prints them.
-async fn expected(repository: &Repository<repo::Listed>, epoch: u64, tree: &Tree) -> String {
+async fn expected(repository: &Repository, epoch: u64, tree: &Tree) -> String {
     let backup = repository.at(SET, Epoch(epoch)).unwrap();
     let mut text = String::new();
     for (lin, attributes) in tree.inodes() {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use repo::{
     BackupInfo, CheckDepth, CheckOptions, CheckReport, CoalesceContext, CoalesceOptions, CommitKind, CommitTotals,
-    EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyObject, Listed, Manifest, NewCommit,
-    NewKeys, NewRepository, ObjectNumber, ObjectOptions, ObjectWriter, PassphraseCost, Repository, RootRecord,
+    EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyObject, Manifest, NewCommit, NewKeys,
+    NewRepository, ObjectNumber, ObjectOptions, ObjectWriter, Opened, PassphraseCost, Repository, RootRecord,
     RunOptions, SealedObject, StoredBlock, Unlock, Writer,
 };
 use runtime::{Files, Seed};
@@ -184,7 +184,7 @@ impl Fixture {
         manifest
     }
 
-    pub async fn open(&self) -> Repository {
+    pub async fn open(&self) -> Repository<Opened> {
         Repository::open(&self.site, Unlock::PrivateKey(self.keys.keys.private.clone())).await.unwrap()
     }
 
@@ -370,7 +370,7 @@ fn trees(seed: &Seed, files: u64, lengths: &[usize]) -> (Tree, Tree) {
 }
 
 /// Reads an entire backup into a model tree.
-pub async fn read(repository: &Repository<Listed>, epoch: u64) -> Result<Tree, repo::RepoError> {
+pub async fn read(repository: &Repository, epoch: u64) -> Result<Tree, repo::RepoError> {
     let backup = repository.at(SET, Epoch(epoch))?;
     let mut tree = Tree::default();
     let mut inodes = backup.inodes().await?;
@@ -401,7 +401,7 @@ pub fn rows(totals: &CommitTotals) -> u64 {
 }
 
 /// Checks a repository with so little memory that the sorts spill.
-pub async fn check(repository: &Repository<Listed>, depth: CheckDepth) -> Result<CheckReport, repo::RepoError> {
+pub async fn check(repository: &Repository, depth: CheckDepth) -> Result<CheckReport, repo::RepoError> {
     let dir = tempfile::tempdir().unwrap();
     let options = CheckOptions { memory: 2000, ..CheckOptions::new(depth, Files::real(), dir.path().join("check")) };
     let report = repository.check(&options).await;

@@ -1,12 +1,12 @@
 //! Rebuilding damaged runs from object footers.
 
 use bytes::Bytes;
-use repo::{CheckDepth, Listed, RebuildOptions, Rebuilt, Repository};
+use repo::{CheckDepth, RebuildOptions, Rebuilt, Repository};
 use runtime::{Files, Seed};
 
 use crate::fixture::{Fixture, Tree, check, read};
 
-async fn list(fixture: &Fixture) -> Repository<Listed> {
+async fn list(fixture: &Fixture) -> Repository {
     fixture.open().await.list().await.unwrap()
 }
 
@@ -19,7 +19,7 @@ async fn three_backups(seed: u64) -> (Fixture, [Tree; 3]) {
 }
 
 /// Rebuilds runs. The returned directory must outlive the repository.
-async fn rebuild(fixture: &Fixture) -> (tempfile::TempDir, Repository<Listed>, Vec<Rebuilt>) {
+async fn rebuild(fixture: &Fixture) -> (tempfile::TempDir, Repository, Vec<Rebuilt>) {
     let dir = tempfile::tempdir().unwrap();
     let files = Files::real();
     let seed = Seed::fixed(3);

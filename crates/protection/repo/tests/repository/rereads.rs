@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use repo::{BlockReader, BlockRow, CheckDepth, Listed, ReadOptions, Repository, Unlock};
+use repo::{BlockReader, BlockRow, CheckDepth, ReadOptions, Repository, Unlock};
 use site::{Backend, Memory, Put, Reply, Site, SiteError};
 use types::Epoch;
 
@@ -74,7 +74,7 @@ impl Backend for WrongOnce {
     }
 }
 
-async fn open(fixture: &Fixture, answer: WrongAnswer) -> Repository<Listed> {
+async fn open(fixture: &Fixture, answer: WrongAnswer) -> Repository {
     let backend = WrongOnce {
         memory: Arc::clone(&fixture.memory),
         answer,

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use repo::{CommitKind, KeyObject, Manifest, NewCommit, PassphraseCost, Repository, SweepOptions, SweepReport, mirror};
+use repo::{
+    CommitKind, KeyObject, Manifest, NewCommit, Opened, PassphraseCost, Repository, SweepOptions, SweepReport, mirror,
+};
 use runtime::Seed;
 use types::Timestamp;
 
@@ -23,7 +25,7 @@ async fn commit(fixture: &Fixture, kind: CommitKind, on_day: u32, manifest: &Man
     fixture.publish(commit).await;
 }
 
-async fn sweep(repository: Repository, grace: Duration, on_day: u32) -> SweepReport {
+async fn sweep(repository: Repository<Opened>, grace: Duration, on_day: u32) -> SweepReport {
     let options = SweepOptions { grace, now: day(on_day), dry_run: false };
     repository.list().await.unwrap().sweep(options).await.unwrap()
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use policy::exclude::{ExcludeError, Excludes};
 use repo::sort::{Sorted, SortedReader, Sorter, SpillDir};
-use repo::{Backup, BackupInfo, InodeRecord, Listed, Repository, Row};
+use repo::{Backup, BackupInfo, InodeRecord, Repository, Row};
 use runtime::Files;
 use serde::{Deserialize, Serialize};
 use types::{FileKind, Lin, SetId};
@@ -82,7 +82,7 @@ pub struct Matches {
 impl Matches {
     /// Searches `backups`, which must be loaded in `repository`.
     pub async fn find(
-        repository: &Repository<Listed>,
+        repository: &Repository,
         mut backups: Vec<BackupInfo>,
         pattern: &Pattern,
         files: &Files,

@@ -19,7 +19,7 @@ pub(crate) use window::{Part, PlannedFile, Window, Windows, metadata};
 use std::sync::Arc;
 
 use repo::sort::SpillDir;
-use repo::{Backup, FileRows, Listed, Repository};
+use repo::{Backup, FileRows, Repository};
 use runtime::Files;
 use types::{Epoch, SetId};
 
@@ -31,7 +31,7 @@ use crate::{RelativePath, RestoreOptions, Result, Selection};
 #[derive(Clone, Debug)]
 pub struct Source {
     /// The repository.
-    pub repository: Repository<Listed>,
+    pub repository: Repository,
     /// The backup set.
     pub set: SetId,
     /// The backup.

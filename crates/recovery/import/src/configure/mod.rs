@@ -21,7 +21,7 @@ use backup::{Configuration, SavedQuota};
 use cluster::ClusterError;
 use control::secrets::SharedSecret;
 use control::{StateError, optional};
-use repo::{Listed, ReaderKeys, Repository};
+use repo::{ReaderKeys, Repository};
 use site::Credentials;
 use tiering::AccessesReset;
 use types::{
@@ -83,7 +83,7 @@ async fn send_read_key(context: &ImportContext, job: &Job, grant: &Grant) -> Res
 
 /// Restores the pool settings, and the placement rules of the directories that exist, so that files are written in their final
 /// form and only to allowed nodes.
-pub async fn add_placement_early(context: &ImportContext, job: &Job, repository: &Repository<Listed>) -> Result<()> {
+pub async fn add_placement_early(context: &ImportContext, job: &Job, repository: &Repository) -> Result<()> {
     if !job.scope.is_recovery() || job.scope.is_instant() || job.is_repetition() {
         return Ok(());
     }
@@ -95,7 +95,7 @@ pub async fn add_placement_early(context: &ImportContext, job: &Job, repository:
 }
 
 /// Restores the saved configuration.
-pub async fn run(context: &ImportContext, job: &mut Job, grant: &Grant, repository: &Repository<Listed>) -> Result<()> {
+pub async fn run(context: &ImportContext, job: &mut Job, grant: &Grant, repository: &Repository) -> Result<()> {
     let mut saved = read_configuration(repository, &job.sources).await?;
     apply_withdrawals(repository, &mut saved).await?.into_iter().for_each(|warning| job.warn(warning));
     if job.scope.is_instant() {
@@ -245,7 +245,7 @@ impl Configurer<'_> {
     }
 
     /// Adds the site as it was saved, but with the URL, access settings and credentials of the recovery.
-    async fn attach_site(&self, saved: Option<&Site>, grant: &Grant, repository: &Repository<Listed>) -> Result<Site> {
+    async fn attach_site(&self, saved: Option<&Site>, grant: &Grant, repository: &Repository) -> Result<Site> {
         let ImportContext { state, host, seed, .. } = self.context;
         let id = repository.id();
         let keys = repository.keys();
@@ -297,13 +297,7 @@ impl Configurer<'_> {
     }
 
     /// Lets a policy continue its set, if a snapshot holds exactly its last backup.
-    async fn set_base(
-        &mut self,
-        name: &str,
-        saved: &Target,
-        site: &Site,
-        repository: &Repository<Listed>,
-    ) -> Result<()> {
+    async fn set_base(&mut self, name: &str, saved: &Target, site: &Site, repository: &Repository) -> Result<()> {
         let state = &self.context.state;
         let policies = state.read(|view| view.policies()).await?;
         let Some(created) = policies.into_iter().find(|created| created.spec.name == name) else { return Ok(()) };

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use backup::{Configuration, SHARE_FIGURES, SHARE_LINK};
 use namespace::{StoreError, View};
-use repo::{Listed, Repository};
+use repo::Repository;
 use types::{
     AUTHENTICATED_GID, AccessList, AccessLists, BlockedUser, Blocklist, ClusterId, Credentials, DomainMember, Export,
     Grant, LocalUser, Login, Network, Record, RepositoryId, SignInPolicy, Timestamp, Trustee, USERS_GID, User,
@@ -41,7 +41,7 @@ const LINK: &str = "these share links ended, and are left out";
 
 /// Applies the withdrawals of the repository's newest configuration to `saved`. Returns warnings that name them.
 #[runtime::boxed]
-pub async fn apply_withdrawals(repository: &Repository<Listed>, saved: &mut Configuration) -> Result<Vec<String>> {
+pub async fn apply_withdrawals(repository: &Repository, saved: &mut Configuration) -> Result<Vec<String>> {
     let (newest, warnings) = newest_configuration(repository).await?;
     Ok([warnings, narrow(saved, &newest)].concat())
 }
@@ -55,7 +55,7 @@ pub fn policies_at(saved: &Configuration, repository: RepositoryId) -> Vec<Strin
 
 /// Reads the repository's newest intact configuration, which may be an interim one. Returns it with warnings about damage.
 #[runtime::boxed]
-pub async fn newest_configuration(repository: &Repository<Listed>) -> Result<(Configuration, Vec<String>)> {
+pub async fn newest_configuration(repository: &Repository) -> Result<(Configuration, Vec<String>)> {
     let newest = latest_configuration(repository).await?;
     let mut warnings = Vec::new();
     let mut interim = repository.interim_states().await?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use backup::sites::DivergentBackups;
 use namespace::View;
-use repo::{Backup, BackupInfo, InodeRecord, Listed, Repository};
+use repo::{Backup, BackupInfo, InodeRecord, Repository};
 use restore::sites::is_before;
 use types::encoding::Feature;
 use types::{AccessLists, FileKind, Lin, Name, Timestamp};
@@ -44,12 +44,7 @@ pub struct Destination<'a> {
 
 impl Later {
     /// Returns `None` for a recovery to the latest state. `view` has the files that the job may overwrite.
-    pub async fn open(
-        job: &Job,
-        view: &View,
-        repository: &Repository<Listed>,
-        backup: &BackupInfo,
-    ) -> Result<Option<Self>> {
+    pub async fn open(job: &Job, view: &View, repository: &Repository, backup: &BackupInfo) -> Result<Option<Self>> {
         // A node of the previous release must arrive at the same plan.
         let may_widen = job.scope.path().is_some_and(|restore| restore.restores_permissions)
             || !view.has_feature(Feature::AccessLists)?;
@@ -80,12 +75,7 @@ impl Later {
         Ok(Some(this))
     }
 
-    async fn open_backups(
-        &mut self,
-        repository: &Repository<Listed>,
-        backup: &BackupInfo,
-        at: Timestamp,
-    ) -> Result<()> {
+    async fn open_backups(&mut self, repository: &Repository, backup: &BackupInfo, at: Timestamp) -> Result<()> {
         let mut saved = read_configuration(repository, &choose_sources(repository, None)?).await?;
         apply_withdrawals(repository, &mut saved).await?;
         self.check.accounts = Arc::new(saved_directory(&saved));

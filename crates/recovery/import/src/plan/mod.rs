@@ -16,8 +16,8 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use control::CancelOnDrop;
+use repo::Repository;
 use repo::sort::SpillDir;
-use repo::{Listed, Repository};
 use runtime::{File, FileError, blocking, blocking_future};
 use types::ErrorKind;
 use types::encoding::Feature;
@@ -60,7 +60,7 @@ impl Plan {
         dir: PathBuf,
         job: &Job,
         index: usize,
-        repository: &Repository<Listed>,
+        repository: &Repository,
     ) -> Result<Self> {
         let (source, restored) = job.sources.get(..=index).and_then(<[_]>::split_last).ok_or_else(no_source)?;
         let backup = repository.at(source.set, source.epoch)?;

@@ -10,7 +10,7 @@ use control::{CancelOnDrop, optional};
 use parking_lot::Mutex;
 use repo::names::Writer;
 use repo::sort::SpillDir;
-use repo::{Backup, BackupInfo, Interval, JournalCursor, Journals, Listed, RepoError, Repository};
+use repo::{Backup, BackupInfo, Interval, JournalCursor, Journals, RepoError, Repository};
 use roles::{Event, Role};
 use runtime::blocking_future;
 use types::encoding::Feature;
@@ -47,7 +47,7 @@ pub struct Follower<'a> {
     /// The record as this node last wrote or read it.
     job: Job,
     standby: Standby,
-    repository: Repository<Listed>,
+    repository: Repository,
     commits_listed: tokio::time::Instant,
     /// When it last applied entries of a journal.
     last_step: tokio::time::Instant,

@@ -28,7 +28,7 @@ use std::path::Path;
 use backup::sites::PendingPromotion;
 use namespace::{StoreError, View};
 use repo::sort::SpillDir;
-use repo::{BackupInfo, Interval, JournalCursor, JournalId, Listed, Repository};
+use repo::{BackupInfo, Interval, JournalCursor, JournalId, Repository};
 use roles::Role;
 use serde::{Deserialize, Serialize};
 use types::{Epoch, ErrorKind, SetId, SnapshotId, Timestamp};
@@ -245,7 +245,7 @@ impl Standby {
     }
 
     /// Returns the newest backup of the policy.
-    pub fn newest_backup<'a>(&self, repository: &'a Repository<Listed>) -> Result<&'a BackupInfo> {
+    pub fn newest_backup<'a>(&self, repository: &'a Repository) -> Result<&'a BackupInfo> {
         repository.backups().iter().find(|backup| backup.policy == self.policy).ok_or_else(|| {
             ImportError::rejected(
                 ErrorKind::NotFound,

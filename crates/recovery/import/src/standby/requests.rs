@@ -6,7 +6,7 @@ use backup::sites::PendingPromotion;
 use control::By;
 use control::secrets::SharedSecret;
 use namespace::{Failure, StoreError, View};
-use repo::{Listed, RepoError, Repository};
+use repo::{RepoError, Repository};
 use roles::{Event, Promotion, Refusal, Role, Takeover};
 use types::encoding::Feature;
 use types::{
@@ -41,7 +41,7 @@ fn conflict(message: impl Into<String>) -> ImportError {
 pub async fn admit(
     context: &ImportContext,
     principal: &Principal,
-    repository: &Repository<Listed>,
+    repository: &Repository,
     policy: &str,
 ) -> Result<Standby> {
     let policies: Vec<_> = choose_sources(repository, None)?.into_iter().map(|source| source.policy).collect();
@@ -300,7 +300,7 @@ impl ImportContext {
         request: &v1::PromoteRequest,
         job: &mut Job,
         grant: &Grant,
-        repository: &Repository<Listed>,
+        repository: &Repository,
     ) -> Result<()> {
         // Another cluster may have adopted the repository since an earlier request.
         let is_owner = job.scope.adopts()
@@ -447,11 +447,7 @@ fn advise_no_adopt(error: ImportError, new_authority: bool) -> ImportError {
 
 /// Returns the time of the repository's newest recovery point, and fails if the standby is known to be unable to reach it.
 /// `failure` is the error of its last attempt, if that failed.
-async fn newest_point(
-    standby: &Standby,
-    failure: Option<String>,
-    repository: &Repository<Listed>,
-) -> Result<Timestamp> {
+async fn newest_point(standby: &Standby, failure: Option<String>, repository: &Repository) -> Result<Timestamp> {
     let refuse = |problem: String| {
         conflict(format!(
             "the standby cannot reach the newest recovery point: {problem}; fix that, or pass --force to give up the later changes"

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use backup::{Configuration, SHARE_LINK};
-use repo::{JournalCursor, Listed, Repository};
+use repo::{JournalCursor, Repository};
 use serde_json::{Map, Value, json};
 use types::{AccountHistory, ClusterRole, Record as _};
 
@@ -32,7 +32,7 @@ type Settings = BTreeMap<String, Setting>;
 
 /// Returns a warning for each policy, schedule, quota, export, account or share link that this cluster has changed since its last
 /// backup, and that differs from the newest backup. There are none unless the repository is one of its sites.
-pub async fn unsent_settings(context: &ImportContext, repository: &Repository<Listed>) -> Result<Vec<String>> {
+pub async fn unsent_settings(context: &ImportContext, repository: &Repository) -> Result<Vec<String>> {
     let id = repository.id();
     let own = context.state.read(|view| Configuration::current(&view)).await?;
     let Some(site) = own.sites.iter().find(|site| site.repository == id) else { return Ok(Vec::new()) };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use backup::Configuration;
 use backup::sites::{PendingPromotion, site_credentials};
-use repo::{Listed, RepoError, Repository, WriterKeys};
+use repo::{RepoError, Repository, WriterKeys};
 use site::{Config, Credentials};
 use types::{ErrorKind, Site};
 
@@ -54,7 +54,7 @@ async fn watch(context: &ImportContext, job: &Job) -> Result<Infallible> {
 }
 
 /// Returns the repository's newest configuration, if that is later than `known`.
-async fn successor(known: &Configuration, repository: &Repository<Listed>) -> Result<Option<Configuration>> {
+async fn successor(known: &Configuration, repository: &Repository) -> Result<Option<Configuration>> {
     match newest_configuration(repository).await {
         Ok((later, _)) => Ok(Some(later).filter(|later| later.revision > known.revision)),
         Err(ImportError::Rejected { kind: ErrorKind::NotFound, .. }) => Ok(None),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use repo::{Backup, BackupInfo, Fallback, Listed, RebuildOptions, Rebuilt, Repository};
+use repo::{Backup, BackupInfo, Fallback, RebuildOptions, Rebuilt, Repository};
 use restore::sites::{age_warning, unfinished_warnings};
 use restore::{Existing, Filter, LocalTarget, Plan, Report, RestoreError, RestoreOptions, Selection, Source};
 use runtime::{Clock, Files, Seed};
@@ -195,7 +195,7 @@ async fn restore(arguments: Arguments, all: &[Opened], spool: &Spool, invocation
 }
 
 /// Warns if a backup is unfinished, incomplete or old. The files matter more, so a failure to find that out is ignored.
-async fn warn_about_contents(repository: &Repository<Listed>, backup: &BackupInfo, output: &Output) {
+async fn warn_about_contents(repository: &Repository, backup: &BackupInfo, output: &Output) {
     if backup.is_unfinished() {
         let rest = backup.base.map_or_else(|| "missing".to_owned(), |base| format!("as in backup {base}"));
         let warning = format!(
@@ -267,11 +267,7 @@ async fn thaw_and_run(
 }
 
 /// Rebuilds damaged tables and reports the result for each backup.
-async fn rebuild_tables(
-    repository: Repository<Listed>,
-    dir: PathBuf,
-    invocation: &Invocation,
-) -> Result<Repository<Listed>> {
+async fn rebuild_tables(repository: Repository, dir: PathBuf, invocation: &Invocation) -> Result<Repository> {
     let options = RebuildOptions { files: Files::real(), seed: Seed::from_os(), dir };
     let (repository, results) = repository.rebuild(&options).await?;
     for Rebuilt { epoch, runs, failure } in results {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use control::hold::Hold;
 use control::{State, StateError};
 use namespace::View;
-use repo::{CoalesceContext, CommitKind, Head, NewCommit, Repository, Writer, WriterKeys};
+use repo::{CoalesceContext, CommitKind, Head, NewCommit, Opened, Repository, Writer, WriterKeys};
 use site::{Operation, Site, Veto};
 use types::{
     Epoch, ErrorKind, Fence, Job, JobOperation, Maintenance, MaintenanceStep, Outcome, PolicyTarget, SiteId, SiteState,
@@ -160,7 +160,7 @@ impl ClaimedSite {
         self.state().latest().await
     }
 
-    pub fn repository(&self) -> Repository {
+    pub fn repository(&self) -> Repository<Opened> {
         Repository::with_keys(&self.site, self.record.repository, &self.keys)
     }
 

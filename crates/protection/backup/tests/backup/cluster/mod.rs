@@ -373,7 +373,7 @@ impl Cluster {
         assert!(report.findings.is_empty(), "{:?}", report.findings);
     }
 
-    pub async fn repository(&self) -> Repository<repo::Listed> {
+    pub async fn repository(&self) -> Repository {
         let site = self.shared.site.lock().clone();
         let unlock = repo::Unlock::PrivateKey(self.shared.keys.keys.private.clone());
         Repository::open(&site, unlock).await.unwrap().list().await.unwrap()

@@ -9,7 +9,7 @@ use super::manifest::StoredManifest;
 use crate::names::{Name, Writer};
 use crate::repository::Shared;
 use crate::{
-    BackupInfo, Commit, CommitKind, HeadCopy, Manifest, ManifestReference, ParentReference, Repository, Result,
+    BackupInfo, Commit, CommitKind, HeadCopy, Manifest, ManifestReference, Opened, ParentReference, Repository, Result,
     WriterKeys,
 };
 
@@ -45,13 +45,13 @@ pub struct NewCommit<'a> {
 
 impl Head {
     /// Reads the commit `name` and its manifest.
-    pub async fn read(repository: &Repository, name: &str) -> Result<Self> {
+    pub async fn read(repository: &Repository<Opened>, name: &str) -> Result<Self> {
         let opened = Commit::read(&repository.shared, name).await?;
         Self::of_commit(&repository.shared, opened).await
     }
 
     /// Reads the manifest of a commit that is prepared, and may not be at the site yet.
-    pub async fn prepared(repository: &Repository, ticket: &CommitTicket) -> Result<Self> {
+    pub async fn prepared(repository: &Repository<Opened>, ticket: &CommitTicket) -> Result<Self> {
         let opened = Commit::open_as_parent(&repository.shared, &ticket.commit.name, &ticket.bytes)?;
         Self::of_commit(&repository.shared, opened).await
     }

@@ -12,7 +12,7 @@ use types::CommitTicket;
 
 use crate::format::metadata::manifest::StoredManifest;
 use crate::names::TABLES_PREFIX;
-use crate::{Commit, Head, ManifestReference, Repository, Result, mirror};
+use crate::{Commit, Head, ManifestReference, Opened, Repository, Result, mirror};
 
 /// Larger manifests are left out. This many bytes list several thousand backups.
 const MANIFEST_LENGTH_MAX: usize = 1 << 20;
@@ -32,7 +32,7 @@ pub enum Corrupt {
 
 impl HeadCopy {
     /// Copies a prepared commit, and downloads its manifests.
-    pub async fn of(repository: &Repository, ticket: &CommitTicket) -> Result<Self> {
+    pub async fn of(repository: &Repository<Opened>, ticket: &CommitTicket) -> Result<Self> {
         let shared = &repository.shared;
         let (commit, _) = Commit::open_as_parent(shared, &ticket.commit.name, &ticket.bytes)?;
         let mut copy = Self::default();
@@ -57,7 +57,7 @@ impl HeadCopy {
 
     /// Opens the commit `name`. Returns `None` if this is a copy of another commit, or if the site lacks one of its runs: the
     /// commit would then hide an older one whose backups may still be complete.
-    pub async fn open(&self, repository: &Repository, name: &str) -> Result<Option<Head>> {
+    pub async fn open(&self, repository: &Repository<Opened>, name: &str) -> Result<Option<Head>> {
         let shared = &repository.shared;
         let Some(bytes) = self.get(name) else { return Ok(None) };
         let opened = Commit::open_as_parent(shared, name, &bytes)?;

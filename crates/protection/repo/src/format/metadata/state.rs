@@ -13,7 +13,7 @@ use crate::format::metadata::manifest::StateReference;
 use crate::format::metadata::sealed::Kind;
 use crate::mirror::{self, DamageLog};
 use crate::names::{Name, STATE_PREFIX, Writer};
-use crate::{BackupInfo, JournalCursor, Listed, Repository, Result};
+use crate::{BackupInfo, JournalCursor, Repository, Result};
 
 const KIND: Kind = Kind { magic: b"HFstate", version: 1, purpose: "holdfast repository state v1" };
 
@@ -99,7 +99,7 @@ impl<S> Repository<S> {
     }
 }
 
-impl Repository<Listed> {
+impl Repository {
     /// Lists the interim configurations that may be newer than every backup, newest first. The names are not authenticated.
     ///
     /// Those of a cluster that was replaced before the last backup are left out.

@@ -41,7 +41,7 @@ use site::LIST_LIMIT_MAX;
 use crate::format::object::ObjectReader;
 use crate::mirror::{Copies, DamageLog};
 use crate::names::{BOOTSTRAP_NAME, Name};
-use crate::repository::{Listed, Repository};
+use crate::repository::Repository;
 use crate::sort::{Sortable, Sorter, SpillDir};
 use crate::{Bootstrap, RepoError, Result, requests};
 
@@ -65,7 +65,7 @@ impl CheckOptions {
     }
 }
 
-impl Repository<Listed> {
+impl Repository {
     /// Checks everything that the head commit references.
     ///
     /// # Errors
@@ -126,7 +126,7 @@ pub async fn check_without_key(site: &site::Site) -> Result<CheckReport> {
 
 /// State of a running check.
 struct Check<'a> {
-    repository: &'a Repository<Listed>,
+    repository: &'a Repository,
     depth: CheckDepth,
     report: CheckReport,
 }

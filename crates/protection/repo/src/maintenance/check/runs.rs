@@ -5,21 +5,21 @@ use std::collections::BTreeSet;
 use types::Epoch;
 
 use super::objects::LostEpochs;
+use crate::repository::Repository;
 use crate::repository::backup::{Access, RunSet};
-use crate::repository::{Listed, Repository};
 use crate::tables::merge::RowMerge;
 use crate::tables::rows::{Row, Table};
 use crate::tables::run::RunReference;
 use crate::{BackupInfo, RepoError, Result};
 
 pub(super) struct Runs<'a> {
-    repository: &'a Repository<Listed>,
+    repository: &'a Repository,
     set: RunSet,
     damaged: Vec<RunReference>,
 }
 
 impl<'a> Runs<'a> {
-    pub(super) fn new(repository: &'a Repository<Listed>) -> Self {
+    pub(super) fn new(repository: &'a Repository) -> Self {
         Self { repository, set: RunSet::new(repository.manifest().runs.clone(), None), damaged: Vec::new() }
     }
 

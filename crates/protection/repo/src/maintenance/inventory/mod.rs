@@ -26,7 +26,7 @@ use crate::repository::backup::{Access, RunSet};
 use crate::requests::try_all;
 use crate::tables::merge::RowMerge;
 use crate::{
-    BackupInfo, BlockAddress, BlockRow, Head, KeyedDigest, Listed, Location, RepoError, Repository, Result, Row,
+    BackupInfo, BlockAddress, BlockRow, Head, KeyedDigest, Location, Opened, RepoError, Repository, Result, Row,
     RunReference, Table, WriterKeys,
 };
 
@@ -59,12 +59,12 @@ impl Inventory {
     }
 
     /// Returns the inventory of a commit that has been read already.
-    pub fn at(repository: Repository, head: Option<Head>) -> Self {
+    pub fn at(repository: Repository<Opened>, head: Option<Head>) -> Self {
         Self::new(repository.shared, head.map(Arc::new))
     }
 
     /// Returns the inventory of a repository's newest commit.
-    pub fn of(repository: &Repository<Listed>) -> Self {
+    pub fn of(repository: &Repository) -> Self {
         Self::new(Arc::clone(&repository.shared), repository.state.head.clone())
     }
 

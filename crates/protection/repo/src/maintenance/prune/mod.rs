@@ -30,8 +30,8 @@ use crate::sort::{Sortable, Sorter, SpillDir};
 use crate::tables::history::{Timeline, Versions};
 use crate::tables::rows::Version;
 use crate::{
-    CoalesceContext, Manifest, ObjectNumber, ObjectOptions, Repository, Result, RunOptions, RunReference, SlotKey,
-    Table, Writer,
+    CoalesceContext, Manifest, ObjectNumber, ObjectOptions, Opened, Repository, Result, RunOptions, RunReference,
+    SlotKey, Table, Writer,
 };
 
 /// Options for [`Prune`].
@@ -150,7 +150,7 @@ struct Input<'a> {
     context: CoalesceContext<'a>,
     options: PruneOptions,
     manifest: &'a Manifest,
-    repository: Repository,
+    repository: Repository<Opened>,
     runs: RunSet,
     timeline: Timeline<'a>,
     dir: Arc<SpillDir>,

@@ -22,7 +22,7 @@ use crate::names::{MIRROR_PREFIX, Name};
 use crate::repository::Shared;
 use crate::repository::backup::{Access, RunSet};
 use crate::requests::{REQUESTS_MAX, list_all};
-use crate::{Head, Listed, ManifestReference, ObjectRow, Repository, Result, RunReference, Table, Writer};
+use crate::{Head, ManifestReference, ObjectRow, Opened, Repository, Result, RunReference, Table, Writer};
 
 /// Options for [`Repository::sweep`].
 #[derive(Clone, Copy, Debug)]
@@ -118,7 +118,7 @@ impl Garbage {
     }
 }
 
-impl Repository<Listed> {
+impl Repository {
     /// Returns the objects that the head references, and the head itself. Readers also need the bootstrap and the keys.
     pub async fn referenced(&self) -> Result<BTreeSet<Name>> {
         match self.head_state() {
@@ -172,7 +172,7 @@ impl Repository<Listed> {
     }
 }
 
-impl Repository {
+impl Repository<Opened> {
     /// Deletes without a prune commit, for which a full site has no space
     /// (docs/protocols/protection-repository.md#full-sites): the `unused` objects, upload objects that no commit has
     /// ever referenced, and what failed attempts of this prune have left.

@@ -14,8 +14,8 @@ use crate::names::{Name, Writer};
 use crate::tables::rows::{InodeRow, Row, Version};
 use crate::write::coalesce::{ObjectList, coalesce_list};
 use crate::{
-    Backup, BackupInfo, CoalesceContext, CoalesceOptions, Head, Listed, ObjectSummary, RebuildOptions, RepoError,
-    Repository, Result,
+    Backup, BackupInfo, CoalesceContext, CoalesceOptions, Head, ObjectSummary, RebuildOptions, RepoError, Repository,
+    Result,
 };
 
 /// The epoch from which an unfinished backup takes each inode.
@@ -26,7 +26,7 @@ pub(crate) struct EpochChoice {
     ranges: BTreeMap<Lin, Option<Epoch>>,
 }
 
-impl Repository<Listed> {
+impl Repository {
     /// Returns the unfinished backups that no later one has superseded, newest first. A policy has one for each of its attempts
     /// and snapshots.
     #[runtime::boxed]

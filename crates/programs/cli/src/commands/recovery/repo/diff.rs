@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 use clap::Args;
-use repo::{Listed, Repository};
+use repo::Repository;
 use restore::browse::{Change, Diff, Difference};
 use restore::{Plan, RestoreError, RestoreOptions, Selection, Source};
 use runtime::Files;
@@ -56,12 +56,7 @@ impl Arguments {
     }
 
     /// Lists the paths to compare; `None` if the backup lacks `--path`.
-    async fn plan(
-        &self,
-        repository: &Repository<Listed>,
-        number: u64,
-        options: RestoreOptions,
-    ) -> Result<Option<Plan>> {
+    async fn plan(&self, repository: &Repository, number: u64, options: RestoreOptions) -> Result<Option<Plan>> {
         let backup = BackupSelector::numbered(number).find(repository)?;
         let source = Source { repository: repository.clone(), set: backup.set, epoch: backup.epoch };
         let selection =

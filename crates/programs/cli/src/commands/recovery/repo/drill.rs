@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use client::{Client, FilePath, LastLink, Parts, Session, printable};
 use futures::{StreamExt as _, stream};
-use repo::{BackupInfo, Journals, Listed, Repository};
+use repo::{BackupInfo, Journals, Repository};
 use restore::browse::BlockCache;
 use restore::drill::{self, Checker, choose};
 use restore::{RelativePath, Spool};
@@ -132,12 +132,7 @@ impl Drill<'_> {
 
     /// Replays the journal after a backup, and restores a sample of what it has changed. Its snapshots are not kept, so only
     /// digests are verified.
-    async fn check_journal(
-        &mut self,
-        repository: &Repository<Listed>,
-        journals: &Journals,
-        backup: &BackupInfo,
-    ) -> Result<()> {
+    async fn check_journal(&mut self, repository: &Repository, journals: &Journals, backup: &BackupInfo) -> Result<()> {
         let Some(interval) = journals.newest(backup, None)? else { return Ok(()) };
         let (replayed, _) = Box::pin(journals.replay(repository, interval, &Spool::for_replay())).await?;
         Box::pin(self.check_backup(&replayed, Some(repository), backup, None)).await
@@ -170,8 +165,8 @@ impl Drill<'_> {
 
     async fn check_backup(
         &mut self,
-        repository: &Repository<Listed>,
-        without_journal: Option<&Repository<Listed>>,
+        repository: &Repository,
+        without_journal: Option<&Repository>,
         info: &BackupInfo,
         snapshot: Option<SnapshotId>,
     ) -> Result<()> {

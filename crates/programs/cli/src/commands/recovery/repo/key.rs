@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use repo::{NewPassphrase, PassphraseCost, Repository, StoredKey, Unlock};
+use repo::{NewPassphrase, Opened, PassphraseCost, Repository, StoredKey, Unlock};
 use runtime::{Clock, Seed};
 use serde_json::json;
 use types::Timestamp;
@@ -65,7 +65,7 @@ pub async fn run(command: Command, output: &mut Output) -> Result<()> {
 }
 
 /// Opens the repository and lists its keys, each with whether the passphrase in use opens it.
-async fn open(options: &RepositoryOptions, output: &Output) -> Result<(Repository, Vec<(StoredKey, bool)>)> {
+async fn open(options: &RepositoryOptions, output: &Output) -> Result<(Repository<Opened>, Vec<(StoredKey, bool)>)> {
     let site = options.site().await?;
     let unlock = options.unlock().await?;
     let repository = Repository::open(&site, unlock.clone()).await?;
@@ -102,7 +102,7 @@ async fn list(options: &RepositoryOptions, output: &mut Output) -> Result<()> {
 }
 
 impl NewKey {
-    async fn add_to(self, repository: &Repository) -> Result<StoredKey> {
+    async fn add_to(self, repository: &Repository<Opened>) -> Result<StoredKey> {
         let passphrase = read_new(self.new_passphrase_file.as_deref()).await?;
         let now = Clock::real().wall();
         let created = Timestamp { seconds: now.seconds, nanoseconds: 0 };

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use repo::{Bootstrap, RecoveryKit, RepoError, Repository, Unlock};
+use repo::{Bootstrap, Opened, RecoveryKit, RepoError, Repository, Unlock};
 use runtime::Files;
 use serde_json::json;
 
@@ -112,7 +112,7 @@ pub async fn confirm(site: &types::Site, file: &Path, client: &client::Client) -
 }
 
 /// Opens the repository of a site, and checks that its ID and keys are those registered in the cluster.
-pub async fn open_registered(record: &types::Site, site: &site::Site, unlock: Unlock) -> Result<Repository> {
+pub async fn open_registered(record: &types::Site, site: &site::Site, unlock: Unlock) -> Result<Repository<Opened>> {
     let other = |found| CliError::OtherRepository { url: record.url.clone(), found, expected: record.repository };
     // Checked first, so that another repository is not reported as a wrong passphrase.
     match Bootstrap::new(record.repository).confirm(site).await {
@@ -143,7 +143,7 @@ async fn verify(file: &Path, access: &AccessOptions, invocation: &mut Invocation
     invocation.output.result(line, &json!({ "repository": id, "backups": count }))
 }
 
-async fn open_with_kit(file: &Path, site: &site::Site) -> Result<Repository> {
+async fn open_with_kit(file: &Path, site: &site::Site) -> Result<Repository<Opened>> {
     Ok(Repository::open(site, Unlock::Kit(read_kit(file)?)).await?)
 }
 

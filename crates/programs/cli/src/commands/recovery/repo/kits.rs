@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use repo::{Listed, Repository};
+use repo::Repository;
 use restore::sites::{self, Choice, Newest};
 use runtime::Clock;
 use types::Timestamp;
@@ -24,7 +24,7 @@ pub struct Opened {
     /// The position of its kit on the command line.
     pub index: usize,
     pub options: RepositoryOptions,
-    pub repository: Repository<Listed>,
+    pub repository: Repository,
 }
 
 /// The places to restore one backup from.

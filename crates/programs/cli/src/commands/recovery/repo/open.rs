@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use client::Client;
-use repo::{Backup, BackupInfo, Listed, PrivateKey, RecoveryKit, Repository, Unlock};
+use repo::{Backup, BackupInfo, PrivateKey, RecoveryKit, Repository, Unlock};
 use runtime::{Clock, Files, Tasks, blocking};
 use site::settings::{from_kit_url, to_kit_url};
 use site::{Config, Retry, Site, SiteError};
@@ -107,7 +107,7 @@ pub struct BackupOptions {
 
 /// A backup that has been opened, with its journal replayed over it.
 pub struct RecoveryPoint {
-    pub repository: Repository<Listed>,
+    pub repository: Repository,
     pub backup: Backup,
     /// The archived objects of a journal that was skipped because of them.
     pub skipped: Objects,
@@ -254,7 +254,7 @@ impl RepositoryOptions {
     }
 
     /// Opens the repository and reads its commits.
-    pub async fn list(&self) -> Result<Repository<Listed>> {
+    pub async fn list(&self) -> Result<Repository> {
         let repository = Repository::open(&self.site().await?, self.unlock().await?).await?;
         self.check_place(&repository).await?;
         Ok(self.shown(match self.at_commit {
@@ -267,16 +267,16 @@ impl RepositoryOptions {
         if self.old_location { Ok(()) } else { Ok(repository.check_not_moved().await?) }
     }
 
-    fn shown(&self, repository: Repository<Listed>) -> Repository<Listed> {
+    fn shown(&self, repository: Repository) -> Repository {
         if self.deleted { repository.with_deleted() } else { repository }
     }
 
     /// Opens the repository and reads its newest commit, warning about any damage found.
-    pub async fn open_head(&self, output: &Output) -> Result<Repository<Listed>> {
+    pub async fn open_head(&self, output: &Output) -> Result<Repository> {
         self.open_head_at(&self.site().await?, output).await
     }
 
-    async fn open_head_at(&self, site: &Site, output: &Output) -> Result<Repository<Listed>> {
+    async fn open_head_at(&self, site: &Site, output: &Output) -> Result<Repository> {
         let unlock = self.unlock().await?;
         let repository = match self.at_commit {
             None => Box::pin(Repository::open_head(site, unlock)).await?,
@@ -380,7 +380,7 @@ fn skip_journal(backup: &BackupInfo, if_archived: ArchivedJournal, output: &Outp
 
 impl BackupsOptions {
     /// Opens the repository and returns the matching backups, oldest first. Fails if a condition leaves none.
-    pub async fn open(&self, output: &Output) -> Result<(Repository<Listed>, Vec<BackupInfo>)> {
+    pub async fn open(&self, output: &Output) -> Result<(Repository, Vec<BackupInfo>)> {
         let BackupOptions { repository, backup: selector } = &self.options;
         let repository = selector.reveal(repository.open_head(output).await?);
         let matching: Vec<_> = selector.matching(repository.backups()).into_iter().cloned().collect();
@@ -399,7 +399,7 @@ impl BackupSelector {
     }
 
     /// Shows the deleted backups if one of them was asked for by its number.
-    fn reveal(&self, repository: Repository<Listed>) -> Repository<Listed> {
+    fn reveal(&self, repository: Repository) -> Repository {
         let is_deleted = self.epoch.is_some_and(|epoch| repository.manifest().deletion(Epoch(epoch)).is_some());
         if is_deleted { repository.with_deleted() } else { repository }
     }
@@ -416,7 +416,7 @@ impl BackupSelector {
     }
 
     /// Finds the newest matching backup.
-    pub fn find(&self, repository: &Repository<Listed>) -> Result<BackupInfo> {
+    pub fn find(&self, repository: &Repository) -> Result<BackupInfo> {
         self.check_not_lost(repository, self.matching(repository.backups()).last().copied())?;
         self.choose(repository.backups())?.ok_or_else(|| self.not_found(deleted_backups_hint(repository)))
     }
@@ -451,7 +451,7 @@ impl BackupSelector {
     }
 
     /// Fails if the requested backup is known to be lost, so that an older one is never silently substituted.
-    fn check_not_lost(&self, repository: &Repository<Listed>, found: Option<&BackupInfo>) -> Result<()> {
+    fn check_not_lost(&self, repository: &Repository, found: Option<&BackupInfo>) -> Result<()> {
         let is_requested = |lost: &&repo::LostBackup| match (self.epoch, found) {
             (Some(epoch), None) => lost.epoch == Epoch(epoch),
             (Some(_), Some(_)) => false,
@@ -512,7 +512,7 @@ pub async fn open_site(url: &str, kit_url: Option<&str>, access: &AccessOptions)
 }
 
 /// Says how to get at the deleted backups, if the repository has any that it does not show.
-pub fn deleted_backups_hint(repository: &Repository<Listed>) -> Option<String> {
+pub fn deleted_backups_hint(repository: &Repository) -> Option<String> {
     let hidden = repository.manifest().backups.len().saturating_sub(repository.backups().len());
     (hidden > 0).then(|| {
         format!(
@@ -524,7 +524,7 @@ pub fn deleted_backups_hint(repository: &Repository<Listed>) -> Option<String> {
 }
 
 /// Says how to restore the unfinished backups.
-pub async fn warn_about_unfinished(repository: &Repository<Listed>, output: &Output) {
+pub async fn warn_about_unfinished(repository: &Repository, output: &Output) {
     unfinished_warnings(repository, None).await.iter().for_each(|warning| warn(output.format(), warning));
 }
 
@@ -536,7 +536,7 @@ pub fn warn_about_damage<S>(repository: &Repository<S>, output: &Output) {
 }
 
 /// Warns about unauthenticated objects that may be the damaged commit of a newer backup.
-pub fn warn_about_suspects(repository: &Repository<Listed>, output: &Output) {
+pub fn warn_about_suspects(repository: &Repository, output: &Output) {
     for suspect in repository.suspects() {
         let warning = format!(
             "THE NEWEST BACKUP MAY BE MISSING: {} is named like a newer commit but does not authenticate; \

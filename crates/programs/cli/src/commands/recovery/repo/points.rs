@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use repo::{BackupInfo, Interval, Listed, RepoError, Repository};
+use repo::{BackupInfo, Interval, RepoError, Repository};
 use serde_json::{Value, json};
 
 use crate::error::Result;
@@ -10,7 +10,7 @@ use crate::ui::output::{Output, warn};
 use crate::ui::text;
 
 /// Lists the backups and the intervals of their journals, newest first. Fails afterwards if a journal has a gap.
-pub async fn list(repository: &Repository<Listed>, output: &mut Output) -> Result<()> {
+pub async fn list(repository: &Repository, output: &mut Output) -> Result<()> {
     let journals = repository.journals().await?;
     let mut points: Vec<_> =
         repository.backups().iter().map(|backup| (backup.snapshot_time, row(backup, None))).collect();
