@@ -39,9 +39,9 @@ def value(b, name):
 def addresses(b):
     b.goto("/addresses")
     b.expect("No floating addresses")
+    b.goto("/addresses/192.0.2.50")
     b.fill("[name=address]", "nonsense")
-    b.fill("[name=interface]", "eth0")
-    b.press("Add address")
+    b.press("Change address")
     assert b.status == 400 and b.text("form .alert") and value(b, "address") == "nonsense"
     b.shot("addresses-error")
 

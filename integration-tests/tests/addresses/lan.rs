@@ -142,11 +142,18 @@ pub fn mac(node: usize) -> String {
     format!("02:00:00:00:00:0{node}")
 }
 
-fn namespace(node: usize) -> Child {
+/// Returns a process that keeps a new network namespace alive until its input is closed.
+pub fn new_namespace() -> Child {
     let child = Command::new("unshare").args(["-n", "cat"]).stdin(Stdio::piped()).spawn().unwrap();
     let pid = child.id();
     let name = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).unwrap();
     eventually("a new namespace", || name(&pid.to_string()) != name("self"));
+    child
+}
+
+fn namespace(node: usize) -> Child {
+    let child = new_namespace();
+    let pid = child.id();
     ip(&format!("link add port{node} up master br0 type veth peer name eth0 address {} netns {pid}", mac(node)));
     for arguments in [
         "link set lo up",

@@ -6,6 +6,7 @@ mod smb;
 
 use std::fs;
 use std::io::{ErrorKind, Read as _};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use nfs3_types::nfs3::stable_how::{FILE_SYNC, UNSTABLE};
@@ -35,15 +36,17 @@ fn addresses_are_spread_and_move_before_maintenance_and_stops() {
     for (arguments, message) in [
         ("192.0.2.3/24 --interface eth0", "node n3 has the address as its own"),
         ("224.0.0.5/24 --interface eth0", "multicast"),
-        ("192.0.2.50 --interface eth0", "prefix length"),
-        ("192.0.2.50/24 --interface eth7", "node n2 has no interface eth7"),
+        ("198.51.100.50", "prefix length"),
+        // These are the test's own.
+        ("192.0.2.100", "another machine"),
+        ("2001:db8::100", "another machine"),
         ("192.0.2.50/25 --interface eth0", "no address of its own in that subnet"),
     ] {
         cli.fails(&format!("address create {arguments}"), message);
     }
-    assert_eq!(cli.json(CREATE_V4)["address"], "192.0.2.50/24");
+    assert_eq!(cli.json("address create 192.0.2.50")["address"], "192.0.2.50/24");
     cli.fails(CREATE_V4, "already exists");
-    fs::write(lan.cluster.path("file.toml"), "[address.\"2001:DB8::50/64\"]\ninterface = \"eth0\"\n").unwrap();
+    fs::write(lan.cluster.path("file.toml"), "[address.\"2001:DB8::50/64\"]\n").unwrap();
     assert!(cli.ok("apply -f DIR/file.toml").contains("1 created"));
     assert!(cli.ok("apply -f DIR/file.toml").contains("No changes"));
     eventually("the addresses to be spread", || lan.wait_for_holder(V4) != lan.wait_for_holder(V6));
@@ -235,7 +238,7 @@ fn obstacles_are_reported_and_recovery_brings_addresses_back() {
     let mut lost = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
     let cli = lost.cli(1);
     cli.fails(CREATE_V4, "set nfs.listen to \"0.0.0.0:2049\"");
-    lost.node(1).configure(NFS).unwrap();
+    lost.node(1).configure(&format!("{NFS}on_demand = true\n[confinement]\naddresses = [\"192.0.2.0/28\"]\n")).unwrap();
     for (wrapper, missing) in
         [("setpriv --bounding-set -net_admin", "CAP_NET_ADMIN"), ("setpriv --bounding-set -net_raw", "CAP_NET_RAW")]
     {
@@ -249,14 +252,16 @@ fn obstacles_are_reported_and_recovery_brings_addresses_back() {
     // The context of `cluster init` falls back on the node's socket.
     remote.ok(CREATE_V4);
     assert!(is_present());
+    assert!([2049, 111].iter().all(|port| TcpStream::connect((V4, *port)).is_err()));
+    cli.ok("export create home /home --nfs --insecure --clients 192.0.2.0/24");
+    connect(V4).mount("/home").unwrap();
 
     let webhook = Webhook::subscribe(&cli, "hook");
     ip("link set far down");
     let alert = webhook.wait_for("firing", "address_unassigned 192.0.2.50");
     assert!(alert["summary"].as_str().unwrap().contains("node n1 has no link on eth0"), "{alert}");
-    assert!(!is_present());
     ip("link set far up");
-    eventually("the address to return", is_present);
+    eventually("the address to return", || is_present() && !cli.ok("address show 192.0.2.50").contains("no link"));
     cli.run("node maintenance n1 --force").assert_code(0).assert_stderr("no other node has taken 192.0.2.50/24");
     cli.ok("node resume n1");
 
@@ -270,9 +275,28 @@ fn obstacles_are_reported_and_recovery_brings_addresses_back() {
     let cli = rehearsal.cli(1).in_dir(lost.dir());
     cli.run("cluster recover --kit DIR/kit --no-adopt").assert_code(0).assert_stderr("must not take it from the live");
     assert_eq!(cli.rows("address list"), [] as [Value; 0]);
+    // The new server names its interface differently, and at first another machine has the address.
+    rename_interface();
+    let mut other = lan::new_namespace();
+    ip(&format!("link set far netns {}", other.id()));
+    let other_ip = |arguments: &str| lan::run(&format!("nsenter -t {} -n ip {arguments}", other.id()));
+    other_ip("link set far up");
+    other_ip("address add 192.0.2.50/24 dev far");
     let recovered = Cluster::formed_with(1, NFS).unwrap();
-    recovered.cli(1).in_dir(lost.dir()).ok("cluster recover --kit DIR/kit");
-    eventually("the address to be recovered", is_present);
+    let cli = recovered.cli(1).in_dir(lost.dir());
+    cli.ok("cluster recover --kit DIR/kit");
+    eventually("the conflict", || cli.ok("address show 192.0.2.50").contains("another machine"));
+    assert!(!is_present());
+    assert_eq!(cli.json("address update 192.0.2.50 --to 192.0.2.51")["interface"], "enp1s0");
+    connect("192.0.2.51").mount("/home").unwrap();
+    other.kill().and_then(|()| other.wait()).unwrap();
+}
+
+/// Gives `eth0` the name that it has on other hardware.
+fn rename_interface() {
+    for arguments in ["link set eth0 down", "link set eth0 name enp1s0", "link set enp1s0 up"] {
+        ip(arguments);
+    }
 }
 
 fn restart(cluster: &mut Cluster, wrapper: &str) {

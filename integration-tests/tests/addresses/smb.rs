@@ -20,7 +20,7 @@ use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, kill_process, pi
 use testkit::cluster::{Cli, Cluster, eventually, wait_for, wait_until_stopped};
 
 use super::lan::{Lan, NFS, ip, is_isolated_by, run};
-use super::{CREATE_V4, CREATE_V6, V6, restart, wait_for_connections};
+use super::{CREATE_V4, CREATE_V6, V4, V6, rename_interface, restart, wait_for_connections};
 use crate::support::{PROMPT_ALERTS, Webhook};
 
 pub const ADDRESS: &str = "192.0.2.51";
@@ -274,7 +274,6 @@ fn shares_follow_exports() {
         ("export create global /other --smb --address 192.0.2.51", "reserves"),
         ("export create OFFICE /other --smb --address 192.0.2.52", "ignores case"),
         ("export create other /other --smb --address 198.51.100.1", "not a floating address"),
-        ("address delete 192.0.2.51", "--no-smb"),
     ] {
         cli.fails(command, message);
     }
@@ -472,6 +471,7 @@ fn obstacles_are_reported_and_recovery_brings_shares_back() {
     cli.ok("user create ada --role admin --output DIR/ada");
     let remote = lost.cli_without_cluster().with_variables(&[("HOLDFAST_SMB_PASSWORD", "a long password".to_owned())]);
     remote.fails("--config DIR/ada/config.toml smb join example.org --user me", "may not join a domain");
+    remote.ok(&format!("--config DIR/ada/config.toml address create {ADDRESS}"));
     let webhook = Webhook::subscribe(&cli, "hook");
     let other_smbd = std::net::TcpListener::bind("0.0.0.0:445").unwrap();
     cli.ok(CREATE_SHARE);
@@ -486,6 +486,9 @@ fn obstacles_are_reported_and_recovery_brings_shares_back() {
     ann.ok("put data file");
     ann.run("smbcacls", &["file", "--set", "ACL:HOLDFAST\\ann:ALLOWED/0/FULL"]).unwrap();
     let acl = ann.run("smbcacls", &["file"]).unwrap();
+    let own = Share { address: "192.0.2.1", name: "own", ..ann };
+    check_own_address(&cli, own, ann);
+    check_loss_of_link(&cli, [own, ann]);
     fs::create_dir(lost.path("bucket")).unwrap();
     cli.add_site("file://DIR/bucket");
     cli.all_ok(&["policy create p --site cloud /", "backup run p", "fs mkdir /other"]);
@@ -500,14 +503,85 @@ fn obstacles_are_reported_and_recovery_brings_shares_back() {
     }
     lost.node(1).terminate(Duration::from_mins(1)).unwrap();
 
-    let recovered = Cluster::formed_with(1, NFS).unwrap();
+    rename_interface();
+    ip("address flush dev enp1s0");
+    ip("address add 192.0.2.2/24 dev enp1s0");
+    let mut recovered = Cluster::prepare(3).unwrap();
+    recovered.node(1).configure(NFS).unwrap();
+    recovered.node(1).start().unwrap();
     let cli = with_password(&recovered.cli(1).in_dir(lost.dir()), "a long password");
-    cli.ok("cluster recover --kit DIR/kit");
+    cli.all_ok(&["cluster init --bootstrap-expect 1", "cluster recover --kit DIR/kit"]);
     ann.wait();
     assert_eq!(ann.read("file"), b"data");
     assert_eq!(ann.run("smbcacls", &["file"]).unwrap(), acl);
+    let own = Share { address: "192.0.2.2", ..own };
+    own.wait();
+    assert_eq!(own.read("file"), b"data");
+    check_moves(&cli, own, ann);
+
+    let connected = own.connect();
+    for node in [2, 3] {
+        recovered.node(node).start().unwrap();
+        recovered.join(node, 1).unwrap();
+    }
+    recovered.wait_until_ready().unwrap();
+    finish(connected, "mkdir with-three-nodes");
+    cli.ok("fs stat /own/with-three-nodes");
+    recovered.node(1).terminate(Duration::from_mins(1)).unwrap();
+    let cli = with_password(&recovered.cli(2), "a long password");
+    eventually("the problem", || {
+        cli.json("export show own")["smb_problem"].to_string().contains("node n1, which serves")
+    });
+    assert!(TcpStream::connect((own.address, 445)).is_err(), "its clients know only that node");
+    cli.ok("node remove n1 --force --yes");
+    own.wait();
+    eventually("the report", || cli.json("export show own")["smb_node"] == "n2");
     cli.ok("user delete ann");
     assert_eq!(cli.json("user create bob")["uid"], 70_001);
+}
+
+/// A share without an address is served on all the node's own, and on none of its floating ones.
+fn check_own_address(cli: &Cli, own: Share<'_>, floating: Share<'_>) {
+    cli.ok("export create own /own --smb");
+    own.wait();
+    own.ok("put data file");
+    assert!(cli.ok("export show own").contains("smb://192.0.2.1/own"));
+    Share { name: own.name, ..floating }.fails("ls", "NT_STATUS_BAD_NETWORK_NAME");
+    Share { address: V4, ..own }.fails("ls", REFUSED);
+    ip("address add 198.51.100.1/24 dev eth0");
+    Share { address: "198.51.100.1", ..own }.ok("ls");
+    if Path::new("/usr/sbin/wsdd").exists() {
+        eventually("WS-Discovery to answer", || TcpStream::connect((own.address, 5357)).is_ok());
+    }
+}
+
+fn check_loss_of_link(cli: &Cli, shares: [Share<'_>; 2]) {
+    let clients = shares.map(Share::connect);
+    clients.iter().for_each(|client| writeln!(client.stdin.as_ref().unwrap(), "open file").unwrap());
+    let open_files = || cli.ok("fs open").matches("/file").count();
+    eventually("the files to be open", || open_files() == 2);
+    for (state, has_link) in [("down", false), ("up", true)] {
+        ip(&format!("link set far {state}"));
+        eventually("the node to notice", || cli.ok(&format!("address show {ADDRESS}")).contains("no link") != has_link);
+    }
+    assert_eq!(open_files(), 2);
+    clients.into_iter().for_each(|client| finish(client, "mkdir reconnected"));
+    cli.all_ok(&["fs stat /own/reconnected", "fs stat /office/reconnected"]);
+}
+
+/// Shares follow their address, and fall back on the node's own when it is deleted.
+fn check_moves(cli: &Cli, own: Share<'_>, floating: Share<'_>) {
+    let changed = cli.json("address update 192.0.2.51 --to 192.0.2.52 --take-shares");
+    assert_eq!(changed["shares"], serde_json::json!(["office", "own"]));
+    for share in [own, floating] {
+        Share { address: "192.0.2.52", ..share }.wait();
+    }
+    assert!(TcpStream::connect((own.address, 445)).is_err());
+    cli.run("address delete 192.0.2.52").assert_code(0).assert_stderr("own addresses: office, own");
+    cli.ok("address delete 192.0.2.50");
+    for share in [own, floating] {
+        Share { address: own.address, ..share }.wait();
+    }
 }
 
 #[test]

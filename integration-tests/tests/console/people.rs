@@ -23,7 +23,7 @@ fn one_form_makes_the_share_of_a_department() {
     let cluster = Cluster::formed(1).unwrap();
     let cli = cluster.cli(1);
     let admin = Session::open(cli.ok("console").trim());
-    admin.expect("/", &["href=\"/recover\"", "Create groups and users</a>", "Add an address</a>"]);
+    admin.expect("/", &["href=\"/recover\"", "Create groups and users</a>"]);
     let refusal = admin.request("/recover", &["-F", &admin.csrf, "-F", "kit=junk", "-F", "secret=hunter2"]);
     assert!(refusal.status == 400 && refusal.text.contains("not a recovery kit"), "{}", refusal.text);
     assert!(!refusal.text.contains("hunter2"));

@@ -1,4 +1,4 @@
-//! Creating, listing and deleting addresses, and their alert.
+//! Creating, listing, changing and deleting addresses, and their alert.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -9,10 +9,12 @@ use cluster::net::{Peers, Traffic};
 use cluster::{ClusterError, ReplicatedState};
 use namespace::View;
 use runtime::{Clock, blocking};
+use types::encoding::Feature;
 use types::{Action, Condition, ErrorKind, Export, FloatingAddress, Node, Principal, RecordUpdate, Stored};
 use wire::{AlertCode, ErrorCode, Failure, peer, v1};
 
 use crate::POLL_INTERVAL;
+use crate::holder::network_error;
 use crate::host::{Connections, Obstacle, Table};
 use crate::kernel::{Interfaces, Machine};
 
@@ -35,10 +37,27 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// Returns an address as it would be created. Fails if it exists, if a node has it as its own, or if no node can host it.
-    pub async fn validate(&self, address: &FloatingAddress) -> Result<v1::Address, ClusterError> {
+    /// Parses an address. This node's own subnets supply the prefix length and the interface, if they are left out.
+    pub async fn parse(&self, text: &str, interface: &str) -> Result<FloatingAddress, ClusterError> {
+        let interfaces =
+            blocking(Interfaces::list).await.map_err(|error| network_error("list the interfaces", &error))?;
+        let completed = text.parse().ok().and_then(|ip| interfaces.with_prefix(ip));
+        let text = completed.map_or_else(|| text.to_owned(), |address| address.to_string());
+        let address = FloatingAddress::new(&text, interface).map_err(|error| refusal(error.to_string()))?;
+        // Nodes of release 0.3 need the name.
+        Ok(interfaces.locate(&address, &BTreeSet::new()).filter(|_| interface.is_empty()).unwrap_or(address))
+    }
+
+    /// Returns an address as it would be created, possibly in place of another. Fails if it exists, if a node or another machine
+    /// has it, or if no node can host it.
+    pub async fn validate(
+        &self,
+        address: &FloatingAddress,
+        replaced: Option<IpAddr>,
+    ) -> Result<v1::Address, ClusterError> {
         let read = |view: View| Ok::<_, ClusterError>((view.records::<FloatingAddress>()?, view.nodes()?));
-        let (existing, nodes) = self.state.read(read).await?;
+        let (mut existing, nodes) = self.state.read(read).await?;
+        existing.retain(|stored| Some(stored.value.ip) != replaced);
         if existing.iter().any(|stored| stored.value.ip == address.ip) {
             let message = format!("address {} already exists", address.ip);
             return Err(Failure::new(ErrorKind::AlreadyExists, ErrorCode::RecordExists, message).into());
@@ -47,8 +66,11 @@ impl Addresses {
             return Err(refusal(format!("a cluster has at most {ADDRESSES_MAX} floating addresses: delete one")));
         }
         let answers = futures::future::join_all(nodes.iter().map(|node| self.ask(node, address))).await;
-        if let Some((node, _)) = nodes.iter().zip(&answers).find(|(_, answer)| answer.in_use) {
-            return Err(refusal(format!("{address} cannot float: node {} {}", node.name, Obstacle::InUse)));
+        // A node that has the address also answers the others' probes, and is the better explanation.
+        let conflicts = nodes.iter().zip(&answers).filter(|(_, answer)| answer.in_use);
+        if let Some((node, answer)) = conflicts.min_by_key(|(_, answer)| answer.obstacle != Obstacle::InUse.to_string())
+        {
+            return Err(refusal(format!("{address} cannot float: node {} {}", node.name, answer.obstacle)));
         }
         let host = |(node, answer): (Node, peer::CheckAddressResponse)| v1::AddressHost {
             node: node.name,
@@ -70,14 +92,54 @@ impl Addresses {
 
     /// Creates an address, and waits briefly until a node has it. Fails as [`Self::validate`] does.
     pub async fn create(&self, principal: Principal, address: FloatingAddress) -> Result<v1::Address, ClusterError> {
-        match self.validate(&address).await {
+        match self.validate(&address, None).await {
             // The state machine tells a retry of this request from a duplicate.
             Err(ClusterError::Rpc(failure)) if failure.kind == ErrorKind::AlreadyExists => {}
             result => drop(result?),
         }
         let update = RecordUpdate::default().put(&address.ip.to_string(), &address, Condition::Absent);
-        let update = update.audited(Action::CreateAddress, format!("{address} on {}", address.interface));
+        let update = update.audited(Action::CreateAddress, describe(&address));
         self.state.propose_for(principal, update.into()).await?;
+        self.show_once_served(address).await
+    }
+
+    /// Replaces the address `ip`, if there is a `new` one, and moves its SMB shares along. With `takes_shares`, so do those on
+    /// a node's own addresses. Fails as [`Self::validate`] does.
+    pub async fn update(
+        &self,
+        principal: Principal,
+        ip: IpAddr,
+        new: Option<FloatingAddress>,
+        takes_shares: bool,
+    ) -> Result<v1::Address, ClusterError> {
+        let name = ip.to_string();
+        let read = move |view: View| {
+            cluster::format_level::require(&view, Feature::OwnAddress, "changing a floating address")?;
+            Ok::<_, ClusterError>((view.record::<FloatingAddress>(&ip.to_string())?, view.records::<Export>()?))
+        };
+        let (old, exports) = self.state.read(read).await?;
+        let missing = format!("address {ip} does not exist: see `holdfast address list`");
+        let old = old.ok_or_else(|| Failure::new(ErrorKind::NotFound, ErrorCode::NoRecord, missing))?.value;
+        let new = new.unwrap_or_else(|| old.clone());
+        if new != old {
+            self.validate(&new, Some(ip)).await?;
+        }
+        let mut update = match new.ip == ip {
+            true => RecordUpdate::default().put(&name, &new, Condition::Present),
+            false => {
+                move_shares(removal(&name), &exports, ip, new.ip).put(&new.ip.to_string(), &new, Condition::Absent)
+            }
+        };
+        let mut summary = format!("{old} to {}", describe(&new));
+        if takes_shares {
+            update = move_shares(update, &exports, Export::OWN_ADDRESS, new.ip);
+            summary.push_str(", with the shares on a node's own addresses");
+        }
+        self.state.propose_for(principal, update.audited(Action::UpdateAddress, summary).into()).await?;
+        self.show_once_served(new).await
+    }
+
+    async fn show_once_served(&self, address: FloatingAddress) -> Result<v1::Address, ClusterError> {
         self.wait_until(|table| table.serving(&address).is_some()).await?;
         self.state.read_local(move |view| message(&view, &Table::read(&view)?, &address)).await
     }
@@ -91,36 +153,48 @@ impl Addresses {
         self.state.read(read).await
     }
 
-    /// Deletes an address, and waits briefly until no node has it.
+    /// Deletes an address, and waits briefly until no node has it. Its SMB shares move to a node's own addresses, or below
+    /// format level 3 prevent it.
     pub async fn delete(&self, principal: Principal, ip: IpAddr) -> Result<(), ClusterError> {
-        let exports = self.state.read(|view| view.records::<Export>()).await?;
-        if let Some(Stored { name, .. }) = exports.iter().find(|export| export.value.smb_address == Some(ip)) {
+        let read =
+            |view: View| Ok::<_, ClusterError>((view.records::<Export>()?, view.has_feature(Feature::OwnAddress)?));
+        let (exports, has_own_address) = self.state.read(read).await?;
+        let shares = shares_at(&exports, ip);
+        if let Some(name) = shares.first().filter(|_| !has_own_address) {
             let message =
                 format!("export {name:?} is an SMB share at {ip}: run `holdfast export update {name} --no-smb` first");
             return Err(Failure::new(ErrorKind::Conflict, ErrorCode::AddressInUse, message).into());
         }
         let name = ip.to_string();
-        let update = RecordUpdate::default().delete::<FloatingAddress>(&name, Condition::Present);
-        let update = update.delete::<Connections>(&name, Condition::Any);
+        let update = move_shares(removal(&name), &exports, ip, Export::OWN_ADDRESS);
         self.state.propose_for(principal, update.audited(Action::DeleteAddress, name).into()).await?;
-        self.wait_until(|table| !table.hosts.values().any(|host| host.value.holds(ip))).await
+        if !shares.is_empty() {
+            wire::warning::add(&format!(
+                "these SMB shares have moved to a node's own addresses: {}",
+                shares.join(", ")
+            ));
+        }
+        self.wait_until(|table| !table.is_held(ip)).await
     }
 
-    /// Tells whether this node could host a new address.
+    /// Tells whether this node could host a new address, and probes for another machine that has it.
     pub async fn check(&self, address: FloatingAddress) -> Result<peer::CheckAddressResponse, ClusterError> {
-        let host = Table::read_local(&self.state).await?.host(self.state.node);
-        let floating: BTreeSet<_> = host.held.iter().map(|holding| holding.address.ip).collect();
-        let machine = self.machine.clone();
-        let obstacle = blocking(move || match Interfaces::list() {
-            Ok(interfaces) => machine.obstacle(&interfaces, &address, &floating),
-            Err(error) => Some(Obstacle::Failed(error.to_string())),
-        });
-        let obstacle = obstacle.await;
-        let in_use = obstacle == Some(Obstacle::InUse);
-        Ok(peer::CheckAddressResponse {
-            obstacle: obstacle.as_ref().map(Obstacle::to_string).unwrap_or_default(),
-            in_use,
-        })
+        let table = Table::read_local(&self.state).await?;
+        let floating: BTreeSet<_> = table.host(self.state.node).held.iter().map(|held| held.address.ip).collect();
+        let (machine, clock) = (self.machine.clone(), self.clock.clone());
+        let interfaces =
+            blocking(Interfaces::list).await.map_err(|error| network_error("list the interfaces", &error))?;
+        let examine = move || {
+            let obstacle = machine.obstacle(&interfaces, &address, &floating);
+            let free =
+                interfaces.locate(&address, &floating).filter(|_| obstacle.is_none() && !table.is_held(address.ip));
+            let conflict = free.and_then(|located| interfaces.probe(&located, &clock));
+            peer::CheckAddressResponse {
+                in_use: conflict.is_some() || obstacle == Some(Obstacle::InUse),
+                obstacle: obstacle.or(conflict).as_ref().map(Obstacle::to_string).unwrap_or_default(),
+            }
+        };
+        Ok(blocking(examine).await)
     }
 
     async fn ask(&self, node: &Node, address: &FloatingAddress) -> peer::CheckAddressResponse {
@@ -136,7 +210,8 @@ impl Addresses {
             Ok(Ok(answer)) => answer,
             _ => {
                 let in_use = node.address.parse().is_ok_and(|own: std::net::SocketAddr| own.ip() == address.ip);
-                peer::CheckAddressResponse { obstacle: "is unreachable".to_owned(), in_use }
+                let obstacle = if in_use { Obstacle::InUse.to_string() } else { "is unreachable".to_owned() };
+                peer::CheckAddressResponse { obstacle, in_use }
             }
         }
     }
@@ -149,6 +224,29 @@ impl Addresses {
         }
         Ok(())
     }
+}
+
+fn describe(address: &FloatingAddress) -> String {
+    if address.interface.is_empty() { address.to_string() } else { format!("{address} on {}", address.interface) }
+}
+
+/// Returns the update that deletes the records of an address.
+fn removal(name: &str) -> RecordUpdate {
+    RecordUpdate::default()
+        .delete::<FloatingAddress>(name, Condition::Present)
+        .delete::<Connections>(name, Condition::Any)
+}
+
+fn shares_at(exports: &[Stored<Export>], ip: IpAddr) -> Vec<String> {
+    exports.iter().filter(|export| export.value.smb_address == Some(ip)).map(|export| export.name.clone()).collect()
+}
+
+/// Adds the move of all SMB shares at one address to an update.
+fn move_shares(update: RecordUpdate, exports: &[Stored<Export>], from: IpAddr, to: IpAddr) -> RecordUpdate {
+    exports.iter().filter(|export| export.value.smb_address == Some(from)).fold(update, |update, export| {
+        let moved = Export { smb_address: Some(to), ..export.value.clone() };
+        update.put(&export.name, &moved, Condition::Unchanged(export.modified))
+    })
 }
 
 fn refusal(message: String) -> ClusterError {
@@ -170,9 +268,11 @@ fn message(view: &View, table: &Table, address: &FloatingAddress) -> Result<v1::
         v1::AddressHost { node: node.name.clone(), obstacle }
     };
     let serving = table.serving(address).and_then(|id| nodes.iter().find(|node| node.id == id));
+    let mut holdings = table.hosts.values().flat_map(|host| &host.value.held);
+    let holding = holdings.find(|holding| holding.address == *address && !holding.interface.is_empty());
     Ok(v1::Address {
         address: address.to_string(),
-        interface: address.interface.clone(),
+        interface: holding.map_or(&address.interface, |holding| &holding.interface).clone(),
         node: serving.map(|node| node.name.clone()).unwrap_or_default(),
         hosts: nodes.iter().map(host).collect(),
         shares: Vec::new(),
@@ -185,7 +285,7 @@ fn obstacles(hosts: &[v1::AddressHost]) -> String {
     hindered.map(|host| format!("node {} {}", host.node, host.obstacle)).collect::<Vec<_>>().join("; ")
 }
 
-/// Returns an alert for each address that no node has.
+/// Returns an alert for each address that no node has, or whose node is off its network.
 pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
     let table = Table::read(view)?;
     let alert = |address: &FloatingAddress| {
@@ -195,5 +295,6 @@ pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
         Ok(AlertCode::AddressUnassigned.alert(&address.ip.to_string(), summary))
     };
     let addresses = table.addresses.iter().map(|stored| &stored.value);
-    addresses.filter(|address| table.serving(address).is_none()).map(alert).collect()
+    let is_served = |address| table.serving(address).is_some_and(|node| table.host(node).can_host(address));
+    addresses.filter(|address| !is_served(address)).map(alert).collect()
 }

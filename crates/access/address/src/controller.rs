@@ -94,7 +94,8 @@ impl Controller {
             }
             Step::Assign(address, node) => {
                 let mut host = table.host(node);
-                host.held.push(Holding { address: address.clone(), is_up: false, is_recalled: false });
+                let interface = String::new();
+                host.held.push(Holding { address: address.clone(), is_up: false, is_recalled: false, interface });
                 // Every assignment rewrites the address's own record, so of two that are based on one view, only one applies.
                 let as_read = Condition::as_read(table.addresses.iter().find(|stored| stored.value == address));
                 let update = table.update(node, &host).put(&address.ip.to_string(), &address, as_read);

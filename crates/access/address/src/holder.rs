@@ -13,7 +13,7 @@ use gateway::{AddressLease, Gateway};
 use runtime::{Clock, TaskReporter, Tasks, blocking};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use types::{Condition, ErrorKind, FloatingAddress};
+use types::{Condition, ErrorKind, FloatingAddress, NodeId};
 use wire::{ErrorCode, Failure};
 
 use crate::host::{self, Connections, Holding, Host, Obstacle, Table};
@@ -46,6 +46,8 @@ pub struct Holder {
 }
 
 struct Added {
+    /// The interface that has it.
+    interface: String,
     /// How many are still to be sent.
     announcements: u32,
     /// Those of the former holder, until the last announcement.
@@ -99,7 +101,7 @@ impl Holder {
 
     /// Returns what this node's record should be, apart from recalls.
     async fn examine(&self, table: &Table, before: &Host, interfaces: &Arc<Interfaces>) -> Host {
-        let floating: BTreeSet<IpAddr> = self.possibly_present(before).iter().map(|address| address.ip).collect();
+        let floating = self.floating(before);
         let mut reports = Vec::new();
         for stored in &table.addresses {
             let failure = self.failures.get(&stored.value).map(|(_, obstacle)| obstacle.clone());
@@ -116,11 +118,46 @@ impl Holder {
         };
         let reports = blocking(move || reports.into_iter().map(check).collect()).await;
         let mut host = Host { renewals: before.renewals, held: Vec::new(), reports };
-        let kept = before.held.iter().filter(|holding| host.can_host(&holding.address));
-        let current =
-            |holding: &Holding| Holding { is_up: self.added.contains_key(&holding.address), ..holding.clone() };
+        let kept = before.held.iter().filter(|holding| keeps(table, self.state.node, &host, &holding.address));
+        let current = |holding: &Holding| {
+            let interface = self.added.get(&holding.address).map(|added| added.interface.clone());
+            Holding { is_up: interface.is_some(), interface: interface.unwrap_or_default(), ..holding.clone() }
+        };
         host.held = kept.map(current).collect();
         host
+    }
+
+    /// Declines the free addresses that this node has just become able to host, if another machine has them. That covers an
+    /// address that a recovery has brought back, or that was given away while no node had it.
+    async fn probe(
+        &mut self,
+        table: &Table,
+        host: &mut Host,
+        interfaces: &Arc<Interfaces>,
+        clock: &Clock,
+    ) -> Result<(), ClusterError> {
+        let before = table.host(self.state.node);
+        let floating = self.floating(&before);
+        let new = host.reports.iter_mut().filter(|(address, obstacle)| {
+            obstacle.is_none() && !before.can_host(address) && !table.is_held(address.ip)
+        });
+        let mut probes = Vec::new();
+        for (address, obstacle) in new {
+            let (located, interfaces, clock) =
+                (interfaces.locate(address, &floating), Arc::clone(interfaces), clock.clone());
+            probes
+                .push(async move { (address, obstacle, blocking(move || interfaces.probe(&located?, &clock)).await) });
+        }
+        for (address, obstacle, found) in futures::future::join_all(probes).await {
+            // The answer may have come from a node that has been given the address meanwhile.
+            if let Some(found) = found
+                && !Table::read_local(&self.state).await?.is_held(address.ip)
+            {
+                self.failures.insert(address.clone(), (clock.now(), found.clone()));
+                *obstacle = Some(found);
+            }
+        }
+        Ok(())
     }
 
     fn delays_recall(&mut self, address: &FloatingAddress, now: Instant) -> bool {
@@ -131,6 +168,10 @@ impl Holder {
     /// Includes the addresses that an earlier process may have left.
     fn possibly_present(&self, host: &Host) -> BTreeSet<FloatingAddress> {
         host.held.iter().map(|holding| &holding.address).chain(self.added.keys()).cloned().collect()
+    }
+
+    fn floating(&self, host: &Host) -> BTreeSet<IpAddr> {
+        self.possibly_present(host).iter().map(|address| address.ip).collect()
     }
 
     async fn remove(&mut self, address: FloatingAddress, interfaces: &Arc<Interfaces>) -> Result<(), ClusterError> {
@@ -155,8 +196,14 @@ impl Holder {
         self.added.iter().filter_map(changed).collect()
     }
 
-    /// Adds or extends an address for the rest of a lease.
-    async fn add(&mut self, address: &FloatingAddress, until: Instant, interfaces: &Arc<Interfaces>) -> io::Result<()> {
+    /// Adds or extends an address for the rest of a lease. `located` names its interface.
+    async fn add(
+        &mut self,
+        address: &FloatingAddress,
+        located: FloatingAddress,
+        until: Instant,
+        interfaces: &Arc<Interfaces>,
+    ) -> io::Result<()> {
         let ip = address.ip;
         let added = match self.added.entry(address.clone()) {
             Entry::Occupied(entry) => entry.into_mut(),
@@ -165,6 +212,7 @@ impl Holder {
                 let recorded = self.state.read_local(move |view| Connections::read(&view, ip)).await;
                 let recorded = recorded.map_err(io::Error::other)?;
                 entry.insert(Added {
+                    interface: String::new(),
                     announcements: ANNOUNCEMENTS,
                     inherited: recorded.clone(),
                     recorded,
@@ -172,6 +220,7 @@ impl Holder {
                 })
             }
         };
+        added.interface.clone_from(&located.interface);
         if !interfaces.has(ip) {
             added.announcements = ANNOUNCEMENTS;
         }
@@ -183,7 +232,7 @@ impl Holder {
         let lease = self.gateway.extend_lease(ip, until);
         let machine = self.machine.clone();
         let interfaces = Arc::clone(interfaces);
-        let address = address.clone();
+        let address = located;
         blocking(move || {
             let seconds = lease.remaining().as_secs();
             if seconds == 0 {
@@ -222,6 +271,7 @@ impl Task for Holder {
             blocking(Interfaces::list).await.map_err(|error| network_error("list the interfaces", &error))?;
         let interfaces = Arc::new(interfaces);
         let mut host = self.examine(&table, &before, &interfaces).await;
+        Box::pin(self.probe(&table, &mut host, &interfaces, clock)).await?;
         host.held.retain(|holding| !holding.is_recalled || self.delays_recall(&holding.address, clock.now()));
         for address in self.possibly_present(&before) {
             if host.held.iter().all(|holding| holding.address != address) {
@@ -230,10 +280,11 @@ impl Task for Holder {
         }
 
         let sent = AddressLease::now(clock);
-        let is_candidate = host.reports.iter().any(|(_, obstacle)| obstacle.is_none());
+        let is_candidate = !host.held.is_empty() || host.reports.iter().any(|(_, obstacle)| obstacle.is_none());
         let is_due = self.renewed.is_none_or(|renewed| sent >= renewed + RENEWAL_INTERVAL);
         let connections = self.changed_connections();
-        let has_news = host != before || !connections.is_empty() || host.held.iter().any(|holding| !holding.is_up);
+        let is_pending = |holding: &Holding| !holding.is_up && host.can_host(&holding.address);
+        let has_news = host != before || !connections.is_empty() || host.held.iter().any(is_pending);
         if !(has_news || (is_candidate && is_due)) {
             return Ok(POLL_INTERVAL);
         }
@@ -255,9 +306,13 @@ impl Task for Holder {
         for (address, connections) in connections {
             self.added.entry(address).and_modify(|added| added.recorded = connections);
         }
-        for Holding { address, .. } in host.held {
-            let result = self.add(&address, sent + LEASE, &interfaces).await;
-            self.record(address, result, clock);
+        let floating = self.floating(&host);
+        for Holding { address, .. } in &host.held {
+            // Without its network the address may expire in the kernel. Its connections outlast that.
+            if let Some(located) = interfaces.locate(address, &floating).filter(|_| host.can_host(address)) {
+                let result = self.add(address, located, sent + LEASE, &interfaces).await;
+                self.record(address.clone(), result, clock);
+            }
         }
         Ok(POLL_INTERVAL)
     }
@@ -272,7 +327,15 @@ impl Task for Holder {
     }
 }
 
-fn network_error(action: &str, error: &io::Error) -> Failure {
+/// Returns whether `node`, whose new reports are in `host`, keeps an address. It does so through a loss of its network if no
+/// other node could take over, since a release would close its clients' files for nothing.
+fn keeps(table: &Table, node: NodeId, host: &Host, address: &FloatingAddress) -> bool {
+    let is_offline = matches!(host.report(address), Some(Some(Obstacle::NoLink(_) | Obstacle::NoSubnet(_))));
+    let has_substitute = table.hosts.iter().any(|(other, host)| *other != node && host.value.can_host(address));
+    host.can_host(address) || (is_offline && !has_substitute)
+}
+
+pub fn network_error(action: &str, error: &io::Error) -> Failure {
     Failure::new(ErrorKind::Internal, ErrorCode::Network, format!("cannot {action}: {error}"))
 }
 

@@ -7,7 +7,7 @@ use cluster::ClusterError;
 use gateway::AddressConnection;
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
-use types::{Condition, FloatingAddress, NodeId, Record, RecordUpdate, Stored};
+use types::{Condition, Export, FloatingAddress, NodeId, Record, RecordUpdate, Stored};
 
 /// A node's addresses and lease. The node and the leader both write it, always conditionally.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +57,9 @@ pub struct Holding {
     pub is_up: bool,
     /// Whether the leader has asked the node to release it.
     pub is_recalled: bool,
+    /// The interface to which the node has added it; empty until then, and in the records of release 0.3.
+    #[serde(default)]
+    pub interface: String,
 }
 
 /// Why a node cannot host an address.
@@ -65,11 +68,12 @@ pub enum Obstacle {
     /// It keeps every other node from hosting the address too.
     #[display("has the address as its own: choose an unused one")]
     InUse,
+    /// Only release 0.3 reports it.
     #[display("has no interface {_0}")]
     NoInterface(String),
     #[display("has no link on {_0}")]
     NoLink(String),
-    #[display("has no address of its own in that subnet on {_0}: check the prefix length and the interface")]
+    #[display("has no address of its own in that subnet on {_0}: check the address and its prefix length")]
     NoSubnet(String),
     #[display("does not serve NFS at that address: set nfs.listen to \"{_0}\" in its configuration, and restart it")]
     NotServed(String),
@@ -120,6 +124,11 @@ impl Table {
         self.hosts.get(&node).map(|stored| stored.value.clone()).unwrap_or_default()
     }
 
+    /// Returns whether an address has been assigned to any node.
+    pub fn is_held(&self, ip: IpAddr) -> bool {
+        self.hosts.values().any(|host| host.value.holds(ip))
+    }
+
     /// Returns the node that has an address on its interface.
     pub fn serving(&self, address: &FloatingAddress) -> Option<NodeId> {
         let serves = |host: &Host| host.held.iter().any(|holding| holding.address == *address && holding.is_up);
@@ -149,14 +158,14 @@ pub fn is_recalled(view: &View, node: NodeId, ip: IpAddr) -> Result<bool, StoreE
 }
 
 /// Commits an update that frees addresses of `node`, and fences its gateway in the same operation. The node's leases on those
-/// addresses must have ended, or must have lapsed if the update applies. It still holds those in `kept`.
+/// addresses must have ended, or must have lapsed if the update applies. It still holds those in `kept`, and its own.
 pub async fn free(
     state: &cluster::ReplicatedState,
     node: NodeId,
     kept: &[Holding],
     update: RecordUpdate,
 ) -> Result<(), ClusterError> {
-    let kept: Vec<_> = kept.iter().map(|holding| holding.address.ip).collect();
+    let kept: Vec<_> = kept.iter().map(|holding| holding.address.ip).chain([Export::OWN_ADDRESS]).collect();
     let sessions = state.read(move |view| gateway::sessions_of(&view, node, &kept)).await?;
     state.propose(types::Operation::FenceSessions { sessions, update }).await.map(drop)
 }

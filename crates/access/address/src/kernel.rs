@@ -5,12 +5,15 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use gateway::AddressConnection;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::{LinkAddr, MsgFlags};
+use runtime::Clock;
 use rustix::io::Errno;
-use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
+use rustix::net::sockopt::Timeout;
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, eth};
 use tokio::sync::watch;
 use types::FloatingAddress;
 
@@ -32,6 +35,10 @@ const IFA_F_NOPREFIXROUTE: u32 = 0x200;
 const ARPHRD_ETHER: u16 = 1;
 /// Enough for a segment to each connection that a node admits.
 const RESET_BUFFER_BYTES: usize = 4 << 20;
+/// `PROBE_NUM` of RFC 5227.
+const PROBES: u32 = 3;
+/// The wait for an answer to each. The RFC's one to two seconds would delay the renewal of the node's other addresses.
+const PROBE_WAIT: Duration = Duration::from_millis(150);
 
 /// Replaces the system calls in a simulation, which provides it through [`runtime::host::service`].
 pub trait Kernel: Send + Sync {
@@ -78,6 +85,12 @@ struct Interface {
     addresses: Vec<(IpAddr, u32)>,
 }
 
+impl Interface {
+    fn has(&self, ip: IpAddr) -> bool {
+        self.addresses.iter().any(|(present, _)| *present == ip)
+    }
+}
+
 impl Interfaces {
     pub fn list() -> io::Result<Self> {
         if let Some(kernel) = simulated() {
@@ -104,14 +117,48 @@ impl Interfaces {
     }
 
     pub fn has(&self, ip: IpAddr) -> bool {
-        self.0.values().flat_map(|interface| &interface.addresses).any(|(present, _)| *present == ip)
+        self.0.values().any(|interface| interface.has(ip))
+    }
+
+    /// Returns `ip` with the prefix length of the narrowest of this machine's subnets that has room for it.
+    pub fn with_prefix(&self, ip: IpAddr) -> Option<FloatingAddress> {
+        let in_subnet = |&(own, length): &(IpAddr, u32)| {
+            FloatingAddress::new(&format!("{ip}/{length}"), "").ok().filter(|address| address.is_in_subnet(own))
+        };
+        let subnets = self.0.values().flat_map(|interface| &interface.addresses);
+        subnets.filter_map(in_subnet).max_by_key(|address| address.prefix_length)
+    }
+
+    /// Returns an address with the interface on which this machine would host it: one that has an address of its own in the same
+    /// subnet. `floating` are the addresses that are not its own.
+    pub fn locate(&self, address: &FloatingAddress, floating: &BTreeSet<IpAddr>) -> Option<FloatingAddress> {
+        // The node is then on the right network, and the address changes none of its routes. An IPv6 address from DHCP has no prefix.
+        let is_neighbor = |&(own, length): &(IpAddr, u32)| {
+            let is_same_length = own.is_ipv6() || length == u32::from(address.prefix_length);
+            address.is_in_subnet(own) && is_same_length && !floating.contains(&own)
+        };
+        let fitting = self.0.iter().filter(|(_, interface)| interface.addresses.iter().any(is_neighbor));
+        let (name, _) = fitting.min_by_key(|(name, interface)| {
+            (!interface.has(address.ip), !interface.is_running, **name != address.interface)
+        })?;
+        Some(FloatingAddress { interface: name.clone(), ..address.clone() })
+    }
+
+    /// Asks whether another machine has a [located](Self::locate) address, on interfaces that have Ethernet addresses.
+    pub fn probe(&self, address: &FloatingAddress, clock: &Clock) -> Option<Obstacle> {
+        let link = self.link(address).ok().filter(|link| link.hatype() == ARPHRD_ETHER)?;
+        let reason = match find_claimant(&link, address.ip, clock) {
+            Ok(mac) => format!("another machine ({}) has the address: choose an unused one", mac?),
+            Err(error) => format!("cannot probe for the address: {error}"),
+        };
+        Some(Obstacle::Failed(reason))
     }
 
     fn link(&self, address: &FloatingAddress) -> io::Result<LinkAddr> {
         Ok(self.0.get(&address.interface).and_then(|interface| interface.link).ok_or(Errno::NODEV)?)
     }
 
-    /// Adds an address, or sets its remaining lifetime.
+    /// Adds a [located](Self::locate) address, or sets its remaining lifetime.
     pub fn add(&self, address: &FloatingAddress, seconds: u32) -> io::Result<()> {
         if let Some(kernel) = simulated() {
             kernel.add(address, seconds);
@@ -128,14 +175,12 @@ impl Interfaces {
 
     /// Removes an address, if it is present.
     pub fn remove(&self, address: &FloatingAddress) -> io::Result<()> {
-        if !self.has(address.ip) {
-            return Ok(());
-        }
+        let Some(interface) = self.0.values().find(|interface| interface.has(address.ip)) else { return Ok(()) };
         if let Some(kernel) = simulated() {
             kernel.remove(address);
             return Ok(());
         }
-        match request(RTM_DELADDR, 0, &describe(address, self.link(address)?.ifindex())) {
+        match request(RTM_DELADDR, 0, &describe(address, interface.link.ok_or(Errno::NODEV)?.ifindex())) {
             Err(Errno::ADDRNOTAVAIL | Errno::NODEV) => Ok(()),
             result => Ok(result?),
         }
@@ -169,21 +214,14 @@ impl Machine {
         address: &FloatingAddress,
         floating: &BTreeSet<IpAddr>,
     ) -> Option<Obstacle> {
-        let name = address.interface.clone();
         if interfaces.has(address.ip) && !floating.contains(&address.ip) {
             return Some(Obstacle::InUse);
         }
-        let Some(interface) = interfaces.0.get(&name) else { return Some(Obstacle::NoInterface(name)) };
-        if !interface.is_running {
-            return Some(Obstacle::NoLink(name));
-        }
-        // The node is then on the right network, and the address changes none of its routes. An IPv6 address from DHCP has no prefix.
-        let is_neighbor = |&(own, length): &(IpAddr, u32)| {
-            let is_same_length = own.is_ipv6() || length == u32::from(address.prefix_length);
-            address.is_in_subnet(own) && is_same_length && !floating.contains(&own)
+        let Some(FloatingAddress { interface, .. }) = interfaces.locate(address, floating) else {
+            return Some(Obstacle::NoSubnet("any interface".to_owned()));
         };
-        if !interface.addresses.iter().any(is_neighbor) {
-            return Some(Obstacle::NoSubnet(name));
+        if !interfaces.0.get(&interface).is_some_and(|interface| interface.is_running) {
+            return Some(Obstacle::NoLink(interface));
         }
         if !self.nfs.is_some_and(|nfs| nfs.ip().is_unspecified() && (nfs.is_ipv6() || address.ip.is_ipv4())) {
             let wildcard = if address.ip.is_ipv4() { "0.0.0.0" } else { "[::]" };
@@ -227,6 +265,49 @@ impl Machine {
         let socket = rustix::net::socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
         Ok(self.packets.get_or_init(|| socket))
     }
+}
+
+/// Returns the address of its own by which other machines most likely reach this one: the source of its default route, or else
+/// the first routable one on an interface with a link. IPv4 comes first. Blocks.
+pub fn primary_address() -> Option<IpAddr> {
+    let routed = || {
+        let socket =
+            rustix::net::socket_with(AddressFamily::INET, SocketType::DGRAM, SocketFlags::CLOEXEC, None).ok()?;
+        // This sends nothing, and only selects a route. The address is reserved for documentation by RFC 5737.
+        rustix::net::connect(&socket, &SocketAddr::from(([203, 0, 113, 1], 9))).ok()?;
+        Some(SocketAddr::try_from(rustix::net::getsockname(&socket).ok()?).ok()?.ip())
+    };
+    routed().or_else(|| {
+        let running = Interfaces::list().ok()?.0.into_values().filter(|interface| interface.is_running);
+        let addresses = running.flat_map(|interface| interface.addresses).map(|(ip, _)| ip);
+        let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        addresses.filter(|ip| !ip.is_loopback() && !is_link_local(ip)).min_by_key(IpAddr::is_ipv6)
+    })
+}
+
+/// Probes for an address, and returns the hardware address of the first machine that claims it.
+fn find_claimant(link: &LinkAddr, ip: IpAddr, clock: &Clock) -> io::Result<Option<String>> {
+    let protocol = if ip.is_ipv4() { eth::ARP } else { eth::IPV6 };
+    let socket =
+        rustix::net::socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, Some(protocol))?;
+    nix::sys::socket::bind(socket.as_raw_fd(), link)?;
+    rustix::net::sockopt::set_socket_timeout(&socket, Timeout::Recv, Some(PROBE_WAIT / 5))?;
+    // Longer than the headers that matter.
+    let mut frame = [0; 128];
+    for _ in 0..PROBES {
+        rustix::net::send(&socket, &announce::probe(link.addr().ok_or(Errno::NODEV)?, ip), SendFlags::DONTWAIT)?;
+        let deadline = clock.now() + PROBE_WAIT;
+        while clock.now() < deadline {
+            let length = match rustix::net::recv(&socket, &mut frame, RecvFlags::empty()) {
+                Err(Errno::AGAIN | Errno::INTR) => continue,
+                result => result?.0,
+            };
+            if let Some(mac) = frame.get(..length).and_then(|frame| announce::claimant(frame, ip)) {
+                return Ok(Some(mac.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(":")));
+            }
+        }
+    }
+    Ok(None)
 }
 
 /// Makes the clients of an address's former holder reconnect; see [`announce::tickle`].

@@ -22,7 +22,7 @@ pub use admin::{Addresses, alerts};
 pub use controller::Controller;
 pub use holder::{Holder, released};
 pub use host::{can_host, clients, is_recalled, serving_node};
-pub use kernel::{Kernel, Machine};
+pub use kernel::{Kernel, Machine, primary_address};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Counted from the sending of a renewal. The fraction covers its commit, since the kernel takes whole seconds.

@@ -92,7 +92,12 @@ mod tests {
 
     /// Returns a node that can host the addresses 1 and 2.
     fn node(id: u64, lease: Lease, held: &[u8]) -> Candidate {
-        let holding = |number: &u8| Holding { address: address(*number), is_up: true, is_recalled: false };
+        let holding = |number: &u8| Holding {
+            address: address(*number),
+            is_up: true,
+            is_recalled: false,
+            interface: String::new(),
+        };
         let reports = vec![(address(1), None), (address(2), None)];
         let host = Host { renewals: 1, held: held.iter().map(holding).collect(), reports };
         Candidate { node: NodeId(id), host, lease, is_in_service: true }

@@ -349,6 +349,7 @@ fn message(view: &View, directory: &Directory, export: Stored<Export>) -> Result
     };
     Ok(v1::Export {
         current_path: current_path.unwrap_or_default(),
+        smb_host: smb.host.unwrap_or_default(),
         smb_node: smb.node.unwrap_or_default(),
         smb_problem: smb.problem.unwrap_or_default(),
         smb_warning: smb.warning.unwrap_or_default(),

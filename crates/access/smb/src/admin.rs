@@ -12,19 +12,18 @@ use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use namespace::View;
 use runtime::{Clock, Seed, blocking};
 use serde::{Deserialize, Serialize};
+use types::encoding::Feature;
 use types::{Action, Condition, ErrorKind, Export, FloatingAddress, Principal, Record, RecordUpdate, SmbDomain};
 use wire::{ErrorCode, Failure, v1};
 
 use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites};
-use crate::status::{self, DOMAIN, Host, Progress};
+use crate::status::{self, DOMAIN, Progress};
 use crate::{POLL_INTERVAL, Problem, RunningServers, settings};
 
 /// Each is a mount with a thread.
 const SHARES_MAX: usize = 256;
 /// In UTF-16 code units, as in Windows.
 const PASSWORD_LENGTH_MAX: usize = 256;
-/// How long a request waits for the nodes' reports.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a request waits for its effect on the servers.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(8);
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(50);
@@ -77,12 +76,14 @@ impl Smb {
         let Some(ip) = export.smb_address else { return Ok(()) };
         settings::check_share_name(&export.name).map_err(invalid)?;
         let read = move |view: View| {
-            Ok::<_, ClusterError>((view.record::<FloatingAddress>(&ip.to_string())?, status::shares(&view)?))
+            if ip == Export::OWN_ADDRESS {
+                cluster::format_level::require(&view, Feature::OwnAddress, "an SMB share without a floating address")?;
+            } else if view.record::<FloatingAddress>(&ip.to_string())?.is_none() {
+                return Err(invalid(format!("{ip} is not a floating address: see `holdfast address create`")));
+            }
+            status::shares(&view)
         };
-        let (address, mut others) = self.state.read(read).await?;
-        if address.is_none() {
-            return Err(invalid(format!("{ip} is not a floating address: see `holdfast address create`")));
-        }
+        let mut others = self.state.read(read).await?;
         others.retain(|other| other.name != export.name);
         if let Some(other) = others.iter().find(|other| settings::folded(&other.name) == settings::folded(&export.name))
         {
@@ -94,22 +95,13 @@ impl Smb {
         if others.len() >= SHARES_MAX {
             return Err(invalid(format!("a cluster has at most {SHARES_MAX} SMB shares: delete one")));
         }
-        // The nodes report only once the cluster has an address.
-        let deadline = self.clock.now() + REPORT_TIMEOUT;
-        loop {
-            let obstacles = self.state.read_local(|view| obstacles(&view)).await?;
-            let is_complete = obstacles.iter().all(Option::is_some);
-            let reported: Vec<_> = obstacles.into_iter().flatten().collect();
-            if reported.iter().any(Result::is_ok) {
-                return Ok(());
-            }
-            if is_complete || self.clock.now() >= deadline {
-                let reasons: Vec<_> = reported.into_iter().filter_map(Result::err).collect();
-                let refusal = format!("no node can serve SMB: {}", reasons.join("; "));
-                return if reasons.is_empty() { Ok(()) } else { Err(invalid(refusal)) };
-            }
-            self.clock.sleep(POLL_INTERVAL).await;
-        }
+        // The nodes report only once the cluster has an address or a share, so this one may have to answer for itself.
+        let reported = self.state.read_local(|view| status::obstacles(&view)).await?;
+        let reasons: Option<Vec<_>> = match reported.as_slice() {
+            [_] => blocking(|| check_prerequisites(false)).await.err().map(|problem| vec![problem]),
+            _ => reported.into_iter().map(|report| report?.err()).collect(),
+        };
+        reasons.map_or(Ok(()), |reasons| Err(invalid(format!("no node can serve SMB: {}", reasons.join("; ")))))
     }
 
     /// Waits briefly until every server has applied the current records, or has failed.
@@ -214,16 +206,6 @@ fn check_password(password: &str) -> Result<(), Problem> {
         return Ok(());
     }
     Err(format!("a password has 1 to {PASSWORD_LENGTH_MAX} characters, without NUL"))
-}
-
-/// Returns for each node whether it can run a server, if it has reported that.
-fn obstacles(view: &View) -> Result<Vec<Option<Result<(), Problem>>>, ClusterError> {
-    let of_node = |node: &types::Node| {
-        let describe =
-            |host: Host| host.obstacle.map_or(Ok(()), |obstacle| Err(format!("on node {}, {obstacle}", node.name)));
-        Ok(Host::read(view, node.id)?.map(describe))
-    };
-    view.nodes()?.iter().map(of_node).collect()
 }
 
 pub fn invalid(reason: impl ToString) -> ClusterError {

@@ -7,31 +7,53 @@ use std::path::Path;
 
 use runtime::Files;
 use rustix::process::{Pid, Signal};
+use types::Export;
 
 use crate::PORT;
 
 const PER_HOST_MAX: usize = 64;
+// The states of a socket in proc_net(5).
+const ESTABLISHED: &str = "01";
+const LISTENING: &str = "0A";
 
 /// An established connection to the SMB port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Connection {
+    /// The address that the client has connected to.
+    pub server: IpAddr,
     pub client: SocketAddr,
     /// The inode of the server's socket; 0 until Samba has accepted the connection.
     pub socket: u64,
 }
 
-/// Returns the connections to an address. Blocks.
+/// Returns the connections to an address, or all for [`Export::OWN_ADDRESS`]. Blocks.
 pub fn list(ip: IpAddr) -> Vec<Connection> {
-    let path = if ip.is_ipv4() { "/proc/self/net/tcp" } else { "/proc/self/net/tcp6" };
-    let table = Files::real().read(Path::new(path)).unwrap_or_default();
-    String::from_utf8_lossy(&table).lines().filter_map(|line| parse_line(line, ip)).collect()
+    sockets(ip, ESTABLISHED)
 }
 
-fn parse_line(line: &str, ip: IpAddr) -> Option<Connection> {
-    const ESTABLISHED: &str = "01";
+/// Returns the addresses at which any process listens on the SMB port. Blocks.
+pub fn listeners() -> BTreeSet<IpAddr> {
+    sockets(Export::OWN_ADDRESS, LISTENING).iter().map(|socket| socket.server).collect()
+}
+
+fn sockets(ip: IpAddr, state: &str) -> Vec<Connection> {
+    let is_any = ip == Export::OWN_ADDRESS;
+    let mut found = Vec::new();
+    for (path, is_ipv4) in [("/proc/self/net/tcp", true), ("/proc/self/net/tcp6", false)] {
+        if is_any || is_ipv4 == ip.is_ipv4() {
+            let table = Files::real().read(Path::new(path)).unwrap_or_default();
+            found.extend(String::from_utf8_lossy(&table).lines().filter_map(|line| parse_line(line, state)));
+        }
+    }
+    found.retain(|socket| is_any || socket.server == ip);
+    found
+}
+
+fn parse_line(line: &str, wanted_state: &str) -> Option<Connection> {
     match line.split_whitespace().take(10).collect::<Vec<_>>()[..] {
-        [_, local, remote, ESTABLISHED, _, _, _, _, _, inode] if parse_socket(local)? == SocketAddr::new(ip, PORT) => {
-            Some(Connection { client: parse_socket(remote)?, socket: inode.parse().ok()? })
+        [_, local, remote, state, _, _, _, _, _, inode] if state == wanted_state => {
+            let server = parse_socket(local).filter(|local| local.port() == PORT)?.ip();
+            Some(Connection { server, client: parse_socket(remote)?, socket: inode.parse().ok()? })
         }
         _ => None,
     }
@@ -97,11 +119,11 @@ mod tests {
     use super::*;
 
     fn connection(host: u8, socket: u64) -> Connection {
-        Connection { client: SocketAddr::from(([192, 0, 2, host], 50_000)), socket }
+        Connection { server: [192, 0, 2, 51].into(), client: SocketAddr::from(([192, 0, 2, host], 50_000)), socket }
     }
 
     #[test]
-    fn table_gives_the_established_connections_of_one_address() {
+    fn table_gives_the_established_connections() {
         let word = |host| u32::from_ne_bytes([192, 0, 2, host]);
         let line = |server, state| {
             let (server, client) = (word(server), word(7));
@@ -109,11 +131,8 @@ mod tests {
                 "  3: {server:08X}:01BD {client:08X}:C350 {state} 00000000:00000000 00:00000000 00000000  0  0 4711 1 0"
             )
         };
-        let parse = |line: String| parse_line(&line, IpAddr::from([192, 0, 2, 51]));
-        assert_eq!(
-            [line(51, "01"), line(52, "01"), line(51, "06")].map(parse),
-            [Some(connection(7, 4711)), None, None]
-        );
+        let lines = [line(51, "01"), line(51, "01").replace(":01BD", ":0801"), line(51, "06")];
+        assert_eq!(lines.map(|line| parse_line(&line, ESTABLISHED)), [Some(connection(7, 4711)), None, None]);
     }
 
     #[test]

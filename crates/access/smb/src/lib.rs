@@ -1,6 +1,7 @@
 //! SMB shares, served by Samba (docs/protocols/access.md#smb).
 //!
-//! The node that holds a floating address runs one server for the exports at that address. The server is a child process in
+//! The node that holds a floating address runs one server for the exports at that address, and one node runs a server on its
+//! own addresses for the shares that have no floating one. A server is a child process in
 //! mount and PID namespaces of its own, where it mounts those exports, generates all of Samba's files on a tmpfs, and runs `smbd`
 //! and `winbindd`. Nothing of it outlasts that process, so a successor needs only the replicated records and their secrets.
 //!
@@ -10,6 +11,7 @@
 //! | `domain` | both | the copy of the domain's users and groups |
 //! | `status` | the daemon | what each address should serve, what the nodes report, and the alert |
 //! | `supervisor` | the daemon | starts, updates and stops the servers |
+//! | `discovery` | the daemon | the node's entry in the clients' network view |
 //! | `process` | the daemon | the prerequisites of a child, and the messages to and from it |
 //! | `settings` | both | validation, and the text of Samba's files |
 //! | `audience` | both | who sees a share |
@@ -32,6 +34,7 @@ mod audience;
 mod audit;
 mod changes;
 mod connections;
+mod discovery;
 mod domain;
 mod features;
 mod groups;
@@ -59,7 +62,7 @@ pub use process::SERVER_COMMAND;
 pub use server::run_server;
 pub use settings::{check_ids, check_share_name, check_user_name, password_hash};
 pub use status::{ShareStatus, alerts};
-pub use supervisor::Servers;
+pub use supervisor::{Servers, stopped};
 #[cfg(feature = "fuzzing")]
 pub use windows_acl::fuzzing;
 pub use windows_acl::grants_control;

@@ -43,7 +43,7 @@ pub struct SmbOpenFile {
     pub is_writing: bool,
     /// Whether the client has a byte-range lock, or keeps others from writing.
     pub is_locked: bool,
-    /// The floating address of the server.
+    /// The `smb_address` of the server's shares.
     pub server: IpAddr,
 }
 
@@ -236,7 +236,7 @@ impl Status {
             address: login.and_then(|login| parse_address(&login.hostname)).map(|client| client.ip()),
             is_writing,
             is_locked: denies_writes || self.has_range_lock(file, open),
-            server: settings.address.ip,
+            server: settings.address,
         })
     }
 }

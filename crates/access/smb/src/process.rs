@@ -21,7 +21,7 @@ use crate::{Problem, cannot};
 
 /// The subcommand of the daemon's program that must call [`crate::run_server`].
 pub const SERVER_COMMAND: &str = "smb-server";
-const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
+pub const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 /// Process 1 of the child's namespace. It reaps the helpers that Samba leaves behind, until the server exits or SIGTERM arrives.
 ///
 /// A server's thread that invalidates the kernel's cache waits uninterruptibly for requests that only the server can answer. If the

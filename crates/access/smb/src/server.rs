@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
-use std::net::SocketAddr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -178,7 +178,7 @@ impl Server {
                 let source = "holdfast".to_owned();
                 let options = MountOptions { source, read_only: false, allow_other: true, suid: false, dev: false };
                 let affinity = Affinity::new(self.tasks.clone());
-                let peers = Box::new(Peers::new(settings.address.ip, path.clone(), affinity, self.audit.clone()));
+                let peers = Box::new(Peers::new(settings.address, path.clone(), affinity, self.audit.clone()));
                 let mount =
                     Mount::for_server(Arc::clone(&self.vfs), share, peers, Path::new(&path), &options, &self.tasks);
                 self.mounts.insert(path, mount.map_err(|error| error.to_string())?);
@@ -215,14 +215,15 @@ impl Server {
 
     async fn start(&mut self, settings: &Settings) -> Result<(), Problem> {
         let clock = Clock::real();
-        let address = SocketAddr::new(settings.address.ip, PORT);
-        // Samba would share the port with another smbd.
+        let ip = settings.address;
+        // Samba would share the port with another smbd. With this node's other servers it must: the narrower address gets the clients.
+        let is_rival = |other: &IpAddr| {
+            *other == ip || (other.is_unspecified() && (ip.is_unspecified() || !settings.has_own_server))
+        };
         let mut attempts = 1;
-        while let Err(error) = runtime::net::listen(address).await {
+        while blocking(connections::listeners).await.iter().any(is_rival) {
             if attempts == BIND_ATTEMPTS {
-                let is_in_use = error.source.kind() == io::ErrorKind::AddrInUse;
-                let advice = if is_in_use { ": run `systemctl disable --now smbd` on the node" } else { "" };
-                return Err(format!("cannot listen on {address}: {}{advice}", error.source));
+                return Err(format!("another server has port {PORT}: run `systemctl disable --now smbd` on the node"));
             }
             attempts += 1;
             clock.sleep(START_INTERVAL).await;
@@ -243,7 +244,7 @@ impl Server {
         let mut arguments = features::smbd_arguments().await;
         arguments.extend(audit::smbd_arguments());
         self.listener = self.spawn("smbd", &arguments)?;
-        while runtime::net::connect(&address.to_string()).await.is_err() {
+        while !blocking(connections::listeners).await.contains(&ip) {
             clock.sleep(START_INTERVAL).await;
         }
         Ok(())
@@ -334,7 +335,7 @@ impl Server {
     }
 
     async fn disconnect_blocked_hosts(&self, old: &Settings, new: &Settings) {
-        let ip = new.address.ip;
+        let ip = new.address;
         let clients = blocking(move || connections::list(ip)).await;
         let blocked = clients.iter().filter(|connection| old.is_newly_blocked_in(new, connection.client.ip()));
         self.disconnect(blocked.map(|connection| connection.socket).collect()).await;

@@ -9,8 +9,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use md4::{Digest as _, Md4};
 use serde::{Deserialize, Serialize};
 use types::{
-    ADMINISTRATORS_GID, Credentials, DOMAIN_IDS, Export, FloatingAddress, Lin, LocalUser, Network, SmbDomain, Snapshot,
-    Trustee,
+    ADMINISTRATORS_GID, Credentials, DOMAIN_IDS, Export, Lin, LocalUser, Network, SmbDomain, Snapshot, Trustee,
 };
 
 use crate::audience::{self, Audience};
@@ -22,6 +21,9 @@ use crate::{PORT, Problem};
 /// A tmpfs. It is Samba's default, because `libnss_winbind` looks for its socket there.
 pub const DIRECTORY: &str = "/run/samba";
 pub const CONFIGURATION: &str = "/run/samba/smb.conf";
+pub const EXCLUSIONS: &str = "/run/samba/exclusions";
+/// Admits nobody, since no client has that address.
+pub const EXCLUSION: &str = "hosts allow = 0.0.0.0\n";
 /// Local users have the RID `2 * UID + 1000` in this domain. Like the UIDs, the SIDs in ACLs then mean the same on every node, and in
 /// every cluster that the files are restored to.
 pub const LOCAL_SID: &str = "S-1-5-21-1752132708-1717662580-1936548352";
@@ -32,7 +34,12 @@ pub const DOMAIN_ADMINS_RID: u32 = 512;
 /// Everything that a server needs.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    pub address: FloatingAddress,
+    /// A floating address, or [`Export::OWN_ADDRESS`].
+    pub address: IpAddr,
+    /// The floating addresses at which a server on the node's own addresses must not answer.
+    pub floating: BTreeSet<IpAddr>,
+    /// Whether this node has, or is about to have, a server on its own addresses.
+    pub has_own_server: bool,
     pub shares: Vec<Export>,
     /// By name, each with the hash of its password.
     pub users: BTreeMap<String, (LocalUser, String)>,
@@ -145,6 +152,11 @@ pub fn split_mount_point(path: &str) -> Option<(Lin, &str)> {
     Some((Lin(name.split_once('-')?.1.parse().ok()?), rest))
 }
 
+/// Returns the file that Samba includes for a connection to `address`, which must contain [`EXCLUSION`] or not exist.
+pub fn exclusion(address: impl std::fmt::Display) -> String {
+    format!("{EXCLUSIONS}/{address}.conf")
+}
+
 /// Returns the start of `smb.conf`, which keeps all of Samba's state in [`DIRECTORY`].
 pub fn global_section(domain: Option<&SmbDomain>) -> String {
     let role =
@@ -223,15 +235,13 @@ impl Settings {
 
     pub fn smb_conf(&self) -> String {
         let global = global_section(self.domain.as_ref().map(|(domain, _)| domain));
-        let address = &self.address;
+        let listening = self.listening();
         let shares: String = self.shares.iter().map(|share| self.share_section(share)).collect();
         let hosts: Vec<_> = self.shares.iter().map(allowed_hosts).collect();
         let locked_out: Vec<_> = self.lockouts.hosts.iter().map(IpAddr::to_string).collect();
         let hosts = except(hosts.join(" "), &locked_out);
         format!(
             "{global}server string = Holdfast
-interfaces = {address}
-bind interfaces only = yes
 smb ports = {PORT}
 server min protocol = SMB2_10
 server multi channel support = no
@@ -284,8 +294,19 @@ shadow:snapdir = .snapshot
 # A search for `.snapshot` in each directory would follow symbolic links out of the share.
 shadow:snapdirseverywhere = no
 shadow:sort = desc
-{shares}"
+{listening}{shares}"
         )
+    }
+
+    /// Returns the options that choose the server's addresses. They must end the global section.
+    ///
+    /// The wildcard follows whatever DHCP does. But it also gets the clients of a floating address whose own server is not listening
+    /// yet, who would stay connected to the wrong one. Samba refuses them by an [`exclusion`].
+    fn listening(&self) -> String {
+        match self.address {
+            Export::OWN_ADDRESS => format!("include = {}\n", exclusion("%i")),
+            ip => format!("interfaces = {ip}\nbind interfaces only = yes\n"),
+        }
     }
 
     /// Returns who acts as root in a share.
@@ -458,11 +479,9 @@ pub mod tests {
             full_name: String::new(),
         };
         Settings {
-            address: FloatingAddress {
-                ip: IpAddr::from([192, 0, 2, 51]),
-                prefix_length: 24,
-                interface: "eth0".to_owned(),
-            },
+            address: IpAddr::from([192, 0, 2, 51]),
+            floating: BTreeSet::new(),
+            has_own_server: false,
             shares: vec![share],
             users: BTreeMap::from([("boss".to_owned(), (boss, password_hash("a long password")))]),
             groups: BTreeMap::new(),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use cluster::ClusterError;
+use cluster::membership::{Health, NodeStates};
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{
@@ -38,6 +39,28 @@ impl Host {
     }
 }
 
+/// The node that serves the shares at [`Export::OWN_ADDRESS`]. Its clients know it by its own name or address, so it keeps them
+/// until it leaves the cluster.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct OwnServer {
+    pub node: NodeId,
+}
+
+impl Record for OwnServer {
+    const KIND: &'static str = "SMB own server";
+}
+
+impl OwnServer {
+    /// The name of the only record.
+    pub const NAME: &str = "node";
+
+    /// Returns the node, unless none has claimed the shares or it has been removed.
+    pub fn read(view: &View) -> Result<Option<Node>, ClusterError> {
+        let Some(claim) = view.record::<Self>(Self::NAME)? else { return Ok(None) };
+        Ok(view.nodes()?.into_iter().find(|node| node.id == claim.value.node))
+    }
+}
+
 /// The state of one server.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
@@ -47,6 +70,12 @@ pub struct Report {
     /// The version of Samba that it runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub samba: Option<String>,
+    /// The IDs of the exports that it serves.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub shares: BTreeSet<u64>,
+    /// For a server on the node's own addresses, the one to show to clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<IpAddr>,
 }
 
 /// The records that a server follows.
@@ -77,6 +106,9 @@ pub struct Plan {
     /// Changes with the access lists.
     #[serde(skip_serializing_if = "types::encoding::is_default")]
     pub access_version: u64,
+    /// The floating addresses, for a server on the node's own.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub floating: BTreeSet<IpAddr>,
 }
 
 /// The local groups of a user of the domain.
@@ -101,12 +133,17 @@ fn domain_members(view: &View) -> Result<BTreeMap<u32, Membership>, ClusterError
 
 impl Plan {
     pub fn read(view: &View, ip: IpAddr) -> Result<Self, ClusterError> {
-        let shares: Vec<_> = shares(view)?.into_iter().filter(|share| share.smb_address == Some(ip)).collect();
+        // Samba's share modes and leases hold only within one server, so a share that moves waits until its former one lets go.
+        let elsewhere = served_elsewhere(view, ip)?;
+        let mut shares = shares(view)?;
+        shares.retain(|share| share.smb_address == Some(ip) && !elsewhere.contains(&share.id));
+        let floating = if ip == Export::OWN_ADDRESS { view.records::<FloatingAddress>()? } else { Vec::new() };
         let mut audiences = BTreeMap::new();
         for share in &shares {
             audiences.extend(Audience::read(view, share.root)?.map(|audience| (share.name.clone(), audience)));
         }
         Ok(Self {
+            floating: floating.into_iter().map(|address| address.value.ip).collect(),
             access_version: view.access_version()?,
             caching: leases::caching_roots(view, &shares)?,
             shares,
@@ -131,13 +168,59 @@ pub fn shares(view: &View) -> Result<Vec<Export>, ClusterError> {
     Ok(exports.filter(|export| export.smb_address.is_some()).collect())
 }
 
-/// Returns the node that has an address, and its report on that server.
+/// Returns the IDs of the exports that the servers at other addresses than `ip` report. The sessions of a node that is down are fenced.
+fn served_elsewhere(view: &View, ip: IpAddr) -> Result<BTreeSet<u64>, ClusterError> {
+    let states = NodeStates::read(view)?;
+    let mut ids = BTreeSet::new();
+    for node in view.nodes()?.iter().filter(|node| states.of(node.id).health == Health::Up) {
+        let servers = Host::read(view, node.id)?.unwrap_or_default().servers;
+        ids.extend(servers.into_iter().filter(|(other, _)| *other != ip).flat_map(|(_, report)| report.shares));
+    }
+    Ok(ids)
+}
+
+/// Returns the running node that has an address, and its report on that server.
 pub fn server(view: &View, ip: IpAddr) -> Result<Option<(Node, Option<Report>)>, ClusterError> {
-    let Some(address) = view.record::<FloatingAddress>(&ip.to_string())? else { return Ok(None) };
-    let holder = address::serving_node(view, &address.value)?;
-    let Some(node) = view.nodes()?.into_iter().find(|node| Some(node.id) == holder) else { return Ok(None) };
+    let node = if ip == Export::OWN_ADDRESS {
+        let states = NodeStates::read(view)?;
+        OwnServer::read(view)?.filter(|node| states.of(node.id).health == Health::Up)
+    } else {
+        let Some(address) = view.record::<FloatingAddress>(&ip.to_string())? else { return Ok(None) };
+        let holder = address::serving_node(view, &address.value)?;
+        view.nodes()?.into_iter().find(|node| Some(node.id) == holder)
+    };
+    let Some(node) = node else { return Ok(None) };
     let report = Host::read(view, node.id)?.and_then(|mut host| host.servers.remove(&ip));
     Ok(Some((node, report)))
+}
+
+/// Returns for each node whether it can run a server, if it has reported that.
+pub fn obstacles(view: &View) -> Result<Vec<Option<Result<(), Problem>>>, ClusterError> {
+    let of_node = |node: &Node| {
+        let describe =
+            |host: Host| host.obstacle.map_or(Ok(()), |obstacle| Err(format!("on node {}, {obstacle}", node.name)));
+        Ok(Host::read(view, node.id)?.map(describe))
+    };
+    view.nodes()?.iter().map(of_node).collect()
+}
+
+/// Says why an address has no [`server`], unless a node is about to claim the shares on its own addresses.
+fn absence(view: &View, ip: IpAddr, share: &str) -> Result<Option<Problem>, ClusterError> {
+    if ip != Export::OWN_ADDRESS {
+        return Ok(Some(format!(
+            "no node has the address {ip}: see `holdfast address list`, or move the share to a node's own addresses with \
+             `holdfast export update {share} --smb --address {}`",
+            Export::OWN_ADDRESS
+        )));
+    }
+    if let Some(Node { name, .. }) = OwnServer::read(view)? {
+        return Ok(Some(format!(
+            "node {name}, which serves it on its own addresses, is down: start or remove the node, or move the shares to a \
+             floating address with `holdfast address update IP --take-shares`"
+        )));
+    }
+    let reasons: Option<Vec<_>> = obstacles(view)?.into_iter().flatten().map(Result::err).collect();
+    Ok(reasons.filter(|reasons| !reasons.is_empty()).map(|reasons| reasons.join("; ")))
 }
 
 /// How far the slowest server has followed the records.
@@ -153,14 +236,17 @@ pub enum Progress {
 impl Progress {
     pub fn read(view: &View) -> Result<Self, ClusterError> {
         let mut progress = Self::Settled;
-        for address in view.records::<FloatingAddress>()? {
-            let ip = address.value.ip;
-            let plan = Plan::read(view, ip)?;
+        let floating = view.records::<FloatingAddress>()?.into_iter().map(|address| address.value.ip);
+        let shares = shares(view)?;
+        for ip in floating.chain([Export::OWN_ADDRESS]) {
+            let has_shares = shares.iter().any(|share| share.smb_address == Some(ip));
             match server(view, ip)? {
-                Some((node, Some(Report { applied: Some(digest), .. }))) if digest != plan.digest() => {
+                Some((node, Some(Report { applied: Some(digest), .. })))
+                    if digest != Plan::read(view, ip)?.digest() =>
+                {
                     return Ok(Self::Outdated { ip, node: node.name });
                 }
-                None | Some((_, None)) if !plan.shares.is_empty() => progress = Self::Starting,
+                None | Some((_, None)) if has_shares => progress = Self::Starting,
                 _ => {}
             }
         }
@@ -177,6 +263,8 @@ pub struct ShareStatus {
     pub problem: Option<String>,
     /// What does not work with the server's version of Samba.
     pub warning: Option<String>,
+    /// The address to which clients connect, if it is known.
+    pub host: Option<String>,
 }
 
 impl ShareStatus {
@@ -184,26 +272,30 @@ impl ShareStatus {
     pub fn read(view: &View, export: &Export) -> Result<Self, ClusterError> {
         let Some(ip) = export.smb_address else { return Ok(Self::default()) };
         let reported = Self::reported(view, export)?;
-        let applied = server(view, ip)?.and_then(|(_, report)| report?.applied);
-        let is_current = applied == Some(Plan::read(view, ip)?.digest());
-        Ok(Self { node: reported.node.filter(|_| is_current), ..reported })
+        let report = server(view, ip)?.and_then(|(_, report)| report).unwrap_or_default();
+        let plan = Plan::read(view, ip)?;
+        let is_current = report.applied == Some(plan.digest()) && plan.shares.iter().any(|share| share.id == export.id);
+        let host = match ip {
+            Export::OWN_ADDRESS => {
+                report.host.map(|host| host.to_string()).or(OwnServer::read(view)?.map(|node| node.name))
+            }
+            floating => Some(floating.to_string()),
+        };
+        Ok(Self { node: reported.node.filter(|_| is_current), host, ..reported })
     }
 
     /// Like [`Self::read`], but the server may still follow earlier records. This does not read the users.
     fn reported(view: &View, export: &Export) -> Result<Self, ClusterError> {
         let Some(ip) = export.smb_address else { return Ok(Self::default()) };
-        let failed = |problem| Ok(Self { problem: Some(problem), ..Self::default() });
         if control::optional(view.attributes(export.root))?.is_none_or(|root| root.nlink == 0) {
-            return failed("its directory has been removed: restore it, or delete the export".to_owned());
+            let problem = "its directory has been removed: restore it, or delete the export".to_owned();
+            return Ok(Self { problem: Some(problem), ..Self::default() });
         }
         match server(view, ip)? {
-            None => failed(format!(
-                "no node has the address {ip}: see `holdfast address list`, or choose another with \
-                 `holdfast export update {} --smb --address IP`",
-                export.name
-            )),
+            None => Ok(Self { problem: absence(view, ip, &export.name)?, ..Self::default() }),
             Some((_, None)) => Ok(Self::default()),
-            Some((node, Some(Report { applied, problem, samba }))) => Ok(Self {
+            Some((node, Some(Report { applied, problem, samba, .. }))) => Ok(Self {
+                host: None,
                 warning: samba.and_then(|version| warning(&node.name, &version)),
                 problem: problem.map(|problem| format!("on node {}, {problem}", node.name)),
                 node: applied.map(|_| node.name),

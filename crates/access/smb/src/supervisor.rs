@@ -1,4 +1,4 @@
-//! The task on every node that runs a server for each of its addresses that has shares.
+//! The task on every node that runs a server for each of its addresses that has shares: each floating one, and all its own together.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,17 +15,18 @@ use namespace::View;
 use runtime::{Clock, blocking};
 use tokio::sync::{mpsc, watch};
 use types::{
-    Action, AuditEvent, Auditor, Condition, FileAuditor, FloatingAddress, NodeId, Observation, Operation, Principal,
-    RecordUpdate, SessionId, SmbDomain,
+    Action, AuditEvent, Auditor, Condition, Export, FileAuditor, FloatingAddress, NodeId, Observation, Operation,
+    Principal, RecordUpdate, SessionId, SmbDomain,
 };
 
 use crate::changes::Feed;
 use crate::connections::{self, Admitted, Connection};
+use crate::discovery::Announcers;
 use crate::logins::{Guesses, Lockouts};
 use crate::open_files::Request;
 use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites, samba_version};
 use crate::settings::Settings;
-use crate::status::{self, DOMAIN, Host, Plan, Report};
+use crate::status::{self, DOMAIN, Host, OwnServer, Plan, Report};
 use crate::{NO_COMPUTER_ACCOUNT, POLL_INTERVAL, PORT, Problem, RunningServers, Smb, cannot, features};
 
 const RESTART_PAUSE: Duration = Duration::from_secs(3);
@@ -35,13 +36,13 @@ const ORDER_TIMEOUT: Duration = Duration::from_mins(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A failed login ends that wait after this fraction of it, so that few guesses pass before a lockout applies.
 const CHECK_STEPS: u32 = 10;
-/// While the cluster has no floating addresses.
+/// While the cluster has neither floating addresses nor shares.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts and stops this node's servers, and publishes their state.
 pub struct Servers {
     context: Context,
-    children: Supervisor<FloatingAddress>,
+    children: Supervisor<IpAddr>,
 }
 
 #[derive(Clone)]
@@ -53,6 +54,7 @@ struct Context {
     file_auditor: Arc<dyn FileAuditor>,
     running: RunningServers,
     machine: address::Machine,
+    is_serving: watch::Receiver<bool>,
     socket: PathBuf,
     clock: Clock,
     reports: watch::Sender<BTreeMap<IpAddr, Report>>,
@@ -69,44 +71,77 @@ struct Limits {
 /// What a step needs from the replicated state.
 struct Situation {
     /// The addresses that have shares.
-    addresses: Vec<FloatingAddress>,
+    addresses: BTreeSet<IpAddr>,
+    own_shares: OwnShares,
     is_member: bool,
     /// Those that another node in service can host and serve.
     with_substitute: BTreeSet<IpAddr>,
     published: Option<Host>,
 }
 
+/// Who serves the shares on a node's own addresses.
+enum OwnShares {
+    Here,
+    /// Another node does or will, or there are none.
+    NotHere,
+    /// Nobody does, and this node is the oldest that may. Has the condition for its claim.
+    Claimable(Condition),
+}
+
+impl OwnShares {
+    fn read(view: &View, node: NodeId, states: &NodeStates) -> Result<Self, ClusterError> {
+        if let Some(server) = OwnServer::read(view)? {
+            return Ok(if server.id == node { Self::Here } else { Self::NotHere });
+        }
+        for older in view.nodes()?.iter().filter(|other| other.id < node) {
+            // One that has not reported yet is about to.
+            let is_able = Host::read(view, older.id)?.is_none_or(|host| host.obstacle.is_none());
+            if is_able && is_available(states, older.id) {
+                return Ok(Self::NotHere);
+            }
+        }
+        Ok(Self::Claimable(Condition::as_read(view.record::<OwnServer>(OwnServer::NAME)?.as_ref())))
+    }
+}
+
+fn is_available(states: &NodeStates, node: NodeId) -> bool {
+    states.of(node).health == Health::Up && states.of(node).mode == Mode::InService
+}
+
 impl Situation {
-    /// Returns `None` if the cluster has no addresses, and this node reports no server.
+    /// Returns `None` if the cluster has neither addresses nor shares, and this node reports no server.
     fn read(view: &View, node: NodeId) -> Result<Option<Self>, ClusterError> {
         let published = Host::read(view, node)?;
-        let mut addresses: Vec<FloatingAddress> = view.records()?.into_iter().map(|stored| stored.value).collect();
-        if addresses.is_empty() && published.as_ref().is_none_or(|host| host.servers.is_empty()) {
+        let floating: Vec<FloatingAddress> = view.records()?.into_iter().map(|stored| stored.value).collect();
+        let addresses: BTreeSet<_> = status::shares(view)?.iter().filter_map(|share| share.smb_address).collect();
+        if floating.is_empty() && addresses.is_empty() && published.as_ref().is_none_or(|host| host.servers.is_empty())
+        {
             return Ok(None);
         }
-        let shares = status::shares(view)?;
-        addresses.retain(|address| shares.iter().any(|share| share.smb_address == Some(address.ip)));
         let states = NodeStates::read(view)?;
+        let has_own_shares = addresses.contains(&Export::OWN_ADDRESS);
+        let own_shares = if has_own_shares { OwnShares::read(view, node, &states)? } else { OwnShares::NotHere };
         let mut with_substitute = BTreeSet::new();
         for other in view.nodes()?.iter().filter(|other| other.id != node) {
-            let state = states.of(other.id);
             let is_able = Host::read(view, other.id)?.is_some_and(|host| host.obstacle.is_none());
-            if !is_able || state.health != Health::Up || state.mode != Mode::InService {
+            if !is_able || !is_available(&states, other.id) {
                 continue;
             }
-            for address in &addresses {
+            for address in floating.iter().filter(|address| addresses.contains(&address.ip)) {
                 if address::can_host(view, other.id, address)? {
                     with_substitute.insert(address.ip);
                 }
             }
         }
         let is_member = view.record::<SmbDomain>(DOMAIN)?.is_some();
-        Ok(Some(Self { addresses, is_member, with_substitute, published }))
+        Ok(Some(Self { addresses, own_shares, is_member, with_substitute, published }))
     }
 }
 
 impl Servers {
-    /// Creates the task. The servers reach the cluster through `socket`, the node's admin socket.
+    /// Creates the task. The servers reach the cluster through `socket`, the node's admin socket. The one on the node's own
+    /// addresses stops when `is_serving` becomes false.
+    #[expect(clippy::too_many_arguments, reason = "each is a different part of the node")]
     pub fn new(
         runner: &TaskRunner,
         smb: Smb,
@@ -114,13 +149,25 @@ impl Servers {
         machine: address::Machine,
         auditor: Arc<dyn Auditor>,
         file_auditor: Arc<dyn FileAuditor>,
+        is_serving: watch::Receiver<bool>,
         socket: PathBuf,
     ) -> Self {
         let clock = runner.clock.clone();
         let Smb { state, secrets, running, .. } = smb;
         let reports = watch::Sender::default();
-        let context =
-            Context { state, gateway, secrets, auditor, file_auditor, running, machine, socket, clock, reports };
+        let context = Context {
+            state,
+            gateway,
+            secrets,
+            auditor,
+            file_auditor,
+            running,
+            machine,
+            is_serving,
+            socket,
+            clock,
+            reports,
+        };
         Self { context, children: runner.supervisor(RESTART_PAUSE) }
     }
 }
@@ -132,22 +179,23 @@ impl Task for Servers {
         let Context { state, gateway, reports, .. } = &self.context;
         let node = state.node;
         let Some(situation) = state.read_local(move |view| Situation::read(&view, node)).await? else {
-            self.children.reconcile(BTreeMap::new(), |address, lease| self.context.child(address, lease));
+            gateway.end_lease(Export::OWN_ADDRESS);
+            self.children.reconcile(BTreeMap::new(), |ip, lease| self.context.child(*ip, lease));
             return Ok(IDLE_INTERVAL);
         };
-        let Situation { addresses, is_member, with_substitute, published } = situation;
+        let Situation { addresses, own_shares, is_member, with_substitute, published } = situation;
         let obstacle = blocking(move || check_prerequisites(is_member)).await.err();
         // Without a substitute the address stays, for its NFS clients.
         self.context
             .machine
             .decline(with_substitute.into_iter().filter_map(|ip| Some((ip, obstacle.clone()?))).collect());
 
-        let held = |address: FloatingAddress| gateway.lease(address.ip).map(|lease| (address, lease));
-        let wanted: BTreeMap<_, _> = addresses.into_iter().filter_map(held).collect();
-        let stopped = self.children.keys().filter(|address| !wanted.contains_key(address));
-        let stopped: Vec<_> = stopped.map(|address| address.ip).collect();
-        reports.send_modify(|reports| reports.retain(|ip, _| wanted.keys().any(|address| address.ip == *ip)));
-        self.children.reconcile(wanted, |address, lease| self.context.child(address, lease));
+        Box::pin(self.context.lease_own_addresses(own_shares, obstacle.is_none())).await?;
+
+        let wanted: BTreeMap<_, _> = addresses.into_iter().filter_map(|ip| Some((ip, gateway.lease(ip)?))).collect();
+        let stopped: Vec<_> = self.children.keys().copied().filter(|ip| !wanted.contains_key(ip)).collect();
+        reports.send_modify(|reports| reports.retain(|ip, _| wanted.contains_key(ip)));
+        self.children.reconcile(wanted, |ip, lease| self.context.child(*ip, lease));
         for ip in stopped {
             // Otherwise their locks and leases would delay other clients until they expire.
             let sessions = state.read(move |view| sessions_at(&view, ip, &[node])).await?;
@@ -163,22 +211,43 @@ impl Task for Servers {
 }
 
 impl Context {
-    fn child(
-        &self,
-        address: &FloatingAddress,
-        lease: AddressLease,
-    ) -> (String, impl Future<Output = Result<(), Problem>> + use<>) {
+    /// Claims the shares on the node's own addresses if it may and `is_able`. While it serves them, it holds a lease on the wildcard
+    /// address. No other node waits for that to expire, since the claim ends only with the node's membership.
+    async fn lease_own_addresses(&self, shares: OwnShares, is_able: bool) -> Result<(), ClusterError> {
+        let is_serving = *self.is_serving.borrow();
+        match shares {
+            OwnShares::Here if is_serving => {
+                self.gateway.extend_lease(Export::OWN_ADDRESS, AddressLease::now(&self.clock) + ORDER_TIMEOUT);
+            }
+            // At a shutdown the server first commits what its clients have written, and then ends the lease itself.
+            OwnShares::Here => {}
+            OwnShares::Claimable(condition) if is_serving && is_able => {
+                let claim = OwnServer { node: self.state.node };
+                self.state.propose(RecordUpdate::default().put(OwnServer::NAME, &claim, condition)).await?;
+            }
+            OwnShares::Claimable(_) | OwnShares::NotHere => self.gateway.end_lease(Export::OWN_ADDRESS),
+        }
+        Ok(())
+    }
+
+    fn is_stopping(&self, ip: IpAddr) -> bool {
+        ip == Export::OWN_ADDRESS && !*self.is_serving.borrow()
+    }
+
+    fn child(&self, ip: IpAddr, lease: AddressLease) -> (String, impl Future<Output = Result<(), Problem>> + use<>) {
         let this = self.clone();
-        let address = address.clone();
-        let name = format!("SMB at {}", address.ip);
+        let name = if ip == Export::OWN_ADDRESS { "SMB".to_owned() } else { format!("SMB at {ip}") };
         let serving = async move {
-            let result = AddressLease::unless_ended(Some(&lease), Box::pin(this.serve(&address, &lease))).await;
-            this.machine.set_caching(address.ip, false);
+            let result = AddressLease::unless_ended(Some(&lease), Box::pin(this.serve(ip, &lease))).await;
+            this.machine.set_caching(ip, false);
+            if this.is_stopping(ip) {
+                this.gateway.end_lease(ip);
+            }
             let result = result.unwrap_or(Ok(()));
             this.reports.send_modify(|reports| match &result {
-                Ok(()) => drop(reports.remove(&address.ip)),
+                Ok(()) => drop(reports.remove(&ip)),
                 Err(problem) => {
-                    drop(reports.insert(address.ip, Report { problem: Some(problem.clone()), ..Report::default() }))
+                    drop(reports.insert(ip, Report { problem: Some(problem.clone()), ..Report::default() }))
                 }
             });
             result
@@ -187,8 +256,7 @@ impl Context {
     }
 
     /// Runs a server until it fails, or must start again.
-    async fn serve(&self, address: &FloatingAddress, lease: &AddressLease) -> Result<(), Problem> {
-        let ip = address.ip;
+    async fn serve(&self, ip: IpAddr, lease: &AddressLease) -> Result<(), Problem> {
         let mut plan = self.plan(ip).await?;
         let domain = plan.domain.clone();
         let is_member = domain.is_some();
@@ -218,8 +286,10 @@ impl Context {
         let mut requests = self.running.register(ip);
         let mut feed = Feed::default();
         let mut _connections = Vec::new();
+        let mut announcers = None;
         while plan.domain == domain && !self.state.peek(|view| gateway::is_unusable(&view, session)).unwrap_or(false) {
-            let clients = blocking(move || connections::list(ip)).await;
+            let mut clients = blocking(move || connections::list(ip)).await;
+            clients.retain(|connection| !plan.floating.contains(&connection.server));
             _connections = clients.iter().map(|connection| lease.for_connection((PORT, connection.client))).collect();
             let unwanted = self.enforce(&mut limits, &mut process, &plan, &clients);
             if !unwanted.is_empty() {
@@ -232,19 +302,27 @@ impl Context {
                 if !report.samba.as_deref().is_some_and(features::can_break_leases) {
                     plan.caching.clear();
                 }
-                let (settings, problem) = self.settings(address.clone(), plan, limits.lockouts.clone()).await?;
+                let (settings, problem) = self.settings(ip, plan, limits.lockouts.clone()).await?;
+                let shares = settings.shares.iter().map(|share| share.id).collect();
                 if applied.as_ref() != Some(&settings) {
                     self.machine.set_caching(ip, !settings.caching.is_empty());
                     self.call(&mut process, Order::Apply(Box::new(settings.clone()))).await?;
                     applied = Some(settings);
                 }
-                report = Report { applied: digest, problem, ..report };
-                self.reports.send_modify(|reports| drop(reports.insert(ip, report.clone())));
+                report = Report { applied: digest, problem, shares, ..report };
             }
+            if ip == Export::OWN_ADDRESS {
+                announcers.get_or_insert_with(Announcers::start);
+                report.host = blocking(address::primary_address).await.or(report.host);
+            }
+            self.reports.send_modify(|reports| drop(reports.insert(ip, report.clone())));
             self.watch(&mut process, &mut requests).await?;
             self.audit_files(&mut process).await?;
             if let Some(settings) = &mut applied {
                 Box::pin(self.prepare_move(&mut process, settings)).await?;
+            }
+            if self.is_stopping(ip) {
+                return self.call(&mut process, Order::Flush).await.map(drop);
             }
             plan = self.plan(ip).await?;
         }
@@ -271,11 +349,11 @@ impl Context {
         Ok(())
     }
 
-    /// Ends caching if the address has been recalled. A client with a lease may not have sent or closed a file that its program has closed.
+    /// Ends caching if the address has been recalled, or the node stops. A client with a lease may not have sent or closed a file that its program has closed.
     async fn prepare_move(&self, process: &mut Process, applied: &mut Settings) -> Result<(), Problem> {
-        let ip = applied.address.ip;
+        let ip = applied.address;
         let is_recalled = self.state.peek(|view| address::is_recalled(&view, self.state.node, ip)).unwrap_or(false);
-        if is_recalled && !applied.caching.is_empty() {
+        if (is_recalled || self.is_stopping(ip)) && !applied.caching.is_empty() {
             applied.caching.clear();
             self.call(process, Order::Apply(Box::new(applied.clone()))).await?;
             self.call(process, Order::Flush).await?;
@@ -370,20 +448,35 @@ impl Context {
     /// Adds the secrets to a plan. A user whose password has not reached this node is left out, and is the problem returned.
     async fn settings(
         &self,
-        address: FloatingAddress,
+        address: IpAddr,
         plan: Plan,
         lockouts: Lockouts,
     ) -> Result<(Settings, Option<Problem>), Problem> {
         let domain_users = self.state.read_local(|view| crate::domain::enabled_users(&view)).await;
         let domain_users = domain_users.map_err(cannot("read the domain's users"))?;
+        let own_server = self.state.read_local(|view| OwnServer::read(&view)).await;
+        let has_own_server =
+            own_server.map_err(cannot("read the shares"))?.is_some_and(|node| node.id == self.state.node);
         let secrets = Arc::clone(&self.secrets);
         blocking(move || {
             let secret = |id| String::from_utf8(secrets.export(SharedSecret::Smb(id)).ok()??).ok();
             let Plan {
-                shares, users, groups, domain, audiences, domain_members, blocked, caching, access_version, ..
+                shares,
+                users,
+                groups,
+                domain,
+                audiences,
+                domain_members,
+                blocked,
+                caching,
+                access_version,
+                floating,
+                ..
             } = plan;
             let mut settings = Settings {
                 address,
+                floating,
+                has_own_server,
                 shares,
                 users: BTreeMap::new(),
                 groups,
@@ -420,6 +513,13 @@ impl Context {
         let closings = sessions.into_iter().map(|session| Operation::CloseSession { session }).collect();
         <dyn control::State>::submit_all(&self.state, closings).await?;
         Ok(())
+    }
+}
+
+/// Waits until this node has no server on its own addresses, which its [`Servers`] see to once the node has stopped serving.
+pub async fn stopped(gateway: &Gateway, clock: &Clock) {
+    while gateway.lease(Export::OWN_ADDRESS).is_some() {
+        clock.sleep(CHECK_INTERVAL / CHECK_STEPS).await;
     }
 }
 

@@ -25,8 +25,9 @@ pub struct Confinement {
     pub networks: Vec<Network>,
     /// Whether they may choose the endpoint, proxy or CA for credentials that they have not supplied.
     pub lend_credentials: bool,
-    /// The networks in which they may create floating addresses.
-    pub addresses: Vec<Network>,
+    /// The networks in which they may create floating addresses. Without the list, they may take any unused address in the
+    /// nodes' subnets.
+    pub addresses: Option<Vec<Network>>,
 }
 
 impl Confinement {
@@ -39,9 +40,9 @@ impl Confinement {
         !net::is_host_local(address) || self.networks.iter().any(|network| network.contains(address.to_canonical()))
     }
 
-    /// Checks a new floating address. The nodes would take it from any machine that has it, such as a router.
+    /// Checks a new floating address. The nodes' probes protect only the machines that are running.
     pub(crate) fn check_floating(&self, address: IpAddr) -> Result<(), Failure> {
-        if self.addresses.iter().any(|network| network.contains(address)) {
+        if self.addresses.as_ref().is_none_or(|networks| networks.iter().any(|network| network.contains(address))) {
             return Ok(());
         }
         Err(confined(&format!("make the nodes take the address {address}: list it in confinement.addresses")))

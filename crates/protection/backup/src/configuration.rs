@@ -118,6 +118,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("restore job", Recovery::Dropped),
     ("round trips", Recovery::Dropped),
     ("SMB host", Recovery::Dropped),
+    ("SMB own server", Recovery::Dropped),
     (SavedCommit::KIND, Recovery::Dropped),
     ("saved withdrawals", Recovery::Dropped),
     (SiteHistory::KIND, Recovery::Dropped),

@@ -32,7 +32,7 @@ patch! {
         /// Admit NFS calls from unprivileged ports, which lets any user of a client act as any other
         #[arg(long)]
         insecure: bool => insecure, opposite "secure" "Admit NFS calls only from privileged ports";
-        /// Floating address of the SMB share; a new one is created if another is in its subnet
+        /// Floating address of the SMB share, or 0.0.0.0 for a node's own; a new one is created if another is in its subnet
         #[arg(long, value_name = "IP", requires = "smb")]
         address: Option<IpAddr> => smb_address, opposite "no-smb" "Stop serving it over SMB";
         /// Require SMB clients to encrypt

@@ -22,13 +22,11 @@ pub async fn render(page: &Page, schedules: &v1::ScheduleStatusResponse) -> Resu
     let has_kit = sites.iter().any(|site| site.state.kit_exported);
     let has_export = !client.exports().await?.is_empty();
     let is_empty = sites.is_empty() && !has_export && client.read_entries(Lin::ROOT, None, 1, None).await?.0.is_empty();
-    let has_address = !client.floating_addresses().await?.is_empty();
     let first = v1::ListAccountsRequest { page_size: ACCOUNTS_MAX, ..Default::default() };
     let has_user = client.list_accounts(first).await?.accounts.iter().any(|account| account.uid.is_some());
     // Whether each step is done, the page on which to do it, its title, and the reason for it.
     let steps = [
         (has_user, "/users/groups", "Create groups and users", "Optional: make a group for each department."),
-        (has_address, "/addresses", "Add an address", "Optional: SMB shares, for Windows and macOS, need one."),
         (has_export, "/exports", "Export a directory", "Optional: it becomes a share for SMB, NFS or mounts."),
         (has_schedule, "/schedules", "Schedule snapshots", "They bring back a deleted file at once."),
         (!sites.is_empty(), "/sites", "Add a site", "It is the bucket or directory that stores the backups."),

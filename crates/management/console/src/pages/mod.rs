@@ -49,6 +49,8 @@ pub fn routes() -> Router<App> {
         .route("/space/snapshots", get(space::snapshots))
         .route("/space/sites", get(space::sites))
         .route("/addresses", get(addresses::list).post(addresses::create))
+        .route("/addresses/{ip}", get(addresses::edit).post(addresses::update))
+        .route("/addresses/{ip}/take-shares", post(addresses::take_shares))
         .route("/addresses/{ip}/delete", post(addresses::delete))
         .route("/notifications", get(notifications::list).post(notifications::create))
         .route("/notifications/{name}", get(notifications::edit).post(notifications::update))

@@ -147,6 +147,9 @@ pub struct LabelsConfig {
 pub struct NfsConfig {
     /// The TCP address to bind, for both NFS and MOUNT.
     pub listen: SocketAddr,
+    /// Whether the ports stay closed until an export admits NFS clients. The node then also starts if another server has them.
+    #[serde(default)]
+    pub on_demand: bool,
     /// Whether a caller's supplementary groups come from this host's NSS instead of the call.
     #[serde(default)]
     pub manage_gids: bool,

@@ -63,7 +63,8 @@ impl Overrides {
         }
         if file.is_none() {
             let address = instance.and_then(|instance| instance.nfs_listener(listen.ip()));
-            config.nfs = address.map(|listen| NfsConfig { listen, manage_gids: false, portmapper: None });
+            config.nfs =
+                address.map(|listen| NfsConfig { listen, on_demand: false, manage_gids: false, portmapper: None });
         }
         config.completed(path)
     }

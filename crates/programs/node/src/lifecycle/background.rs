@@ -124,6 +124,7 @@ fn spawn_addresses(runner: &TaskRunner, daemon: &Daemon, member: &Member) {
         machine.clone(),
         Arc::clone(&daemon.observations) as _,
         Arc::clone(&daemon.accesses) as _,
+        daemon.serving.subscribe(),
         member.config.admin.socket.clone(),
     );
     runner.spawn("smb", servers);

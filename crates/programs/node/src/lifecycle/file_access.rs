@@ -1,12 +1,16 @@
 //! Starts and stops the file gateway and the servers that use it: NFS and share links.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::ReplicatedState;
+use control::{Task, TaskRunner};
 use gateway::Gateway;
 use runtime::net::TcpListener;
-use runtime::{OnError, Tasks};
+use runtime::{Clock, OnError, Tasks};
+use rustix::io::Errno;
+use types::Export;
 use wire::Endpoint;
 
 use crate::NodeError;
@@ -15,6 +19,8 @@ use crate::daemon::{Daemon, Member, Platform};
 /// How long the gateway retries through an outage. Until then its session makes a change apply exactly once, whereas a
 /// client's own retry might find that the first attempt had succeeded.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
+/// How often a node whose NFS ports are closed looks for an export that needs them.
+const DEMAND_INTERVAL: Duration = Duration::from_millis(250);
 /// For each of the two steps of [`stop`].
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -40,8 +46,8 @@ pub fn new_gateway(daemon: &Arc<Daemon>, state: ReplicatedState) -> Gateway {
 /// A port cannot be bound, or a certificate cannot be loaded.
 pub async fn start(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
     let listener = match &daemon.config.nfs {
-        Some(nfs) => Some(runtime::net::listen(nfs.listen).await?),
-        None => None,
+        Some(nfs) if !nfs.on_demand => Some(runtime::net::listen(nfs.listen).await?),
+        _ => None,
     };
     let links = match daemon.config.share.clone() {
         Some(config) => Some(link::Listener::bind(config, daemon.platform.files.clone()).await?),
@@ -58,7 +64,7 @@ pub async fn start(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
 
 /// Starts the servers, and reports a panic in the gateway's tasks.
 async fn supervise(
-    daemon: &Daemon,
+    daemon: &Arc<Daemon>,
     listener: Option<TcpListener>,
     links: Option<link::Listener>,
 ) -> Result<(), NodeError> {
@@ -66,18 +72,10 @@ async fn supervise(
     let _ = daemon.serving.subscribe().wait_for(|is_serving| *is_serving).await.map(drop);
     let Ok(member) = daemon.member() else { return Ok(()) };
     if let Some(listener) = listener {
-        let Platform { clock, metrics, .. } = &member.platform;
-        let secret = format!("{} {}", member.identity.cluster, member.files.gear_seed);
-        let auditor = Arc::clone(&daemon.observations);
-        let gateway = Arc::clone(&member.gateway);
-        let limits = &daemon.limits.metrics;
-        let server = nfs::Server::new(gateway, secret.as_bytes(), auditor, clock.clone(), metrics, limits);
-        let tasks = member.file_servers.child("nfs");
-        tasks.spawn("listener", OnError::Exit, nfs::serve(server, listener, daemon.limits.nfs.clone(), tasks.clone()));
-        if let Some(config) = daemon.config.nfs.as_ref().filter(|config| config.has_portmapper()) {
-            let serving = nfs::serve_portmapper(config.listen, daemon.limits.nfs.clone(), clock.clone(), tasks.clone());
-            tasks.spawn("portmapper", OnError::Log, serving);
-        }
+        serve_nfs(daemon, member, listener);
+    } else if let Some(nfs) = &daemon.config.nfs {
+        let runner = TaskRunner { tasks: member.file_servers.clone(), clock: member.platform.clock.clone() };
+        runner.spawn("nfs port", NfsOnDemand { daemon: Arc::clone(daemon), address: Some(nfs.listen) });
     }
     if let Some(links) = links {
         let state = member.state.clone();
@@ -90,6 +88,58 @@ async fn supervise(
     let tasks = member.gateway.tasks();
     tasks.shutdown().cancelled().await;
     tasks.failure().map_or(Ok(()), |failure| Err(failure.into()))
+}
+
+fn serve_nfs(daemon: &Daemon, member: &Member, listener: TcpListener) {
+    let Platform { clock, metrics, .. } = &member.platform;
+    let secret = format!("{} {}", member.identity.cluster, member.files.gear_seed);
+    let auditor = Arc::clone(&daemon.observations);
+    let gateway = Arc::clone(&member.gateway);
+    let limits = &daemon.limits.metrics;
+    let server = nfs::Server::new(gateway, secret.as_bytes(), auditor, clock.clone(), metrics, limits);
+    let tasks = member.file_servers.child("nfs");
+    tasks.spawn("listener", OnError::Exit, nfs::serve(server, listener, daemon.limits.nfs.clone(), tasks.clone()));
+    if let Some(config) = daemon.config.nfs.as_ref().filter(|config| config.has_portmapper()) {
+        let serving = nfs::serve_portmapper(config.listen, daemon.limits.nfs.clone(), clock.clone(), tasks.clone());
+        tasks.spawn("portmapper", OnError::Log, serving);
+    }
+}
+
+/// Starts the NFS server once an export admits NFS clients. It then runs until the node stops.
+struct NfsOnDemand {
+    daemon: Arc<Daemon>,
+    /// `None` once the server runs.
+    address: Option<SocketAddr>,
+}
+
+impl Task for NfsOnDemand {
+    type Error = String;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, String> {
+        let (Some(address), Ok(member)) = (self.address, self.daemon.member()) else {
+            return Ok(Duration::from_hours(1));
+        };
+        let exports =
+            member.state.read_local(|view| view.records::<Export>()).await.map_err(|error| error.to_string())?;
+        if exports.iter().any(|export| export.value.nfs) {
+            let listener = match runtime::net::listen(address).await {
+                // The kernel has no IPv6.
+                Err(error)
+                    if Errno::from_io_error(&error.source) == Some(Errno::AFNOSUPPORT)
+                        && address.ip().is_unspecified() =>
+                {
+                    runtime::net::listen(SocketAddr::from(([0; 4], address.port()))).await
+                }
+                result => result,
+            };
+            let advice = "stop the host's other NFS server, or change nfs.listen";
+            let listener =
+                listener.map_err(|error| format!("cannot serve NFS on {address}: {}: {advice}", error.source))?;
+            serve_nfs(&self.daemon, member, listener);
+            self.address = None;
+        }
+        Ok(DEMAND_INTERVAL)
+    }
 }
 
 /// Answers the NFS calls in progress, and commits buffered writes. Failures are harmless, since clients then repeat both.

@@ -1,6 +1,6 @@
 //! Orderly shutdown, in these steps under one deadline:
 //!
-//! 1. Release the floating addresses. Stop NFS and share links, and commit their buffered writes and figures. Reject new requests,
+//! 1. Release the floating addresses. Stop SMB, NFS and share links, and commit their buffered writes and figures. Reject new requests,
 //!    signal the background tasks, and drain the requests in flight while Raft keeps running. Commit what is pending for the
 //!    audit log, and stamp the volumes.
 //! 2. Transfer leadership, so that the other nodes need not wait for an election timeout.
@@ -25,6 +25,8 @@ use crate::daemon::{Daemon, Member};
 const DEADLINE: Duration = Duration::from_secs(28);
 /// Enough for two commits.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Enough for SMB clients to send the writes that they have cached, and for a commit.
+const SMB_TIMEOUT: Duration = Duration::from_secs(5);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Enough for a commit.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -75,6 +77,9 @@ async fn release_addresses(member: &Member) {
     let clock = &member.platform.clock;
     if clock.timeout(RELEASE_TIMEOUT, address::released(&member.state, clock)).await.is_err() {
         tracing::info!("the floating addresses will move only when their lease has expired");
+    }
+    if clock.timeout(SMB_TIMEOUT, smb::stopped(&member.gateway, clock)).await.is_err() {
+        tracing::warn!("the latest writes of SMB clients may not have been committed");
     }
 }
 

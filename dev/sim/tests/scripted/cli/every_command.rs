@@ -306,7 +306,7 @@ fn every_command_succeeds_and_prints_json() {
         // They need a second cluster; see `recovery/standby/`.
         ran.extend(["cluster follow", "cluster promote", "cluster demote"].map(str::to_owned));
         // They need network interfaces; see `addresses/`.
-        ran.extend(["address create", "address show", "address delete"].map(str::to_owned));
+        ran.extend(["address create", "address update", "address show", "address delete"].map(str::to_owned));
         // They need a domain controller; see `scripts/conformance --smb`.
         ran.extend(["smb join", "smb leave", "smb refresh"].map(str::to_owned));
         // It prints nothing without a hold; see `cluster/rollbacks.rs`.

@@ -127,6 +127,7 @@ fn mounts(page: &Page, export: &v1::Export, commands: &MountCommands) -> [(&'sta
             (ui::command(&share.url))
             small.muted { "Linux shell" }
             (ui::command(&share.mount))
+            @if !export.smb_node.is_empty() { small.muted { "Served by node " (export.smb_node) "." } }
         } @else {
             span.muted { "off" }
         }

@@ -20,6 +20,9 @@ use crate::{App, Page, PageError, PageResult};
 
 const NEW_EXPORT: Frame<'static> = Frame::new("New export", "/exports", "Exports/Create", "Create export");
 
+/// [`Export::OWN_ADDRESS`] as the value of a control.
+const OWN_ADDRESS: &str = "0.0.0.0";
+
 /// The key in [`ExportPatch::SETTINGS`] and the label of each setting that is a checkbox.
 const CHECKBOXES: [(&str, &str); 9] = [
     ("encrypt", "Require SMB clients to encrypt"),
@@ -47,7 +50,7 @@ fn url(name: &str) -> String {
 
 async fn list(page: Page) -> PageResult {
     let addresses = smb_addresses(&page).await?;
-    let first = addresses.first().map_or("", String::as_str);
+    let first = addresses.first().map_or(OWN_ADDRESS, String::as_str);
     Box::pin(render(&page, &Fields::of(&[("address", first)]))).await
 }
 
@@ -128,7 +131,6 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
 
 fn controls(fields: &Fields, addresses: &[String]) -> Markup {
     html! {
-        (address_advice(addresses))
         div.fields {
             (fields.required("name", "Name", "Also the name of the SMB share. A final `$` hides it from lists."))
             (picker::control(fields))
@@ -145,21 +147,16 @@ fn controls(fields: &Fields, addresses: &[String]) -> Markup {
 }
 
 fn settings_controls(fields: &Fields, addresses: &[String]) -> Markup {
-    let mut smb_choices = vec![("", "Off")];
+    let mut smb_choices = vec![("", "Off"), (OWN_ADDRESS, "On the server's own address")];
     smb_choices.extend(addresses.iter().map(|ip| (ip.as_str(), ip.as_str())));
     let clients_hint = "Such as `192.0.2.0/24`. If empty, users with credentials connect from anywhere.";
     html! {
         div.fields {
-            (fields.select("address", "SMB", "The floating address of the share.", &smb_choices))
+            (fields.select("address", "SMB", "For Windows and macOS. Only a floating address fails over to another node.", &smb_choices))
             (fields.input("clients", "Client networks", clients_hint))
         }
         @for (key, label) in CHECKBOXES { (fields.checkbox(key, label)) }
     }
-}
-
-fn address_advice(addresses: &[String]) -> Markup {
-    let advice = html! { "An SMB share needs a floating address. " a href="/addresses" { "Add one" } " first." };
-    html! { @if addresses.is_empty() { (ui::alert(Tone::Info, advice)) } }
 }
 
 fn row(export: &v1::Export) -> Markup {
@@ -195,8 +192,9 @@ fn access_summary(export: &v1::Export) -> Markup {
 
 /// Returns the name of a share on Windows, which cannot have colons in it.
 fn unc_path(export: &v1::Export) -> String {
-    let suffix = if export.smb_address.contains(':') { ".ipv6-literal.net" } else { "" };
-    format!(r"\\{}{suffix}\{}", export.smb_address.replace(':', "-"), export.name)
+    let host = if export.smb_host.is_empty() { &export.smb_address } else { &export.smb_host };
+    let suffix = if host.contains(':') { ".ipv6-literal.net" } else { "" };
+    format!(r"\\{}{suffix}\{}", host.replace(':', "-"), export.name)
 }
 
 fn path(export: &v1::Export) -> Markup {

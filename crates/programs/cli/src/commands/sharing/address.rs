@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use clap::Subcommand;
+use clap::{ArgGroup, Subcommand};
 use client::Client;
 use runtime::Clock;
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use wire::v1;
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{Format, warn};
+use crate::ui::output::{Format, Output, warn};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Several times as long as a failover.
@@ -23,15 +23,33 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(30);
 pub enum Command {
     /// Create an address that the cluster keeps on one healthy node
     #[command(after_help = examples(&[
-        "holdfast address create 192.0.2.50/24 --interface eth0",
-        "holdfast address create 2001:db8::50/64 --interface eth0",
+        "holdfast address create 192.0.2.50",
+        "holdfast address create 2001:db8::50/64 --interface bond0",
     ]))]
     Create {
-        /// Unused IP address in the nodes' subnet, with that subnet's prefix length
+        /// Unused IP address in the nodes' subnet, optionally with that subnet's prefix length
         address: String,
-        /// Network interface of the nodes in that subnet
+        /// Network interface to prefer on a node that has several in that subnet
         #[arg(long, value_name = "NAME")]
-        interface: String,
+        interface: Option<String>,
+    },
+    /// Change an address, or move SMB shares to it; their clients must reconnect
+    #[command(group = ArgGroup::new("changes").required(true).multiple(true), after_help = examples(&[
+        "holdfast address update 192.0.2.50 --to 198.51.100.50",
+        "holdfast address update 192.0.2.50 --take-shares",
+    ]))]
+    Update {
+        /// IP address
+        address: String,
+        /// Unused address that replaces it, and gets its SMB shares
+        #[arg(long, value_name = "ADDRESS", group = "changes")]
+        to: Option<String>,
+        /// Network interface to prefer on a node that has several in the subnet
+        #[arg(long, value_name = "NAME", group = "changes")]
+        interface: Option<String>,
+        /// Move the SMB shares that a node serves on its own addresses to this one
+        #[arg(long, group = "changes")]
+        take_shares: bool,
     },
     /// List floating addresses and the nodes that have them
     #[command(after_help = examples(&["holdfast address list"]))]
@@ -42,7 +60,7 @@ pub enum Command {
         /// IP address
         address: String,
     },
-    /// Delete an address; clients that use it lose access
+    /// Delete an address; its clients lose access, and its SMB shares move to a node's own addresses
     #[command(after_help = examples(&["holdfast address delete 192.0.2.50"]))]
     Delete {
         /// IP address
@@ -55,19 +73,14 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let output = &mut invocation.output;
     match command {
         Command::Create { address, interface } => {
+            let interface = interface.unwrap_or_default();
             let request = v1::CreateAddressRequest { address, interface, validate_only: false };
-            let created = client.create_address(request).await?;
-            for host in created.hosts.iter().filter(|host| !host.obstacle.is_empty()) {
-                warn(
-                    output.format(),
-                    &format!("the address cannot move to node {}, which {}", host.node, host.obstacle),
-                );
-            }
-            let text = match created.node.as_str() {
-                "" => format!("Created address {}; no node has it yet.", created.address),
-                node => format!("Created address {} on node {node}.", created.address),
-            };
-            output.summary(text, &value(&created))
+            report("Created", &client.create_address(request).await?, output)
+        }
+        Command::Update { address, to, interface, take_shares } => {
+            let (new_address, interface) = (to.unwrap_or_default(), interface.unwrap_or_default());
+            let request = v1::UpdateAddressRequest { address, new_address, interface, take_shares };
+            report("Updated", &client.update_address(request).await?, output)
         }
         Command::List => {
             let rows: Vec<_> = client.floating_addresses().await?.iter().map(|of| (cells(of), value(of))).collect();
@@ -79,6 +92,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let field = |(heading, cell): (&&str, String)| format!("{:13}{cell}", heading.to_lowercase() + ":");
             let mut lines: Vec<_> = HEADINGS.iter().zip(cells(&found)).map(field).collect();
             lines.push(field((&"connections", found.connections.to_string())));
+            lines.extend(found.shares.iter().map(|share| field((&"share", share.clone()))));
             lines.extend(obstacles(&found).into_iter().map(|obstacle| field((&"obstacle", obstacle))));
             output.result(lines.join("\n"), &value(&found))
         }
@@ -87,6 +101,17 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             output.summary(format!("Deleted address {address}."), &json!({ "address": address }))
         }
     }
+}
+
+fn report(verb: &str, changed: &v1::Address, output: &mut Output) -> Result<(), CliError> {
+    for host in changed.hosts.iter().filter(|host| !host.obstacle.is_empty()) {
+        warn(output.format(), &format!("the address cannot move to node {}, which {}", host.node, host.obstacle));
+    }
+    let text = match changed.node.as_str() {
+        "" => format!("{verb} address {}; no node has it yet.", changed.address),
+        node => format!("{verb} address {} on node {node}.", changed.address),
+    };
+    output.summary(text, &value(changed))
 }
 
 /// Waits until the addresses of a node that has been taken out of service are on others, and warns of those that are not.
@@ -136,6 +161,7 @@ fn value(of: &v1::Address) -> Value {
         "node": Some(&of.node).filter(|node| !node.is_empty()),
         "standby": standby(of),
         "connections": of.connections,
+        "shares": of.shares,
         "obstacles": obstacles(of),
     })
 }

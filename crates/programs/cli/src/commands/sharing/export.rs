@@ -23,7 +23,7 @@ pub enum Command {
     /// Share a directory with users in the client role, and optionally over NFS and SMB
     #[command(after_help = examples(&[
         "holdfast export create home /home --nfs --clients 192.0.2.0/24",
-        "holdfast export create finance /finance --smb --address 192.0.2.51 --allow group:finance=write --allow user:carl=read",
+        "holdfast export create finance /finance --smb --allow group:finance=write --allow user:carl=read",
         "holdfast export create media /media --clients 192.0.2.7,2001:db8::/32 --read-only",
     ]))]
     Create(Create),
@@ -68,8 +68,8 @@ pub struct Create {
     /// further [default: an existing directory keeps its permissions, and every account may write to a new one]
     #[arg(long, value_name = "WHO=LEVEL", value_parser = acl::parse_entry)]
     allow: Vec<v1::AclEntry>,
-    /// Also serve it as an SMB share of the same name; see `holdfast smb`
-    #[arg(long, requires = "address")]
+    /// Also serve it as an SMB share of the same name, by default on a node's own addresses
+    #[arg(long)]
     smb: bool,
     #[command(flatten)]
     patch: ExportPatch,
@@ -85,8 +85,8 @@ pub struct Create {
 pub struct Update {
     /// Export name
     name: String,
-    /// Also serve it as an SMB share of the same name; see `holdfast smb`
-    #[arg(long, requires = "address")]
+    /// Also serve it as an SMB share of the same name, by default on a node's own addresses
+    #[arg(long)]
     smb: bool,
     #[command(flatten)]
     patch: ExportPatch,
@@ -197,7 +197,8 @@ async fn with_address(
 }
 
 async fn create(arguments: Create, client: &Client, format: Format) -> Result<v1::Export, CliError> {
-    let Create { name, path, allow, smb: _, patch } = arguments;
+    let Create { name, path, allow, smb, mut patch } = arguments;
+    patch.address = patch.address.or(smb.then_some(Export::OWN_ADDRESS));
     let path = FilePath::new(path)?.absolute();
     let text = String::from_utf8_lossy(path.as_bytes()).into_owned();
     let root = match directory(client, &text).await {
@@ -215,6 +216,11 @@ async fn create(arguments: Create, client: &Client, format: Format) -> Result<v1
 }
 
 async fn update(mut arguments: Update, client: &Client) -> Result<v1::Export, CliError> {
+    if arguments.smb && arguments.patch.address.is_none() {
+        // A share stays where it is.
+        let current = client.get_export(v1::GetExportRequest { name: arguments.name.clone() }).await?;
+        arguments.patch.address = settings(&current)?.smb_address.or(Some(Export::OWN_ADDRESS));
+    }
     let changes_list = !arguments.allow.is_empty() || !arguments.disallow.is_empty();
     if !changes_list && arguments.block.is_empty() && arguments.unblock.is_empty() {
         return Ok(client.update_export(arguments.into()).await?);
@@ -310,6 +316,9 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     }
     let settings = settings(export)?;
     let changed = ExportPatch::SETTINGS.iter().filter(|setting| setting.is_set(&settings));
+    if settings.smb_address == Some(Export::OWN_ADDRESS) {
+        lines.push("One node serves the share on all its own addresses, so it does not fail over.".to_owned());
+    }
     lines.extend(changed.filter_map(|setting| setting.remark).map(str::to_owned));
     if !export.smb_warning.is_empty() {
         lines.push(format!("Warning: {}.", export.smb_warning));
@@ -342,7 +351,8 @@ fn cells(export: &v1::Export) -> Vec<String> {
         (true, false) => "privileged ports",
         (true, true) => "any port",
     };
-    let smb = match (export.smb_address.as_str(), export.smb_node.as_str()) {
+    let host = if export.smb_host.is_empty() { &export.smb_address } else { &export.smb_host };
+    let smb = match (host.as_str(), export.smb_node.as_str()) {
         ("", _) => "off".to_owned(),
         (address, "") if export.smb_problem.is_empty() => format!("{address} (starting)"),
         (address, "") => format!("{address} (unavailable)"),
@@ -375,6 +385,7 @@ fn value(export: &v1::Export) -> Result<Value, CliError> {
         "current_path": (!export.current_path.is_empty()).then(|| text::name(&export.current_path)),
         // The list of settings has the value of `--no-root-squash`, which is the opposite.
         "root_squash": export.root_squash,
+        "smb_host": known(&export.smb_host),
         "smb_node": known(&export.smb_node),
         "smb_problem": known(&export.smb_problem),
         "smb_warning": known(&export.smb_warning),
@@ -414,9 +425,7 @@ mod tests {
 
     #[test]
     fn update_needs_a_change_that_does_not_contradict_itself() {
-        for flags in
-            ["", "--read-only --read-write", "--no-nfs --insecure", "--smb", "--smb --no-smb", "--encrypt --no-smb"]
-        {
+        for flags in ["", "--read-only --read-write", "--no-nfs --insecure", "--smb --no-smb", "--encrypt --no-smb"] {
             assert!(parse(flags).is_err(), "{flags}");
         }
     }

@@ -1,5 +1,7 @@
 //! The `Activity` service: the recent I/O of all nodes, and the connected clients.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use cluster::ClusterError;
@@ -24,7 +26,11 @@ impl Activity for AdminService {
     async fn get(&self, request: Request<v1::GetActivityRequest>) -> RpcResult<v1::ActivityReport> {
         let member = self.daemon.member()?;
         let nfs_peers = self.daemon.limits.nfs.peers();
-        let clients = nfs_peers.into_iter().map(|peer| nfs_client(peer, &member.config.name)).collect();
+        let mut clients: Vec<_> = nfs_peers.into_iter().map(|peer| nfs_client(peer, &member.config.name)).collect();
+        // Only the connections to floating addresses are in the replicated state.
+        let own = member.gateway.connections_to(types::Export::OWN_ADDRESS);
+        let hosts: BTreeSet<_> = own.iter().map(|(_, client)| client.ip()).collect();
+        clients.extend(hosts.into_iter().map(|host| smb_client(member.config.name.clone(), host)));
         let mut report = v1::ActivityReport { clients, ..member.files.io_history.report() };
         if is_from_node(&request) {
             return Ok(Response::new(report));
@@ -111,11 +117,9 @@ fn native_clients(view: &View, directory: &Directory) -> Result<Vec<v1::Connecte
 }
 
 fn smb_clients(view: &View) -> Result<Vec<v1::ConnectedClient>, ClusterError> {
-    let clients = address::clients(view, smb::PORT)?.into_iter().map(|(server, client)| v1::ConnectedClient {
-        protocol: ClientProtocol::Smb.into(),
-        name: client.to_string(),
-        server,
-        ..Default::default()
-    });
-    Ok(clients.collect())
+    Ok(address::clients(view, smb::PORT)?.into_iter().map(|(server, client)| smb_client(server, client)).collect())
+}
+
+fn smb_client(server: String, client: IpAddr) -> v1::ConnectedClient {
+    v1::ConnectedClient { protocol: ClientProtocol::Smb.into(), name: client.to_string(), server, ..Default::default() }
 }

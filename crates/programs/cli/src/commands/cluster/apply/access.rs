@@ -35,7 +35,7 @@ pub async fn plan_exports(
         let invalid = |reason: String| source.entry_error("export", name, entry, reason);
         let entry = entry.get_ref();
         check_protocols(entry).map_err(|reason| invalid(reason.to_owned()))?;
-        if let Some(ip) = entry.patch.address {
+        if let Some(ip) = entry.patch.address.filter(|ip| *ip != Export::OWN_ADDRESS) {
             let floating = client.floating_addresses().await?;
             let mut known = floating.iter().map(|known| &known.address).chain(declared.address.keys());
             if !known.any(|known| address::ip(known) == Some(ip)) {
@@ -79,8 +79,8 @@ fn check_protocols(entry: &ExportEntry) -> Result<(), &'static str> {
     if (patch.nfs && patch.clients.is_empty()) || (patch.insecure && !patch.nfs) {
         return Err("`nfs` requires `clients`, and `insecure` requires `nfs`");
     }
-    if *smb != patch.address.is_some() {
-        return Err("`smb` and `address` require each other");
+    if patch.address.is_some() && !smb {
+        return Err("`address` requires `smb`");
     }
     if patch.encrypt && !smb {
         return Err("`encrypt` requires `smb`");
@@ -92,6 +92,7 @@ fn check_protocols(entry: &ExportEntry) -> Result<(), &'static str> {
 fn declared_export(name: &str, entry: &ExportEntry, current: Option<&v1::Export>) -> v1::Export {
     let mut export = Export { name: name.to_owned(), path: entry.path.0.clone(), ..Export::default() };
     entry.patch.clone().apply(&mut export);
+    export.smb_address = export.smb_address.or(entry.smb.then_some(Export::OWN_ADDRESS));
     let v1::Export { allow, etag, .. } = current.cloned().unwrap_or_default();
     v1::Export { allow, etag, ..export.into() }
 }

@@ -32,11 +32,10 @@ pub async fn plan(source: &Source, declared: &Declarations, client: &Client) -> 
         };
         let current = existing.iter().find(|current| ip(&current.address) == Some(wanted.ip));
         match current {
-            Some(current) if current.address == request.address && current.interface == *interface => {}
-            Some(v1::Address { address, interface, .. }) => {
-                return Err(invalid(format!(
-                    "it exists as {address} on {interface}, and cannot change: delete it first"
-                )));
+            // The interface is only a preference, which the nodes need not follow.
+            Some(current) if current.address == request.address => {}
+            Some(v1::Address { address, .. }) => {
+                return Err(invalid(format!("it exists as {address}: change it with `holdfast address update`")));
             }
             None => {
                 match client.create_address(v1::CreateAddressRequest { validate_only: true, ..request.clone() }).await {

@@ -62,6 +62,7 @@ pub struct ExportEntry {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AddressEntry {
+    #[serde(default)]
     pub interface: String,
 }
 

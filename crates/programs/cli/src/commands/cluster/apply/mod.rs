@@ -68,7 +68,6 @@ pub const FILE_EXAMPLE: &str = r#"Example file; its keys are the options of `sit
   path = "/home"
 
   [address."192.0.2.50/24"]
-  interface = "eth0"
 
   [user.laptop]
   role = "client"
