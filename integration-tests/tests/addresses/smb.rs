@@ -527,15 +527,12 @@ fn obstacles_are_reported_and_recovery_brings_shares_back() {
     recovered.wait_until_ready().unwrap();
     finish(connected, "mkdir with-three-nodes");
     cli.ok("fs stat /own/with-three-nodes");
-    recovered.node(1).terminate(Duration::from_mins(1)).unwrap();
+    assert_eq!(cli.json("export show own")["smb_node"], "n1");
     let cli = with_password(&recovered.cli(2), "a long password");
-    eventually("the problem", || {
-        cli.json("export show own")["smb_problem"].to_string().contains("node n1, which serves")
-    });
-    assert!(TcpStream::connect((own.address, 445)).is_err(), "its clients know only that node");
-    cli.ok("node remove n1 --force --yes");
-    own.wait();
-    eventually("the report", || cli.json("export show own")["smb_node"] == "n2");
+    eventually("three voters", || cli.rows("node list").iter().all(|node| node["role"] != "learner"));
+    cli.ok("node remove n1");
+    eventually("the next node to serve", || cli.json("export show own")["smb_node"] == "n2");
+    assert_eq!(own.read("file"), b"data");
     cli.ok("user delete ann");
     assert_eq!(cli.json("user create bob")["uid"], 70_001);
 }
@@ -547,7 +544,9 @@ fn check_own_address(cli: &Cli, own: Share<'_>, floating: Share<'_>) {
     own.ok("put data file");
     assert!(cli.ok("export show own").contains("smb://192.0.2.1/own"));
     Share { name: own.name, ..floating }.fails("ls", "NT_STATUS_BAD_NETWORK_NAME");
-    Share { address: V4, ..own }.fails("ls", REFUSED);
+    let mut astray = TcpStream::connect((V4, 445)).unwrap();
+    astray.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
+    assert_eq!(astray.read(&mut [0]).unwrap(), 0);
     ip("address add 198.51.100.1/24 dev eth0");
     Share { address: "198.51.100.1", ..own }.ok("ls");
     if Path::new("/usr/sbin/wsdd").exists() {

@@ -1,44 +1,33 @@
-//! The node's entry in the network view of Windows (WS-Discovery) and of macOS (DNS-SD), made by Debian's `wsdd` and Avahi.
+//! The node's entry in the network view of Windows, which `wsdd` makes by WS-Discovery. For macOS, Samba registers with Avahi.
 
 use std::process::Stdio;
 
 use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
 
-use crate::PORT;
 use crate::process::PATH;
 
-/// They parse what anybody on the network sends, so they get no privileges. They also end if the daemon dies.
-const SETPRIV_OPTIONS: &str =
-    "--reuid=65534 --regid=65534 --clear-groups --inh-caps=-all --ambient-caps=-all --no-new-privs --pdeathsig=TERM";
+/// It parses what anybody on the network sends, so it gets no privileges. It also ends if the daemon dies.
+const ARGUMENTS: &str = "--reuid=65534 --regid=65534 --clear-groups --inh-caps=-all --ambient-caps=-all --no-new-privs \
+                         --pdeathsig=TERM wsdd --shortlog";
 
-/// The programs that announce this machine under its host name, until this is dropped.
-pub struct Announcers(Vec<Child>);
+/// Announces this machine under its host name, until it is dropped.
+pub struct Wsdd(Option<Child>);
 
-impl Announcers {
-    /// Starts those that are installed. Their errors go to the daemon's standard error, and do not affect the shares.
+impl Wsdd {
+    /// Its errors, such as not being installed, go to the daemon's standard error, and do not affect the shares.
     pub fn start() -> Self {
-        let system = rustix::system::uname();
-        let host = system.nodename().to_string_lossy();
-        let name = host.split('.').next().unwrap_or_default();
-        let commands: [&[&str]; 2] = [
-            &["wsdd", "--shortlog"],
-            &["avahi-publish", "--no-fail", "--service", "--", name, "_smb._tcp", &PORT.to_string()],
-        ];
-        let spawn = |arguments: &[&str]| {
-            let mut command = Command::new("setpriv");
-            command.args(SETPRIV_OPTIONS.split(' ')).args(arguments).env_clear().env("PATH", PATH);
-            let spawned = command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).spawn();
-            spawned.inspect_err(|error| tracing::warn!(%error, "cannot announce the SMB server")).ok()
-        };
-        Self(commands.into_iter().filter_map(spawn).collect())
+        let mut command = Command::new("setpriv");
+        command.args(ARGUMENTS.split(' ')).env_clear().env("PATH", PATH);
+        let spawned = command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).spawn();
+        Self(spawned.inspect_err(|error| tracing::warn!(%error, "cannot run wsdd")).ok())
     }
 }
 
-impl Drop for Announcers {
-    /// Unlike `SIGKILL`, this signal lets them withdraw their announcements.
+impl Drop for Wsdd {
+    /// Unlike `SIGKILL`, this signal lets it withdraw its announcement.
     fn drop(&mut self) {
-        for pid in self.0.iter().filter_map(|child| Pid::from_raw(child.id()?.cast_signed())) {
+        if let Some(pid) = self.0.as_ref().and_then(|child| Pid::from_raw(child.id()?.cast_signed())) {
             // It may have ended by itself.
             let _ = rustix::process::kill_process(pid, Signal::TERM);
         }

@@ -13,7 +13,7 @@ use rustix::mount::{MountFlags, mount, mount_bind_recursive};
 use tokio::process::Command;
 
 use crate::groups::{Groups, Mapping};
-use crate::settings::{CONFIGURATION, DIRECTORY, EXCLUSION, EXCLUSIONS, Settings, exclusion};
+use crate::settings::{CONFIGURATION, DIRECTORY, Settings};
 use crate::{Problem, cannot};
 
 const HOST_ETC: &str = "/run/samba/host-etc";
@@ -34,7 +34,7 @@ pub fn enter() -> io::Result<()> {
         tmpfs(path)?;
     }
     DirBuilder::new().mode(0o700).create(format!("{DIRECTORY}/private"))?;
-    for name in ["state", "cache", "lock", "shares", "exclusions", "host-etc"] {
+    for name in ["state", "cache", "lock", "shares", "host-etc"] {
         fs::create_dir(format!("{DIRECTORY}/{name}"))?;
     }
     // A mount on /etc/passwd alone would vanish when the host replaces that file.
@@ -77,19 +77,7 @@ pub async fn write_settings(settings: &Settings, mapped: &mut Mapping) -> Result
     write("/etc/passwd", &settings.passwd(), 0o644)?;
     write(&format!("{DIRECTORY}/private/smbpasswd"), &settings.smbpasswd(), 0o600)?;
     write("/etc/mtab", &settings.mtab(), 0o644)?;
-    write_exclusions(settings)?;
     write(CONFIGURATION, &settings.smb_conf(), 0o644)
-}
-
-fn write_exclusions(settings: &Settings) -> Result<(), Problem> {
-    let wanted: Vec<_> = settings.floating.iter().map(exclusion).collect();
-    // A former floating address may become the node's own.
-    for path in fs::read_dir(EXCLUSIONS).into_iter().flatten().flatten().map(|entry| entry.path()) {
-        if !wanted.iter().any(|wanted| path == Path::new(wanted)) {
-            fs::remove_file(path).map_err(cannot("remove an exclusion"))?;
-        }
-    }
-    wanted.iter().try_for_each(|path| write(path, EXCLUSION, 0o644))
 }
 
 /// Updates Samba's table of groups, which a running Samba has open. `net groupmap` would take a process for each, which

@@ -21,9 +21,6 @@ use crate::{PORT, Problem};
 /// A tmpfs. It is Samba's default, because `libnss_winbind` looks for its socket there.
 pub const DIRECTORY: &str = "/run/samba";
 pub const CONFIGURATION: &str = "/run/samba/smb.conf";
-pub const EXCLUSIONS: &str = "/run/samba/exclusions";
-/// Admits nobody, since no client has that address.
-pub const EXCLUSION: &str = "hosts allow = 0.0.0.0\n";
 /// Local users have the RID `2 * UID + 1000` in this domain. Like the UIDs, the SIDs in ACLs then mean the same on every node, and in
 /// every cluster that the files are restored to.
 pub const LOCAL_SID: &str = "S-1-5-21-1752132708-1717662580-1936548352";
@@ -36,8 +33,6 @@ pub const DOMAIN_ADMINS_RID: u32 = 512;
 pub struct Settings {
     /// A floating address, or [`Export::OWN_ADDRESS`].
     pub address: IpAddr,
-    /// The floating addresses at which a server on the node's own addresses must not answer.
-    pub floating: BTreeSet<IpAddr>,
     /// Whether this node has, or is about to have, a server on its own addresses.
     pub has_own_server: bool,
     pub shares: Vec<Export>,
@@ -152,11 +147,6 @@ pub fn split_mount_point(path: &str) -> Option<(Lin, &str)> {
     Some((Lin(name.split_once('-')?.1.parse().ok()?), rest))
 }
 
-/// Returns the file that Samba includes for a connection to `address`, which must contain [`EXCLUSION`] or not exist.
-pub fn exclusion(address: impl std::fmt::Display) -> String {
-    format!("{EXCLUSIONS}/{address}.conf")
-}
-
 /// Returns the start of `smb.conf`, which keeps all of Samba's state in [`DIRECTORY`].
 pub fn global_section(domain: Option<&SmbDomain>) -> String {
     let role =
@@ -242,6 +232,7 @@ impl Settings {
         let hosts = except(hosts.join(" "), &locked_out);
         format!(
             "{global}server string = Holdfast
+{listening}
 smb ports = {PORT}
 server min protocol = SMB2_10
 server multi channel support = no
@@ -294,18 +285,16 @@ shadow:snapdir = .snapshot
 # A search for `.snapshot` in each directory would follow symbolic links out of the share.
 shadow:snapdirseverywhere = no
 shadow:sort = desc
-{listening}{shares}"
+{shares}"
         )
     }
 
-    /// Returns the options that choose the server's addresses. They must end the global section.
-    ///
-    /// The wildcard follows whatever DHCP does. But it also gets the clients of a floating address whose own server is not listening
-    /// yet, who would stay connected to the wrong one. Samba refuses them by an [`exclusion`].
+    /// Returns the options that choose the server's addresses. The wildcard follows whatever DHCP does. Avahi, with which Samba
+    /// registers if it runs, leads clients to the host's name, and so only to the node's own addresses.
     fn listening(&self) -> String {
         match self.address {
-            Export::OWN_ADDRESS => format!("include = {}\n", exclusion("%i")),
-            ip => format!("interfaces = {ip}\nbind interfaces only = yes\n"),
+            Export::OWN_ADDRESS => "mdns name = mdns".to_owned(),
+            ip => format!("interfaces = {ip}\nbind interfaces only = yes\nmulticast dns register = no"),
         }
     }
 
@@ -480,7 +469,6 @@ pub mod tests {
         };
         Settings {
             address: IpAddr::from([192, 0, 2, 51]),
-            floating: BTreeSet::new(),
             has_own_server: false,
             shares: vec![share],
             users: BTreeMap::from([("boss".to_owned(), (boss, password_hash("a long password")))]),

@@ -107,7 +107,7 @@ pub struct Plan {
     #[serde(skip_serializing_if = "types::encoding::is_default")]
     pub access_version: u64,
     /// The floating addresses, for a server on the node's own.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[serde(skip)]
     pub floating: BTreeSet<IpAddr>,
 }
 

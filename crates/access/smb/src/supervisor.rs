@@ -21,7 +21,7 @@ use types::{
 
 use crate::changes::Feed;
 use crate::connections::{self, Admitted, Connection};
-use crate::discovery::Announcers;
+use crate::discovery::Wsdd;
 use crate::logins::{Guesses, Lockouts};
 use crate::open_files::Request;
 use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites, samba_version};
@@ -286,12 +286,14 @@ impl Context {
         let mut requests = self.running.register(ip);
         let mut feed = Feed::default();
         let mut _connections = Vec::new();
-        let mut announcers = None;
+        let mut wsdd = None;
         while plan.domain == domain && !self.state.peek(|view| gateway::is_unusable(&view, session)).unwrap_or(false) {
-            let mut clients = blocking(move || connections::list(ip)).await;
-            clients.retain(|connection| !plan.floating.contains(&connection.server));
+            // The wildcard also gets the clients of a floating address whose server is not listening yet. They must connect again.
+            let all = blocking(move || connections::list(ip)).await.into_iter();
+            let (foreign, clients): (Vec<_>, Vec<_>) = all.partition(|client| plan.floating.contains(&client.server));
             _connections = clients.iter().map(|connection| lease.for_connection((PORT, connection.client))).collect();
-            let unwanted = self.enforce(&mut limits, &mut process, &plan, &clients);
+            let mut unwanted = self.enforce(&mut limits, &mut process, &plan, &clients);
+            unwanted.extend(foreign.iter().map(|connection| connection.socket));
             if !unwanted.is_empty() {
                 self.call(&mut process, Order::Disconnect(unwanted)).await?;
             }
@@ -312,7 +314,7 @@ impl Context {
                 report = Report { applied: digest, problem, shares, ..report };
             }
             if ip == Export::OWN_ADDRESS {
-                announcers.get_or_insert_with(Announcers::start);
+                wsdd.get_or_insert_with(Wsdd::start);
                 report.host = blocking(address::primary_address).await.or(report.host);
             }
             self.reports.send_modify(|reports| drop(reports.insert(ip, report.clone())));
@@ -461,21 +463,10 @@ impl Context {
         blocking(move || {
             let secret = |id| String::from_utf8(secrets.export(SharedSecret::Smb(id)).ok()??).ok();
             let Plan {
-                shares,
-                users,
-                groups,
-                domain,
-                audiences,
-                domain_members,
-                blocked,
-                caching,
-                access_version,
-                floating,
-                ..
+                shares, users, groups, domain, audiences, domain_members, blocked, caching, access_version, ..
             } = plan;
             let mut settings = Settings {
                 address,
-                floating,
                 has_own_server,
                 shares,
                 users: BTreeMap::new(),
