@@ -275,7 +275,7 @@ fn message(view: &View, table: &Table, address: &FloatingAddress) -> Result<v1::
         interface: holding.map_or(&address.interface, |holding| &holding.interface).clone(),
         node: serving.map(|node| node.name.clone()).unwrap_or_default(),
         hosts: nodes.iter().map(host).collect(),
-        shares: Vec::new(),
+        shares: shares_at(&view.records()?, address.ip),
         connections: Connections::read(view, address.ip)?.0.len() as u32,
     })
 }
