@@ -161,6 +161,11 @@ def serve_domain_user(cluster, work):
             assert smbclient(f"NAS\\ann%{PASSWORD}", "squashed", f"mkdir {group}")
             run([*smbcacls[:3], group, "-U", f"NAS\\ann%{PASSWORD}", "--set", f"ACL:{group}:ALLOWED/3/CHANGE"])
             assert smbclient(login, "squashed", f"mkdir {group}/inner"), f"a domain account is not in {group}"
+        cluster.cli("export", "create", "home", "/home", "--smb", "--address", ADDRESS, "--homes", "--recycle-bin", "1d")
+        for login in carol, f"office\\CAROL%{PASSWORD}":
+            assert smbclient(login, "home", "put /etc/passwd letter; del letter"), "a domain account has no home"
+        cluster.cli("fs", "stat", "/home/OFFICE\\carol/Recycle Bin/OFFICE\\carol/letter (2)")
+        assert smbclient(carol, "home", "ls \"Recycle Bin/OFFICE\uf026carol/letter\"")
         assert not smbclient("OFFICE\\carol%wrong", "office", "ls")
         # The new server has nothing but the replicated state, like one on another node.
         cluster.daemons[0].kill()
@@ -171,6 +176,7 @@ def serve_domain_user(cluster, work):
         options = ["--use-kerberos=required", f"--ip-address={ADDRESS}"]
         environment = dict(cluster.environment, KRB5_CONFIG=str(work / "krb5.conf"))
         creates("kerberos", f"carol@{REALM}%{PASSWORD}", FIRST_DOMAIN_ID + rid, *options, host=f"nas.{REALM}", environment=environment)
+        assert smbclient(f"carol@{REALM}%{PASSWORD}", "home", 'ls "Recycle Bin"', *options, host=f"nas.{REALM}", environment=environment)
         print(cluster.cli("smb", "leave"), end="", flush=True)
         creates("after-leaving", f"ann%{PASSWORD}", None)
         assert not smbclient(carol, "office", "ls")

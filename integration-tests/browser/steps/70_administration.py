@@ -45,20 +45,21 @@ def people(b):
 def export(b):
     b.goto("/exports")
     fill(b, name="team", path="/team", clients="127.0.0.0/33", nfs=True)
-    rejected(b, "Create export", "invalid network")
+    rejected(b, "Create share", "invalid network")
     assert value(b, "path") == "/team"
     b.shot("exports-error")
     fill(b, name="a/b", clients="127.0.0.0/8, ::1", who0="staff")
-    rejected(b, "Create export", "invalid export name")
+    rejected(b, "Create share", "invalid export name")
     assert b.run("fs", "stat", "/team").returncode != 0, "a refused export leaves no directory"
     fill(b, name="team")
-    b.press("Create export")
+    b.press("Create share")
     b.expect("holdfast mount /mnt/team --export team", "#export")
     b.expect("Group staff", "#export")
     b.shot("export")
     created = b.json("export", "show", "team")
     assert created["nfs"] and len(created["clients"]) == 2, created
     b.goto("/exports")
+    b.click("details.more summary", navigates=False)
     b.expect("team", "#directories")
     b.click("#directories button[value='/team']", navigates=False)
     assert value(b, "path") == "/team"
@@ -80,7 +81,7 @@ def user(b):
     """Returns the options with which the CLI acts as the new user."""
     b.goto("/users/certificates")
     fill(b, name="ann")
-    rejected(b, "Create certificate", "at least one export")
+    rejected(b, "Create certificate", "at least one share")
     fill(b, **{"export.team": True})
     b.press("Create certificate")
     b.expect("holdfast context import ann.holdfast")

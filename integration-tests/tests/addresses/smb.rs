@@ -6,6 +6,8 @@ mod acls;
 mod costs;
 #[path = "smb_files.rs"]
 mod files;
+#[path = "smb_homes.rs"]
+mod homes;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

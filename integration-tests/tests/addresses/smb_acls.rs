@@ -6,7 +6,7 @@ use std::process::Command;
 
 use testkit::cluster::{Cli, eventually};
 
-use super::{DENIED, Share, files, is_isolated, serving_node, users, wait_until_served};
+use super::{DENIED, Share, files, homes, is_isolated, serving_node, users, wait_until_served};
 use crate::support::write_random;
 
 #[test]
@@ -133,6 +133,9 @@ fn files_have_streams_acls_and_previous_versions() {
     ann.fails("rename folder small/folder", "NT_STATUS_DISK_FULL");
     ann.ok("del folder/large; rename folder small/folder");
     assert_eq!(ann.read("small/folder/small"), b"old");
+
+    homes::check_homes(&cli, users(cluster.dir()));
+    homes::check_recycle_bins(&cli, users(cluster.dir()));
 }
 
 /// Ann and carl work in a department whose share eve may read. Bob is only in their primary group.

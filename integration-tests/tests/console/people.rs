@@ -64,7 +64,9 @@ fn check_export_forms(admin: &Session) {
     post(admin, "/exports/finance", &format!("section=settings&etag={etag}&read_only=on"), 303);
     post(admin, "/exports/finance", &format!("section=settings&etag={etag}"), 409);
     admin.expect("/exports/finance", &["Group finance", "of 2.00 GiB", "; read-only", "in no policy"]);
-    post(admin, "/exports", "name=vault&path=/vault&who0=carl&level0=read", 303);
+    post(admin, "/exports", "name=B%C3%BCro+R%26D$&recycle_bin=30d", 303);
+    admin.expect("/exports/B%C3%BCro%20R%26D%24", &["Share Büro R&amp;D$", "/Büro R&amp;D<", "value=\"30d\""]);
+    post(admin, "/exports", "name=vault&who0=carl&level0=read", 303);
     post(admin, "/files/permissions?path=/vault", "who0=ann&level0=read&only=on", 303);
     assert!(!may_read(admin, "/vault", "carl"));
     post(admin, "/exports/vault", "section=access&entry.user:carl=remove", 303);

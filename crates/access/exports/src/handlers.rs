@@ -5,20 +5,22 @@ use std::sync::Arc;
 
 use cluster::ClusterError;
 use cluster::leases::{Holders, Updated};
+use icu_normalizer::ComposingNormalizerBorrowed;
 use namespace::View;
 use policy::{CHECKED, ExportPatch};
 use service::admission::{Admission, admit, check};
-use service::{Provider, check_name, existing, principal};
+use service::{Provider, existing, principal};
 use tonic::{Request, Response};
+use types::encoding::Feature;
 use types::{
-    Action, Condition, ConditionFault, Directory, Errno, ErrorKind, Export, FileKind, Grant, Lin, Network,
+    Action, Condition, ConditionFault, Directory, Errno, ErrorKind, Export, FileKind, Grant, Lin, Network, NewInode,
     OperationError, Permissions, Principal, Record as _, RecordUpdate, Revision, Snapshot, Stored, Subject,
 };
 use wire::v1::exports_server::Exports;
 use wire::{EXPORT_HEADER, ErrorCode, Failure, InvalidMessage, Page, RpcResult, invalid_setting, v1};
 
 use crate::acl::{self, Acls, Walk};
-use crate::{ExportContext, lists};
+use crate::{ExportContext, homes, lists};
 
 /// The longest path of an export, in bytes: `MNTPATHLEN` in RFC 1813, section 5.1.4, the limit of an NFS mount request.
 const PATH_LENGTH_MAX: usize = 1024;
@@ -52,6 +54,7 @@ impl Exports for ExportsService {
         if export.smb_address.is_some() || is_restricted {
             context.smb.settle().await?;
         }
+        warn_of_idle_settings(&export);
         show(context, export.name, None).await
     }
 
@@ -87,6 +90,7 @@ impl Exports for ExportsService {
         if export.smb_address.or(former_address).is_some() || has_new_list {
             context.smb.settle().await?;
         }
+        warn_of_idle_settings(&export);
         show(context, export.name, acl_job?).await
     }
 
@@ -112,7 +116,6 @@ impl Exports for ExportsService {
     async fn delete(&self, request: Request<v1::DeleteExportRequest>) -> RpcResult<v1::DeleteExportResponse> {
         let principal = principal(&request)?;
         let name = request.into_inner().name;
-        check_export_name(&name)?;
         let update = RecordUpdate::default().delete::<Export>(&name, Condition::Present);
         let context = self.0.context()?;
         let deleted = name.clone();
@@ -203,8 +206,9 @@ impl Creation {
             return Err(invalid_setting(format!("{} is not a directory", new.path)).into());
         }
         check_path_is_free(view, new)?;
-        check_level(view, new)?;
-        if !allow.is_empty() && walk.as_ref().is_none_or(|walk| walk.missing().is_empty()) {
+        let existing = walk.as_ref().map_or(Some(new.root), |walk| walk.missing().is_empty().then(|| walk.last()));
+        check_change(view, &Export::default(), new, existing)?;
+        if !allow.is_empty() && existing.is_some() {
             lists::require(view, "an access list for an existing directory")?;
         }
         Ok(Self {
@@ -239,7 +243,11 @@ impl Creation {
         if let Some(walk) = self.walk {
             let allow = if self.allow.is_empty() { lists::DEFAULT.as_slice() } else { self.allow.as_slice() };
             let alias = self.has_lists.then(|| lists::new_alias(context));
-            export.root = acl::export::create_root(context, walk, allow, alias).await?;
+            let root = match export.homes {
+                true => NewInode::new(FileKind::Directory, 0o755),
+                false => acl::export::root_inode(allow, alias),
+            };
+            export.root = acl::export::create_root(context, walk, root).await?;
         }
         match self.allow.as_slice() {
             _ if !self.has_lists => Ok(()),
@@ -272,10 +280,10 @@ impl Update {
         let names_allow = request.update_mask.iter().flat_map(|mask| &mask.paths).any(|path| path == "allow");
         let update = wire::apply_mask(&current, update, request.update_mask)?;
         let changes_allow = update.allow != current.allow && (names_allow || !update.allow.is_empty());
-        let Export { name, id, root, path, smb_address: former_address, .. } = stored.value;
+        let Export { name, id, root, path, smb_address: former_address, .. } = stored.value.clone();
         let export = Export { name, id, root, path, ..parse_settings(&update)? };
         let allow = changes_allow.then(|| lists::parse(view, directory, &update.allow)).transpose()?;
-        check_level(view, &export)?;
+        check_change(view, &stored.value, &export, Some(root))?;
         let has_lists = lists::are_enabled(view)?;
         if let Some(allow) = allow.as_ref().filter(|_| !has_lists) {
             if acl::export::widens(&Acls::read(view, root)?, allow, directory) {
@@ -288,9 +296,28 @@ impl Update {
     }
 }
 
-/// Refuses the settings that a node of the previous release would ignore.
-fn check_level(view: &View, export: &Export) -> Result<(), ClusterError> {
-    if export.no_snapshots { lists::require(view, "hiding snapshots") } else { Ok(()) }
+/// Checks the settings that `new` has and `old` lacks, above all that no node of the previous release would ignore them. `root`
+/// is the export's directory, if it exists.
+fn check_change(view: &View, old: &Export, new: &Export, root: Option<Lin>) -> Result<(), ClusterError> {
+    let require = |action| cluster::format_level::require(view, Feature::ShareOptions, action);
+    if new.no_snapshots {
+        lists::require(view, "hiding snapshots")?;
+    }
+    if new.name != old.name && !smb::is_portable_name(&new.name) {
+        require("a name with other characters than ASCII letters, digits, blanks and `._-@`, or more than 64,")?;
+    }
+    if new.homes || new.recycle_bin.is_some() {
+        require("a share with homes or recycle bins")?;
+    }
+    let unfit =
+        root.filter(|_| new.homes && !old.homes).map(|root| homes::unfit_parent(view, root)).transpose()?.flatten();
+    unfit.map_or(Ok(()), |reason| Err(invalid_setting(reason).into()))
+}
+
+fn warn_of_idle_settings(export: &Export) {
+    if export.smb_address.is_none() && (export.homes || export.recycle_bin.is_some()) {
+        wire::warning::add("homes and recycle bins have no effect until the export is served over SMB");
+    }
 }
 
 /// Returns a warning if the access list of an export's directory will go on binding the clients of an export above it.
@@ -301,20 +328,11 @@ fn remaining_list(view: &View, name: &str) -> Result<Option<String>, ClusterErro
 }
 
 fn new_export(request: &v1::Export, id: u64) -> Result<Export, Failure> {
-    check_export_name(&request.name).and(check_path(&request.path))?;
-    Ok(Export { id, ..parse_settings(request)? })
-}
-
-/// Checks the name of an export. Unlike other names it may, as on Windows, have inner blanks, and a final `$` that
-/// hides the SMB share.
-fn check_export_name(name: &str) -> Result<(), Failure> {
-    let stem = name.strip_suffix('$').map_or_else(|| name.to_owned(), |stem| format!("{stem}_"));
-    match check_name("export", &stem.replace(' ', "_")) {
-        Ok(()) if name.ends_with(' ') => Err(invalid_setting("invalid export name: it must not end with a blank")),
-        checked => checked.map_err(|failure| {
-            invalid_setting(format!("{}. It may also have blanks, and end with `$`", failure.message))
-        }),
-    }
+    // SMB clients send composed characters, whereas text from a Mac may have decomposed ones.
+    let name = ComposingNormalizerBorrowed::new_nfc().normalize(&request.name).into_owned();
+    smb::check_export_name(&name).map_err(|rule| invalid_setting(format!("invalid export name: {rule}")))?;
+    check_path(&request.path)?;
+    Ok(Export { id, name, ..parse_settings(request)? })
 }
 
 /// Returns, as text, the credentials of a client whose certificate fixes its UID, including the groups of the account
@@ -352,10 +370,10 @@ fn message(view: &View, directory: &Directory, export: Stored<Export>) -> Result
         smb_host: smb.host.unwrap_or_default(),
         smb_node: smb.node.unwrap_or_default(),
         smb_problem: smb.problem.unwrap_or_default(),
-        smb_warning: smb.warning.unwrap_or_default(),
+        smb_warning: homes::obstacle(view, directory, &export.value)?.or(smb.warning).unwrap_or_default(),
         allow: lists::allowed(view, directory, root)?,
         has_access_list: view.access_lists()?.of(root).is_some_and(|list| list.is_enforced),
-        limited_by_acl: lists::limited_by_acl(view, directory, root)?,
+        limited_by_acl: if export.value.homes { Vec::new() } else { lists::limited_by_acl(view, directory, root)? },
         etag: export.modified.to_string(),
         ..export.value.into()
     })
@@ -387,6 +405,9 @@ fn parse_settings(message: &v1::Export) -> Result<Export, Failure> {
     let export = Export::try_from(message).map_err(invalid_setting)?;
     if export.nfs && export.clients.is_empty() {
         return Err(invalid_setting("NFS does not authenticate, so `nfs` requires the networks of its `clients`"));
+    }
+    if export.recycle_bin.is_some_and(|retention| retention.is_zero()) {
+        return Err(invalid_setting("a recycle bin must keep files for some time, such as 30d: or turn it off"));
     }
     if export.insecure && !export.nfs {
         return Err(invalid_setting("`insecure` applies only to NFS, so it requires `nfs`"));

@@ -19,7 +19,7 @@ use rustix::fs::{AtFlags, CWD, StatxFlags};
 use rustix::mount::UnmountFlags;
 use thiserror::Error;
 use tokio::sync::oneshot;
-use types::{Device, Export};
+use types::{Attributes, Device, Export};
 use vfs::{Relay, Vfs};
 
 use crate::filesystem::Filesystem;
@@ -75,6 +75,12 @@ fn hint(path: &Path, error: &io::Error) -> &'static str {
     }
 }
 
+/// Returns whether only root can write to a directory. Anyone else who can might rename or replace the homes in it.
+pub const fn can_hold_homes(directory: &Attributes) -> bool {
+    // With an ACL, the bits of the group are the limit of all named entries.
+    directory.uid == 0 && directory.mode & 0o022 == 0
+}
+
 /// A mounted file system.
 pub struct Mount {
     path: PathBuf,
@@ -112,6 +118,11 @@ impl Mount {
         tasks: &Tasks,
     ) -> Result<Self, MountError> {
         Self::start(Filesystem::new(vfs, Some((export, clients)), tasks.clone()), path, options, tasks)
+    }
+
+    /// Makes the mount of a file server follow the settings `homes` and `recycle_bin` of its export.
+    pub fn set_share(&self, export: &Export) {
+        self.filesystem.iter().for_each(|filesystem| filesystem.set_share(export));
     }
 
     /// Mounts `backups` read-only. Unless other users are allowed, file permissions do not restrict the caller, who

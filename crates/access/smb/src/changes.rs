@@ -69,7 +69,9 @@ impl Changes {
                 self.roots.extend(moves_directory.then_some(share.root));
                 // Clients do not see other names.
                 let Ok(path) = str::from_utf8(path) else { continue };
-                let path = format!("{}/{}", settings::mount_point(share), names::client_path(path));
+                // Samba does not translate the name of a home, which has a backslash for an account of the domain.
+                let (home, rest) = path.split_at(path.find('/').filter(|_| share.homes).unwrap_or(0));
+                let path = format!("{}/{home}{}", settings::mount_point(share), names::client_path(rest));
                 self.notifications.push(Notification { action, filter: filter(event), path });
             }
         }

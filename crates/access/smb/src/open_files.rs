@@ -33,7 +33,7 @@ pub struct SmbOpenFile {
     pub process: u32,
     /// The name of the export.
     pub share: String,
-    /// Relative to the share; empty for its root.
+    /// Relative to the export; empty for its root.
     pub path: Vec<u8>,
     /// The UID of the account. It is 0 for a file admin who shares the connection with another user.
     pub uid: u32,
@@ -222,7 +222,8 @@ impl Status {
     }
 
     fn describe(&self, file: &File, open: &Open, settings: &Settings) -> Option<SmbOpenFile> {
-        let (root, _) = settings::split_mount_point(&file.service_path)?;
+        let (root, home) = settings::split_mount_point(&file.service_path)?;
+        let path = names::stored_path(&file.filename);
         let process = open.server_id.pid.parse().ok()?;
         let login = self.sessions.values().find(|login| login.server_id.pid == open.server_id.pid);
         let is_writing = open.access_mask.write_data || open.access_mask.append_data;
@@ -231,7 +232,7 @@ impl Status {
         Some(SmbOpenFile {
             process,
             share: settings.shares.iter().find(|share| share.root == root)?.name.clone(),
-            path: names::stored_path(&file.filename).into_bytes(),
+            path: format!("{home}/{path}").trim_matches('/').into(),
             uid: if open.uid == 0 { peers::sole_account(&self.logins(), process).unwrap_or(0) } else { open.uid },
             address: login.and_then(|login| parse_address(&login.hostname)).map(|client| client.ip()),
             is_writing,

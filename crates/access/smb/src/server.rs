@@ -181,8 +181,9 @@ impl Server {
                 let peers = Box::new(Peers::new(settings.address, path.clone(), affinity, self.audit.clone()));
                 let mount =
                     Mount::for_server(Arc::clone(&self.vfs), share, peers, Path::new(&path), &options, &self.tasks);
-                self.mounts.insert(path, mount.map_err(|error| error.to_string())?);
+                self.mounts.insert(path.clone(), mount.map_err(|error| error.to_string())?);
             }
+            self.mounts.get(&path).into_iter().for_each(|mount| mount.set_share(share));
         }
         sandbox::write_settings(&settings, &mut self.mapped).await?;
         match self.applied.take() {
@@ -280,6 +281,7 @@ impl Server {
                     of.smb_encrypt,
                     of.audit_reads,
                     of.no_snapshots,
+                    of.homes,
                 )
             };
             if current.map(rights) != Some(rights(share)) {

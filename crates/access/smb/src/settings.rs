@@ -70,20 +70,42 @@ fn require(is_valid: bool, problem: &str) -> Result<(), Problem> {
 
 /// Returns a share's name as Samba's parser compares it.
 pub fn folded(name: &str) -> String {
-    name.to_ascii_lowercase().replace(' ', "")
+    name.to_uppercase().to_lowercase().replace(' ', "")
 }
 
-/// Checks the name of a share. It may have single blanks between its words, and a final `$`.
+/// Checks the name of an export, which follows the rules for a share on Windows (MS-FSCC 2.1.6). Samba would also substitute
+/// `%`, merge blanks, and take a leading `-` for an option.
+///
+/// # Errors
+/// The rule that it breaks.
+pub fn check_export_name(name: &str) -> Result<(), Problem> {
+    const FORBIDDEN: &str = "\"\\/[]:|<>+=;,*?%";
+    let is_forbidden = |letter: &char| {
+        FORBIDDEN.contains(*letter) || types::is_deceptive(*letter) || (letter.is_whitespace() && *letter != ' ')
+    };
+    if let Some(letter) = name.chars().find(is_forbidden) {
+        return Err(format!("it cannot contain {letter:?}"));
+    }
+    // The name of a record has at most 255 bytes, and these take up to three each.
+    require((1..=80).contains(&name.encode_utf16().count()), "it must have 1 to 80 characters")?;
+    require(!name.starts_with(['-', '.', '$']), "it cannot start with `-`, `.` or `$`")?;
+    require(!name.split(' ').any(str::is_empty), "it can have only single blanks, between words")
+}
+
+/// Returns whether release 0.3.0 accepts the name of an export. Its SMB servers would stop at any other.
+pub fn is_portable_name(name: &str) -> bool {
+    let words = name.strip_suffix('$').unwrap_or(name);
+    name.len() <= 64 && is_word(words, 64, "._-@ ") && !words.ends_with(' ')
+}
+
+/// Checks the name of an export that is an SMB share.
 ///
 /// # Errors
 /// The rule that it breaks.
 pub fn check_share_name(name: &str) -> Result<(), Problem> {
     let is_reserved = ["global", "globals", "homes", "printers", "ipc$"].contains(&folded(name).as_str());
     require(!is_reserved, &format!("Samba reserves the share name {name:?}: choose another"))?;
-    let words = name.strip_suffix('$').unwrap_or(name);
-    let is_valid = name.len() <= 80 && is_word(words, 80, "._-@ ") && !words.split(' ').any(str::is_empty);
-    let rule = "the name of an SMB share has at most 80 letters, digits, single blanks or `._-@`, and may end with `$`";
-    require(is_valid, rule)
+    check_export_name(name).map_err(|rule| format!("invalid share name {name:?}: {rule}"))
 }
 
 /// Checks the name of a local account.
@@ -298,9 +320,9 @@ shadow:sort = desc
         }
     }
 
-    /// Returns who acts as root in a share.
+    /// Returns who acts as root in a share. Nobody does in a home, which only its owner can connect to.
     pub fn admins(&self, share: &Export) -> Vec<String> {
-        if share.root_squash {
+        if share.root_squash || share.homes {
             return Vec::new();
         }
         let local = self.users.values().filter(|(user, _)| user.is_admin);
@@ -347,7 +369,7 @@ shadow:sort = desc
             Trustee::User(uid) => admins.any(|admin| admin.uid == uid),
             _ => true,
         };
-        is_admin && !share.root_squash
+        is_admin && !share.root_squash && !share.homes
     }
 
     /// Names every option, because a reload keeps those that are left out.
@@ -358,12 +380,18 @@ shadow:sort = desc
         let invalid = audience.map(|audience| audience.invalid_users(|trustee| self.may_be_root(share, trustee)));
         let blocked_users = self.blocked.iter().map(|uid| audience::sid(Trustee::User(*uid)));
         let mount_point = mount_point(share);
+        let path = if share.homes { format!("{mount_point}/%u") } else { mount_point.clone() };
+        let check_owner = if share.homes { format!("test -O '{path}'") } else { String::new() };
         let is_caching = self.caching.contains(&share.root);
         let blocked_hosts: Vec<_> = share.blocked.iter().map(host_pattern).collect();
         format!(
             "
 [{}]
-path = {mount_point}
+path = {path}
+shadow:mountpoint = {mount_point}
+# This runs as the user, whose lookup makes the mount create a missing home. One that has another owner is refused.
+preexec = {check_owner}
+preexec close = yes
 # The mount learns from this file who uses the connection. Samba replaces quotes, `%` and line breaks in the name, so it cannot leave its quotes.
 root preexec = sh -c '/bin/echo user \"$0\" >> {mount_point}.%d' '%u'
 read only = {}
@@ -491,9 +519,7 @@ pub mod tests {
 
     #[test]
     fn names_cannot_carry_directives_or_substitutions() {
-        for name in
-            ["", "a\nroot preexec = id", "a]", "a%U", "a:0", "a\\", "a  b", "a ", "a$b", "$", "-a", "a,b", "a/b"]
-        {
+        for name in ["", "a\nroot preexec = id", "a]", "a%U", "a:0", "a\\", "a  b", "a ", "$", "-a", "a,b", "a/b"] {
             assert!(check_share_name(name).is_err(), "{name}");
             assert!(check_user_name(name).is_err(), "{name}");
             assert!(check_domain_user(name).is_err(), "{name}");
@@ -502,13 +528,19 @@ pub mod tests {
             assert!(check_join("example.org", name, None).is_err(), "{name}");
         }
         assert!(check_join("example.org", "nas", Some("dc\ninclude = /x")).is_err());
-        for name in ["Global", "glo bal", "IPC$", "a $", "a$$", " a", "a\tb"] {
+        for name in ["Global", "glo bal", "IPC$", "..", " a", "a\tb", "a\u{a0}b", "a\u{202e}b", &"ü".repeat(81)] {
             assert!(check_share_name(name).is_err(), "{name}");
         }
-        for name in ["Human Resources", "scans$"] {
+        for name in ["Human Resources", "scans$", "R&D", "Büro", "Ann's (old) #1", "営業", &"€".repeat(80)] {
             assert_eq!(check_share_name(name), Ok(()));
             assert!(check_user_name(name).is_err(), "{name}");
         }
+    }
+
+    #[test]
+    fn names_are_compared_without_case_in_any_script() {
+        assert_eq!(folded("BÜRO 1"), folded("büro1"));
+        assert_ne!(folded("Büro"), folded("Buro"));
     }
 
     #[test]

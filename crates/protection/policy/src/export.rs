@@ -11,6 +11,7 @@ use clap::builder::{BoolValueParser, TypedValueParser as _};
 use types::{Export, Network};
 
 use crate::patch::{Negated, patch};
+use crate::values::Period;
 
 patch! {
     /// Changes to the settings of an export, other than its name, its directory and the lists of who has access.
@@ -60,6 +61,16 @@ patch! {
         no_snapshots: bool => no_snapshots,
             opposite "snapshots" "Let clients read snapshots",
             remark "Clients cannot read snapshots.";
+        /// Give each SMB user a private directory, which is created at first use and is all that the user sees of the share
+        #[arg(long)]
+        homes: bool => homes,
+            opposite "no-homes" "Show SMB users the whole directory; the homes in it stay private",
+            remark "Each SMB user sees only a private directory, which is created at first use.";
+        /// Move the files that an SMB user deletes to that user's recycle bin, and keep them there for this long, such as 30d
+        #[arg(long, value_name = "DURATION")]
+        recycle_bin: Option<Period> => recycle_bin,
+            opposite "no-recycle-bin" "Delete files at once; those that are in the recycle bins stay until you remove them",
+            remark "Files that are deleted over SMB stay in the folder \"Recycle Bin\" for {}.";
     }
 }
 
@@ -69,7 +80,7 @@ mod tests {
 
     #[test]
     fn each_setting_parses_its_own_text_and_is_reset_by_an_empty_one() {
-        let texts = [("clients", "192.0.2.0/24, 2001:db8::/32"), ("address", "192.0.2.51")];
+        let texts = [("clients", "192.0.2.0/24, 2001:db8::/32"), ("address", "192.0.2.51"), ("recycle_bin", "30d")];
         for setting in ExportPatch::SETTINGS {
             let text = texts.iter().find(|(key, _)| *key == setting.key).map_or(crate::CHECKED, |(_, text)| *text);
             let mut export = Export::default();

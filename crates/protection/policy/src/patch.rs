@@ -23,7 +23,7 @@ pub struct Setting<S> {
     pub field: &'static str,
     /// The flag that resets it, unless the resource's `update` command has `--clear` for that.
     pub opposite: Option<Opposite>,
-    /// A sentence that the resource's `show` command prints if the setting differs from its default.
+    /// A sentence that the resource's `show` command prints if the setting differs from its default. `{}` stands for its text.
     pub remark: Option<&'static str>,
     /// Returns its value for output. Sizes are in bytes, and secrets are hidden.
     pub json: fn(&S) -> Value,

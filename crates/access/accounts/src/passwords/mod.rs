@@ -254,10 +254,16 @@ pub fn check_rules(name: &str, password: &str) -> Result<(), Failure> {
         return Err(invalid_setting("a password must not contain NUL"));
     }
     let folded = Zeroizing::new(password.to_lowercase());
-    if name.len() >= FORBIDDEN_NAME_LENGTH_MIN && folded.contains(&name.to_lowercase()) {
-        return Err(invalid_setting("a password must not contain the user's name"));
+    if name.len() >= FORBIDDEN_NAME_LENGTH_MIN && has_word(&folded, &name.to_lowercase()) {
+        return Err(invalid_setting("a password must not contain the user's name as a word"));
     }
     Ok(())
+}
+
+/// Returns whether `word` occurs with no letter next to it, other than those of a repetition.
+fn has_word(text: &str, word: &str) -> bool {
+    let mut neighbours = text.split(word).zip(text.split(word).skip(1));
+    neighbours.any(|(before, after)| !before.ends_with(char::is_alphabetic) && !after.starts_with(char::is_alphabetic))
 }
 
 fn wrong_password() -> Failure {
@@ -270,10 +276,19 @@ mod tests {
 
     #[test]
     fn new_password_is_long_and_lacks_the_name() {
-        for password in ["a", "eleven long", "I am ANN, let me in", "with a \0 inside it", &"x".repeat(257)] {
+        for password in [
+            "a",
+            "eleven long",
+            "I am ANN, let me in",
+            "ann123456789",
+            "annannannann",
+            "with a \0 inside it",
+            &"x".repeat(257),
+        ] {
             assert!(check_rules("ann", password).is_err(), "{password:?}");
         }
-        for password in ["twelve chars", &"é".repeat(256)] {
+        for password in ["twelve chars", "Planning-Board-2027", "Annual report 27", "Hoffmann & Sons", &"é".repeat(256)]
+        {
             assert!(check_rules("ann", password).is_ok(), "{password:?}");
         }
         assert!(check_rules("al", "a walk in the park").is_ok());

@@ -43,24 +43,20 @@ fn owning_group(allow: &[Grant], gid: u32) -> Grant {
 }
 
 /// Creates the missing directories of an export's path, and returns the last one, which becomes its root. Only that one
-/// gets the ACL for `allow`. With the `alias` of an access list, that ACL has it in place of the users and groups.
-pub async fn create_root(
-    context: &ExportContext,
-    walk: Walk,
-    allow: &[Grant],
-    alias: Option<u32>,
-) -> Result<Lin, ClusterError> {
+/// is created as `root` describes it.
+pub async fn create_root(context: &ExportContext, walk: Walk, root: NewInode) -> Result<Lin, ClusterError> {
     let mut parent = walk.last();
     let Some((name, above)) = walk.missing().split_last() else { return Ok(parent) };
     for name in above {
         parent = create(context, parent, name, NewInode::new(FileKind::Directory, 0o755)).await?;
     }
-    create(context, parent, name, root_inode(allow, alias)).await
+    create(context, parent, name, root).await
 }
 
 /// Describes a new root directory with the ACL for `allow`. It belongs to the first group that may write, and has the
-/// set-group-ID bit, so that all its files count against that group's quota.
-fn root_inode(allow: &[Grant], alias: Option<u32>) -> NewInode {
+/// set-group-ID bit, so that all its files count against that group's quota. With the `alias` of an access list, the
+/// ACL has that in place of the users and groups.
+pub fn root_inode(allow: &[Grant], alias: Option<u32>) -> NewInode {
     let writing_group = allow.iter().find_map(|grant| match grant.trustee {
         Trustee::Group(gid) if grant.permissions.contains(Permissions::WRITE) => Some(gid),
         _ => None,

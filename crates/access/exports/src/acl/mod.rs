@@ -84,10 +84,19 @@ async fn propose(
     context: &ExportContext,
     changes: Vec<Change>,
 ) -> Result<Vec<Result<Outcome, OperationError>>, ClusterError> {
+    propose_from(context, Origin::INTERNAL, changes.into_iter().map(Operation::Change).collect()).await
+}
+
+/// Proposes operations with this node as their author, which the file audit attributes to `origin`.
+pub async fn propose_from(
+    context: &ExportContext,
+    origin: Origin,
+    operations: Vec<Operation>,
+) -> Result<Vec<Result<Outcome, OperationError>>, ClusterError> {
     let node = context.state.node;
-    let author = Author { principal: Principal::Node(node), node, request_id: None, origin: Some(Origin::INTERNAL) };
-    let request = |change| Request { key: None, author: Some(author.clone()), operation: Operation::Change(change) };
-    let requests: Vec<_> = changes.into_iter().map(request).collect();
+    let author = Author { principal: Principal::Node(node), node, request_id: None, origin: Some(origin) };
+    let request = |operation| Request { key: None, author: Some(author.clone()), operation };
+    let requests: Vec<_> = operations.into_iter().map(request).collect();
     context.files.metadata_space.check(&requests)?;
     context.state.propose_all(requests).await
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use cluster::ClusterError;
 use namespace::View;
-use types::{AccessList, Directory, Export, FileKind, Grant, Lin, Name, Permissions, Trustee};
+use types::{AccessList, Directory, Export, FileKind, Grant, Lin, Name, Permissions, Trustee, shell_word};
 use wire::invalid_setting;
 
 use crate::acl::{Acls, entry};
@@ -18,11 +18,6 @@ const NAMED_MAX: usize = 10;
 pub fn text(accounts: &Directory, grant: Grant) -> String {
     let entry = entry(accounts, grant, true);
     format!("{}={}", entry.who, entry.level)
-}
-
-fn quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|letter| letter.is_ascii_alphanumeric() || "/:=._-".contains(letter));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 fn limit(list: &AccessList, accounts: &Directory, trustee: Trustee) -> Permissions {
@@ -112,7 +107,7 @@ fn nested_refusals(
 }
 
 fn widening(path: &str, entry: &str) -> String {
-    format!("holdfast fs acl {} --set {} --recursive", quoted(path), quoted(entry))
+    format!("holdfast fs acl {} --set {} --recursive", shell_word(path), shell_word(entry))
 }
 
 /// Names the files that also have a name outside `root`. It searches level by level, and only the top of a large tree.

@@ -119,6 +119,10 @@ pub async fn set(
     // `--allow` appends to the present entries. One that it repeats gets the advice for a new one, because a derived list
     // has `write` even for those whom the ACL lets only read.
     before.retain(|old| allow.iter().filter(|grant| *grant == old).count() < 2);
+    if export.homes {
+        // Users write to their homes, so none is to be advised write access to the parent.
+        before.extend(&list.entries);
+    }
     let texts: Vec<_> = list.entries.iter().map(|grant| advice::text(&accounts, *grant)).collect();
     let by = By::user(principal, Action::SetAcl, format!("access list of {}: {}", list.path, texts.join(" ")));
     let until = context.jobs.now().plus(GRACE);

@@ -2,12 +2,14 @@
 
 mod call;
 mod directory;
+mod homes;
 mod init;
 mod inodes;
 mod locks;
 mod mappings;
 mod open;
 mod real_name;
+mod recycle;
 mod reply;
 mod requests;
 mod server;
@@ -24,6 +26,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use fuser::{FileAttr, Generation, INodeNo, Notifier, RequestId};
 use parking_lot::Mutex;
+use quick_cache::sync::Cache;
 use runtime::{Clock, OnError, Shutdown, Tasks};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
@@ -41,6 +44,7 @@ const GENERATION: Generation = Generation(0);
 /// The smallest page size of any architecture, in bytes.
 const PAGE_BYTES: u64 = 4096;
 const INVALIDATION_WAIT_MAX: Duration = Duration::from_millis(100);
+const BIN_NAMES_MAX: usize = 1024;
 
 #[derive(Clone)]
 pub struct Filesystem(Arc<State>);
@@ -53,6 +57,11 @@ struct State {
     is_for_server: bool,
     /// Set in the mount of a file server.
     clients: Option<Box<dyn ServerClients>>,
+    /// See [`crate::Mount::set_share`].
+    has_homes: AtomicBool,
+    has_bins: AtomicBool,
+    /// The names of the users' recycle bins, by UID.
+    bin_names: Cache<u32, Name>,
     tasks: Tasks,
     runtime: tokio::runtime::Handle,
     notifier: OnceLock<Notifier>,
@@ -149,6 +158,9 @@ impl Filesystem {
             export: served.map(|export| export.name.as_str()).or_else(|| vfs.export()).map(str::to_owned),
             is_for_server: served.is_some(),
             clients,
+            has_homes: AtomicBool::new(false),
+            has_bins: AtomicBool::new(false),
+            bin_names: Cache::new(BIN_NAMES_MAX),
             vfs,
             tasks,
             runtime: tokio::runtime::Handle::current(),
@@ -168,6 +180,12 @@ impl Filesystem {
     /// See [`Vfs::is_pinned`].
     pub fn is_pinned(&self) -> bool {
         self.0.vfs.is_pinned()
+    }
+
+    pub fn set_share(&self, share: &Export) {
+        self.0.has_homes.store(share.homes, Ordering::Relaxed);
+        self.0.has_bins.store(share.recycle_bin.is_some(), Ordering::Relaxed);
+        self.0.bin_names.clear();
     }
 
     pub fn set_notifier(&self, notifier: Notifier) {
@@ -259,6 +277,7 @@ impl State {
 
     async fn rename(&self, from: Location, to: Location, mode: RenameMode) -> Result<()> {
         let source = (from.parent, self.stored_name(from.parent, &from.name).await?);
+        Box::pin(self.check_may_rename(source.0, &source.1)).await?;
         let target = (to.parent, self.stored_name(to.parent, &to.name).await?);
         let is_respelled = target.1 != to.name;
         let renamed = self.change(None, self.vfs.rename(source, target, mode)).await?;

@@ -33,11 +33,7 @@ impl Filesystem {
 
     fn remove_entry(&self, request: &Request, parent: INodeNo, name: &OsStr, expect: Removal, reply: ReplyEmpty) {
         let name = convert::name(name);
-        serve!(self.caller(request).changing(), reply, |fs| {
-            let parent = fs.node(parent)?;
-            let name = fs.stored_name(parent, &name?).await?;
-            fs.change(None, fs.vfs.remove(parent, name, expect)).await
-        });
+        serve!(self.caller(request).changing(), reply, |fs| fs.remove(parent, name?, expect).await);
     }
 }
 
@@ -61,12 +57,23 @@ impl fuser::Filesystem for Filesystem {
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let name = name.to_owned();
-        let thread = request.pid();
-        serve!(self.caller(request), reply, |fs| fs.lookup(thread, parent, &name).await, |result| match result {
-            Ok(found) => entry(fs, &found, reply),
-            Err(Duration::ZERO) => reply.error(fuser::Errno::ENOENT),
-            Err(ttl) => reply.entry(&ttl, &convert::NEGATIVE_ENTRY, GENERATION),
-        });
+        let caller = Process::of(request);
+        let is_home = self.0.has_homes_in(parent);
+        // Samba examines the directory of a share as root.
+        let call = if is_home { self.caller_or_server(request) } else { self.caller(request) };
+        serve!(
+            call,
+            reply,
+            |fs| match is_home {
+                true => Box::pin(fs.lookup_home(caller, &name)).await,
+                false => fs.lookup(caller.thread, parent, &name).await,
+            },
+            |result| match result {
+                Ok(found) => entry(fs, &found, reply),
+                Err(Duration::ZERO) => reply.error(fuser::Errno::ENOENT),
+                Err(ttl) => reply.entry(&ttl, &convert::NEGATIVE_ENTRY, GENERATION),
+            }
+        );
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {

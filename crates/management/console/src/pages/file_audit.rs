@@ -99,7 +99,7 @@ fn events(page: &Page, fields: &Fields, found: &v1::ListFileEventsResponse) -> M
         } @else if has_more {
             (ui::empty("No events so far", "Press Older to search further back."))
         } @else {
-            (ui::empty("No events", "Changes and denials are recorded here, and reads of the exports that audit them."))
+            (ui::empty("No events", "Changes and denials are recorded here, and reads of the shares that audit them."))
         }
         nav.pager aria-label="Pages" {
             @if page.query("page").is_some() { a.button href=(newest) { "Newest" } }

@@ -72,7 +72,7 @@ async fn block_address(client: &Client, address: &str) -> Result<String, PageErr
             client.update_export(request).await?;
         }
     }
-    Ok(format!("Blocked {address} on every export. The page of an export unblocks it."))
+    Ok(format!("Blocked {address} on every share. The page of a share unblocks it."))
 }
 
 pub async fn dismiss(page: Page, Form(fields): Form<Fields>) -> PageResult {
@@ -149,7 +149,7 @@ fn block_buttons(page: &Page, suspect: &v1::Suspect) -> Markup {
             @if suspect.blocked { (button(UNBLOCK_USER, &suspect.user, "Unblock user", format!("Unblock {user}?"))) }
         }
         @if !address.is_empty() && page.may("Exports/Update") {
-            (button(BLOCK_ADDRESS, address, "Block address", format!("Block everyone at {address} on every export?")))
+            (button(BLOCK_ADDRESS, address, "Block address", format!("Block everyone at {address} on every share?")))
         }
     }
 }

@@ -128,6 +128,7 @@ fn spawn_addresses(runner: &TaskRunner, daemon: &Daemon, member: &Member) {
         member.config.admin.socket.clone(),
     );
     runner.spawn("smb", servers);
+    runner.spawn("recycle bins", exports::BinEmptier(Arc::clone(&member.exports)));
     runner.spawn("domain accounts", smb::DomainCopier(member.smb.clone()));
 }
 

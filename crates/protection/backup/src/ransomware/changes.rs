@@ -118,11 +118,15 @@ pub fn replacements(
         Ok(())
     };
     let mut removed = FairSample::new();
-    diff.for_each(|lin, flags| match flags {
-        _ if flags.contains(ChangeFlags::CREATED) => Ok(()),
-        _ if flags.contains(ChangeFlags::REMOVED) => add_entry(&mut removed, &older, lin, |_| true),
-        _ if flags.contains(ChangeFlags::CONTENT) => compare(lin, lin),
-        _ => Ok(()),
+    diff.for_each(|lin, flags| {
+        if flags.contains(ChangeFlags::CREATED) {
+            return Ok(());
+        }
+        let is_gone = flags.contains(ChangeFlags::REMOVED);
+        if is_gone || (flags.contains(ChangeFlags::LINKS) && is_in_recycle_bin(&newer, lin)?) {
+            add_entry(&mut removed, &older, lin, |_| true)?;
+        }
+        if !is_gone && flags.contains(ChangeFlags::CONTENT) { compare(lin, lin) } else { Ok(()) }
     })?;
     let mut removed = by_directory(removed);
     let mut created = FairSample::new();
@@ -167,6 +171,13 @@ impl Diff<'_> {
             }
         }
     }
+}
+
+/// An original that an SMB client deletes may only move to a recycle bin.
+fn is_in_recycle_bin(view: &View, lin: Lin) -> Result<bool, Failure> {
+    let Some((directory, _)) = view.links(lin)?.pop() else { return Ok(false) };
+    let path = view.directory_path(directory)?.unwrap_or_default();
+    Ok(types::path_components(&path).any(|name| name == types::Export::RECYCLE_BINS.as_bytes()))
 }
 
 /// Returns the files that now have the names of removed ones. They need not be new: a rename may have put them there.

@@ -115,12 +115,16 @@ impl Evidence {
         let Suspect { actor, user, .. } = self.suspects.first()?;
         let (block, filter) = if user.is_empty() {
             let address = actor.origin.address.filter(|_| actor.principal.is_none())?;
-            let export = quoted(self.export.as_ref()?);
+            let export = types::shell_word(self.export.as_ref()?);
             (format!("export update {export} --block {address}"), format!("--changed-from {address}"))
         } else {
-            (format!("user block {}", quoted(user)), format!("--changed-by {}", quoted(user)))
+            (format!("user block {}", types::shell_word(user)), format!("--changed-by {}", types::shell_word(user)))
         };
-        let undo = format!("holdfast snapshot rollback {} {} {filter}", quoted(snapshot), quoted(&self.path));
+        let undo = format!(
+            "holdfast snapshot rollback {} {} {filter}",
+            types::shell_word(snapshot),
+            types::shell_word(&self.path)
+        );
         let caution = if user.is_empty() || (!actor.origin.is_verified && actor.principal.is_some()) {
             "These commands affect every user of that host. "
         } else if actor.origin.is_verified {
@@ -185,12 +189,6 @@ fn describe(Writer { session, uid, owner, label }: Writer, users: &Directory) ->
 /// The attacker chooses names and labels. A backtick would mark the start of a command in the alert.
 pub fn printable(text: &str) -> String {
     text.replace(|letter: char| letter == '`' || types::is_deceptive(letter), "?")
-}
-
-/// Quotes a word for a POSIX shell, if it needs that.
-fn quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|character| character.is_ascii_alphanumeric() || "/._-:".contains(character));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 fn most_frequent(counts: BTreeMap<String, usize>) -> String {

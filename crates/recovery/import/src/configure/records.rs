@@ -43,7 +43,8 @@ pub async fn write_records(context: &ImportContext, writes: &[RecordWrite], guar
 /// cluster must not serve them.
 pub fn needs_access_lists(saved: &Configuration) -> bool {
     saved.records.iter().any(|record| record.kind == AccessLists::KIND)
-        || saved_records::<Export>(saved).any(|(_, export)| export.no_snapshots)
+        || saved_records::<Export>(saved)
+            .any(|(_, export)| export.no_snapshots || export.homes || export.recycle_bin.is_some())
 }
 
 impl Configurer<'_> {

@@ -11,6 +11,7 @@ mod lost_locks;
 mod overwriting;
 mod permissions;
 mod quotas;
+mod recycle_bins;
 mod replay;
 mod rescue;
 mod server;

@@ -254,6 +254,9 @@ fn raise_to_level_3_changes_nobodys_access() {
         cli.all_ok(&["fs mkdir -m 755 /home", "fs mkdir -m 777 /home/dora", "export create home /home"]);
         cli.all_ok(&["fs acl /finance/payroll --only group:payroll=write", "snapshot create monday"]);
         cli.fails("export update finance --allow user:dora=read", "cluster upgrade --to 3");
+        for line in ["update home --homes", "update home --recycle-bin 30d", "create R&D /rd", "create Büro /buero"] {
+            cli.fails(&format!("export {line}"), "cluster upgrade --to 3");
+        }
         cli.ok("export update finance --allow group:finance=read --disallow user:carl");
         let check = || {
             assert_eq!(readers(&cluster, "/finance/plan"), "ann bob");

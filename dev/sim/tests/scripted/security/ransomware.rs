@@ -140,7 +140,11 @@ fn slow_partial_and_archiving_attacks_are_noticed_and_ordinary_work_is_not() {
 
         let archive = |file: File| File { name: format!("{}.7z", file.name), bytes: fixture("encrypted.7z") };
         upload("archived", documents(0..20).map(archive).collect());
-        remove(cli, "/home/archived", documents(0..20));
+        remove(cli, "/home/archived", documents(0..10));
+        cli.ok(&["fs", "mkdir", "-p", "/home/Recycle Bin/bob"]);
+        for File { name, .. } in documents(10..20) {
+            cli.ok(&["fs", "mv", &format!("/home/archived/{name}"), &format!("/home/Recycle Bin/bob/{name}")]);
+        }
         alert_with(cli, &["in /home/archived (20)."]);
         cli.ok(&format!("{DISMISS} --accept /home/archived"));
 

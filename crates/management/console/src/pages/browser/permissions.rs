@@ -91,7 +91,7 @@ fn overview(acl: &v1::FileAcl) -> Markup {
     if acl.follows_access_list {
         facts.push((
             "Access list",
-            html! { "The users and groups follow an export's access list, until you change an entry here." },
+            html! { "The users and groups follow a share's access list, until you change an entry here." },
         ));
     }
     if acl.has_windows_acl {

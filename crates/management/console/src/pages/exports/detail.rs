@@ -60,7 +60,7 @@ async fn save(page: &Page, export: v1::Export, mask: &[&str]) -> Result<String, 
 async fn save_quota(page: &Page, export: &v1::Export, fields: &Fields) -> Result<String, PageError> {
     let limits = quotas::limits(fields)?;
     page.client().await?.set_quota(Account::Directory(Lin(export.root)), limits).await?;
-    Ok(if limits == Limits::default() { "The export has no limits." } else { "The quota is set." }.to_owned())
+    Ok(if limits == Limits::default() { "The share has no limits." } else { "The quota is set." }.to_owned())
 }
 
 /// `submitted` is the form that was rejected, if any.
@@ -71,7 +71,7 @@ async fn render(page: &Page, export: &v1::Export, submitted: &Fields) -> PageRes
     let suggestions = access::suggestions(page).await?;
     let quota = Box::pin(quota_card(page, export, submitted)).await?;
     let protection = Box::pin(protection::card(page, export, submitted)).await?;
-    let question = format!("Delete export {}? Its clients lose access at once. The files are kept.", export.name);
+    let question = format!("Delete share {}? Its clients lose access at once. The files are kept.", export.name);
     let actions = html! {
         @if page.may("Files/List") && !export.current_path.is_empty() {
             a.button href={ "/files?path=" (web::name::encode(&export.current_path)) } { "Browse files" }
@@ -85,7 +85,7 @@ async fn render(page: &Page, export: &v1::Export, submitted: &Fields) -> PageRes
         div.columns { (quota) (protection) }
         (settings_card(page, export, submitted, &addresses)?)
     };
-    Ok(submitted.respond(page.render_with(&format!("Export {}", export.name), actions, body)))
+    Ok(submitted.respond(page.render_with(&format!("Share {}", export.name), actions, body)))
 }
 
 fn overview(page: &Page, export: &v1::Export, nfs_servers: &[String]) -> Markup {
@@ -163,7 +163,7 @@ async fn quota_card(page: &Page, export: &v1::Export, submitted: &Fields) -> Res
         button.primary { "Save quota" }
     };
     let body = html! {
-        @if let Some(quota) = quota { (quotas::facts(quota)) } @else { p.muted { "The export has no quota." } }
+        @if let Some(quota) = quota { (quotas::facts(quota)) } @else { p.muted { "The share has no quota." } }
         (fields.error())
         @if page.may("Quotas/Set") { (page.form(&action, controls)) }
     };
@@ -183,7 +183,7 @@ fn settings_card(
     let initial = Fields::of(&Vec::from_iter(values.iter().map(|(key, text)| (*key, text.as_str()))));
     let fields = submitted.section_or(SETTINGS, &initial);
     let action = super::url(&export.name);
-    let frame = Frame::new("Clients", &action, "Exports/Update", "Save settings");
+    let frame = Frame::new("Settings", &action, "Exports/Update", "Save settings");
     let controls = html! {
         (form::section(SETTINGS))
         (fields.hidden("etag"))

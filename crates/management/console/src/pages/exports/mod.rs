@@ -1,4 +1,4 @@
-//! The list of exports, and the form that creates one.
+//! The list of exports, which the console calls shares, and the form that creates one.
 
 mod detail;
 mod picker;
@@ -18,13 +18,14 @@ use crate::form::{Fields, Frame};
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult};
 
-const NEW_EXPORT: Frame<'static> = Frame::new("New export", "/exports", "Exports/Create", "Create export");
+const NEW_EXPORT: Frame<'static> = Frame::new("New share", "/exports", "Exports/Create", "Create share");
 
 /// [`Export::OWN_ADDRESS`] as the value of a control.
 const OWN_ADDRESS: &str = "0.0.0.0";
 
 /// The key in [`ExportPatch::SETTINGS`] and the label of each setting that is a checkbox.
-const CHECKBOXES: [(&str, &str); 9] = [
+const CHECKBOXES: [(&str, &str); 10] = [
+    ("homes", "Home folders: each SMB user sees only a private folder, which is created at first use"),
     ("encrypt", "Require SMB clients to encrypt"),
     ("no_caching", "Let no SMB client cache files or delay a close"),
     ("read_only", "Read-only"),
@@ -55,8 +56,7 @@ async fn list(page: Page) -> PageResult {
 }
 
 async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
-    let client = page.client().await?;
-    match Box::pin(submit(&page, &client, &fields)).await {
+    match Box::pin(create_share(&page, &fields)).await {
         Ok(export) => Ok(page.redirect(&url(&export.name), notice("Created", &export))),
         Err(error) => Box::pin(render(&page, &fields.rejected(error))).await,
     }
@@ -64,26 +64,30 @@ async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
 
 async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
     let client = page.client().await?;
-    let notice = format!("Deleted export {name}. Its files are kept.");
+    let notice = format!("Deleted share {name}. Its files are kept.");
     client.delete_export(v1::DeleteExportRequest { name }).await?;
     Ok(page.redirect("/exports", notice))
 }
 
-async fn submit(page: &Page, client: &Client, fields: &Fields) -> Result<v1::Export, PageError> {
+/// Creates a share from the values of a form. Only `name` is required: the directory is `/NAME` without `path`, and every
+/// account has access without the rows of [`access::controls`]. The other values are those of [`settings_controls`].
+pub async fn create_share(page: &Page, fields: &Fields) -> Result<v1::Export, PageError> {
     let settings = settings(fields)?;
-    let path = FilePath::new(fields.text("path").to_owned()).map_err(PageError::invalid)?.absolute();
+    let name = fields.text("name");
+    let path = fields.optional("path").unwrap_or_else(|| format!("/{}", name.trim_end_matches('$')));
+    let path = FilePath::new(path).map_err(PageError::invalid)?.absolute();
     let export = v1::Export {
-        name: fields.text("name").to_owned(),
+        name: name.to_owned(),
         path: String::from_utf8_lossy(path.as_bytes()).into_owned(),
         allow: Changes::parse(page, fields).await?.set,
         ..settings
     };
-    Ok(client.create_export(export.into()).await?)
+    Ok(page.client().await?.create_export(export.into()).await?)
 }
 
 fn notice(verb: &str, export: &v1::Export) -> String {
     let job = export.acl_job.map(|job| format!(" Job acl-{job} withdraws the access from the existing files."));
-    format!("{verb} export {}.{}", export.name, job.unwrap_or_default())
+    format!("{verb} share {}.{}", export.name, job.unwrap_or_default())
 }
 
 /// Parses the values of [`settings_controls`].
@@ -91,7 +95,11 @@ fn settings(fields: &Fields) -> Result<v1::Export, PageError> {
     let blocked = fields.parse("blocked", "Blocked addresses", policy::parse_networks)?.unwrap_or_default();
     let mut export = Export { blocked, ..Export::default() };
     for setting in ExportPatch::SETTINGS {
-        let label = if setting.key == "clients" { "Client networks" } else { setting.key };
+        let label = match setting.key {
+            "clients" => "Client networks",
+            "recycle_bin" => "Recycle bin",
+            key => key,
+        };
         // A browser sends a checkbox only if it is checked, and its value means nothing.
         let is_checkbox = CHECKBOXES.iter().any(|(key, _)| *key == setting.key);
         fields
@@ -123,26 +131,25 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let addresses = smb_addresses(page).await?;
     let suggestions = access::suggestions(page).await?;
     let rows = html! { @for export in &exports { (row(export)) } };
-    let empty = ui::empty("No exports", "An export shares a directory with clients, through SMB, NFS or FUSE.");
-    let list = ui::table_or(&["Name", "Directory", "SMB share", "Who has access", ""], rows, empty);
+    let empty = ui::empty("No shares", "A share is a folder that people open from Windows, macOS or Linux.");
+    let list = ui::table_or(&["Name", "Directory", "Network path", "Who has access", ""], rows, empty);
     let form = fields.card(page, &NEW_EXPORT, controls(fields, &addresses));
-    Ok(fields.respond(page.render("Exports", html! { (ui::live("exports", list)) (form) (suggestions) })))
+    Ok(fields.respond(page.render("Shares", html! { (ui::live("exports", list)) (form) (suggestions) })))
 }
 
 fn controls(fields: &Fields, addresses: &[String]) -> Markup {
     html! {
-        div.fields {
-            (fields.required("name", "Name", "Also the name of the SMB share. A final `$` hides it from lists."))
-            (picker::control(fields))
-        }
+        div.fields { (fields.required("name", "Name", "Such as `Finance`. A final `$` hides the share from lists.")) }
         h3 { "Who has access" }
         p.muted {
-            "Only those named here get access. If you name nobody, every account may read and write a new directory, \
-             and an existing one keeps its permissions."
+            "If you name nobody, every account may read and write. A directory that exists already keeps its permissions."
         }
         (access::controls(fields, &[]))
-        h3 { "Clients" }
-        (settings_controls(fields, addresses))
+        details.more open[fields.is_rejected()] {
+            summary { "More options: directory, recycle bin, home folders, NFS" }
+            div.fields { (picker::control(fields)) }
+            (settings_controls(fields, addresses))
+        }
     }
 }
 
@@ -153,6 +160,7 @@ fn settings_controls(fields: &Fields, addresses: &[String]) -> Markup {
     html! {
         div.fields {
             (fields.select("address", "SMB", "For Windows and macOS. Only a floating address fails over to another node.", &smb_choices))
+            (fields.input("recycle_bin", "Recycle bin", "Keeps what SMB users delete for this long, such as `30d`."))
             (fields.input("clients", "Client networks", clients_hint))
         }
         @for (key, label) in CHECKBOXES { (fields.checkbox(key, label)) }
@@ -168,6 +176,8 @@ fn row(export: &v1::Export) -> Markup {
             td { (access_summary(export)) }
             td {
                 @if export.nfs { (ui::badge(Tone::Neutral, "NFS")) " " }
+                @if export.homes { (ui::badge(Tone::Neutral, "home folders")) " " }
+                @if export.recycle_bin.is_some() { (ui::badge(Tone::Neutral, "recycle bin")) " " }
                 @if export.read_only { (ui::badge(Tone::Neutral, "read-only")) " " }
                 @if export.smb_encrypt { (ui::badge(Tone::Neutral, "encrypted")) " " }
                 @if !export.smb_problem.is_empty() { (ui::badge(Tone::Bad, "SMB problem")) }
@@ -201,7 +211,7 @@ fn path(export: &v1::Export) -> Markup {
     html! {
         (ui::name(export.path.as_bytes()))
         @if export.current_path.is_empty() {
-            " " (ui::badge(Tone::Bad, "removed")) " It cannot be mounted: restore its directory, or delete the export."
+            " " (ui::badge(Tone::Bad, "removed")) " It cannot be mounted: restore its directory, or delete the share."
         } @else if export.current_path != export.path.as_bytes() {
             span.muted { " (now " (ui::name(&export.current_path)) ")" }
         }

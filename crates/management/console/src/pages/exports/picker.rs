@@ -19,10 +19,10 @@ const LEVELS_MAX: usize = 8;
 /// Returns the control, and the place for its choices.
 pub fn control(fields: &Fields) -> Markup {
     let input = html! {
-        input name="path" value=(fields.exact("path")) autocomplete="off" spellcheck="false" required
+        input name="path" value=(fields.exact("path")) autocomplete="off" spellcheck="false"
             data-picker=(PATH) data-target="directories";
     };
-    let field = ui::field("Directory", "Such as `/finance`. It is created if it is missing.", input);
+    let field = ui::field("Directory", "By default `/NAME`. It is created if it is missing.", input);
     html! { div { (field) div #directories {} } }
 }
 

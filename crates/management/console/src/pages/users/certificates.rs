@@ -19,12 +19,12 @@ pub const PATH: &str = "/users/certificates";
 /// The checkbox of an export is named by this and the export's name.
 const EXPORT_PREFIX: &str = "export.";
 const ROLES: [(&str, &str); 4] = [
-    ("client", "Client: the files of its exports"),
+    ("client", "Client: the files of its shares"),
     ("viewer", "Viewer: status and configuration"),
     ("operator", "Operator: also backups and snapshots"),
     ("admin", "Admin: everything"),
 ];
-const HEADINGS: [&str; 7] = ["Name", "Role", "Exports", "Runs as", "State", "Certificate expires", ""];
+const HEADINGS: [&str; 7] = ["Name", "Role", "Shares", "Runs as", "State", "Certificate expires", ""];
 const NEW_CERTIFICATE: Frame<'static> = Frame::new("New certificate", PATH, "Users/Create", "Create certificate");
 
 pub fn url(name: &str) -> String {
@@ -111,10 +111,10 @@ async fn submit(page: &Page, fields: &Fields) -> Result<CredentialsFile, PageErr
     let exports = fields.suffixes(EXPORT_PREFIX);
     let mut run_as = run_as(page, fields).await?;
     if role == UserRole::Client && exports.is_empty() {
-        return Err(PageError::invalid("A client needs at least one export: select those that it may access."));
+        return Err(PageError::invalid("A client needs at least one share: select those that it may access."));
     }
     if role != UserRole::Client && (!exports.is_empty() || run_as.is_some()) {
-        return Err(PageError::invalid("Only a client can be limited to exports or to a user ID."));
+        return Err(PageError::invalid("Only a client can be limited to shares or to a user ID."));
     }
     if role == UserRole::Client && run_as.is_none() {
         run_as = identity(page, fields.text("name")).await?;
@@ -200,7 +200,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let users = client.users().await?;
     let exports = client.exports().await?;
     let rows = html! { @for user in &users { (row(page, user)) } };
-    let empty = ui::empty("No certificates", "With a certificate, a user mounts exports or runs commands.");
+    let empty = ui::empty("No certificates", "With a certificate, a user mounts shares or runs commands.");
     let list = ui::table_or(&HEADINGS, rows, empty);
     let form = fields.card(page, &NEW_CERTIFICATE, controls(fields, &exports));
     Ok(fields.respond(with_tabs(page, PATH, html! { (list) (form) })))
@@ -238,9 +238,9 @@ fn client_controls(fields: &Fields, exports: &[v1::Export]) -> Markup {
     let hint = "A user, or IDs such as `1000:1000`. If empty, its host says who is calling.";
     html! {
         (fields.input("run_as", "Run a client as", hint))
-        h3 { "Exports of a client" }
+        h3 { "Shares of a client" }
         @for export in exports { (fields.checkbox(&format!("{EXPORT_PREFIX}{}", export.name), &export.name)) }
-        @if exports.is_empty() { p { "A client needs an export. " a href="/exports" { "Create one" } " first." } }
+        @if exports.is_empty() { p { "A client needs a share. " a href="/exports" { "Create one" } " first." } }
     }
 }
 

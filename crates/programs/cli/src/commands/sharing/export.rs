@@ -22,8 +22,9 @@ use crate::ui::text;
 pub enum Command {
     /// Share a directory with users in the client role, and optionally over NFS and SMB
     #[command(after_help = examples(&[
-        "holdfast export create home /home --nfs --clients 192.0.2.0/24",
+        "holdfast export create projects /projects --nfs --clients 192.0.2.0/24",
         "holdfast export create finance /finance --smb --allow group:finance=write --allow user:carl=read",
+        "holdfast export create home /home --smb --homes",
         "holdfast export create media /media --clients 192.0.2.7,2001:db8::/32 --read-only",
     ]))]
     Create(Create),
@@ -41,6 +42,7 @@ pub enum Command {
         "holdfast export update home --clients 198.51.100.0/24 --read-only",
         "holdfast export update finance --allow group:auditors=read --disallow user:carl",
         "holdfast export update finance --block 192.0.2.7",
+        "holdfast export update finance --recycle-bin 30d",
     ]))]
     Update(Update),
     /// Stop sharing a directory; its files are kept
@@ -319,7 +321,7 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     if settings.smb_address == Some(Export::OWN_ADDRESS) {
         lines.push("One node serves the share on all its own addresses, so it does not fail over.".to_owned());
     }
-    lines.extend(changed.filter_map(|setting| setting.remark).map(str::to_owned));
+    lines.extend(changed.filter_map(|setting| Some(setting.remark?.replace("{}", &(setting.text)(&settings)))));
     if !export.smb_warning.is_empty() {
         lines.push(format!("Warning: {}.", export.smb_warning));
     }

@@ -71,7 +71,7 @@ pub enum Command {
     },
     /// Set or remove the password with which a user logs in over SMB and signs in to the web console
     ///
-    /// It has 12 to 256 characters, and does not contain the name. Sessions that were opened with the former password end.
+    /// It has 12 to 256 characters, and does not contain the name as a word. Sessions that were opened with the former password end.
     #[command(after_help = examples(&["holdfast user passwd ada", "holdfast user passwd ada --remove"]))]
     Passwd {
         /// User name

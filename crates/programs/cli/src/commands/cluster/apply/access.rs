@@ -64,6 +64,7 @@ pub async fn plan_exports(
                 // The cluster creates a missing directory. Without `allow`, that is more likely a misspelled path.
                 let root = match entry.allow {
                     Some(_) => 0,
+                    None if entry.patch.homes => 0,
                     None => export::directory(client, path).await.map_err(|error| invalid(error.to_string()))?.0,
                 };
                 Desired::CreateExport(v1::Export { root, ..wanted }.into())
@@ -154,7 +155,7 @@ pub async fn plan_users(
         let invalid = |reason: String| source.entry_error("user", name, entry, reason);
         let Some(arguments) = new_role(name, entry.get_ref(), pending).map_err(invalid)? else { continue };
         if let Some(export) = arguments.exports.iter().find(|export| !is_known(export)) {
-            return Err(invalid(format!("unknown export {export:?}: declare [export.{export}]")));
+            return Err(invalid(format!("unknown export {export:?}: declare [export.{export:?}]")));
         }
         let current = existing.iter().find(|user| user.name == *name);
         let run_as =

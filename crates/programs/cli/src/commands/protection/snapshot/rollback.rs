@@ -131,12 +131,7 @@ pub fn undo_advice(changes: &InPlaceChanges) -> Option<String> {
     if changes.was_missing {
         return Some(format!("{path} did not exist before, as snapshot {snapshot} shows"));
     }
-    Some(format!("to undo this: holdfast snapshot rollback {snapshot} {}", shell_word(path)))
-}
-
-fn shell_word(path: String) -> String {
-    let is_plain = path.chars().all(|character| character.is_alphanumeric() || "/._-".contains(character));
-    if is_plain { path } else { format!("'{}'", path.replace('\'', r"'\''")) }
+    Some(format!("to undo this: holdfast snapshot rollback {snapshot} {}", types::shell_word(&path)))
 }
 
 /// Returns the JSON fields of a restore in place.

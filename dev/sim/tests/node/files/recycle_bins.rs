@@ -1,0 +1,136 @@
+//! The emptying of recycle bins. The SMB tests show how files get there.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Client, FilePath, LastLink, Session};
+use runtime::Clock;
+use types::{Change, Create, Export, FileKind, Lin, Name, NewInode, Rename, RenameMode, Timestamp};
+use wire::v1;
+
+use crate::harness::{Daemons, simulate};
+
+const RETENTION: Duration = Duration::from_secs(80);
+/// The time between two passes, and a little more.
+const PASS: Duration = Duration::from_secs(35);
+const ANN: u32 = 1001;
+
+fn name(text: &str) -> Name {
+    Name::new(text.to_owned()).unwrap()
+}
+
+fn directory(uid: u32) -> NewInode {
+    NewInode { uid, ..NewInode::new(FileKind::Directory, 0o755) }
+}
+
+fn marked(uid: u32) -> NewInode {
+    NewInode { xattrs: vec![(Export::RECYCLE_MARK.into(), Bytes::from_static(b"1"))], ..directory(uid) }
+}
+
+fn file(year: i64) -> NewInode {
+    let mtime = Some(Timestamp { seconds: (year - 1970) * 365 * 86_400, nanoseconds: 0 });
+    NewInode { mtime, ..NewInode::new(FileKind::File, 0o644) }
+}
+
+struct Tree {
+    client: Client,
+    session: Session,
+}
+
+impl Tree {
+    async fn find(&self, path: &str) -> Option<Lin> {
+        let path = FilePath::new(path.to_owned()).unwrap();
+        self.client.resolve(&path, LastLink::Keep, None).await.ok().map(|found| found.lin)
+    }
+
+    async fn entry(&self, path: &str) -> (Lin, Name) {
+        let (parent, last) = path.rsplit_once('/').unwrap();
+        (self.find(&format!("{parent}/")).await.unwrap(), name(last))
+    }
+
+    async fn create(&self, path: &str, inode: NewInode) {
+        let (parent, name) = self.entry(path).await;
+        self.session.execute_one("create", Change::Create(Create::new(parent, name, inode))).await.unwrap();
+    }
+
+    async fn rename(&self, from: &str, to: &str) {
+        let ((from_parent, from_name), (to_parent, to_name)) = (self.entry(from).await, self.entry(to).await);
+        let rename = Rename { from_parent, from_name, to_parent, to_name, mode: RenameMode::NoReplace };
+        self.session.execute_one("rename", Change::Rename(rename)).await.unwrap();
+    }
+
+    /// Returns those of the paths that exist.
+    async fn existing<'a>(&self, paths: &[&'a str]) -> Vec<&'a str> {
+        let mut found = Vec::new();
+        for path in paths {
+            found.extend(self.find(path).await.map(|_| *path));
+        }
+        found
+    }
+}
+
+#[test]
+fn bins_lose_only_what_their_owners_deleted_long_enough_ago() {
+    simulate(async || {
+        let daemons = Daemons::start(1);
+        daemons.form().await;
+        let client = daemons.client(0).await;
+        let tree = Tree { session: client.open_session("test").await.unwrap(), client };
+        for (name, homes, read_only) in
+            [("a", false, false), ("fake", false, false), ("frozen", false, true), ("h", true, false)]
+        {
+            let path = format!("/{name}");
+            let export = Export { name: name.to_owned(), path, homes, read_only, ..Export::default() };
+            let export = v1::Export::from(Export { recycle_bin: Some(RETENTION), ..export });
+            tree.client.create_export(export.into()).await.unwrap();
+        }
+        tree.create("/h/ann", directory(ANN)).await;
+        for (top, parent) in [("/a", marked(0)), ("/fake", directory(0)), ("/frozen", marked(0)), ("/h/ann", marked(0))]
+        {
+            tree.create(&format!("{top}/Recycle Bin"), parent).await;
+            tree.create(&format!("{top}/Recycle Bin/ann"), marked(ANN)).await;
+            tree.create(&format!("{top}/Recycle Bin/ann/future"), file(2100)).await;
+        }
+        let link = NewInode { target: Bytes::from_static(b"/a/kept"), ..NewInode::new(FileKind::Symlink, 0o777) };
+        for (path, inode) in [
+            ("/a/kept", directory(ANN)),
+            ("/a/kept/file", file(2000)),
+            ("/a/old", file(2000)),
+            ("/a/dragged", directory(ANN)),
+            ("/a/dragged/file", file(2000)),
+            ("/a/Recycle Bin/ann/link", link),
+            ("/a/Recycle Bin/ann/deep", marked(ANN)),
+            ("/a/Recycle Bin/ann/deep/file", file(2000)),
+            ("/a/Recycle Bin/ann/of-bob", directory(ANN + 1)),
+            ("/a/Recycle Bin/ann/of-bob/file", file(2000)),
+        ] {
+            tree.create(path, inode).await;
+        }
+        let expired = [
+            "/a/Recycle Bin/ann/future",
+            "/a/Recycle Bin/ann/link",
+            "/a/Recycle Bin/ann/deep/file",
+            "/h/ann/Recycle Bin/ann/future",
+        ];
+        let clock = Clock::real();
+        clock.sleep(RETENTION * 3 / 4).await;
+        assert_eq!(tree.existing(&expired).await, expired);
+        tree.rename("/a/old", "/a/Recycle Bin/ann/old").await;
+        tree.rename("/a/dragged", "/a/Recycle Bin/ann/dragged").await;
+        let recent = ["/a/Recycle Bin/ann/old", "/a/Recycle Bin/ann/dragged/file"];
+
+        clock.sleep(RETENTION / 4 + PASS).await;
+        assert_eq!(tree.existing(&expired).await, [""; 0]);
+        assert_eq!(tree.existing(&recent).await, recent);
+
+        clock.sleep(RETENTION + PASS).await;
+        assert_eq!(tree.existing(&[&recent[..], &["/a/Recycle Bin/ann/deep"]].concat()).await, [""; 0]);
+        let kept = [
+            "/a/kept/file",
+            "/a/Recycle Bin/ann/of-bob/file",
+            "/fake/Recycle Bin/ann/future",
+            "/frozen/Recycle Bin/ann/future",
+        ];
+        assert_eq!(tree.existing(&kept).await, kept);
+    });
+}
