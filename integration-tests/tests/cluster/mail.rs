@@ -111,6 +111,7 @@ fn mail_reaches_only_trusted_servers_and_its_password_only_the_keystore() {
     with_password("hunter2").ok(&create("ops", &format!("smtp://{HOST}:{starttls}")));
     cli.ok("pool set default --replicas 2");
     eventually("a mail about the alert", || inbox().contains("Alert: too_few_nodes (error)"));
+    assert!(inbox().contains("Subject: Holdfast error: Too few nodes"), "{}", inbox());
     cli.ok("pool set default --replicas 1");
     eventually("a mail about the recovery", || inbox().contains("Resolved: Too few nodes"));
     let mails = inbox();

@@ -215,8 +215,12 @@ fn check_verdicts(cluster: &mut Cluster, admin: &Session) {
     admin.expect("/", &["verdict bad", "Job prune-1: "]);
     cli.ok("job dismiss prune-1");
 
+    fs::remove_file(cluster.path("n3/volume/volume")).unwrap();
+    admin.expect("/", &["of node n3", "Replace the disk</a>", "<li>Some data has too few replicas."]);
+    assert_eq!(admin.request("/", &[]).text.matches("class=\"alert bad\"").count(), 1);
+
     cluster.node(3).kill().unwrap();
-    admin.expect("/", &["verdict bad", "Node n3 is unreachable", "2 of 3"]);
+    admin.expect("/", &["verdict bad", "Node n3 is unreachable", "Show the node</a>", "2 of 3"]);
     assert_eq!(cli.run("status").code, Some(1));
     admin.expect("/nodes", &[">down<", "<h2>Recovery</h2>"]);
     cluster.node(2).kill().unwrap();

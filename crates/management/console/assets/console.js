@@ -27,6 +27,8 @@ async function refresh(regions) {
   }
   for (const region of regions) {
     const current = page.getElementById(region.id);
+    // What the user has unfolded stays so.
+    for (const { id } of region.querySelectorAll("details[open][id]")) page.getElementById(id)?.setAttribute("open", "");
     if (!current.isEqualNode(region)) region.replaceWith(current);
   }
 }

@@ -4,7 +4,7 @@ use runtime::Seed;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use types::ClusterId;
-use wire::{AlertCode, v1};
+use wire::{AlertCode, AlertGroup, v1};
 
 use crate::notifications::Notification;
 use crate::text::{cut, inert};
@@ -24,6 +24,9 @@ const SELF_REPORTED: [AlertCode; 11] = [
     AlertCode::VolumeUnreconciled,
 ];
 
+/// The characters of a summary that fit into the subject of an e-mail.
+const TITLE_LENGTH_MAX: usize = 120;
+
 /// An alert as it is sent and recorded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Notice {
@@ -37,6 +40,9 @@ pub(crate) struct Notice {
     summary: String,
     risk: String,
     remedy: String,
+    /// The keys of the alerts that explained it when it was sent.
+    #[serde(default)]
+    causes: Vec<String>,
 }
 
 impl Notice {
@@ -50,8 +56,25 @@ impl Notice {
             severity: alert.severity().name(),
             since: since.unwrap_or_default().to_string(),
             summary: cut(&alert.summary),
-            risk: alert.risk.clone(),
+            risk: cut(&alert.risk),
             remedy: cut(&alert.remedy),
+            causes: alert.causes.clone(),
+        }
+    }
+
+    /// Returns the alert, with texts that are safe to show.
+    fn shown(&self) -> v1::Alert {
+        let severity = v1::Severity::from_str_name(&format!("SEVERITY_{}", self.severity.to_ascii_uppercase()));
+        let seconds = self.since.parse().map_or(0, jiff::Timestamp::as_second);
+        v1::Alert {
+            code: self.code.clone(),
+            subject: self.subject.clone(),
+            severity: severity.unwrap_or_default().into(),
+            start_time: Some(v1::Timestamp { seconds, ..Default::default() }),
+            summary: inert(&self.summary),
+            risk: inert(&self.risk),
+            remedy: inert(&self.remedy),
+            causes: self.causes.clone(),
         }
     }
 
@@ -72,6 +95,8 @@ pub(crate) struct Message {
     id: String,
     firing: Vec<Notice>,
     resolved: Vec<Notice>,
+    /// The alerts of earlier messages that have not cleared. They are shown if their cause or a consequence has changed.
+    lasting: Vec<Notice>,
 }
 
 impl Message {
@@ -83,7 +108,11 @@ impl Message {
         } else {
             digest(&format!("{} {}", ids(&firing), ids(&resolved)))
         };
-        Self { cluster, id, firing, resolved }
+        Self { cluster, id, firing, resolved, lasting: Vec::new() }
+    }
+
+    pub fn with_lasting(self, lasting: Vec<Notice>) -> Self {
+        Self { lasting, ..self }
     }
 
     pub fn test(cluster: ClusterId, seed: &Seed) -> Self {
@@ -96,29 +125,37 @@ impl Message {
     }
 
     pub fn title(&self) -> String {
-        let (state, first) = match (self.firing.first(), self.resolved.first()) {
-            (Some(first), _) => (first.severity.as_str(), first),
-            (None, Some(first)) => ("resolved", first),
-            (None, None) => return "Holdfast: test".to_owned(),
-        };
-        let more = match self.firing.len() + self.resolved.len() - 1 {
-            0 => String::new(),
-            count => format!(" (and {count} more)"),
-        };
-        let name = format!("{} {}", first.code, inert(&first.subject));
-        format!("Holdfast {state}: {}{more}", name.trim_end())
+        let sections = self.sections();
+        let Some(Section { state, summary, .. }) = sections.first() else { return "Holdfast: test".to_owned() };
+        let more = if sections.len() > 1 { format!(" (and {} more)", sections.len() - 1) } else { String::new() };
+        format!("Holdfast {state}: {:.TITLE_LENGTH_MAX$}{more}", summary.trim_end_matches('.'))
     }
 
     pub fn text(&self) -> String {
-        let firing = self.firing.iter().map(|Notice { code, severity, since, summary, risk, remedy, .. }| {
-            let [summary, remedy] = [summary, remedy].map(|text| inert(text));
-            format!("{summary}\n  Alert: {code} ({severity}), since {since}\n  At risk: {risk}\n  What to do: {remedy}")
-        });
-        let resolved = self.resolved.iter().map(|notice| format!("Resolved: {}", inert(&notice.summary)));
-        let parts: Vec<_> = firing.chain(resolved).collect();
+        let parts: Vec<_> = self.sections().into_iter().map(|section| section.text).collect();
         let body =
             if parts.is_empty() { "This is a test. Alerts will arrive here.".to_owned() } else { parts.join("\n\n") };
         format!("{body}\n\nHoldfast cluster {}\n", self.cluster)
+    }
+
+    /// Returns a section for each cause that is new or has a new consequence, for each consequence that has outlasted a
+    /// cause, and then for each cause that has ended.
+    fn sections(&self) -> Vec<Section> {
+        let [firing, lasting, resolved] = [&self.firing, &self.lasting, &self.resolved]
+            .map(|notices| Vec::from_iter(notices.iter().map(Notice::shown)));
+        let open = [firing.as_slice(), &lasting].concat();
+        let mut sections = Vec::new();
+        for group in AlertGroup::all(&open) {
+            if firing.contains(group.cause) {
+                sections.push(Section::open("", &group));
+            } else if group.members().any(|alert| firing.contains(alert)) {
+                sections.push(Section::open("Worse: ", &group));
+            } else if group.members().any(|alert| resolved.iter().any(|ended| alert.causes.contains(&ended.key()))) {
+                sections.push(Section::open("Not resolved yet: ", &group));
+            }
+        }
+        sections.extend(AlertGroup::all(&resolved).iter().map(Section::resolved));
+        sections
     }
 
     /// `text` is the field that Slack-compatible receivers display. The notices are data, and keep the exact names.
@@ -130,6 +167,37 @@ impl Message {
             "resolved": self.resolved,
             "text": self.text(),
         })
+    }
+}
+
+/// What a message says about one cause.
+struct Section {
+    /// The severity, or `resolved`.
+    state: String,
+    summary: String,
+    text: String,
+}
+
+impl Section {
+    fn open(prefix: &str, group: &AlertGroup<'_>) -> Self {
+        let v1::Alert { code, summary, remedy, start_time, .. } = group.cause;
+        let since = jiff::Timestamp::from_second(start_time.unwrap_or_default().seconds).unwrap_or_default();
+        let state = group.severity().name();
+        let summary = format!("{prefix}{summary}");
+        let risk = group.risk();
+        let cause =
+            format!("{summary}\n  At risk: {risk}\n  Alert: {code} ({state}), since {since}\n  What to do: {remedy}");
+        let consequences = group.consequences.iter().map(|alert| {
+            let further_risk = if risk.contains(&alert.risk) { String::new() } else { format!("{} ", alert.risk) };
+            format!("\n  Consequence: {} {further_risk}{}", alert.summary, alert.remedy)
+        });
+        Self { state, summary, text: std::iter::once(cause).chain(consequences).collect() }
+    }
+
+    fn resolved(group: &AlertGroup<'_>) -> Self {
+        let summaries = Vec::from_iter(group.members().map(|alert| alert.summary.as_str()));
+        let text = format!("Resolved: {}", summaries.join("\n  Also resolved: "));
+        Self { state: "resolved".to_owned(), summary: group.cause.summary.clone(), text }
     }
 }
 
@@ -147,11 +215,13 @@ mod tests {
             severity: "warning".to_owned(),
             since: String::new(),
             summary: NAME.to_owned(),
-            risk: String::new(),
+            risk: NAME.to_owned(),
             remedy: NAME.to_owned(),
+            causes: Vec::new(),
         };
         let cluster = "00000000-0000-0000-0000-000000000001".parse().unwrap();
-        let message = Message { cluster, id: String::new(), firing: vec![notice.clone()], resolved: vec![notice] };
+        let (firing, resolved) = (vec![notice.clone()], vec![notice]);
+        let message = Message { cluster, id: String::new(), firing, resolved, lasting: Vec::new() };
         let json = message.json();
         for shown in [message.title().as_str(), message.text().as_str(), json["text"].as_str().unwrap()] {
             assert!(

@@ -207,7 +207,8 @@ impl Sender {
     /// Sends a message, and sets the time of the next attempt.
     async fn send(&mut self, to: &Notification, firing: Vec<Notice>, resolved: Vec<Notice>) -> Result<(), String> {
         let Notifications { cluster, seed, clock, .. } = &self.notifications;
-        let message = Message::new(*cluster, firing, resolved, seed);
+        let lasting = to.delivered.values().filter(|notice| !resolved.contains(notice)).cloned().collect();
+        let message = Message::new(*cluster, firing, resolved, seed).with_lasting(lasting);
         if to.transport == Transport::Heartbeat {
             self.next_attempt = Some(clock.now() + HEARTBEAT_INTERVAL);
             return self.notifications.send(to, &message, SHORT_TIMEOUT).await;

@@ -82,9 +82,21 @@ impl Alerts {
             Ok::<_, ClusterError>(alerts)
         };
         status.alerts = self.state.read_local(complete).await?;
-        self.history.date(&mut status.alerts, now);
-        status.alerts.sort_by_key(|alert| Reverse(alert.severity));
-        Ok(status)
+        self.explain(status).await
+    }
+
+    /// Dates the alerts of a status, links them to their causes, and sorts them by severity.
+    pub async fn explain(&self, mut status: v1::ClusterStatus) -> Result<v1::ClusterStatus, ClusterError> {
+        if status.alerts.is_empty() {
+            return Ok(status);
+        }
+        self.history.date(&mut status.alerts, wall_time(&self.clock));
+        let explain = move |view: View| {
+            crate::alert_causes::explain(&mut status, &view);
+            status.alerts.sort_by_key(|alert| Reverse(alert.severity));
+            Ok::<_, ClusterError>(status)
+        };
+        self.state.read_local(explain).await
     }
 }
 

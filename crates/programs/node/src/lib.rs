@@ -27,6 +27,7 @@
 // Proving that the futures of the lifecycle are `Send` exceeds the default.
 #![recursion_limit = "256"]
 
+mod alert_causes;
 mod alerts;
 mod backups;
 mod cli;

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use cluster::ClusterError;
 use cluster::repair::losses;
+use cluster::status::{Scope, cluster_status};
 use futures::future::join_all;
-use namespace::{LostFile, View};
+use namespace::{LostFile, LostPage, View};
 use tokio::sync::mpsc;
 use tonic::Status;
 use types::{Digest, Lin, Name, Site, SiteId};
 use wire::{ErrorCode, Failure, v1};
 
+use crate::alert_causes::unreadable;
 use crate::daemon::Member;
 
 /// The snapshots that the description of a file names.
@@ -45,9 +47,21 @@ struct SiteContents {
     digests: Option<BTreeSet<Digest>>,
 }
 
-/// Returns the page of lost files after `after`.
-pub async fn list(member: &Member, after: Option<Lin>) -> Result<v1::ListLostFilesResponse, ClusterError> {
-    let page = member.state.read(move |view| Page::read(&view, after)).await?;
+/// Returns the page of lost files after `after`. With `offline`, what no working disk can provide counts as lost.
+pub async fn list(
+    member: &Member,
+    after: Option<Lin>,
+    offline: bool,
+) -> Result<v1::ListLostFilesResponse, ClusterError> {
+    let mut nodes = Vec::new();
+    if offline {
+        nodes = Box::pin(cluster_status(&member.state, &member.survey, &member.identity, Scope::AllNodes)).await?.nodes;
+    }
+    let read = move |view: View| {
+        let losses = if offline { unreadable(&view, &nodes)? } else { losses(&view)? };
+        Page::read(&view, losses.files(after)?)
+    };
+    let page = member.state.read(read).await?;
     let wanted = page.digests();
     let mut lookups = Vec::new();
     for site in page.sites {
@@ -68,8 +82,7 @@ async fn look_up(member: &Member, site: Site, wanted: &BTreeSet<Digest>) -> Site
 }
 
 impl Page {
-    fn read(view: &View, after: Option<Lin>) -> Result<Self, ClusterError> {
-        let page = losses(view)?.files(after)?;
+    fn read(view: &View, page: LostPage) -> Result<Self, ClusterError> {
         let mut files = Vec::new();
         for file in page.files {
             files.push(Entry { backups: newest_backups(view, &file)?, file });

@@ -12,6 +12,7 @@ use wire::{AlertCode, v1};
 use crate::exposure::{Detail, ExposureCache};
 use crate::ransomware::Findings;
 use crate::scheduler::ScheduleStatus;
+use crate::sites::promotion::{Owner, recorded_owner};
 use crate::sites::upkeep::SiteUpkeep;
 use crate::sites::{SiteHistory, SiteSpace, Verification};
 
@@ -66,6 +67,14 @@ pub fn alerts(view: &View, now: Timestamp, cache: &AlertCache) -> Vec<v1::Alert>
 fn of_schedules(view: &View, now: Timestamp, cache: &AlertCache) -> Result<Vec<v1::Alert>, StateError> {
     let schedules = ScheduleStatus::all(view, now)?;
     let mut alerts: Vec<_> = schedules.iter().flat_map(of_schedule).collect();
+    for site in view.sites()? {
+        let mut failures = schedules.iter().flat_map(|status| &status.failed_sites).filter(|it| it.name == site.name);
+        if failures.any(|failure| failure.cause() == Some(AlertCode::SiteUnreachable))
+            || recorded_owner(view, &site)? == Owner::Unknown
+        {
+            alerts.push(unreachable(&site.name));
+        }
+    }
     match cache.exposures.exposures(view, now, Detail::Problems) {
         Ok(exposures) => alerts.extend(exposures.iter().filter_map(|exposure| of_exposure(exposure, &schedules))),
         // The other alerts must not depend on this one.
@@ -75,6 +84,11 @@ fn of_schedules(view: &View, now: Timestamp, cache: &AlertCache) -> Result<Vec<v
         }
     }
     Ok(alerts)
+}
+
+/// The node lists this alert only while it has consequences.
+fn unreachable(site: &str) -> v1::Alert {
+    AlertCode::SiteUnreachable.alert(site, format!("Site {site} could not be reached, or has refused access."))
 }
 
 fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
@@ -96,7 +110,9 @@ fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
         problems.extend(space.damage(&site.name));
         if !problems.is_empty() {
             let summary = format!("Site {}: {}.", site.name, problems.join("; "));
-            alerts.push(AlertCode::SiteDamaged.alert(&site.name, summary));
+            let is_only_unverified = problems.len() == 1 && verification.failure.is_some();
+            let causes = Vec::from_iter(is_only_unverified.then(|| unreachable(&site.name).key()));
+            alerts.push(v1::Alert { causes, ..AlertCode::SiteDamaged.alert(&site.name, summary) });
         }
     }
     Ok(alerts)
@@ -129,10 +145,19 @@ fn of_schedule(status: &ScheduleStatus) -> Vec<v1::Alert> {
         _ => AlertCode::BackupFailing,
     };
     let since = status.timing.overdue_since.filter(|_| status.health == Health::Overdue);
-    let problem = |problem| code.alert(name, format!("{kind} {name}: {problem}.")).since(since.map(Into::into));
-    let mut alerts = Vec::from_iter(status.problem.as_ref().map(problem));
+    // The sites explain an alert only if they explain all of it.
+    let sites = status.failed_sites.iter().map(|site| Some(site.cause()?.alert(&site.name, "").key()));
+    let sites: Option<Vec<_>> = sites.collect();
+    let causes = |is_explained: bool| sites.clone().filter(|_| is_explained).unwrap_or_default();
+    let mut alerts = Vec::new();
+    if let Some(problem) = &status.problem {
+        let alert = code.alert(name, format!("{kind} {name}: {problem}.")).since(since.map(Into::into));
+        alerts.push(v1::Alert { causes: causes(status.health == Health::Failed), ..alert });
+    }
     if !status.warnings.is_empty() {
-        alerts.push(AlertCode::BackupWarning.alert(name, format!("{kind} {name}: {}.", status.warnings.join("; "))));
+        let alert = AlertCode::BackupWarning.alert(name, format!("{kind} {name}: {}.", status.warnings.join("; ")));
+        let is_of_sites = status.last_backup.as_ref().is_none_or(|job| job.totals.warnings.is_empty());
+        alerts.push(v1::Alert { causes: causes(is_of_sites), ..alert });
     }
     alerts
 }
@@ -152,9 +177,10 @@ fn of_exposure(exposure: &v1::Exposure, schedules: &[ScheduleStatus]) -> Option<
         return Some(v1::Alert { subject, remedy, ..alert });
     }
     if let Some(problem) = &exposure.problem {
-        return Some(
-            AlertCode::ProtectionLagging.alert(&subject, format!("Policy {policy} at site {site}: {problem}.")),
-        );
+        let alert = AlertCode::ProtectionLagging.alert(&subject, format!("Policy {policy} at site {site}: {problem}."));
+        let is_stalled = ["cannot write the journal", "the journal is"].iter().any(|start| problem.starts_with(start));
+        let causes = [AlertCode::SiteUnreachable, AlertCode::SiteFull].into_iter().filter(|_| is_stalled);
+        return Some(v1::Alert { causes: causes.map(|code| code.alert(site, "").key()).collect(), ..alert });
     }
     let spec = &status?.schedule.spec;
     let summary = if exposure.recovery_point.is_none() {

@@ -31,13 +31,10 @@ const ANSWERS: [(&str, &[AlertCode]); 10] = [
     ("ransomware", &[AlertCode::RansomwareSuspected]),
 ];
 
-/// Links to the runbook of an alert, or to the list of alerts if it has none.
-pub fn link(alert: &v1::Alert) -> Markup {
-    let answer = ANSWERS.into_iter().find(|(_, codes)| codes.iter().any(|code| alert.is(*code)));
-    match answer {
-        Some((anchor, _)) => html! { a href={ "/help/runbooks#" (anchor) } { "Open the runbook" } },
-        None => html! { a href="/help/alerts#codes" { "About alerts" } },
-    }
+/// Returns the URL of the runbook that answers an alert, if one does.
+pub fn runbook(alert: &v1::Alert) -> Option<String> {
+    let (anchor, _) = ANSWERS.into_iter().find(|(_, codes)| codes.iter().any(|code| alert.is(*code)))?;
+    Some(format!("/help/runbooks#{anchor}"))
 }
 
 pub async fn show(page: Page, Path(name): Path<String>) -> PageResult {
@@ -109,6 +106,6 @@ mod tests {
             assert!(page.contains(&format!("<h2 id=\"{anchor}\">")), "{anchor}");
         }
         assert!(page.contains("href=\"/help/disaster-recovery\"") && !page.contains(".md\""));
-        assert!(link(&AlertCode::NoQuorum.alert("", "")).into_string().contains("/help/runbooks#lost-quorum"));
+        assert_eq!(runbook(&AlertCode::NoQuorum.alert("", "")).unwrap(), "/help/runbooks#lost-quorum");
     }
 }

@@ -4,6 +4,7 @@ mod access;
 mod account;
 mod activity;
 mod addresses;
+mod alerts;
 mod audit;
 mod browser;
 mod checklist;

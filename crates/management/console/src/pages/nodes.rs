@@ -13,7 +13,7 @@ pub async fn nodes(page: Page) -> PageResult {
     let nodes = html! { @for node in &cluster.nodes { (node_row(&page, node, cluster.leader)) } };
     let disks = html! { @for node in &cluster.nodes { @for volume in &node.volumes { (disk_row(node, volume)) } } };
     let body = html! {
-        @for alert in &cluster.alerts { (super::overview::alert(&page, alert)) }
+        (super::alerts::banners(&page, &cluster.alerts, &cluster))
         (recovery(&cluster, &pools))
         (survival(&cluster, page.now()))
         (ui::card("Members", ui::table(&["Node", "Status", "Role", "Rank", "Location", "#Missing replicas", "#Stored", "Space", ""], nodes)))

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use web::format;
 use wire::{AlertCode, v1};
 
-use super::{checklist, help, incident, nodes, standby};
+use super::{alerts, checklist, nodes};
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult};
 
@@ -36,7 +36,7 @@ pub async fn overview(page: Page) -> PageResult {
     let first_steps = if is_primary { checklist::render(&page, &status.schedules).await? } else { Markup::default() };
     let body = html! {
         (verdict(&status))
-        @for found in &status.alerts { (alert(&page, found)) }
+        (alerts::banners(&page, &status.alerts, &status.cluster))
         (first_steps)
         (figures(&status, &pools, page.now()))
         (nodes::recovery(&status.cluster, &pools))
@@ -104,27 +104,6 @@ fn verdict(status: &SystemStatus) -> Markup {
             }
         }
     }
-}
-
-/// Shows one alert.
-pub(super) fn alert(page: &Page, alert: &v1::Alert) -> Markup {
-    let tone = match alert.severity() {
-        v1::Severity::Critical | v1::Severity::Error => Tone::Bad,
-        v1::Severity::Warning => Tone::Warn,
-        v1::Severity::Info | v1::Severity::Unspecified => Tone::Info,
-    };
-    let body = html! {
-        div {
-            strong { (ui::message(&alert.summary)) }
-            @if let Some(start) = alert.start_time { " " span.muted { "Began " (ui::ago(page.now(), start.seconds)) } }
-            div { (alert.risk) " " (ui::message(&alert.remedy)) " " (help::link(alert)) }
-            (standby::actions(page, alert))
-            @if alert.is(AlertCode::RansomwareSuspected) && page.may(incident::METHOD) {
-                p { a.button.primary href=(incident::PATH) { "Block and undo" } }
-            }
-        }
-    };
-    ui::alert(tone, body)
 }
 
 fn figures(status: &SystemStatus, pools: &[v1::PoolStatus], now: i64) -> Markup {

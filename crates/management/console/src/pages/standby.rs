@@ -11,15 +11,13 @@ const PROMOTE: &str = "Restores/Promote";
 const START_QUESTION: &str = "Start a test? The standby becomes writable, and stops following until you end the test.";
 const END_QUESTION: &str = "End the test? That discards its files, settings and snapshots, and ends its sessions.";
 
-/// Returns the buttons below an alert about the role of the cluster.
-pub fn actions(page: &Page, alert: &v1::Alert) -> Markup {
-    html! {
-        @if alert.is(AlertCode::StandbyTesting) {
-            (page.button_for("Restores/EndTest", "/standby/follow", "End the test", Some(END_QUESTION)))
-        } @else if alert.is(AlertCode::ClusterStandby) && page.may(PROMOTE) {
-            p { a.button href="/standby" { "Check and test a promotion" } }
-        }
+/// Returns the button of an alert about the role of the cluster.
+pub fn actions(page: &Page, alert: &v1::Alert) -> Option<Markup> {
+    if alert.is(AlertCode::StandbyTesting) {
+        return Some(page.button_for("Restores/EndTest", "/standby/follow", "End the test", Some(END_QUESTION)));
     }
+    (alert.is(AlertCode::ClusterStandby) && page.may(PROMOTE))
+        .then(|| html! { a.button href="/standby" { "Check and test a promotion" } })
 }
 
 pub async fn checks(page: Page) -> PageResult {

@@ -4,7 +4,7 @@ use control::StateError;
 use namespace::{Destination, Destinations, View};
 use policy::schedule::{Timing, utc};
 use types::{Health, Job, JobPhase, Schedule, ScheduledTask, TargetId, Timestamp};
-use wire::{Numbered as _, v1};
+use wire::{AlertCode, Numbered as _, v1};
 
 /// The status of a policy or snapshot schedule.
 pub struct ScheduleStatus {
@@ -20,6 +20,15 @@ pub struct ScheduleStatus {
     pub last_backup: Option<Job>,
     /// Findings that do not affect the health.
     pub warnings: Vec<String>,
+    /// The sites at which the policy's last job has failed.
+    pub(crate) failed_sites: Vec<FailedSite>,
+}
+
+/// A site at which the last job of a policy has failed.
+pub(crate) struct FailedSite {
+    pub name: String,
+    /// The job's error.
+    pub reason: String,
 }
 
 impl ScheduleStatus {
@@ -37,6 +46,7 @@ impl ScheduleStatus {
         let mut shortfall = None;
         let mut cause = "";
         let mut warnings = Vec::new();
+        let mut failed_sites = Vec::new();
         if let ScheduledTask::Backup { policy, .. } = schedule.task {
             let destinations = view.destinations(policy)?;
             if destinations
@@ -52,8 +62,12 @@ impl ScheduleStatus {
                 last_backup = view.last_job(target, |job| Some(job.snapshot) == newest.last_snapshot())?;
             }
             warnings = last_backup.as_ref().map(|job| job.totals.warnings.clone()).unwrap_or_default();
-            if schedule.state.failure.is_none() {
-                warnings.extend(failed_sites(view, &destinations)?);
+            failed_sites = FailedSite::all(view, &destinations)?;
+            // The other sites have made up for them.
+            if schedule.state.failure.is_none() && destinations.all.len() > 1 {
+                let warning =
+                    |site: &FailedSite| format!("site {} did not take its last copy: {}", site.name, site.reason);
+                warnings.extend(failed_sites.iter().map(warning));
             }
         }
         let failure = schedule.state.failure.as_ref();
@@ -74,7 +88,7 @@ impl ScheduleStatus {
             ),
         ];
         let (health, problem) = by_severity.into_iter().find(|(_, why)| why.is_some()).unwrap_or((Health::Ok, None));
-        Ok(Self { schedule, timing, health, problem, last_backup, warnings })
+        Ok(Self { schedule, timing, health, problem, last_backup, warnings, failed_sites })
     }
 
     /// Returns the number of failures since the last success.
@@ -108,16 +122,26 @@ fn blocker(destinations: &Destinations) -> Option<String> {
     }
 }
 
-/// Describes the sites whose last job failed, although others made up for it.
-fn failed_sites(view: &View, destinations: &Destinations) -> Result<Vec<String>, StateError> {
-    let mut warnings = Vec::new();
-    for Destination { site, .. } in destinations.all.iter().filter(|_| destinations.all.len() > 1) {
-        let last = view.last_job(TargetId { policy: destinations.policy.id, site: site.id }, Job::is_finished)?;
-        if let Some(Job { phase: JobPhase::Failed(reason), .. }) = last {
-            warnings.push(format!("site {} did not take its last copy: {reason}", site.name));
+impl FailedSite {
+    fn all(view: &View, destinations: &Destinations) -> Result<Vec<Self>, StateError> {
+        let mut failed = Vec::new();
+        for Destination { site, .. } in &destinations.all {
+            let last = view.last_job(TargetId { policy: destinations.policy.id, site: site.id }, Job::is_finished)?;
+            if let Some(Job { phase: JobPhase::Failed(reason), .. }) = last {
+                failed.push(Self { name: site.name.clone(), reason });
+            }
         }
+        Ok(failed)
     }
-    Ok(warnings)
+
+    /// Returns the kind of alert about the site that explains the failure. A job keeps only the text of its error.
+    pub fn cause(&self) -> Option<AlertCode> {
+        if self.reason.contains(" is full: ") {
+            return Some(AlertCode::SiteFull);
+        }
+        let is_held = self.reason.contains(control::hold::Cause::MetadataReverted.id());
+        (self.reason.starts_with("no live node can use site") && !is_held).then_some(AlertCode::SiteUnreachable)
+    }
 }
 
 impl From<ScheduleStatus> for v1::ScheduleStatus {

@@ -94,16 +94,22 @@ fn supersede(view: &View, site: &Site, owner: ClusterId) -> Result<RecordUpdate,
     Ok(update.audited(Action::DemoteCluster, format!("{}: superseded by cluster {owner}", site.name)))
 }
 
+/// Returns what the last check of a site's owner has found. Performs blocking I/O.
+pub(crate) fn recorded_owner(view: &View, site: &types::Site) -> Result<Owner, StateError> {
+    let found = SiteUpkeep::of(view, site.id)?.owner.filter(|(generation, _)| *generation == site.generation);
+    Ok(found.map_or(Owner::This, |(_, owner)| owner))
+}
+
 /// Reports the sites that a primary does not own, and that it cannot reach any. Performs blocking I/O.
 pub(crate) fn alerts(view: &View) -> Result<Vec<v1::Alert>, StateError> {
     let (mut alerts, mut unknown, mut has_answer) = (Vec::new(), Vec::new(), false);
     let is_primary = view.role()?.is_none() && !view.is_recovering()?;
     for site in view.sites()?.iter().filter(|_| is_primary) {
         let name = &site.name;
-        let found = SiteUpkeep::of(view, site.id)?.owner.filter(|(generation, _)| *generation == site.generation);
-        let owner = found.map_or(Owner::This, |(_, owner)| owner);
+        let owner = recorded_owner(view, site)?;
         if let Owner::Other(cluster) | Owner::Adopting(cluster) = owner {
-            alerts.push(AlertCode::SiteNotOwned.alert(name, format!("Cluster {cluster} has taken over site {name}.")));
+            let alert = AlertCode::SiteNotOwned.alert(name, format!("Another cluster has taken over site {name}."));
+            alerts.push(v1::Alert { remedy: format!("{} Its ID is {cluster}.", alert.remedy), ..alert });
         } else if PendingPromotion::of(view, site.id)?.is_some() {
             alerts.push(AlertCode::SiteNotOwned.alert(name, format!("The promotion has not adopted site {name}.")));
         } else if owner == Owner::Unknown {

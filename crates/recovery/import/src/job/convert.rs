@@ -37,11 +37,14 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError>
         Some(ClusterRole::Demoting) => Some(AlertCode::ClusterDemoted.alert("", "The cluster is being demoted.")),
         Some(ClusterRole::Demoted) => Some(AlertCode::ClusterDemoted.alert("", "The cluster has been demoted.")),
         Some(ClusterRole::Superseded { site, owner }) => {
-            let summary = format!(
-                "Cluster {owner} has been promoted, and has taken over site {site}. If an intruder did that, do not follow it. \
-                 If that cluster is lost, `holdfast cluster promote --force` makes this one writable again."
+            let summary = format!("Another cluster has been promoted, and has taken over site {site}.");
+            let alert = AlertCode::ClusterSuperseded.alert("", summary);
+            let remedy = format!(
+                "That cluster's ID is {owner}. If an intruder did that, do not follow it. If that cluster is lost, \
+                 `holdfast cluster promote --force` makes this one writable again. {}",
+                alert.remedy
             );
-            Some(AlertCode::ClusterSuperseded.alert("", summary))
+            Some(v1::Alert { remedy, ..alert })
         }
     };
     Ok(Vec::from_iter(alert))

@@ -1,11 +1,12 @@
 //! Provokes alerts, and receives them through `status`, metrics and webhooks.
 
+use std::fs;
 use std::time::Duration;
 
 use serde_json::Value;
 use sim::cluster::{Cli, Cluster, eventually, simulate, sleep};
 
-use crate::support::{PROMPT_ALERTS, Webhook};
+use crate::support::{PROMPT_ALERTS, Webhook, write_random};
 
 fn subscribe(cli: &Cli, name: &str) -> Webhook {
     Webhook::subscribe(cli, name)
@@ -14,6 +15,27 @@ fn subscribe(cli: &Cli, name: &str) -> Webhook {
 fn alert(cli: &Cli, code: &str) -> Option<Value> {
     let status = cli.run_json("status").rows().remove(0);
     status["alerts"].as_array().unwrap().iter().find(|alert| alert["code"] == code).cloned()
+}
+
+/// Returns the first line of each cause that `command` shows, except those of the severity `info`.
+fn causes(cli: &Cli, command: &str) -> Vec<String> {
+    let text = cli.run(command).text();
+    let is_cause = |line: &&str| line.starts_with("! ") && line.contains(", since ") && !line.contains(" [info ");
+    text.lines().filter(is_cause).map(str::to_owned).collect()
+}
+
+/// Returns the text of the last message in which an alert with this code has this state.
+fn message(webhook: &Webhook, state: &str, code: &str) -> String {
+    webhook.wait_for(state, code);
+    let has_alert = |body: &Value| body[state].as_array().unwrap().iter().any(|alert| alert["code"] == code);
+    webhook.accepted().into_iter().rfind(has_alert).unwrap()["text"].as_str().unwrap().to_owned()
+}
+
+#[track_caller]
+fn assert_plain(text: &str) {
+    let is_uuid = |word: &str| word.len() == 36 && word.matches('-').count() == 4;
+    let mut words = text.split(|letter: char| !letter.is_ascii_hexdigit() && letter != '-');
+    assert!(!words.any(is_uuid) && !text.contains("placement group"), "{text}");
 }
 
 /// Returns the number of the leader's process.
@@ -44,6 +66,8 @@ fn alerts_are_sent_once_across_a_leader_change() {
         let fired = webhook.wait_for("firing", &down);
         assert!(fired["remedy"].as_str().unwrap().contains(&format!("holdfast node remove n{old}")), "{fired}");
         cli.exits(1, "status").assert_stderr(&down);
+        let shown = causes(&cli, "cluster status");
+        assert!(shown.len() == 2 && shown[0].contains("node_down") && shown[1].contains("too_few_nodes"), "{shown:?}");
 
         cluster.node(old).start().unwrap();
         assert_eq!(webhook.wait_for("resolved", &down)["id"], fired["id"]);
@@ -137,6 +161,8 @@ fn lost_quorum_is_sent_once_by_a_survivor() {
         cli.exits(1, "status").assert_stdout("holdfastd --force-new-cluster").assert_stdout("docs/runbooks.md");
         let fired = webhook.wait_for("firing", "no_quorum");
         assert_eq!(fired["severity"], "critical");
+        let shown = causes(&cli, "status");
+        assert!(matches!(&shown[..], [cause] if cause.contains("cannot reach n1, n2")), "{shown:?}");
 
         eventually("the report to be saved", || cluster.path("n3/data/notified.json").exists());
         cluster.node(3).kill().unwrap();
@@ -153,5 +179,97 @@ fn lost_quorum_is_sent_once_by_a_survivor() {
         eventually("readiness", || {
             cluster.node(3).http_get("/readyz").is_ok_and(|text| text.starts_with("HTTP/1.1 200 "))
         });
+    });
+}
+
+#[test]
+fn unmounted_disk_of_a_lone_node_is_one_alert_that_names_the_files() {
+    simulate(|| {
+        let mut cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+        let cli = cluster.cli(1);
+        let [disk, unmounted] = ["n1/second", "unmounted"].map(|name| cluster.path(name));
+        fs::create_dir(&disk).unwrap();
+        cli.ok("disk add DIR/n1/second");
+        eventually("the disks to be balanced", || {
+            let groups: Vec<_> = cli.rows("disk list").iter().map(|disk| disk["placement_groups"].as_u64()).collect();
+            groups[0] == groups[1] && cli.json("cluster status")["recovery"]["moving_groups"] == 0
+        });
+        write_random(&cluster.path("file"), 100_000);
+        for number in 0..24 {
+            cli.all_ok(&[&format!("fs mkdir /{number}"), &format!("fs put DIR/file /{number}/plan.txt")]);
+        }
+        fs::create_dir(cluster.path("vault")).unwrap();
+        cli.add_site("file://DIR/vault");
+        cli.all_ok(&["policy create p / --site cloud", "user create vera --role viewer"]);
+        let webhook = subscribe(&cli, "hook");
+
+        fs::rename(&disk, &unmounted).unwrap();
+        fs::create_dir(&disk).unwrap();
+        let sent = message(&webhook, "firing", "disk_failed");
+        let headline = format!("Disk {} of node n1 has failed, or is not mounted.", disk.display());
+        let listed = cli.run_json("fs damaged --offline").rows();
+        let files: Vec<_> = listed.iter().filter_map(|row| row["path"].as_str()).collect();
+        assert!(files.len() > 3 && files.len() < 24, "{files:?}");
+        cli.fails(&format!("fs cat {}", files[0]), "");
+        let risk = format!("{} files cannot be read: {} and others.", files.len(), files[..3].join(", "));
+        assert!(sent.starts_with(&format!("{headline}\n  At risk: {risk}\n  Alert: disk_failed (critical)")), "{sent}");
+        assert_plain(sent.split_once("Holdfast cluster").unwrap().0);
+        let viewed = cluster.cli_without_cluster().run("--context vera --json status").text();
+        assert!(viewed.contains("files cannot be read.") && !viewed.contains("plan.txt"), "{viewed}");
+
+        // Long enough for the background tasks that need the disk to count as failing.
+        sleep(Duration::from_secs(90));
+        for command in ["status", "cluster status"] {
+            let shown = causes(&cli, command);
+            assert!(matches!(&shown[..], [cause] if cause.contains(&format!("{headline} [critical"))), "{shown:?}");
+            cli.run(command).assert_stdout(&risk).assert_stdout("    - Some data is on no disk that works.");
+        }
+        assert_eq!(webhook.accepted().len() - webhook.test_messages(), 1, "{:?}", webhook.accepted());
+        assert!(cluster.node(1).metrics().unwrap().contains("code=\"data_unreadable\""));
+
+        cli.exits(13, "backup run p");
+        let sent = message(&webhook, "firing", "backup_partial");
+        assert!(sent.starts_with(&format!("Worse: {headline}")) && sent.contains("Consequence: Policy p"), "{sent}");
+        cli.ok("user create brief --role viewer --valid-for 1s");
+        assert!(!message(&webhook, "firing", "certificate_expiring").contains(&headline));
+        assert_eq!(causes(&cli, "status").len(), 2);
+
+        cluster.node(1).kill().unwrap();
+        fs::rename(&unmounted, &disk).unwrap();
+        cluster.node(1).start().unwrap();
+        let sent = message(&webhook, "resolved", "data_unreadable");
+        assert!(sent.contains("Not resolved yet: Policy p: backup 1 lacks unreadable files"), "{sent}");
+        assert!(sent.contains(&format!("Resolved: {headline}\n  Also resolved: Some data")), "{sent}");
+    });
+}
+
+#[test]
+fn unreachable_site_is_one_alert_for_all_its_policies() {
+    simulate(|| {
+        let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+        let cli = cluster.cli(1);
+        fs::create_dir(cluster.path("vault")).unwrap();
+        cli.add_site("file://DIR/vault");
+        cli.all_ok(&["fs mkdir /a /b", "policy create a /a --site cloud", "policy create b /b --site cloud"]);
+        let webhook = subscribe(&cli, "hook");
+        fs::rename(cluster.path("vault"), cluster.path("unmounted")).unwrap();
+        for policy in ["a", "b"] {
+            cli.fails(&format!("backup run {policy}"), "no live node can use");
+            webhook.wait_for("firing", &format!("backup_failing {policy}"));
+        }
+        webhook.wait_for("firing", "site_unreachable cloud");
+        cli.fails("repo verify cloud", "");
+        webhook.wait_for("firing", "site_owner_unknown cloud");
+        let shown = causes(&cli, "status");
+        assert!(
+            matches!(&shown[..], [cause] if cause.starts_with("! Site cloud could not be")),
+            "{}",
+            cli.run("status").text()
+        );
+        assert_plain(&cli.run_json("status").last_row()["alerts"].to_string());
+
+        fs::rename(cluster.path("unmounted"), cluster.path("vault")).unwrap();
+        cli.all_ok(&["backup run a", "backup run b"]);
+        webhook.wait_for("resolved", "site_unreachable cloud");
     });
 }

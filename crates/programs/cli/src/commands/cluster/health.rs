@@ -2,14 +2,15 @@
 
 use serde_json::{Value, json};
 use types::Timestamp;
-use wire::v1;
+use wire::{AlertGroup, v1};
 
 use crate::ui::text;
 
 /// Returns the alerts, the progress of recovery, and what the data survives.
 pub fn lines(alerts: &[v1::Alert], status: &v1::ClusterStatus) -> Vec<String> {
     let survival = status.survival.iter().map(survival_line);
-    alerts.iter().map(alert_text).chain(status.recovery.and_then(recovery_line)).chain(survival).collect()
+    let groups = AlertGroup::all(alerts);
+    groups.iter().map(group_text).chain(status.recovery.and_then(recovery_line)).chain(survival).collect()
 }
 
 fn survival_line(survival: &v1::Survival) -> String {
@@ -27,10 +28,22 @@ pub fn survival_value(survival: &v1::Survival) -> Value {
     })
 }
 
-fn alert_text(alert: &v1::Alert) -> String {
-    let since = text::time_of(alert.start_time).map(|time| format!(", since {}", text::time(time))).unwrap_or_default();
-    let [summary, remedy] = [&alert.summary, &alert.remedy].map(|text| client::printable(text.as_bytes()));
-    format!("! {summary} [{} {}{since}]\n  {} {remedy}", alert.severity().name(), alert.code, alert.risk)
+/// Describes a cause, with its consequences indented beneath it.
+fn group_text(group: &AlertGroup<'_>) -> String {
+    let printable = |text: &str| client::printable(text.as_bytes()).to_string();
+    let v1::Alert { summary, code, remedy, start_time, .. } = group.cause;
+    let since = text::time_of(*start_time).map(|time| format!(", since {}", text::time(time))).unwrap_or_default();
+    let risk = group.risk();
+    let mut lines = vec![
+        format!("! {} [{} {code}{since}]", printable(summary), group.severity().name()),
+        format!("  {} {}", printable(&risk), printable(remedy)),
+    ];
+    for alert in &group.consequences {
+        let further_risk = if risk.contains(&alert.risk) { String::new() } else { printable(&alert.risk) + " " };
+        lines.push(format!("    - {} [{} {}]", printable(&alert.summary), alert.severity().name(), alert.code));
+        lines.push(format!("      {further_risk}{}", printable(&alert.remedy)));
+    }
+    lines.join("\n")
 }
 
 /// Returns alerts as JSON.
@@ -44,6 +57,7 @@ pub fn alerts_value(alerts: &[v1::Alert]) -> Value {
             "summary": alert.summary,
             "risk": alert.risk,
             "remedy": alert.remedy,
+            "causes": alert.causes,
         })
     };
     alerts.iter().map(value).collect()

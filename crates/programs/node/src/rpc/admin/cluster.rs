@@ -9,6 +9,7 @@ use wire::v1::cluster_server::Cluster;
 use wire::{ErrorCode, Failure, RpcResult, v1};
 
 use super::fsck;
+use super::redaction::Redaction;
 use crate::daemon::Command;
 use crate::rpc::{AdminService, is_from_node, principal, too_many};
 
@@ -130,8 +131,12 @@ impl Cluster for AdminService {
     async fn status(&self, request: Request<v1::ClusterStatusRequest>) -> RpcResult<v1::ClusterStatus> {
         let scope = if is_from_node(&request) { Scope::ThisNode } else { Scope::AllNodes };
         let member = self.daemon.member()?;
-        let status = cluster_status(&member.state, &member.survey, &member.identity, scope).await;
-        Ok(Response::new(status.or_else(|error| member.alerts.of_damage().ok_or(error))?))
+        let mut status = match cluster_status(&member.state, &member.survey, &member.identity, scope).await {
+            Ok(status) => Box::pin(member.alerts.explain(status)).await?,
+            Err(error) => member.alerts.of_damage().ok_or(error)?,
+        };
+        status.alerts = status.alerts.into_iter().map(|alert| Redaction::of(&request).alert(alert)).collect();
+        Ok(Response::new(status))
     }
 }
 

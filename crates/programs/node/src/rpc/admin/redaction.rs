@@ -38,6 +38,10 @@ impl Redaction {
     pub fn alert(self, alert: v1::Alert) -> v1::Alert {
         let is_of_job = (alert.is(AlertCode::JobFailed) || alert.is(AlertCode::JobPartial))
             && alert.subject.parse::<JobName>().is_ok_and(|name| FILE_KINDS.contains(&name.kind.as_str()));
+        let is_loss = alert.is(AlertCode::DataUnreadable) || alert.is(AlertCode::BlocksLost);
+        if let Some((count, _paths)) = alert.risk.split_once(':').filter(|_| self.hides_names && is_loss) {
+            return v1::Alert { risk: format!("{count}."), ..alert };
+        }
         let problem = match self.hides_names {
             true if is_of_job => format!("Job {} has a problem", alert.subject),
             true if alert.is(AlertCode::ChangesLost) => "A mount could not commit its changes".to_owned(),

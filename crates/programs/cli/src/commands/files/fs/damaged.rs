@@ -17,6 +17,9 @@ pub struct Arguments {
     /// Give up all lost blocks, so that the cluster becomes healthy; only `repo heal` can then bring them back
     #[arg(long)]
     accept_loss: bool,
+    /// Also list the files that cannot be read while a disk has failed or a node is down
+    #[arg(long, conflicts_with = "accept_loss")]
+    offline: bool,
 }
 
 #[derive(Default, Serialize)]
@@ -35,8 +38,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     if arguments.accept_loss {
         Box::pin(give_up(&client, &mut totals)).await?;
     }
-    Box::pin(list(&client, &mut totals, output)).await?;
-    output.result(totals.summary(), &json!(totals))?;
+    Box::pin(list(&client, arguments.offline, &mut totals, output)).await?;
+    output.result(totals.summary(arguments.offline), &json!(totals))?;
     match totals.unresolved_files {
         0 => Ok(()),
         findings => Err(CliError::DamageFound { findings }),
@@ -56,10 +59,10 @@ async fn give_up(client: &Client, totals: &mut Totals) -> Result<()> {
     }
 }
 
-async fn list(client: &Client, totals: &mut Totals, output: &mut Output) -> Result<()> {
+async fn list(client: &Client, offline: bool, totals: &mut Totals, output: &mut Output) -> Result<()> {
     let mut page_token = String::new();
     loop {
-        let page = client.lost_files(v1::ListLostFilesRequest { page_token, offline: false }).await?;
+        let page = client.lost_files(v1::ListLostFilesRequest { page_token, offline }).await?;
         for file in &page.files {
             totals.files += 1;
             totals.unresolved_files += u64::from(file.lost_blocks > 0);
@@ -73,12 +76,13 @@ async fn list(client: &Client, totals: &mut Totals, output: &mut Output) -> Resu
 }
 
 impl Totals {
-    fn summary(&self) -> String {
+    fn summary(&self, offline: bool) -> String {
         let advice = match (self.files, self.unresolved_files, self.kept_blocks) {
             (0, ..) => {
                 return "no file is known to have lost blocks; `holdfast pool scrub` checks all blocks".to_owned();
             }
             (_, 0, _) => "their lost blocks have been given up: `holdfast repo heal` restores those that a backup has",
+            _ if offline => "bring back the nodes or disks that are down, or restore these files from a backup",
             (_, _, 0) => {
                 "first bring back any node or disk that may have their blocks, or heal them with `holdfast repo heal`; \
                  --accept-loss gives up the rest, and a disk that returns later does not bring them back"

@@ -158,7 +158,7 @@ impl Verification for AdminService {
     ) -> RpcResult<v1::ListLostFilesResponse> {
         let member = self.daemon.member()?;
         let after = Page::<u64>::new(0, &request.get_ref().page_token)?.after.map(Lin);
-        Ok(Response::new(Box::pin(lost_files::list(member, after)).await?))
+        Ok(Response::new(Box::pin(lost_files::list(member, after, request.get_ref().offline)).await?))
     }
 
     async fn accept_loss(&self, request: Request<v1::AcceptLossRequest>) -> RpcResult<v1::AcceptLossResponse> {
