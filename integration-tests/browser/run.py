@@ -1,7 +1,8 @@
 """Drives the console and share pages in headless Chromium: run.py HOLDFAST DIRECTORY
 
 Started by tests/console/mod.rs, with a CLI context for a new one-node cluster. Runs `run(browser)` of each file in steps/,
-in the order of their names. A step also fails if a page logs an error or requests anything from another origin.
+in the order of their names. A step also fails if a page logs an error or requests anything from another origin,
+or if a page of which it takes a `shot` does not fit a phone.
 
 HOLDFAST_STEPS=20,30 runs only those steps and the fixtures. HOLDFAST_SCREENSHOTS names a directory for screenshots.
 """
@@ -21,6 +22,11 @@ from devtools import ProtocolError, Tab
 
 DEADLINE_SECONDS = 60
 FIXTURE_STEP = "15"
+PHONE_WIDTH = 390
+# Lists what reaches beyond the right edge. A table that scrolls sideways would hide its buttons.
+OVERFLOW = """[document.documentElement, ...document.querySelectorAll('main :is(.table, button, .button, input, select)')]
+    .filter((box) => box.getBoundingClientRect().left + (box.matches('html, .table') ? box.scrollWidth : box.offsetWidth) > innerWidth + 1)
+    .map((box) => box.outerHTML.slice(0, 200))"""
 
 
 def origin_of(url):
@@ -39,6 +45,7 @@ class Browser:
         for domain in ["Page", "Network", "Runtime", "Log"]:
             self.tab.call(f"{domain}.enable")
         self.emulate()
+        self.tab.call("Emulation.setTimezoneOverride", timezoneId="Asia/Tokyo")
 
     def on_event(self, method, event):
         if method == "Page.loadEventFired":
@@ -177,10 +184,20 @@ class Browser:
         return response.status, response.headers, response.read()
 
     def emulate(self, width=1280, height=800, scheme="light"):
+        self.screen = (width, height, scheme)
         self.tab.call("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False)
         self.tab.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
 
     def shot(self, name):
+        """Checks that the page fits a phone, and saves both views of it."""
+        screen = self.screen
+        self.save(name)
+        self.emulate(PHONE_WIDTH, *screen[1:])
+        self.problems += [f"{name} is wider than a phone: {html}" for html in self.eval(OVERFLOW)]
+        self.save(f"{name}-phone")
+        self.emulate(*screen)
+
+    def save(self, name):
         if directory := os.environ.get("HOLDFAST_SCREENSHOTS"):
             size = self.tab.call("Page.getLayoutMetrics")["cssContentSize"]
             image = self.tab.call("Page.captureScreenshot", captureBeyondViewport=True, clip={**size, "scale": 1})
@@ -196,7 +213,7 @@ def run_step(browser, path):
         assert not browser.problems, browser.problems
     except Exception:
         print(f"{browser.eval('location.href')} (status {browser.status}) shows:\n{browser.text()}", browser.problems)
-        browser.shot("failure")
+        browser.save("failure")
         raise
 
 

@@ -1,18 +1,28 @@
 """Every page of a cluster without data, errors, and signing out."""
 
 
+def links(b, css):
+    return b.eval(f"[...document.querySelectorAll('{css}')].map((link) => link.pathname)")
+
+
 def run(b):
     b.expect("Nothing is backed up", "#verdict.warn")
     b.expect("No backup policies")
     b.expect("Add a site", "#checklist")
-    assert b.eval("document.cookie") == "", "scripts cannot read the session"
+    assert b.eval("document.cookie") == "holdfast_zone=Asia/Tokyo", "scripts cannot read the session"
     b.press("Recover a cluster")
     b.expect("Recovery kit", "main form")
     b.shot("recover")
-    for path in b.eval("[...document.querySelectorAll('.sidebar nav a')].map((link) => link.pathname)"):
-        b.goto(path)
-        assert b.eval("document.querySelector('.sidebar [aria-current]').pathname") == path
-        b.shot("empty" + path.replace("/", "-").rstrip("-"))
+    entries = links(b, ".sidebar nav a")
+    assert len(entries) <= 12
+    for entry in entries:
+        b.goto(entry)
+        for path in links(b, ".content > .tabs a") or [entry]:
+            b.goto(path)
+            assert links(b, ".sidebar [aria-current]") == [entry]
+            assert links(b, ".content > .tabs [aria-current]") in ([path], [])
+            b.shot("empty" + path.replace("/", "-").rstrip("-"))
+    b.expect(b.cli("--version").split()[1], ".release")
 
     b.goto("/nowhere", status=404)
     b.expect("Not found", "h1")

@@ -33,6 +33,11 @@ def create(b):
     b.cli("fs", "put", "-", "/projects/plan.bin", input=os.urandom(1 << 20))
     b.goto("/policies")
     b.press("New policy")
+    b.expect("Every day at 02:30 (Asia/Tokyo)", "#preview")
+    rules = ["keep_last", "keep_daily", "keep_weekly", "keep_monthly"]
+    assert [value(b, rule) for rule in rules] == ["7", "14", "8", "12"], "as `holdfast protect`"
+    b.shot("policy-new")
+    fill(b, **dict.fromkeys(rules, ""))
     b.expect("every backup is kept", "#preview")
 
     fill(b, schedule="61 2 * * *")
@@ -107,6 +112,17 @@ def edit(b, policy):
     b.press("Resume")
 
 
+def hold_and_release(b):
+    b.goto("/backups")
+    assert re.search(r"\d\d:\d\d:\d\d (GMT\+9|JST)", b.text("tbody time")), "times are local"
+    b.press("Hold")
+    b.expect("held", "tbody .badge")
+    b.shot("backup-held")
+    b.press("Release")
+    b.expect("now expires like any other")
+    assert not b.text("tbody .badge")
+
+
 def cancel_and_fail(b):
     """Leaves a policy with a hostile name, whose last job has failed."""
     b.cli("fs", "mkdir", f"/{HOSTILE}")
@@ -155,10 +171,23 @@ def second_site(b, policy):
     assert settings(b, HOSTILE)["site"] == ["vault", "spare"]
 
 
+def defaults(b):
+    b.goto("/policies")
+    b.press("Take hourly snapshots and nightly backups")
+    daily = settings(b, "daily")
+    assert (daily["paths"], daily["keep_monthly"], daily["timezone"]) == (["/"], 12, "Asia/Tokyo"), daily
+    b.press("Delete")
+    b.goto("/schedules")
+    b.expect("Every hour", "#schedules")
+    b.press("Delete")
+
+
 def run(b):
+    defaults(b)
     nightly = create(b)
     run_jobs(b, nightly)
     edit(b, nightly)
+    hold_and_release(b)
     hostile = cancel_and_fail(b)
     second_site(b, hostile)
     for path in ["/policies", "/jobs"]:

@@ -7,10 +7,10 @@ def run(b):
     for path in ["/shares/slots", "/usage"]:
         b.goto(path, status=404)
         b.expect("Billing is off")
-    assert "Usage" not in b.text(".sidebar nav")
+    assert "Usage" not in b.text(".sidebar nav") + b.text(".tabs")
     b.shot("usage-off")
     b.cli("billing", "update", "--enable")
-    b.goto("/")
+    b.goto("/space/capacity")
     b.press("Usage")
     b.expect("billing was enabled")
 

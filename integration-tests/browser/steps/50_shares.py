@@ -8,7 +8,7 @@ HOSTILE = '<img src=x onerror=alert(1)> "&?#.html'
 def run(b):
     b.cli("billing", "update", "--enable")
     b.goto("/shares")
-    b.expect("No share links")
+    b.expect("No links")
     b.shot("shares-empty")
     b.fill("[name=path]", "/missing")
     b.press("Create link")

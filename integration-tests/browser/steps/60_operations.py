@@ -77,6 +77,7 @@ def nodes(b):
     b.goto("/nodes")
     b.press("Add a node")
     b.expect("holdfastd --data-dir DIR --join ", "#command")
+    assert b.text("#command").endswith(" " + b.text("#token"))
     b.shot("nodes-token")
     b.press("Done")
     b.press("Manage")
@@ -105,6 +106,9 @@ def activity_and_space(b):
     b.expect("MiB in the last", ".stat:nth-child(2)")
     b.shot("activity")
 
+    b.goto("/space/capacity")
+    b.expect("The forecast needs a week")
+    b.shot("capacity")
     b.goto("/space")
     b.press("sized/")
     assert "large/" in b.text("tbody tr") and "3.00 MiB" in b.text("tbody tr"), "the largest entry is first"

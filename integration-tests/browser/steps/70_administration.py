@@ -42,6 +42,53 @@ def people(b):
         b.shot(f"users-{path.replace('/', '-')}")
 
 
+def import_users(b):
+    table = b.tmp / "staff.csv"
+    rows = 'Name;Full name;Groups\r\njo;"Müller; Jo";staff legal\r\n'
+    table.write_text(rows + "ann;Ann Lee;\r\n", encoding="utf-8-sig")
+    b.goto("/users")
+    b.press("Import from CSV")
+    b.upload("input[type=file]", table)
+    rejected(b, "Import users", 'Row 3: user "ann" already exists')
+    b.shot("users-import")
+    table.write_text(rows, encoding="cp1252")
+    b.upload("input[type=file]", table)
+    rejected(b, "Import users", "not in UTF-8")
+    table.write_text(rows, encoding="utf-8-sig")
+    b.upload("input[type=file]", table)
+    b.press("Import users")
+    b.expect("Müller; Jo", "main table")
+    b.cli("user", "update", "jo", "--full-name", "Jo Lee")
+    b.press("jo")
+    assert value(b, "full_name") == "Jo Lee"
+    fill(b, full_name="Jo Li")
+    b.press("Save full name")
+    fill(b, role="operator")
+    b.press("Change role")
+    b.shot("user")
+    assert {"full_name": "Jo Li", "role": "operator"}.items() <= b.json("user", "show", "jo").items()
+
+
+def folder(b):
+    b.goto("/files?path=/team")
+    b.press("New folder")
+    fill(b, name="a/b")
+    rejected(b, "Create folder", "name")
+    b.shot("folder")
+    fill(b, name="Büro")
+    b.press("Create folder")
+    b.press("Permissions")
+    b.expect("Group staff", "main")
+    fill(b, owner="nemo")
+    b.press("Change owner")
+    b.expect("nemo", "form .rejection")
+    fill(b, owner="jo", owning_group="legal")
+    b.press("Change owner")
+    b.goto("/files?path=/team")
+    b.expect("jo:legal", "main table")
+    b.cli("fs", "rm", "-r", "/team/Büro")
+
+
 def export(b):
     b.goto("/exports")
     fill(b, name="team", path="/team", clients="127.0.0.0/33", nfs=True)
@@ -117,13 +164,13 @@ def schedule(b):
     rejected(b, "Create schedule", "invalid schedule")
     fill(b, schedule="@yearly")
     b.press("Create schedule")
-    b.expect("hourly 24, daily 7", "#schedules")
+    b.expect("last 24, daily 7", "#schedules")
     b.shot("schedules")
     b.press("Edit")
     fill(b, keep_daily="9")
     b.shot("schedule-edit")
     b.press("Save schedule")
-    b.expect("hourly 24, daily 9", "#schedules")
+    b.expect("last 24, daily 9", "#schedules")
     b.cli("policy", "create", "team", "--site", "vault", "/team")
     b.cli("backup", "run", "team")
     b.goto("/")
@@ -195,7 +242,9 @@ def withdraw(b):
 
 def run(b):
     people(b)
+    import_users(b)
     export(b)
+    folder(b)
     quota(b, user(b))
     schedule(b)
     snapshot(b)

@@ -40,6 +40,8 @@ pub struct Catalog {
     pub histories: BTreeMap<String, AccountHistory>,
     /// Whether the format level allows `histories` to be written.
     pub keeps_history: bool,
+    /// Whether it allows full names. A node of release 0.3.0 would drop one with any change of the account.
+    pub keeps_full_names: bool,
     /// Empty until [`Self::recall`] is called.
     pub recalled: Recalled,
     pub next_uid: Option<Stored<NextUid>>,
@@ -67,6 +69,7 @@ impl Catalog {
                 .map(|stored| (stored.name, stored.value))
                 .collect(),
             keeps_history: view.has_feature(Feature::AccountHistory)?,
+            keeps_full_names: view.has_feature(Feature::FullNamesAndOwners)?,
             recalled: Recalled::default(),
             next_uid: view.record(NextUid::NAME)?,
             first_id: view.record::<FirstId>(FirstId::NAME)?.map_or(FirstId::DEFAULT.0, |first| first.value.0),

@@ -20,7 +20,7 @@ use super::blocking::is_admin_mount;
 use super::catalog::{Catalog, Who};
 use super::plan::invalid;
 use crate::users::{Creation, acting_admins, caller, new_user, password_owner, user_name};
-use crate::{AccountContext, passwords};
+use crate::{AccountContext, passwords, roles};
 
 /// The most attempts that `State::transact` makes to commit one change. Each has a request ID of its own, so a search
 /// for a request's audit record must try that many.
@@ -61,6 +61,39 @@ impl<'a> Editor<'a> {
         self.unless_repeated(result, &name, Action::CreateAccount).await?;
         // Mounts refuse the UID of a deleted account.
         if may_reuse_uid { self.spread_blocklist().await } else { self.settle().await }
+    }
+
+    /// Creates several accounts and the groups that they lack, unless the response lists a problem.
+    pub async fn import(
+        &self,
+        accounts: Vec<v1::CreateAccountRequest>,
+    ) -> Result<v1::ImportAccountsResponse, ClusterError> {
+        let catalog = self.read().await?;
+        let check = move || catalog.check_import(&accounts).map(|response| (response, accounts));
+        let (response, accounts) = runtime::blocking(check).await?;
+        if !response.problems.is_empty() {
+            return Ok(response);
+        }
+        for name in &response.new_groups {
+            let request = v1::CreateGroupRequest { name: name.clone(), ..Default::default() };
+            self.new_request().scope(Box::pin(self.commit(|catalog| catalog.group_creation(&request)))).await?;
+        }
+        for account in accounts {
+            let name = account.name.clone();
+            self.new_request().scope(Box::pin(self.try_create(account))).await.map_err(|error| {
+                let mut failure = Failure::from(error);
+                failure.message =
+                    format!("the import stopped at {name}, and the users before it exist: {}", failure.message);
+                failure
+            })?;
+        }
+        self.spread_blocklist().await?;
+        Ok(response)
+    }
+
+    /// Returns an ID for a further change of one request, which the state machine would otherwise take for a retry.
+    fn new_request(&self) -> RequestId {
+        RequestId::new(self.context.seed.u64(), 1)
     }
 
     async fn try_create(&self, mut request: v1::CreateAccountRequest) -> Result<(), ClusterError> {
@@ -108,17 +141,24 @@ impl<'a> Editor<'a> {
         Ok(Some(Creation::prepare(self.context, self.caller.clone(), user, now).await?))
     }
 
-    /// Changes the groups or the admin flag of an account, or resets its key for one-time codes.
+    /// Changes the full name, the groups, the admin flag or the role of an account, or resets its key for one-time codes.
     pub async fn update(&self, request: &v1::UpdateAccountRequest) -> Result<(), ClusterError> {
         let catalog = self.read().await?;
         if let Who::Domain(uid) = catalog.find(&request.name)?
             && !request.reset_code
+            && request.full_name.is_none()
+            && request.role.is_none()
         {
             self.commit(|catalog| catalog.domain_change(uid, request)).await?;
             return self.spread_blocklist().await;
         }
         let name = catalog.local(&request.name)?.name.as_str();
         catalog.change(name, request)?;
+        if let Some(number) = request.role {
+            let role =
+                (number != 0).then(|| UserRole::from_number("role", number)).transpose().map_err(Failure::from)?;
+            self.new_request().scope(Box::pin(self.set_role(name, role))).await?;
+        }
         let reset = match request.reset_code {
             true => Box::pin(self.context.reset_code(name)).await?,
             false => RecordUpdate::default(),
@@ -130,6 +170,33 @@ impl<'a> Editor<'a> {
         })
         .await?;
         self.spread_blocklist().await
+    }
+
+    /// Replaces or removes the role of an account. A console password and its key for one-time codes are kept.
+    async fn set_role(&self, name: &str, role: Option<UserRole>) -> Result<(), ClusterError> {
+        let (key, caller, now) = (name.to_owned(), self.caller.clone(), self.context.now());
+        let read = move |view: View| -> Result<_, ClusterError> {
+            let account = Account::read(&view, &key)?;
+            let successor = role.map(|role| roles::successor(&view, &caller, &account, role, now)).transpose()?;
+            Ok((account, successor))
+        };
+        let (account, successor) = self.context.state.read(read).await?;
+        let current = account.active_role(now).map(|user| user.value.role);
+        if current == role {
+            return Ok(());
+        }
+        roles::check(&self.caller, &account, current, role)?;
+        let mut update = roles::replacement(&account, successor.as_ref());
+        if let Some((user, login)) = successor.as_ref().zip(account.login.clone()).filter(|_| current.is_some()) {
+            update.writes.extend(Box::pin(self.context.carry_over(user, login)).await?.writes);
+        }
+        let version = |role: Option<&Stored<User>>| role.map(|user| (user.value.generation, user.value.revoked));
+        self.commit(|catalog| match version(catalog.role(name)) == version(account.role.as_ref()) {
+            true => Ok(update.clone()),
+            false => Err(StateError::Contended.into()),
+        })
+        .await?;
+        close_sessions_without_owner(&self.context.state, now).await
     }
 
     /// Deletes an account and revokes its certificates. Warns of the users that it has certified, which stay valid.
@@ -176,7 +243,7 @@ impl<'a> Editor<'a> {
         let editor = Self { caller: Caller::Anonymous, revoked: Some(admin.to_owned()), ..self };
         if cascade {
             let commit = Box::pin(editor.commit(|catalog| Ok(catalog.cascade(admin, spared.as_deref()))));
-            RequestId::new(editor.context.seed.u64(), 1).scope(commit).await?;
+            editor.new_request().scope(commit).await?;
             editor.enforce_blocks().await?;
         }
         let catalog = editor.read().await?;

@@ -45,8 +45,12 @@ impl Accounts for AccountsService {
         self.describe_account(name).await
     }
 
-    async fn import_accounts(&self, _: Request<v1::ImportAccountsRequest>) -> RpcResult<v1::ImportAccountsResponse> {
-        Err(tonic::Status::unimplemented("ImportAccounts"))
+    async fn import_accounts(
+        &self,
+        request: Request<v1::ImportAccountsRequest>,
+    ) -> RpcResult<v1::ImportAccountsResponse> {
+        let editor = Editor::new(self.0.context()?, &request)?;
+        Ok(Response::new(Box::pin(editor.import(request.into_inner().accounts)).await?))
     }
 
     async fn update_account(&self, request: Request<v1::UpdateAccountRequest>) -> RpcResult<v1::UserAccount> {

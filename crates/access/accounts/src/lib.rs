@@ -13,6 +13,7 @@
 //! | `account`, `catalog` | one account, and all the records that changes are based on |
 //! | `ids`, `plan` | the choice of IDs, and the writes of each change; both are pure |
 //! | `blocking` | the changes of the blocklist, and what a block leaves open; pure too |
+//! | `roles` | the change of a role |
 //! | `history` | which admins have given access to an account, and what the revocation of one ends |
 //! | `access` | the list of every way in that a user has |
 //! | `editor` | distributes secrets, commits, and waits for the effect |
@@ -31,6 +32,7 @@ mod ids;
 mod listing;
 mod passwords;
 mod plan;
+mod roles;
 mod users;
 
 pub use self::context::AccountContext;

@@ -4,16 +4,20 @@
 //! An *identity* is the record with an account's UID and groups. A client is *pinned* to an account if its certificate
 //! makes all its requests run as that account's UID.
 
+use std::collections::BTreeSet;
+
 use cluster::ClusterError;
 use types::{
     ADMINISTRATORS_GID, AUTHENTICATED_GID, Action, BUILT_IN_GROUPS, Condition, Credentials, DOMAIN_IDS, DomainMember,
     ErrorKind, FormerId, LocalGroup, LocalUser, RecordUpdate, SYSTEM_GID, Stored, USERS_GID, User,
 };
+use wire::v1::import_accounts_response::Problem;
 use wire::{ErrorCode, Failure, invalid_setting, v1};
 
 use super::account::check_spelling;
 use super::catalog::{Catalog, unknown};
 use super::ids::{Allocation, Wish};
+use crate::passwords::check_rules;
 use crate::users::revocation;
 
 /// The most local users. Each one's password is a file in every node's keystore, and a line that Samba searches at
@@ -26,6 +30,8 @@ const GROUPS_MAX: usize = 1000;
 const MEMBERSHIPS_MAX: usize = Credentials::GROUPS_MAX - 3;
 /// The longest name of a group, in bytes, as in `groupadd(8)`.
 const GROUP_NAME_LENGTH_MAX: usize = 32;
+/// The longest full name, in characters, as for `displayName` in Active Directory.
+const FULL_NAME_LENGTH_MAX: usize = 256;
 /// The most members that an error lists.
 const QUOTED_MEMBERS_MAX: usize = 10;
 
@@ -55,12 +61,9 @@ impl Catalog {
         if primary == ADMINISTRATORS_GID {
             return Err(invalid("administrators cannot be a primary group: use --file-admin"));
         }
-        let mut user = LocalUser {
-            run_as: Credentials::new(id, primary),
-            is_admin: request.file_admin,
-            secret,
-            full_name: String::new(),
-        };
+        let full_name = self.full_name(&request.full_name)?;
+        let mut user =
+            LocalUser { run_as: Credentials::new(id, primary), is_admin: request.file_admin, secret, full_name };
         self.join(&mut user, &request.groups)?;
         let role = if request.role == 0 { String::new() } else { format!(", role {}", request.role().name()) };
         let former = self.directory.user_name(id).map(|former| format!(", formerly {former}")).unwrap_or_default();
@@ -69,15 +72,75 @@ impl Catalog {
         Ok(update.put(name, &user, Condition::Absent).audited(Action::CreateAccount, event))
     }
 
-    /// Plans a change of the memberships and rights of the local account `name`.
+    /// Checks a full name, and returns it without the spaces around it.
+    fn full_name(&self, text: &str) -> Result<String, ClusterError> {
+        if text.chars().count() > FULL_NAME_LENGTH_MAX || text.contains(char::is_control) {
+            return Err(invalid(format!("a full name is one line of at most {FULL_NAME_LENGTH_MAX} characters")));
+        }
+        if !text.is_empty() && !self.keeps_full_names {
+            let message =
+                "full names need format level 3: upgrade every node, and run `holdfast cluster upgrade --to 3`";
+            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, message).into());
+        }
+        Ok(text.trim().to_owned())
+    }
+
+    /// Checks that all of `accounts` can be created, once the groups that the response names have been.
+    pub fn check_import(
+        &self,
+        accounts: &[v1::CreateAccountRequest],
+    ) -> Result<v1::ImportAccountsResponse, ClusterError> {
+        let groups = accounts.iter().flat_map(|account| &account.groups);
+        let new_groups: BTreeSet<_> = groups.filter(|group| self.directory.gid(group).is_none()).cloned().collect();
+        if self.identities().count() + accounts.len() > USERS_MAX || self.groups.len() + new_groups.len() > GROUPS_MAX {
+            return Err(invalid(format!(
+                "a cluster has at most {USERS_MAX} local users and {GROUPS_MAX} local groups: import fewer, or join a domain"
+            )));
+        }
+        let mut names = BTreeSet::new();
+        let mut problems = Vec::new();
+        for (index, account) in (0..).zip(accounts) {
+            let checked = match names.insert(&account.name) {
+                true => self.check_imported(account.clone(), &new_groups),
+                false => Err(invalid(format!("user {:?} is listed twice", account.name))),
+            };
+            problems.extend(checked.err().map(|error| Problem { index, message: Failure::from(error).message }));
+        }
+        let new_groups = new_groups.into_iter().filter(|_| problems.is_empty()).collect();
+        Ok(v1::ImportAccountsResponse { problems, new_groups })
+    }
+
+    fn check_imported(
+        &self,
+        mut account: v1::CreateAccountRequest,
+        new_groups: &BTreeSet<String>,
+    ) -> Result<(), ClusterError> {
+        if account.uid.is_some() || account.role() == v1::UserRole::Client {
+            return Err(invalid("an import can neither choose a UID nor create a client: use `holdfast user create`"));
+        }
+        if account.groups.len() > MEMBERSHIPS_MAX {
+            return Err(invalid(format!("a user can be in at most {MEMBERSHIPS_MAX} groups")));
+        }
+        for name in account.groups.extract_if(.., |group| new_groups.contains(group)) {
+            self.group_creation(&v1::CreateGroupRequest { name, ..Default::default() })?;
+        }
+        self.creation(&account, None)?;
+        Ok(account.password.map_or(Ok(()), |password| check_rules(&account.name, &password))?)
+    }
+
+    /// Plans a change of the full name, memberships and rights of the local account `name`.
     pub fn change(&self, name: &str, request: &v1::UpdateAccountRequest) -> Result<RecordUpdate, ClusterError> {
         let reset = if request.reset_code { ", one-time code reset" } else { "" };
-        if request.add_groups.is_empty() && request.remove_groups.is_empty() && request.file_admin.is_none() {
+        let keeps_groups = request.add_groups.is_empty() && request.remove_groups.is_empty();
+        if keeps_groups && request.file_admin.is_none() && request.full_name.is_none() {
             return Ok(RecordUpdate::default().audited(Action::UpdateAccount, format!("{name}{reset}")));
         }
         let stored = self.identity(name)?;
         let mut user = stored.value.clone();
         user.is_admin = request.file_admin.unwrap_or(user.is_admin);
+        if let Some(full_name) = &request.full_name {
+            user.full_name = self.full_name(full_name)?;
+        }
         self.leave(&mut user, &request.remove_groups)?;
         self.join(&mut user, &request.add_groups)?;
         let update = self.note_change(self.repin(&stored.value.run_as, &user.run_as), user.run_as.uid, request)?;

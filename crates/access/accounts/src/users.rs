@@ -272,7 +272,7 @@ pub(super) fn acting_admins(view: &View, caller: &Caller, now: Timestamp) -> Res
 
 /// Adds `caller` and its own certifiers to the certifiers of `user`, for whom it obtains a certificate or sets a
 /// password.
-fn add_certifier(view: &View, caller: &Caller, user: &mut User, now: Timestamp) -> Result<(), ClusterError> {
+pub(super) fn add_certifier(view: &View, caller: &Caller, user: &mut User, now: Timestamp) -> Result<(), ClusterError> {
     let Caller::User { name, generation, .. } = caller else { return Ok(()) };
     check_end(view, caller, user)?;
     user.certified_by.extend(certifiers(view, name, *generation, now)?);

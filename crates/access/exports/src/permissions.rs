@@ -7,11 +7,12 @@ use cluster::ClusterError;
 use namespace::View;
 use service::{Provider, principal};
 use tonic::{Request, Response};
+use types::encoding::Feature;
 use types::{Directory, Export, Grant, Trustee};
 use wire::v1::permissions_server::Permissions;
 use wire::{RpcResult, invalid_setting, v1};
 
-use crate::acl::{self, Acls, Audience, Edit, EditTree, Walk, report};
+use crate::acl::{self, Acls, Audience, Edit, EditTree, NewOwner, Walk, report};
 use crate::{ExportContext, lists};
 
 /// The most restricted files that warnings name.
@@ -98,7 +99,8 @@ impl Plan {
             root,
             path: client::printable(&request.path),
             edit: edit.clone(),
-            usual: (!request.force).then(|| vec![Audience::new(&current.grants()), Audience::new(&after)]),
+            usual: (!request.force && edit.owner.is_none())
+                .then(|| vec![Audience::new(&current.grants()), Audience::new(&after)]),
             skips_exports: false,
             repeats_root: false,
         });
@@ -116,7 +118,7 @@ impl Plan {
         let owner = Trustee::User(current.file.uid);
         if edit.is_exclusive && current.granted(&after, owner, directory) == types::Permissions::NONE {
             warnings.push(format!(
-                "{} owns it, so keeps access and can open it again: change the owner with `chown` on an admin's mount",
+                "{} owns it, so keeps access and can open it again: change the owner in the console, or with `chown` on an admin's mount",
                 directory.describe(owner)
             ));
         }
@@ -128,7 +130,18 @@ impl Plan {
 }
 
 fn parse_edit(view: &View, directory: &Directory, request: &v1::SetAclRequest) -> Result<Edit, ClusterError> {
-    let edit = Edit::parse(directory, &request.set, &request.remove)?;
+    let mut edit = Edit::parse(directory, &request.set, &request.remove)?;
+    if request.owner.is_some() || request.owning_group.is_some() {
+        if !edit.is_empty() || !request.only.is_empty() {
+            return Err(invalid_setting("change the owner and the entries in separate requests").into());
+        }
+        if request.recursive {
+            control::require_feature(view, Feature::FullNamesAndOwners, "changing the owner of a whole tree")?;
+        }
+        let uid = request.owner.as_ref().map(|name| directory.require_uid(name)).transpose()?;
+        let gid = request.owning_group.as_ref().map(|name| directory.require_gid(name)).transpose()?;
+        edit.owner = Some(NewOwner { uid, gid });
+    }
     match (edit.is_empty(), request.only.is_empty()) {
         (true, true) => Err(invalid_setting("name an entry to set or to remove").into()),
         (false, false) => Err(invalid_setting("`only` replaces all entries, so it excludes `set` and `remove`").into()),

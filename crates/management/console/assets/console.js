@@ -1,18 +1,39 @@
-// Live refresh, previews and confirmations. Pages work without this script, except that they do not update.
+// Live refresh, local time, previews and confirmations. Pages work without this script, but do not update, and show UTC.
 "use strict";
 
 const REFRESH_MILLISECONDS = 3000;
 // Longer than the server takes to give up on a page.
 const TIMEOUT_MILLISECONDS = 30000;
 const PREVIEW_DELAY_MILLISECONDS = 250;
+const ZONE_NAMES = new Intl.DateTimeFormat(undefined, { timeZoneName: "short" });
 
 function request(url, options) {
   const headers = { "x-holdfast-refresh": "1" };
   return fetch(url, { ...options, headers, signal: AbortSignal.timeout(TIMEOUT_MILLISECONDS) });
 }
 
+// Formats a time like the server, such as `2027-01-05 11:41:07 CET`, but in the browser's time zone.
+function localTime(date) {
+  const shifted = new Date(date - date.getTimezoneOffset() * 60000).toISOString();
+  const zone = ZONE_NAMES.formatToParts(date).find((part) => part.type === "timeZoneName").value;
+  return `${shifted.replace("T", " ").slice(0, -5)} ${zone}`;
+}
+
+// Converts the times of a page, and gives each cell its column's heading, which a phone shows beside it.
+function adapt(page) {
+  for (const time of page.querySelectorAll("time[data-seconds]")) {
+    const date = new Date(time.dataset.seconds * 1000);
+    // A file's time can lie outside the calendar.
+    if (Math.abs(date.getFullYear()) < 9999) time[time.title ? "title" : "textContent"] = localTime(date);
+  }
+  for (const cell of page.querySelectorAll(".table tbody td")) {
+    cell.dataset.label = cell.closest("table").tHead?.rows[0].cells[cell.cellIndex]?.textContent ?? "";
+  }
+  return page;
+}
+
 async function parse(response) {
-  return new DOMParser().parseFromString(await response.text(), "text/html");
+  return adapt(new DOMParser().parseFromString(await response.text(), "text/html"));
 }
 
 // Replaces each [data-live] element with its current version, or the whole content if the page is now a different one,
@@ -88,6 +109,15 @@ document.addEventListener("submit", (event) => {
   const question = event.target.dataset.confirm;
   if (question && !confirm(question)) event.preventDefault();
 });
+document.addEventListener("click", ({ target }) => {
+  if (!target.dataset.copy) return;
+  const source = document.getElementById(target.dataset.copy);
+  getSelection().selectAllChildren(source);
+  navigator.clipboard?.writeText(source.textContent).then(() => (target.textContent = "Copied"), () => {});
+});
+// The server draws charts and proposes schedules in this zone.
+document.cookie = `holdfast_zone=${ZONE_NAMES.resolvedOptions().timeZone}; Path=/; Max-Age=31536000; SameSite=Lax`;
+adapt(document);
 document.querySelectorAll("form[data-preview]").forEach(watch);
 document.querySelectorAll("input[data-picker]").forEach(pick);
 revealCurrentLink();

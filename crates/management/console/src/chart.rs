@@ -5,6 +5,7 @@
 
 use std::error::Error;
 
+use jiff::tz::TimeZone;
 use maud::{Markup, PreEscaped, html};
 use plotters::prelude::{
     BindKeyPoints as _, ChartBuilder, Color as _, IntoDrawingArea as _, IntoFont as _, LineSeries, RGBColor, SVGBackend,
@@ -56,14 +57,14 @@ pub struct Series {
     pub points: Vec<(i64, f64)>,
 }
 
-/// Returns a chart as a figure with a caption and a legend. Its time axis is in UTC, and its value axis starts at zero.
+/// Returns a chart as a figure with a caption and a legend. Its time axis is in `zone`, and its value axis starts at zero.
 /// Only as many series are drawn as there are colors.
-pub fn render(title: &str, unit: Unit, series: &[Series]) -> Markup {
+pub fn render(title: &str, unit: Unit, series: &[Series], zone: &TimeZone) -> Markup {
     let omitted = series.len().saturating_sub(COLORS.len());
     html! {
         figure.chart.card {
             figcaption { (title) }
-            @match draw(unit, series) {
+            @match draw(unit, series, zone) {
                 Ok(Some(svg)) => {
                     div role="img" aria-label=(title) { (PreEscaped(svg)) }
                     ul.legend {
@@ -71,7 +72,7 @@ pub fn render(title: &str, unit: Unit, series: &[Series]) -> Markup {
                             li { (swatch(color)) (ui::name(series.name.as_bytes())) }
                         }
                         @if omitted > 0 { li.muted { (omitted) " more not shown" } }
-                        li.muted.zone { "UTC" }
+                        li.muted.zone { (zone.iana_name().unwrap_or("UTC")) }
                     }
                 },
                 Ok(None) => { p.muted { "No data yet." } },
@@ -82,11 +83,11 @@ pub fn render(title: &str, unit: Unit, series: &[Series]) -> Markup {
 }
 
 /// Returns the SVG, or `None` if there are no points.
-fn draw(unit: Unit, series: &[Series]) -> Result<Option<String>, Box<dyn Error>> {
+fn draw(unit: Unit, series: &[Series], zone: &TimeZone) -> Result<Option<String>, Box<dyn Error>> {
     let points = || series.iter().take(COLORS.len()).flat_map(|series| series.points.iter().copied());
     let times = || points().map(|(time, _)| time);
     let Some((first, last)) = times().min().zip(times().max()) else { return Ok(None) };
-    let time = TimeAxis::covering(first, last);
+    let time = TimeAxis::covering(first, last, zone);
     let value = ValueAxis::covering(unit, points().map(|(_, value)| value).fold(0.0, f64::max));
     let time_label = |at: &i64| time.label(*at);
     let value_label = |at: &i64| value.label(*at);
@@ -122,28 +123,33 @@ fn swatch(RGBColor(red, green, blue): RGBColor) -> Markup {
     html! { svg viewBox="0 0 2 2" aria-hidden="true" { circle cx="1" cy="1" r="1" fill=(fill) {} } }
 }
 
-/// A range of Unix seconds, with a tick at each multiple of `step`.
+/// A range of Unix seconds, with a tick at each multiple of `step` in local time.
 struct TimeAxis {
     start: i64,
     end: i64,
     step: i64,
+    /// The seconds by which local time is ahead of UTC at the end of the range.
+    offset: i64,
 }
 
 impl TimeAxis {
-    fn covering(first: i64, last: i64) -> Self {
+    fn covering(first: i64, last: i64, zone: &TimeZone) -> Self {
         let margin = ((last - first) / 40).max(1);
         let start = first - margin;
         let end = last + margin;
         let least = (end - start) / TIME_INTERVALS_MAX + 1;
         let step = TIME_STEPS.into_iter().find(|step| *step >= least).unwrap_or((least / DAY + 1) * DAY);
-        Self { start, end, step }
+        let offset = zone.to_offset(schedule::utc(Timestamp { seconds: last, nanoseconds: 0 })).seconds().into();
+        Self { start, end, step, offset }
     }
 
     fn ticks(&self) -> Vec<i64> {
-        (self.start.div_euclid(self.step) + 1..=self.end.div_euclid(self.step)).map(|index| index * self.step).collect()
+        let index = |seconds: i64| (seconds + self.offset).div_euclid(self.step);
+        (index(self.start) + 1..=index(self.end)).map(|index| index * self.step - self.offset).collect()
     }
 
     fn label(&self, seconds: i64) -> String {
+        let seconds = seconds + self.offset;
         let format = match self.step {
             ..60 => "%T",
             60..DAY if seconds % DAY != 0 => "%R",
@@ -210,18 +216,19 @@ mod tests {
         assert_eq!(values(Unit::Seconds, 80.0), "0 min, 0.5 min, 1.0 min, 1.5 min");
         assert_eq!(values(Unit::BytesPerSecond, 0.0), "0 B/s, 0.5 B/s, 1.0 B/s");
         assert_eq!(values(Unit::PerSecond, 0.14), "0 /s, 0.05 /s, 0.10 /s, 0.15 /s");
-        let times = |first, last| {
-            let axis = TimeAxis::covering(first, last);
+        let times = |first, last, zone| {
+            let axis = TimeAxis::covering(first, last, &TimeZone::get(zone).unwrap());
             axis.ticks().into_iter().map(|tick| axis.label(tick)).collect::<Vec<_>>().join(", ")
         };
-        assert_eq!(times(DAY - 3600, DAY + 3600), "23:00, Jan 2, 01:00");
-        assert_eq!(times(61, 61), "00:01:01, 00:01:02");
+        assert_eq!(times(DAY - 3600, DAY + 3600, "UTC"), "23:00, Jan 2, 01:00");
+        assert_eq!(times(DAY - 3600, DAY + 3600, "Asia/Kolkata"), "05:00, 06:00");
+        assert_eq!(times(61, 61, "UTC"), "00:01:01, 00:01:02");
     }
 
     #[test]
     fn names_are_escaped() {
         let series = [Series { name: "<script>".to_owned(), points: vec![(5, 0.0)] }];
-        let chart = render("<b>", Unit::Bytes, &series).into_string();
+        let chart = render("<b>", Unit::Bytes, &series, &TimeZone::UTC).into_string();
         assert!(chart.contains("<circle") && chart.contains("&lt;script&gt;") && !chart.contains("<b>"), "{chart}");
     }
 }

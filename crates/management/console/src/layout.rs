@@ -5,9 +5,8 @@ use axum::Router;
 use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
 
-use crate::pages::{Entry, NAVIGATION};
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageError};
+use crate::{App, Page, PageError, navigation};
 
 const STYLESHEET_PATH: &str = "/assets/console.css";
 const SCRIPT_PATH: &str = "/assets/console.js";
@@ -22,9 +21,10 @@ pub fn assets() -> Router<App> {
 pub fn page(page: &Page, title: &str, actions: &Markup, notice: Option<&str>, body: &Markup) -> Response {
     let shell = html! {
         div.shell {
-            aside.sidebar { div { (brand()) (navigation(page)) (account(page)) } }
+            aside.sidebar { div { (brand()) (navigation::menu(page)) (account(page)) } }
             div.content {
                 div #stale hidden { (ui::alert(Tone::Bad, "The node does not respond. This page is out of date.")) }
+                (navigation::tabs(page))
                 main {
                     header { h1 { (title) } div.actions { (actions) } }
                     @if let Some(notice) = notice { (ui::alert(Tone::Good, ui::message(notice))) }
@@ -58,22 +58,6 @@ fn brand() -> Markup {
     html! { a.brand href="/" { img src="/assets/icon.svg" alt="" width="26" height="26"; "Holdfast" } }
 }
 
-fn navigation(page: &Page) -> Markup {
-    let section = page.uri.path().split('/').nth(1);
-    let link = |entry: &Entry| {
-        let current = (entry.path.strip_prefix('/') == section).then_some("page");
-        html! { a href=(entry.path) aria-current=[current] { (ui::icon(entry.icon)) (entry.label) } }
-    };
-    html! {
-        nav aria-label="Console" {
-            @for (heading, entries) in NAVIGATION {
-                p { (heading) }
-                @for entry in entries.iter().filter(|entry| entry.is_offered(page)) { (link(entry)) }
-            }
-        }
-    }
-}
-
 fn account(page: &Page) -> Markup {
     let name = match page.caller() {
         Caller::User { name, .. } => name.clone(),
@@ -85,6 +69,7 @@ fn account(page: &Page) -> Markup {
         div.account {
             p { a href="/account" { strong { (name) } } br; span.muted { (page.role().name()) " on " (page.app.environment.node) } }
             (page.form("/logout", html! { button.small { "Sign out" } }))
+            p.release.muted { "Holdfast " (env!("CARGO_PKG_VERSION")) }
         }
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! - `service` starts the listener and issues links; `sessions` holds them.
 //! - `guard` checks every request: host, session, origin and CSRF token.
-//! - `pages` has a module for each entry of the navigation. A handler receives a [`Page`] and builds on [`ui`].
+//! - `pages` has a module for each tab of the `navigation`. A handler receives a [`Page`] and builds on [`ui`].
 
 mod app;
 mod chart;
@@ -16,6 +16,7 @@ mod form;
 mod guard;
 mod layout;
 mod login;
+mod navigation;
 mod page;
 mod pages;
 mod prompts;

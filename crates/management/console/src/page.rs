@@ -9,6 +9,8 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use client::Client;
+use headers::{Cookie, HeaderMapExt as _};
+use jiff::tz::TimeZone;
 use maud::{Markup, Render, html};
 use parking_lot::Mutex;
 use runtime::Clock;
@@ -22,6 +24,8 @@ use crate::{App, PageError, guard, layout};
 pub const CSRF_FIELD: &str = "csrf";
 /// Marks the requests that `console.js` makes in the background.
 const REFRESH_HEADER: &str = "x-holdfast-refresh";
+/// `console.js` sets it to the IANA name of the browser's time zone.
+const ZONE_COOKIE: &str = "holdfast_zone";
 const NEEDS_HTTPS: &str =
     "Passwords and keys are accepted only over HTTPS, or at a loopback address such as localhost.";
 /// Outlasts a leader election, but not the deadline of a page.
@@ -35,6 +39,7 @@ pub struct Page {
     pub(crate) uri: Uri,
     is_refresh: bool,
     is_confidential: bool,
+    zone: TimeZone,
     /// The warnings of the cluster's responses so far, which the CLI would print, as sentences to append to a notice.
     warnings: Arc<Mutex<String>>,
 }
@@ -43,7 +48,9 @@ impl Page {
     pub(crate) fn new(app: App, session: Arc<Login>, request: &Request) -> Self {
         let is_refresh = request.headers().contains_key(REFRESH_HEADER);
         let is_confidential = guard::is_confidential(&app, request.headers());
-        Self { app, session, uri: request.uri().clone(), is_refresh, is_confidential, warnings: Arc::default() }
+        let cookies = request.headers().typed_get::<Cookie>();
+        let zone = cookies.and_then(|cookies| TimeZone::get(cookies.get(ZONE_COOKIE)?).ok()).unwrap_or(TimeZone::UTC);
+        Self { app, session, uri: request.uri().clone(), is_refresh, is_confidential, zone, warnings: Arc::default() }
     }
 
     /// Fails unless the request may carry a password or a key.
@@ -117,6 +124,21 @@ impl Page {
         self.clock().wall().seconds
     }
 
+    /// Returns the browser's time zone, or UTC if that is unknown.
+    pub const fn zone(&self) -> &TimeZone {
+        &self.zone
+    }
+
+    /// Returns the name of [`Self::zone`] for a new schedule, or `None` for UTC.
+    pub fn zone_name(&self) -> Option<&str> {
+        self.zone.iana_name().filter(|name| *name != "UTC")
+    }
+
+    /// Returns whether only the page's [live](crate::ui::live) regions will be used.
+    pub(crate) const fn is_refresh(&self) -> bool {
+        self.is_refresh
+    }
+
     /// Returns the bytes of a query parameter, which need not be UTF-8.
     pub fn query(&self, key: &str) -> Option<Vec<u8>> {
         web::name::query(self.uri.query()?, key)
@@ -144,17 +166,6 @@ impl Page {
         let notice = notice.to_string() + self.warnings.lock().as_str();
         *self.session.notice.lock() = Some(notice).filter(|notice| !notice.is_empty());
         Redirect::to(location).into_response()
-    }
-
-    /// Returns the tabs that the user may open. Each is given as its label, its path and the method that it needs.
-    pub fn tabs(&self, tabs: &[(&str, &str, &str)], current_path: &str) -> Markup {
-        html! {
-            nav.tabs {
-                @for (label, path, _) in tabs.iter().filter(|(.., method)| self.may(method)) {
-                    a href=(path) aria-current=[(*path == current_path).then_some("page")] { (label) }
-                }
-            }
-        }
     }
 
     /// Returns a form that reloads the page with the query parameter `key`.

@@ -124,21 +124,28 @@ pub fn progress(done: u64, total: u64) -> Markup {
     html! { progress value=(done.min(total)) max=(total.max(1)) {} }
 }
 
-/// A time in UTC, given in seconds since the Unix epoch.
+/// A time, given in seconds since the Unix epoch. `console.js` converts it from UTC to the browser's time zone.
 pub fn time(seconds: i64) -> Markup {
-    html! { time { (format::time(seconds)) } }
+    html! { time data-seconds=(seconds) { (format::time(seconds)) } }
 }
 
 /// A time relative to `now`, with the exact time as its tooltip. Both are seconds since the Unix epoch.
 pub fn ago(now: i64, seconds: i64) -> Markup {
     let distance = now.abs_diff(seconds);
     let rounded = format::duration(if distance < 60 { distance } else { distance / 60 * 60 });
-    html! { time title=(format::time(seconds)) { @if seconds > now { "in " (rounded) } @else { (rounded) " ago" } } }
+    let text = if seconds > now { format!("in {rounded}") } else { format!("{rounded} ago") };
+    html! { time data-seconds=(seconds) title=(format::time(seconds)) { (text) } }
 }
 
 /// Like [`ago`], for a time in a response. Shows `absent` if there is none.
 pub fn ago_or(now: i64, time: Option<wire::v1::Timestamp>, absent: &str) -> Markup {
     time.map_or_else(|| html! { span.muted { (absent) } }, |time| ago(now, time.seconds))
+}
+
+/// When a schedule runs, in words, with its expression as the tooltip.
+pub fn schedule(spec: &types::ScheduleSpec) -> Markup {
+    let words = policy::schedule::Calendar::of(spec).ok().flatten().map(|calendar| calendar.describe());
+    html! { span title=[&spec.expression] { (words.as_ref().or(spec.expression.as_ref()).map_or("On demand", String::as_str)) } }
 }
 
 /// A file name or path, which cannot affect the text around it.

@@ -4,7 +4,6 @@
 //! them without the node, and is not confined. Host names are checked whenever they are resolved, by [`runtime::net::resolve`].
 
 use std::net::IpAddr;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use auth::Caller;
@@ -124,18 +123,6 @@ fn confined(what: &str) -> Failure {
         "a remote admin may not {what} in the nodes' configuration, or run the command on a node with --socket"
     );
     Failure::new(ErrorKind::Denied, ErrorCode::Confined, message)
-}
-
-/// Returns whether this node offers `dir` as a disk: the machine's administrator has mounted a file system there, and has given
-/// it to the user who runs the node. The system's own mounts do not count, even if that user is root. Blocks.
-pub fn is_offered_mount_point(dir: &Path) -> bool {
-    let is_system = ["/dev", "/proc", "/run", "/sys"].iter().any(|system| dir.starts_with(system))
-        || ["/tmp", "/var/tmp"].map(Path::new).contains(&dir);
-    if is_system || !dir.canonicalize().is_ok_and(|resolved| resolved == dir) {
-        return false;
-    }
-    let (Ok(own), Some(Ok(parent))) = (dir.metadata(), dir.parent().map(Path::metadata)) else { return false };
-    own.dev() != parent.dev() && own.uid() == rustix::process::geteuid().as_raw()
 }
 
 #[cfg(test)]

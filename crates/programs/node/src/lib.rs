@@ -6,12 +6,14 @@
 //! | module | responsibility |
 //! | --- | --- |
 //! | `confinement` | which local paths and hosts a remote administrator may make the node access |
+//! | `unused_disks` | which mounted file systems such an administrator may make volumes |
 //! | `config` | the configuration file, and the options that override it |
 //! | `error`, `cli` | the errors of the lifecycle; the command line and exit codes |
 //! | `backups`, `imports` | the adapters for the `backup` and `import` crates |
 //! | `quota_alerts`, `alerts` | collecting the alerts of all crates, and exporting them |
 //! | `daemon` | the state that handlers share: the process, and the member once it has joined a cluster |
 //! | `metadata_scrub`, `scrub` | finding damaged metadata while the node runs; the job that scrubs a pool |
+//! | `capacity` | the daily samples of the usable space |
 //! | `rotation` | the job that replaces the CA |
 //! | `lost_files` | listing the files with lost blocks, and the backups that have them |
 //! | `diagnosis` | measuring and grading a node |
@@ -30,6 +32,7 @@
 mod alert_causes;
 mod alerts;
 mod backups;
+mod capacity;
 mod cli;
 mod config;
 mod confinement;
@@ -47,6 +50,7 @@ mod rotation;
 mod rpc;
 mod scrub;
 mod sign_in;
+mod unused_disks;
 
 use std::ffi::OsString;
 use std::path::Path;

@@ -88,6 +88,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("address host", Recovery::Dropped),
     ("authority", Recovery::Dropped),
     ("balance", Recovery::Dropped),
+    ("capacity history", Recovery::Dropped),
     ("closed session", Recovery::Dropped),
     ("cluster role", Recovery::Dropped),
     ("console password", Recovery::Dropped),

@@ -4,6 +4,7 @@
 //! [`PolicyPatch`], and a label in the console's form. Flags, `apply` files, `policy show` and field masks follow.
 
 mod backup;
+pub mod defaults;
 pub mod exclude;
 mod export;
 mod patch;

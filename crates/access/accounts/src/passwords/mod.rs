@@ -99,6 +99,14 @@ impl AccountContext {
         Ok(NewLogin::distribute(self, &user, Some(&login), &secret, 0).await?.update)
     }
 
+    /// Returns the writes that give the password of `login` to the next generation of its user. The secret gets a new ID,
+    /// which ends the sessions that have the former role.
+    pub(crate) async fn carry_over(&self, user: &User, login: Stored<Login>) -> Result<RecordUpdate, Failure> {
+        let secrets = Arc::clone(&self.secrets);
+        let secret = blocking(move || LoginSecret::read(&*secrets, &login.value)).await?;
+        Ok(NewLogin::distribute(self, user, Some(&login), &secret, login.value.last_step).await?.update)
+    }
+
     /// Lets a user with a role replace their console password, and their SMB password if that is the same.
     ///
     /// # Errors

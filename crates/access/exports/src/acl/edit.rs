@@ -28,6 +28,16 @@ pub struct Edit {
     /// Whether all other entries are removed after all, except the owner's.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub is_exclusive: bool,
+    /// If set, the edit changes only this, and no entry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<NewOwner>,
+}
+
+/// The IDs to which a file is given. One that is `None` stays as it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewOwner {
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,7 +70,7 @@ impl Edit {
         Ok(Self {
             set: set.iter().map(|entry| Setting::parse(directory, entry)).collect::<Result<_, _>>()?,
             remove: remove.iter().map(|who| directory.trustee(who)).collect::<Result<_, _>>()?,
-            is_exclusive: false,
+            ..Self::default()
         })
     }
 
@@ -71,12 +81,12 @@ impl Edit {
         Self {
             set: changed.map(|grant| Setting { grant: *grant, is_exact: false }).collect(),
             remove: before.iter().map(|grant| grant.trustee).filter(is_gone).collect(),
-            is_exclusive: false,
+            ..Self::default()
         }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.set.is_empty() && self.remove.is_empty()
+        self.set.is_empty() && self.remove.is_empty() && self.owner.is_none()
     }
 
     /// Returns the entries that the edit sets on a directory.
@@ -107,7 +117,9 @@ impl Edit {
         });
         let removed = self.remove.iter().map(|trustee| format!("-{}", directory.describe(*trustee)));
         let only = self.is_exclusive.then(|| "only".to_owned());
-        only.into_iter().chain(set).chain(removed).collect::<Vec<_>>().join(" ")
+        let ids = self.owner.into_iter().flat_map(|new| [new.uid.map(Trustee::User), new.gid.map(Trustee::Group)]);
+        let owners = ids.flatten().map(|trustee| format!("owner={}", directory.describe(trustee)));
+        only.into_iter().chain(owners).chain(set).chain(removed).collect::<Vec<_>>().join(" ")
     }
 
     /// Returns whether the edit removes a trustee's present entry.
@@ -198,7 +210,19 @@ impl Acls {
     /// Returns the changes that apply an edit to the file's access ACL and mode and, for a directory, to its default
     /// ACL too.
     pub fn edited(&self, edit: &Edit) -> Vec<Change> {
-        self.edited_separately(edit, edit)
+        edit.owner.map_or_else(|| self.edited_separately(edit, edit), |owner| self.given_to(owner))
+    }
+
+    /// Like `chown(2)`, it keeps a program from running as its new owner. A Windows ACL would still name the former one.
+    fn given_to(&self, NewOwner { uid, gid }: NewOwner) -> Vec<Change> {
+        let Attributes { lin, mode, .. } = self.file;
+        if uid.is_none_or(|uid| uid == self.file.uid) && gid.is_none_or(|gid| gid == self.file.gid) {
+            return Vec::new();
+        }
+        let mode = (!self.is_directory() && mode & SET_ID != 0).then_some(mode & !SET_ID);
+        let changes = AttributeChanges { uid, gid, mode, ..AttributeChanges::default() };
+        let removal = self.has_windows_acl.then(|| store(lin, WINDOWS_ACL, None));
+        std::iter::once(Change::SetAttributes { lin, changes }).chain(removal).collect()
     }
 
     /// Like [`Self::edited`], with one edit for the access ACL and another for the default ACL.
@@ -368,6 +392,14 @@ pub(super) mod tests {
                 assert_eq!((resumed.grants(), resumed.inheritable()), (wanted.grants(), wanted.inheritable()));
             }
         }
+    }
+
+    #[test]
+    fn program_does_not_run_as_its_new_owner() {
+        let edit = |uid| Edit { owner: Some(NewOwner { uid: Some(uid), gid: None }), ..Edit::default() };
+        let program = new(FileKind::File, 0o6755);
+        assert_eq!(after(program.clone(), &program.edited(&edit(5))).file.mode, 0o755);
+        assert_eq!(program.edited(&edit(program.file.uid)), []);
     }
 
     #[test]

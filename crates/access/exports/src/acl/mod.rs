@@ -20,7 +20,7 @@ use types::{
     Request,
 };
 
-pub use self::edit::{Acls, Edit, entry};
+pub use self::edit::{Acls, Edit, NewOwner, entry};
 pub use self::job::EditTree;
 pub use self::path::Walk;
 pub use self::restricted::Audience;

@@ -19,7 +19,7 @@ pub async fn show(page: Page) -> PageResult {
             (ui::alert(Tone::Warn, format!("These figures leave out nodes that did not answer: {unreachable}.")))
         }
         (figures(&report))
-        (charts(&report))
+        (charts(&page, &report))
         (ui::card("Connected clients", clients(&report, page.now())))
     };
     Ok(page.render("Activity", ui::live("activity", body)))
@@ -67,7 +67,7 @@ fn figures(report: &v1::ActivityReport) -> Markup {
     }
 }
 
-fn charts(report: &v1::ActivityReport) -> Markup {
+fn charts(page: &Page, report: &v1::ActivityReport) -> Markup {
     let kinds = [("Reads", &report.reads), ("Writes", &report.writes), ("Commits", &report.commits)];
     // Commits transfer no blocks, so the first chart has no line for them.
     let charts: [(&str, Unit, Measure, usize); 3] = [
@@ -78,7 +78,7 @@ fn charts(report: &v1::ActivityReport) -> Markup {
     let figures = charts.map(|(title, unit, measure, lines)| {
         let series: Vec<Series> =
             kinds.into_iter().take(lines).map(|(name, totals)| line(report, name, totals, measure)).collect();
-        chart::render(title, unit, &series)
+        chart::render(title, unit, &series, page.zone())
     });
     html! { div.charts { @for figure in &figures { (figure) } } }
 }

@@ -25,7 +25,6 @@ pub async fn log(page: Page) -> PageResult {
     let rows = html! { @for record in &records { (row(record, &cluster, &names)) } };
     let empty = ui::empty("No events", "Administrative actions and their results are recorded here.");
     let body = html! {
-        (tabs(&page))
         (ui::table_or(&["Time", "Principal", "Action", "Resource", "Node", "Result"], rows, empty))
         nav.pager aria-label="Pages" {
             @if !has_more && truncated > 0 {
@@ -38,12 +37,6 @@ pub async fn log(page: Page) -> PageResult {
         }
     };
     Ok(page.render("Audit log", body))
-}
-
-/// The links to the two logs, if the user may read both.
-pub fn tabs(page: &Page) -> Markup {
-    let tabs = [("Administration", "/audit", "Audit/List"), ("File activity", "/audit/files", "FileAudit/List")];
-    html! { @if page.may("FileAudit/List") { (page.tabs(&tabs, page.uri.path())) } }
 }
 
 fn row(record: &v1::AuditRecord, cluster: &v1::ClusterStatus, names: &Names) -> Markup {

@@ -5,7 +5,6 @@ use types::{FileAction, Timestamp};
 use web::format;
 use wire::v1;
 
-use super::audit;
 use super::browser::location::unescape;
 use crate::form::Fields;
 use crate::ui::{self, Tone};
@@ -38,7 +37,7 @@ pub async fn show(page: Page) -> PageResult {
             Markup::default()
         }
     };
-    Ok(fields.respond(page.render("Audit log", html! { (audit::tabs(&page)) (filters(&fields)) (found) })))
+    Ok(fields.respond(page.render("File activity", html! { (filters(&fields)) (found) })))
 }
 
 async fn fetch(page: &Page, fields: &Fields) -> Result<v1::ListFileEventsResponse, PageError> {
@@ -115,7 +114,7 @@ fn gap(status: &v1::FileAuditStatus) -> Markup {
     let off = "The file audit is off. Turn it on with `holdfast audit --files --set-size 1GiB`.";
     match status.complete_since {
         _ if status.bytes_max == 0 => ui::alert(Tone::Warn, ui::message(off)),
-        Some(time) => ui::alert(Tone::Info, format!("Changes before {} may be missing.", format::time(time.seconds))),
+        Some(time) => ui::alert(Tone::Info, html! { "Changes before " (ui::time(time.seconds)) " may be missing." }),
         None => Markup::default(),
     }
 }

@@ -191,7 +191,10 @@ fn end(page: &Page) -> Markup {
     let hint = "The alert stays while any other file looks encrypted. One file or directory on each line.";
     let paths = html! { textarea.mono name="accept" rows="2" spellcheck="false" {} };
     html! {
-        p { "Check the files first. Suspects stay blocked, and the last clean backups stay held until you release them." }
+        p {
+            "Check the files first. Suspects stay blocked, and the last clean backups stay held until you release them under "
+            a href="/backups" { "Backups" } "."
+        }
         @if page.may("Alerts/Dismiss") {
             form method="post" action=(DISMISS_PATH) data-confirm=(question) {
                 (page.csrf())

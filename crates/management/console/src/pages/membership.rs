@@ -1,12 +1,13 @@
-//! Join tokens, and the page that takes a node out of service or out of the cluster.
+//! Join tokens, and the page of a node: its disks, its mode and its removal.
 
 use axum::extract::{Form, Path};
 use axum::response::Response;
 use maud::{Markup, html};
 use wire::v1::{self, NodeMode};
 
-use super::nodes::{name, node_states};
-use crate::form::{Fields, Frame};
+use super::disks;
+use super::nodes::{self, name, node_states};
+use crate::form::{self, Fields, Frame};
 use crate::{Page, PageError, PageResult, ui};
 
 const SET_MODE: &str = "Nodes/SetMode";
@@ -22,8 +23,13 @@ const MODES: [(&str, &str); 3] = [
 pub async fn create_token(page: Page) -> PageResult {
     let tokens = page.client().await?.create_tokens(1).await?;
     let body = html! {
-        p { "Run this on the new machine, with an empty directory for DIR:" }
-        @for token in &tokens { pre.name #command { "holdfastd --data-dir DIR --join " (token) } }
+        @for token in &tokens {
+            p { "Install Holdfast on the new server, and open the link that it prints. Choose to join a cluster, and paste this token:" }
+            pre.name.command #token { (token) }
+            p { button type="button" data-copy="token" { "Copy token" } }
+            p { "Or run this there, with an empty directory for DIR:" }
+            pre.name #command { "holdfastd --data-dir DIR --join " (token) }
+        }
         p.muted { "The token admits one node within 24 hours. Keep it secret; it cannot be shown again." }
         a.button.primary href="/nodes" { "Done" }
     };
@@ -31,16 +37,23 @@ pub async fn create_token(page: Page) -> PageResult {
 }
 
 pub async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
-    let node = find(&page, id).await?;
-    let suggested = if node.mode() == NodeMode::InService { "maintenance" } else { "in-service" };
-    Ok(render(&page, id, &node, &Fields::of(&[("mode", suggested)])))
+    Ok(Box::pin(render(&page, id, &find(&page, id).await?, &Fields::default())).await)
 }
 
-pub async fn set_mode(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
+pub async fn submit(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
     let node = find(&page, id).await?;
-    match Box::pin(submit(&page, id, name(&node), &fields)).await {
-        Ok(outcome) => Ok(page.redirect("/nodes", format!("Node {} {outcome}", name(&node)))),
-        Err(error) => Ok(render(&page, id, &node, &fields.rejected(error))),
+    let here = |notice: String| page.redirect(&format!("/nodes/{id}"), notice);
+    let dir = fields.exact("dir");
+    let outcome = match fields.text(form::SECTION) {
+        disks::ADD => Box::pin(disks::add(&page, id, dir)).await.map(|()| here(format!("Added disk {dir}."))),
+        disks::REPLACE => Box::pin(disks::replace(&page, id, &fields)).await.map(here),
+        _ => Box::pin(set_mode(&page, id, name(&node), &fields))
+            .await
+            .map(|outcome| page.redirect("/nodes", format!("Node {} {outcome}", name(&node)))),
+    };
+    match outcome {
+        Ok(response) => Ok(response),
+        Err(error) => Ok(Box::pin(render(&page, id, &node, &fields.rejected(error))).await),
     }
 }
 
@@ -51,7 +64,7 @@ async fn find(page: &Page, id: u64) -> Result<v1::NodeStatus, PageError> {
 }
 
 /// Returns the end of a sentence that tells what happens to the node.
-async fn submit(page: &Page, id: u64, node_name: &str, fields: &Fields) -> Result<&'static str, PageError> {
+async fn set_mode(page: &Page, id: u64, node_name: &str, fields: &Fields) -> Result<&'static str, PageError> {
     // The API's `force` accepts a loss of data unless the mode is maintenance, so each meaning has a checkbox of its own.
     let (mode, force, outcome) = match fields.text("mode") {
         "in-service" => (NodeMode::InService, false, "is in service."),
@@ -73,18 +86,23 @@ async fn submit(page: &Page, id: u64, node_name: &str, fields: &Fields) -> Resul
     Ok(outcome)
 }
 
-fn render(page: &Page, id: u64, node: &v1::NodeStatus, fields: &Fields) -> Response {
+async fn render(page: &Page, id: u64, node: &v1::NodeStatus, fields: &Fields) -> Response {
     let action = format!("/nodes/{id}");
-    let blank = Fields::default();
-    let (change, removal) = if fields.text("mode") == REMOVING { (&blank, fields) } else { (fields, &blank) };
-    let groups: u32 = node.volumes.iter().map(|volume| volume.placement_groups).sum();
+    let initial =
+        Fields::of(&[("mode", if node.mode() == NodeMode::InService { "maintenance" } else { "in-service" })]);
+    let (change, removal) = match fields.text("mode") {
+        REMOVING => (&initial, fields),
+        "" if !fields.is_rejected() || fields.is_checked(form::SECTION) => (&initial, &initial),
+        _ => (fields, &initial),
+    };
     let facts = [
         ("Status", html! { @for (tone, state) in node_states(node) { (ui::badge(tone, state)) " " } }),
-        ("Placement groups", html! { (groups) }),
+        ("Release", html! { (node.version) }),
     ];
+    let disk_forms = disks::cards(page, &action, node, fields).await;
     let body = html! {
-        nav.crumbs { a href="/nodes" { "All nodes" } }
-        (ui::live("node", html! { section.card { (ui::facts(&facts)) } }))
+        (ui::live("node", html! { section.card { (ui::facts(&facts)) } (nodes::disks(std::slice::from_ref(node))) }))
+        (disk_forms)
         div.columns { (change_form(page, &action, change)) (removal_form(page, &action, removal)) }
     };
     fields.respond(page.render(&format!("Node {}", name(node)), body))

@@ -11,13 +11,12 @@ pub async fn nodes(page: Page) -> PageResult {
     let cluster = page.api().cluster().status(v1::ClusterStatusRequest {}).await?.into_inner();
     let pools = page.api().pools().list(v1::ListPoolsRequest {}).await?.into_inner().pools;
     let nodes = html! { @for node in &cluster.nodes { (node_row(&page, node, cluster.leader)) } };
-    let disks = html! { @for node in &cluster.nodes { @for volume in &node.volumes { (disk_row(node, volume)) } } };
     let body = html! {
         (super::alerts::banners(&page, &cluster.alerts, &cluster))
         (recovery(&cluster, &pools))
         (survival(&cluster, page.now()))
-        (ui::card("Members", ui::table(&["Node", "Status", "Role", "Rank", "Location", "#Missing replicas", "#Stored", "Space", ""], nodes)))
-        (ui::card("Disks", ui::table(&["Node", "Directory", "Status", "Class", "#Latency", "#Placement groups", "#Stored", "Space"], disks)))
+        (ui::card("Members", ui::table(&["Node", "Status", "Release", "Role", "Rank", "Location", "#Missing replicas", "#Stored", "Space", ""], nodes)))
+        (disks(&cluster.nodes))
         @if !pools.is_empty() { (ui::card("Pools", pool_table(&pools))) }
     };
     let add = page.button_for("Cluster/CreateTokens", "/nodes/token", "Add a node", None);
@@ -101,6 +100,7 @@ fn node_row(page: &Page, status: &v1::NodeStatus, leader: Option<u64>) -> Markup
         tr {
             td { strong { (node.name) } div.muted { (node.address) } }
             td { @for (tone, state) in node_states(status) { (ui::badge(tone, state)) " " } }
+            td { (status.version) }
             td { (role) }
             td { (labels.rank().as_str_name().trim_start_matches("RANK_")) }
             td { (labels.location()) div.muted { (labels.organization()) } }
@@ -132,16 +132,26 @@ pub(super) fn node_states(status: &v1::NodeStatus) -> impl Iterator<Item = (Tone
     std::iter::once(health).chain(others.into_iter().flatten())
 }
 
-fn disk_row(node: &v1::NodeStatus, volume: &v1::VolumeStatus) -> Markup {
-    let failure = node.failed_volumes.iter().find(|failed| failed.volume == volume.volume);
-    let (tone, state) = match failure {
+pub(super) fn disks(nodes: &[v1::NodeStatus]) -> Markup {
+    let rows = html! { @for node in nodes { @for volume in &node.volumes { (disk_row(node, volume)) } } };
+    let headings = ["Node", "Directory", "Status", "Class", "#Latency", "#Placement groups", "#Stored", "Space"];
+    ui::card("Disks", ui::table(&headings, rows))
+}
+
+pub(super) fn disk_state(node: &v1::NodeStatus, volume: &v1::VolumeStatus) -> (Tone, &'static str) {
+    match node.failed_volumes.iter().find(|failed| failed.volume == volume.volume) {
         _ if volume.out => (Tone::Bad, "out"),
         Some(_) => (Tone::Bad, "failed"),
         None if !node.reachable => (Tone::Neutral, "unknown"),
         None if volume.retiring => (Tone::Warn, "retiring"),
         None if volume.slow => (Tone::Warn, "slow"),
         None => (Tone::Good, "ok"),
-    };
+    }
+}
+
+fn disk_row(node: &v1::NodeStatus, volume: &v1::VolumeStatus) -> Markup {
+    let failure = node.failed_volumes.iter().find(|failed| failed.volume == volume.volume);
+    let (tone, state) = disk_state(node, volume);
     let latency = volume.latency.and_then(|latency| std::time::Duration::try_from(latency).ok());
     let label = if volume.dir.is_empty() { &volume.volume } else { &volume.dir };
     html! {

@@ -142,7 +142,7 @@ fn usable_space(pools: &[v1::PoolStatus]) -> Markup {
         return ui::stat("Available", "Unknown", "");
     };
     let detail = html! {
-        "of " a href="/space" { (format::bytes(pool.capacity_bytes)) " usable" }
+        "of " a href="/space/capacity" { (format::bytes(pool.capacity_bytes)) " usable" }
         (nodes::fill(pool.capacity_bytes, pool.available_bytes))
     };
     ui::stat("Available", format::bytes(pool.available_bytes), detail)

@@ -3,7 +3,7 @@
 use axum::extract::{Form, Path};
 use axum::response::Response;
 use maud::{Markup, html};
-use policy::{CHECKED, SchedulePatch};
+use policy::{CHECKED, SchedulePatch, defaults};
 use types::SnapshotSchedule;
 use wire::v1;
 
@@ -27,7 +27,7 @@ const RULES: [(&str, &str); 6] = [
 const NEW_SCHEDULE: Frame<'static> = Frame::new("New schedule", "/schedules", "Schedules/Create", "Create schedule");
 
 pub async fn list(page: Page) -> PageResult {
-    render(&page, &Fields::of(&[("schedule", "@hourly"), ("keep_hourly", "24"), ("keep_daily", "7")])).await
+    render(&page, &fields_of(&defaults::snapshot_schedule(page.zone_name()))).await
 }
 
 pub async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
@@ -43,12 +43,15 @@ fn url(name: &str) -> String {
 
 pub async fn edit(page: Page, Path(name): Path<String>) -> PageResult {
     let schedule = page.client().await?.snapshot_schedule(&name).await?;
-    let texts: Vec<_> =
-        SchedulePatch::SETTINGS.iter().map(|setting| (setting.key, (setting.text)(&schedule))).collect();
+    Ok(render_editor(&page, &name, &fields_of(&schedule)))
+}
+
+fn fields_of(schedule: &SnapshotSchedule) -> Fields {
+    let texts: Vec<_> = SchedulePatch::SETTINGS.iter().map(|setting| (setting.key, (setting.text)(schedule))).collect();
     // A switch that is off has no value.
     let values: Vec<_> =
         texts.iter().filter(|(_, text)| !text.is_empty()).map(|(key, text)| (*key, text.as_str())).collect();
-    Ok(render_editor(&page, &name, &Fields::of(&values)))
+    Fields::of(&values)
 }
 
 pub async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
@@ -136,10 +139,7 @@ fn row(page: &Page, schedule: &SnapshotSchedule, status: &v1::ScheduleStatus) ->
     html! {
         tr {
             td { (ui::name(schedule.name.as_bytes())) }
-            td.nowrap {
-                code { (schedule.schedule.expression.as_deref().unwrap_or("never")) }
-                @if let Some(zone) = &schedule.schedule.timezone { " " span.muted { (zone) } }
-            }
+            td { (ui::schedule(&schedule.schedule)) }
             td {
                 (schedule.retention.summary())
                 @if let Some(period) = schedule.lock_for { div.muted { "locked for " (policy::exact_duration(period)) } }

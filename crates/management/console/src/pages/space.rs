@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::response::{IntoResponse as _, Redirect};
 use client::{Client, ClientError};
 use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -22,16 +22,6 @@ const ROWS_MAX: usize = 50;
 /// How long a page waits for a walk or for a site. It is well below the deadline of the page.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 const WALK_METHOD: &str = "Namespace/DiskUsage";
-/// The label, path and required method of each tab.
-const TABS: [(&str, &str, &str); 3] = [
-    ("Directories", "/space", WALK_METHOD),
-    ("Snapshots", "/space/snapshots", "Snapshots/GetSpace"),
-    ("Sites", "/space/sites", "Catalog/ListRetained"),
-];
-
-fn render(page: &Page, body: &Markup) -> Response {
-    page.render("Space", html! { (page.tabs(&TABS, page.uri.path())) (body) })
-}
 
 /// The result of a walk so far.
 #[derive(Default)]
@@ -90,7 +80,7 @@ pub async fn directories(page: Page) -> PageResult {
             (ui::empty("This directory is empty", ""))
         }
     };
-    Ok(render(&page, &body))
+    Ok(page.render("Space by directory", body))
 }
 
 /// Says that the walk was stopped, and links to the next directories, which may be small enough on their own.
@@ -166,7 +156,7 @@ pub async fn snapshots(page: Page) -> PageResult {
             }
         }
     };
-    Ok(render(&page, &body))
+    Ok(page.render("Space by snapshot", body))
 }
 
 pub async fn sites(page: Page) -> PageResult {
@@ -187,7 +177,7 @@ pub async fn sites(page: Page) -> PageResult {
             p.muted { "Backups also use data that expired ones have uploaded. Only a prune measures all that is in use." }
         }
     };
-    Ok(render(&page, &body))
+    Ok(page.render("Space by site", body))
 }
 
 /// A site that cannot be read gets a row with the reason, so that it does not hide the others.

@@ -54,7 +54,7 @@ pub async fn show(page: Page) -> PageResult {
     };
     let body = html! {
         (months(&period))
-        (history(&invoices.history))
+        (history(&page, &invoices.history))
         (section("Invoices", "invoices", &charged, &legend))
         (section("Payouts", "payouts", &paid, &legend))
         (section("Prices", "prices", &Sheet::prices(&prices), "Per GB and month, as they are now."))
@@ -113,7 +113,7 @@ fn months(period: &v1::BillingPeriod) -> Markup {
 }
 
 /// Shows the latest usage of each rank, and a chart of the month.
-fn history(points: &[v1::UsagePoint]) -> Markup {
+fn history(page: &Page, points: &[v1::UsagePoint]) -> Markup {
     let series = RANKS.map(|(name, bytes)| Series {
         name: name.to_owned(),
         points: points.iter().map(|point| (point.time.unwrap_or_default().seconds, bytes(point) as f64)).collect(),
@@ -125,7 +125,7 @@ fn history(points: &[v1::UsagePoint]) -> Markup {
     });
     html! {
         div.columns {
-            (chart::render("Usage by rank", Unit::Bytes, &series))
+            (chart::render("Usage by rank", Unit::Bytes, &series, page.zone()))
             (ui::card("All owners", html! {
                 (ui::facts(&sizes))
                 p.muted { "A file is billed at the rank of its placement rule, or else at rank C. A GB is 10⁹ bytes." }

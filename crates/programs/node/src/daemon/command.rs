@@ -1,10 +1,12 @@
 //! The commands with which the admin API changes this node's identity.
 
+use std::path::PathBuf;
+
 use tokio::sync::oneshot;
 use types::{DiskClass, Labels, Principal};
 use wire::{ErrorCode, Failure, v1};
 
-use crate::NodeError;
+use crate::{NodeError, unused_disks};
 
 /// The capacity of the command queue.
 pub const COMMAND_QUEUE: usize = 4;
@@ -29,7 +31,7 @@ pub enum Command {
 pub struct NewVolume {
     /// Who asks. Only a user of the admin socket may name a directory that the node does not offer.
     pub principal: Principal,
-    pub dir: std::path::PathBuf,
+    pub dir: PathBuf,
     /// Overrides the detected class.
     pub class: Option<DiskClass>,
     /// If it replaces another volume, the room that it needs for that.
@@ -37,6 +39,25 @@ pub struct NewVolume {
 }
 
 impl super::Daemon {
+    /// Returns the data directory and those of the volumes. A new drive may take the place of a volume that has failed.
+    pub fn dirs_in_use(&self) -> Vec<PathBuf> {
+        let mut dirs = self.member().map_or_else(
+            |_| self.config.volumes.clone(),
+            |member| {
+                let working = member.volumes.dirs().into_iter().filter(|(id, _)| member.volumes.is_writable(*id));
+                working.map(|(_, dir)| dir).collect()
+            },
+        );
+        dirs.push(self.config.data_dir.clone());
+        dirs
+    }
+
+    /// Lists the disks that this node offers.
+    pub async fn unused_disks(&self) -> v1::ListUnusedDisksResponse {
+        let in_use = self.dirs_in_use();
+        v1::ListUnusedDisksResponse { disks: runtime::blocking(move || unused_disks::list(&in_use)).await }
+    }
+
     /// Submits [`Command::AddVolume`].
     pub async fn add_volume(&self, volume: NewVolume) -> Result<v1::AddVolumeResponse, Failure> {
         self.submit(|reply| Command::AddVolume { volume, reply }).await

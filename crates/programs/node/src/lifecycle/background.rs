@@ -30,6 +30,7 @@ use super::member_keys::KeyRecorder;
 use super::previous::PreviousVolumes;
 use crate::alerts::AlertMonitor;
 use crate::backups::VerifiedBackups;
+use crate::capacity::Sampler;
 use crate::config::pace::PaceReloader;
 use crate::daemon::{Daemon, DataDir, Member};
 use crate::metrics::Collector;
@@ -191,6 +192,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     };
     runner.spawn("erasure coding", Converter::new(conversion));
     runner.spawn("disk monitor", DiskMonitor::new(state(), member.survey.clone()));
+    runner.spawn("capacity history", Sampler { state: state(), survey: member.survey.clone(), has_waited: false });
     runner.spawn("volume monitor", VolumeMonitor::new(state(), volumes()));
     runner.spawn("previous volumes", PreviousVolumes::new(state(), volumes(), member.config.name.clone()));
     for volume in member.volumes.ids() {

@@ -21,7 +21,7 @@ use wire::{ErrorCode, Failure, v1};
 
 use super::background;
 use crate::daemon::{Daemon, Member, NewVolume};
-use crate::{NodeError, confinement};
+use crate::{NodeError, unused_disks};
 
 /// Opens the volumes of a member. If some have traded directories, records that in its identity.
 ///
@@ -163,11 +163,12 @@ async fn check_directory(daemon: &Daemon, member: &Member, new: &NewVolume) -> R
         return Err(refuse("the path is not absolute"));
     }
     let is_local = matches!(new.principal, Principal::User(_));
-    let path = dir.clone();
-    if !is_local && !blocking(move || confinement::is_offered_mount_point(&path)).await {
+    let (path, in_use) = (dir.clone(), daemon.dirs_in_use());
+    let is_offered = blocking(move || unused_disks::is_offered(&path, &in_use)).await;
+    if !is_local && !is_offered {
         return Err(refuse(
-            "over the network, it must be an empty mount point that belongs to the user who runs holdfastd; mount the \
-             disk and `chown` it, or run this command on its node",
+            "over the network, it must be an empty mount point of a local disk, outside the system's directories; mount \
+             the disk below /srv, or run this command on its node",
         ));
     }
     let mut dirs: Vec<_> = member.volumes.dirs().into_iter().map(|(_, dir)| dir).collect();
@@ -184,6 +185,10 @@ async fn check_directory(daemon: &Daemon, member: &Member, new: &NewVolume) -> R
     let may_return = is_volume && is_local && !is_occupied;
     if !may_return && entries.iter().any(|entry| entry.name != "lost+found") {
         return Err(refuse("it is not empty"));
+    }
+    if is_offered && !is_volume {
+        let path = dir.clone();
+        blocking(move || unused_disks::take_over(&path)).await.map_err(|advice| refuse(&advice))?;
     }
     let path = dir.clone();
     let access = blocking(move || rustix::fs::access(&path, rustix::fs::Access::WRITE_OK)).await;

@@ -66,6 +66,26 @@ impl Calendar {
         }
     }
 
+    /// Describes the slots in English, such as `Every day at 02:30 (Europe/Berlin)`.
+    pub fn describe(&self) -> String {
+        let (cron, zone) = match &self.0 {
+            Slots::Every(seconds) => {
+                let units = [(86_400, "day"), (3600, "hour"), (60, "minute")];
+                let (length, unit) =
+                    units.into_iter().find(|(length, _)| seconds % length == 0).unwrap_or((1, "second"));
+                let count = seconds / length;
+                return if count == 1 { format!("Every {unit}") } else { format!("Every {count} {unit}s") };
+            }
+            Slots::Cron(cron, zone) => (cron.describe(), zone.iana_name().unwrap_or("UTC")),
+        };
+        let text = cron.trim_end_matches('.').replace("At every", "Every");
+        match text.strip_prefix("At ") {
+            Some("minute 0 past every hour") => "Every hour".to_owned(),
+            Some(time) if !time.contains(' ') => format!("Every day at {time} ({zone})"),
+            _ => format!("{text} ({zone})"),
+        }
+    }
+
     /// Returns the first slot strictly after `time`, or `None` at the end of the representable range.
     pub fn next_after(&self, time: Timestamp) -> Option<Timestamp> {
         let seconds = match &self.0 {
@@ -172,6 +192,21 @@ pub mod tests {
         assert_slots("@daily", "2027-01-01T00:10Z", &["2027-01-02T00:00+01"]);
         assert_slots("*/20 * * * * *", "2027-01-01T00:10Z", &["2027-01-01T00:10:20Z"]);
         assert_slots("0 0 29 feb *", "2027-01-01T00:10Z", &["2028-02-29T00:00+01"]);
+    }
+
+    #[test]
+    fn schedules_are_described_in_words() {
+        for (expression, expected) in [
+            ("30 2 * * *", "Every day at 02:30 (Asia/Tokyo)"),
+            ("@daily", "Every day at 00:00 (Asia/Tokyo)"),
+            ("@hourly", "Every hour"),
+            ("@every 1h", "Every hour"),
+            ("@every 1h30m", "Every 90 minutes"),
+            ("*/15 * * * *", "Every 15 minutes (Asia/Tokyo)"),
+            ("0 12 * * MON", "At 12:00, on Monday (Asia/Tokyo)"),
+        ] {
+            assert_eq!(Calendar::parse(expression, Some("Asia/Tokyo")).unwrap().describe(), expected);
+        }
     }
 
     #[test]

@@ -50,6 +50,8 @@ fn accounts_keep_their_ids_and_refusals_change_nothing() {
         Box::pin(check_former_ids(&client)).await;
         Box::pin(check_roles(&client)).await;
         Box::pin(check_retries(&daemons)).await;
+        Box::pin(check_import(&client)).await;
+        Box::pin(check_role_changes(&client)).await;
     });
 }
 
@@ -116,6 +118,41 @@ async fn check_roles(client: &Client) {
 
     client.delete_account(named("vera")).await.unwrap();
     assert!(role().await.unwrap().revoked);
+}
+
+async fn check_import(client: &Client) {
+    let import = |accounts| client.import_accounts(v1::ImportAccountsRequest { accounts });
+    let jo = v1::CreateAccountRequest { full_name: "Jo Müller".to_owned(), ..user("jo", &["finance", "legal"]) };
+    let before = (client.all_accounts("").await.unwrap(), client.all_groups("").await.unwrap());
+    // Repeated, taken, deleted, in its password, in an invalid group, and in a deleted group.
+    let faulty = [
+        user("jo", &[]),
+        user("bob", &[]),
+        user("carl", &[]),
+        user("horse", &[]),
+        user("al", &["R&D"]),
+        user("cy", &["sales"]),
+    ];
+    let problems = import([jo.clone()].into_iter().chain(faulty).collect()).await.unwrap().problems;
+    assert_eq!(Vec::from_iter(problems.iter().map(|problem| problem.index)), [1, 2, 3, 4, 5, 6], "{problems:?}");
+    assert_eq!((client.all_accounts("").await.unwrap(), client.all_groups("").await.unwrap()), before);
+
+    assert_eq!(import(vec![jo, user("max", &["legal", "tax"])]).await.unwrap().new_groups, ["legal", "tax"]);
+    assert_eq!(client.all_groups("legal").await.unwrap()[0].members, ["jo", "max"]);
+    let jo = client.set_password(v1::SetPasswordRequest { name: "jo".to_owned(), password: None }).await.unwrap();
+    assert_eq!(jo.full_name, "Jo Müller");
+    let rename = |text: &str| v1::UpdateAccountRequest { full_name: Some(text.to_owned()), ..change("jo", &[], &[]) };
+    assert_eq!(code(client.update_account(rename("two\nlines")).await), ErrorCode::InvalidSetting);
+    assert_eq!(client.update_account(rename("Jo Lee")).await.unwrap().full_name, "Jo Lee");
+}
+
+async fn check_role_changes(client: &Client) {
+    let set = |role: UserRole| v1::UpdateAccountRequest { role: Some(role.into()), ..change("max", &[], &[]) };
+    for role in [UserRole::Admin, UserRole::Viewer, UserRole::Viewer, UserRole::Unspecified, UserRole::Operator] {
+        let max = client.update_account(set(role)).await.unwrap();
+        assert_eq!((max.role(), max.has_password), (role, true));
+    }
+    assert_eq!(code(client.update_account(set(UserRole::Client)).await), ErrorCode::InvalidSetting);
 }
 
 async fn check_retries(daemons: &Daemons) {

@@ -3,6 +3,7 @@
 mod accounts;
 mod audit;
 mod broken_connections;
+mod capacity;
 mod data_connections;
 mod idempotency;
 pub mod listeners;

@@ -176,6 +176,14 @@ async fn existing_tree_is_opened_by_a_job(admin: &Client) {
     let update = v1::UpdateExportRequest { export: Some(stale), update_mask, validate_only: false };
     admin.update_export(update).await.unwrap_err();
     assert_eq!(allowed(admin, "/old", "7").await, "", "a rejected update changes no list");
+
+    let owner = Some("6".to_owned());
+    let handover = v1::SetAclRequest { path: "/old".into(), owner, recursive: true, ..Default::default() };
+    wait(admin, admin.set_acl(handover).await.unwrap().job).await;
+    for path in ["/old", "/old/private", "/old/inner/69"] {
+        assert_eq!(stat(admin, path).await.uid, 6, "{path}");
+    }
+    assert_eq!(stat(admin, "/old/private").await.mode, 0o700);
 }
 
 fn entries(text: &str) -> Vec<v1::AclEntry> {

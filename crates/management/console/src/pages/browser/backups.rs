@@ -1,16 +1,19 @@
-//! Lists the backups that each site retains.
+//! Lists the backups that each site retains, and holds or releases one.
 
 use futures::future::join_all;
 use maud::{Markup, html};
-use types::{Epoch, Site};
+use types::{Epoch, Site, SiteId};
 use web::format;
 use wire::v1;
+use wire::v1::edit_backup_request::Edit;
 
 use super::location::{Location, Source, number};
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult};
 
 const BACKUPS_PER_PAGE: usize = 25;
+const EDIT_METHOD: &str = "Repositories/EditBackup";
+const RELEASE_QUESTION: &str = "Release this backup? It then expires unless a retention rule keeps it.";
 
 /// Selects backups.
 pub struct Filter {
@@ -33,6 +36,16 @@ pub async fn list(page: Page) -> PageResult {
     let cards = cards(&page, &sites, &filter).await;
     let all = html! { @if site.is_some() { a.button href="/backups" { "All backups" } } };
     Ok(page.render_with("Backups", all, cards))
+}
+
+/// Holds or releases the backup that the query names.
+pub async fn edit(page: Page, edit: Edit) -> PageResult {
+    let Source::Backup(SiteId(site), Epoch(backup)) = Location::of(&page)?.source else {
+        return Err(PageError::invalid("Specify a site and a backup."));
+    };
+    page.client().await?.edit_backup(v1::EditBackupRequest { site, backup, edit: edit.into() }).await?;
+    let outcome = if edit == Edit::Hold { "is kept until you release it" } else { "now expires like any other" };
+    Ok(page.redirect(&format!("/backups?site={site}"), format!("Backup {backup} {outcome}.")))
 }
 
 /// Renders a card for each site. One that cannot be read does not hide the others.
@@ -116,7 +129,14 @@ fn row(page: &Page, site: &Site, backup: &v1::RetainedBackup, location: &Locatio
                 @if backup.paths.len() > 3 { span.muted { "and " (backup.paths.len() - 3) " more" } }
             }
             td.num { (format::bytes(backup.bytes_uploaded)) }
-            td { div.actions { @if page.may("Catalog/Browse") { a.button href=(start.url("/files")) { "Browse" } } } }
+            td { div.actions {
+                @if page.may("Catalog/Browse") { a.button href=(start.url("/files")) { "Browse" } }
+                @if backup.held {
+                    (page.button_for(EDIT_METHOD, &start.url("/backups/release"), "Release", Some(RELEASE_QUESTION)))
+                } @else {
+                    (page.button_for(EDIT_METHOD, &start.url("/backups/hold"), "Hold", None))
+                }
+            } }
         }
     }
 }

@@ -8,15 +8,17 @@ use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
 use types::{Attributes, Change, FileKind, Name, Removal};
 use web::format;
+use wire::v1;
 
 use super::listing::{self, Entry, Listing, Version};
 use super::location::{Location, Source, escape, unescape};
 use super::permissions;
-use crate::form::Fields;
+use crate::form::{Fields, Frame};
 use crate::pages::names::Names;
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult};
 
+pub const FOLDER_PATH: &str = "/files/folder";
 const ENTRIES_PER_PAGE: u32 = 100;
 
 pub async fn show(page: Page) -> PageResult {
@@ -33,6 +35,7 @@ pub async fn show(page: Page) -> PageResult {
     let names = Box::pin(Names::fetch(&page, uids, gids)).await?;
     let is_directory = listing.found.attributes.kind == FileKind::Directory;
     let buttons = html! {
+        @if location.source == Source::Live && is_directory { a.button href=(location.url(FOLDER_PATH)) { "New folder" } }
         (versions_button(&page, &location))
         @if location.source == Source::Live && page.may("Shares/Create") {
             a.button href=(location.url("/shares")) { "Publish by link" }
@@ -106,7 +109,7 @@ fn directory(page: &Page, location: &Location, listing: &Listing, from: &[u8], n
         } @else if !from.is_empty() {
             (ui::empty("No further names", "Names are sorted by their bytes, so capitals come first."))
         } @else if location.path.is_root() && location.source == Source::Live {
-            (ui::empty("No files yet", ui::message("Add some with `holdfast mount` or `holdfast fs put`.")))
+            (ui::empty("No files yet", html! { "Create a " a href="/exports" { "share" } ", and copy files to it." }))
         } @else {
             (ui::empty("This directory is empty", "Deleted files may still be in a snapshot or backup."))
         }
@@ -186,6 +189,38 @@ fn file(entry: &Entry, names: &Names) -> Markup {
 
 pub async fn jump(page: Page, Form(fields): Form<Fields>) -> PageResult {
     Ok(page.redirect(&Location::of(&page)?.url_from(&unescape(fields.exact("name"))), ""))
+}
+
+pub async fn new_folder(page: Page) -> PageResult {
+    folder_form(&page, &Fields::default())
+}
+
+pub async fn create_folder(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    match Box::pin(make_directory(&page, fields.text("name"))).await {
+        Ok(new) => {
+            Ok(page.redirect(&new.url("/files"), "Created the folder. Under Permissions, check who may use it."))
+        }
+        Err(error) => folder_form(&page, &fields.rejected(error)),
+    }
+}
+
+async fn make_directory(page: &Page, name: &str) -> Result<Location, PageError> {
+    let name = Name::new(name.as_bytes().to_vec()).map_err(PageError::invalid)?;
+    let new = Location::of(page)?.within(Source::Live).join(&name);
+    let path =
+        String::from_utf8(new.path()).map_err(|_| PageError::invalid("The path is not in UTF-8: use a mount."))?;
+    page.api().files().make_directory(v1::MakeDirectoryRequest { path, mode: None }).await?;
+    Ok(new)
+}
+
+fn folder_form(page: &Page, fields: &Fields) -> PageResult {
+    let location = Location::of(page)?.within(Source::Live);
+    let action = location.url(FOLDER_PATH);
+    let frame = Frame::new("Folder", &action, "Files/MakeDirectory", "Create folder");
+    let name = fields.required("name", "Name", "It inherits the permissions of the folder above.");
+    Ok(fields.respond(
+        page.render("New folder", html! { (location.breadcrumbs("/files")) (fields.card(page, &frame, name)) }),
+    ))
 }
 
 pub async fn delete(page: Page) -> PageResult {

@@ -16,6 +16,7 @@ mod versions;
 
 use axum::Router;
 use axum::routing::{get, post};
+use wire::v1::edit_backup_request::Edit;
 
 use crate::App;
 
@@ -23,6 +24,7 @@ pub fn routes() -> Router<App> {
     Router::new()
         .route("/files", get(files::show))
         .route("/files/jump", post(files::jump))
+        .route(files::FOLDER_PATH, get(files::new_folder).post(files::create_folder))
         .route("/files/delete", post(files::delete))
         .route("/files/download", get(download::download))
         .route(permissions::PATH, get(permissions::show).post(permissions::update))
@@ -31,6 +33,8 @@ pub fn routes() -> Router<App> {
         .route("/snapshots", get(snapshots::list).post(snapshots::create))
         .route("/snapshots/{id}/delete", post(snapshots::delete))
         .route("/backups", get(backups::list))
+        .route("/backups/hold", post(|page| backups::edit(page, Edit::Hold)))
+        .route("/backups/release", post(|page| backups::edit(page, Edit::Release)))
         .route("/restores", get(restore::list))
         .route("/restores/new", get(restore::show).post(restore::submit))
         .route("/snapshots/{id}", get(snapshot::show))

@@ -1,17 +1,18 @@
-//! The permissions of a live file or directory, and what they let a user do.
+//! The owner and permissions of a live file or directory, and what they let a user do.
 
 use axum::extract::Form;
 use maud::{Markup, html};
 use wire::v1;
 
 use super::location::{Location, Source};
-use crate::form::{Fields, Frame};
+use crate::form::{self, Fields, Frame};
 use crate::pages::access::{self, Changes};
 use crate::pages::names;
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult};
 
 pub const PATH: &str = "/files/permissions";
+const OWNER: &str = "owner";
 
 pub async fn show(page: Page) -> PageResult {
     Box::pin(render(&page, &Fields::default())).await
@@ -37,13 +38,19 @@ async fn submit(
     fields: &Fields,
 ) -> Result<Option<u64>, PageError> {
     let Changes { set, remove } = Changes::parse(page, fields).await?;
+    let (owner, owning_group) = (fields.optional(OWNER), fields.optional("owning_group"));
+    if fields.text(form::SECTION) == OWNER && owner.is_none() && owning_group.is_none() {
+        return Err(PageError::invalid("Enter the new owner, or the new owning group."));
+    }
     let mut request = v1::SetAclRequest {
         path: location.path().into(),
         set,
         remove,
         recursive: fields.is_checked("recursive"),
         force: fields.is_checked("force"),
-        ..Default::default()
+        only: Vec::new(),
+        owner,
+        owning_group,
     };
     if fields.is_checked("only") {
         request.only = std::mem::take(&mut request.set);
@@ -55,7 +62,9 @@ async fn submit(
     Ok(job)
 }
 
-async fn render(page: &Page, fields: &Fields) -> PageResult {
+async fn render(page: &Page, submitted: &Fields) -> PageResult {
+    let blank = Fields::default();
+    let fields = submitted.section_or("", &blank);
     let location = Location::of(page)?.within(Source::Live);
     let acl = page.client().await?.get_acl(v1::GetAclRequest { path: location.path().into() }).await?;
     let suggestions = access::suggestions(page).await?;
@@ -73,9 +82,27 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
         (overview(&acl))
         (fields.card(page, &frame, controls))
         (suggestions)
+        (owner_card(page, &action, submitted.section_or(OWNER, &blank)))
         (check)
     };
-    Ok(fields.respond(page.render("Permissions", body)))
+    Ok(submitted.respond(page.render("Permissions", body)))
+}
+
+fn owner_card(page: &Page, action: &str, fields: &Fields) -> Markup {
+    let confirm = Some("Change the owner? The new one can open it, even if it is private.");
+    let frame =
+        Frame { title: "Change the owner", action, method: "Permissions/SetAcl", button: "Change owner", confirm };
+    let input =
+        html! { input name=(OWNER) value=(fields.exact(OWNER)) list="users" autocomplete="off" spellcheck="false"; };
+    let controls = html! {
+        (form::section(OWNER))
+        div.fields {
+            (ui::field("New owner", "If empty, it stays.", input))
+            (fields.input("owning_group", "New owning group", "If empty, it stays."))
+        }
+        (fields.checkbox("recursive", "Also of everything inside"))
+    };
+    fields.card(page, &frame, controls)
 }
 
 fn overview(acl: &v1::FileAcl) -> Markup {

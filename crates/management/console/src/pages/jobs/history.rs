@@ -4,11 +4,12 @@ use maud::{Markup, html};
 use types::{Job, JobPhase, Policy, SiteId};
 
 use super::{elapsed, rate};
+use crate::Page;
 use crate::chart::{self, Series, Unit};
 use crate::pages::inventory::Inventory;
 
 /// Draws duration, upload size and throughput, with a line for each policy and site. `jobs` are newest first.
-pub fn charts(inventory: &Inventory, jobs: &[Job]) -> Markup {
+pub fn charts(page: &Page, inventory: &Inventory, jobs: &[Job]) -> Markup {
     if !jobs.iter().any(has_succeeded) {
         return html! {};
     }
@@ -22,7 +23,7 @@ pub fn charts(inventory: &Inventory, jobs: &[Job]) -> Markup {
             Series { name: name(inventory, policy, site), points }
         });
         let series: Vec<_> = series.filter(|series| !series.points.is_empty()).collect();
-        chart::render(title, unit, &series)
+        chart::render(title, unit, &series, page.zone())
     };
     let charts = [
         chart("Duration", Unit::Seconds, seconds),

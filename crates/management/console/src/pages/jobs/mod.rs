@@ -39,7 +39,7 @@ async fn list(page: Page) -> PageResult {
         @if jobs.is_empty() && others.is_empty() {
             (ui::empty("No jobs yet", html! { "Each run of a " a href="/policies" { "policy" } " appears here, as do restores, prunes and all other jobs." }))
         } @else if !jobs.is_empty() {
-            (charts(&inventory, &jobs))
+            (charts(&page, &inventory, &jobs))
             (table(&page, &inventory, &jobs))
             @if jobs.len() == JOBS_MAX as usize { p.muted { "Only the newest " (JOBS_MAX) " jobs are shown." } }
         }

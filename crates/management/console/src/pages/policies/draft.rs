@@ -36,7 +36,8 @@ impl Draft {
 
     /// Returns the form for these settings, without any change.
     pub fn of(spec: &PolicySpec) -> Self {
-        Self(FIELDS.iter().map(|field| (field.key.to_owned(), field.get(spec))).collect())
+        let fields = FIELDS.iter().map(|field| (field.key.to_owned(), field.get(spec)));
+        Self(fields.chain([(NAME.to_owned(), spec.name.clone())]).collect())
     }
 
     /// Returns the text of a control. Browsers omit checkboxes that are not checked.

@@ -5,7 +5,7 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
-use policy::CHECKED;
+use policy::{CHECKED, defaults};
 use types::{Copies, Policy, PolicyId, PolicySpec};
 use wire::v1;
 
@@ -41,8 +41,10 @@ pub async fn blank(page: Page) -> PageResult {
         let hint = html! { "A policy needs a site that stores its backups. " a href="/sites" { "Add one" } " first." };
         return Ok(editor.page.render("New policy", ui::empty("No sites yet", hint)));
     };
-    let mut spec = PolicySpec::new("", site.id, &["/"]);
-    spec.schedule.expression = Some("0 2 * * *".to_owned());
+    let mut spec = defaults::policy(site.id, &["/"], editor.page.zone_name());
+    if editor.inventory.policies.iter().any(|policy| policy.spec.name == spec.name) {
+        spec.name.clear();
+    }
     Ok(editor.render(&Draft::of(&spec), &Errors::new(), None))
 }
 

@@ -9,7 +9,8 @@ use axum::extract::Path;
 use axum::routing::{get, post};
 use axum::{Form, Router};
 use maud::{Markup, html};
-use types::{Policy, PolicyId, PolicySpec};
+use policy::defaults;
+use types::{Policy, PolicyId, PolicySpec, SiteId};
 use wire::v1;
 
 use self::fields::{Control, FIELDS};
@@ -27,6 +28,7 @@ pub fn routes() -> Router<App> {
         .route("/policies", get(list))
         .route("/policies/new", get(editor::blank).post(editor::submit))
         .route("/policies/new/preview", post(preview::show))
+        .route("/policies/defaults/{site}", post(use_defaults))
         .route("/policies/{id}", get(show))
         .route("/policies/{id}/edit", get(editor::edit).post(editor::submit))
         .route("/policies/{id}/preview", post(preview::show))
@@ -34,6 +36,28 @@ pub fn routes() -> Router<App> {
         .route("/policies/{id}/resume", post(|page: Page, Path(id): Path<u64>| set_paused(page, id, false)))
         .route("/policies/{id}/run", post(run))
         .route("/policies/{id}/delete", post(delete))
+}
+
+/// Creates what `holdfast protect /` does, in the browser's time zone: the default snapshot schedule unless there is one, and the
+/// default policy for `site` unless a policy backs up everything to it. Returns that policy.
+pub(crate) async fn protect(page: &Page, site: SiteId) -> Result<Policy, PageError> {
+    let client = page.client().await?;
+    if client.snapshot_schedules().await?.is_empty() {
+        client.create_snapshot_schedule(defaults::snapshot_schedule(page.zone_name())).await?;
+    }
+    let mut spec = defaults::policy(site, &["/"], page.zone_name());
+    let policies = client.policies().await?;
+    let covers = |policy: &&Policy| policy.spec.sites.contains(&site) && policy.spec.definition.paths == ["/"];
+    if let Some(policy) = policies.iter().find(covers) {
+        return Ok(policy.clone());
+    }
+    spec.name = defaults::unused_name(&spec.name, |name| policies.iter().any(|policy| policy.spec.name == name));
+    Ok(client.create_policy(spec).await?)
+}
+
+async fn use_defaults(page: Page, Path(site): Path<u64>) -> PageResult {
+    let policy = Box::pin(protect(&page, SiteId(site))).await?;
+    Ok(page.redirect(&url(&policy, ""), format!("Policy {} backs up all files.", name(&policy))))
 }
 
 async fn statuses(page: &Page) -> Result<Vec<v1::ScheduleStatus>, PageError> {
@@ -51,7 +75,7 @@ async fn list(page: Page) -> PageResult {
                     td { (ui::states(status)) }
                     td.mono { (lines(&policy.spec.definition.paths.join("\n"), 3)) }
                     td { (inventory.site_names(policy)) }
-                    td.mono.nowrap { (policy.spec.schedule.expression.as_deref().unwrap_or("manual")) }
+                    td { (ui::schedule(&policy.spec.schedule)) }
                     td.nowrap { (ui::ago_or(page.now(), status.last_success, "never")) }
                     td.nowrap { (ui::ago_or(page.now(), status.next_run, "none")) }
                     td.nowrap { (run_button(&page, policy, status)) }
@@ -62,7 +86,13 @@ async fn list(page: Page) -> PageResult {
     let body = html! {
         @for status in &statuses { (problems(status)) }
         @if statuses.is_empty() {
-            (ui::empty("No policies yet", "Nothing is backed up until a policy says what, where to and when."))
+            (ui::empty("No policies yet", html! {
+                p { "Nothing is backed up until a policy says what, where to and when." }
+                @if let [site] = &inventory.sites[..] {
+                    @let action = format!("/policies/defaults/{}", site.id.0);
+                    (page.button_for("Policies/Create", &action, "Take hourly snapshots and nightly backups", None))
+                }
+            }))
         } @else {
             (ui::table(&["Policy", "State", "Paths", "Sites", "Schedule", "Last success", "Next run", ""], rows))
         }
@@ -85,7 +115,7 @@ async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
             (ui::stat("Last success", ui::ago_or(page.now(), status.last_success, "never"), exact(status.last_success)))
             (ui::stat("Next run", ui::ago_or(page.now(), status.next_run, "none"), exact(status.next_run)))
         }
-        (jobs::charts(&inventory, &jobs))
+        (jobs::charts(&page, &inventory, &jobs))
         @if !jobs.is_empty() { (jobs::table(&page, &inventory, jobs.get(..RECENT_JOBS).unwrap_or(&jobs))) }
         @if jobs.len() > RECENT_JOBS { p { a href={ "/jobs?policy=" (policy.id.0) } { "All jobs of this policy" } } }
     };
@@ -158,6 +188,7 @@ fn settings(inventory: &Inventory, spec: &PolicySpec) -> Markup {
                     div { (inventory.site_name(site)) " (" a href={ "/backups?" (query) } { "backups" } ")" }
                 }
             },
+            _ if field.key == "schedule" => ui::schedule(&spec.schedule),
             Control::Checkbox => html! { (text) },
             Control::Text(_) | Control::Lines(_) | Control::Count => html! { div.mono { (lines(&text, 20)) } },
         };

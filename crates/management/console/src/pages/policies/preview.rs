@@ -52,7 +52,8 @@ async fn preview(editor: &Editor, controls: Controls) -> Markup {
     let forecast = move || {
         let calendar = Calendar::of(&spec.schedule).ok().flatten();
         let simulation = calendar.as_ref().map(|calendar| steady_state(calendar, &spec, &zone, now));
-        (next_runs(calendar.as_ref(), &spec, &zone, now), simulation)
+        let words = html! { @if let Some(calendar) = &calendar { p { (calendar.describe()) } } };
+        (html! { (words) (next_runs(calendar.as_ref(), &spec, &zone, now)) }, simulation)
     };
     let (runs, simulation) = runtime::blocking(forecast).await;
     html! {

@@ -52,7 +52,7 @@ async fn details(page: &Page, link: String, error: Option<PageError>) -> PageRes
         }
         (ui::live("figures", tables))
     };
-    Ok(render(page, &format!("Share link {}", share.id), error, body))
+    Ok(render(page, &format!("Link {}", share.id), error, body))
 }
 
 fn offer_form(page: &Page, share: &v1::Share) -> Markup {

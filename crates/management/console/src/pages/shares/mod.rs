@@ -15,7 +15,7 @@ use crate::form::Fields;
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult};
 
-const TITLE: &str = "Share links";
+const TITLE: &str = "Links";
 /// The field that replaces `path` if the file browser chose it. It is percent-encoded, because it need not be UTF-8.
 const CHOSEN: &str = "chosen";
 
@@ -69,10 +69,9 @@ async fn submit(page: &Page, form: &Fields) -> Result<v1::CreateShareResponse, P
 async fn overview(page: &Page, form: &Fields, error: Option<PageError>) -> PageResult {
     let shares = page.client().await?.shares().await?;
     let rows = html! { @for share in &shares { (row(page, share)) } };
-    let empty = ui::empty("No share links", "A link publishes a file or directory on a read-only page.");
+    let empty = ui::empty("No links", "A link publishes a file or directory on a read-only page.");
     let links = ui::table_or(&["Path", "State", "Expires", "#Views", "#Downloads", "#Sent", ""], rows, empty);
     let body = html! {
-        @if page.has_billing() { (tabs(page, "/shares")) }
         (ui::card("New link", page.form("/shares", fields(form))))
         (ui::live("links", links))
     };
@@ -143,10 +142,6 @@ fn figures(heading: &str, table: &std::collections::BTreeMap<String, v1::AccessC
     let empty = ui::empty("No accesses yet", "");
     let body = ui::table_or(&[heading, "#Views", "#Downloads", "#Sent"], rows, empty);
     ui::card(format!("By {}", heading.to_lowercase()), body)
-}
-
-fn tabs(page: &Page, current: &str) -> Markup {
-    page.tabs(&[("Links", "/shares", "Shares/List"), ("Sponsor slots", "/shares/slots", "Shares/ListSlots")], current)
 }
 
 /// Renders a page, below the error of its form if there is one.

@@ -4,7 +4,7 @@ use axum::extract::{Form, Path};
 use maud::{Markup, html};
 use wire::v1;
 
-use super::{TITLE, count_cells, figures, render, tabs};
+use super::{count_cells, figures, render};
 use crate::form::Fields;
 use crate::pages::usage::require_billing;
 use crate::ui::{self, Tone};
@@ -25,7 +25,7 @@ pub async fn list(page: Page) -> PageResult {
     };
     let empty = ui::empty("No sponsor slots", "The owner of a link can offer one on the link's page.");
     let table = ui::table_or(&["Title", "Now", "#Price of a day", "#Views", "#Downloads", "#Sent"], rows, empty);
-    Ok(page.render(TITLE, html! { (tabs(&page, "/shares/slots")) (ui::live("slots", table)) }))
+    Ok(page.render("Sponsor slots", ui::live("slots", table)))
 }
 
 pub async fn show(page: Page, Path(id): Path<String>) -> PageResult {
@@ -51,8 +51,8 @@ pub async fn cancel(page: Page, Path((link, booking)): Path<(String, String)>) -
 }
 
 async fn submit(page: &Page, id: &str, form: &Fields) -> Result<v1::Booking, PageError> {
-    // The browser sends a date and time without a zone, which the form labels as UTC.
-    let start = form.optional("start").map(|text| format!("{text}Z").parse());
+    // The browser sends a date and time without a zone.
+    let start = form.optional("start").map(|text| page.zone().to_timestamp(text.parse()?));
     let start: Option<jiff::Timestamp> =
         start.transpose().map_err(|_| PageError::invalid("The start is not a time."))?;
     let request = v1::BookSlotRequest {
@@ -80,7 +80,7 @@ async fn details(page: &Page, id: &str, form: &Fields, error: Option<PageError>)
         div.columns { (ui::card("Slot", facts)) (figures("Region", &slot.regions)) }
         (ui::card("Bookings", bookings(page, slot)))
         @if slot.offered && page.may("Shares/BookSlot") {
-            (ui::card("New booking", page.form(&format!("/shares/slots/{id}"), fields(form))))
+            (ui::card("New booking", page.form(&format!("/shares/slots/{id}"), fields(page, form))))
         }
     };
     Ok(render(page, &format!("Sponsor slot {id}"), error, body))
@@ -114,7 +114,7 @@ fn bookings(page: &Page, slot: &v1::Slot) -> Markup {
     ui::table_or(&["Sponsor", "From", "Until", "#Credit", ""], rows, ui::empty("No bookings", ""))
 }
 
-fn fields(form: &Fields) -> Markup {
+fn fields(page: &Page, form: &Fields) -> Markup {
     let text = html! { input name="text" value=(form.exact("text")) maxlength="200" required; };
     let url = html! { input type="url" name="url" value=(form.exact("url")) placeholder="https://" required; };
     let start = html! { input type="datetime-local" step="1" name="start" value=(form.exact("start")); };
@@ -123,7 +123,7 @@ fn fields(form: &Fields) -> Markup {
         div.fields {
             (ui::field("Text", "One line of plain text.", text))
             (ui::field("Link", "", url))
-            (ui::field("From (UTC)", "Leave it empty to start now.", start))
+            (ui::field(format!("From ({})", page.zone_name().unwrap_or("UTC")), "Leave it empty to start now.", start))
             (ui::field("Days", "", days))
         }
         button.primary { "Book" }

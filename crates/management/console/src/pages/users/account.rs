@@ -1,14 +1,16 @@
-//! The page of one account: its groups, password and one-time code.
+//! The page of one account: its full name, role, groups, password and one-time code.
 
 use axum::extract::{Form, Path};
 use maud::{Markup, html};
 use wire::v1;
 
-use super::{GROUP_PREFIX, PASSWORD_HINT, certificates, groups};
+use super::{GROUP_PREFIX, PASSWORD_HINT, ROLES, certificates, groups};
 use crate::form::{self, Fields, Frame};
 use crate::pages::{file_audit, incident};
 use crate::{Page, PageError, PageResult, ui};
 
+const FULL_NAME: &str = "full_name";
+const ROLE: &str = "role";
 const GROUPS: &str = "groups";
 const PASSWORD: &str = "password";
 const CODE: &str = "code";
@@ -37,6 +39,8 @@ pub async fn show(page: Page, Path(name): Path<String>) -> PageResult {
 
 pub async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
     let outcome = match fields.text(form::SECTION) {
+        FULL_NAME => Box::pin(save_full_name(&page, name.clone(), &fields)).await,
+        ROLE => Box::pin(save_role(&page, name.clone(), &fields)).await,
         GROUPS => Box::pin(save_groups(&page, name.clone(), &fields)).await,
         PASSWORD => Box::pin(save_password(&page, name.clone(), &fields)).await,
         CODE => Box::pin(reset_code(&page, name.clone())).await,
@@ -60,6 +64,23 @@ pub async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
     let notice = format!("Deleted user {name}. Its files are kept.");
     page.client().await?.delete_account(v1::AccountName { name }).await?;
     Ok(page.redirect("/users", notice))
+}
+
+async fn save_full_name(page: &Page, name: String, fields: &Fields) -> Result<&'static str, PageError> {
+    let full_name = Some(fields.text(FULL_NAME).to_owned());
+    page.client().await?.update_account(v1::UpdateAccountRequest { name, full_name, ..Default::default() }).await?;
+    Ok("Saved the full name.")
+}
+
+async fn save_role(page: &Page, name: String, fields: &Fields) -> Result<&'static str, PageError> {
+    let client = page.client().await?;
+    let before = client.get_account(v1::AccountName { name: name.clone() }).await?;
+    let role = super::role(fields)?;
+    client.update_account(v1::UpdateAccountRequest { name, role: Some(role), ..Default::default() }).await?;
+    Ok(match (before.role, role) {
+        (0, 1..) => "Saved the role. Now set the password, even if it stays the same: the user cannot sign in before.",
+        _ => "Saved the role.",
+    })
 }
 
 async fn save_groups(page: &Page, name: String, fields: &Fields) -> Result<&'static str, PageError> {
@@ -122,6 +143,10 @@ async fn render(page: &Page, name: String, submitted: &Fields) -> PageResult {
             (groups_card(page, &account, submitted, groups))
             p.muted { "Change the password and the other groups of this account in the domain." }
         } @else {
+            div.columns {
+                @if account.uid.is_some() { (full_name_card(page, &account, submitted)) }
+                @if account.role() != v1::UserRole::Client { (role_card(page, &account, submitted)) }
+            }
             @if account.uid.is_some() { (groups_card(page, &account, submitted, groups)) }
             div.columns { (password_card(page, &action, submitted)) @if account.has_code { (code_card(page, &action, submitted)) } }
         }
@@ -155,6 +180,22 @@ fn access_card(items: &[v1::AccessItem]) -> Markup {
         }
     };
     html! { section.card { h2 { "Access" } (ui::table(&["Kind", "Name", "State", "Detail"], rows)) } }
+}
+
+fn full_name_card(page: &Page, account: &v1::UserAccount, submitted: &Fields) -> Markup {
+    let initial = Fields::of(&[(FULL_NAME, &account.full_name)]);
+    let fields = submitted.section_or(FULL_NAME, &initial);
+    let controls =
+        html! { (form::section(FULL_NAME)) (fields.input(FULL_NAME, "Full name", "It is shown beside the name.")) };
+    fields.card(page, &Frame::new("Person", &url(&account.name), UPDATE, "Save full name"), controls)
+}
+
+fn role_card(page: &Page, account: &v1::UserAccount, submitted: &Fields) -> Markup {
+    let initial = Fields::of(&[(ROLE, if account.role == 0 { "" } else { account.role().name() })]);
+    let fields = submitted.section_or(ROLE, &initial);
+    let hint = "A change signs the user out of the console, and ends the user's certificates and links.";
+    let controls = html! { (form::section(ROLE)) (fields.select(ROLE, "Role in the console", hint, &ROLES)) };
+    fields.card(page, &Frame::new("Role", &url(&account.name), UPDATE, "Change role"), controls)
 }
 
 fn groups_card(page: &Page, account: &v1::UserAccount, submitted: &Fields, mut groups: Vec<String>) -> Markup {

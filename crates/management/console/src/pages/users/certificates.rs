@@ -9,7 +9,6 @@ use types::{ErrorKind, UserRole};
 use wire::v1::create_user_request::End;
 use wire::{Numbered as _, v1};
 
-use super::with_tabs;
 use crate::form::{Fields, Frame};
 use crate::pages::names;
 use crate::ui::{self, Tone};
@@ -203,7 +202,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let empty = ui::empty("No certificates", "With a certificate, a user mounts shares or runs commands.");
     let list = ui::table_or(&HEADINGS, rows, empty);
     let form = fields.card(page, &NEW_CERTIFICATE, controls(fields, &exports));
-    Ok(fields.respond(with_tabs(page, PATH, html! { (list) (form) })))
+    Ok(fields.respond(page.render("Certificates", html! { (list) (form) })))
 }
 
 async fn render_user(page: &Page, user: &v1::User, fields: &Fields) -> PageResult {
@@ -219,7 +218,7 @@ async fn render_user(page: &Page, user: &v1::User, fields: &Fields) -> PageResul
         }
         @if user.role() == v1::UserRole::Admin { (cascade_card(page, &user.name)) }
     };
-    Ok(fields.respond(with_tabs(page, PATH, body)))
+    Ok(fields.respond(page.render("Certificates", body)))
 }
 
 fn cascade_card(page: &Page, name: &str) -> Markup {

@@ -5,7 +5,6 @@ use axum::extract::Form;
 use maud::{Markup, html};
 use wire::v1;
 
-use super::with_tabs;
 use crate::form::{self, Fields, Frame};
 use crate::{Page, PageResult, ui};
 
@@ -62,7 +61,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
             (membership(page, &domain))
         }
     };
-    Ok(fields.respond(with_tabs(page, PATH, body)))
+    Ok(fields.respond(page.render("Domain", body)))
 }
 
 fn membership(page: &Page, domain: &v1::SmbDomain) -> Markup {

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use web::format;
 use wire::v1;
 
-use super::{account, with_tabs};
+use super::account;
 use crate::form::{Fields, Frame};
 use crate::pages::names;
 use crate::ui::{self, Tone};
@@ -90,7 +90,7 @@ async fn render_list(page: &Page, fields: &Fields) -> PageResult {
         (super::pager(page, PATH, &listed.next_page_token))
         (fields.card(page, &NEW_GROUP, controls))
     };
-    Ok(fields.respond(with_tabs(page, PATH, body)))
+    Ok(fields.respond(page.render("Groups", body)))
 }
 
 fn row(group: &v1::Group) -> Markup {

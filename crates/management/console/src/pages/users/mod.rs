@@ -4,6 +4,7 @@ mod account;
 mod certificates;
 mod domain;
 mod groups;
+pub(crate) mod import;
 
 use axum::Router;
 use axum::extract::Form;
@@ -29,18 +30,11 @@ const ROLES: [(&str, &str); 4] = [
 ];
 const NEW_USER: Frame<'static> = Frame::new("New user", "/users", "Accounts/CreateAccount", "Create user");
 const SIGN_IN: Frame<'static> = Frame::new("One-time codes", "/users/sign-in", "Accounts/SetSignInPolicy", "Save");
-/// The label, path and method of each tab.
-const TABS: [(&str, &str, &str); 5] = [
-    ("Users", "/users", "Accounts/ListAccounts"),
-    ("Groups", groups::PATH, "Accounts/ListGroups"),
-    ("Certificates", certificates::PATH, "Users/List"),
-    ("Domain", domain::PATH, "Smb/GetDomain"),
-    ("Sign-in", SIGN_IN.action, SIGN_IN.method),
-];
 
 pub fn routes() -> Router<App> {
     Router::new()
         .route("/users", get(list).post(create))
+        .route(import::PATH, get(import::show).post(import::submit))
         .route("/users/accounts/{name}", get(account::show).post(account::update))
         .route("/users/accounts/{name}/block", post(account::block))
         .route("/users/accounts/{name}/unblock", post(account::unblock))
@@ -70,7 +64,8 @@ async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     }
 }
 
-async fn submit(page: &Page, fields: &Fields) -> Result<v1::UserAccount, PageError> {
+/// Creates the user that the controls `name`, `full_name`, `password`, `password_again` and `role` describe.
+pub(crate) async fn submit(page: &Page, fields: &Fields) -> Result<v1::UserAccount, PageError> {
     let password = fields.new_secret("password")?;
     if !password.is_empty() {
         page.require_confidential()?;
@@ -81,12 +76,17 @@ async fn submit(page: &Page, fields: &Fields) -> Result<v1::UserAccount, PageErr
         groups: fields.suffixes(GROUP_PREFIX),
         uid: fields.parse("id", "User ID", str::parse::<u32>)?,
         primary_group: None,
-        full_name: String::new(),
+        full_name: fields.text("full_name").to_owned(),
         file_admin: fields.is_checked("file_admin"),
         id_choice: id_choice(fields).into(),
-        role: fields.parse("role", "Role", str::parse::<UserRole>)?.map_or(0, UserRole::number),
+        role: role(fields)?,
     };
     Ok(page.client().await?.create_account(request).await?)
+}
+
+/// Returns the number of the role that was chosen among [`ROLES`].
+fn role(fields: &Fields) -> Result<i32, PageError> {
+    Ok(fields.parse("role", "Role", str::parse::<UserRole>)?.map_or(0, UserRole::number))
 }
 
 async fn render(page: &Page, fields: &Fields) -> PageResult {
@@ -96,6 +96,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let controls = html! {
         div.fields {
             (fields.required("name", "Name", "For signing in, such as `ann`."))
+            (fields.input("full_name", "Full name", ""))
             (page.if_confidential(form::new_secret("password", "Password", PASSWORD_HINT)))
             (fields.select("role", "Role in the console", "", &ROLES))
         }
@@ -109,18 +110,21 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
         } @else if listed.accounts.is_empty() {
             (ui::empty("No users", "A user has one account for SMB, mounts, quotas and the console."))
         } @else {
-            (ui::table(&["Name", "Groups", "Role", "#User ID", ""], rows))
+            (ui::table(&["Name", "Full name", "Groups", "Role", "#User ID", ""], rows))
         }
         (pager(page, "/users", &listed.next_page_token))
         (fields.card(page, &NEW_USER, controls))
     };
-    Ok(fields.respond(with_tabs(page, "/users", body)))
+    let import =
+        html! { @if page.may("Accounts/ImportAccounts") { a.button href=(import::PATH) { "Import from CSV" } } };
+    Ok(fields.respond(page.render_with("Users", import, body)))
 }
 
 fn row(page: &Page, account: &v1::UserAccount) -> Markup {
     html! {
         tr {
             td { (account::link(page, &account.name)) }
+            td { (ui::name(account.full_name.as_bytes())) }
             td { (account::group_names(account)) }
             td { @if account.role() != v1::UserRole::Unspecified { (account.role().name()) } }
             td.num { @if let Some(uid) = account.uid { (uid) } }
@@ -196,10 +200,6 @@ fn pager(page: &Page, path: &str, next_page_token: &str) -> Markup {
     }
 }
 
-fn with_tabs(page: &Page, current: &str, body: Markup) -> Response {
-    page.render("Users", html! { (page.tabs(&TABS, current)) (body) })
-}
-
 async fn show_sign_in(page: Page) -> PageResult {
     let policy = page.client().await?.get_sign_in_policy(v1::GetSignInPolicyRequest {}).await?;
     Ok(render_sign_in(&page, &Fields::default().checked("requires_code", policy.requires_code)))
@@ -223,5 +223,5 @@ fn render_sign_in(page: &Page, fields: &Fields) -> Response {
              Links from " code { "holdfast console" } " need no code."
         }
     };
-    fields.respond(with_tabs(page, SIGN_IN.action, fields.card(page, &SIGN_IN, controls)))
+    fields.respond(page.render("Sign-in", fields.card(page, &SIGN_IN, controls)))
 }

@@ -46,7 +46,7 @@ pub enum Command {
         node: String,
         /// Directory or UUID of the old disk, as shown by `disk list`
         old: String,
-        /// Absolute path of an empty directory on the new disk; over the network, a mount point that the node's user owns
+        /// Absolute path of an empty directory on the new disk; over the network, its mount point
         new: String,
         /// Class of the new disk, instead of the detected one: ssd or hdd
         #[arg(long)]

@@ -15,6 +15,9 @@ use crate::ui::passphrase;
 /// The options of `user create` that describe the identity.
 #[derive(Debug, Args)]
 pub struct Identity {
+    /// The person's name, such as "Ann Lee"
+    #[arg(long, value_name = "TEXT")]
+    full_name: Option<String>,
     /// Make the user a member of this group; may be repeated
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
@@ -51,6 +54,9 @@ pub struct FormerName {
 /// The options of `user update` that change the identity or the sign-in.
 #[derive(Debug, Args)]
 pub struct Changes {
+    /// Set the person's name; an empty one removes it
+    #[arg(long, value_name = "TEXT")]
+    full_name: Option<String>,
     /// Add the user to this group; may be repeated
     #[arg(long = "add-group", value_name = "GROUP")]
     add_groups: Vec<String>,
@@ -81,10 +87,17 @@ impl FormerName {
 impl Identity {
     /// Returns `None` if only a role is asked for.
     pub async fn into_request(self, name: &str, has_role: bool) -> Result<Option<v1::CreateAccountRequest>, CliError> {
-        let Self { groups, primary_group, uid, file_admin, id, password_file, no_password } = self;
-        let id_choice = id.choice();
-        let request =
-            v1::CreateAccountRequest { groups, primary_group, uid, file_admin, id_choice, ..Default::default() };
+        let Self { full_name, groups, primary_group, uid, file_admin, id, password_file, no_password } = self;
+        let (id_choice, full_name) = (id.choice(), full_name.unwrap_or_default());
+        let request = v1::CreateAccountRequest {
+            full_name,
+            groups,
+            primary_group,
+            uid,
+            file_admin,
+            id_choice,
+            ..Default::default()
+        };
         if has_role && request == v1::CreateAccountRequest::default() && password_file.is_none() && !no_password {
             return Ok(None);
         }
@@ -100,10 +113,16 @@ impl Identity {
 impl Changes {
     /// Returns `None` if nothing is to change.
     pub fn into_request(self, name: &str) -> Option<v1::UpdateAccountRequest> {
-        let Self { add_groups, remove_groups, file_admin, no_file_admin, reset_code } = self;
+        let Self { full_name, add_groups, remove_groups, file_admin, no_file_admin, reset_code } = self;
         let file_admin = (file_admin || no_file_admin).then_some(file_admin);
-        let request =
-            v1::UpdateAccountRequest { add_groups, remove_groups, file_admin, reset_code, ..Default::default() };
+        let request = v1::UpdateAccountRequest {
+            full_name,
+            add_groups,
+            remove_groups,
+            file_admin,
+            reset_code,
+            ..Default::default()
+        };
         (request != v1::UpdateAccountRequest::default())
             .then(|| v1::UpdateAccountRequest { name: name.to_owned(), ..request })
     }
@@ -171,6 +190,7 @@ pub fn groups(account: &v1::UserAccount) -> String {
 pub fn value(account: &v1::UserAccount) -> Value {
     json!({
         "name": account.name,
+        "full_name": account.full_name,
         "uid": account.uid,
         "gid": account.groups.first().map(|group| group.id),
         "groups": Vec::from_iter(account.groups.iter().map(|group| &group.name)),

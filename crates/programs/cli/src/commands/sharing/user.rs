@@ -7,12 +7,14 @@ use auth::{NodeKey, SecretText};
 use clap::{Args, Subcommand, ValueEnum};
 use client::Client;
 use serde_json::{Value, json};
+use types::encoding::Feature;
 use types::{Credentials, ErrorKind, Timestamp, UserRole};
 use wire::v1::create_user_request::End;
 use wire::{Numbered as _, v1};
 
 use super::account::{self, Changes, Identity};
 use crate::accounts;
+use crate::commands::cluster::upgrade::require_feature;
 use crate::commands::examples;
 use crate::config::ClusterOptions;
 use crate::error::CliError;
@@ -20,7 +22,8 @@ use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
 use crate::ui::{passphrase, text};
 
-const HEADINGS: [&str; 8] = ["NAME", "UID", "GROUPS", "ROLE", "EXPORTS", "RUN AS", "EXPIRES", "ACCOUNT ENDS"];
+const HEADINGS: [&str; 9] =
+    ["NAME", "UID", "GROUPS", "ROLE", "EXPORTS", "RUN AS", "EXPIRES", "ACCOUNT ENDS", "FULL NAME"];
 
 const ONLY_ROLES_END: &str =
     "end dates and lifetimes apply only to a role: access over SMB lasts until `holdfast user delete`";
@@ -36,13 +39,13 @@ pub enum Command {
     /// Roles: an admin may do everything. An operator runs backups, snapshots and checks. A viewer reads the status and the
     /// configuration. A client accesses the files of its exports, and nothing else.
     #[command(after_help = examples(&[
-        "holdfast user create ann --group finance --password-file ann.txt",
+        "holdfast user create ann --full-name 'Ann Lee' --group finance --password-file ann.txt",
         "holdfast user create backup-bot --role operator",
         "holdfast user create laptop --role client --export home --run-as 1000:1000 --output laptop",
         "holdfast user create auditor --role viewer --valid-for 14d",
     ]))]
     Create(Box<Create>),
-    /// Change a user's groups and rights, when its role ends, or the lifetime of its later certificates
+    /// Change a user's full name, groups and rights, when its role ends, or the lifetime of its later certificates
     #[command(after_help = examples(&["holdfast user update ann --add-group payroll", "holdfast user update auditor --expires 2027-03-01T00:00:00Z"]))]
     Update(Update),
     /// List the local users, and those of the domain
@@ -283,6 +286,7 @@ async fn update(arguments: Update, client: &Client, output: &mut Output) -> Resu
         return Err(CliError::usage(ONLY_ROLES_END));
     }
     if let Some(request) = of_account {
+        check_full_name(client, request.full_name.as_deref().unwrap_or_default()).await?;
         client.update_account(request).await?;
     }
     let Some(request) = of_role else { return show(name, client, output).await };
@@ -290,6 +294,14 @@ async fn update(arguments: Update, client: &Client, output: &mut Output) -> Resu
     let account = client.get_account(v1::AccountName { name }).await.ok();
     let role = Some(client.update_user(request).await?);
     print(vec![Row { account, role }], client, output).await
+}
+
+/// A node of release 0.3.0 would ignore a full name.
+async fn check_full_name(client: &Client, full_name: &str) -> Result<(), CliError> {
+    if full_name.is_empty() {
+        return Ok(());
+    }
+    Box::pin(require_feature(client, Feature::FullNamesAndOwners, "set the full name")).await
 }
 
 impl Validity {
@@ -356,6 +368,7 @@ async fn create(arguments: Create, client: &Client, invocation: &mut Invocation)
     let role = role.map(|role| NewRole { name, role, exports, run_as, validity, output, password });
     let mut created = None;
     if let Some(request) = request {
+        check_full_name(client, &request.full_name).await?;
         if let Some(role) = &role {
             Box::pin(role.check(client, invocation)).await?;
         }
@@ -540,7 +553,7 @@ impl Row {
         let state = if account.blocked { " (blocked)" } else { "" };
         let identity = [client::printable(name.as_bytes()) + state, uid, account::groups(&account)];
         let role = self.role.as_ref().map(role_cells).unwrap_or_default();
-        identity.into_iter().chain(role).map(or_dash).collect()
+        identity.into_iter().chain(role).chain([client::printable(account.full_name.as_bytes())]).map(or_dash).collect()
     }
 
     /// Has the same keys for every user.

@@ -51,7 +51,8 @@ impl Cluster for AdminService {
     }
 
     async fn get_capacity_history(&self, _: Request<v1::GetCapacityHistoryRequest>) -> RpcResult<v1::CapacityHistory> {
-        Err(tonic::Status::unimplemented("GetCapacityHistory"))
+        let member = self.daemon.member()?;
+        Ok(Response::new(Box::pin(crate::capacity::history(&member.state, &member.survey)).await?))
     }
 
     async fn accept_time(&self, request: Request<v1::AcceptTimeRequest>) -> RpcResult<v1::AcceptTimeResponse> {

@@ -10,7 +10,7 @@ use service::blocks::{Page, block_parts, placement_group, read_until_full, store
 use tonic::{Request, Response};
 use types::{BlockPart, NodeId, OperationError, PgId, PgVersion, PlacementGroup};
 use wire::peer::replicas_server::Replicas;
-use wire::{RpcResult, peer};
+use wire::{RpcResult, peer, v1};
 
 use super::PeerService;
 use crate::daemon::NewVolume;
@@ -81,9 +81,9 @@ impl Replicas for PeerService {
 
     async fn list_unused_disks(
         &self,
-        _: Request<wire::v1::ListUnusedDisksRequest>,
-    ) -> RpcResult<wire::v1::ListUnusedDisksResponse> {
-        Err(tonic::Status::unimplemented("ListUnusedDisks"))
+        _: Request<v1::ListUnusedDisksRequest>,
+    ) -> RpcResult<v1::ListUnusedDisksResponse> {
+        Ok(Response::new(self.daemon.unused_disks().await))
     }
 
     async fn add_replacement(

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use client::Client;
-use policy::RootPath;
+use policy::{PolicyPatch, RootPath, SchedulePatch, Setting, defaults};
 use types::{Site, SiteId};
 use wire::JobName;
 
@@ -29,10 +29,6 @@ pub const EXAMPLES: &[&str] = &[
 ];
 
 const SITE_NAME: &str = "cloud";
-const POLICY_NAME: &str = "daily";
-const POLICY_DEFAULTS: &str =
-    "schedule = '30 2 * * *'\nkeep_last = 7\nkeep_daily = 14\nkeep_weekly = 8\nkeep_monthly = 12\n";
-const SNAPSHOT_SCHEDULE: &str = "[snapshot_schedule.hourly]\nschedule = '@every 1h'\nkeep_last = 24\nkeep_daily = 7\n";
 
 /// Arguments of `protect`.
 #[derive(Debug, Args)]
@@ -116,12 +112,13 @@ async fn find_missing(path: &str, url: &str, sites: &[Site], client: &Client) ->
     let site_name = if let Some(site) = existing {
         site.name.clone()
     } else {
-        let name = unused_name(SITE_NAME, |name| sites.iter().any(|site| site.name == name));
+        let name = defaults::unused_name(SITE_NAME, |name| sites.iter().any(|site| site.name == name));
         tables.push(format!("[site.{name}]\nurl = {}\n", quoted(url)));
         name
     };
     if client.snapshot_schedules().await?.is_empty() {
-        tables.push(SNAPSHOT_SCHEDULE.to_owned());
+        let schedule = defaults::snapshot_schedule(None);
+        tables.push(format!("[snapshot_schedule.{}]\n{}", schedule.name, keys(SchedulePatch::SETTINGS, &schedule)));
     }
     let policies = client.policies().await?;
     let covering = policies.iter().map(|policy| &policy.spec).find(|spec| {
@@ -138,24 +135,18 @@ async fn find_missing(path: &str, url: &str, sites: &[Site], client: &Client) ->
         }
         return Ok((tables.concat(), spec.name.clone()));
     }
-    let name = unused_name(POLICY_NAME, |name| policies.iter().any(|policy| policy.spec.name == name));
-    tables.push(format!(
-        "[policy.{name}]\nsite = {}\npaths = [{}]\n{POLICY_DEFAULTS}",
-        quoted(&site_name),
-        quoted(path)
-    ));
+    let name =
+        defaults::unused_name(defaults::POLICY_NAME, |name| policies.iter().any(|policy| policy.spec.name == name));
+    // The site may have no ID yet, so the table names it.
+    let settings = keys(PolicyPatch::SETTINGS, &defaults::policy(SiteId::default(), &[], None));
+    tables.push(format!("[policy.{name}]\nsite = {}\npaths = [{}]\n{settings}", quoted(&site_name), quoted(path)));
     Ok((tables.concat(), name))
 }
 
-/// Returns `base`, or else the first of `base-2`, `base-3` and so on that is not taken.
-fn unused_name(base: &str, is_taken: impl Fn(&str) -> bool) -> String {
-    let mut name = base.to_owned();
-    let mut number = 1_u32;
-    while is_taken(&name) {
-        number += 1;
-        name = format!("{base}-{number}");
-    }
-    name
+/// Returns a line of TOML for each setting that differs from its default. Each must be a number or plain text.
+fn keys<S>(settings: &[Setting<S>], spec: &S) -> String {
+    let set = settings.iter().filter(|setting| setting.is_set(spec));
+    set.map(|setting| format!("{} = {}\n", setting.key, (setting.json)(spec))).collect::<Vec<_>>().concat()
 }
 
 fn quoted(text: &str) -> String {

@@ -1,0 +1,129 @@
+//! The forms that add a disk to a node, and replace one. A disk is chosen among those that the node offers.
+
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use maud::{Markup, html};
+use web::format;
+use wire::v1;
+
+use super::nodes::disk_state;
+use crate::form::{self, Fields, Frame};
+use crate::{Page, PageError, ui};
+
+pub const ADD: &str = "add_disk";
+pub const REPLACE: &str = "replace_disk";
+/// A disk that has stalled must not hold up the page that replaces it.
+const LIST_TIMEOUT: Duration = Duration::from_secs(12);
+const HOW_TO_OFFER: &str = "A disk appears here once it has an empty file system, such as ext4 or XFS, that is mounted \
+                            below `/srv` or `/mnt`. List it in `/etc/fstab`, so that it is mounted after a restart.";
+
+/// Lists the disks that a node offers. The node 0 is this one.
+pub(crate) async fn unused(page: &Page, node: u64) -> Result<Vec<v1::UnusedDisk>, PageError> {
+    let mut nodes = page.api().nodes();
+    let listed = page.clock().timeout(LIST_TIMEOUT, nodes.list_unused_disks(v1::ListUnusedDisksRequest { node })).await;
+    let late = |_| PageError::new(StatusCode::GATEWAY_TIMEOUT, "The node did not list its disks in time.");
+    Ok(listed.map_err(late)??.into_inner().disks)
+}
+
+/// Makes the disk that is mounted at `dir` a volume of a node. The node 0 is this one.
+pub(crate) async fn add(page: &Page, node: u64, dir: &str) -> Result<(), PageError> {
+    if dir.is_empty() {
+        return Err(PageError::invalid("Choose a disk."));
+    }
+    page.api().nodes().add_volume(v1::AddVolumeRequest { node, dir: dir.to_owned(), disk_class: None }).await?;
+    Ok(())
+}
+
+/// Describes a disk by its mount point, size and device.
+pub(crate) fn describe(disk: &v1::UnusedDisk) -> String {
+    format!("{} ({}, {})", disk.dir, format::bytes(disk.capacity_bytes), disk.device)
+}
+
+/// Returns the control `dir`, which selects one of `disks`, and says why the others cannot be used.
+pub(crate) fn choices(fields: &Fields, disks: &[v1::UnusedDisk]) -> Markup {
+    html! {
+        @for disk in disks {
+            label.check.muted[!disk.problem.is_empty()] {
+                input type="radio" name="dir" value=(disk.dir) checked[fields.exact("dir") == disk.dir]
+                    disabled[!disk.problem.is_empty()] required;
+                span {
+                    (ui::name(describe(disk).as_bytes()))
+                    @if !disk.problem.is_empty() { ": " (ui::message(&disk.problem)) }
+                }
+            }
+        }
+        p.muted { @if disks.is_empty() { "There is no unused disk. " } (ui::message(HOW_TO_OFFER)) }
+    }
+}
+
+/// Starts to replace or remove the chosen disk, and returns the notice.
+pub async fn replace(page: &Page, node: u64, fields: &Fields) -> Result<String, PageError> {
+    let (volume, dir) = (fields.text("volume").to_owned(), fields.exact("dir").to_owned());
+    let accept_loss = fields.is_checked("accept_loss");
+    if volume.is_empty() || !fields.is_checked("dir") {
+        return Err(PageError::invalid("Choose the old disk, and what replaces it."));
+    }
+    if dir.is_empty() {
+        page.api().nodes().retire_volume(v1::RetireVolumeRequest { node, volume, accept_loss }).await?;
+        return Ok("The disk is being emptied. Keep it until it is no longer listed.".to_owned());
+    }
+    let request = v1::ReplaceVolumeRequest { node, volume, dir, disk_class: None, accept_loss };
+    let job = page.api().nodes().replace_volume(request).await?.into_inner();
+    Ok(format!("Job {} fills the new disk. Keep the old one until it is no longer listed.", job.name))
+}
+
+/// Returns both forms. `submitted` is the one that was rejected, if any.
+pub async fn cards(page: &Page, action: &str, node: &v1::NodeStatus, submitted: &Fields) -> Markup {
+    if page.is_refresh() || !page.may("Nodes/ListUnusedDisks") {
+        return Markup::default();
+    }
+    let (disks, failure) = match unused(page, node.node.as_ref().map_or(0, |node| node.id)).await {
+        Ok(disks) => (disks, None),
+        Err(error) => (Vec::new(), Some(format!("Cannot list the unused disks: {error}"))),
+    };
+    let blank = Fields::default();
+    let fields = submitted.section_or(ADD, &blank);
+    let addition = if disks.iter().any(|disk| disk.problem.is_empty()) {
+        let confirm = Some("Store data on this disk? It can then be removed only by moving its data away.");
+        let frame = Frame { title: "Add a disk", action, method: "Nodes/AddVolume", button: "Add disk", confirm };
+        fields.card(page, &frame, html! { (form::section(ADD)) (choices(fields, &disks)) })
+    } else {
+        ui::card("Add a disk", html! { (fields.error()) (choices(fields, &disks)) })
+    };
+    html! {
+        @if let Some(failure) = failure { (ui::alert(ui::Tone::Warn, ui::message(&failure))) }
+        div #disks .columns { (replacement_card(page, action, node, &disks, submitted)) (addition) }
+    }
+}
+
+fn replacement_card(
+    page: &Page,
+    action: &str,
+    node: &v1::NodeStatus,
+    disks: &[v1::UnusedDisk],
+    submitted: &Fields,
+) -> Markup {
+    let failed = node.failed_volumes.first().map_or("", |failed| &failed.volume);
+    let initial = Fields::of(&[("volume", failed)]);
+    let fields = submitted.section_or(REPLACE, &initial);
+    let label = |volume: &v1::VolumeStatus| {
+        let name = if volume.dir.is_empty() { &volume.volume } else { &volume.dir };
+        format!("{name} ({}) {}", disk_state(node, volume).1, volume.serial_number)
+    };
+    let labels: Vec<_> = node.volumes.iter().map(label).collect();
+    let old = node.volumes.iter().zip(&labels).map(|(volume, label)| (volume.volume.as_str(), label.as_str()));
+    let old: Vec<_> = [("", "Choose a disk")].into_iter().chain(old).collect();
+    let controls = html! {
+        (form::section(REPLACE))
+        (fields.select("volume", "Old disk", "", &old))
+        h3 { "New disk" }
+        label.check { input type="radio" name="dir" value="" required; "None: move its data to the other disks" }
+        (choices(fields, disks))
+        (fields.checkbox("accept_loss", "If the old disk has failed, give up the data that only it has"))
+    };
+    let confirm = Some("Move the data off the old disk, and then remove it from the cluster?");
+    let frame =
+        Frame { title: "Replace a disk", action, method: "Nodes/ReplaceVolume", button: "Replace disk", confirm };
+    fields.card(page, &frame, controls)
+}
