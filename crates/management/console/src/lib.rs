@@ -5,6 +5,7 @@
 //! authorization and the audit log are those of the CLI. A user who has a password can also sign in with that.
 //!
 //! - `service` starts the listener and issues links; `sessions` holds them.
+//! - `setup` has the link and the form with which a node that has no cluster gets one.
 //! - `guard` checks every request: host, session, origin and CSRF token.
 //! - `pages` has a module for each tab of the `navigation`. A handler receives a [`Page`] and builds on [`ui`].
 
@@ -22,6 +23,7 @@ mod pages;
 mod prompts;
 mod service;
 mod sessions;
+mod setup;
 pub mod ui;
 
 pub use app::App;

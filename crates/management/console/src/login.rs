@@ -7,7 +7,7 @@ use std::time::Duration;
 use auth::Delegation;
 use axum::extract::{DefaultBodyLimit, Extension, RawQuery, State};
 use axum::http::header::SET_COOKIE;
-use axum::http::{HeaderMap, Method, StatusCode};
+use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::get;
 use axum::{Form, Router};
@@ -19,7 +19,7 @@ use wire::{ErrorCode, Failure};
 
 use crate::prompts::{self, CodePrompt, PasswordPrompt};
 use crate::sessions::SESSION_LIFETIME;
-use crate::{App, guard, layout, ui};
+use crate::{App, guard, layout, setup, ui};
 
 pub const PATH: &str = "/login";
 /// Fits a ticket and the longest password twice, percent-encoded.
@@ -31,6 +31,12 @@ const TITLE: &str = "Sign in";
 pub trait PasswordSignIn: Send + Sync {
     /// Returns whether any user has a password.
     fn is_enabled(&self) -> bool;
+
+    /// Checks the name and password for a new user.
+    ///
+    /// # Errors
+    /// `InvalidRequest` with the rule that one of them breaks.
+    fn check_new(&self, name: &str, password: &str) -> Result<(), Failure>;
 
     /// Checks a name and password, and returns what follows.
     ///
@@ -51,7 +57,10 @@ pub enum SignInStep {
 }
 
 pub fn routes() -> Router<App> {
-    prompts::routes().route(PATH, get(with_link).post(with_password)).layer(DefaultBodyLimit::max(FORM_LENGTH_MAX))
+    prompts::routes()
+        .route(PATH, get(with_link).post(with_password))
+        .route(setup::PATH, get(setup::show).post(setup::submit))
+        .layer(DefaultBodyLimit::max(FORM_LENGTH_MAX))
 }
 
 /// Exchanges the token of a link for a session cookie.
@@ -141,10 +150,21 @@ pub fn start_session(
     delegation: Delegation,
     resource: &str,
 ) -> Response {
+    (open_session(app, peer, headers, delegation, resource), Redirect::to("/")).into_response()
+}
+
+/// Replaces the browser's session, and returns the header that sets the new cookie.
+pub fn open_session(
+    app: &App,
+    peer: SocketAddr,
+    headers: &HeaderMap,
+    delegation: Delegation,
+    resource: &str,
+) -> [(HeaderName, String); 1] {
     audit(app, peer, delegation.caller().principal(), resource, None);
     end_session(app, headers);
     let token = app.sessions.open(delegation);
-    ([(SET_COOKIE, cookie(app, &token, SESSION_LIFETIME))], Redirect::to("/")).into_response()
+    [(SET_COOKIE, cookie(app, &token, SESSION_LIFETIME))]
 }
 
 pub fn audit(app: &App, peer: SocketAddr, principal: Principal, resource: &str, denial: Option<&str>) {
@@ -173,6 +193,8 @@ pub fn sign_in_page(app: &App, headers: &HeaderMap, reason: &str) -> Response {
             }
             p.muted { (ui::message("Without a password, run `holdfast console` and open the link that it prints.")) }
         }
+    } else if (app.environment.is_unjoined)() {
+        setup::ask_for_link()
     } else {
         ui::empty(TITLE, ui::message(&format!("{reason} Run `holdfast console` and open the link that it prints.")))
     };

@@ -1,7 +1,6 @@
 //! What a handler knows about its request: the user, the API and the means to respond.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use auth::Caller;
 use axum::extract::{FromRequestParts, Request};
@@ -15,7 +14,7 @@ use maud::{Markup, Render, html};
 use parking_lot::Mutex;
 use runtime::Clock;
 use types::UserRole;
-use wire::{Connection, Endpoint};
+use wire::Connection;
 
 use crate::sessions::Login;
 use crate::{App, PageError, guard, layout};
@@ -28,8 +27,6 @@ const REFRESH_HEADER: &str = "x-holdfast-refresh";
 const ZONE_COOKIE: &str = "holdfast_zone";
 const NEEDS_HTTPS: &str =
     "Passwords and keys are accepted only over HTTPS, or at a loopback address such as localhost.";
-/// Outlasts a leader election, but not the deadline of a page.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request of a signed-in user. Handlers receive it as an extractor.
 #[derive(Clone)]
@@ -69,20 +66,12 @@ impl Page {
 
     /// Returns a connection to this node that acts as the user. Unlike `client`, it does not retry.
     pub fn api(&self) -> Connection {
-        let api = Arc::clone(&self.app.environment.api);
-        let delegation = self.session.delegation.clone();
-        Connection::in_process(Arc::new(move |mut request: Request<tonic::body::Body>| {
-            request.extensions_mut().insert(delegation.clone());
-            api(request)
-        }))
+        self.app.api(self.session.delegation.clone())
     }
 
     /// Returns a client of this node that acts as the user.
     pub(crate) async fn client(&self) -> Result<Client, PageError> {
-        let endpoints = vec![Endpoint::InProcess(self.api())];
-        let defaults = client::Options::new(endpoints, self.app.environment.tasks.clone());
-        let options = client::Options { clock: self.clock().clone(), retry_timeout: RETRY_TIMEOUT, ..defaults };
-        let client = Client::connect(options).await?;
+        let client = self.app.client(self.session.delegation.clone()).await?;
         let warnings = Arc::clone(&self.warnings);
         client.on_warning(move |warning| warnings.lock().extend([" Warning: ", warning, "."]));
         Ok(client)

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use auth::{Delegation, RolePolicy};
+use auth::{Caller, Delegation, RolePolicy};
 use runtime::net::{NetError, TcpListener};
 use runtime::{Clock, Files, OnError, Seed, Tasks, blocking};
 use thiserror::Error;
@@ -14,7 +14,7 @@ use wire::Numbered as _;
 use wire::{ErrorCode, Failure, RpcResult, v1};
 
 use crate::sessions::{LINK_LIFETIME, Sessions};
-use crate::{App, Config, login};
+use crate::{App, Config, login, setup};
 
 /// What the console needs from its node.
 pub struct Environment {
@@ -24,6 +24,10 @@ pub struct Environment {
     pub advertise: String,
     /// Where to keep the self-signed certificate and its key.
     pub certificate_path: PathBuf,
+    /// Where to keep the digest of the setup link.
+    pub setup_link_path: PathBuf,
+    /// Returns whether the node waits to create or join a cluster.
+    pub is_unjoined: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The node's services, behind an authorizer for [`auth::Listener::Delegated`].
     pub api: wire::Handler,
     /// The listener's connections.
@@ -66,8 +70,8 @@ pub struct Console {
 }
 
 struct Running {
-    sessions: Arc<Sessions>,
-    /// The fields that all links share. Its URL lacks the token.
+    app: App,
+    /// The fields that all links share. Its URL is only the origin.
     link: v1::ConsoleLink,
 }
 
@@ -113,7 +117,7 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
     let tls = blocking(load).await?;
     let origin = format!("{}://{address}", if tls.is_some() { "https" } else { "http" });
     let link = v1::ConsoleLink {
-        url: format!("{origin}{}?token=", login::PATH),
+        url: origin.clone(),
         role: v1::UserRole::Unspecified.into(),
         lifetime: Some(wire::duration_message(LINK_LIFETIME)),
         node_host: host_of(advertise).to_owned(),
@@ -126,12 +130,12 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
     let sessions = Arc::new(Sessions::new(clock.clone(), seed.clone()));
     let policy = Arc::new(RolePolicy::of_protocol());
     let is_https = tls.is_some();
-    let app =
-        App { environment: Arc::clone(&environment), policy, sessions: Arc::clone(&sessions), host, cookie, is_https };
+    let setup_turn = Arc::default();
+    let app = App { environment: Arc::clone(&environment), policy, sessions, host, cookie, is_https, setup_turn };
     let server = web::Server { connections: connections.clone(), tls };
-    tasks.spawn("console", OnError::Exit, server.serve(listener, app.into_router(), tasks.clone()));
+    tasks.spawn("console", OnError::Exit, server.serve(listener, app.clone().into_router(), tasks.clone()));
     tracing::info!(url = origin, "serving the console; sign in with `holdfast console`");
-    Ok(Running { sessions, link })
+    Ok(Running { app, link })
 }
 
 async fn listen(config: &Config) -> Result<TcpListener, NetError> {
@@ -154,15 +158,25 @@ pub fn host_of(address: &str) -> &str {
 #[tonic::async_trait]
 impl v1::console_server::Console for Console {
     async fn create_link(&self, request: Request<v1::CreateLinkRequest>) -> RpcResult<v1::ConsoleLink> {
-        let running = self.running()?;
+        let Running { app, link } = self.running()?;
         let delegation = request.extensions().get::<Delegation>().cloned();
         let mut delegation = delegation.ok_or_else(|| Status::permission_denied("only users can sign in"))?;
         if request.get_ref().role != 0 {
             delegation = delegation.restrict(UserRole::from_number("role", request.get_ref().role)?)?;
         }
         tracing::info!(user = %delegation.caller(), "issued a console link");
-        let role = delegation.role().number();
-        let url = format!("{}{}", running.link.url, running.sessions.create_link(delegation));
-        Ok(Response::new(v1::ConsoleLink { url, role, ..running.link.clone() }))
+        let mut link = v1::ConsoleLink { role: delegation.role().number(), ..link.clone() };
+        let environment = Arc::clone(&app.environment);
+        match *delegation.caller() {
+            Caller::Local { uid } if request.get_ref().role == 0 && (environment.is_unjoined)() => {
+                let token = blocking(move || setup::create_link(&environment, uid)).await;
+                let token = token.map_err(|error| Status::internal(runtime::error_chain(&error)))?;
+                link.url = format!("{}{}?token={token}", link.url, setup::PATH);
+                link.lifetime = Some(wire::duration_message(setup::LINK_LIFETIME));
+                link.is_setup = true;
+            }
+            _ => link.url = format!("{}{}?token={}", link.url, login::PATH, app.sessions.create_link(delegation)),
+        }
+        Ok(Response::new(link))
     }
 }

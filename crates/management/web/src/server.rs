@@ -17,7 +17,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use runtime::limits::{Connections, Slot};
 use runtime::net::{TcpListener, TcpStream};
 use runtime::{Clock, OnError, Tasks};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader};
 use tower::ServiceExt as _;
 
 use crate::Tls;
@@ -32,6 +32,8 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 const BUFFER_LENGTH_MAX: usize = 128 << 10;
 /// The delay after a failed `accept`, which usually means that file descriptors are exhausted.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The first byte that a TLS client sends (RFC 8446, section 5.1).
+const TLS_HANDSHAKE: u8 = 22;
 
 /// Added to every response that does not set them itself.
 const DEFAULT_HEADERS: [(HeaderName, &str); 5] = [
@@ -146,9 +148,21 @@ async fn serve_connection(stream: TcpStream, client: Client, tls: Option<Tls>, r
     stream.set_nodelay(true)?;
     stream.set_send_timeout(SEND_TIMEOUT)?;
     let Some(tls) = tls else { return serve_requests(stream, client, router).await };
-    let handshake = Clock::real().timeout(HEADER_TIMEOUT, tls.acceptor.accept(stream)).await;
-    let stream = handshake.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
+    let timed_out = |_| std::io::Error::from(std::io::ErrorKind::TimedOut);
+    let mut stream = BufReader::new(stream);
+    let first_bytes = Clock::real().timeout(HEADER_TIMEOUT, stream.fill_buf()).await.map_err(timed_out)??;
+    if first_bytes.first() != Some(&TLS_HANDSHAKE) {
+        return serve_requests(stream, client, Router::new().fallback(redirect_to_https)).await;
+    }
+    let stream = Clock::real().timeout(HEADER_TIMEOUT, tls.acceptor.accept(stream)).await.map_err(timed_out)??;
     serve_requests(stream, client, router).await
+}
+
+/// A browser speaks plain HTTP to an address that was typed with a port but without a scheme.
+async fn redirect_to_https(request: Request<Body>) -> Response {
+    let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
+    (StatusCode::SEE_OTHER, [(header::LOCATION, format!("https://{host}{path}"))]).into_response()
 }
 
 async fn serve_requests<S>(stream: S, client: Client, router: Router) -> std::io::Result<()>

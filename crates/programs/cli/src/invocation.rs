@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use client::{Client, ClientError, Options, Session};
-use runtime::Tasks;
+use runtime::{Clock, Tasks};
 use rustix::process::{getegid, geteuid, getgroups};
 use types::Credentials;
 use wire::{ConnectError, Endpoint, Requester};
@@ -11,7 +11,7 @@ use wire::{ConnectError, Endpoint, Requester};
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::rotation;
-use crate::ui::output::{Output, warn};
+use crate::ui::output::{Output, notify, warn};
 
 /// Time allowed for closing the session of a failed or interrupted command.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,6 +21,9 @@ const NO_QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// A renewal needs a quorum, which the command may not. The old certificate keeps working.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for a node that is starting to accept connections.
+const START_TIMEOUT: Duration = Duration::from_mins(2);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The cluster selection, output and tasks of a command.
 pub struct Invocation {
@@ -63,6 +66,33 @@ impl Invocation {
         }
         self.update_context(&client).await;
         Ok(client)
+    }
+
+    /// Like [`Self::connect`], for a node that may still be starting.
+    pub async fn wait_for_node(&self) -> Result<Client, CliError> {
+        let clock = Clock::real();
+        let deadline = clock.now() + START_TIMEOUT;
+        let mut has_notified = false;
+        loop {
+            let reason = match self.connect().await {
+                Err(CliError::Unreachable { source, .. }) if clock.now() < deadline => source.to_string(),
+                Err(CliError::NoCluster { .. }) if clock.now() < deadline => "no node runs on this machine".to_owned(),
+                connected => return connected,
+            };
+            if !std::mem::replace(&mut has_notified, true) {
+                notify(self.output.format(), &format!("{reason}; waiting for a node to start"));
+            }
+            clock.sleep(START_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Unless a context is selected, waits until the node on this machine accepts connections. It is for the commands that
+    /// scripts run right after they have started that node.
+    pub async fn wait_for_local_node(&self) -> Result<(), CliError> {
+        if self.cluster.selected()?.is_none() {
+            self.wait_for_node().await?;
+        }
+        Ok(())
     }
 
     /// Stores the nodes' addresses in the context, so that later commands outlive the nodes that it lists now, and

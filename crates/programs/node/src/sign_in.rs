@@ -25,6 +25,11 @@ impl PasswordSignIn for SignIn {
         self.0.context().is_ok_and(|accounts| accounts.has_passwords())
     }
 
+    fn check_new(&self, name: &str, password: &str) -> Result<(), Failure> {
+        service::check_name("user", name)?;
+        accounts::check_password(name, password)
+    }
+
     async fn sign_in(&self, name: String, password: String, address: IpAddr) -> Result<SignInStep, Failure> {
         let accounts = Arc::clone(&self.0);
         Ok(match self.0.context()?.sign_in(name, password, address).await? {

@@ -114,19 +114,29 @@ fn listeners(number: u16) -> Vec<(&'static str, SocketAddr)> {
     listeners
 }
 
-/// Returns the host that other machines most likely reach: the source address of the default route, which needs no
-/// DNS. Without such a route, it is the host name if that leads to this machine, or else loopback.
+/// Returns the host that other machines most likely reach: the source address of the default route or, in an isolated
+/// network, of any other. That needs no DNS. Without a route, it is the host name if that leads to this machine, or else loopback.
 pub fn reachable_host() -> String {
-    if let Ok(source) = default_route_source() {
+    // The address is reserved for documentation (RFC 5737), so only a default route leads there.
+    let mut destinations = vec![Ipv4Addr::new(203, 0, 113, 1)];
+    let routes = Files::real().read(Path::new("/proc/net/route")).unwrap_or_default();
+    destinations.extend(String::from_utf8_lossy(&routes).lines().filter_map(first_host_of_route));
+    if let Some(source) = destinations.into_iter().find_map(|destination| route_source(destination).ok()) {
         return source.ip().to_string();
     }
     let name = super::full_host_name();
     if UdpSocket::bind((name.as_str(), 0)).is_ok() { name } else { Ipv4Addr::LOCALHOST.to_string() }
 }
 
-/// Connecting a UDP socket selects a route and sends nothing. The address is reserved for documentation (RFC 5737).
-fn default_route_source() -> std::io::Result<SocketAddr> {
+/// Parses a line of `/proc/net/route`, whose second column is the network as a hexadecimal number in host byte order.
+fn first_host_of_route(line: &str) -> Option<Ipv4Addr> {
+    let network = u32::from_str_radix(line.split('\t').nth(1)?, 16).ok()?;
+    Some(Ipv4Addr::from_bits(u32::from_be(network) | 1))
+}
+
+/// Connecting a UDP socket selects a route and sends nothing.
+fn route_source(destination: Ipv4Addr) -> std::io::Result<SocketAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    socket.connect((Ipv4Addr::new(203, 0, 113, 1), NETWORK_PORT))?;
+    socket.connect((destination, NETWORK_PORT))?;
     socket.local_addr()
 }

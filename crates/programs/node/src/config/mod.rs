@@ -106,7 +106,7 @@ pub struct NetworkConfig {
     /// The address to bind.
     pub listen: SocketAddr,
     /// The `host:port` at which peers and clients reach this node; by default `listen`, with the host name in place of a
-    /// wildcard address.
+    /// wildcard address. `:port` stands for the address that this machine has in its network when the node starts.
     #[serde(default)]
     pub advertise: String,
     /// The `host:port` of other nodes, by name. Needed only after all addresses have changed at once.
@@ -347,6 +347,8 @@ impl Config {
         let mut config = self.relative_to(path.parent().unwrap_or(Path::new("")));
         if config.network.advertise.is_empty() {
             config.network.advertise = default_advertise(config.network.listen);
+        } else if config.network.advertise.starts_with(':') {
+            config.network.advertise.insert_str(0, &instance::reachable_host());
         }
         validate::check(&config).map_err(value)?;
         Ok(config)

@@ -7,7 +7,7 @@ use clap::Args;
 use runtime::Files;
 use toml::{Table, Value};
 
-use super::instance::{Instance, reachable_host};
+use super::instance::Instance;
 use super::{Config, ConfigError, NfsConfig, read_text};
 
 /// Stands for the file in errors if there is none.
@@ -59,7 +59,7 @@ impl Overrides {
         let mut config: Config = Value::Table(table).try_into().map_err(syntax)?;
         let listen = config.network.listen;
         if instance.is_some() && config.network.advertise.is_empty() && listen.ip().is_unspecified() {
-            config.network.advertise = format!("{}:{}", reachable_host(), listen.port());
+            config.network.advertise = format!(":{}", listen.port());
         }
         if file.is_none() {
             let address = instance.and_then(|instance| instance.nfs_listener(listen.ip()));

@@ -112,6 +112,11 @@ impl DataDir {
         self.path.join(CONSOLE_CERTIFICATE)
     }
 
+    /// Returns the file with the digest of the console's setup link.
+    pub fn setup_link(&self) -> PathBuf {
+        self.path.join("setup-link")
+    }
+
     /// Returns the directory for the temporary files of backup jobs.
     pub fn scratch(&self) -> PathBuf {
         self.path.join("scratch")

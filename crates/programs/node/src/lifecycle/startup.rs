@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use runtime::{OnError, Shutdown, blocking};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
+use wire::ErrorCode;
 
 use super::{commands, file_access, first_start, member, polling, removal, repair, shutdown, volumes, welcome};
 use crate::NodeError;
@@ -194,11 +195,13 @@ async fn serve_metrics(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
 
 async fn serve_console(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
     let Platform { clock, seed, files, .. } = daemon.platform.clone();
-    let owner = Arc::clone(daemon);
+    let (owner, candidate) = (Arc::clone(daemon), Arc::clone(daemon));
     let environment = console::Environment {
         node: daemon.config.name.clone(),
         advertise: daemon.config.network.advertise.clone(),
         certificate_path: daemon.dir.console_certificate(),
+        setup_link_path: daemon.dir.setup_link(),
+        is_unjoined: Arc::new(move || candidate.member().is_err_and(|failure| failure.code == ErrorCode::NoCluster)),
         api: rpc::delegated(daemon),
         connections: daemon.limits.console.clone(),
         auditor: Arc::clone(&daemon.observations) as _,

@@ -1,4 +1,4 @@
-//! `holdfast console`: prints a one-time login link to the web console.
+//! `holdfast console`: prints a one-time login link to the web console, or the setup link of a node without a cluster.
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
@@ -33,17 +33,19 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     }
     // Standard output holds only the link, so that it can be passed to a browser.
     output.flush()?;
-    print_stderr(format_args!(
-        "Open this link within {} minutes to sign in as {}. It works once.",
-        valid_seconds / 60,
-        link.role().name()
-    ));
+    if link.is_setup {
+        let hours = valid_seconds / 3600;
+        print_stderr(format_args!("Open this link within {hours} hours to set up this server. Earlier links no longer work."));
+    } else {
+        let (minutes, role) = (valid_seconds / 60, link.role().name());
+        print_stderr(format_args!("Open this link within {minutes} minutes to sign in as {role}. It works once."));
+    }
     if let Some(address) = &link.loopback_address {
         let port = address.rsplit(':').next().unwrap_or_default();
         print_stderr(format_args!("From another machine, first run: ssh -N -L {port}:{address} {}", link.node_host));
     }
     if let Some(digest) = &link.certificate_sha256 {
-        print_stderr(format_args!("The certificate is self-signed. Its SHA-256 fingerprint is {digest}."));
+        print_stderr(format_args!("The browser will warn that the certificate is self-signed. Its SHA-256 fingerprint is {digest}."));
     }
     Ok(())
 }

@@ -21,7 +21,6 @@ pub mod upgrade;
 use std::time::Duration;
 
 use clap::Subcommand;
-use client::Client;
 use runtime::Clock;
 use serde_json::{Value, json};
 use types::Timestamp;
@@ -39,8 +38,6 @@ use crate::ui::text;
 
 /// Polling interval of `cluster status --wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long `cluster status --wait` waits for a node to accept connections.
-const START_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Cluster commands.
 #[derive(Debug, Subcommand)]
@@ -274,32 +271,9 @@ async fn join(token: String, labels: LabelOptions, invocation: &mut Invocation) 
     invocation.output.result(line, &json!({ "node": joined.node, "name": name, "cluster": joined.cluster }))
 }
 
-/// Connects to a node that may still be starting.
-async fn wait_for_node(invocation: &Invocation) -> Result<Client, CliError> {
-    let clock = Clock::real();
-    let deadline = clock.now() + START_TIMEOUT;
-    let mut has_notified = false;
-    loop {
-        match invocation.connect().await {
-            Err(error @ (CliError::Unreachable { .. } | CliError::NoCluster { .. })) if clock.now() < deadline => {
-                if !has_notified {
-                    let reason = match error {
-                        CliError::Unreachable { source, .. } => source.to_string(),
-                        _ => "no node runs on this machine".to_owned(),
-                    };
-                    notify(invocation.output.format(), &format!("{reason}; waiting for a node to start"));
-                    has_notified = true;
-                }
-                clock.sleep(POLL_INTERVAL).await;
-            }
-            connected => return connected,
-        }
-    }
-}
-
 /// Polls until the cluster is ready.
 async fn wait_until_ready(invocation: &Invocation) -> Result<v1::ClusterStatus, CliError> {
-    let client = wait_for_node(invocation).await?;
+    let client = invocation.wait_for_node().await?;
     loop {
         let status = client.status().await?;
         if status.ready {

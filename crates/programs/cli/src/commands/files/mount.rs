@@ -131,6 +131,7 @@ async fn connect(
     timeout: Duration,
     strongest_lease: LeaseMode,
 ) -> Result<(Arc<Vfs>, bool), CliError> {
+    invocation.wait_for_local_node().await?;
     let endpoints = invocation.cluster.endpoints()?;
     let cluster = invocation.cluster.selected_cluster()?;
     let selected = invocation.cluster.selected()?;

@@ -52,6 +52,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     if matches!(&location, site::Location::File(dir) if is_in_mount(dir)) {
         return Err(CliError::usage(format!("{url} is in a Holdfast mount: back up to a bucket, or to another disk")));
     }
+    invocation.wait_for_local_node().await?;
     let client = invocation.connect().await?;
     check_root(&client, &arguments.path.0).await?;
     let sites = client.sites().await?;
