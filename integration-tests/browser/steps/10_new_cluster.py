@@ -8,7 +8,7 @@ def links(b, css):
 def run(b):
     b.expect("Nothing is backed up", "#verdict.warn")
     b.expect("No backup policies")
-    b.expect("Add a site", "#checklist")
+    b.expect("The guide leads", "#invitation")
     assert b.eval("document.cookie") == "holdfast_zone=Asia/Tokyo", "scripts cannot read the session"
     b.press("Recover a cluster")
     b.expect("Recovery kit", "main form")

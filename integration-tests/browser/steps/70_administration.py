@@ -158,7 +158,7 @@ def quota(b, ann):
 
 def schedule(b):
     b.goto("/")
-    b.expect("Schedule snapshots", "#checklist a[href='/schedules']")
+    b.expect("hourly snapshots", "#invitation")
     b.goto("/schedules")
     fill(b, name="yearly", schedule="sometimes")
     rejected(b, "Create schedule", "invalid schedule")
@@ -174,7 +174,7 @@ def schedule(b):
     b.cli("policy", "create", "team", "--site", "vault", "/team")
     b.cli("backup", "run", "team")
     b.goto("/")
-    assert not b.text("#checklist"), "there is a backup and a schedule"
+    assert not b.text("#invitation"), "there is a backup and a schedule"
     b.goto("/schedules")
     b.press("Delete")
     b.expect("No snapshot schedules")

@@ -128,7 +128,7 @@ async fn respond(app: &App, peer: SocketAddr, headers: &HeaderMap, fields: Field
     match app.environment.passwords.sign_in(user, password, peer.ip()).await {
         Ok(SignInStep::Done(delegation)) => {
             let cookie = login::open_session(app, peer, headers, delegation, "password");
-            (cookie, Redirect::to(&guide::start(fields.text("purpose") == "recover"))).into_response()
+            (cookie, guide::start(fields.text("purpose") == "recover")).into_response()
         }
         _ => refuse(app, peer, headers),
     }
@@ -190,7 +190,8 @@ fn purpose(fields: &Fields, value: &str, label: &str) -> Markup {
 
 /// Returns the page for a browser that has no setup link, on a server that has not been set up.
 pub fn ask_for_link() -> Markup {
-    let advice = "Open the link that the installation has printed. For a new one, run `sudo holdfast console` on the server.";
+    let advice =
+        "Open the link that the installation has printed. For a new one, run `sudo holdfast console` on the server.";
     ui::empty("This server has not been set up", ui::message(advice))
 }
 

@@ -8,10 +8,10 @@ mod alerts;
 mod audit;
 mod browser;
 mod capacity;
-mod checklist;
 mod disks;
 mod exports;
 mod file_audit;
+pub mod guide;
 mod help;
 mod incident;
 mod inventory;
@@ -75,6 +75,7 @@ pub fn routes() -> Router<App> {
         .route("/schedules/{name}/delete", post(schedules::delete))
         .route("/usage", get(usage::show))
         .route("/usage/csv/{what}", get(usage::csv))
+        .merge(guide::routes())
         .merge(policies::routes())
         .merge(sites::routes())
         .merge(jobs::routes())

@@ -70,7 +70,7 @@ pub async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
     Ok(page.redirect("/notifications", format!("Removed notification {name}.")))
 }
 
-fn request(page: &Page, fields: &Fields) -> Result<v1::CreateNotificationRequest, PageError> {
+pub fn request(page: &Page, fields: &Fields) -> Result<v1::CreateNotificationRequest, PageError> {
     if !fields.exact("smtp_password").is_empty() {
         page.require_confidential()?;
     }
@@ -119,6 +119,12 @@ fn controls(page: &Page, fields: &Fields) -> Markup {
             (fields.required("url", "URL", url_hint))
         }
         p.muted { "Only for e-mail:" }
+        (email_controls(page, fields))
+    }
+}
+
+pub fn email_controls(page: &Page, fields: &Fields) -> Markup {
+    html! {
         div.fields {
             (fields.input("recipients", "Recipients", "Separate them with commas."))
             (fields.input("sender", "Sender", "By default, the first recipient."))

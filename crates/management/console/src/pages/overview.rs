@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use web::format;
 use wire::{AlertCode, v1};
 
-use super::{alerts, checklist, nodes};
+use super::{alerts, guide, nodes};
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult};
 
@@ -33,7 +33,7 @@ pub async fn overview(page: Page) -> PageResult {
     let status = fetch(&page).await?;
     let pools = page.api().pools().list(v1::ListPoolsRequest {}).await?.into_inner().pools;
     let is_primary = status.cluster.ready && !status.is_standby();
-    let first_steps = if is_primary { checklist::render(&page, &status.schedules).await? } else { Markup::default() };
+    let first_steps = if is_primary { guide::invitation(&page, &status.schedules).await? } else { Markup::default() };
     let body = html! {
         (verdict(&status))
         (alerts::banners(&page, &status.alerts, &status.cluster))

@@ -201,7 +201,7 @@ fn access_summary(export: &v1::Export) -> Markup {
 }
 
 /// Returns the name of a share on Windows, which cannot have colons in it.
-fn unc_path(export: &v1::Export) -> String {
+pub fn unc_path(export: &v1::Export) -> String {
     let host = if export.smb_host.is_empty() { &export.smb_address } else { &export.smb_host };
     let suffix = if host.contains(':') { ".ipv6-literal.net" } else { "" };
     format!(r"\\{}{suffix}\{}", host.replace(':', "-"), export.name)

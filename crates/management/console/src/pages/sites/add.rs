@@ -14,17 +14,24 @@ use crate::{Page, PageError, PageResult};
 
 const ADD_SITE: Frame<'static> = Frame::new("Add a site", "/sites", "Sites/Add", "Add site");
 
+/// A site that has just been added, and its kit.
+pub struct Added {
+    pub site: Site,
+    pub kit: RecoveryKit,
+}
+
 pub async fn add(page: Page, Form(fields): Form<Fields>) -> PageResult {
-    // The API would refuse too, but only after the costly derivation of a key.
-    page.require(ADD_SITE.method, "Only an admin can add a site.")?;
-    page.require_confidential()?;
     match Box::pin(submit(&page, &fields)).await {
-        Ok((site, recovery_kit)) => Ok(kit::offer(&page, &site, &recovery_kit)),
+        Ok(added) => Ok(kit::offer(&page, &added.site, &added.kit)),
         Err(error) => super::render(&page, &fields.rejected(error)).await,
     }
 }
 
-async fn submit(page: &Page, fields: &Fields) -> Result<(Site, RecoveryKit), PageError> {
+/// Adds the site that `name` and the values of [`controls`] describe.
+pub async fn submit(page: &Page, fields: &Fields) -> Result<Added, PageError> {
+    // The API would refuse too, but only after the costly derivation of a key.
+    page.require(ADD_SITE.method, "Only an admin can add a site.")?;
+    page.require_confidential()?;
     let location: Location = fields.text("url").parse().map_err(PageError::invalid)?;
     let settings = SiteSettings {
         endpoint: fields.optional("endpoint"),
@@ -53,9 +60,8 @@ async fn submit(page: &Page, fields: &Fields) -> Result<(Site, RecoveryKit), Pag
         digest_key: keys.writer.digest.expose().to_vec().into(),
         credentials: Some(credentials.into()),
     };
-    let added = client.add_site(request).await?;
-    let recovery_kit = RecoveryKit::of_site(&added, keys.private.clone());
-    Ok((added, recovery_kit))
+    let site = client.add_site(request).await?;
+    Ok(Added { kit: RecoveryKit::of_site(&site, keys.private.clone()), site })
 }
 
 pub fn identity_controls(fields: &Fields) -> Markup {
@@ -86,26 +92,35 @@ pub fn identity(provider: Option<Provider>, fields: &Fields) -> Result<Option<Si
 }
 
 pub fn card(page: &Page, fields: &Fields) -> Markup {
+    let controls = html! { div.fields { (fields.required("name", "Name", "")) } (controls(fields)) };
+    fields.confidential_card(page, &ADD_SITE, controls)
+}
+
+/// Returns the controls for everything about a new site but its name.
+pub fn controls(fields: &Fields) -> Markup {
     let url_hint =
         "`s3://bucket/prefix`, `az://container/prefix`, `gs://bucket/prefix`, or `file:///path` on every node.";
+    let endpoint_hint = "For S3 from another provider than Amazon, such as `https://s3.example.com`.";
     let passphrase_hint =
         format!("At least {} characters. It opens the backups, as the kit does.", repo::PASSPHRASE_LENGTH_MIN);
-    let controls = html! {
-        div.fields { (fields.required("name", "Name", "")) (fields.required("url", "URL", url_hint)) }
-        (identity_controls(fields))
+    html! {
         div.fields {
-            (fields.input("endpoint", "Endpoint", "The URL of a compatible or private service."))
+            (fields.required("url", "Bucket", url_hint))
+            (fields.input("endpoint", "Endpoint", endpoint_hint))
             (fields.input("region", "Region", "Only for S3. If empty, `us-east-1`."))
-            (fields.input("account", "Storage account", "Only for Azure."))
         }
-        (fields.checkbox("allow_http", "Allow an http:// endpoint"))
-        (bandwidth_controls(fields))
+        (identity_controls(fields))
         div.fields { (form::new_secret("passphrase", "Passphrase", &passphrase_hint)) }
-        p.muted {
-            "This node generates the key that decrypts the backups. It sees that key and the passphrase while it handles \
-             the request, and neither stores nor logs them. If no node may ever see them, run "
-            code { "holdfast site add" } " on another machine instead."
+        details.more open[fields.is_rejected()] {
+            summary { "More options: Azure, plain HTTP, bandwidth" }
+            div.fields { (fields.input("account", "Storage account", "Only for Azure.")) }
+            (fields.checkbox("allow_http", "Allow an http:// endpoint"))
+            (bandwidth_controls(fields))
+            p.muted {
+                "This node generates the key that decrypts the backups. It sees that key and the passphrase while it handles \
+                 the request, and neither stores nor logs them. If no node may ever see them, run "
+                code { "holdfast site add" } " on another machine instead."
+            }
         }
-    };
-    fields.confidential_card(page, &ADD_SITE, controls)
+    }
 }

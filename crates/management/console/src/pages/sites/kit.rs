@@ -39,12 +39,11 @@ pub async fn unlock(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>)
 }
 
 pub async fn confirm(page: Page, Path(id): Path<u64>, upload: Multipart) -> PageResult {
-    page.require_confidential()?;
     let site = find(&page, id).await?;
-    if let Err(error) = check_upload(&site, upload).await {
-        return Ok(render(&page, &site, &Fields::default(), &Fields::default().rejected(error)));
+    let fields = Fields::read_upload(upload, &["kit"]).await?;
+    if let Err(error) = confirm_saved(&page, &site, &fields).await {
+        return Ok(render(&page, &site, &Fields::default(), &fields.rejected(error)));
     }
-    page.client().await?.kit_exported(site.id).await?;
     Ok(page.redirect("/sites", format!("The kit opens site {}. Keep it outside the cluster.", site.name)))
 }
 
@@ -66,27 +65,34 @@ async fn from_passphrase(page: &Page, record: &Site, passphrase: String) -> Resu
     kit.filter(|kit| kit.opens(record)).ok_or_else(replaced)
 }
 
-async fn check_upload(site: &Site, upload: Multipart) -> Result<(), PageError> {
-    let fields = Fields::read_upload(upload, &["kit"]).await?;
+/// Marks a site's kit as exported, if the value of [`upload_control`] opens the site.
+pub async fn confirm_saved(page: &Page, site: &Site, fields: &Fields) -> Result<(), PageError> {
+    page.require_confidential()?;
     if !fields.is_checked("kit") {
         return Err(PageError::invalid("Choose the file of the recovery kit."));
     }
     let kit: RecoveryKit = fields.exact("kit").parse().map_err(PageError::invalid)?;
-    let foreign = || PageError::invalid(format!("This kit belongs to another site, at {}.", kit.url));
-    kit.opens(site).then_some(()).ok_or_else(foreign)
+    if !kit.opens(site) {
+        return Err(PageError::invalid(format!("This kit belongs to another site, at {}.", kit.url)));
+    }
+    page.client().await?.kit_exported(site.id).await?;
+    Ok(())
 }
 
-/// Responds with the kit, which is part of the page, so that the node need not keep it for a second request.
 pub fn offer(page: &Page, site: &Site, kit: &RecoveryKit) -> Response {
-    let download = html! {
+    let body = html! { (ui::card("Save the kit", download(site, kit))) (confirmation(page, site, &Fields::default())) };
+    page.render(TITLE, body)
+}
+
+/// Returns the button that saves the kit. The kit is part of the page, so that the node need not keep it for a second request.
+pub fn download(site: &Site, kit: &RecoveryKit) -> Markup {
+    html! {
         p {
             "The kit restores every backup at " strong { (ui::name(site.name.as_bytes())) } ", even without this cluster. \
              Anyone who has it and can read the site can read your files. Keep it outside the cluster."
         }
         p { (ui::download(&format!("{}.kit", site.name), &kit.to_text(), "Download recovery kit")) }
-    };
-    let body = html! { (ui::card("Save the kit", download)) (confirmation(page, site, &Fields::default())) };
-    page.render(TITLE, body)
+    }
 }
 
 fn render(page: &Page, site: &Site, passphrase: &Fields, upload: &Fields) -> Response {
@@ -103,14 +109,20 @@ fn render(page: &Page, site: &Site, passphrase: &Fields, upload: &Fields) -> Res
     upload.respond(passphrase.respond(page.render(TITLE, body)))
 }
 
-fn confirmation(page: &Page, site: &Site, upload: &Fields) -> Markup {
+pub fn upload_control(site: &Site) -> Markup {
     let hint = "This node compares its key with the site's, and neither stores nor logs it.";
+    html! {
+        @if !site.state.kit_exported { p { "No backup to this site starts until you have shown that the kit is saved." } }
+        (ui::field("The saved file", hint, html! { input type="file" name="kit" required; }))
+    }
+}
+
+fn confirmation(page: &Page, site: &Site, upload: &Fields) -> Markup {
     let form = html! {
         form method="post" enctype="multipart/form-data" action={ (path(site)) "/confirm" } {
             (page.csrf())
             (upload.error())
-            @if !site.state.kit_exported { p { "No backup to this site starts until you have shown that the kit is saved." } }
-            (ui::field("The saved file", hint, html! { input type="file" name="kit" required; }))
+            (upload_control(site))
             button.primary { "Check kit" }
         }
     };

@@ -1,8 +1,8 @@
 //! The list of backup sites, and the forms that add one.
 
-mod add;
+pub mod add;
 mod edit;
-mod kit;
+pub mod kit;
 mod recover;
 
 use axum::Router;

@@ -35,7 +35,9 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     output.flush()?;
     if link.is_setup {
         let hours = valid_seconds / 3600;
-        print_stderr(format_args!("Open this link within {hours} hours to set up this server. Earlier links no longer work."));
+        print_stderr(format_args!(
+            "Open this link within {hours} hours to set up this server. Earlier links no longer work."
+        ));
     } else {
         let (minutes, role) = (valid_seconds / 60, link.role().name());
         print_stderr(format_args!("Open this link within {minutes} minutes to sign in as {role}. It works once."));
@@ -45,7 +47,9 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         print_stderr(format_args!("From another machine, first run: ssh -N -L {port}:{address} {}", link.node_host));
     }
     if let Some(digest) = &link.certificate_sha256 {
-        print_stderr(format_args!("The browser will warn that the certificate is self-signed. Its SHA-256 fingerprint is {digest}."));
+        print_stderr(format_args!(
+            "The browser will warn that the certificate is self-signed. Its SHA-256 fingerprint is {digest}."
+        ));
     }
     Ok(())
 }

@@ -1,0 +1,85 @@
+//! The step that does what `holdfast protect /` does: it adds a site, has its kit saved, and starts the nightly backups.
+
+use axum::Form;
+use axum::extract::Multipart;
+use maud::{Markup, html};
+use types::{Shrinkage, Site};
+
+use super::{BACKUP, ensure_snapshots, timezone, timezone_control};
+use crate::form::Fields;
+use crate::pages::sites::{add, kit};
+use crate::{Page, PageError, PageResult, ui};
+
+pub const START_PATH: &str = "/guide/backup/start";
+const SITE_NAME: &str = "cloud";
+
+pub async fn show(page: Page) -> PageResult {
+    render(&page, &Fields::of(&[("name", SITE_NAME)])).await
+}
+
+pub async fn add_site(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    match Box::pin(add::submit(&page, &fields)).await {
+        Ok(added) => {
+            let body =
+                html! { (kit::download(&added.site, &added.kit)) (start_form(&page, &added.site, &Fields::default())) };
+            Ok(BACKUP.render(&page, &Fields::default(), body))
+        }
+        Err(error) => render(&page, &fields.rejected(error)).await,
+    }
+}
+
+pub async fn start(page: Page, upload: Multipart) -> PageResult {
+    let fields = Fields::read_upload(upload, &["kit", "timezone"]).await?;
+    match Box::pin(protect(&page, &fields)).await {
+        Ok(notice) => Ok(page.redirect(BACKUP.next(), notice)),
+        Err(error) => render(&page, &fields.rejected(error)).await,
+    }
+}
+
+async fn protect(page: &Page, fields: &Fields) -> Result<&'static str, PageError> {
+    let client = page.client().await?;
+    let site =
+        client.sites().await?.into_iter().next().ok_or_else(|| PageError::not_found("The site has been removed."))?;
+    if !site.state.kit_exported {
+        kit::confirm_saved(page, &site, fields).await?;
+    }
+    ensure_snapshots(&client, fields).await?;
+    if !client.policies().await?.is_empty() {
+        return Ok("Snapshots are scheduled. The backup policies are unchanged.");
+    }
+    let policy = client.create_policy(policy::defaults::policy(site.id, &["/"], timezone(fields))).await?;
+    client.run_backup(policy.id, Shrinkage::Reject, false).await?;
+    Ok("The first backup has started. All files will be backed up every night.")
+}
+
+async fn render(page: &Page, fields: &Fields) -> PageResult {
+    let body = if let Some(site) = page.client().await?.sites().await?.first() {
+        html! {
+            p { "Backups go to " (ui::name(site.url.as_bytes())) "." }
+            @if !site.state.kit_exported {
+                p { "If you have not saved its recovery kit, " a href=(kit::path(site)) { "download it again" } "." }
+            }
+            (start_form(page, site, fields))
+        }
+    } else {
+        let controls = html! {
+            p { "Create an empty bucket at your cloud provider, and a key for it. The backups are encrypted before they leave." }
+            (fields.hidden("name"))
+            (add::controls(fields))
+        };
+        page.if_confidential(BACKUP.form(page, fields, "Add bucket", controls))
+    };
+    Ok(BACKUP.render(page, fields, body))
+}
+
+fn start_form(page: &Page, site: &Site, fields: &Fields) -> Markup {
+    html! {
+        form method="post" enctype="multipart/form-data" action=(START_PATH) {
+            (page.csrf())
+            (fields.error())
+            @if !site.state.kit_exported { (kit::upload_control(site)) }
+            (timezone_control())
+            button.primary { "Back up every night" }
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The steps that create the first accounts and their share.
+
+use axum::Form;
+use maud::html;
+use types::Export;
+use wire::v1;
+
+use super::{PEOPLE, SHARE, ensure_snapshots, timezone_control};
+use crate::form::{self, Fields};
+use crate::pages::{access, exports};
+use crate::{Page, PageError, PageResult};
+
+const ROWS: usize = 4;
+/// The most accounts that the step lists by name.
+const NAMES_MAX: u32 = 50;
+
+pub async fn show_people(page: Page) -> PageResult {
+    render_people(&page, &Fields::default()).await
+}
+
+pub async fn submit_people(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    page.require_confidential()?;
+    match Box::pin(create_people(&page, &fields)).await {
+        Ok(names) => Ok(page.redirect(PEOPLE.next(), format!("Created the accounts of {names}."))),
+        Err(error) => render_people(&page, &fields.rejected(error)).await,
+    }
+}
+
+/// Creates all the accounts of the form or none, and returns their names.
+async fn create_people(page: &Page, fields: &Fields) -> Result<String, PageError> {
+    let account = |row| v1::CreateAccountRequest {
+        name: fields.text(&format!("name{row}")).to_owned(),
+        full_name: fields.text(&format!("full_name{row}")).to_owned(),
+        password: Some(fields.exact(&format!("password{row}")).to_owned()),
+        ..Default::default()
+    };
+    let is_filled = |account: &v1::CreateAccountRequest| !account.name.is_empty() || !account.full_name.is_empty();
+    let accounts: Vec<_> = (0..ROWS).map(account).filter(is_filled).collect();
+    if accounts.is_empty() {
+        return Err(PageError::invalid("Enter at least one person, or skip this step."));
+    }
+    let names: Vec<_> = accounts.iter().map(|account| account.name.clone()).collect();
+    let problems = page.client().await?.import_accounts(v1::ImportAccountsRequest { accounts }).await?.problems;
+    let Some(problem) = problems.first() else { return Ok(names.join(", ")) };
+    let name = names.get(problem.index as usize).map_or("", String::as_str);
+    Err(PageError::invalid(format!("User name `{name}`: {}. No account was created.", problem.message)))
+}
+
+async fn render_people(page: &Page, fields: &Fields) -> PageResult {
+    let request = v1::ListAccountsRequest { page_size: NAMES_MAX, ..Default::default() };
+    let accounts = page.client().await?.list_accounts(request).await?.accounts;
+    let names: Vec<_> =
+        accounts.into_iter().filter(|account| account.uid.is_some()).map(|account| account.name).collect();
+    let controls = html! {
+        p {
+            "Everyone who opens files needs an account, with a password of at least 12 characters. Under "
+            a href="/users" { "Users" } " you can also import a list, or join an Active Directory domain."
+        }
+        @if !names.is_empty() { p.muted { "These accounts exist: " (names.join(", ")) "." } }
+        @for row in 0..ROWS {
+            div.fields {
+                (fields.input(&format!("name{row}"), "User name", ""))
+                (fields.input(&format!("full_name{row}"), "Full name", ""))
+                (form::secret(&format!("password{row}"), "Password", ""))
+            }
+        }
+    };
+    Ok(PEOPLE.render(page, fields, page.if_confidential(PEOPLE.form(page, fields, "Create accounts", controls))))
+}
+
+pub async fn show_share(page: Page) -> PageResult {
+    let address = Export::OWN_ADDRESS.to_string();
+    render_share(&page, &Fields::of(&[("name", "Documents"), ("address", &address), ("recycle_bin", "30d")])).await
+}
+
+pub async fn submit_share(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    ensure_snapshots(&page.client().await?, &fields).await?;
+    match Box::pin(exports::create_share(&page, &fields)).await {
+        Ok(export) => Ok(page.redirect(SHARE.next(), format!("Created share {}.", export.name))),
+        Err(error) => render_share(&page, &fields.rejected(error)).await,
+    }
+}
+
+async fn render_share(page: &Page, fields: &Fields) -> PageResult {
+    let bin_hint = "How long deleted files are kept, such as `30d`. If empty, there is none.";
+    let controls = html! {
+        p { "A share is a folder that people open from Windows or macOS. Hourly snapshots keep the earlier versions of its files." }
+        div.fields { (fields.required("name", "Name", "")) (fields.input("recycle_bin", "Recycle bin", bin_hint)) }
+        h3 { "Who has access" }
+        p.muted { "If you name nobody, every account may read and write." }
+        (access::controls(fields, &[]))
+        (access::suggestions(page).await?)
+        (fields.hidden("address"))
+        (timezone_control())
+    };
+    Ok(SHARE.render(page, fields, SHARE.form(page, fields, "Create share", controls)))
+}
