@@ -13,7 +13,7 @@ FLAGS = [
     "--headless", "--remote-debugging-pipe", "--no-sandbox", "--no-first-run", "--no-proxy-server", "--disable-gpu",
     "--disable-dev-shm-usage", "--disable-background-networking", "--disable-component-update", "--disable-extensions",
     "--disable-features=BackForwardCache,RenderDocument", "--hide-scrollbars",
-    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost, EXCLUDE 192.0.2.*",
 ]
 
 

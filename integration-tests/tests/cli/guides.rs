@@ -212,7 +212,12 @@ fn check_wiped_founder(shell: &mut Shell) {
 
 fn check_ordinary_user(shell: &mut Shell) {
     shell.run("export XDG_STATE_HOME=$PWD/other-user");
+    // Pasted commands may get ahead of the node.
+    shell.run("holdfast mount nas 2> early.log & early=$!");
+    eventually("the mount to wait", || shell.attempt("grep 'waiting for a node to start' early.log").0 == 0);
     shell.run("unshare --map-user=1234 holdfastd --data-dir other --bootstrap > other.log 2>&1 &");
+    eventually("the mount", || shell.attempt("mountpoint -q nas").0 == 0);
+    shell.run("kill $early && wait $early");
     eventually("the first start", || shell.attempt("grep 'Founded cluster' other.log").0 == 0);
     assert!(shell.run("holdfast fs stat /").contains("1234:"));
     shell.run("grep -qz ^MALLOC_ARENA_MAX= /proc/$!/environ");

@@ -39,7 +39,12 @@ pub struct Session {
 impl Session {
     pub fn open(link: &str) -> Self {
         let (origin, _) = link.split_once("/login").unwrap();
-        let cookie = curl(link, &[]).between("set-cookie: ", ';');
+        Self::of_reply(origin, &curl(link, &[]))
+    }
+
+    /// Returns the session that a reply has opened.
+    pub fn of_reply(origin: &str, reply: &Reply) -> Self {
+        let cookie = reply.between("set-cookie: ", ';');
         let page = curl(&format!("{origin}/nowhere"), &["-b", &cookie]);
         Self {
             origin: origin.to_owned(),
@@ -66,12 +71,15 @@ impl Session {
 #[test]
 fn console_admits_only_its_users_and_survives_outages() {
     let mut cluster = Cluster::start(3).unwrap();
-    let link = cluster.cli(1).ok("console").trim().to_owned();
+    let setup_link = cluster.cli(2).ok("console").trim().to_owned();
+    let link = cluster.cli(1).ok("console --role admin").trim().to_owned();
     assert_eq!(curl(&link, &["-I"]).status, 200, "HEAD does not use the link up");
     let admin = Session::open(&link);
     assert_eq!(curl(&link, &[]).status, 401, "a link works once");
     admin.expect("/", &["No cluster yet", "holdfast cluster init"]);
+    assert_eq!(curl(&setup_link, &[]).status, 200);
     cluster.form().unwrap();
+    assert_eq!(curl(&setup_link, &[]).status, 401, "a setup link ends when the node gets a cluster by other means");
 
     check_sessions(&cluster, &admin);
     check_forgery(&cluster);
@@ -228,15 +236,16 @@ fn check_verdicts(cluster: &mut Cluster, admin: &Session) {
     late.expect("/", &["200 OK", "The cluster is unavailable", "1 of 3"]);
 }
 
-/// Runs in its own network namespace, where a wildcard address exposes nothing.
+/// Runs in its own network namespace, where a wildcard address exposes nothing. That has no default route.
 const WILDCARD_SCRIPT: &str = r#"
     ip link set lo up
+    ip link add lan type bridge && ip address add 192.0.2.11/24 dev lan && ip link set lan up
     "$1" --config holdfastd.toml 2>log &
     trap "kill -9 $!" EXIT
-    until "$2" --socket admin.sock console >link 2>notes; do kill -0 $!; sleep 0.1; done
+    until "$2" --socket admin.sock console --role admin >link 2>notes; do kill -0 $!; sleep 0.1; done
     cat link notes
     curl -qsSi --noproxy '*' --cacert data/console.pem "$(cat link)"
-    if curl -qs --noproxy '*' http://localhost:7480/ >/dev/null; then echo "plain HTTP works"; fi
+    curl -qsSi --noproxy '*' http://localhost:7480/nodes
     sed -n '/BEGIN CERT/,/END CERT/{/-----/!p}' data/console.pem | base64 -d | sha256sum | sed 's/^/digest /'
 "#;
 
@@ -248,7 +257,7 @@ fn console_uses_https_off_loopback() {
     let dir = tempfile::tempdir().unwrap();
     let programs = Programs::find().unwrap();
     let config = "data_dir = 'data'\nvolumes = ['volume']\nadmin.socket = 'admin.sock'\n\
-                  network = { listen = '0.0.0.0:7400', advertise = 'localhost:7400' }\nconsole.listen = '0.0.0.0:7480'\n";
+                  network = { listen = '0.0.0.0:7400', advertise = ':7400' }\nconsole.listen = '0.0.0.0:7480'\n";
     fs::write(dir.path().join("holdfastd.toml"), config).unwrap();
     let mut shell = Command::new("unshare");
     shell.args(["-rn", "sh", "-ec", WILDCARD_SCRIPT, "sh"]).arg(&programs.holdfastd).arg(&programs.holdfast);
@@ -256,17 +265,17 @@ fn console_uses_https_off_loopback() {
     assert!(output.status.success(), "{output:?}");
     let reply = Reply { status: 0, text: String::from_utf8(output.stdout).unwrap() };
     let fingerprint = format!("fingerprint is {}.", reply.between("digest ", ' '));
-    for expected in ["https://localhost:7480/login?token=", "303 See Other", "; Secure", fingerprint.as_str()] {
+    let redirection = "location: https://localhost:7480/nodes";
+    for expected in ["https://192.0.2.11:7480/login?token=", "; Secure", redirection, fingerprint.as_str()] {
         assert!(reply.text.contains(expected), "{expected}: {}", reply.text);
     }
-    assert!(!reply.text.contains("plain HTTP works"), "{}", reply.text);
     check_configuration(&dir.path().join("data/console.pem").display().to_string());
 }
 
-/// `pem` holds a certificate for `localhost` and its key.
+/// `pem` holds a certificate for 192.0.2.11 and its key.
 fn check_configuration(pem: &str) {
     let port = free_ports(1).unwrap()[0];
-    let addresses = format!("listen = '127.0.0.1:{port}'\nadvertise = 'localhost:{port}'");
+    let addresses = format!("listen = '127.0.0.1:{port}'\nadvertise = '192.0.2.11:{port}'");
     let tables = [format!("{addresses}\ncertificate = '{pem}'\nkey = '{pem}'"), "enabled = false".to_owned()];
     let configure = |node: &mut Daemon| {
         let table = &tables[node.number() - 1];
@@ -274,8 +283,8 @@ fn check_configuration(pem: &str) {
     };
     let cluster = Cluster::start_prepared(2, configure).unwrap();
     let link = cluster.cli(1).ok("console").trim().to_owned();
-    assert!(link.starts_with(&format!("https://localhost:{port}/")), "{link}");
-    assert_eq!(curl(&link, &["--cacert", pem]).status, 303);
+    assert!(link.starts_with(&format!("https://192.0.2.11:{port}/")), "{link}");
+    assert_eq!(curl(&link, &["--cacert", pem, "--connect-to", "::127.0.0.1:"]).status, 200);
     let refusal = cluster.cli(2).run("console");
     assert!(refusal.code != Some(0) && refusal.stderr.contains("the console is disabled"), "{refusal:?}");
 }

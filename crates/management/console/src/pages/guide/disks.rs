@@ -44,8 +44,12 @@ async fn add(page: &Page, fields: &Fields) -> Result<(), PageError> {
 }
 
 fn own_volumes(status: &v1::ClusterStatus) -> Vec<&v1::VolumeStatus> {
-    let is_own = |found: &&v1::NodeStatus| found.node.as_ref().is_some_and(|node| node.id == status.answered_by);
-    status.nodes.iter().filter(is_own).flat_map(|node| &node.volumes).filter(|volume| !volume.retiring).collect()
+    status
+        .member(status.answered_by)
+        .into_iter()
+        .flat_map(|node| &node.volumes)
+        .filter(|volume| !volume.retiring)
+        .collect()
 }
 
 async fn render(page: &Page, step: Step, fields: &Fields) -> PageResult {

@@ -1,0 +1,147 @@
+//! The setup link and the guide, with curl as the client. `scripts/test-first-run` follows them with the packages, a browser and SMB.
+
+use std::fs;
+
+use testkit::cluster::Cluster;
+
+use super::protections::{Reply, Session, curl};
+
+const PASSWORD: &str = "first-long-password";
+
+/// The setup link of a node.
+struct Link {
+    origin: String,
+    token: String,
+}
+
+impl Link {
+    fn create(cluster: &Cluster, node: usize) -> Self {
+        let url = cluster.cli(node).ok("console");
+        let (origin, token) = url.trim().split_once("/setup?token=").unwrap();
+        Self { origin: origin.to_owned(), token: token.to_owned() }
+    }
+
+    fn open(&self) -> Reply {
+        curl(&format!("{}/setup?token={}", self.origin, self.token), &[])
+    }
+
+    fn submit(&self, values: &str, options: &[&str]) -> Reply {
+        let form = format!("token={}&{values}", self.token);
+        curl(&format!("{}/setup", self.origin), &[&["-d", form.as_str()][..], options].concat())
+    }
+
+    /// Returns the session of the new admin, and checks to which step it is led.
+    fn create_cluster(&self, purpose: &str, step: &str) -> Session {
+        let reply = self.submit(&admin_values(purpose, "admin", PASSWORD), &[]);
+        assert_eq!(reply.between("location: ", '\r'), step, "{}", reply.text);
+        Session::of_reply(&self.origin, &reply)
+    }
+}
+
+fn admin_values(purpose: &str, name: &str, password: &str) -> String {
+    format!("purpose={purpose}&user={name}&password={password}&password_again={password}")
+}
+
+fn post(session: &Session, path: &str, values: &str) -> Reply {
+    session.request(path, &["-d", &session.csrf, "-d", values])
+}
+
+/// Returns the file that a page offers in a `data:` URL.
+fn download(page: &Reply) -> Vec<u8> {
+    let encoded = page.between("data:application/octet-stream,", '"');
+    let mut parts = encoded.split('%');
+    let start = parts.next().unwrap().bytes();
+    start
+        .chain(
+            parts.flat_map(|part| [u8::from_str_radix(&part[..2], 16).unwrap()].into_iter().chain(part[2..].bytes())),
+        )
+        .collect()
+}
+
+#[track_caller]
+fn assert_status(reply: &Reply, status: u16, text: &str) {
+    assert!(reply.status == status && reply.text.contains(text), "{}", reply.text);
+}
+
+#[test]
+fn setup_links_lead_to_a_protected_cluster_and_its_recovery() {
+    let mut cluster = Cluster::start(3).unwrap();
+    let link = check_only_the_newest_link_opens_the_form(&mut cluster);
+    let admin = check_link_is_spent_with_the_password(&cluster, &link);
+    follow_guide(&cluster, &admin);
+
+    let joining = Link::create(&cluster, 2);
+    assert_status(&joining.submit("purpose=join&join_token=mistyped", &[]), 400, "invalid join token");
+    let token = cluster.cli(1).ok("cluster token").trim().to_owned();
+    assert_status(
+        &joining.submit(&format!("purpose=join&join_token=holdfast+cluster+join+{token}"), &[]),
+        200,
+        "has joined",
+    );
+    assert_eq!(joining.open().status, 401);
+    (1..=2).for_each(|node| cluster.node(node).kill().unwrap());
+
+    let admin = Link::create(&cluster, 3).create_cluster("recover", "/guide/recovery");
+    admin.expect("/guide/recovery", &["Files are stored in", "href=\"/recover\""]);
+    let kit = format!("kit=@{}", cluster.path("kit").display());
+    let started = admin.request("/recover", &["-F", &admin.csrf, "-F", &kit]);
+    admin.expect(&started.between("location: ", '\r'), &["succeeded"]);
+    admin.expect("/users", &["Ann Müller", "bob"]);
+    admin.expect("/exports", &["Büro"]);
+}
+
+fn check_only_the_newest_link_opens_the_form(cluster: &mut Cluster) -> Link {
+    let [replaced, link] = [(); 2].map(|()| Link::create(cluster, 1));
+    assert_status(&replaced.open(), 401, "sudo holdfast console");
+    assert_eq!(replaced.submit(&admin_values("new", "admin", PASSWORD), &[]).status, 401);
+    for path in ["/", "/guide/disks", "/nodes"] {
+        assert_eq!(curl(&format!("{}{path}?token={}", link.origin, link.token), &[]).status, 401, "{path}");
+    }
+    assert_eq!(curl(&format!("{}/login?token={}", link.origin, link.token), &[]).status, 401);
+    cluster.node(1).kill().unwrap();
+    cluster.node(1).start().unwrap();
+    // The console may have another port now.
+    let login = cluster.cli(1).ok("console --role admin");
+    let link = Link { origin: login.split_once("/login").unwrap().0.to_owned(), ..link };
+    assert_status(&link.open(), 200, "Start a new file server");
+    link
+}
+
+fn check_link_is_spent_with_the_password(cluster: &Cluster, link: &Link) -> Session {
+    assert_status(&link.submit(&admin_values("new", "admin", "short"), &[]), 400, "12 to 256 characters");
+    assert_status(&link.submit(&admin_values("new", "the+boss", PASSWORD), &[]), 400, "invalid user name");
+    let values = admin_values("new", "admin", PASSWORD);
+    assert_eq!(link.submit(&values, &["-H", "Origin: http://127.0.0.1:1"]).status, 403);
+    cluster.cli(1).fails("user list", "does not belong to a cluster");
+    // The button is pressed twice.
+    let [admin, _] = std::thread::scope(|scope| {
+        [(); 2]
+            .map(|()| scope.spawn(|| link.create_cluster("new", "/guide/disks")))
+            .map(|thread| thread.join().unwrap())
+    });
+    assert_status(&link.open(), 401, "has been set up already");
+    assert_eq!(link.submit(&admin_values("new", "admin", "another-long-password"), &[]).status, 401);
+    admin
+}
+
+fn follow_guide(cluster: &Cluster, admin: &Session) {
+    let cli = cluster.cli(1);
+    let people = "name0=ann&full_name0=Ann+M%C3%BCller&password0=Planning-Board-2027&name2=bob&password2=";
+    assert_status(&post(admin, "/guide/people", &format!("{people}short")), 400, "<code>bob</code>");
+    assert_status(&post(admin, "/guide/people", &format!("{people}second-long-password")), 303, "/guide/share");
+    assert_status(&post(admin, "/guide/share", "name=B%C3%BCro&timezone=Europe/Berlin"), 303, "/guide/backup");
+
+    fs::create_dir(cluster.path("vault")).unwrap();
+    let site = format!("name=cloud&url=file://{}", cluster.path("vault").display());
+    let offered = post(admin, "/guide/backup", &format!("{site}&passphrase={PASSWORD}&passphrase_again={PASSWORD}"));
+    fs::write(cluster.path("kit"), download(&offered)).unwrap();
+    let start = |kit: &str| {
+        admin.request("/guide/backup/start", &["-F", &admin.csrf, "-F", "timezone=Europe/Berlin", "-F", kit])
+    };
+    assert_status(&start("kit=not a kit"), 400, "download it again");
+    assert_status(&start(&format!("kit=@{}", cluster.path("kit").display())), 303, "/guide/email");
+    admin.expect("/guide/done", &["Last backup: <time"]);
+    for shown in [cli.ok("policy show daily"), cli.ok("snapshot schedule show hourly")] {
+        assert!(shown.contains("Europe/Berlin"), "{shown}");
+    }
+}
