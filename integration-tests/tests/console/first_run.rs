@@ -34,7 +34,7 @@ impl Link {
     fn create_cluster(&self, purpose: &str, step: &str) -> Session {
         let reply = self.submit(&admin_values(purpose, "admin", PASSWORD), &[]);
         assert_eq!(reply.between("location: ", '\r'), step, "{}", reply.text);
-        Session::of_reply(&self.origin, &reply)
+        Session::of_reply(&self.origin, &reply).in_zone("Europe/Berlin")
     }
 }
 
@@ -129,15 +129,13 @@ fn follow_guide(cluster: &Cluster, admin: &Session) {
     let people = "name0=ann&full_name0=Ann+M%C3%BCller&password0=Planning-Board-2027&name2=bob&password2=";
     assert_status(&post(admin, "/guide/people", &format!("{people}short")), 400, "<code>bob</code>");
     assert_status(&post(admin, "/guide/people", &format!("{people}second-long-password")), 303, "/guide/share");
-    assert_status(&post(admin, "/guide/share", "name=B%C3%BCro&timezone=Europe/Berlin"), 303, "/guide/backup");
+    assert_status(&post(admin, "/guide/share", "name=B%C3%BCro"), 303, "/guide/backup");
 
     fs::create_dir(cluster.path("vault")).unwrap();
     let site = format!("name=cloud&url=file://{}", cluster.path("vault").display());
     let offered = post(admin, "/guide/backup", &format!("{site}&passphrase={PASSWORD}&passphrase_again={PASSWORD}"));
     fs::write(cluster.path("kit"), download(&offered)).unwrap();
-    let start = |kit: &str| {
-        admin.request("/guide/backup/start", &["-F", &admin.csrf, "-F", "timezone=Europe/Berlin", "-F", kit])
-    };
+    let start = |kit: &str| admin.request("/guide/backup/start", &["-F", &admin.csrf, "-F", kit]);
     assert_status(&start("kit=not a kit"), 400, "download it again");
     assert_status(&start(&format!("kit=@{}", cluster.path("kit").display())), 303, "/guide/email");
     admin.expect("/guide/done", &["Last backup: <time"]);

@@ -53,6 +53,11 @@ impl Session {
         }
     }
 
+    /// Adds the cookie with which a browser names its time zone.
+    pub fn in_zone(self, name: &str) -> Self {
+        Self { cookie: format!("{}; holdfast_zone={name}", self.cookie), ..self }
+    }
+
     pub fn request(&self, path: &str, options: &[&str]) -> Reply {
         curl(&format!("{}{path}", self.origin), &[&["-b", self.cookie.as_str()][..], options].concat())
     }

@@ -120,6 +120,5 @@ document.cookie = `holdfast_zone=${ZONE_NAMES.resolvedOptions().timeZone}; Path=
 adapt(document);
 document.querySelectorAll("form[data-preview]").forEach(watch);
 document.querySelectorAll("input[data-picker]").forEach(pick);
-for (const input of document.querySelectorAll("input[data-timezone]")) input.value ||= Intl.DateTimeFormat().resolvedOptions().timeZone;
 revealCurrentLink();
 setTimeout(keepRefreshing, REFRESH_MILLISECONDS);

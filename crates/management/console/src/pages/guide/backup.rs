@@ -5,7 +5,7 @@ use axum::extract::Multipart;
 use maud::{Markup, html};
 use types::{Shrinkage, Site};
 
-use super::{BACKUP, ensure_snapshots, timezone, timezone_control};
+use super::{BACKUP, ensure_snapshots};
 use crate::form::Fields;
 use crate::pages::sites::{add, kit};
 use crate::{Page, PageError, PageResult, ui};
@@ -29,7 +29,7 @@ pub async fn add_site(page: Page, Form(fields): Form<Fields>) -> PageResult {
 }
 
 pub async fn start(page: Page, upload: Multipart) -> PageResult {
-    let fields = Fields::read_upload(upload, &["kit", "timezone"]).await?;
+    let fields = Fields::read_upload(upload, &["kit"]).await?;
     match Box::pin(protect(&page, &fields)).await {
         Ok(notice) => Ok(page.redirect(BACKUP.next(), notice)),
         Err(error) => render(&page, &fields.rejected(error)).await,
@@ -43,11 +43,11 @@ async fn protect(page: &Page, fields: &Fields) -> Result<&'static str, PageError
     if !site.state.kit_exported {
         kit::confirm_saved(page, &site, fields).await?;
     }
-    ensure_snapshots(&client, fields).await?;
+    ensure_snapshots(page).await?;
     if !client.policies().await?.is_empty() {
         return Ok("Snapshots are scheduled. The backup policies are unchanged.");
     }
-    let policy = client.create_policy(policy::defaults::policy(site.id, &["/"], timezone(fields))).await?;
+    let policy = client.create_policy(policy::defaults::policy(site.id, &["/"], page.zone_name())).await?;
     client.run_backup(policy.id, Shrinkage::Reject, false).await?;
     Ok("The first backup has started. All files will be backed up every night.")
 }
@@ -78,7 +78,6 @@ fn start_form(page: &Page, site: &Site, fields: &Fields) -> Markup {
             (page.csrf())
             (fields.error())
             @if !site.state.kit_exported { (kit::upload_control(site)) }
-            (timezone_control())
             button.primary { "Back up every night" }
         }
     }

@@ -90,20 +90,11 @@ impl Step {
     }
 }
 
-/// Returns the hidden control in which `console.js` enters the browser's time zone.
-fn timezone_control() -> Markup {
-    html! { input type="hidden" name="timezone" data-timezone; }
-}
-
-/// Returns the value of [`timezone_control`], if this node knows that zone.
-fn timezone(fields: &Fields) -> Option<&str> {
-    Some(fields.text("timezone")).filter(|name| jiff::tz::db().get(name).is_ok())
-}
-
 /// Schedules snapshots, unless the cluster has a schedule.
-async fn ensure_snapshots(client: &client::Client, fields: &Fields) -> Result<(), PageError> {
+async fn ensure_snapshots(page: &Page) -> Result<(), PageError> {
+    let client = page.client().await?;
     if client.snapshot_schedules().await?.is_empty() {
-        client.create_snapshot_schedule(policy::defaults::snapshot_schedule(timezone(fields))).await?;
+        client.create_snapshot_schedule(policy::defaults::snapshot_schedule(page.zone_name())).await?;
     }
     Ok(())
 }

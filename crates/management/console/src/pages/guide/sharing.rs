@@ -5,7 +5,7 @@ use maud::html;
 use types::Export;
 use wire::v1;
 
-use super::{PEOPLE, SHARE, ensure_snapshots, timezone_control};
+use super::{PEOPLE, SHARE, ensure_snapshots};
 use crate::form::{self, Fields};
 use crate::pages::{access, exports};
 use crate::{Page, PageError, PageResult};
@@ -74,7 +74,7 @@ pub async fn show_share(page: Page) -> PageResult {
 }
 
 pub async fn submit_share(page: Page, Form(fields): Form<Fields>) -> PageResult {
-    ensure_snapshots(&page.client().await?, &fields).await?;
+    ensure_snapshots(&page).await?;
     match Box::pin(exports::create_share(&page, &fields)).await {
         Ok(export) => Ok(page.redirect(SHARE.next(), format!("Created share {}.", export.name))),
         Err(error) => render_share(&page, &fields.rejected(error)).await,
@@ -91,7 +91,6 @@ async fn render_share(page: &Page, fields: &Fields) -> PageResult {
         (access::controls(fields, &[]))
         (access::suggestions(page).await?)
         (fields.hidden("address"))
-        (timezone_control())
     };
     Ok(SHARE.render(page, fields, SHARE.form(page, fields, "Create share", controls)))
 }
