@@ -91,7 +91,7 @@ def folder(b):
 
 def export(b):
     b.goto("/exports")
-    fill(b, name="team", path="/team", clients="127.0.0.0/33", nfs=True)
+    fill(b, name="team", path="/team", address="", clients="127.0.0.0/33", nfs=True)
     rejected(b, "Create share", "invalid network")
     assert value(b, "path") == "/team"
     b.shot("exports-error")

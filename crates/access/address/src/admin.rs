@@ -161,8 +161,10 @@ impl Addresses {
         let (exports, has_own_address) = self.state.read(read).await?;
         let shares = shares_at(&exports, ip);
         if let Some(name) = shares.first().filter(|_| !has_own_address) {
-            let message =
-                format!("export {name:?} is an SMB share at {ip}: run `holdfast export update {name} --no-smb` first");
+            let message = format!(
+                "export {name:?} is an SMB share at {ip}: run `holdfast export update {} --no-smb` first",
+                types::shell_word(name)
+            );
             return Err(Failure::new(ErrorKind::Conflict, ErrorCode::AddressInUse, message).into());
         }
         let name = ip.to_string();

@@ -209,7 +209,8 @@ fn absence(view: &View, ip: IpAddr, share: &str) -> Result<Option<Problem>, Clus
     if ip != Export::OWN_ADDRESS {
         return Ok(Some(format!(
             "no node has the address {ip}: see `holdfast address list`, or move the share to a node's own addresses with \
-             `holdfast export update {share} --smb --address {}`",
+             `holdfast export update {} --smb --address {}`",
+            types::shell_word(share),
             Export::OWN_ADDRESS
         )));
     }
