@@ -508,7 +508,7 @@ fn obstacles_are_reported_and_recovery_brings_shares_back() {
     rename_interface();
     ip("address flush dev enp1s0");
     ip("address add 192.0.2.2/24 dev enp1s0");
-    let mut recovered = Cluster::prepare(3).unwrap();
+    let mut recovered = Cluster::prepare(3, &testkit::cluster::Programs::find().unwrap()).unwrap();
     recovered.node(1).configure(NFS).unwrap();
     recovered.node(1).start().unwrap();
     let cli = with_password(&recovered.cli(1).in_dir(lost.dir()), "a long password");

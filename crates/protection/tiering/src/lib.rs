@@ -73,4 +73,4 @@ pub struct Tiering {
 }
 
 /// A result whose error is a [`cluster::ClusterError`], unless it names another.
-type Result<T, E = cluster::ClusterError> = std::result::Result<T, E>;
+type Result<T, E = ClusterError> = std::result::Result<T, E>;

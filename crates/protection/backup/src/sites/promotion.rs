@@ -95,7 +95,7 @@ fn supersede(view: &View, site: &Site, owner: ClusterId) -> Result<RecordUpdate,
 }
 
 /// Returns what the last check of a site's owner has found. Performs blocking I/O.
-pub(crate) fn recorded_owner(view: &View, site: &types::Site) -> Result<Owner, StateError> {
+pub(crate) fn recorded_owner(view: &View, site: &Site) -> Result<Owner, StateError> {
     let found = SiteUpkeep::of(view, site.id)?.owner.filter(|(generation, _)| *generation == site.generation);
     Ok(found.map_or(Owner::This, |(_, owner)| owner))
 }

@@ -187,7 +187,6 @@ fn settings_card(
     let controls = html! {
         (form::section(SETTINGS))
         (fields.hidden("etag"))
-        (super::address_advice(addresses))
         (super::settings_controls(fields, addresses))
         (fields.input("blocked", "Blocked addresses", "Addresses or networks that are refused, whoever logs in from them."))
     };

@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn advice_puts_returning_disks_before_giving_up() {
-        let summary = Totals { files: 2, unresolved_files: 2, ..Totals::default() }.summary();
+        let summary = Totals { files: 2, unresolved_files: 2, ..Totals::default() }.summary(false);
         let (before, after) = summary.split_once("--accept-loss").unwrap();
         assert!(before.contains("bring back any node or disk"), "{summary}");
         assert!(after.contains("does not bring them back"), "{summary}");

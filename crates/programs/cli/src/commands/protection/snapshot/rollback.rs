@@ -105,7 +105,7 @@ fn outside_advice(changes: &InPlaceChanges, common_path: &[u8]) -> Option<String
     let snapshot = Some(&changes.undo_snapshot).filter(|name| !name.is_empty())?;
     let is_outside = !path_components(common_path).eq(path_components(&changes.path));
     let path = printable(&changes.path);
-    let command = format!("holdfast snapshot rollback {snapshot} {}", shell_word(printable(common_path)));
+    let command = format!("holdfast snapshot rollback {snapshot} {}", types::shell_word(&printable(common_path)));
     is_outside.then(|| format!("names outside {path} have changed too; to undo all of it: {command}"))
 }
 
