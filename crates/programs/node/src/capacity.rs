@@ -57,20 +57,24 @@ impl History {
 }
 
 /// Returns `None` while the size of the pool is unknown.
-async fn measure(state: &ReplicatedState, survey: &Survey) -> Result<Option<Sample>, ClusterError> {
+async fn measure(state: &ReplicatedState, survey: &Survey, clock: &Clock) -> Result<Option<Sample>, ClusterError> {
     let pools = list_pools(state, survey).await?.pools;
     let pool = pools.iter().find(|pool| pool.id == PoolId::DEFAULT.0 && pool.capacity_bytes > 0);
     Ok(pool.map(|pool| Sample {
-        time: state.clock.wall().seconds,
+        time: clock.wall().seconds,
         capacity_bytes: pool.capacity_bytes,
         used_bytes: pool.capacity_bytes.saturating_sub(pool.available_bytes),
     }))
 }
 
 /// Returns the stored samples, with a current one for today.
-pub async fn history(state: &ReplicatedState, survey: &Survey) -> Result<v1::CapacityHistory, ClusterError> {
+pub async fn history(
+    state: &ReplicatedState,
+    survey: &Survey,
+    clock: &Clock,
+) -> Result<v1::CapacityHistory, ClusterError> {
     let mut history = History::read(state).await?;
-    measure(state, survey).await?.into_iter().for_each(|sample| history.add(sample));
+    measure(state, survey, clock).await?.into_iter().for_each(|sample| history.add(sample));
     let message = |Sample { time, capacity_bytes, used_bytes }| v1::CapacitySample {
         time: Some(Timestamp { seconds: time, nanoseconds: 0 }.into()),
         capacity_bytes,
@@ -95,7 +99,7 @@ impl Task for Sampler {
         if std::mem::replace(&mut self.has_waited, true)
             && state.is_leader()
             && !History::read(&self.state).await?.has_day_of(clock.wall().seconds)
-            && let Some(sample) = Box::pin(measure(&self.state, &self.survey)).await?
+            && let Some(sample) = Box::pin(measure(&self.state, &self.survey, clock)).await?
         {
             let update = state.update(History::NAME, By::NODE, |history: &mut History| history.add(sample));
             Box::pin(update).await.map_err(wire::Failure::from)?;

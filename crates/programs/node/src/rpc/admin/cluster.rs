@@ -52,7 +52,9 @@ impl Cluster for AdminService {
 
     async fn get_capacity_history(&self, _: Request<v1::GetCapacityHistoryRequest>) -> RpcResult<v1::CapacityHistory> {
         let member = self.daemon.member()?;
-        Ok(Response::new(Box::pin(crate::capacity::history(&member.state, &member.survey)).await?))
+        Ok(Response::new(
+            Box::pin(crate::capacity::history(&member.state, &member.survey, &member.platform.clock)).await?,
+        ))
     }
 
     async fn accept_time(&self, request: Request<v1::AcceptTimeRequest>) -> RpcResult<v1::AcceptTimeResponse> {
