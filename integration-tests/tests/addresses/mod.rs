@@ -238,7 +238,8 @@ fn obstacles_are_reported_and_recovery_brings_addresses_back() {
     let mut lost = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
     let cli = lost.cli(1);
     cli.fails(CREATE_V4, "set nfs.listen to \"0.0.0.0:2049\"");
-    lost.node(1).configure(&format!("{NFS}on_demand = true\n[confinement]\naddresses = [\"192.0.2.0/28\"]\n")).unwrap();
+    lost.node(1).configure(&format!("{NFS}on_demand = true\n")).unwrap();
+    lost.node(1).reconfigure("[confinement]", "[confinement]\naddresses = [\"192.0.2.0/28\"]").unwrap();
     for (wrapper, missing) in
         [("setpriv --bounding-set -net_admin", "CAP_NET_ADMIN"), ("setpriv --bounding-set -net_raw", "CAP_NET_RAW")]
     {

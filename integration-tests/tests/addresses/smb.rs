@@ -532,7 +532,7 @@ fn obstacles_are_reported_and_recovery_brings_shares_back() {
     assert_eq!(cli.json("export show own")["smb_node"], "n1");
     let cli = with_password(&recovered.cli(2), "a long password");
     eventually("three voters", || cli.rows("node list").iter().all(|node| node["role"] != "learner"));
-    cli.ok("node remove n1");
+    cli.all_ok(&["pool set default --replicas 2", "node remove n1"]);
     eventually("the next node to serve", || cli.json("export show own")["smb_node"] == "n2");
     assert_eq!(own.read("file"), b"data");
     cli.ok("user delete ann");
