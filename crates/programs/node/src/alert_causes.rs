@@ -80,6 +80,7 @@ fn explains(status: &v1::ClusterStatus, cause: &Coded<'_>, effect: &Coded<'_>) -
             quotes("below its reserve")
         }
         (Code::NodeDown, Code::AddressUnassigned) => is_later && quotes(&format!("node {subject} is down")),
+        (Code::NodeDown, Code::SmbUnavailable) => quotes(&format!("node {subject}, which serves it")),
         (Code::AddressUnassigned, Code::SmbUnavailable) => quotes(&format!("no node has the address {subject}:")),
         (Code::NodeDown | Code::DiskFailed | Code::DiskStalled, _) => {
             outage_explains(status, &offline_volumes(status, cause.alert), effect, is_later)
@@ -227,6 +228,13 @@ mod tests {
         link(&mut status);
         let keys = |group: &AlertGroup<'_>| Vec::from_iter(group.members().map(v1::Alert::key)).join(", ");
         AlertGroup::all(&status.alerts).iter().map(keys).collect()
+    }
+
+    #[test]
+    fn share_on_the_addresses_of_a_node_belongs_to_its_outage() {
+        let share = |node| at(2, Code::SmbUnavailable, "home", &format!("node {node}, which serves it on its own"));
+        let count = |node| groups(vec![at(1, Code::NodeDown, "a", ""), share(node)]).len();
+        assert_eq!(["a", "b"].map(count), [1, 2]);
     }
 
     #[test]
