@@ -109,8 +109,11 @@ impl Notifier {
             self.unrecorded.lock().await.load().await;
             return Ok(());
         };
-        let is_firing =
-            |alert: &&v1::Alert| alert.severity() >= v1::Severity::Warning && previous.keys.contains(&alert.key());
+        let is_firing = |alert: &&v1::Alert| {
+            // That the tasks of a failed disk fail is no news, unless it outlasts the disk's alert.
+            let is_expected = alert.is(AlertCode::TaskFailing) && !alert.causes.is_empty();
+            alert.severity() >= v1::Severity::Warning && previous.keys.contains(&alert.key()) && !is_expected
+        };
         let firing = status.alerts.iter().filter(is_firing).cloned().collect();
         let all = self.notifications.state.read_local(|view| view.records::<Notification>()).await?;
         let wanted: BTreeMap<_, _> = all.into_iter().map(|stored| (stored.value.secret, stored.name)).collect();

@@ -103,8 +103,21 @@ fn outage_explains(
         Code::NoSpaceForReplicas => has_replicas,
         Code::PoolUnwritable => has_replicas && !effect.alert.summary.contains("placement rule"),
         Code::TooFewNodes | Code::PlacementUnmet => has_replicas && is_later,
+        Code::TaskFailing => status.nodes.iter().any(|node| {
+            node_name(node) == effect.alert.subject
+                && node.failed_volumes.iter().any(|failed| volumes.iter().any(|it| it.volume == failed.volume))
+                && disks_explain_tasks(node)
+        }),
         _ => false,
     }
+}
+
+/// Returns whether every task that keeps failing on a node works on a failed disk, or has its error.
+fn disks_explain_tasks(node: &v1::NodeStatus) -> bool {
+    let names_disk =
+        |text: &str| node.failed_volumes.iter().any(|it| text.contains(&it.volume) || text.contains(&it.dir));
+    let mut failing = node.tasks.iter().filter(|task| task.failing_seconds > 0);
+    failing.all(|task| names_disk(&task.name) || names_disk(&task.last_error))
 }
 
 fn node_name(status: &v1::NodeStatus) -> &str {

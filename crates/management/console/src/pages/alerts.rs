@@ -99,7 +99,7 @@ fn button(page: &Page, alert: &v1::Alert, cluster: &v1::ClusterStatus) -> Markup
         ACTIONS.iter().find(|action| action.codes.iter().any(|code| alert.is(*code)) && page.may(action.method));
     let runbook = help::runbook(alert);
     html! {
-        @if let Some(action) = action { a.button.primary href=(action.path.replace("/NODE", &id)) { (action.label) } }
+        @if let Some(action) = action { a.button.primary[alert.severity() > v1::Severity::Info] href=(action.path.replace("/NODE", &id)) { (action.label) } }
         @if let Some(url) = runbook {
             a.button href=(url) { "Open the runbook" }
         } @else if action.is_none() {

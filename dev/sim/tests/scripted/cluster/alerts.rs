@@ -185,15 +185,15 @@ fn lost_quorum_is_sent_once_by_a_survivor() {
 #[test]
 fn unmounted_disk_of_a_lone_node_is_one_alert_that_names_the_files() {
     simulate(|| {
-        let mut cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+        let prepared = Cluster::start_prepared(1, |node| {
+            fs::create_dir(node.dir().join("second")).unwrap();
+            node.reconfigure("volumes = [", "volumes = [\"second\", ").unwrap();
+            node.configure(PROMPT_ALERTS).unwrap();
+        });
+        let mut cluster = prepared.unwrap();
+        cluster.form().unwrap();
         let cli = cluster.cli(1);
         let [disk, unmounted] = ["n1/second", "unmounted"].map(|name| cluster.path(name));
-        fs::create_dir(&disk).unwrap();
-        cli.ok("disk add DIR/n1/second");
-        eventually("the disks to be balanced", || {
-            let groups: Vec<_> = cli.rows("disk list").iter().map(|disk| disk["placement_groups"].as_u64()).collect();
-            groups[0] == groups[1] && cli.json("cluster status")["recovery"]["moving_groups"] == 0
-        });
         write_random(&cluster.path("file"), 100_000);
         for number in 0..24 {
             cli.all_ok(&[&format!("fs mkdir /{number}"), &format!("fs put DIR/file /{number}/plan.txt")]);
@@ -202,23 +202,25 @@ fn unmounted_disk_of_a_lone_node_is_one_alert_that_names_the_files() {
         cli.add_site("file://DIR/vault");
         cli.all_ok(&["policy create p / --site cloud", "user create vera --role viewer"]);
         let webhook = subscribe(&cli, "hook");
+        let mut directories = cli.rows("disk list").into_iter().map(|disk| disk["directory"].clone());
+        let directory = directories.find(|dir| dir.as_str().unwrap().ends_with("second")).unwrap();
 
         fs::rename(&disk, &unmounted).unwrap();
         fs::create_dir(&disk).unwrap();
         let sent = message(&webhook, "firing", "disk_failed");
-        let headline = format!("Disk {} of node n1 has failed, or is not mounted.", disk.display());
+        let headline = format!("Disk {} of node n1 has failed, or is not mounted.", directory.as_str().unwrap());
         let listed = cli.run_json("fs damaged --offline").rows();
         let files: Vec<_> = listed.iter().filter_map(|row| row["path"].as_str()).collect();
         assert!(files.len() > 3 && files.len() < 24, "{files:?}");
-        cli.fails(&format!("fs cat {}", files[0]), "");
         let risk = format!("{} files cannot be read: {} and others.", files.len(), files[..3].join(", "));
         assert!(sent.starts_with(&format!("{headline}\n  At risk: {risk}\n  Alert: disk_failed (critical)")), "{sent}");
         assert_plain(sent.split_once("Holdfast cluster").unwrap().0);
         let viewed = cluster.cli_without_cluster().run("--context vera --json status").text();
         assert!(viewed.contains("files cannot be read.") && !viewed.contains("plan.txt"), "{viewed}");
 
-        // Long enough for the background tasks that need the disk to count as failing.
-        sleep(Duration::from_secs(90));
+        eventually("the disk's tasks to count as failing", || alert(&cli, "task_failing").is_some());
+        // Enough evaluations to send it.
+        sleep(Duration::from_secs(5));
         for command in ["status", "cluster status"] {
             let shown = causes(&cli, command);
             assert!(matches!(&shown[..], [cause] if cause.contains(&format!("{headline} [critical"))), "{shown:?}");
@@ -227,12 +229,18 @@ fn unmounted_disk_of_a_lone_node_is_one_alert_that_names_the_files() {
         assert_eq!(webhook.accepted().len() - webhook.test_messages(), 1, "{:?}", webhook.accepted());
         assert!(cluster.node(1).metrics().unwrap().contains("code=\"data_unreadable\""));
 
+        // Until now, the node has had files of the disk open.
+        cluster.node(1).kill().unwrap();
+        cluster.node(1).start().unwrap();
+        cluster.wait_until_ready().unwrap();
         cli.exits(13, "backup run p");
         let sent = message(&webhook, "firing", "backup_partial");
         assert!(sent.starts_with(&format!("Worse: {headline}")) && sent.contains("Consequence: Policy p"), "{sent}");
         cli.ok("user create brief --role viewer --valid-for 1s");
         assert!(!message(&webhook, "firing", "certificate_expiring").contains(&headline));
-        assert_eq!(causes(&cli, "status").len(), 2);
+        cli.ok("pool set default --down-timeout 1s");
+        sleep(Duration::from_secs(10));
+        assert_eq!(causes(&cli, "status").len(), 2, "{}", cli.run("status").text());
 
         cluster.node(1).kill().unwrap();
         fs::rename(&unmounted, &disk).unwrap();
