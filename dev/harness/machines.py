@@ -54,9 +54,9 @@ def prepare_image(work, packages, extras, hosts):
 class Machine:
     """A container whose root is an overlay of the image. `binds` maps its directories to those of the host."""
 
-    def __init__(self, name, work, address, interface="eth0", binds=None):
-        image, self.interface, self.binds = work / "image", interface, binds or {}
-        self.name, self.directory, self.bucket = name, work / name, work / "bucket"
+    def __init__(self, name, work, address, binds, interface="eth0"):
+        image, self.interface, self.binds = work / "image", interface, binds
+        self.name, self.directory = name, work / name
         self.root, upper, scratch = (self.directory / part for part in ("root", "upper", "scratch"))
         for path in (self.root, upper, scratch):
             path.mkdir(parents=True)
@@ -78,7 +78,7 @@ class Machine:
 
         command = ["systemd-nspawn", "--boot", "--register=no", "--keep-unit", "--link-journal=no", "--console=pipe"]
         command += ["--directory", self.root, "--machine", self.name, f"--network-veth-extra=to-{self.name}:{self.interface}"]
-        command += ["--bind=/dev/fuse", f"--bind={self.bucket}:/mnt/backups"]
+        command += ["--bind=/dev/fuse"]
         command += [f"--bind={source}:{target}" for target, source in self.binds.items()]
         with open(self.directory / "console", "a") as console:
             self.container = subprocess.Popen(
@@ -133,7 +133,7 @@ class Machine:
 
 
 def prepare(cleanup, directory, patterns, extras=(), hosts=None):
-    """Returns a work directory with an image and a shared directory, and moves this process onto the machines' network.
+    """Returns a work directory with an image, and moves this process onto the machines' network.
 
     The image has in /tmp the packages of `directory` that match `patterns`; scripts/package builds them if that is None. The
     machines can also install the Debian packages `extras`, and resolve the names in `hosts`.
@@ -147,5 +147,4 @@ def prepare(cleanup, directory, patterns, extras=(), hosts=None):
     if reason := isolate():
         raise SystemExit(reason)
     ip(["link add lan type bridge", "link set lan up"])
-    (work / "bucket").mkdir()
     return work

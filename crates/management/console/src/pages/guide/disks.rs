@@ -15,7 +15,9 @@ const DISK_PREFIX: &str = "disk.";
 const REPLACE: &str = "replace";
 
 pub async fn show(page: Page, step: Step) -> PageResult {
-    render(&page, step, &Fields::default().checked(REPLACE, true)).await
+    // A volume that has data is probably a disk that an earlier visit has added.
+    let is_unused = own_volumes(&page.client().await?.status().await?).iter().all(|volume| volume.block_bytes == 0);
+    render(&page, step, &Fields::default().checked(REPLACE, is_unused)).await
 }
 
 pub async fn submit(page: Page, Form(fields): Form<Fields>, step: Step) -> PageResult {

@@ -75,7 +75,7 @@ impl Step {
                 }
             }
         };
-        fields.respond(page.render("Set up this server", html! { (steps) div.guide { (ui::card(self.title, body)) } }))
+        fields.respond(page.render("Set up this server", html! { (steps) div.step { (ui::card(self.title, body)) } }))
     }
 
     /// Returns the step's form, with a link that skips it.
