@@ -13,7 +13,7 @@ pub fn unfit_parent(view: &View, root: Lin) -> Result<Option<String>, ClusterErr
     let path = client::printable(&view.directory_path(root)?.unwrap_or_default());
     let remedy = match directory.uid {
         _ if smb::can_hold_homes(&directory) => return Ok(None),
-        0 => format!("run `holdfast fs acl {} --only everyone=read`", shell_word(&path)),
+        0 => format!("run `holdfast fs acl {} --only everyone=read --only owning-group=read`", shell_word(&path)),
         _ => "make root its owner".to_owned(),
     };
     Ok(Some(format!("only root may write to the parent of homes, but others can write to {path}: {remedy}")))
