@@ -74,7 +74,8 @@ pub fn check_recycle_bins(cli: &Cli, [ann, bob, _]: [Share<'_>; 3]) {
     assert_eq!(ownership(cli, "/rd/Recycle Bin (2)/ann").0, 1001);
     bob.fails(&format!("get {} copy", in_bin("ann/docs/plan.txt")), DENIED);
     bob.fails("rename \"Recycle Bin\" mine", DENIED);
-    assert_eq!(bob.read(&format!("{}/docs/plan.txt", bob.versions("docs").pop().unwrap())), b"old");
+    let version = format!("{}/docs/plan.txt", bob.versions("docs").pop().unwrap());
+    assert_eq!(bob.read(&version), b"old");
     assert!(cli.ok("audit --files --path /rd/docs/plan.txt --action delete").contains("ann"));
     cli.ok("quota delete /rd");
     cli.ok("snapshot rollback bins /rd/docs --changed-by ann");
@@ -94,6 +95,12 @@ pub fn check_recycle_bins(cli: &Cli, [ann, bob, _]: [Share<'_>; 3]) {
     cli.ok("fs stat /rd/docs/kept");
     ann.ok("del docs/kept");
     cli.ok(&["fs", "stat", "/rd/Recycle Bin/ann/docs/kept"]);
+
+    // Previous Versions follow the permissions that a file has in the bin.
+    let version = version.replace("plan.txt", "kept");
+    assert_eq!(bob.read(&version), b"old");
+    cli.ok(&["fs", "acl", "/rd/Recycle Bin/ann/docs/kept", "--only", "user:ann=write"]);
+    bob.fails(&format!("get {version} copy"), DENIED);
 
     cli.ok(&["export", "update", "Büro R&D", "--no-recycle-bin"]);
     ann.ok("del restored/plan.txt");

@@ -2,9 +2,11 @@
 //!
 //! An inode that still exists is checked where it is now. A removed one is checked with its final permissions, at its place in the
 //! newest snapshot that has it. So is whatever has its name today, because programs save a file by replacing it.
-//! The same goes for the directories above it.
+//! The same goes for the directories above it. A file in a recycle bin counts as removed, since the bin is private.
 
-use types::{Attributes, FileKind, Lin, Name, OperationError, Revision, SnapshotId, SnapshotState, Subject};
+use types::{
+    Acl, Attributes, Export, FileKind, Lin, Name, OperationError, Revision, SnapshotId, SnapshotState, Subject,
+};
 
 use super::{DIRECTORIES_MAX, Guard, Need, Protected};
 use crate::error::Failure;
@@ -42,7 +44,7 @@ impl Guard<'_> {
         let mut last = self.clone();
         while !self.is_linked(lin, today.point)? {
             last.point = last.newest_snapshot_with(lin)?;
-            let inode = last.as_removed(lin)?;
+            let inode = last.as_removed(lin, today)?;
             last.check(&inode, need)?;
             last.check_lists(&inode.attributes, need)?;
             let (parent, name) = last.link_in_export(lin)?;
@@ -64,8 +66,13 @@ impl Guard<'_> {
     }
 
     /// Loads a removed inode with the permissions that it had at the end.
-    fn as_removed(&self, lin: Lin) -> Result<Protected, Failure> {
+    fn as_removed(&self, lin: Lin, today: &Guard<'_>) -> Result<Protected, Failure> {
         let inode = self.inode(lin)?;
+        if let Some(recycled) = version::<Inodes>(self.rows, today.point, &lin)?.filter(|now| now.row.nlink > 0) {
+            let row = recycled.row;
+            let attributes = Attributes { mode: row.mode, uid: row.uid, gid: row.gid, ..inode.attributes };
+            return self.protect(&self.alias_scope(), attributes, today.xattr(lin, Acl::ACCESS)?);
+        }
         let Some(last) = tree::inode(self.rows, self.point, lin)?.row.final_permissions else { return Ok(inode) };
         let attributes = Attributes { mode: last.mode, uid: last.uid, gid: last.gid, ..inode.attributes };
         self.protect(&self.alias_scope(), attributes, last.access_acl)
@@ -73,7 +80,29 @@ impl Guard<'_> {
 
     fn is_linked(&self, lin: Lin, point: ReadPoint) -> Result<bool, Failure> {
         self.cost.set(self.cost.get() + 1);
-        Ok(version::<Inodes>(self.rows, point, &lin)?.is_some_and(|inode| inode.row.nlink > 0))
+        let Some(row) = version::<Inodes>(self.rows, point, &lin)?.map(|inode| inode.row) else { return Ok(false) };
+        let may_be_recycled = row.nlink == 1 && row.kind != FileKind::Directory;
+        Ok(row.nlink > 0 && !(may_be_recycled && self.is_recycled(lin, point)?))
+    }
+
+    /// Returns whether a file is below the directory of the recycle bins, in directories that a node has created for it.
+    fn is_recycled(&self, lin: Lin, point: ReadPoint) -> Result<bool, Failure> {
+        let then = Guard { point, ..self.clone() };
+        let mut next = tree::parent(self.rows, point, lin)?;
+        while let Some(directory) = next {
+            self.cost.set(self.cost.get() + 1);
+            if then.xattr(directory, Export::RECYCLE_MARK)?.is_none() {
+                break;
+            }
+            let Some((parent, name)) = tree::links(self.rows, point, directory).next().transpose()? else { break };
+            if name.as_bytes() == Export::RECYCLE_BINS.as_bytes()
+                && tree::inode(self.rows, point, directory)?.row.uid == 0
+            {
+                return Ok(true);
+            }
+            next = Some(parent);
+        }
+        Ok(false)
     }
 
     /// Returns the parent and name of an inode's first link inside the export.

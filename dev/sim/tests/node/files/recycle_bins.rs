@@ -5,14 +5,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::{Client, FilePath, LastLink, Session};
 use runtime::Clock;
-use types::{Change, Create, Export, FileKind, Lin, Name, NewInode, Rename, RenameMode, Timestamp};
+use types::{AttributeChanges, Change, Create, Export, FileKind, Lin, Name, NewInode, Rename, RenameMode, Timestamp};
 use wire::v1;
 
 use crate::harness::{Daemons, simulate};
 
 const RETENTION: Duration = Duration::from_secs(80);
 /// The time between two passes, and a little more.
-const PASS: Duration = Duration::from_secs(35);
+const PASS: Duration = Duration::from_secs(40);
+const STEP: Duration = Duration::from_secs(5);
 const ANN: u32 = 1001;
 
 fn name(text: &str) -> Name {
@@ -57,6 +58,15 @@ impl Tree {
         let ((from_parent, from_name), (to_parent, to_name)) = (self.entry(from).await, self.entry(to).await);
         let rename = Rename { from_parent, from_name, to_parent, to_name, mode: RenameMode::NoReplace };
         self.session.execute_one("rename", Change::Rename(rename)).await.unwrap();
+    }
+
+    /// Lets time pass. In an idle cluster, cluster time would lag by up to a minute.
+    async fn wait(&self, time: Duration) {
+        for _ in 0..time.as_secs() / STEP.as_secs() {
+            Clock::real().sleep(STEP).await;
+            let change = Change::SetAttributes { lin: Lin::ROOT, changes: AttributeChanges::default() };
+            self.session.execute_one("touch", change).await.unwrap();
+        }
     }
 
     /// Returns those of the paths that exist.
@@ -112,18 +122,17 @@ fn bins_lose_only_what_their_owners_deleted_long_enough_ago() {
             "/a/Recycle Bin/ann/deep/file",
             "/h/ann/Recycle Bin/ann/future",
         ];
-        let clock = Clock::real();
-        clock.sleep(RETENTION * 3 / 4).await;
+        tree.wait(RETENTION * 3 / 4).await;
         assert_eq!(tree.existing(&expired).await, expired);
         tree.rename("/a/old", "/a/Recycle Bin/ann/old").await;
         tree.rename("/a/dragged", "/a/Recycle Bin/ann/dragged").await;
         let recent = ["/a/Recycle Bin/ann/old", "/a/Recycle Bin/ann/dragged/file"];
 
-        clock.sleep(RETENTION / 4 + PASS).await;
+        tree.wait(RETENTION / 4 + PASS).await;
         assert_eq!(tree.existing(&expired).await, [""; 0]);
         assert_eq!(tree.existing(&recent).await, recent);
 
-        clock.sleep(RETENTION + PASS).await;
+        tree.wait(RETENTION + PASS).await;
         assert_eq!(tree.existing(&[&recent[..], &["/a/Recycle Bin/ann/deep"]].concat()).await, [""; 0]);
         let kept = [
             "/a/kept/file",
