@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use testkit::cluster::Cluster;
+use testkit::cluster::{Cluster, eventually};
 
 use super::protections::{Reply, Session, curl};
 
@@ -121,6 +121,7 @@ fn check_link_is_spent_with_the_password(cluster: &Cluster, link: &Link) -> Sess
     });
     assert_status(&link.open(), 401, "has been set up already");
     assert_eq!(link.submit(&admin_values("new", "admin", "another-long-password"), &[]).status, 401);
+    eventually("the wrong password to be audited", || cluster.cli(1).ok("audit").contains("password of admin"));
     admin
 }
 

@@ -126,11 +126,16 @@ pub fn obstacle(app: &App, headers: &HeaderMap) -> Option<&'static str> {
 }
 
 fn refuse(app: &App, peer: SocketAddr, headers: &HeaderMap, failure: &Failure) -> Response {
+    audit_failure(app, peer, failure);
+    (status_of(failure), sign_in_page(app, headers, &format!("Sign-in failed: {}.", failure.message))).into_response()
+}
+
+/// Records a sign-in with a password that has failed.
+pub fn audit_failure(app: &App, peer: SocketAddr, failure: &Failure) {
     // A name that no account has may be a password in the wrong field, so it is not recorded.
     let resource =
         failure.fields.get("user").map_or_else(|| "password".to_owned(), |user| format!("password of {user}"));
     audit(app, peer, Principal::Anonymous, &resource, Some(failure.message.as_str()));
-    (status_of(failure), sign_in_page(app, headers, &format!("Sign-in failed: {}.", failure.message))).into_response()
 }
 
 /// Returns the status of the response to a failed step of a sign-in.

@@ -130,7 +130,11 @@ async fn respond(app: &App, peer: SocketAddr, headers: &HeaderMap, fields: Field
             let cookie = login::open_session(app, peer, headers, delegation, "password");
             (cookie, guide::start(fields.text("purpose") == "recover")).into_response()
         }
-        _ => refuse(app, peer, headers),
+        Ok(_) => refuse(app, peer, headers),
+        Err(failure) => {
+            login::audit_failure(app, peer, &failure);
+            login::sign_in_page(app, headers, SPENT)
+        }
     }
 }
 
