@@ -86,11 +86,18 @@ impl Invocation {
         }
     }
 
-    /// Unless a context is selected, waits until the node on this machine accepts connections. It is for the commands that
-    /// scripts run right after they have started that node.
+    /// Unless a context is selected, waits until the node on this machine accepts connections and its cluster has formed. It
+    /// is for the commands that scripts run right after they have started that node.
     pub async fn wait_for_local_node(&self) -> Result<(), CliError> {
-        if self.cluster.selected()?.is_none() {
-            self.wait_for_node().await?;
+        if self.cluster.selected()?.is_some() {
+            return Ok(());
+        }
+        let client = self.wait_for_node().await?;
+        let clock = Clock::real();
+        let deadline = clock.now() + START_TIMEOUT;
+        // A cluster has no pool until it has formed. After the deadline, the command's own request reports that.
+        while client.status().await?.pools.is_empty() && clock.now() < deadline {
+            clock.sleep(START_POLL_INTERVAL).await;
         }
         Ok(())
     }

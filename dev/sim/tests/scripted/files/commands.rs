@@ -215,9 +215,9 @@ fn single_node_cluster_works() {
 }
 
 #[test]
-fn writes_fail_until_bootstrap_completes() {
+fn writes_fail_and_protect_waits_until_bootstrap_completes() {
     simulate(|| {
-        let cluster = Cluster::start(1).unwrap();
+        let cluster = Cluster::start(3).unwrap();
         cluster.cli(1).ok("cluster init --bootstrap-expect 3");
         fs::write(cluster.path("file"), vec![7; 100_000]).unwrap();
 
@@ -225,5 +225,14 @@ fn writes_fail_until_bootstrap_completes() {
 
         assert_ne!(rejected.code, Some(0));
         assert!(rejected.stderr.contains("1 of 3"), "{}", rejected.stderr);
+
+        fs::create_dir(cluster.path("vault")).unwrap();
+        fs::write(cluster.path("passphrase"), "correct horse battery staple").unwrap();
+        let line = "protect / file://DIR/vault --kit DIR/kit --passphrase-file DIR/passphrase";
+        let protecting = cluster.cli(1).in_dir(cluster.dir()).start(line);
+        sleep(Duration::from_secs(20));
+        assert!(protecting.is_running() && !cluster.path("kit").exists(), "{}", protecting.stderr());
+        (2..=3).for_each(|node| cluster.join(node, 1).unwrap());
+        protecting.wait(Duration::from_mins(2)).unwrap().assert_code(0);
     });
 }
