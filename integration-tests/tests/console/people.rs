@@ -23,14 +23,13 @@ fn one_form_makes_the_share_of_a_department() {
     let cluster = Cluster::formed(1).unwrap();
     let cli = cluster.cli(1);
     let admin = Session::open(cli.ok("console").trim());
-    admin.expect("/", &["href=\"/recover\"", "Create groups and users</a>"]);
+    admin.expect("/", &["href=\"/recover\"", "Open the guide</a>"]);
     let refusal = admin.request("/recover", &["-F", &admin.csrf, "-F", "kit=junk", "-F", "secret=hunter2"]);
     assert!(refusal.status == 400 && refusal.text.contains("not a recovery kit"), "{}", refusal.text);
     assert!(!refusal.text.contains("hunter2"));
     post(&admin, "/users/groups", "name=finance", 303);
     post(&admin, "/users", &format!("name=ann&group.finance=on&{PASSWORD}"), 303);
     post(&admin, "/users", "name=carl", 303);
-    admin.expect("/", &["Create groups and users <span class=\"badge good\">"]);
     admin.expect("/users/groups/finance", &["<option value=\"carl\">", "remove its members first"]);
     admin.expect("/users?filter=zoe", &["No user matches"]);
 

@@ -104,7 +104,7 @@ impl Catalog {
                 true => self.check_imported(account.clone(), &new_groups),
                 false => Err(invalid(format!("user {:?} is listed twice", account.name))),
             };
-            problems.extend(checked.err().map(|error| Problem { index, message: Failure::from(error).message }));
+            problems.extend(checked.err().map(|error| Problem { index, message: import_problem(error) }));
         }
         let new_groups = new_groups.into_iter().filter(|_| problems.is_empty()).collect();
         Ok(v1::ImportAccountsResponse { problems, new_groups })
@@ -324,6 +324,17 @@ impl Catalog {
 /// Returns whether all requests with the certificate of `user` run as `uid`.
 pub fn is_pinned(user: &User, uid: u32) -> bool {
     user.run_as.as_ref().is_some_and(|ids| ids.uid == uid)
+}
+
+/// The usual advice about the name of a deleted user or group names options that an import lacks.
+fn import_problem(error: ClusterError) -> String {
+    match Failure::from(error) {
+        Failure { code: ErrorCode::FormerAccount, message, .. } => {
+            let fact = message.split(':').next().unwrap_or_default();
+            format!("{fact}: create it on its own, under Users, and choose there whether it gets the former files")
+        }
+        failure => failure.message,
+    }
 }
 
 fn check_group_name(name: &str) -> Result<(), ClusterError> {

@@ -99,12 +99,6 @@ function pick(input) {
   });
 }
 
-// On a phone, the navigation is one row that scrolls.
-function revealCurrentLink() {
-  const link = document.querySelector(".sidebar [aria-current]");
-  link?.parentElement.scrollTo({ left: link.offsetLeft - (innerWidth - link.offsetWidth) / 2 });
-}
-
 document.addEventListener("submit", (event) => {
   const question = event.target.dataset.confirm;
   if (question && !confirm(question)) event.preventDefault();
@@ -120,5 +114,4 @@ document.cookie = `holdfast_zone=${ZONE_NAMES.resolvedOptions().timeZone}; Path=
 adapt(document);
 document.querySelectorAll("form[data-preview]").forEach(watch);
 document.querySelectorAll("input[data-picker]").forEach(pick);
-revealCurrentLink();
 setTimeout(keepRefreshing, REFRESH_MILLISECONDS);

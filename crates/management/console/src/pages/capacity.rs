@@ -45,13 +45,17 @@ fn render(samples: &[v1::CapacitySample], zone: &jiff::tz::TimeZone) -> Markup {
     let series = [line("Used", |sample| sample.used_bytes), line("Usable", |sample| sample.capacity_bytes)];
     html! {
         div.stats {
-            (ui::stat("Used", format::bytes(last.used_bytes), "with snapshots, before replication"))
+            (ui::stat("Used", format::bytes(last.used_bytes), "by files, snapshots and whatever else is on the disks"))
             (ui::stat("Available", format::bytes(free), html! {
                 "of " (format::bytes(last.capacity_bytes)) " usable" (nodes::fill(last.capacity_bytes, free))
             }))
             (ui::stat("Full on", full, basis))
         }
-        div.charts.single { (chart::render("The last year", Unit::Bytes, &series, zone)) }
+        @if samples.len() > 1 {
+            div.charts.single { (chart::render("The last year", Unit::Bytes, &series, zone)) }
+        } @else {
+            (ui::empty("No history yet", "It gains a point each day, and is kept for a year."))
+        }
     }
 }
 

@@ -135,6 +135,7 @@ async fn check_import(client: &Client) {
     ];
     let problems = import([jo.clone()].into_iter().chain(faulty).collect()).await.unwrap().problems;
     assert_eq!(Vec::from_iter(problems.iter().map(|problem| problem.index)), [1, 2, 3, 4, 5, 6], "{problems:?}");
+    assert!(problems[2].message.ends_with("whether it gets the former files"), "{problems:?}");
     assert_eq!((client.all_accounts("").await.unwrap(), client.all_groups("").await.unwrap()), before);
 
     assert_eq!(import(vec![jo, user("max", &["legal", "tax"])]).await.unwrap().new_groups, ["legal", "tax"]);

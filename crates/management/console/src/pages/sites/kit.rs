@@ -39,6 +39,7 @@ pub async fn unlock(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>)
 }
 
 pub async fn confirm(page: Page, Path(id): Path<u64>, upload: Multipart) -> PageResult {
+    page.require_confidential()?;
     let site = find(&page, id).await?;
     let fields = Fields::read_upload(upload, &["kit"]).await?;
     if let Err(error) = confirm_saved(&page, &site, &fields).await {
