@@ -171,19 +171,7 @@ def second_site(b, policy):
     assert settings(b, HOSTILE)["site"] == ["vault", "spare"]
 
 
-def defaults(b):
-    b.goto("/policies")
-    b.press("Take hourly snapshots and nightly backups")
-    daily = settings(b, "daily")
-    assert (daily["paths"], daily["keep_monthly"], daily["timezone"]) == (["/"], 12, "Asia/Tokyo"), daily
-    b.press("Delete")
-    b.goto("/schedules")
-    b.expect("Every hour", "#schedules")
-    b.press("Delete")
-
-
 def run(b):
-    defaults(b)
     nightly = create(b)
     run_jobs(b, nightly)
     edit(b, nightly)

@@ -19,7 +19,7 @@ const HOW_TO_OFFER: &str = "A disk appears here once it has an empty file system
                             below `/srv` or `/mnt`. List it in `/etc/fstab`, so that it is mounted after a restart.";
 
 /// Lists the disks that a node offers. The node 0 is this one.
-pub(crate) async fn unused(page: &Page, node: u64) -> Result<Vec<v1::UnusedDisk>, PageError> {
+async fn unused(page: &Page, node: u64) -> Result<Vec<v1::UnusedDisk>, PageError> {
     let mut nodes = page.api().nodes();
     let listed = page.clock().timeout(LIST_TIMEOUT, nodes.list_unused_disks(v1::ListUnusedDisksRequest { node })).await;
     let late = |_| PageError::new(StatusCode::GATEWAY_TIMEOUT, "The node did not list its disks in time.");
@@ -27,7 +27,7 @@ pub(crate) async fn unused(page: &Page, node: u64) -> Result<Vec<v1::UnusedDisk>
 }
 
 /// Makes the disk that is mounted at `dir` a volume of a node. The node 0 is this one.
-pub(crate) async fn add(page: &Page, node: u64, dir: &str) -> Result<(), PageError> {
+pub async fn add(page: &Page, node: u64, dir: &str) -> Result<(), PageError> {
     if dir.is_empty() {
         return Err(PageError::invalid("Choose a disk."));
     }
@@ -36,12 +36,12 @@ pub(crate) async fn add(page: &Page, node: u64, dir: &str) -> Result<(), PageErr
 }
 
 /// Describes a disk by its mount point, size and device.
-pub(crate) fn describe(disk: &v1::UnusedDisk) -> String {
+fn describe(disk: &v1::UnusedDisk) -> String {
     format!("{} ({}, {})", disk.dir, format::bytes(disk.capacity_bytes), disk.device)
 }
 
 /// Returns the control `dir`, which selects one of `disks`, and says why the others cannot be used.
-pub(crate) fn choices(fields: &Fields, disks: &[v1::UnusedDisk]) -> Markup {
+fn choices(fields: &Fields, disks: &[v1::UnusedDisk]) -> Markup {
     html! {
         @for disk in disks {
             label.check.muted[!disk.problem.is_empty()] {

@@ -9,8 +9,7 @@ use axum::extract::Path;
 use axum::routing::{get, post};
 use axum::{Form, Router};
 use maud::{Markup, html};
-use policy::defaults;
-use types::{Policy, PolicyId, PolicySpec, SiteId};
+use types::{Policy, PolicyId, PolicySpec};
 use wire::v1;
 
 use self::fields::{Control, FIELDS};
@@ -28,7 +27,6 @@ pub fn routes() -> Router<App> {
         .route("/policies", get(list))
         .route("/policies/new", get(editor::blank).post(editor::submit))
         .route("/policies/new/preview", post(preview::show))
-        .route("/policies/defaults/{site}", post(use_defaults))
         .route("/policies/{id}", get(show))
         .route("/policies/{id}/edit", get(editor::edit).post(editor::submit))
         .route("/policies/{id}/preview", post(preview::show))
@@ -36,28 +34,6 @@ pub fn routes() -> Router<App> {
         .route("/policies/{id}/resume", post(|page: Page, Path(id): Path<u64>| set_paused(page, id, false)))
         .route("/policies/{id}/run", post(run))
         .route("/policies/{id}/delete", post(delete))
-}
-
-/// Creates what `holdfast protect /` does, in the browser's time zone: the default snapshot schedule unless there is one, and the
-/// default policy for `site` unless a policy backs up everything to it. Returns that policy.
-pub(crate) async fn protect(page: &Page, site: SiteId) -> Result<Policy, PageError> {
-    let client = page.client().await?;
-    if client.snapshot_schedules().await?.is_empty() {
-        client.create_snapshot_schedule(defaults::snapshot_schedule(page.zone_name())).await?;
-    }
-    let mut spec = defaults::policy(site, &["/"], page.zone_name());
-    let policies = client.policies().await?;
-    let covers = |policy: &&Policy| policy.spec.sites.contains(&site) && policy.spec.definition.paths == ["/"];
-    if let Some(policy) = policies.iter().find(covers) {
-        return Ok(policy.clone());
-    }
-    spec.name = defaults::unused_name(&spec.name, |name| policies.iter().any(|policy| policy.spec.name == name));
-    Ok(client.create_policy(spec).await?)
-}
-
-async fn use_defaults(page: Page, Path(site): Path<u64>) -> PageResult {
-    let policy = Box::pin(protect(&page, SiteId(site))).await?;
-    Ok(page.redirect(&url(&policy, ""), format!("Policy {} backs up all files.", name(&policy))))
 }
 
 async fn statuses(page: &Page) -> Result<Vec<v1::ScheduleStatus>, PageError> {
@@ -88,10 +64,7 @@ async fn list(page: Page) -> PageResult {
         @if statuses.is_empty() {
             (ui::empty("No policies yet", html! {
                 p { "Nothing is backed up until a policy says what, where to and when." }
-                @if let [site] = &inventory.sites[..] {
-                    @let action = format!("/policies/defaults/{}", site.id.0);
-                    (page.button_for("Policies/Create", &action, "Take hourly snapshots and nightly backups", None))
-                }
+                @if page.may("Policies/Create") { a.button href="/guide/backup" { "Back up everything every night" } }
             }))
         } @else {
             (ui::table(&["Policy", "State", "Paths", "Sites", "Schedule", "Last success", "Next run", ""], rows))
