@@ -65,12 +65,22 @@ pub async fn replace(page: &Page, node: u64, fields: &Fields) -> Result<String, 
         return Err(PageError::invalid("Choose the old disk, and what replaces it."));
     }
     if dir.is_empty() {
-        page.api().nodes().retire_volume(v1::RetireVolumeRequest { node, volume, accept_loss }).await?;
+        page.api()
+            .nodes()
+            .retire_volume(v1::RetireVolumeRequest { node, volume, accept_loss })
+            .await
+            .map_err(advise)?;
         return Ok("The disk is being emptied. Keep it until it is no longer listed.".to_owned());
     }
     let request = v1::ReplaceVolumeRequest { node, volume, dir, disk_class: None, accept_loss };
-    let job = page.api().nodes().replace_volume(request).await?.into_inner();
+    let job = page.api().nodes().replace_volume(request).await.map_err(advise)?.into_inner();
     Ok(format!("Job {} fills the new disk. Keep the old one until it is no longer listed.", job.name))
+}
+
+/// Names the form's checkbox where a refusal names the CLI's option.
+fn advise(status: tonic::Status) -> PageError {
+    let error = PageError::from(status);
+    PageError { message: error.message.replace("--accept-loss", "the checkbox below"), ..error }
 }
 
 /// Returns both forms. `submitted` is the one that was rejected, if any.
