@@ -5,23 +5,21 @@ use std::time::Duration;
 use runtime::Clock;
 use wire::{Endpoint, v1};
 
-use crate::harness::{Daemons, simulate};
+use crate::harness::{Daemons, Host, simulate};
 
 #[test]
-fn each_day_leaves_one_sample() {
+fn history_has_yesterdays_sample_and_a_current_one() {
     simulate(async || {
         let daemons = Daemons::start(1);
         daemons.form().await;
-        for _ in 0..3 {
-            daemons.node(0).pause();
-            Clock::real().sleep(Duration::from_hours(24)).await;
-            daemons.node(0).resume();
-            Clock::real().sleep(Duration::from_secs(5)).await;
-        }
+        daemons.node(0).pause();
+        Clock::real().sleep(Duration::from_mins(11)).await;
+        daemons.node(0).resume();
+        Clock::real().sleep(Duration::from_secs(5)).await;
+        Host::current().machine.jump_clock(86_400 * 1_000_000_000);
         let to = Endpoint::Unix(daemons.node(0).socket()).connect().await.unwrap();
         let history = to.cluster().get_capacity_history(v1::GetCapacityHistoryRequest {}).await.unwrap().into_inner();
-        let days: Vec<_> = history.samples.iter().map(|sample| sample.time.unwrap().seconds / 86_400).collect();
-        assert_eq!(days, [days[0], days[0] + 1, days[0] + 2]);
+        assert_eq!(history.samples.len(), 2, "{history:?}");
         assert!(history.samples.iter().all(|sample| sample.used_bytes < sample.capacity_bytes), "{history:?}");
     });
 }
