@@ -505,9 +505,16 @@ fn obstacles_are_reported_and_recovery_brings_shares_back() {
     }
     lost.node(1).terminate(Duration::from_mins(1)).unwrap();
 
+    let rehearsal = Cluster::formed(1).unwrap();
+    let cli = rehearsal.cli(1).in_dir(lost.dir());
+    cli.run("cluster recover --kit DIR/kit --no-adopt").assert_code(0).assert_stderr("is not served over SMB");
+    assert!(cli.json("export show own")["smb_address"].is_null());
+    drop(rehearsal);
+
+    // The new server has one of the floating addresses as its own.
     rename_interface();
     ip("address flush dev enp1s0");
-    ip("address add 192.0.2.2/24 dev enp1s0");
+    ip("address add 192.0.2.50/24 dev enp1s0");
     let mut recovered = Cluster::prepare(3, &testkit::cluster::Programs::find().unwrap()).unwrap();
     recovered.node(1).configure(NFS).unwrap();
     recovered.node(1).start().unwrap();
@@ -516,9 +523,14 @@ fn obstacles_are_reported_and_recovery_brings_shares_back() {
     ann.wait();
     assert_eq!(ann.read("file"), b"data");
     assert_eq!(ann.run("smbcacls", &["file"]).unwrap(), acl);
-    let own = Share { address: "192.0.2.2", ..own };
+    let own = Share { address: V4, ..own };
     own.wait();
     assert_eq!(own.read("file"), b"data");
+    let connected = own.connect();
+    // The server examines its connections before it applies a change.
+    cli.ok("export update own --no-caching");
+    finish(connected, "mkdir kept");
+    cli.ok("fs stat /own/kept");
     check_moves(&cli, own, ann);
 
     let connected = own.connect();
@@ -545,6 +557,8 @@ fn check_own_address(cli: &Cli, own: Share<'_>, floating: Share<'_>) {
     own.wait();
     own.ok("put data file");
     assert!(cli.ok("export show own").contains("smb://192.0.2.1/own"));
+    cli.run("node maintenance n1 --force").assert_code(0).assert_stderr("unavailable while it is stopped: own");
+    cli.ok("node resume n1");
     Share { name: own.name, ..floating }.fails("ls", "NT_STATUS_BAD_NETWORK_NAME");
     let mut astray = TcpStream::connect((V4, 445)).unwrap();
     astray.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
@@ -599,9 +613,24 @@ fn share_fails_over_with_its_address() {
     lan.cluster.wait_until_ready().unwrap();
     let cli = with_password(&lan.cluster.cli(1), "sécret number one");
     cli.all_ok(&["fs mkdir -m 777 /office", "user create ann", CREATE_V6]);
-    cli.ok(&format!("export create office /office --smb --address {V6} --clients 2001:db8::100"));
+    cli.ok("export create office /office --smb --clients 2001:db8::100");
     let ann = Share { dir: &dir, address: V6, name: "office", login: ANN };
+    wait_until_served(&cli, "office");
+
+    // The share leaves the own addresses of a node that is down, whose server must lose its session first.
+    lan.cluster.node(1).signal(Signal::STOP).unwrap();
+    let other = lan.cluster.cli(2);
+    eventually("the outage", || other.json("export show office")["smb_problem"].to_string().contains("is down"));
+    other.ok(&format!("address update {V6} --take-shares"));
     ann.wait();
+    let listing = other.run("fs open").assert_code(0);
+    assert!(!listing.stderr.contains("node n1, which did not list"), "{listing}");
+    let connected = ann.connect();
+    lan.cluster.node(1).signal(Signal::CONT).unwrap();
+    eventually("the former server to stop", || !is_listening(&lan, 1));
+    lan.cluster.wait_until_ready().unwrap();
+    finish(connected, "mkdir kept");
+    cli.ok("fs stat /office/kept");
     eventually("the node without Samba to decline", || {
         cli.ok(&format!("address show {V6}")).contains("n3 cannot serve SMB")
     });

@@ -8,7 +8,8 @@ use cluster::membership::{Health, NodeStates};
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{
-    DomainAccount, DomainMember, Export, FloatingAddress, Lin, LocalGroup, LocalUser, Node, NodeId, Record, SmbDomain,
+    Condition, DomainAccount, DomainMember, Export, FloatingAddress, Lin, LocalGroup, LocalUser, Node, NodeId, Record,
+    RecordUpdate, SmbDomain,
 };
 use wire::{AlertCode, v1};
 
@@ -106,9 +107,6 @@ pub struct Plan {
     /// Changes with the access lists.
     #[serde(skip_serializing_if = "types::encoding::is_default")]
     pub access_version: u64,
-    /// The floating addresses, for a server on the node's own.
-    #[serde(skip)]
-    pub floating: BTreeSet<IpAddr>,
 }
 
 /// The local groups of a user of the domain.
@@ -137,13 +135,11 @@ impl Plan {
         let elsewhere = served_elsewhere(view, ip)?;
         let mut shares = shares(view)?;
         shares.retain(|share| share.smb_address == Some(ip) && !elsewhere.contains(&share.id));
-        let floating = if ip == Export::OWN_ADDRESS { view.records::<FloatingAddress>()? } else { Vec::new() };
         let mut audiences = BTreeMap::new();
         for share in &shares {
             audiences.extend(Audience::read(view, share.root)?.map(|audience| (share.name.clone(), audience)));
         }
         Ok(Self {
-            floating: floating.into_iter().map(|address| address.value.ip).collect(),
             access_version: view.access_version()?,
             caching: leases::caching_roots(view, &shares)?,
             shares,
@@ -168,15 +164,40 @@ pub fn shares(view: &View) -> Result<Vec<Export>, ClusterError> {
     Ok(exports.filter(|export| export.smb_address.is_some()).collect())
 }
 
-/// Returns the IDs of the exports that the servers at other addresses than `ip` report. The sessions of a node that is down are fenced.
+/// Returns the IDs of the exports that only servers at other addresses than `ip` report. A node that returns may briefly repeat
+/// a report that has been [abandoned], which must not take a share from its new server.
 fn served_elsewhere(view: &View, ip: IpAddr) -> Result<BTreeSet<u64>, ClusterError> {
-    let states = NodeStates::read(view)?;
-    let mut ids = BTreeSet::new();
-    for node in view.nodes()?.iter().filter(|node| states.of(node.id).health == Health::Up) {
-        let servers = Host::read(view, node.id)?.unwrap_or_default().servers;
-        ids.extend(servers.into_iter().filter(|(other, _)| *other != ip).flat_map(|(_, report)| report.shares));
+    let (mut here, mut elsewhere) = (BTreeSet::new(), BTreeSet::new());
+    for node in view.nodes()? {
+        for (address, report) in Host::read(view, node.id)?.unwrap_or_default().servers {
+            if address == ip { here.extend(report.shares) } else { elsewhere.extend(report.shares) }
+        }
     }
-    Ok(ids)
+    Ok(&elsewhere - &here)
+}
+
+/// A server that reports a share which has moved to another address, and cannot let go because its node is down.
+pub struct Abandoned {
+    pub node: NodeId,
+    pub ip: IpAddr,
+    /// Removes its report, which lets the new server start. Its sessions must be closed first, since it may only be cut off.
+    pub removal: RecordUpdate,
+}
+
+/// Returns one of the abandoned servers, given all `shares`.
+pub fn abandoned(view: &View, states: &NodeStates, shares: &[Export]) -> Result<Option<Abandoned>, ClusterError> {
+    let has_moved = |ip: IpAddr, report: &Report| {
+        shares.iter().any(|share| report.shares.contains(&share.id) && share.smb_address != Some(ip))
+    };
+    for node in view.nodes()?.iter().filter(|node| states.of(node.id).health != Health::Up) {
+        let Some(mut host) = view.record::<Host>(&node.id.to_string())? else { continue };
+        if let Some((&ip, _)) = host.value.servers.iter().find(|(ip, report)| has_moved(**ip, report)) {
+            host.value.servers.remove(&ip);
+            let removal = RecordUpdate::default().put(&host.name, &host.value, Condition::Unchanged(host.modified));
+            return Ok(Some(Abandoned { node: node.id, ip, removal }));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the running node that has an address, and its report on that server.

@@ -26,7 +26,7 @@ use crate::logins::{Guesses, Lockouts};
 use crate::open_files::Request;
 use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites, samba_version};
 use crate::settings::Settings;
-use crate::status::{self, DOMAIN, Host, OwnServer, Plan, Report};
+use crate::status::{self, Abandoned, DOMAIN, Host, OwnServer, Plan, Report};
 use crate::{NO_COMPUTER_ACCOUNT, POLL_INTERVAL, PORT, Problem, RunningServers, Smb, cannot, features};
 
 const RESTART_PAUSE: Duration = Duration::from_secs(3);
@@ -73,6 +73,7 @@ struct Situation {
     /// The addresses that have shares.
     addresses: BTreeSet<IpAddr>,
     own_shares: OwnShares,
+    abandoned: Option<Abandoned>,
     is_member: bool,
     /// Those that another node in service can host and serve.
     with_substitute: BTreeSet<IpAddr>,
@@ -113,7 +114,8 @@ impl Situation {
     fn read(view: &View, node: NodeId) -> Result<Option<Self>, ClusterError> {
         let published = Host::read(view, node)?;
         let floating: Vec<FloatingAddress> = view.records()?.into_iter().map(|stored| stored.value).collect();
-        let addresses: BTreeSet<_> = status::shares(view)?.iter().filter_map(|share| share.smb_address).collect();
+        let shares = status::shares(view)?;
+        let addresses: BTreeSet<_> = shares.iter().filter_map(|share| share.smb_address).collect();
         if floating.is_empty() && addresses.is_empty() && published.as_ref().is_none_or(|host| host.servers.is_empty())
         {
             return Ok(None);
@@ -134,7 +136,8 @@ impl Situation {
             }
         }
         let is_member = view.record::<SmbDomain>(DOMAIN)?.is_some();
-        Ok(Some(Self { addresses, own_shares, is_member, with_substitute, published }))
+        let abandoned = status::abandoned(view, &states, &shares)?;
+        Ok(Some(Self { addresses, own_shares, abandoned, is_member, with_substitute, published }))
     }
 }
 
@@ -183,7 +186,7 @@ impl Task for Servers {
             self.children.reconcile(BTreeMap::new(), |ip, lease| self.context.child(*ip, lease));
             return Ok(IDLE_INTERVAL);
         };
-        let Situation { addresses, own_shares, is_member, with_substitute, published } = situation;
+        let Situation { addresses, own_shares, abandoned, is_member, with_substitute, published } = situation;
         let obstacle = blocking(move || check_prerequisites(is_member)).await.err();
         // Without a substitute the address stays, for its NFS clients.
         self.context
@@ -205,6 +208,11 @@ impl Task for Servers {
         let host = Host { obstacle, servers: reports.borrow().clone() };
         if published.as_ref() != Some(&host) {
             state.propose(RecordUpdate::default().put(&node.to_string(), &host, Condition::Any)).await?;
+        }
+        if let Some(Abandoned { node, ip, removal }) = abandoned {
+            let sessions = state.read(move |view| sessions_at(&view, ip, &[node])).await?;
+            self.context.close(sessions).await?;
+            state.propose(removal).await?;
         }
         Ok(POLL_INTERVAL)
     }
@@ -287,10 +295,11 @@ impl Context {
         let mut feed = Feed::default();
         let mut _connections = Vec::new();
         let mut wsdd = None;
+        let is_foreign = |client: &Connection| client.server != ip && self.gateway.lease(client.server).is_some();
         while plan.domain == domain && !self.state.peek(|view| gateway::is_unusable(&view, session)).unwrap_or(false) {
             // The wildcard also gets the clients of a floating address whose server is not listening yet. They must connect again.
             let all = blocking(move || connections::list(ip)).await.into_iter();
-            let (foreign, clients): (Vec<_>, Vec<_>) = all.partition(|client| plan.floating.contains(&client.server));
+            let (foreign, clients): (Vec<_>, Vec<_>) = all.partition(is_foreign);
             _connections = clients.iter().map(|connection| lease.for_connection((PORT, connection.client))).collect();
             let mut unwanted = self.enforce(&mut limits, &mut process, &plan, &clients);
             unwanted.extend(foreign.iter().map(|connection| connection.socket));

@@ -91,6 +91,7 @@ impl Configurer<'_> {
         if !keeps_links && links > 0 {
             self.job.warn(format!("share links were not restored ({links}): {UNTRUSTED}"));
         }
+        let saved = &self.withhold_shares(saved);
         let addresses = self.choose_addresses(saved);
         let has_domain = Box::pin(self.add_accounts(saved, secrets)).await?;
         let keeps_exports = Box::pin(self.add_access_lists(saved)).await?;
@@ -147,6 +148,23 @@ impl Configurer<'_> {
             self.job.warn(format!("notification {name:?} was not restored: {reason}"));
         }
         Ok(names)
+    }
+
+    /// Turns SMB off for a rehearsal's shares on a node's own addresses. People would find them in their network view, and save
+    /// their work there.
+    fn withhold_shares(&mut self, saved: &Configuration) -> Configuration {
+        let mut restored = saved.clone();
+        let is_rehearsal = self.job.standby().is_none() && !self.job.scope.adopts();
+        for (name, export) in saved_records::<Export>(saved) {
+            if is_rehearsal && export.smb_address == Some(Export::OWN_ADDRESS) {
+                restored.put(name, &Export { smb_address: None, ..export });
+                self.job.warn(format!(
+                    "export {name:?} is not served over SMB, so that nobody takes a rehearsal for the live cluster: see \
+                     `holdfast export update --smb`"
+                ));
+            }
+        }
+        restored
     }
 
     /// Returns the names of the floating addresses to restore.

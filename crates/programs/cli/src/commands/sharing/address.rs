@@ -7,6 +7,7 @@ use clap::{ArgGroup, Subcommand};
 use client::Client;
 use runtime::Clock;
 use serde_json::{Value, json};
+use types::Export;
 use wire::v1;
 
 use crate::commands::examples;
@@ -114,8 +115,18 @@ fn report(verb: &str, changed: &v1::Address, output: &mut Output) -> Result<(), 
     output.summary(text, &value(changed))
 }
 
-/// Waits until the addresses of a node that has been taken out of service are on others, and warns of those that are not.
+/// Waits until the addresses of a node that has been taken out of service are on others, and warns of those that are not,
+/// and of the shares on its own.
 pub async fn wait_until_moved(client: &Client, node: &str, format: Format) -> Result<(), CliError> {
+    let mut staying = client.exports().await?;
+    staying.retain(|export| export.smb_node == node && export.smb_address.parse() == Ok(Export::OWN_ADDRESS));
+    if !staying.is_empty() {
+        let names = staying.into_iter().map(|export| export.name).collect::<Vec<_>>().join(", ");
+        warn(
+            format,
+            &format!("these SMB shares are on the node's own addresses, and unavailable while it is stopped: {names}"),
+        );
+    }
     let clock = Clock::real();
     let deadline = clock.now() + MOVE_TIMEOUT;
     loop {
