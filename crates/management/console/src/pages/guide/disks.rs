@@ -31,12 +31,14 @@ async fn add(page: &Page, fields: &Fields) -> Result<(), PageError> {
     let client = page.client().await?;
     let status = client.status().await?;
     let dirs = fields.suffixes(DISK_PREFIX);
+    if dirs.is_empty() {
+        return Err(PageError::invalid("Choose at least one disk, or skip this step."));
+    }
     for dir in &dirs {
         client.add_volume(v1::AddVolumeRequest { dir: dir.clone(), ..Default::default() }).await?;
     }
     if let [first] = own_volumes(&status)[..]
         && fields.is_checked(REPLACE)
-        && !dirs.is_empty()
     {
         let request =
             v1::RetireVolumeRequest { node: status.answered_by, volume: first.volume.clone(), accept_loss: false };

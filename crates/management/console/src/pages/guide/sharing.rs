@@ -1,5 +1,6 @@
 //! The steps that create the first accounts and their share.
 
+use auth::Caller;
 use axum::Form;
 use maud::html;
 use types::Export;
@@ -29,7 +30,7 @@ pub async fn submit_people(page: Page, Form(fields): Form<Fields>) -> PageResult
 /// Creates all the accounts of the form or none, and returns their names.
 async fn create_people(page: &Page, fields: &Fields) -> Result<String, PageError> {
     let account = |row| v1::CreateAccountRequest {
-        name: fields.text(&format!("name{row}")).to_owned(),
+        name: fields.text(&format!("name{row}")).to_lowercase(),
         full_name: fields.text(&format!("full_name{row}")).to_owned(),
         password: Some(fields.exact(&format!("password{row}")).to_owned()),
         ..Default::default()
@@ -40,6 +41,14 @@ async fn create_people(page: &Page, fields: &Fields) -> Result<String, PageError
         return Err(PageError::invalid("Enter at least one person, or skip this step."));
     }
     let names: Vec<_> = accounts.iter().map(|account| account.name.clone()).collect();
+    // One password would not open both, and SMB stores a hash that is much faster to guess than the console's.
+    if let Caller::User { name, .. } = page.caller()
+        && names.contains(&name.to_lowercase())
+    {
+        return Err(PageError::invalid(format!(
+            "`{name}` is your account for this console. Choose another name for files."
+        )));
+    }
     let problems = page.client().await?.import_accounts(v1::ImportAccountsRequest { accounts }).await?.problems;
     let Some(problem) = problems.first() else { return Ok(names.join(", ")) };
     let name = names.get(problem.index as usize).map_or("", String::as_str);
