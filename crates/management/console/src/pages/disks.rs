@@ -97,7 +97,11 @@ pub async fn cards(page: &Page, action: &str, node: &v1::NodeStatus, submitted: 
     let addition = if disks.iter().any(|disk| disk.problem.is_empty()) {
         let confirm = Some("Store data on this disk? It can then be removed only by moving its data away.");
         let frame = Frame { title: "Add a disk", action, method: "Nodes/AddVolume", button: "Add disk", confirm };
-        fields.card(page, &frame, html! { (form::section(ADD)) (choices(fields, &disks)) })
+        fields.card(page, &frame, html! {
+            (form::section(ADD))
+            p { "The present disks stay in use. To move the data off one, such as the system's, replace it instead." }
+            (choices(fields, &disks))
+        })
     } else {
         ui::card("Add a disk", html! { (fields.error()) (choices(fields, &disks)) })
     };
@@ -131,6 +135,9 @@ fn replacement_card(
         label.check { input type="radio" name="dir" value="" required; "None: move its data to the other disks" }
         (choices(fields, disks))
         (fields.checkbox("accept_loss", "If the old disk has failed, give up the data that only it has"))
+        @if !node.failed_volumes.is_empty() {
+            p.muted { "Files that are given up can be restored from " a href="/backups" { "Backups" } "." }
+        }
     };
     let confirm = Some("Move the data off the old disk, and then remove it from the cluster?");
     let frame =

@@ -16,7 +16,7 @@ pub use testkit::noise as content;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use self::daemon::Daemon;
-use self::host::Host;
+pub use self::host::Host;
 pub use self::host::{seed, simulate, simulate_with_log};
 pub use self::shared::{find, get, get_at, get_lin, new_file, put, remove, site_request, small};
 
