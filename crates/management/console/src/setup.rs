@@ -118,7 +118,7 @@ async fn respond(app: &App, peer: SocketAddr, headers: &HeaderMap, fields: Field
             return render(&fields.rejected(error));
         }
         if fields.text("purpose") == "join" {
-            let notice = "This server has joined the cluster. Sign in as one of its admins to add the disks.";
+            let notice = "This server has joined the cluster. In a few seconds, its admins can sign in here. Add its disks under Nodes.";
             return (StatusCode::OK, login::sign_in_page(app, headers, notice)).into_response();
         }
     }

@@ -50,9 +50,13 @@ fn url(name: &str) -> String {
 }
 
 async fn list(page: Page) -> PageResult {
-    let addresses = smb_addresses(&page).await?;
-    let first = addresses.first().map_or(OWN_ADDRESS, String::as_str);
-    Box::pin(render(&page, &Fields::of(&[("address", first)]))).await
+    let address = default_address(&page).await?;
+    Box::pin(render(&page, &Fields::of(&[("address", &address)]))).await
+}
+
+/// Returns the address to propose for a new share: a floating one if there is any, since only that fails over.
+pub async fn default_address(page: &Page) -> Result<String, PageError> {
+    Ok(smb_addresses(page).await?.into_iter().next().unwrap_or_else(|| OWN_ADDRESS.to_owned()))
 }
 
 async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {

@@ -3,7 +3,6 @@
 use auth::Caller;
 use axum::Form;
 use maud::html;
-use types::Export;
 use wire::v1;
 
 use super::{PEOPLE, SHARE, ensure_snapshots};
@@ -78,7 +77,7 @@ async fn render_people(page: &Page, fields: &Fields) -> PageResult {
 }
 
 pub async fn show_share(page: Page) -> PageResult {
-    let address = Export::OWN_ADDRESS.to_string();
+    let address = exports::default_address(&page).await?;
     render_share(&page, &Fields::of(&[("name", "Documents"), ("address", &address), ("recycle_bin", "30d")])).await
 }
 
