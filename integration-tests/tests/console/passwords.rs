@@ -74,7 +74,7 @@ fn password_admits_only_its_user_and_guesses_are_limited() {
     check_refusals(&console);
     check_plain_http(&console);
     check_sessions(&console);
-    check_role_change(&console);
+    check_role_change(&console, cluster.cli_without_cluster());
     check_without_role(&console);
     check_codes(&console);
     check_limits(&console);
@@ -154,16 +154,18 @@ fn check_sessions(console: &Console) {
     assert_eq!(console.sign_in_from(9, "vera", SECOND), 401, "a successor does not inherit the password");
 }
 
-fn check_role_change(console: &Console) {
+fn check_role_change(console: &Console, remote: &Cli) {
     console.cli.ok("user create omar --role admin --output DIR/omar");
     console.with_password(FIRST).ok("user passwd omar");
     let (ada, omar) = (console.session("ada", FIRST), console.session("omar", FIRST));
     let csrf = console.request("/account", &["-b", &ada]).between("name=\"csrf\" value=\"", '"');
     let form = format!("csrf={csrf}&section=role&role=viewer");
     let demote = |name: &str| console.request(&format!("/users/accounts/{name}"), &["-b", &ada, "-d", &form]).status;
+    let by_certificate = || remote.run("--config DIR/omar/config.toml user list").code;
+    assert_eq!(by_certificate(), Some(0));
     assert_eq!([demote("ada"), demote("omar")], [400, 303], "nobody changes their own role");
     assert_eq!(console.status_of("/files", &omar), 401, "the session of the admin ends");
-    assert_ne!(console.cli.run("--config DIR/omar/config.toml user list").code, Some(0), "so does the certificate");
+    assert_ne!(by_certificate(), Some(0), "so does the certificate");
     let omar = console.session("omar", FIRST);
     assert_eq!([console.status_of("/audit", &omar), console.status_of("/files", &omar)], [200, 403]);
     assert_eq!(console.cli.json("user show omar")["certified_by"].as_array().unwrap().first().unwrap(), "ada");
