@@ -364,7 +364,11 @@ async fn execute(
         }
         (Desired::SnapshotSchedule(spec), Action::Create) => client.create_snapshot_schedule(spec).await?,
         (Desired::SnapshotSchedule(spec), _) => client.update_snapshot_schedule(spec).await?,
-        (Desired::CreateExport(request), _) => drop(client.create_export(request).await?),
+        (Desired::CreateExport(request), _) => {
+            crate::commands::sharing::export::require_features(client, &request.export.clone().unwrap_or_default())
+                .await?;
+            client.create_export(request).await?;
+        }
         (Desired::UpdateExport(request), _) => drop(client.update_export(request).await?),
         (Desired::Address(request), _) => drop(client.create_address(request).await?),
         (Desired::Pool(request), _) => drop(client.update_pool(request).await?),
