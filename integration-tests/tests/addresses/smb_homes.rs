@@ -89,6 +89,15 @@ pub fn check_recycle_bins(cli: &Cli, [ann, bob, _]: [Share<'_>; 3]) {
     assert_eq!(cli.json(&["fs", "stat", "/rd/Recycle Bin/ann"])["size"], 0);
     assert_eq!(bob.read("restored/plan.txt"), b"old");
 
+    let is_marked = |path| cli.json(&["fs", "stat", path])["xattrs"].to_string().contains("holdfast.recycle");
+    assert!(is_marked("/rd/Recycle Bin/ann") && !is_marked("/rd/restored"));
+
+    // A folder that has been closed since an earlier deletion in it returns closed.
+    ann.ok("mkdir staff; put old staff/first; put old staff/salaries; del staff/first");
+    cli.ok("fs acl /rd/staff --only user:ann=write");
+    ann.ok(&format!("del staff/salaries; rename {} closed", in_bin("ann/staff")));
+    bob.fails("get closed/salaries copy", DENIED);
+
     // Below another access list, the bin takes only what the user may delete.
     cli.ok("export create docs /rd/docs --allow user:ann=write --allow user:bob=read");
     let _ = bob.run("smbclient", &["-c", "del docs/kept"]);

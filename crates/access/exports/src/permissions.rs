@@ -90,6 +90,13 @@ impl Plan {
         let walk = Walk::existing(view, &request.path)?;
         let root = walk.last();
         let current = Acls::read(view, root)?;
+        if edit.owner.is_some() && acl::is_personal(view, root)? {
+            let path = client::printable(&request.path);
+            let message = format!(
+                "{path} holds homes or recycle bins, and must belong to root: change the owner of one of them instead"
+            );
+            return Err(invalid_setting(message).into());
+        }
         let acl = edit.apply(current.grants(), current.is_executable());
         let after = acl.grants(acl.mode());
         if !request.force {

@@ -64,7 +64,7 @@ impl Task for BinEmptier {
 }
 
 /// Returns the attributes of a directory that a node has created for recycle bins.
-fn marked(view: &View, lin: Lin) -> Result<Option<Attributes>, ClusterError> {
+pub(crate) fn marked(view: &View, lin: Lin) -> Result<Option<Attributes>, ClusterError> {
     let mark = optional(view.xattr(lin, &Export::RECYCLE_MARK.into()))?;
     Ok(mark.map(|_| view.attributes(lin)).transpose()?)
 }
@@ -133,8 +133,9 @@ impl Bin {
                 // It has been moved here by mistake.
             } else if file.size == 0 {
                 page.removals.extend(has_passed(file.ctime, EMPTY_DIRECTORY_GRACE).then(|| remove(Removal::Directory)));
-            } else if is_expired || file.ctime == file.mtime {
-                // The times differ in a directory that has been moved here whole, whose files do not show when that was.
+            } else if is_expired || (marked(view, file.lin)?.is_some() && file.ctime == file.mtime) {
+                // The files of a directory that has been moved here whole do not show when that was. Such a directory has no
+                // mark, or at least a later `ctime`.
                 page.next.push(Cursor { directory: file.lin, after: None });
             }
         }

@@ -14,7 +14,7 @@ use types::{Action, Change, Directory, ErrorKind, Export, FileKind, Lin, Name, P
 use wire::{ErrorCode, Failure, JobName, v1};
 
 use super::{Acls, Audience, Edit, commit, read};
-use crate::ExportContext;
+use crate::{ExportContext, recycle};
 
 /// The most directory entries that are read and changed in one batch. It is small because each file may have an ACL of
 /// 64 KiB.
@@ -151,6 +151,9 @@ impl EditTree {
             entries.retain(|entry| exports.iter().all(|export| export.value.root != entry.lin));
         }
         for entry in entries {
+            if self.edit.owner.is_some() && entry.kind == FileKind::Directory && is_personal(view, entry.lin)? {
+                continue;
+            }
             let file = Acls::read(view, entry.lin)?;
             let is_restricted =
                 cursor.is_restricted || self.usual.as_ref().is_some_and(|usual| file.is_restricted(usual));
@@ -224,4 +227,11 @@ impl JobKind for EditTree {
             failure => JobError::Failed(failure),
         })
     }
+}
+
+/// Returns whether a directory holds homes or recycle bins. A change of their owner would give one person everybody's files, and
+/// lock the others out.
+pub fn is_personal(view: &View, directory: Lin) -> Result<bool, ClusterError> {
+    let has_homes = view.records::<Export>()?.iter().any(|export| export.value.homes && export.value.root == directory);
+    Ok(has_homes || recycle::marked(view, directory)?.is_some_and(|bins| bins.uid == 0))
 }

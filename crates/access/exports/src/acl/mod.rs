@@ -21,7 +21,7 @@ use types::{
 };
 
 pub use self::edit::{Acls, Edit, NewOwner, entry};
-pub use self::job::EditTree;
+pub use self::job::{EditTree, is_personal};
 pub use self::path::Walk;
 pub use self::restricted::Audience;
 use crate::ExportContext;

@@ -56,6 +56,22 @@ impl State {
         if self.is_for_bins(&found.attributes, 0).await? { Err(Errno::ACCESS.into()) } else { Ok(()) }
     }
 
+    /// Makes a directory that a client has moved an ordinary one. If it is later dragged into a bin, its files must not pass
+    /// for those that were deleted one by one, whose `ctime` says when.
+    pub(super) async fn unmark(&self, node: Node) -> Result<()> {
+        if !self.has_bins.load(Ordering::Relaxed) || self.vfs.stat(node).await?.attributes.kind != FileKind::Directory {
+            return Ok(());
+        }
+        if self.mark_of(node).await?.is_some() {
+            as_node(self.vfs.remove_xattr(node, Bytes::from_static(Export::RECYCLE_MARK))).await?;
+        }
+        Ok(())
+    }
+
+    async fn mark_of(&self, directory: Node) -> Result<Option<Bytes>> {
+        as_node(self.vfs.find_xattr(directory, Export::RECYCLE_MARK)).await
+    }
+
     /// Moves a file to the caller's bin. Returns false if it is in a bin already, or if its removal loses no data.
     async fn recycle(&self, directory: INodeNo, name: &Name) -> Result<bool> {
         let parent = self.node(directory)?;
@@ -107,7 +123,7 @@ impl State {
 
     /// Returns whether a node has created a directory for the recycle bins, and it still has that owner.
     async fn is_for_bins(&self, directory: &Attributes, owner: u32) -> Result<bool> {
-        let mark = as_node(self.vfs.find_xattr(Node::head(directory.lin), Export::RECYCLE_MARK)).await?;
+        let mark = self.mark_of(Node::head(directory.lin)).await?;
         Ok(mark.is_some() && directory.kind == FileKind::Directory && directory.uid == owner)
     }
 
@@ -138,17 +154,25 @@ impl State {
         Ok(inode)
     }
 
-    /// Returns a directory that a node has created for the owner of `inode`. Whatever else has its name is renamed: it may be a
-    /// trap, or the bin of a former user.
+    /// Returns a directory that a node has created as `inode` describes. Whatever else has its name is renamed: it may be a
+    /// trap, the bin of a former user, or the counterpart of a directory whose permissions have changed since.
     async fn prepare_directory(&self, parent: Node, name: &Name, mut inode: NewInode) -> Result<Node> {
         let owner = inode.uid;
+        // The mark records the permissions that were asked for, since inheritance may give the directory others.
+        let mut mark = format!("{} {:o}", inode.gid, inode.mode).into_bytes();
+        mark.extend(inode.xattrs.iter().flat_map(|(name, value)| name.iter().chain(value)));
         match self.vfs.lookup(parent, name).await {
-            Ok(found) if self.is_for_bins(&found.attributes, owner).await? => return Ok(found.node),
+            Ok(found)
+                if self.is_for_bins(&found.attributes, owner).await?
+                    && self.mark_of(found.node).await?.as_deref() == Some(&mark[..]) =>
+            {
+                return Ok(found.node);
+            }
             Ok(found) => Box::pin(self.move_to_free_name((parent, name), parent, &found.attributes)).await?,
             Err(error) if error.0 == Errno::NOENT => {}
             Err(error) => return Err(error),
         }
-        inode.xattrs.push((Bytes::from_static(Export::RECYCLE_MARK), Bytes::from_static(b"1")));
+        inode.xattrs.push((Bytes::from_static(Export::RECYCLE_MARK), mark.into()));
         let created = self.create_as_node(parent, name, inode).await?;
         self.expire_name(self.numbers.number(parent)?, name.clone());
         if self.is_for_bins(&created.attributes, owner).await? { Ok(created.node) } else { Err(Errno::BUSY.into()) }

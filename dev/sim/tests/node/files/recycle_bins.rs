@@ -79,6 +79,22 @@ impl Tree {
     }
 }
 
+/// A new owner of a tree gets neither the bins nor the homes in it.
+async fn check_change_of_owner(tree: &Tree) {
+    let give = |path: &'static str| {
+        let request =
+            v1::SetAclRequest { path: path.into(), owner: Some("7".to_owned()), recursive: true, ..Default::default() };
+        tree.client.set_acl(request)
+    };
+    assert!(give("/h").await.unwrap_err().to_string().contains("holds homes"));
+    give("/").await.unwrap();
+    tree.wait(STEP * 2).await;
+    for (path, owner) in [("/a/kept/file", 7), ("/a/Recycle Bin", 0), ("/a/Recycle Bin/ann", ANN), ("/h/ann", ANN)] {
+        let path = FilePath::new(path.to_owned()).unwrap();
+        assert_eq!(tree.client.resolve(&path, LastLink::Keep, None).await.unwrap().uid, owner, "{path}");
+    }
+}
+
 #[test]
 fn bins_lose_only_what_their_owners_deleted_long_enough_ago() {
     simulate(async || {
@@ -108,6 +124,7 @@ fn bins_lose_only_what_their_owners_deleted_long_enough_ago() {
             ("/a/old", file(2000)),
             ("/a/dragged", directory(ANN)),
             ("/a/dragged/file", file(2000)),
+            ("/a/dragged/wanted", file(2000)),
             ("/a/Recycle Bin/ann/link", link),
             ("/a/Recycle Bin/ann/deep", marked(ANN)),
             ("/a/Recycle Bin/ann/deep/file", file(2000)),
@@ -126,6 +143,7 @@ fn bins_lose_only_what_their_owners_deleted_long_enough_ago() {
         assert_eq!(tree.existing(&expired).await, expired);
         tree.rename("/a/old", "/a/Recycle Bin/ann/old").await;
         tree.rename("/a/dragged", "/a/Recycle Bin/ann/dragged").await;
+        tree.rename("/a/Recycle Bin/ann/dragged/wanted", "/a/wanted").await;
         let recent = ["/a/Recycle Bin/ann/old", "/a/Recycle Bin/ann/dragged/file"];
 
         tree.wait(RETENTION / 4 + PASS).await;
@@ -141,5 +159,6 @@ fn bins_lose_only_what_their_owners_deleted_long_enough_ago() {
             "/frozen/Recycle Bin/ann/future",
         ];
         assert_eq!(tree.existing(&kept).await, kept);
+        Box::pin(check_change_of_owner(&tree)).await;
     });
 }
