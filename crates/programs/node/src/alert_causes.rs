@@ -73,6 +73,10 @@ fn explains(status: &v1::ClusterStatus, cause: &Coded<'_>, effect: &Coded<'_>) -
         (Code::NoQuorum, Code::NodeDown) => {
             node(&effect.alert.subject).is_some_and(|it| it.role() == v1::NodeRole::Voter)
         }
+        (Code::BackupPartial, Code::BackupWarning) => {
+            let mut warnings = effect.alert.summary.split("; ");
+            effect.alert.subject == *subject && warnings.all(|warning| warning.contains("no intact replica"))
+        }
         (Code::BlocksLost, Code::BlocksCorrupt) => status.nodes.len() == 1,
         (Code::DataUnreadable | Code::BlocksLost, Code::BackupFailing) => quotes("no reachable intact replica"),
         (Code::DataUnreadable | Code::BlocksLost, Code::ProtectionLagging) => quotes("that the cluster cannot read"),
@@ -273,6 +277,7 @@ mod tests {
             [at(2, Code::NodeDown, "a", ""), at(1, Code::TooFewNodes, "default", "")],
             [at(1, Code::NodeDown, "a", ""), at(2, Code::PoolUnwritable, "p", "its placement rule excludes")],
             [at(1, Code::DataUnreadable, "", ""), at(2, Code::BackupFailing, "p", "403 Forbidden")],
+            [at(1, Code::BackupPartial, "p", ""), at(1, Code::BackupWarning, "p", "/l is a link; no intact replica")],
             [at(1, Code::VolumeFull, "a:/1", ""), at(1, Code::VolumeNearlyFull, "a:/2", "")],
         ];
         for alerts in independent {

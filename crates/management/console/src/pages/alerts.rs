@@ -24,7 +24,7 @@ const fn action(label: &'static str, path: &'static str, method: &'static str, c
 const NODE: &str = "/nodes/NODE";
 const STATUS: &str = "Cluster/Status";
 #[rustfmt::skip]
-const ACTIONS: [Action; 15] = [
+const ACTIONS: [Action; 16] = [
     action("Block and undo", incident::PATH, incident::METHOD, &[Code::RansomwareSuspected]),
     action("Replace the disk", NODE, "Nodes/ReplaceVolume", &[Code::DiskFailed, Code::DiskSlow]),
     action("Add a disk", NODE, "Nodes/AddVolume", &[Code::VolumeFull, Code::VolumeNearlyFull]),
@@ -51,6 +51,7 @@ const ACTIONS: [Action; 15] = [
     action("Show the schedules", "/schedules", "Schedules/List", &[Code::SnapshotsFailing]),
     action("Show the shares", "/exports", "Exports/List", &[Code::SmbUnavailable, Code::ExportMissing]),
     action("Show the addresses", "/addresses", "Addresses/List", &[Code::AddressUnassigned]),
+    action("Show the users", "/users", "Accounts/ListAccounts", &[Code::TwoPasswords, Code::CertificateExpiring]),
     action("Show the quotas", "/quotas", "Quotas/List", &[Code::QuotaNearlyFull]),
     action("Check the notification", "/notifications", "Notifications/List", &[Code::NotificationFailing]),
     action("Show who did it", "/audit", "Audit/List", &[Code::BackupsDeleted, Code::ProtectionLowered]),
