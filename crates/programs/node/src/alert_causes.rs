@@ -13,6 +13,8 @@ use wire::{AlertCode as Code, v1};
 const EXTENTS_MAX: usize = 20_000;
 /// The repairs of each replica that are checked for a lost block.
 const REPAIRS_MAX: usize = 100;
+const RESTART: &str = "A disk that was unmounted is not used again until you restart the server, or run \
+                       `systemctl restart holdfastd` on it.";
 
 /// Sets the causes of the alerts, which must have their start times, and names the files, disks and sites concerned.
 /// Performs blocking I/O. Without the details if the state cannot be read, which other alerts report.
@@ -21,6 +23,11 @@ pub fn explain(status: &mut v1::ClusterStatus, view: &View) {
         tracing::debug!(%error, "cannot add details to the alerts");
     }
     link(status);
+    // The error of such a volume promises an attempt to reopen it, which only a restart makes.
+    let is_unmounted = |alert: &&mut v1::Alert| alert.is(Code::DiskFailed) && alert.remedy.contains("or unmounted");
+    for alert in status.alerts.iter_mut().filter(is_unmounted) {
+        alert.remedy = format!("{}{RESTART}", alert.remedy.split("The node reports").next().unwrap_or_default());
+    }
 }
 
 /// Completes the `causes` of each alert, and drops those that its check has suggested but that are not listed.
@@ -275,7 +282,7 @@ mod tests {
             [at(1, Code::NoQuorum, "", ""), at(1, Code::NodeDown, "b", "")],
             [at(2, Code::NoQuorum, "", ""), at(1, Code::BackupOverdue, "p", "")],
             [at(2, Code::NodeDown, "a", ""), at(1, Code::TooFewNodes, "default", "")],
-            [at(1, Code::NodeDown, "a", ""), at(2, Code::PoolUnwritable, "p", "its placement rule excludes")],
+            [at(2, Code::PoolUnwritable, "p", "its placement rule excludes"), at(1, Code::NodeDown, "a", "")],
             [at(1, Code::DataUnreadable, "", ""), at(2, Code::BackupFailing, "p", "403 Forbidden")],
             [at(1, Code::BackupPartial, "p", ""), at(1, Code::BackupWarning, "p", "/l is a link; no intact replica")],
             [at(1, Code::VolumeFull, "a:/1", ""), at(1, Code::VolumeNearlyFull, "a:/2", "")],

@@ -70,10 +70,15 @@ fn banner(page: &Page, group: &AlertGroup<'_>, cluster: &v1::ClusterStatus) -> M
         v1::Severity::Info | v1::Severity::Unspecified => Tone::Info,
     };
     let risk = group.risk();
+    let has_lost_files = group.members().any(|alert| alert.is(Code::DataUnreadable) || alert.is(Code::BlocksLost));
+    let can_restore = has_lost_files && cluster.ready && page.may("Catalog/ListRetained");
     let body = html! {
         strong { (ui::message(&cause.summary)) } " " (ui::message(&risk))
         @if let Some(start) = cause.start_time { " " span.muted { "Began " (ui::ago(page.now(), start.seconds)) } }
-        div.actions.remedy { (standby::actions(page, cause).unwrap_or_else(|| button(page, cause, cluster))) }
+        div.actions.remedy {
+            (standby::actions(page, cause).unwrap_or_else(|| button(page, cause, cluster)))
+            @if can_restore { a.button href="/backups" { "Restore from a backup" } }
+        }
         details.remedy id={ "alert-" (cause.key().replace(char::is_whitespace, "-")) } {
             summary { @if group.consequences.is_empty() { "What to do" } @else { "Consequences, and what to do" } }
             p { (ui::message(&cause.remedy)) }

@@ -158,7 +158,7 @@ fn disk_row(node: &v1::NodeStatus, volume: &v1::VolumeStatus) -> Markup {
         tr {
             td.nowrap { (name(node)) }
             td.mono { (ui::name(label.as_bytes())) div.muted { (volume.device) " " (volume.serial_number) } }
-            td { (ui::badge(tone, state)) @if let Some(failure) = failure { div.muted { (failure.reason) } } }
+            td { (ui::badge(tone, state)) @if let Some(failure) = failure { div.muted { (failure.reason.replace(&format!("volume {}", failure.volume), "its volume")) } } }
             td { (volume.disk_class()) }
             td.num { @if let Some(latency) = latency { (format!("{:.1} ms", latency.as_secs_f64() * 1000.0)) } }
             td.num { (format::count(volume.placement_groups.into())) }

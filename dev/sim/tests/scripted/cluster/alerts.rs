@@ -215,6 +215,7 @@ fn unmounted_disk_of_a_lone_node_is_one_alert_that_names_the_files() {
         let risk = format!("{} files cannot be read: {} and others.", files.len(), files[..3].join(", "));
         assert!(sent.starts_with(&format!("{headline}\n  At risk: {risk}\n  Alert: disk_failed (critical)")), "{sent}");
         assert_plain(sent.split_once("Holdfast cluster").unwrap().0);
+        assert!(sent.contains("`systemctl restart holdfastd`") && !sent.contains("try to reopen"), "{sent}");
         let viewed = cluster.cli_without_cluster().run("--context vera --json status").text();
         assert!(viewed.contains("files cannot be read.") && !viewed.contains("plan.txt"), "{viewed}");
 
