@@ -30,7 +30,7 @@ use crate::commands::protection::settings::{Fields, is_set, policy_fields, snaps
 use crate::commands::protection::site::{self, SiteSpec};
 use crate::commands::protection::tiering_keys::TieringKeyOptions;
 use crate::commands::recovery::repo;
-use crate::commands::sharing::user;
+use crate::commands::sharing::{export, user};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, notify, warn};
@@ -365,8 +365,7 @@ async fn execute(
         (Desired::SnapshotSchedule(spec), Action::Create) => client.create_snapshot_schedule(spec).await?,
         (Desired::SnapshotSchedule(spec), _) => client.update_snapshot_schedule(spec).await?,
         (Desired::CreateExport(request), _) => {
-            crate::commands::sharing::export::require_features(client, &request.export.clone().unwrap_or_default())
-                .await?;
+            export::require_features(client, &request.clone().into()).await?;
             client.create_export(request).await?;
         }
         (Desired::UpdateExport(request), _) => drop(client.update_export(request).await?),
