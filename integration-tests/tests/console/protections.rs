@@ -230,7 +230,8 @@ fn check_verdicts(cluster: &mut Cluster, admin: &Session) {
 
     fs::remove_file(cluster.path("n3/volume/volume")).unwrap();
     admin.expect("/", &["of node n3", "Replace the disk</a>", "<li>Some data has too few replicas."]);
-    assert_eq!(admin.request("/", &[]).text.matches("class=\"alert bad\"").count(), 1);
+    let overview = admin.request("/", &[]).text;
+    assert_eq!(overview.split_once("<main>").unwrap().1.matches("class=\"alert bad\"").count(), 1, "{overview}");
 
     cluster.node(3).kill().unwrap();
     admin.expect("/", &["verdict bad", "Node n3 is unreachable", "Show the node</a>", "2 of 3"]);
