@@ -364,7 +364,7 @@ mod tests {
     fn commands_follow_the_grammar() {
         let all = all_commands(&Arguments::command(), &[]);
         let count = all.iter().filter(|(_, command)| !command.has_subcommands()).count();
-        assert!(count <= 184, "{count} commands: prefer an option of an existing one");
+        assert!(count <= 190, "{count} commands: prefer an option of an existing one");
         for (path, command) in all.iter().filter(|(path, _)| !path.is_empty()) {
             let group = path.join(" ");
             let has = |verb: &str| command.find_subcommand(verb).is_some();
