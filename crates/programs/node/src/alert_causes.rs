@@ -170,7 +170,7 @@ fn explain_losses(status: &mut v1::ClusterStatus, view: &View) -> Result<(), Clu
         if lost.replace(blocks).is_some_and(|lost| lost >= blocks) {
             causes.push(Code::BlocksLost.name().to_owned());
         }
-        let alert = &mut status.alerts[index];
+        let Some(alert) = status.alerts.get_mut(index) else { continue };
         alert.causes = causes;
         if let Some(risk) = affected_files(&losses.sample(EXTENTS_MAX)?) {
             alert.risk = risk;
