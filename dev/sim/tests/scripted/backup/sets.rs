@@ -219,6 +219,16 @@ fn unreadable_file_yields_a_partial_backup() {
         for _ in 0..2 {
             f.cli.exits(13, "backup run p").assert_stderr("cannot read /d/corrupt");
         }
+        f.put("/unprotected/salaries", b"x");
+        f.cli.ok("user create vera --role viewer --output DIR/vera");
+        f.cli.run("status").assert_stdout("salaries");
+        for command in ["status", "backup list", "job show backup-2"] {
+            f.cli.run(&format!("--json {command}")).assert_stdout("/d/corrupt");
+            let viewed =
+                f.cluster.cli_without_cluster().run(&format!("--config DIR/vera/config.toml --json {command}"));
+            let viewed = viewed.assert_stdout("some files").text();
+            assert!(!viewed.contains("/d/corrupt") && !viewed.contains("salaries"), "{command}: {viewed}");
+        }
         assert!(f.cli.ok("backup list").contains("partial") && f.cli.ok("job list").contains("partial"));
         assert!(f.cli.ok("repo list --kit DIR/kit").contains("partial (1 unreadable)"));
         f.cli.exits(0, "restore --kit DIR/kit --dry-run DIR/out").assert_stderr("/d/corrupt");

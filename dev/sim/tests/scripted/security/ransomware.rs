@@ -200,6 +200,9 @@ fn export_blocks_the_authenticated_suspect_once_and_never_a_framed_user() {
         let undo = "`holdfast snapshot rollback monday /finance --changed-by bob`";
         alert_with(cli, &["Written by bob at ", "(native) (20).", "`holdfast user block bob`", undo]);
         assert!(may_work("bob"), "blocking is off by default");
+        cli.ok("user create vera --role viewer");
+        let viewed = client.run("--context vera --json status").text();
+        assert!(viewed.contains("look encrypted") && !viewed.contains("/plans"), "{viewed}");
 
         cli.ok("export update finance --block-suspects");
         // The detector looks again after any change to a file.

@@ -9,6 +9,10 @@ use wire::{AlertCode, JobDetails as _, JobName, v1};
 /// The kinds of job whose reports and errors name files.
 const FILE_KINDS: [&str; 4] = [JobName::RESTORE, JobName::SNAPSHOT_RESTORE, JobName::ACL, Rollback::NAME];
 const HIDDEN: &str = "only operators and admins can see the details, which may name files";
+/// The start of a backup's warning that names a file.
+const UNREADABLE: &str = "cannot read ";
+/// What precedes the file that the summary of an alert gives as an example.
+const EXAMPLE: &str = ", such as /";
 
 /// What is removed from the responses to one caller.
 #[derive(Clone, Copy)]
@@ -22,6 +26,9 @@ impl Redaction {
     }
 
     pub fn job(self, mut job: v1::Job) -> v1::Job {
+        if let Some(backup) = job.unpack().filter(|_| self.hides_names) {
+            job.details = Some(self.backup(backup).pack());
+        }
         if !self.hides_names || !FILE_KINDS.contains(&job.kind.as_str()) {
             return job;
         }
@@ -35,17 +42,37 @@ impl Redaction {
         job
     }
 
+    pub fn backup(self, mut job: v1::BackupJob) -> v1::BackupJob {
+        job.totals.iter_mut().for_each(|totals| self.backup_warnings(&mut totals.warnings));
+        job
+    }
+
+    pub fn backup_warnings(self, warnings: &mut Vec<String>) {
+        for warning in warnings.iter_mut().filter(|warning| self.hides_names && warning.starts_with(UNREADABLE)) {
+            *warning = format!("some files could not be read: {HIDDEN}");
+        }
+        warnings.dedup();
+    }
+
     pub fn alert(self, alert: v1::Alert) -> v1::Alert {
+        if !self.hides_names {
+            return alert;
+        }
         let is_of_job = (alert.is(AlertCode::JobFailed) || alert.is(AlertCode::JobPartial))
             && alert.subject.parse::<JobName>().is_ok_and(|name| FILE_KINDS.contains(&name.kind.as_str()));
         let is_loss = alert.is(AlertCode::DataUnreadable) || alert.is(AlertCode::BlocksLost);
-        if let Some((count, _paths)) = alert.risk.split_once(':').filter(|_| self.hides_names && is_loss) {
+        if let Some((count, _paths)) = alert.risk.split_once(':').filter(|_| is_loss) {
             return v1::Alert { risk: format!("{count}."), ..alert };
         }
-        let problem = match self.hides_names {
-            true if is_of_job => format!("Job {} has a problem", alert.subject),
-            true if alert.is(AlertCode::ChangesLost) => "A mount could not commit its changes".to_owned(),
-            _ => return alert,
+        let problem = match alert.summary.split_once(EXAMPLE) {
+            _ if is_of_job => &format!("Job {} has a problem", alert.subject),
+            _ if alert.is(AlertCode::ChangesLost) => "A mount could not commit its changes",
+            _ if alert.is(AlertCode::RansomwareSuspected) => "Many files look encrypted",
+            _ if alert.is(AlertCode::BackupWarning) && alert.summary.contains(UNREADABLE) => {
+                &format!("Policy {} could not read some files", alert.subject)
+            }
+            Some((problem, _path)) => problem,
+            None => return alert,
         };
         v1::Alert { summary: format!("{problem}: {HIDDEN}."), ..alert }
     }

@@ -6,6 +6,7 @@ use types::{ErrorKind, Job, JobId, JobOperation, Outcome, PolicyId, Shrinkage};
 use wire::v1::backups_server::Backups;
 use wire::{ErrorCode, Failure, Page, RpcResult, v1};
 
+use crate::rpc::admin::redaction::Redaction;
 use crate::rpc::{AdminService, idempotency_key};
 
 #[tonic::async_trait]
@@ -34,12 +35,14 @@ impl Backups for AdminService {
     }
 
     async fn list(&self, request: Request<v1::ListBackupsRequest>) -> RpcResult<v1::ListBackupsResponse> {
+        let redaction = Redaction::of(&request);
         let v1::ListBackupsRequest { policy, page_size, page_token } = request.into_inner();
         let page = Page::new(page_size, &page_token)?;
         let policy = policy.map(PolicyId);
         let mut jobs = self.daemon.member()?.state.read(move |view| newest_jobs(&view, policy, page)).await?;
         let next_page_token = page.truncate(&mut jobs, |job| job.id);
-        Ok(Response::new(v1::ListBackupsResponse { jobs: jobs.into_iter().map(Into::into).collect(), next_page_token }))
+        let jobs = jobs.into_iter().map(|job| redaction.backup(job.into())).collect();
+        Ok(Response::new(v1::ListBackupsResponse { jobs, next_page_token }))
     }
 }
 

@@ -8,6 +8,7 @@ use wire::v1::schedules_server::Schedules;
 use wire::{ErrorCode, Failure, Page, RpcResult, v1};
 
 use super::snapshots::{admin_only, check_lock_period};
+use crate::rpc::admin::redaction::Redaction;
 use crate::rpc::{AdminService, idempotency_key, invalid_setting, no_record, principal};
 
 impl AdminService {
@@ -77,10 +78,11 @@ impl Schedules for AdminService {
         Ok(Response::new(v1::ListSchedulesResponse { schedules, next_page_token }))
     }
 
-    async fn status(&self, _: Request<v1::ScheduleStatusRequest>) -> RpcResult<v1::ScheduleStatusResponse> {
+    async fn status(&self, request: Request<v1::ScheduleStatusRequest>) -> RpcResult<v1::ScheduleStatusResponse> {
         let now = self.daemon.platform.wall();
         let mut response = v1::ScheduleStatusResponse::default();
-        for status in self.daemon.member()?.state.read(move |view| ScheduleStatus::all(&view, now)).await? {
+        for mut status in self.daemon.member()?.state.read(move |view| ScheduleStatus::all(&view, now)).await? {
+            Redaction::of(&request).backup_warnings(&mut status.warnings);
             let list = if status.is_policy() { &mut response.policies } else { &mut response.snapshot_schedules };
             list.push(status.into());
         }
