@@ -291,10 +291,6 @@ impl State {
                 self.inodes.relocate(self.numbers.number(Node::head(lin))?, location);
             }
         }
-        if let Some(lin) = renamed.source.filter(|_| is_move) {
-            // The rename has succeeded, so the client must not be told otherwise.
-            let _ = Box::pin(self.unmark(Node::head(lin))).await;
-        }
         renamed.source.map_or(Ok(()), |lin| self.vfs.finish_temporary(lin))
     }
 

@@ -56,18 +56,6 @@ impl State {
         if self.is_for_bins(&found.attributes, 0).await? { Err(Errno::ACCESS.into()) } else { Ok(()) }
     }
 
-    /// Makes a directory that a client has moved an ordinary one. If it is later dragged into a bin, its files must not pass
-    /// for those that were deleted one by one, whose `ctime` says when.
-    pub(super) async fn unmark(&self, node: Node) -> Result<()> {
-        if !self.has_bins.load(Ordering::Relaxed) || self.vfs.stat(node).await?.attributes.kind != FileKind::Directory {
-            return Ok(());
-        }
-        if self.mark_of(node).await?.is_some() {
-            as_node(self.vfs.remove_xattr(node, Bytes::from_static(Export::RECYCLE_MARK))).await?;
-        }
-        Ok(())
-    }
-
     async fn mark_of(&self, directory: Node) -> Result<Option<Bytes>> {
         as_node(self.vfs.find_xattr(directory, Export::RECYCLE_MARK)).await
     }

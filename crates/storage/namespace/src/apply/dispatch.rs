@@ -117,7 +117,7 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change, mut enforcement: En
         Change::Create(create) => create::create(tx, create),
         Change::Link { lin, parent, name } => link::link(tx, *lin, *parent, name),
         Change::Remove { parent, name, expect } => remove::remove(tx, *parent, name, *expect),
-        Change::Rename(rename) => rename::rename(tx, rename),
+        Change::Rename(rename) => rename::rename_and_unmark(tx, rename),
         Change::SetAttributes { lin, changes } => set_attributes::set_attributes(tx, *lin, changes),
         Change::SetXattr { lin, name, value, mode } => xattr::set(tx, *lin, name, value, *mode),
         Change::RemoveXattr { lin, name } => xattr::remove(tx, *lin, name),

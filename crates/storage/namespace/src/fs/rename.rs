@@ -1,13 +1,16 @@
 //! Rename and exchange, as in Linux `renameat2`.
 
-use types::{FileKind, Lin, OperationError, Outcome, Rename, RenameMode};
+use types::encoding::Feature;
+use types::{Export, FileKind, Lin, OperationError, Outcome, Rename, RenameMode};
 
 use crate::error::Failure;
 use crate::fs::inode::{entry_exists, entry_key};
+use crate::fs::xattr;
 use crate::schema::change_flags::ChangeFlags;
-use crate::schema::keys::EntryKey;
+use crate::schema::keys::{EntryKey, XattrKey};
 use crate::schema::rows::EntryRow;
-use crate::storage::history::ReadPoint;
+use crate::schema::tables::Xattrs;
+use crate::storage::history::{ReadPoint, version};
 use crate::storage::transaction::Transaction;
 use crate::storage::tree;
 
@@ -38,6 +41,25 @@ pub fn rename(tx: &mut Transaction<'_>, rename: &Rename) -> Result<Outcome, Fail
         }
     }?;
     Ok(Outcome::Done)
+}
+
+/// Renames for a client. A directory of a recycle bin that gets another parent becomes an ordinary one: if it is later moved
+/// into a bin, its files must not pass for those that were deleted one by one, whose `ctime` says when.
+pub fn rename_and_unmark(tx: &mut Transaction<'_>, request: &Rename) -> Result<Outcome, Failure> {
+    let outcome = rename(tx, request)?;
+    if request.from_parent == request.to_parent {
+        return Ok(outcome);
+    }
+    let exchanged = (request.mode == RenameMode::Exchange).then(|| entry_key(request.from_parent, &request.from_name));
+    for key in exchanged.into_iter().chain([entry_key(request.to_parent, &request.to_name)]) {
+        let moved = dentry(tx, key)?.entry;
+        let mark = XattrKey { lin: moved.lin, name: Export::RECYCLE_MARK.into() };
+        let is_marked = moved.kind == FileKind::Directory && version::<Xattrs>(tx, ReadPoint::Head, &mark)?.is_some();
+        if is_marked && tx.format_level()? >= Feature::ShareOptions.level() {
+            xattr::remove(tx, mark.lin, &mark.name)?;
+        }
+    }
+    Ok(outcome)
 }
 
 fn dentry(tx: &Transaction<'_>, key: EntryKey) -> Result<Dentry, Failure> {

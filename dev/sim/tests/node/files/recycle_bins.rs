@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, FilePath, LastLink, Session};
-use runtime::Clock;
+use runtime::{Clock, Seed};
 use types::{AttributeChanges, Change, Create, Export, FileKind, Lin, Name, NewInode, Rename, RenameMode, Timestamp};
 use wire::v1;
 
-use crate::harness::{Daemons, simulate};
+use crate::harness::{Daemons, seed, simulate};
 
 const RETENTION: Duration = Duration::from_secs(80);
 /// The time between two passes, and a little more.
@@ -44,20 +44,25 @@ impl Tree {
         self.client.resolve(&path, LastLink::Keep, None).await.ok().map(|found| found.lin)
     }
 
-    async fn entry(&self, path: &str) -> (Lin, Name) {
+    async fn entry(&self, path: &str) -> Option<(Lin, Name)> {
         let (parent, last) = path.rsplit_once('/').unwrap();
-        (self.find(&format!("{parent}/")).await.unwrap(), name(last))
+        Some((self.find(&format!("{parent}/")).await?, name(last)))
     }
 
     async fn create(&self, path: &str, inode: NewInode) {
-        let (parent, name) = self.entry(path).await;
+        let (parent, name) = self.entry(path).await.unwrap();
         self.session.execute_one("create", Change::Create(Create::new(parent, name, inode))).await.unwrap();
     }
 
     async fn rename(&self, from: &str, to: &str) {
-        let ((from_parent, from_name), (to_parent, to_name)) = (self.entry(from).await, self.entry(to).await);
+        self.try_rename(from, to).await.unwrap();
+    }
+
+    async fn try_rename(&self, from: &str, to: &str) -> Option<()> {
+        let (from_parent, from_name) = self.entry(from).await?;
+        let (to_parent, to_name) = self.entry(to).await?;
         let rename = Rename { from_parent, from_name, to_parent, to_name, mode: RenameMode::NoReplace };
-        self.session.execute_one("rename", Change::Rename(rename)).await.unwrap();
+        self.session.execute_one("rename", Change::Rename(rename)).await.ok().map(drop)
     }
 
     /// Lets time pass. In an idle cluster, cluster time would lag by up to a minute.
@@ -122,7 +127,8 @@ fn bins_lose_only_what_their_owners_deleted_long_enough_ago() {
             ("/a/kept", directory(ANN)),
             ("/a/kept/file", file(2000)),
             ("/a/old", file(2000)),
-            ("/a/dragged", directory(ANN)),
+            // It has been restored from a bin.
+            ("/a/dragged", marked(ANN)),
             ("/a/dragged/file", file(2000)),
             ("/a/dragged/wanted", file(2000)),
             ("/a/Recycle Bin/ann/link", link),
@@ -160,5 +166,76 @@ fn bins_lose_only_what_their_owners_deleted_long_enough_ago() {
         ];
         assert_eq!(tree.existing(&kept).await, kept);
         Box::pin(check_change_of_owner(&tree)).await;
+    });
+}
+
+const BIN: &str = "/a/Recycle Bin/ann/";
+
+/// A file or directory of the random test.
+struct Item {
+    path: String,
+    is_file: bool,
+    /// The step in which it last entered the bin.
+    deleted: u32,
+}
+
+/// Moves a random item into a random directory, inside or outside the bin.
+async fn move_any(tree: &Tree, items: &mut [Item], step: u32, seed: &Seed) {
+    let mut targets = vec!["/a/".to_owned(), BIN.to_owned()];
+    targets.extend(items.iter().filter(|item| !item.is_file).map(|item| format!("{}/", item.path)));
+    let from = items[seed.below(items.len() as u64) as usize].path.clone();
+    let to = targets[seed.below(targets.len() as u64) as usize].clone() + from.rsplit_once('/').unwrap().1;
+    // It may form a cycle, or the emptier may have been quicker.
+    if tree.try_rename(&from, &to).await.is_none() {
+        return;
+    }
+    for item in items.iter_mut().filter(|item| item.path.starts_with(&from)) {
+        // An expired file may have gone since the last check.
+        if tree.find(&item.path.replacen(&from, &to, 1)).await.is_none() {
+            continue;
+        }
+        item.deleted = if from.starts_with(BIN) { item.deleted } else { step };
+        item.path = item.path.replacen(&from, &to, 1);
+    }
+}
+
+#[test]
+fn random_moves_never_shorten_the_time_in_a_bin() {
+    simulate(async || {
+        let daemons = Daemons::start(1);
+        daemons.form().await;
+        let client = daemons.client(0).await;
+        let tree = Tree { session: client.open_session("test").await.unwrap(), client };
+        let export = Export { name: "a".into(), path: "/a".into(), recycle_bin: Some(RETENTION), ..Export::default() };
+        tree.client.create_export(v1::Export::from(export).into()).await.unwrap();
+        tree.create("/a/Recycle Bin", marked(0)).await;
+        tree.create("/a/Recycle Bin/ann", marked(ANN)).await;
+        let mut items = Vec::new();
+        for number in 10..30 {
+            let folder = format!("{}d{number}", if number < 18 { BIN } else { "/a/" });
+            for (path, is_file) in [(folder.clone(), false), (format!("{folder}/f{number}"), true)] {
+                tree.create(&path, if is_file { file(2000) } else { marked(ANN) }).await;
+                items.push(Item { path, is_file, deleted: 0 });
+            }
+        }
+        let seed = seed();
+        let mut removed = 0;
+        for step in 0..50 {
+            for _ in 0..if step < 25 { 4 } else { 0 } {
+                move_any(&tree, &mut items, step, &seed).await;
+            }
+            tree.wait(STEP).await;
+            for item in std::mem::take(&mut items) {
+                if tree.find(&item.path).await.is_some() {
+                    items.push(item);
+                } else if item.is_file {
+                    // A step takes a little longer than `STEP`.
+                    let is_due = item.path.starts_with(BIN) && STEP * (step + 3 - item.deleted) >= RETENTION;
+                    assert!(is_due, "{}, deleted in step {}, is gone in step {step}", item.path, item.deleted);
+                    removed += 1;
+                }
+            }
+        }
+        assert!(removed > 0 || !items.iter().any(|item| item.is_file && item.path.starts_with(BIN)));
     });
 }
