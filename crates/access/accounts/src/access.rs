@@ -1,11 +1,11 @@
 //! Lists every way in that a user has.
 
-use cluster::ClusterError;
 use namespace::{Failure, Need, View};
 use policy::schedule::utc;
 use types::{Credentials, Export, Principal, Subject, User, UserRole};
 use wire::v1;
 
+use crate::Result;
 use crate::account::Account;
 use crate::catalog::{Catalog, Who};
 use crate::plan::is_pinned;
@@ -19,7 +19,7 @@ pub fn item(kind: &str, name: &str, detail: impl Into<String>, open: bool) -> v1
 }
 
 /// Reports on a local or domain user, or on a revoked role. Performs blocking I/O.
-pub fn report(view: &View, catalog: &Catalog, name: &str) -> Result<v1::AccountAccess, ClusterError> {
+pub fn report(view: &View, catalog: &Catalog, name: &str) -> Result<v1::AccountAccess> {
     let who = catalog.accounts.get(name).map_or_else(|| catalog.find(name), |account| Ok(Who::Local(account)))?;
     let (account, uid) = match who {
         Who::Local(account) => (Some(account), account.uid()),
@@ -60,7 +60,7 @@ impl Report<'_> {
     }
 
     /// Adds a UID, the exports that admit it, and the other clients that run as it.
-    fn add_identity(&mut self, credentials: &Credentials) -> Result<(), ClusterError> {
+    fn add_identity(&mut self, credentials: &Credentials) -> Result<()> {
         let (catalog, uid) = (self.catalog, credentials.uid);
         let is_open = self.is_uid_open(uid);
         let name = catalog.directory.user_name(uid).unwrap_or_default();
@@ -95,7 +95,7 @@ impl Report<'_> {
         }
     }
 
-    fn add_sessions(&mut self) -> Result<(), ClusterError> {
+    fn add_sessions(&mut self) -> Result<()> {
         let is_own = |owner: &Principal| self.principals.contains(owner);
         for session in self.view.find_sessions(|session| session.owner.as_ref().is_some_and(is_own))? {
             self.items.push(item("session", &format!("session-{}", session.id), session.label, !session.has_expired));
@@ -104,7 +104,7 @@ impl Report<'_> {
     }
 
     /// Adds the users, nodes and accounts that an admin has let in.
-    fn add_grants(&mut self, admin: &String) -> Result<(), ClusterError> {
+    fn add_grants(&mut self, admin: &String) -> Result<()> {
         let (users, nodes) = admitted_by(self.view, admin, self.catalog.now)?;
         for user in users {
             let detail = format!("{} whose key or password {admin} may have kept", user.value.role);
@@ -129,7 +129,7 @@ fn describe_role(user: &User) -> String {
 }
 
 /// Describes what a user may do in the directory of an export. Returns `None` if the user cannot enter it.
-fn describe_export(view: &View, export: &Export, who: &Credentials) -> Result<Option<String>, ClusterError> {
+fn describe_export(view: &View, export: &Export, who: &Credentials) -> Result<Option<String>> {
     let is_share = export.smb_address.is_some();
     if is_share && !export.root_squash && who.is_in_group(types::ADMINISTRATORS_GID) {
         return Ok(Some(format!("{} as root, over SMB", export.path)));
@@ -144,7 +144,7 @@ fn describe_export(view: &View, export: &Export, who: &Credentials) -> Result<Op
 }
 
 /// Decides about the root of an export with the code that checks requests.
-fn may(view: &View, subject: &Subject, need: Need) -> Result<bool, ClusterError> {
+fn may(view: &View, subject: &Subject, need: Need) -> Result<bool> {
     match view.authorize(subject, subject.root, need) {
         Err(Failure::Store(error)) => Err(error.into()),
         result => Ok(result.is_ok()),

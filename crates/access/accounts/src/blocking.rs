@@ -1,7 +1,6 @@
 //! Plans changes of the blocklist: the record of the users who are denied all files and their roles, for example during a
 //! ransomware attack.
 
-use cluster::ClusterError;
 use cluster::accounts::actor_filter;
 use namespace::SessionState;
 use types::{Action, BlockedUser, Blocklist, Credentials, Principal, RecordUpdate, User, UserRole};
@@ -9,6 +8,7 @@ use types::{Action, BlockedUser, Blocklist, Credentials, Principal, RecordUpdate
 use super::account::Account;
 use super::catalog::{Catalog, unknown};
 use super::plan::invalid;
+use crate::Result;
 
 /// Returns whether a session belongs to a mount with an admin's rights. Such a mount needs no export, and without one
 /// it ignores the blocklist.
@@ -19,7 +19,7 @@ pub fn is_admin_mount(session: &SessionState) -> bool {
 
 impl Catalog {
     /// Returns the blocklist entry for `name`, which may be that of an account or a certificate, or a UID.
-    pub fn blocked_user(&self, name: &str) -> Result<BlockedUser, ClusterError> {
+    pub fn blocked_user(&self, name: &str) -> Result<BlockedUser> {
         let filter = actor_filter(&self.directory, name, "")?;
         // The directory ignores case, but roles of earlier releases may differ from another account only in that.
         if self.active_role(name).is_some() && filter.client.as_deref().is_some_and(|spelling| spelling != name) {
@@ -46,7 +46,7 @@ impl Catalog {
     }
 
     /// Returns the writes that block a user. If the user is blocked already, the entry keeps its original time.
-    pub fn blocking(&self, name: &str) -> Result<RecordUpdate, ClusterError> {
+    pub fn blocking(&self, name: &str) -> Result<RecordUpdate> {
         let user = self.blocked_user(name)?;
         self.check_other_admin(&user.name)?;
         let mut list = self.blocklist.clone();
@@ -59,7 +59,7 @@ impl Catalog {
     }
 
     /// Fails if `name` is the only admin who can still sign in.
-    fn check_other_admin(&self, name: &str) -> Result<(), ClusterError> {
+    fn check_other_admin(&self, name: &str) -> Result<()> {
         let is_usable = |account: &&Account| {
             let admin = account.active_role(self.now).filter(|user| user.value.role == UserRole::Admin);
             let has_certificate = |user: &User| user.keys.iter().any(|key| key.expires > self.now);
@@ -74,13 +74,13 @@ impl Catalog {
         Ok(())
     }
 
-    pub fn unblocking(&self, name: &str) -> Result<RecordUpdate, ClusterError> {
+    pub fn unblocking(&self, name: &str) -> Result<RecordUpdate> {
         let list = self.without_block(name)?;
         Ok(self.put_blocklist(RecordUpdate::default(), &list).audited(Action::UnblockUser, name))
     }
 
     /// Returns the blocklist without the entries of a user, who need no longer exist.
-    pub fn without_block(&self, name: &str) -> Result<Blocklist, ClusterError> {
+    pub fn without_block(&self, name: &str) -> Result<Blocklist> {
         let listed = self.blocklist.find(None, Some(name)).cloned();
         let user = listed.map_or_else(|| self.blocked_user(name), Ok)?;
         let mut list = self.blocklist.clone();

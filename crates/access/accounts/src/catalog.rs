@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::{ClusterError, ReplicatedState};
+use cluster::ReplicatedState;
 use import::FirstId;
 use namespace::{StoreError, View};
 use types::encoding::Feature;
@@ -17,6 +17,7 @@ use super::account::{Account, by_name};
 use super::history::Recalled;
 use super::ids::NextUid;
 use super::plan::invalid;
+use crate::Result;
 
 /// Identifies an account that exists.
 pub enum Who<'a> {
@@ -63,11 +64,7 @@ impl Catalog {
             accounts: Account::read_all(view)?,
             groups: by_name(view)?,
             former_ids: view.records()?,
-            histories: view
-                .records::<AccountHistory>()?
-                .into_iter()
-                .map(|stored| (stored.name, stored.value))
-                .collect(),
+            histories: view.records()?.into_iter().map(|stored| (stored.name, stored.value)).collect(),
             keeps_history: view.has_feature(Feature::AccountHistory)?,
             keeps_full_names: view.has_feature(Feature::FullNamesAndOwners)?,
             recalled: Recalled::default(),
@@ -125,7 +122,7 @@ impl Catalog {
     }
 
     /// Like [`Self::find`], but fails for an account of the domain, which cannot be changed here.
-    pub fn local(&self, name: &str) -> Result<&Account, ClusterError> {
+    pub fn local(&self, name: &str) -> Result<&Account> {
         let Who::Local(account) = self.find(name)? else {
             let text = format!("user {name:?} belongs to the domain: change it there, and run `holdfast smb refresh`");
             return Err(invalid(text));
@@ -134,7 +131,7 @@ impl Catalog {
     }
 
     /// Returns the identity of a local account.
-    pub fn identity(&self, name: &str) -> Result<&Stored<LocalUser>, ClusterError> {
+    pub fn identity(&self, name: &str) -> Result<&Stored<LocalUser>> {
         let Account { name, identity, .. } = self.local(name)?;
         let advice = || format!("user {name:?} has a role but no UID: give it one with `holdfast user create {name}`");
         identity.as_ref().ok_or_else(|| invalid(advice()))

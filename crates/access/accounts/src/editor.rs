@@ -1,7 +1,6 @@
 //! Commits changes of accounts and groups, and waits until this node and the SMB servers have applied them.
 
 use auth::Caller;
-use cluster::ClusterError;
 use cluster::leases::Updated;
 use cluster::membership::close_sessions_without_owner;
 use control::{By, State, StateError};
@@ -20,7 +19,7 @@ use super::blocking::is_admin_mount;
 use super::catalog::{Catalog, Who};
 use super::plan::invalid;
 use crate::users::{Creation, acting_admins, caller, new_user, password_owner, user_name};
-use crate::{AccountContext, passwords, roles};
+use crate::{AccountContext, Result, passwords, roles};
 
 /// The most attempts that `State::transact` makes to commit one change. Each has a request ID of its own, so a search
 /// for a request's audit record must try that many.
@@ -54,7 +53,7 @@ impl<'a> Editor<'a> {
 
     /// Creates an account with an identity, and with a role if the request names one. If a role of that name already
     /// exists, it keeps its own password, because it may belong to another person.
-    pub async fn create(&self, request: v1::CreateAccountRequest) -> Result<(), ClusterError> {
+    pub async fn create(&self, request: v1::CreateAccountRequest) -> Result<()> {
         let name = request.name.clone();
         let may_reuse_uid = request.uid.is_some() || request.id_choice() == v1::IdChoice::Reuse;
         let result = Box::pin(self.try_create(request)).await;
@@ -64,10 +63,7 @@ impl<'a> Editor<'a> {
     }
 
     /// Creates several accounts and the groups that they lack, unless the response lists a problem.
-    pub async fn import(
-        &self,
-        accounts: Vec<v1::CreateAccountRequest>,
-    ) -> Result<v1::ImportAccountsResponse, ClusterError> {
+    pub async fn import(&self, accounts: Vec<v1::CreateAccountRequest>) -> Result<v1::ImportAccountsResponse> {
         let catalog = self.read().await?;
         let check = move || catalog.check_import(&accounts).map(|response| (response, accounts));
         let (response, accounts) = runtime::blocking(check).await?;
@@ -96,7 +92,7 @@ impl<'a> Editor<'a> {
         RequestId::new(self.context.seed.u64(), 1)
     }
 
-    async fn try_create(&self, mut request: v1::CreateAccountRequest) -> Result<(), ClusterError> {
+    async fn try_create(&self, mut request: v1::CreateAccountRequest) -> Result<()> {
         let password = request.password.take().map(Zeroizing::new);
         let catalog = self.read().await?;
         catalog.creation(&request, None)?;
@@ -128,7 +124,7 @@ impl<'a> Editor<'a> {
     }
 
     /// Plans the role of a new account, which signs in to the console with a password and has no certificate.
-    async fn new_role(&self, request: &v1::CreateAccountRequest) -> Result<Option<Creation>, ClusterError> {
+    async fn new_role(&self, request: &v1::CreateAccountRequest) -> Result<Option<Creation>> {
         if request.role == 0 {
             return Ok(None);
         }
@@ -142,7 +138,7 @@ impl<'a> Editor<'a> {
     }
 
     /// Changes the full name, the groups, the admin flag or the role of an account, or resets its key for one-time codes.
-    pub async fn update(&self, request: &v1::UpdateAccountRequest) -> Result<(), ClusterError> {
+    pub async fn update(&self, request: &v1::UpdateAccountRequest) -> Result<()> {
         let catalog = self.read().await?;
         if let Who::Domain(uid) = catalog.find(&request.name)?
             && !request.reset_code
@@ -159,10 +155,8 @@ impl<'a> Editor<'a> {
                 (number != 0).then(|| UserRole::from_number("role", number)).transpose().map_err(Failure::from)?;
             self.new_request().scope(Box::pin(self.set_role(name, role))).await?;
         }
-        let reset = match request.reset_code {
-            true => Box::pin(self.context.reset_code(name)).await?,
-            false => RecordUpdate::default(),
-        };
+        let reset =
+            if request.reset_code { Box::pin(self.context.reset_code(name)).await? } else { RecordUpdate::default() };
         self.commit(|catalog| {
             let mut update = catalog.change(name, request)?;
             update.writes.extend(reset.writes.iter().cloned());
@@ -173,9 +167,9 @@ impl<'a> Editor<'a> {
     }
 
     /// Replaces or removes the role of an account. A console password and its key for one-time codes are kept.
-    async fn set_role(&self, name: &str, role: Option<UserRole>) -> Result<(), ClusterError> {
+    async fn set_role(&self, name: &str, role: Option<UserRole>) -> Result<()> {
         let (key, caller, now) = (name.to_owned(), self.caller.clone(), self.context.now());
-        let read = move |view: View| -> Result<_, ClusterError> {
+        let read = move |view: View| -> Result<_> {
             let account = Account::read(&view, &key)?;
             let successor = role.map(|role| roles::successor(&view, &caller, &account, role, now)).transpose()?;
             Ok((account, successor))
@@ -200,15 +194,14 @@ impl<'a> Editor<'a> {
     }
 
     /// Deletes an account and revokes its certificates. Warns of the users that it has certified, which stay valid.
-    pub async fn delete(&self, name: &str) -> Result<(), ClusterError> {
+    pub async fn delete(&self, name: &str) -> Result<()> {
         let catalog = self.read().await?;
         let account = catalog.local(name).ok();
         let name = account.map_or(name, |account| account.name.as_str());
         let result = self.commit(|catalog| catalog.deletion(name)).await;
         self.unless_repeated(result, name, Action::DeleteAccount).await?;
-        let certified = catalog
-            .active_roles()
-            .filter(|user| user.name != name && user.value.certified_by.iter().any(|admin| admin == name));
+        let roles = catalog.active_roles().filter(|user| user.name != name);
+        let certified = roles.filter(|user| user.value.certified_by.iter().any(|admin| admin == name));
         let others = Vec::from_iter(certified.map(|user| user.name.as_str()));
         if !others.is_empty() {
             wire::warning::add(&format!(
@@ -221,7 +214,7 @@ impl<'a> Editor<'a> {
 
     /// Blocks a user from all files and from its role, and ends the user's connections. Returns warnings about the access that the
     /// block does not prevent.
-    pub async fn block(&self, name: &str) -> Result<Vec<String>, ClusterError> {
+    pub async fn block(&self, name: &str) -> Result<Vec<String>> {
         self.commit(|catalog| catalog.blocking(name)).await?;
         self.enforce_blocks().await?;
         let catalog = self.read().await?;
@@ -233,11 +226,7 @@ impl<'a> Editor<'a> {
 
     /// Lists the accounts that the revoked `admin` has created or changed. With `cascade`, first ends the access that it
     /// may have through them, except through the caller's.
-    pub(crate) async fn after_revocation(
-        self,
-        admin: &str,
-        cascade: bool,
-    ) -> Result<Vec<v1::AccessItem>, ClusterError> {
+    pub(crate) async fn after_revocation(self, admin: &str, cascade: bool) -> Result<Vec<v1::AccessItem>> {
         let spared = user_name(&self.caller).map(str::to_owned);
         // The caller was checked before the revocation, which may have been its own.
         let editor = Self { caller: Caller::Anonymous, revoked: Some(admin.to_owned()), ..self };
@@ -263,7 +252,7 @@ impl<'a> Editor<'a> {
     }
 
     /// Ends a block. Returns a warning if there was none.
-    pub async fn unblock(&self, name: &str) -> Result<Vec<String>, ClusterError> {
+    pub async fn unblock(&self, name: &str) -> Result<Vec<String>> {
         let before = self.read().await?;
         let was_blocked = before.without_block(name)? != before.blocklist;
         self.commit(|catalog| catalog.unblocking(name)).await?;
@@ -272,7 +261,7 @@ impl<'a> Editor<'a> {
     }
 
     /// Ends the connections of the users who have just been blocked or deleted.
-    async fn enforce_blocks(&self) -> Result<(), ClusterError> {
+    async fn enforce_blocks(&self) -> Result<()> {
         // Their sessions are closed first. They can no longer answer, so the next step would wait for them in vain.
         close_sessions_without_owner(&self.context.state, self.context.now()).await?;
         self.spread_blocklist().await
@@ -280,13 +269,13 @@ impl<'a> Editor<'a> {
 
     /// Waits until the new blocklist and memberships are enforced by the SMB servers, and by the mounts that answer their users from
     /// cached data.
-    async fn spread_blocklist(&self) -> Result<(), ClusterError> {
+    async fn spread_blocklist(&self) -> Result<()> {
         Box::pin(self.context.state.refresh_holders(Updated::Export(Lin::ROOT))).await?;
         self.settle().await
     }
 
     /// Sets the password of an account, or with `None` removes it.
-    pub async fn set_password(&self, name: &str, password: Option<String>) -> Result<(), ClusterError> {
+    pub async fn set_password(&self, name: &str, password: Option<String>) -> Result<()> {
         let catalog = self.read().await?;
         // A revoked role is found too, so that the error can say that it has been revoked.
         let account = catalog.accounts.get(name).map_or_else(|| catalog.local(name), Ok)?;
@@ -306,7 +295,7 @@ impl<'a> Editor<'a> {
     }
 
     /// Hashes and distributes a password for each part of `account` that can use one. A key for one-time codes is kept.
-    async fn replacement(&self, account: &Account, password: Zeroizing<String>) -> Result<NewPassword, ClusterError> {
+    async fn replacement(&self, account: &Account, password: Zeroizing<String>) -> Result<NewPassword> {
         let (context, caller, now) = (self.context, self.caller.clone(), self.context.now());
         let signs_in = account.active_role(now).is_some_and(|user| user.value.role != UserRole::Client);
         // Without an identity, the role must take the password. If it cannot, `password_owner` says why.
@@ -327,7 +316,7 @@ impl<'a> Editor<'a> {
     }
 
     /// Creates a local group.
-    pub async fn create_group(&self, request: &v1::CreateGroupRequest) -> Result<(), ClusterError> {
+    pub async fn create_group(&self, request: &v1::CreateGroupRequest) -> Result<()> {
         let directory = self.read().await?.directory;
         let result = self.commit(|catalog| catalog.group_creation(request)).await;
         self.unless_repeated(result, &request.name, Action::CreateGroup).await?;
@@ -337,26 +326,23 @@ impl<'a> Editor<'a> {
     }
 
     /// Deletes a local group, which must have no members.
-    pub async fn delete_group(&self, name: &str) -> Result<(), ClusterError> {
+    pub async fn delete_group(&self, name: &str) -> Result<()> {
         let result = self.commit(|catalog| catalog.group_deletion(name)).await;
         self.unless_repeated(result, name, Action::DeleteGroup).await?;
         self.settle().await
     }
 
-    async fn read(&self) -> Result<Catalog, ClusterError> {
+    async fn read(&self) -> Result<Catalog> {
         let (state, revoked, now) = (self.context.state.clone(), self.revoked.clone(), self.context.now());
         self.context.state.read(move |view| Catalog::read(&state, &view, now)?.recall(&view, revoked.as_deref())).await
     }
 
     /// Commits the writes that `plan` derives from the current accounts. If an account changes in between, `plan` runs
     /// again. Fails with `Denied` if the caller has lost its access.
-    async fn commit(
-        &self,
-        plan: impl Fn(&Catalog) -> Result<RecordUpdate, ClusterError> + Send + Sync,
-    ) -> Result<(), ClusterError> {
+    async fn commit(&self, plan: impl Fn(&Catalog) -> Result<RecordUpdate> + Send + Sync) -> Result<()> {
         let (replicated, caller, now) = (self.context.state.clone(), self.caller.clone(), self.context.now());
         let revoked = self.revoked.clone();
-        let read = move |view: &View| -> Result<Catalog, ClusterError> {
+        let read = move |view: &View| -> Result<Catalog> {
             let mut catalog = Catalog::read(&replicated, view, now)?.recall(view, revoked.as_deref())?;
             catalog.acting_admins = acting_admins(view, &caller, now)?;
             Ok(catalog)
@@ -371,12 +357,7 @@ impl<'a> Editor<'a> {
 
     /// Makes creations and deletions safe to retry. Turns an "already exists" or "not found" error about `name` into
     /// success if the audit log shows that an earlier attempt of the same request has performed `action`.
-    async fn unless_repeated(
-        &self,
-        result: Result<(), ClusterError>,
-        name: &str,
-        action: Action,
-    ) -> Result<(), ClusterError> {
+    async fn unless_repeated(&self, result: Result<()>, name: &str, action: Action) -> Result<()> {
         let Err(error) = result else { return Ok(()) };
         let is_possible = matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::NotFound);
         let Some(request) = RequestId::current().filter(|_| is_possible) else { return Err(error) };
@@ -390,13 +371,13 @@ impl<'a> Editor<'a> {
         if records.iter().any(is_done) { Ok(()) } else { Err(error) }
     }
 
-    async fn settle(&self) -> Result<(), ClusterError> {
+    async fn settle(&self) -> Result<()> {
         Box::pin(self.context.smb.settle()).await
     }
 }
 
 impl NewPassword {
-    fn writes(&self, catalog: &Catalog, name: &str, has_identity: bool) -> Result<RecordUpdate, ClusterError> {
+    fn writes(&self, catalog: &Catalog, name: &str, has_identity: bool) -> Result<RecordUpdate> {
         let mut update = self.update.clone();
         if let Some(owner) = &self.owner {
             if catalog.role(name).map(|current| current.modified) != Some(owner.modified) {

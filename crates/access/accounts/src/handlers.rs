@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use cluster::ClusterError;
 use namespace::View;
 use service::{Provider, principal, too_many};
 use tonic::{Request, Response};
@@ -11,7 +10,7 @@ use wire::v1::accounts_server::Accounts;
 use wire::{Page, RpcResult, v1};
 
 use crate::catalog::Catalog;
-use crate::{AccountContext, Editor, access, listing};
+use crate::{AccountContext, Editor, Result, access, listing};
 
 /// The most items in each list of a `ResolveRequest`.
 const RESOLVED_MAX: usize = 1000;
@@ -23,7 +22,7 @@ impl AccountsService {
     /// Runs `query` on the current accounts, which are read linearizably, and returns its result as the response.
     async fn query_accounts<T: Send + 'static>(
         &self,
-        query: impl FnOnce(&View, &Catalog) -> Result<T, ClusterError> + Send + 'static,
+        query: impl FnOnce(&View, &Catalog) -> Result<T> + Send + 'static,
     ) -> RpcResult<T> {
         let context = self.0.context()?;
         let state = context.state.clone();

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster::ClusterError;
 use namespace::{StoreError, View};
 use service::admission::denied;
 use types::encoding::Feature;
@@ -12,6 +11,7 @@ use types::{
 };
 use wire::{AlertCode, v1};
 
+use crate::Result;
 use crate::access::item;
 use crate::account::Account;
 use crate::catalog::Catalog;
@@ -64,7 +64,7 @@ impl Catalog {
         update: RecordUpdate,
         uid: u32,
         request: &v1::UpdateAccountRequest,
-    ) -> Result<RecordUpdate, ClusterError> {
+    ) -> Result<RecordUpdate> {
         if request.add_groups.is_empty() && request.file_admin != Some(true) {
             return Ok(update);
         }
@@ -185,9 +185,8 @@ impl Catalog {
         let mut update = RecordUpdate::default();
         // The limit of the list is ignored, because the admin may have filled it. The number of accounts has a limit too.
         let mut list = self.blocklist.clone();
-        for Stored { name, value: user, modified, .. } in
-            self.identities().filter(|user| Some(user.name.as_str()) != spared)
-        {
+        let others = self.identities().filter(|user| Some(user.name.as_str()) != spared);
+        for Stored { name, value: user, modified, .. } in others {
             let uid = user.run_as.uid;
             let history = self.history(uid);
             let is_owned = name == admin || history.created_by.is_some_and(|admins| admins.contains(admin));

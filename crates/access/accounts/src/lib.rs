@@ -41,3 +41,6 @@ pub use self::handlers::AccountsService;
 pub use self::history::alerts;
 pub use self::passwords::{Passwords, PendingCode, SignInOutcome, SmbPassword, check_rules as check_password};
 pub use self::users::{Invitation, certifiers};
+
+/// A result whose error is a [`cluster::ClusterError`], unless it names another.
+type Result<T, E = cluster::ClusterError> = std::result::Result<T, E>;

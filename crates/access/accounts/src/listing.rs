@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use cluster::ClusterError;
-use namespace::{StoreError, View};
+use namespace::View;
 use types::{
-    ADMINISTRATORS_GID, AUTHENTICATED_GID, BUILT_IN_GROUPS, Credentials, DOMAIN_IDS, Directory, DomainAccount,
+    ADMINISTRATORS_GID, AUTHENTICATED_GID, BUILT_IN_GROUPS, Credentials, DOMAIN_IDS, Directory, DomainAccount, Stored,
 };
 use wire::{Numbered as _, Page, v1};
 
 use super::catalog::{Catalog, Who, unknown};
+use crate::Result;
 
 /// A page of groups ends once it has this many members, so that it fits in a message.
 const MEMBERS_PER_PAGE: usize = 30_000;
@@ -59,39 +59,30 @@ fn memberships(directory: &Directory, ids: &Credentials) -> Vec<v1::NamedId> {
     std::iter::once(ids.gid).chain(others).map(named).collect()
 }
 
-pub fn accounts(
-    view: &View,
-    catalog: &Catalog,
-    page: &Page<String>,
-    filter: &str,
-) -> Result<v1::ListAccountsResponse, ClusterError> {
+pub fn accounts(view: &View, catalog: &Catalog, page: &Page<String>, filter: &str) -> Result<v1::ListAccountsResponse> {
     let local = catalog.accounts.values().filter(|account| account.exists());
     let mut all: Vec<_> = local.map(|account| (account.name.clone(), Who::Local(account))).collect();
-    let users = DomainIds::read(view)?.users.into_iter().filter(|uid| catalog.directory.credentials(*uid).is_some());
+    let domain = view.records()?;
+    let users = domain_ids(&domain, false).filter(|uid| catalog.directory.credentials(*uid).is_some());
     all.extend(users.filter_map(|uid| Some((catalog.directory.user_name(uid)?, Who::Domain(uid)))));
     let next_page_token = select(&mut all, page, filter);
     let accounts = all.iter().map(|(_, who)| account(catalog, who)).collect();
     Ok(v1::ListAccountsResponse { accounts, next_page_token })
 }
 
-pub fn local_group(catalog: &Catalog, name: String) -> Result<v1::Group, ClusterError> {
+pub fn local_group(catalog: &Catalog, name: String) -> Result<v1::Group> {
     let gid = catalog.groups.get(&name).ok_or_else(|| unknown("group", &name))?.value.gid;
     Ok(v1::Group { name, gid, members: catalog.members(gid), from_domain: false, built_in: false })
 }
 
-pub fn groups(
-    view: &View,
-    catalog: &Catalog,
-    page: &Page<String>,
-    filter: &str,
-) -> Result<v1::ListGroupsResponse, ClusterError> {
+pub fn groups(view: &View, catalog: &Catalog, page: &Page<String>, filter: &str) -> Result<v1::ListGroupsResponse> {
     let directory = &catalog.directory;
-    let domain = DomainIds::read(view)?;
+    let domain = view.records()?;
     let mut all: Vec<_> = BUILT_IN_GROUPS.iter().map(|(name, gid)| ((*name).to_owned(), *gid)).collect();
     all.extend(catalog.groups.values().map(|group| (group.name.clone(), group.value.gid)));
-    all.extend(domain.groups.iter().filter_map(|gid| Some((directory.group_name(*gid)?, *gid))));
+    all.extend(domain_ids(&domain, true).filter_map(|gid| Some((directory.group_name(gid)?, gid))));
     let mut next_page_token = select(&mut all, page, filter);
-    let uids = catalog.identities().map(|user| user.value.run_as.uid).chain(domain.users);
+    let uids = catalog.identities().map(|user| user.value.run_as.uid).chain(domain_ids(&domain, false));
     let mut members = members_of(directory, all.iter().map(|(_, gid)| *gid), uids);
     let mut groups = Vec::<v1::Group>::new();
     let mut count = 0;
@@ -118,9 +109,7 @@ fn members_of(
     let mut members: BTreeMap<_, _> = gids.map(|gid| (gid, Vec::new())).collect();
     for Credentials { uid, gid, groups } in uids.filter_map(|uid| directory.credentials(uid)) {
         for gid in groups.into_iter().chain([gid]) {
-            if let Some(members) = members.get_mut(&gid) {
-                members.push(uid);
-            }
+            members.entry(gid).and_modify(|members| members.push(uid));
         }
     }
     members
@@ -134,21 +123,10 @@ fn select<T>(items: &mut Vec<(String, T)>, page: &Page<String>, filter: &str) ->
     page.select(items, |(name, _)| name.clone())
 }
 
-#[derive(Default)]
-struct DomainIds {
-    users: Vec<u32>,
-    groups: Vec<u32>,
-}
-
-impl DomainIds {
-    fn read(view: &View) -> Result<Self, StoreError> {
-        let mut ids = Self::default();
-        for account in view.records::<DomainAccount>()? {
-            let list = if account.value.is_group { &mut ids.groups } else { &mut ids.users };
-            list.extend(account.name.parse::<u32>().ok());
-        }
-        Ok(ids)
-    }
+/// Returns the IDs of those among the domain's `accounts` that are groups, or of those that are not.
+fn domain_ids(accounts: &[Stored<DomainAccount>], is_group: bool) -> impl Iterator<Item = u32> {
+    let matching = accounts.iter().filter(move |account| account.value.is_group == is_group);
+    matching.filter_map(|account| account.name.parse().ok())
 }
 
 pub fn resolve(directory: &Directory, request: v1::ResolveRequest) -> v1::ResolveResponse {

@@ -17,6 +17,7 @@ use wire::{ErrorCode, Failure, invalid_setting, v1};
 use super::account::check_spelling;
 use super::catalog::{Catalog, unknown};
 use super::ids::{Allocation, Wish};
+use crate::Result;
 use crate::passwords::check_rules;
 use crate::users::revocation;
 
@@ -38,11 +39,7 @@ const QUOTED_MEMBERS_MAX: usize = 10;
 impl Catalog {
     /// Returns the writes that create the identity of a new account. `secret` is the ID of its SMB password's hash, if
     /// it has one.
-    pub fn creation(
-        &self,
-        request: &v1::CreateAccountRequest,
-        secret: Option<u64>,
-    ) -> Result<RecordUpdate, ClusterError> {
+    pub fn creation(&self, request: &v1::CreateAccountRequest, secret: Option<u64>) -> Result<RecordUpdate> {
         let name = request.name.as_str();
         smb::check_user_name(name).map_err(invalid_setting)?;
         check_spelling(self.accounts.values(), name)?;
@@ -73,7 +70,7 @@ impl Catalog {
     }
 
     /// Checks a full name, and returns it without the spaces around it.
-    fn full_name(&self, text: &str) -> Result<String, ClusterError> {
+    fn full_name(&self, text: &str) -> Result<String> {
         if text.chars().count() > FULL_NAME_LENGTH_MAX || text.contains(char::is_control) {
             return Err(invalid(format!("a full name is one line of at most {FULL_NAME_LENGTH_MAX} characters")));
         }
@@ -86,10 +83,7 @@ impl Catalog {
     }
 
     /// Checks that all of `accounts` can be created, once the groups that the response names have been.
-    pub fn check_import(
-        &self,
-        accounts: &[v1::CreateAccountRequest],
-    ) -> Result<v1::ImportAccountsResponse, ClusterError> {
+    pub fn check_import(&self, accounts: &[v1::CreateAccountRequest]) -> Result<v1::ImportAccountsResponse> {
         let groups = accounts.iter().flat_map(|account| &account.groups);
         let new_groups: BTreeSet<_> = groups.filter(|group| self.directory.gid(group).is_none()).cloned().collect();
         if self.identities().count() + accounts.len() > USERS_MAX || self.groups.len() + new_groups.len() > GROUPS_MAX {
@@ -110,11 +104,7 @@ impl Catalog {
         Ok(v1::ImportAccountsResponse { problems, new_groups })
     }
 
-    fn check_imported(
-        &self,
-        mut account: v1::CreateAccountRequest,
-        new_groups: &BTreeSet<String>,
-    ) -> Result<(), ClusterError> {
+    fn check_imported(&self, mut account: v1::CreateAccountRequest, new_groups: &BTreeSet<String>) -> Result<()> {
         if account.uid.is_some() || account.role() == v1::UserRole::Client {
             return Err(invalid("an import can neither choose a UID nor create a client: use `holdfast user create`"));
         }
@@ -129,7 +119,7 @@ impl Catalog {
     }
 
     /// Plans a change of the full name, memberships and rights of the local account `name`.
-    pub fn change(&self, name: &str, request: &v1::UpdateAccountRequest) -> Result<RecordUpdate, ClusterError> {
+    pub fn change(&self, name: &str, request: &v1::UpdateAccountRequest) -> Result<RecordUpdate> {
         let reset = if request.reset_code { ", one-time code reset" } else { "" };
         let keeps_groups = request.add_groups.is_empty() && request.remove_groups.is_empty();
         if keeps_groups && request.file_admin.is_none() && request.full_name.is_none() {
@@ -149,7 +139,7 @@ impl Catalog {
     }
 
     /// Plans a change of the local groups of a user of the domain.
-    pub fn domain_change(&self, uid: u32, request: &v1::UpdateAccountRequest) -> Result<RecordUpdate, ClusterError> {
+    pub fn domain_change(&self, uid: u32, request: &v1::UpdateAccountRequest) -> Result<RecordUpdate> {
         let missing = || unknown("user", &request.name);
         let before = self.directory.credentials(uid).ok_or_else(missing)?;
         let name = self.directory.user_name(uid).ok_or_else(missing)?;
@@ -178,7 +168,7 @@ impl Catalog {
 
     /// Resolves the names of groups that a domain user is to join or leave, and adds the administrators if
     /// `with_administrators` is set. Fails for a group of the domain, whose members only the domain can change.
-    fn local_gids(&self, groups: &[String], with_administrators: bool) -> Result<Vec<u32>, ClusterError> {
+    fn local_gids(&self, groups: &[String], with_administrators: bool) -> Result<Vec<u32>> {
         let mut gids = Vec::from_iter(with_administrators.then_some(ADMINISTRATORS_GID));
         for group in groups {
             let gid = self.joinable(group)?;
@@ -194,7 +184,7 @@ impl Catalog {
     }
 
     /// Plans the deletion of an account, and the revocation of its certificates.
-    pub fn deletion(&self, name: &str) -> Result<RecordUpdate, ClusterError> {
+    pub fn deletion(&self, name: &str) -> Result<RecordUpdate> {
         let account = self.local(name)?;
         let name = &account.name;
         let mut update = account.unrevoked_role().map(|user| revocation(user.clone()).0).unwrap_or_default();
@@ -206,7 +196,7 @@ impl Catalog {
         Ok(self.free_blocked_name(update, name).audited(Action::DeleteAccount, name))
     }
 
-    pub fn group_creation(&self, request: &v1::CreateGroupRequest) -> Result<RecordUpdate, ClusterError> {
+    pub fn group_creation(&self, request: &v1::CreateGroupRequest) -> Result<RecordUpdate> {
         let name = request.name.as_str();
         check_group_name(name)?;
         if self.groups.contains_key(name) || BUILT_IN_GROUPS.iter().any(|(built_in, _)| *built_in == name) {
@@ -221,7 +211,7 @@ impl Catalog {
         Ok(update.audited(Action::CreateGroup, format!("{name} as {id}")))
     }
 
-    pub fn group_deletion(&self, name: &str) -> Result<RecordUpdate, ClusterError> {
+    pub fn group_deletion(&self, name: &str) -> Result<RecordUpdate> {
         let Stored { name, value: LocalGroup { gid }, .. } = self.local_group(name)?;
         let mut members = self.members(*gid);
         if !members.is_empty() {
@@ -238,7 +228,7 @@ impl Catalog {
         Ok(update.audited(Action::DeleteGroup, name))
     }
 
-    fn local_group(&self, name: &str) -> Result<&Stored<LocalGroup>, ClusterError> {
+    fn local_group(&self, name: &str) -> Result<&Stored<LocalGroup>> {
         let gid = self.directory.require_gid(name)?;
         let is_current = self.directory.group_name(gid).is_some() && !self.is_deleted_group(gid);
         match self.groups.values().find(|group| group.value.gid == gid) {
@@ -254,7 +244,7 @@ impl Catalog {
 
     /// Resolves the name of a group that users can join and leave. Fails for the built-in groups whose membership is
     /// automatic.
-    fn joinable(&self, group: &str) -> Result<u32, ClusterError> {
+    fn joinable(&self, group: &str) -> Result<u32> {
         match self.directory.require_gid(group)? {
             AUTHENTICATED_GID | SYSTEM_GID => Err(invalid(format!("the members of group {group:?} cannot be changed"))),
             gid => Ok(gid),
@@ -262,7 +252,7 @@ impl Catalog {
     }
 
     /// Adds a user to groups, and then checks that Samba accepts the user's UID and GIDs.
-    fn join(&self, user: &mut LocalUser, groups: &[String]) -> Result<(), ClusterError> {
+    fn join(&self, user: &mut LocalUser, groups: &[String]) -> Result<()> {
         for group in groups {
             match self.joinable(group)? {
                 ADMINISTRATORS_GID => user.is_admin = true,
@@ -277,7 +267,7 @@ impl Catalog {
     }
 
     /// Removes a user from groups. If one is the primary group, the built-in group `users` takes its place.
-    fn leave(&self, user: &mut LocalUser, groups: &[String]) -> Result<(), ClusterError> {
+    fn leave(&self, user: &mut LocalUser, groups: &[String]) -> Result<()> {
         for group in groups {
             let gid = self.joinable(group)?;
             if gid == user.run_as.gid {
@@ -298,9 +288,8 @@ impl Catalog {
     fn repin(&self, before: &Credentials, after: &Credentials) -> RecordUpdate {
         let has_left = |gid: u32| before.is_in_group(gid) && !after.is_in_group(gid);
         let mut update = RecordUpdate::default();
-        for Stored { name, modified, value, .. } in
-            self.active_roles().filter(|user| is_pinned(&user.value, before.uid))
-        {
+        let pinned = self.active_roles().filter(|user| is_pinned(&user.value, before.uid));
+        for Stored { name, modified, value, .. } in pinned {
             let run_as = value.run_as.clone().map(|Credentials { uid, gid, mut groups }| {
                 groups.retain(|gid| !has_left(*gid));
                 Credentials { uid, gid: if has_left(gid) { after.gid } else { gid }, groups }
@@ -337,7 +326,7 @@ fn import_problem(error: ClusterError) -> String {
     }
 }
 
-fn check_group_name(name: &str) -> Result<(), ClusterError> {
+fn check_group_name(name: &str) -> Result<()> {
     let is_allowed = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || "._-".contains(letter);
     if name.len() > GROUP_NAME_LENGTH_MAX || !name.starts_with(char::is_alphabetic) || !name.chars().all(is_allowed) {
         return Err(invalid(format!(

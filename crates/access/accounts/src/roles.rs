@@ -2,22 +2,16 @@
 //! of the user, which ends them.
 
 use auth::Caller;
-use cluster::ClusterError;
 use namespace::View;
 use types::{Action, Condition, RecordUpdate, Timestamp, User, UserRole};
 
+use crate::Result;
 use crate::account::Account;
 use crate::plan::invalid;
 use crate::users::{add_certifier, revocation, user_name};
 
 /// Returns the next generation of the user of `account`, which keeps the end date and the certifiers of a valid one.
-pub fn successor(
-    view: &View,
-    caller: &Caller,
-    account: &Account,
-    role: UserRole,
-    now: Timestamp,
-) -> Result<User, ClusterError> {
+pub fn successor(view: &View, caller: &Caller, account: &Account, role: UserRole, now: Timestamp) -> Result<User> {
     let mut user = User::new(account.name.clone(), role, auth::USER_CERTIFICATE_LIFETIME);
     user.generation = account.role.as_ref().map_or(user.generation, |old| old.value.generation.saturating_add(1));
     if let Some(current) = account.active_role(now) {
@@ -29,12 +23,7 @@ pub fn successor(
 }
 
 /// Fails unless `caller` may replace the `current` role of `account` by `wanted`.
-pub fn check(
-    caller: &Caller,
-    account: &Account,
-    current: Option<UserRole>,
-    wanted: Option<UserRole>,
-) -> Result<(), ClusterError> {
+pub fn check(caller: &Caller, account: &Account, current: Option<UserRole>, wanted: Option<UserRole>) -> Result<()> {
     let name = account.name.as_str();
     if [current, wanted].contains(&Some(UserRole::Client)) {
         return Err(invalid("the role client belongs to a certificate: create or revoke that instead"));

@@ -28,7 +28,7 @@ use wire::v1::users_server::Users;
 use wire::{ErrorCode, Failure, Numbered as _, Page, RequestId, RpcResult, invalid_setting, v1};
 
 use crate::account::{Account, check_spelling};
-use crate::{AccountContext, AccountsService, Editor, passwords};
+use crate::{AccountContext, AccountsService, Editor, Result, passwords};
 
 /// The most admins in [`User::certified_by`], which bounds the size of the record.
 pub(super) const CERTIFIERS_MAX: usize = 256;
@@ -210,7 +210,7 @@ pub(super) fn password_owner(
     caller: &Caller,
     mut stored: Stored<User>,
     now: Timestamp,
-) -> Result<Stored<User>, ClusterError> {
+) -> Result<Stored<User>> {
     let name = stored.name.as_str();
     if stored.value.role == UserRole::Client {
         return Err(invalid_setting(format!("user {name:?} is a client, which cannot sign in to the console")).into());
@@ -227,11 +227,7 @@ pub(super) fn password_owner(
 
 /// Returns the valid users that have `admin` among their certifiers, and the names of the nodes that `admin` has
 /// invited.
-pub(super) fn admitted_by(
-    view: &View,
-    admin: &String,
-    now: Timestamp,
-) -> Result<(Vec<Stored<User>>, Vec<String>), ClusterError> {
+pub(super) fn admitted_by(view: &View, admin: &String, now: Timestamp) -> Result<(Vec<Stored<User>>, Vec<String>)> {
     let mut users = view.records::<User>()?;
     users.retain(|user| user.value.is_active(now) && user.value.certified_by.contains(admin));
     let mut nodes = Vec::new();
@@ -249,7 +245,7 @@ pub(super) fn admitted_by(
 ///
 /// # Errors
 /// `Denied` if the admin has lost its access.
-pub fn certifiers(view: &View, name: &str, generation: u64, now: Timestamp) -> Result<Vec<String>, ClusterError> {
+pub fn certifiers(view: &View, name: &str, generation: u64, now: Timestamp) -> Result<Vec<String>> {
     let mut admin = current_user(view, name, generation)?;
     if admin.has_ended(now) {
         return Err(denied(format!("the account of user {name:?} has ended")));
@@ -265,14 +261,14 @@ pub fn certifiers(view: &View, name: &str, generation: u64, now: Timestamp) -> R
 ///
 /// A node checks certificates against a copy of the records that may lag. So every change of an account calls this on a
 /// current view, or an admin could undo a block in the moment after it.
-pub(super) fn acting_admins(view: &View, caller: &Caller, now: Timestamp) -> Result<Vec<String>, ClusterError> {
+pub(super) fn acting_admins(view: &View, caller: &Caller, now: Timestamp) -> Result<Vec<String>> {
     let Caller::User { name, generation, .. } = caller else { return Ok(Vec::new()) };
     certifiers(view, name, *generation, now)
 }
 
 /// Adds `caller` and its own certifiers to the certifiers of `user`, for whom it obtains a certificate or sets a
 /// password.
-pub(super) fn add_certifier(view: &View, caller: &Caller, user: &mut User, now: Timestamp) -> Result<(), ClusterError> {
+pub(super) fn add_certifier(view: &View, caller: &Caller, user: &mut User, now: Timestamp) -> Result<()> {
     let Caller::User { name, generation, .. } = caller else { return Ok(()) };
     check_end(view, caller, user)?;
     user.certified_by.extend(certifiers(view, name, *generation, now)?);
@@ -288,7 +284,7 @@ pub(super) fn add_certifier(view: &View, caller: &Caller, user: &mut User, now: 
 
 /// Checks that an admin whose account has an end date does not give itself or another admin a later one, by which it
 /// could keep its access.
-fn check_end(view: &View, caller: &Caller, user: &User) -> Result<(), ClusterError> {
+fn check_end(view: &View, caller: &Caller, user: &User) -> Result<()> {
     let Some(name) = user_name(caller).filter(|_| user.role == UserRole::Admin) else { return Ok(()) };
     match existing::<User>(view, name)?.value.ends {
         Some(limit) if user.ends.is_none_or(|ends| ends > limit) => Err(denied(format!(
@@ -328,7 +324,7 @@ impl Signer {
     /// retry it is the one that the first attempt wrote.
     async fn sign(self, context: &AccountContext, caller: Caller, name: String) -> RpcResult<v1::UserCertificate> {
         let now = context.now();
-        let read = move |view: View| -> Result<_, ClusterError> {
+        let read = move |view: View| -> Result<_> {
             // Check the caller again. If it was revoked just before this user was committed, the cascade has missed
             // this user, which must then get no certificate.
             if let Caller::User { name, generation, .. } = &caller {
@@ -340,10 +336,8 @@ impl Signer {
         context.revocations.list.extend([stored.clone()]);
         let user = stored.value;
         let serial = context.seed.bytes();
-        let certificate = self
-            .authority
-            .sign_user(&self.request, &user, serial, now)
-            .map_err(|error| Failure::new(error.kind(), ErrorCode::Node, error.to_string()))?;
+        let signed = self.authority.sign_user(&self.request, &user, serial, now);
+        let certificate = signed.map_err(|error| Failure::new(error.kind(), ErrorCode::Node, error.to_string()))?;
         Ok(Response::new(v1::UserCertificate {
             user: Some(message(user)),
             certificate_pem: certificate + &self.roots.chain_pem(),
@@ -395,12 +389,7 @@ pub(super) struct Creation {
 impl Creation {
     /// Plans the creation. If the user replaces one that has been revoked or has ended, closes the sessions of that one.
     /// A session records only its owner's name, so the new user would inherit them.
-    pub async fn prepare(
-        context: &AccountContext,
-        caller: Caller,
-        user: User,
-        now: Timestamp,
-    ) -> Result<Self, ClusterError> {
+    pub async fn prepare(context: &AccountContext, caller: Caller, user: User, now: Timestamp) -> Result<Self> {
         let new = context.state.read(move |view| creation(&view, &caller, user, now)).await?;
         if new.user.generation > 1 {
             close_sessions_without_owner(&context.state, now).await?;
@@ -411,7 +400,7 @@ impl Creation {
 
 /// Plans the creation of a user. A client with the same name as a file system account runs as that account's UID,
 /// unless it is given other IDs.
-fn creation(view: &View, caller: &Caller, mut user: User, now: Timestamp) -> Result<Creation, ClusterError> {
+fn creation(view: &View, caller: &Caller, mut user: User, now: Timestamp) -> Result<Creation> {
     check_spelling(Account::read_all(view)?.values(), &user.name)?;
     check_exports(view, &user)?;
     if user.role == UserRole::Client && user.run_as.is_none() {
@@ -425,7 +414,7 @@ fn creation(view: &View, caller: &Caller, mut user: User, now: Timestamp) -> Res
     Ok(Creation { update: update.audited(Action::CreateUser, summary(&user)), user })
 }
 
-fn check_exports(view: &View, user: &User) -> Result<(), ClusterError> {
+fn check_exports(view: &View, user: &User) -> Result<()> {
     user.exports.iter().try_for_each(|name| existing::<Export>(view, name).map(drop))
 }
 
@@ -437,7 +426,7 @@ fn summary(user: &User) -> String {
 
 /// Returns the user whose certificate `caller` asks to renew. Anyone may renew their own, and an admin that of any
 /// valid user.
-fn renewable(view: &View, caller: &Caller, name: &str, now: Timestamp) -> Result<Stored<User>, ClusterError> {
+fn renewable(view: &View, caller: &Caller, name: &str, now: Timestamp) -> Result<Stored<User>> {
     if let Caller::User { name: own, generation, .. } = caller
         && (name.is_empty() || name == own)
     {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::accounts::{blocklist, changed};
-use cluster::{ClusterError, format_level};
+use cluster::format_level;
 use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use namespace::View;
 use parking_lot::Mutex;
@@ -32,7 +32,7 @@ pub use self::sign_in::{PendingCode, SignInOutcome, SmbPassword};
 pub use self::stored::removal;
 use self::stored::{ConsoleLogin, LoginSecret, NewLogin, read_secret};
 use self::throttle::{Subject, Throttle};
-use crate::AccountContext;
+use crate::{AccountContext, Result};
 
 /// The shortest password, in characters.
 const LENGTH_MIN: usize = 12;
@@ -63,7 +63,7 @@ struct Identity {
 
 impl Identity {
     /// Looks up an identity and its NT hash. Performs blocking I/O.
-    fn find(view: &View, secrets: &dyn SiteSecrets, name: &str) -> Result<Option<Self>, ClusterError> {
+    fn find(view: &View, secrets: &dyn SiteSecrets, name: &str) -> Result<Option<Self>> {
         let Some(stored) = view.record::<LocalUser>(name)? else { return Ok(None) };
         let Some(id) = stored.value.secret else { return Ok(None) };
         Ok(Some(Self { stored, nt_hash: read_secret(secrets, SharedSecret::Smb(id))? }))
@@ -169,7 +169,7 @@ impl AccountContext {
         let name = name.chars().take(NAME_LENGTH_MAX).collect::<String>().replace('\0', " ");
         let subjects = self.passwords.charge(&self.clock, &name, address)?;
         let (secrets, key) = (Arc::clone(&self.secrets), name.clone());
-        let find = move |view: View| -> Result<_, ClusterError> {
+        let find = move |view: View| -> Result<_> {
             // Both parts are looked up under one name, or another spelling would find the SMB password alone, and evade the
             // one-time code. Names ignore case as in SMB, unless a role has exactly this one.
             let key = if view.record::<User>(&key)?.is_some() { key } else { key.to_ascii_lowercase() };

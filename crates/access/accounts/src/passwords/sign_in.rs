@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use auth::{Caller, Delegation};
+use cluster::ReplicatedState;
 use cluster::accounts::blocklist;
-use cluster::{ClusterError, ReplicatedState};
 use control::wall_time;
 use namespace::{StoreError, View};
 use runtime::Clock;
@@ -20,9 +20,9 @@ use zeroize::Zeroizing;
 use super::code::CodeKey;
 use super::stored::{ConsoleLogin, LoginSecret, NewLogin, removal};
 use super::{Verified, check_rules, wrong_password};
-use crate::AccountContext;
 use crate::account::Account;
 use crate::history::has_one_password;
+use crate::{AccountContext, Result};
 
 /// How long a sign-in waits for the use of its code to be committed.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -84,7 +84,7 @@ fn check_session(state: &ReplicatedState, name: &str, version: u64, clock: &Cloc
 }
 
 /// Returns a user's login if the user is still valid, and `version` is still the ID of its secret.
-fn unchanged(view: &View, name: &str, version: u64, now: Timestamp) -> Result<Option<Stored<Login>>, ClusterError> {
+fn unchanged(view: &View, name: &str, version: u64, now: Timestamp) -> Result<Option<Stored<Login>>> {
     let account = Account::read(view, name)?;
     let is_active = account.active_role(now).is_some() && !blocklist(view)?.has_name(name);
     Ok(account.login.filter(|login| is_active && login.value.secret == version))

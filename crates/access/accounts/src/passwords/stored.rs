@@ -1,6 +1,5 @@
 //! Where a console password is kept: a [`Login`] record names the shared secret that holds its hash.
 
-use cluster::ClusterError;
 use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use namespace::View;
 use serde::{Deserialize, Serialize};
@@ -9,8 +8,8 @@ use wire::{ErrorCode, Failure};
 
 use super::code::CodeKey;
 use super::hash::PasswordHash;
-use crate::AccountContext;
 use crate::account::Account;
+use crate::{AccountContext, Result};
 
 /// The content of a [`SharedSecret::Login`], as JSON.
 #[derive(Clone, Serialize, Deserialize)]
@@ -45,7 +44,7 @@ pub struct ConsoleLogin {
 impl ConsoleLogin {
     /// Looks up a user with a console password, even one who has been revoked or whose account has ended. Performs
     /// blocking I/O.
-    pub fn find(view: &View, secrets: &dyn SiteSecrets, name: &str) -> Result<Option<Self>, ClusterError> {
+    pub fn find(view: &View, secrets: &dyn SiteSecrets, name: &str) -> Result<Option<Self>> {
         let Account { role: Some(role), login: Some(login), .. } = Account::read(view, name)? else { return Ok(None) };
         Ok(Some(Self { secret: LoginSecret::read(secrets, &login.value)?, user: role.value, login }))
     }
