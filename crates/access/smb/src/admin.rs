@@ -18,7 +18,7 @@ use wire::{ErrorCode, Failure, v1};
 
 use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites};
 use crate::status::{self, DOMAIN, Progress};
-use crate::{POLL_INTERVAL, Problem, RunningServers, settings};
+use crate::{POLL_INTERVAL, Problem, Result, RunningServers, settings};
 
 /// Each is a mount with a thread.
 const SHARES_MAX: usize = 256;
@@ -72,7 +72,7 @@ pub struct Smb {
 
 impl Smb {
     /// Checks an export that is to become a share, or to change its address. Fails if no node can run Samba.
-    pub async fn check_share(&self, export: &Export) -> Result<(), ClusterError> {
+    pub async fn check_share(&self, export: &Export) -> Result<()> {
         let Some(ip) = export.smb_address else { return Ok(()) };
         settings::check_share_name(&export.name).map_err(invalid)?;
         let read = move |view: View| {
@@ -108,7 +108,7 @@ impl Smb {
     ///
     /// # Errors
     /// `Unavailable` if a server still follows earlier records. The request can be retried, which waits again.
-    pub async fn settle(&self) -> Result<(), ClusterError> {
+    pub async fn settle(&self) -> Result<()> {
         let Progress::Outdated { ip, node } = self.wait_for_servers().await? else { return Ok(()) };
         let message = format!(
             "the change is saved, but the SMB server at {ip} on node {node} has not applied it, so clients keep their former \
@@ -117,7 +117,7 @@ impl Smb {
         Err(Failure::new(ErrorKind::Unavailable, ErrorCode::SmbNotApplied, message).into())
     }
 
-    async fn wait_for_servers(&self) -> Result<Progress, ClusterError> {
+    async fn wait_for_servers(&self) -> Result<Progress> {
         let deadline = self.clock.now() + EFFECT_TIMEOUT;
         loop {
             let progress = self.state.read(|view| Progress::read(&view)).await?;
@@ -129,11 +129,7 @@ impl Smb {
     }
 
     /// Creates a computer account from this node, and makes the servers use it.
-    pub async fn join(
-        &self,
-        principal: Principal,
-        request: v1::JoinDomainRequest,
-    ) -> Result<v1::SmbDomain, ClusterError> {
+    pub async fn join(&self, principal: Principal, request: v1::JoinDomainRequest) -> Result<v1::SmbDomain> {
         let v1::JoinDomainRequest { realm, computer, server, user, password, replace_domain } = request;
         let server = Some(server).filter(|server| !server.is_empty());
         settings::check_join(&realm, &computer, server.as_deref()).map_err(invalid)?;
@@ -173,19 +169,15 @@ impl Smb {
     }
 
     /// Returns the domain, with empty fields if there is none.
-    pub async fn domain(&self) -> Result<v1::SmbDomain, ClusterError> {
+    pub async fn domain(&self) -> Result<v1::SmbDomain> {
         let stored = self.state.read(|view| view.record::<SmbDomain>(DOMAIN)).await?;
-        let message = |SmbDomain { realm, workgroup, computer, server, .. }| v1::SmbDomain {
-            realm,
-            workgroup,
-            computer,
-            server: server.unwrap_or_default(),
-        };
-        Ok(stored.map(|stored| message(stored.value)).unwrap_or_default())
+        let Some(stored) = stored else { return Ok(v1::SmbDomain::default()) };
+        let SmbDomain { realm, workgroup, computer, server, .. } = stored.value;
+        Ok(v1::SmbDomain { realm, workgroup, computer, server: server.unwrap_or_default() })
     }
 
     /// Forgets the computer account.
-    pub async fn leave(&self, principal: Principal) -> Result<(), ClusterError> {
+    pub async fn leave(&self, principal: Principal) -> Result<()> {
         let update = RecordUpdate::default().delete::<SmbDomain>(DOMAIN, Condition::Present);
         let update = update.audited(Action::LeaveDomain, self.domain().await?.realm);
         self.state.propose_for(principal, changed(update).into()).await?;

@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster::ClusterError;
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{ADMINISTRATORS_GID, AUTHENTICATED_GID, Acl, Grant, Lin, Permissions, Trustee};
 
+use crate::Result;
 use crate::groups::AUTHENTICATED_USERS_SID;
 use crate::settings::DOMAIN_ADMINS_RID;
 
@@ -24,7 +24,7 @@ pub struct Audience {
 
 impl Audience {
     /// Returns `None` if the root has been removed.
-    pub fn read(view: &View, root: Lin) -> Result<Option<Self>, ClusterError> {
+    pub fn read(view: &View, root: Lin) -> Result<Option<Self>> {
         let Some(file) = control::optional(view.attributes(root))? else { return Ok(None) };
         let lists = view.access_lists()?;
         if let Some(list) = lists.of(root).filter(|list| list.is_enforced) {

@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use cluster::ClusterError;
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{EventPlace, Export, FileAction, FileEvent, FileEventFilter, FileKind, Lin, Protocol, Revision};
 
-use crate::{leases, names, settings};
+use crate::{Result, leases, names, settings};
 
 /// For one check. The rest waits for the next.
 const EVENTS_MAX: usize = 20_000;
@@ -112,7 +111,7 @@ pub struct Feed {
 
 impl Feed {
     /// Returns the changes since the previous call.
-    pub fn read(&mut self, view: &View, shares: &[Export]) -> Result<Changes, ClusterError> {
+    pub fn read(&mut self, view: &View, shares: &[Export]) -> Result<Changes> {
         let mut changes = Changes::default();
         if self.position.is_none() {
             // Later changes may be merged into events from before the start.
@@ -139,7 +138,7 @@ impl Feed {
     }
 
     /// Returns the changes among `events` that are news to Samba, and a write for each file that has changed without an event.
-    fn select(&mut self, view: &View, mut events: Vec<FileEvent>) -> Result<Vec<FileEvent>, ClusterError> {
+    fn select(&mut self, view: &View, mut events: Vec<FileEvent>) -> Result<Vec<FileEvent>> {
         events.retain(|event| !matches!(event.action, FileAction::Read | FileAction::Denied | FileAction::Rewrite));
         let mut seen = BTreeSet::new();
         let latest: Vec<_> = events.iter().rev().filter(|event| seen.insert(event.lin)).cloned().collect();

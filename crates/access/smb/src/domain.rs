@@ -15,7 +15,7 @@ use types::{Condition, Credentials, DOMAIN_IDS, DomainAccount, FormerId, RecordU
 use crate::admin::{Smb, invalid};
 use crate::process::{Order, Reply, UNEXPECTED};
 use crate::status::{self, DOMAIN};
-use crate::{NO_COMPUTER_ACCOUNT, Problem};
+use crate::{NO_COMPUTER_ACCOUNT, Problem, Result};
 
 /// Users, and security groups of any scope, by `sAMAccountType` (MS-SAMR 2.2.1.9).
 pub const FILTER: &str = "(|(sAMAccountType=805306368)(sAMAccountType=268435456)(sAMAccountType=536870912))";
@@ -102,13 +102,9 @@ pub fn parse(output: &str, domain_sid: &str) -> Result<Accounts, Problem> {
     let account = |id: u32, entry: &Entry<'_>| {
         let primary = entry.primary_rid.and_then(id_of);
         let groups = primary.map(|gid| other_groups(id, gid, &parents)).unwrap_or_default();
-        DomainAccount {
-            name: entry.name.to_owned(),
-            is_group: primary.is_none(),
-            gid: primary.unwrap_or(id),
-            groups,
-            is_disabled: entry.is_disabled,
-        }
+        let name = entry.name.to_owned();
+        let gid = primary.unwrap_or(id);
+        DomainAccount { name, is_group: primary.is_none(), gid, groups, is_disabled: entry.is_disabled }
     };
     Ok(entries.iter().map(|(id, entry)| (*id, account(*id, entry))).collect())
 }
@@ -124,7 +120,7 @@ fn other_groups(uid: u32, primary: u32, parents: &BTreeMap<u32, Vec<u32>>) -> Ve
 }
 
 /// Returns all groups of each user who may log in, by UID.
-pub fn enabled_users(view: &View) -> Result<BTreeMap<u32, BTreeSet<u32>>, ClusterError> {
+pub fn enabled_users(view: &View) -> Result<BTreeMap<u32, BTreeSet<u32>>> {
     let mut users = BTreeMap::new();
     for Stored { name, value, .. } in view.records::<DomainAccount>()? {
         if let (Ok(uid), false) = (name.parse::<u32>(), value.is_group || value.is_disabled) {
@@ -156,7 +152,7 @@ impl Smb {
     ///
     /// # Errors
     /// The cluster is in no domain, or the search fails. The copy then stays as it is.
-    pub async fn refresh_domain(&self) -> Result<(), ClusterError> {
+    pub async fn refresh_domain(&self) -> Result<()> {
         for _ in 0..SEARCH_ATTEMPTS {
             let before = self.state.read(|view| domain_to_copy(&view)).await?;
             let found = self.search(before.value.clone()).await.map_err(invalid)?;
@@ -178,7 +174,7 @@ impl Smb {
         }
     }
 
-    async fn store(&self, domain: &SmbDomain, found: &Accounts) -> Result<(), ClusterError> {
+    async fn store(&self, domain: &SmbDomain, found: &Accounts) -> Result<()> {
         let state: &dyn State = &self.state;
         let read = |view: &View| Ok::<_, ClusterError>((domain_to_copy(view)?, view.records::<DomainAccount>()?));
         // At worst every old account is removed, and every new one is added.
@@ -202,7 +198,7 @@ impl Smb {
     }
 
     /// Deletes the accounts of a domain that the cluster has left. In another domain, their IDs belong to other people.
-    pub(crate) async fn forget_accounts(&self) -> Result<(), ClusterError> {
+    pub(crate) async fn forget_accounts(&self) -> Result<()> {
         let stored = self.state.read(|view| view.records::<DomainAccount>()).await?;
         for batch in stored.chunks(BATCH) {
             let mut update = RecordUpdate::default();
@@ -215,7 +211,7 @@ impl Smb {
     }
 }
 
-fn domain_to_copy(view: &View) -> Result<Stored<SmbDomain>, ClusterError> {
+fn domain_to_copy(view: &View) -> Result<Stored<SmbDomain>> {
     view.record(DOMAIN)?.ok_or_else(|| invalid("the cluster is in no domain: see `holdfast smb join`"))
 }
 
@@ -225,9 +221,9 @@ pub struct DomainCopier(pub Smb);
 impl Task for DomainCopier {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         let (node, is_leader) = (self.0.state.node, self.0.state.consensus.is_leader());
-        let is_responsible = move |view: View| -> Result<bool, ClusterError> {
+        let is_responsible = move |view: View| -> Result<bool> {
             if domain_to_copy(&view).is_err() {
                 return Ok(false);
             }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster::ClusterError;
 use namespace::View;
 use runtime::{Clock, blocking};
 use serde::Deserialize;
@@ -11,7 +10,7 @@ use types::{Export, Lin, User};
 
 use crate::open_files::{Flags, ServerId, in_time};
 use crate::sandbox::{run, samba};
-use crate::{POLL_INTERVAL, Problem, cannot, messages, settings};
+use crate::{POLL_INTERVAL, Problem, Result, cannot, messages, settings};
 
 /// It leaves time for a flush before a recalled address moves.
 const BREAK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -19,13 +18,13 @@ const BREAK_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCKED_FILES_MAX: usize = 256;
 
 /// Returns the current path of an export with a final slash, or `None` if its directory has been removed.
-pub fn prefix_of(view: &View, export: &Export) -> Result<Option<Vec<u8>>, ClusterError> {
+pub fn prefix_of(view: &View, export: &Export) -> Result<Option<Vec<u8>>> {
     let path = control::optional(view.directory_path(export.root))?.flatten();
     Ok(path.map(|path| [path.strip_suffix(b"/").unwrap_or(&path), b"/"].concat()))
 }
 
 /// Returns the roots of those among `shares` that grant leases.
-pub fn caching_roots(view: &View, shares: &[Export]) -> Result<BTreeSet<Lin>, ClusterError> {
+pub fn caching_roots(view: &View, shares: &[Export]) -> Result<BTreeSet<Lin>> {
     // Without the file audit, the server would not learn of an admin's changes. A standby's changes have no events.
     if view.file_audit()?.bytes_max == 0
         || view.role()?.is_some_and(|role| !matches!(role, types::ClusterRole::Testing { .. }))

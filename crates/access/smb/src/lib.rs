@@ -51,7 +51,6 @@ mod settings;
 mod status;
 mod supervisor;
 mod windows_acl;
-mod withdrawal;
 
 use std::time::Duration;
 
@@ -75,6 +74,9 @@ pub const PORT: u16 = 445;
 
 /// A sentence for the admin about what went wrong, without a final period.
 type Problem = String;
+
+/// A result whose error is a [`cluster::ClusterError`], unless it names another.
+type Result<T, E = cluster::ClusterError> = std::result::Result<T, E>;
 
 const NO_COMPUTER_ACCOUNT: &str =
     "the computer account has not arrived: if that persists, leave the domain and join it again";

@@ -140,10 +140,8 @@ impl Guesses {
         let is_locked = |secret: u64| self.by_secret.get(&secret).is_some_and(|guesses| guesses.len() >= PER_USER_MAX);
         let hosts = self.by_host.iter().filter(|(_, guesses)| guesses.len() >= PER_HOST_MAX);
         let locked = users.iter().filter(|(_, user)| user.secret.is_some_and(is_locked));
-        Lockouts {
-            hosts: hosts.map(|(host, _)| *host).collect(),
-            users: locked.map(|(name, _)| name.clone()).collect(),
-        }
+        let users = locked.map(|(name, _)| name.clone()).collect();
+        Lockouts { hosts: hosts.map(|(host, _)| *host).collect(), users }
     }
 }
 

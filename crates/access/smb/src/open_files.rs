@@ -8,7 +8,8 @@ use cluster::ClusterError;
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
-use types::ErrorKind;
+use types::{Credentials, ErrorKind, Export, Name, Permissions, Protocol};
+use vfs::{Node, Relay, Requester, Vfs};
 use wire::{ErrorCode, Failure};
 
 use crate::logins::parse_address;
@@ -16,7 +17,7 @@ use crate::peers::{self, Session};
 use crate::process::{Order, Reply, UNEXPECTED};
 use crate::sandbox::{run, samba};
 use crate::settings::{self, Settings};
-use crate::{Problem, Smb, cannot, names};
+use crate::{Problem, Result, Smb, cannot, names};
 
 /// More than the API returns, which first selects by path.
 const FILES_MAX: usize = 100_000;
@@ -74,7 +75,7 @@ impl Smb {
     ///
     /// # Errors
     /// `Unavailable` if a server does not answer.
-    pub async fn open_files(&self) -> Result<Vec<SmbOpenFile>, ClusterError> {
+    pub async fn open_files(&self) -> Result<Vec<SmbOpenFile>> {
         let servers: Vec<_> = self.running.0.borrow().keys().copied().collect();
         let mut files = Vec::new();
         for server in servers {
@@ -91,7 +92,7 @@ impl Smb {
     ///
     /// # Errors
     /// `Unavailable` if the server does not answer.
-    pub async fn disconnect(&self, server: IpAddr, process: u32) -> Result<bool, ClusterError> {
+    pub async fn disconnect(&self, server: IpAddr, process: u32) -> Result<bool> {
         match self.ask_server(server, Order::EndProcess(process)).await? {
             Some(Reply::Ended(existed)) => existed.map_err(|problem| unavailable(server, &problem)),
             Some(_) => Err(unavailable(server, UNEXPECTED)),
@@ -100,7 +101,7 @@ impl Smb {
     }
 
     /// Returns `None` if the server is not running.
-    async fn ask_server(&self, server: IpAddr, order: Order) -> Result<Option<Reply>, ClusterError> {
+    async fn ask_server(&self, server: IpAddr, order: Order) -> Result<Option<Reply>> {
         let requests = self.running.0.borrow().get(&server).cloned();
         let asking = async move {
             let (reply, replied) = oneshot::channel();
@@ -247,6 +248,45 @@ fn parse(json: &str, settings: &Settings) -> Result<Vec<SmbOpenFile>, Problem> {
     let opens = status.open_files.values().flat_map(|file| file.opens.values().map(move |open| (file, open)));
     let files: BTreeSet<_> = opens.filter_map(|(file, open)| status.describe(file, open, settings)).collect();
     Ok(files.into_iter().take(FILES_MAX).collect())
+}
+
+/// Disconnects the clients that have a file open which an access list no longer lets them use. An open file would keep its access,
+/// whereas every new request is checked. Runs in the child, once `vfs` has the new lists.
+pub async fn disconnect_withdrawn(vfs: &Vfs, settings: &Settings) -> Result<(), Problem> {
+    let mut processes = BTreeSet::new();
+    for file in list(settings).await? {
+        let Some(share) = settings.shares.iter().find(|share| share.name == file.share) else { continue };
+        let is_refused = async || opener(&file).scope(Box::pin(check_access(vfs, share, &file))).await.is_err();
+        if !processes.contains(&file.process) && is_refused().await {
+            processes.insert(file.process);
+        }
+    }
+    if !processes.is_empty() {
+        // A client must open a durable handle again, which is checked.
+        peers::end_sessions(|session| processes.contains(&session.process)).await?;
+    }
+    Ok(())
+}
+
+/// The cluster adds the account's groups.
+fn opener(file: &SmbOpenFile) -> Requester {
+    let relay = Relay { protocol: Protocol::Smb, uid: Some(file.uid), address: file.address, is_confined: true };
+    let credentials = Credentials::new(file.uid, Credentials::NOBODY.gid);
+    Requester { export: file.share.clone(), credentials, relay: Some(relay), caller: None }
+}
+
+/// Checks the lists as far down the file's path as it can be followed. It may have been renamed, or be a stream.
+async fn check_access(vfs: &Vfs, share: &Export, file: &SmbOpenFile) -> vfs::Result<()> {
+    let wanted = if file.is_writing { Permissions::WRITE } else { Permissions::READ };
+    if vfs.is_listed(&opener(file).credentials, wanted).await {
+        return Ok(());
+    }
+    let mut node = Node::head(share.root);
+    for name in types::path_components(&file.path).map_while(|name| Name::new(name.to_vec()).ok()) {
+        let Ok(found) = Requester::scope_of(None, vfs.lookup(node, &name)).await else { break };
+        node = found.node;
+    }
+    vfs.check_limit(node, wanted).await
 }
 
 #[cfg(test)]

@@ -27,9 +27,7 @@ use crate::peers::{self, Peers};
 use crate::process::{Order, Reply, UNEXPECTED};
 use crate::sandbox::{self, run, samba};
 use crate::settings::{self, CONFIGURATION, DIRECTORY, LOCAL_SID, Settings};
-use crate::{
-    PORT, Problem, cannot, connections, domain, features, leases, messages, open_files, windows_acl, withdrawal,
-};
+use crate::{PORT, Problem, cannot, connections, domain, features, leases, messages, open_files, windows_acl};
 
 const SECRETS: &str = "/run/samba/private/secrets.tdb";
 /// Longer than an SMB client waits.
@@ -82,8 +80,7 @@ async fn follow_orders() -> Result<(), Problem> {
                     Reply::Opened(server.insert(opened).vfs.session_id())
                 }
                 (Order::Apply(settings), Some(server)) => {
-                    Box::pin(server.apply(*settings)).await?;
-                    Reply::Applied
+                    Box::pin(server.apply(*settings)).await.map(|()| Reply::Applied)?
                 }
                 (Order::Disconnect(sockets), Some(server)) => {
                     server.disconnect(sockets).await;
@@ -103,10 +100,7 @@ async fn follow_orders() -> Result<(), Problem> {
                     Box::pin(server.announce(changes)).await;
                     Reply::Applied
                 }
-                (Order::Flush, Some(server)) => {
-                    Box::pin(server.flush()).await?;
-                    Reply::Applied
-                }
+                (Order::Flush, Some(server)) => Box::pin(server.flush()).await.map(|()| Reply::Applied)?,
                 (Order::Search { domain, secrets }, None) => Box::pin(search(&domain, &secrets)).await?,
                 (Order::Join { domain, user, password }, None) => Box::pin(join(*domain, &user, &password)).await?,
                 _ => return Err(UNEXPECTED.to_owned()),
@@ -273,16 +267,8 @@ impl Server {
         for share in &old.shares {
             let current = new.shares.iter().find(|current| current.id == share.id);
             let rights = |of: &types::Export| {
-                (
-                    of.root,
-                    of.read_only,
-                    of.clients.clone(),
-                    of.root_squash,
-                    of.smb_encrypt,
-                    of.audit_reads,
-                    of.no_snapshots,
-                    of.homes,
-                )
+                let flags = [of.read_only, of.root_squash, of.smb_encrypt, of.audit_reads, of.no_snapshots, of.homes];
+                (of.root, of.clients.clone(), flags)
             };
             if current.map(rights) != Some(rights(share)) {
                 control(&["smbd", "close-share", &share.name]).await?;
@@ -294,17 +280,14 @@ impl Server {
         let changed = old.users.iter().filter(|(name, user)| new.users.get(*name) != Some(user));
         let members = old.domain_members.keys().chain(new.domain_members.keys()).copied();
         let members = members.filter(|uid| old.domain_members.get(uid) != new.domain_members.get(uid));
-        let uids: BTreeSet<_> = changed
-            .map(|(_, (user, _))| user.run_as.uid)
-            .chain(members)
-            .chain(old.demoted_in(new))
-            .chain(new.blocked.difference(&old.blocked).copied())
-            .collect();
+        let mut uids: BTreeSet<_> = changed.map(|(_, (user, _))| user.run_as.uid).chain(members).collect();
+        uids.extend(old.demoted_in(new));
+        uids.extend(new.blocked.difference(&old.blocked));
         if !uids.is_empty() {
             peers::end_sessions(|session| uids.contains(&session.uid)).await?;
         }
         if old.access_version != new.access_version {
-            Box::pin(withdrawal::disconnect(&self.vfs, new)).await?;
+            Box::pin(open_files::disconnect_withdrawn(&self.vfs, new)).await?;
         }
         self.unbroken.extend(old.caching.difference(&new.caching));
         Box::pin(self.break_leases(&BTreeSet::new())).await;
@@ -352,9 +335,8 @@ impl Server {
 }
 
 async fn restore_computer_account(secrets: &str) -> Result<(), Problem> {
-    sandbox::run_with_input("restore the computer account", Command::new("tdbrestore").arg(SECRETS), secrets)
-        .await
-        .map(drop)
+    sandbox::run_with_input("restore the computer account", Command::new("tdbrestore").arg(SECRETS), secrets).await?;
+    Ok(())
 }
 
 async fn search(membership: &SmbDomain, secrets: &str) -> Result<Reply, Problem> {

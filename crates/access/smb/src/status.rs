@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use cluster::ClusterError;
 use cluster::membership::{Health, NodeStates};
 use namespace::View;
 use serde::{Deserialize, Serialize};
@@ -14,7 +13,7 @@ use types::{
 use wire::{AlertCode, v1};
 
 use crate::audience::Audience;
-use crate::{Problem, features, leases};
+use crate::{Problem, Result, features, leases};
 
 /// The name of the only [`SmbDomain`] record.
 pub const DOMAIN: &str = "membership";
@@ -35,7 +34,7 @@ impl Record for Host {
 }
 
 impl Host {
-    pub fn read(view: &View, node: NodeId) -> Result<Option<Self>, ClusterError> {
+    pub fn read(view: &View, node: NodeId) -> Result<Option<Self>> {
         Ok(view.record(&node.to_string())?.map(|stored| stored.value))
     }
 }
@@ -56,7 +55,7 @@ impl OwnServer {
     pub const NAME: &str = "node";
 
     /// Returns the node, unless none has claimed the shares or it has been removed.
-    pub fn read(view: &View) -> Result<Option<Node>, ClusterError> {
+    pub fn read(view: &View) -> Result<Option<Node>> {
         let Some(claim) = view.record::<Self>(Self::NAME)? else { return Ok(None) };
         Ok(view.nodes()?.into_iter().find(|node| node.id == claim.value.node))
     }
@@ -117,7 +116,7 @@ pub struct Membership {
     pub groups: BTreeSet<u32>,
 }
 
-fn domain_members(view: &View) -> Result<BTreeMap<u32, Membership>, ClusterError> {
+fn domain_members(view: &View) -> Result<BTreeMap<u32, Membership>> {
     let mut members = BTreeMap::new();
     let Some(domain) = view.record::<SmbDomain>(DOMAIN)?.map(|stored| stored.value) else { return Ok(members) };
     for member in view.records::<DomainMember>()?.into_iter().filter(|member| member.value.domain_sid == domain.sid) {
@@ -130,7 +129,7 @@ fn domain_members(view: &View) -> Result<BTreeMap<u32, Membership>, ClusterError
 }
 
 impl Plan {
-    pub fn read(view: &View, ip: IpAddr) -> Result<Self, ClusterError> {
+    pub fn read(view: &View, ip: IpAddr) -> Result<Self> {
         // Samba's share modes and leases hold only within one server, so a share that moves waits until its former one lets go.
         let elsewhere = served_elsewhere(view, ip)?;
         let mut shares = shares(view)?;
@@ -159,14 +158,14 @@ impl Plan {
 }
 
 /// Returns the exports that are SMB shares.
-pub fn shares(view: &View) -> Result<Vec<Export>, ClusterError> {
+pub fn shares(view: &View) -> Result<Vec<Export>> {
     let exports = view.records::<Export>()?.into_iter().map(|stored| stored.value);
     Ok(exports.filter(|export| export.smb_address.is_some()).collect())
 }
 
 /// Returns the IDs of the exports that only servers at other addresses than `ip` report. A node that returns may briefly repeat
 /// a report that has been [abandoned], which must not take a share from its new server.
-fn served_elsewhere(view: &View, ip: IpAddr) -> Result<BTreeSet<u64>, ClusterError> {
+fn served_elsewhere(view: &View, ip: IpAddr) -> Result<BTreeSet<u64>> {
     let (mut here, mut elsewhere) = (BTreeSet::new(), BTreeSet::new());
     for node in view.nodes()? {
         for (address, report) in Host::read(view, node.id)?.unwrap_or_default().servers {
@@ -185,7 +184,7 @@ pub struct Abandoned {
 }
 
 /// Returns one of the abandoned servers, given all `shares`.
-pub fn abandoned(view: &View, states: &NodeStates, shares: &[Export]) -> Result<Option<Abandoned>, ClusterError> {
+pub fn abandoned(view: &View, states: &NodeStates, shares: &[Export]) -> Result<Option<Abandoned>> {
     let has_moved = |ip: IpAddr, report: &Report| {
         shares.iter().any(|share| report.shares.contains(&share.id) && share.smb_address != Some(ip))
     };
@@ -201,7 +200,7 @@ pub fn abandoned(view: &View, states: &NodeStates, shares: &[Export]) -> Result<
 }
 
 /// Returns the running node that has an address, and its report on that server.
-pub fn server(view: &View, ip: IpAddr) -> Result<Option<(Node, Option<Report>)>, ClusterError> {
+pub fn server(view: &View, ip: IpAddr) -> Result<Option<(Node, Option<Report>)>> {
     let node = if ip == Export::OWN_ADDRESS {
         let states = NodeStates::read(view)?;
         OwnServer::read(view)?.filter(|node| states.of(node.id).health == Health::Up)
@@ -216,7 +215,7 @@ pub fn server(view: &View, ip: IpAddr) -> Result<Option<(Node, Option<Report>)>,
 }
 
 /// Returns for each node whether it can run a server, if it has reported that.
-pub fn obstacles(view: &View) -> Result<Vec<Option<Result<(), Problem>>>, ClusterError> {
+pub fn obstacles(view: &View) -> Result<Vec<Option<Result<(), Problem>>>> {
     let of_node = |node: &Node| {
         let describe =
             |host: Host| host.obstacle.map_or(Ok(()), |obstacle| Err(format!("on node {}, {obstacle}", node.name)));
@@ -226,7 +225,7 @@ pub fn obstacles(view: &View) -> Result<Vec<Option<Result<(), Problem>>>, Cluste
 }
 
 /// Says why an address has no [`server`], unless a node is about to claim the shares on its own addresses.
-fn absence(view: &View, ip: IpAddr, share: &str) -> Result<Option<Problem>, ClusterError> {
+fn absence(view: &View, ip: IpAddr, share: &str) -> Result<Option<Problem>> {
     if ip != Export::OWN_ADDRESS {
         return Ok(Some(format!(
             "no node has the address {ip}: see `holdfast address list`, or move the share to a node's own addresses with \
@@ -256,7 +255,7 @@ pub enum Progress {
 }
 
 impl Progress {
-    pub fn read(view: &View) -> Result<Self, ClusterError> {
+    pub fn read(view: &View) -> Result<Self> {
         let mut progress = Self::Settled;
         let floating = view.records::<FloatingAddress>()?.into_iter().map(|address| address.value.ip);
         let shares = shares(view)?;
@@ -291,7 +290,7 @@ pub struct ShareStatus {
 
 impl ShareStatus {
     /// Reads the status of an export.
-    pub fn read(view: &View, export: &Export) -> Result<Self, ClusterError> {
+    pub fn read(view: &View, export: &Export) -> Result<Self> {
         let Some(ip) = export.smb_address else { return Ok(Self::default()) };
         let reported = Self::reported(view, export)?;
         let report = server(view, ip)?.and_then(|(_, report)| report).unwrap_or_default();
@@ -307,7 +306,7 @@ impl ShareStatus {
     }
 
     /// Like [`Self::read`], but the server may still follow earlier records. This does not read the users.
-    fn reported(view: &View, export: &Export) -> Result<Self, ClusterError> {
+    fn reported(view: &View, export: &Export) -> Result<Self> {
         let Some(ip) = export.smb_address else { return Ok(Self::default()) };
         if control::optional(view.attributes(export.root))?.is_none_or(|root| root.nlink == 0) {
             let problem = "its directory has been removed: restore it, or delete the export".to_owned();
@@ -337,7 +336,7 @@ fn warning(node: &str, version: &str) -> Option<String> {
 }
 
 /// Returns an alert for each share that has a problem.
-pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
+pub fn alerts(view: &View) -> Result<Vec<v1::Alert>> {
     let mut alerts = Vec::new();
     for share in shares(view)? {
         if let Some(problem) = ShareStatus::reported(view, &share)?.problem {

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::ClusterError;
 use cluster::membership::{Health, Mode, NodeStates};
-use cluster::{ClusterError, ReplicatedState};
-use control::secrets::{SharedSecret, SiteSecrets};
+use control::secrets::SharedSecret;
 use control::{Supervisor, Task, TaskRunner};
 use gateway::{AddressLease, Gateway};
 use namespace::View;
@@ -27,7 +27,7 @@ use crate::open_files::Request;
 use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites, samba_version};
 use crate::settings::Settings;
 use crate::status::{self, Abandoned, DOMAIN, Host, OwnServer, Plan, Report};
-use crate::{NO_COMPUTER_ACCOUNT, POLL_INTERVAL, PORT, Problem, RunningServers, Smb, cannot, features};
+use crate::{NO_COMPUTER_ACCOUNT, POLL_INTERVAL, PORT, Problem, Result, Smb, cannot, features};
 
 const RESTART_PAUSE: Duration = Duration::from_secs(3);
 /// For a server's start, and for each update.
@@ -47,12 +47,10 @@ pub struct Servers {
 
 #[derive(Clone)]
 struct Context {
-    state: ReplicatedState,
+    smb: Smb,
     gateway: Arc<Gateway>,
-    secrets: Arc<dyn SiteSecrets>,
     auditor: Arc<dyn Auditor>,
     file_auditor: Arc<dyn FileAuditor>,
-    running: RunningServers,
     machine: address::Machine,
     is_serving: watch::Receiver<bool>,
     socket: PathBuf,
@@ -90,7 +88,7 @@ enum OwnShares {
 }
 
 impl OwnShares {
-    fn read(view: &View, node: NodeId, states: &NodeStates) -> Result<Self, ClusterError> {
+    fn read(view: &View, node: NodeId, states: &NodeStates) -> Result<Self> {
         if let Some(server) = OwnServer::read(view)? {
             return Ok(if server.id == node { Self::Here } else { Self::NotHere });
         }
@@ -111,7 +109,7 @@ fn is_available(states: &NodeStates, node: NodeId) -> bool {
 
 impl Situation {
     /// Returns `None` if the cluster has neither addresses nor shares, and this node reports no server.
-    fn read(view: &View, node: NodeId) -> Result<Option<Self>, ClusterError> {
+    fn read(view: &View, node: NodeId) -> Result<Option<Self>> {
         let published = Host::read(view, node)?;
         let floating: Vec<FloatingAddress> = view.records()?.into_iter().map(|stored| stored.value).collect();
         let shares = status::shares(view)?;
@@ -156,21 +154,8 @@ impl Servers {
         socket: PathBuf,
     ) -> Self {
         let clock = runner.clock.clone();
-        let Smb { state, secrets, running, .. } = smb;
         let reports = watch::Sender::default();
-        let context = Context {
-            state,
-            gateway,
-            secrets,
-            auditor,
-            file_auditor,
-            running,
-            machine,
-            is_serving,
-            socket,
-            clock,
-            reports,
-        };
+        let context = Context { smb, gateway, auditor, file_auditor, machine, is_serving, socket, clock, reports };
         Self { context, children: runner.supervisor(RESTART_PAUSE) }
     }
 }
@@ -178,8 +163,8 @@ impl Servers {
 impl Task for Servers {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
-        let Context { state, gateway, reports, .. } = &self.context;
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
+        let Context { smb: Smb { state, .. }, gateway, machine, reports, .. } = &self.context;
         let node = state.node;
         let Some(situation) = state.read_local(move |view| Situation::read(&view, node)).await? else {
             gateway.end_lease(Export::OWN_ADDRESS);
@@ -189,9 +174,7 @@ impl Task for Servers {
         let Situation { addresses, own_shares, abandoned, is_member, with_substitute, published } = situation;
         let obstacle = blocking(move || check_prerequisites(is_member)).await.err();
         // Without a substitute the address stays, for its NFS clients.
-        self.context
-            .machine
-            .decline(with_substitute.into_iter().filter_map(|ip| Some((ip, obstacle.clone()?))).collect());
+        machine.decline(with_substitute.into_iter().filter_map(|ip| Some((ip, obstacle.clone()?))).collect());
 
         Box::pin(self.context.lease_own_addresses(own_shares, obstacle.is_none())).await?;
 
@@ -221,7 +204,7 @@ impl Task for Servers {
 impl Context {
     /// Claims the shares on the node's own addresses if it may and `is_able`. While it serves them, it holds a lease on the wildcard
     /// address. No other node waits for that to expire, since the claim ends only with the node's membership.
-    async fn lease_own_addresses(&self, shares: OwnShares, is_able: bool) -> Result<(), ClusterError> {
+    async fn lease_own_addresses(&self, shares: OwnShares, is_able: bool) -> Result<()> {
         let is_serving = *self.is_serving.borrow();
         match shares {
             OwnShares::Here if is_serving => {
@@ -230,8 +213,8 @@ impl Context {
             // At a shutdown the server first commits what its clients have written, and then ends the lease itself.
             OwnShares::Here => {}
             OwnShares::Claimable(condition) if is_serving && is_able => {
-                let claim = OwnServer { node: self.state.node };
-                self.state.propose(RecordUpdate::default().put(OwnServer::NAME, &claim, condition)).await?;
+                let claim = OwnServer { node: self.smb.state.node };
+                self.smb.state.propose(RecordUpdate::default().put(OwnServer::NAME, &claim, condition)).await?;
             }
             OwnShares::Claimable(_) | OwnShares::NotHere => self.gateway.end_lease(Export::OWN_ADDRESS),
         }
@@ -274,14 +257,11 @@ impl Context {
             let nodes: Vec<_> = view.nodes()?.iter().map(|node| node.id).collect();
             sessions_at(&view, ip, &nodes)
         };
-        let former = self.state.read(former).await.map_err(cannot("find the former server's session"))?;
+        let former = self.smb.state.read(former).await.map_err(cannot("find the former server's session"))?;
         let mut process = Process::spawn()?;
-        let label = gateway::address_session_label(self.state.node, ip);
-        let Reply::Opened(session) =
-            self.call(&mut process, Order::Open { socket: self.socket.clone(), label }).await?
-        else {
-            return Err(UNEXPECTED.to_owned());
-        };
+        let label = gateway::address_session_label(self.smb.state.node, ip);
+        let reply = self.call(&mut process, Order::Open { socket: self.socket.clone(), label }).await?;
+        let Reply::Opened(session) = reply else { return Err(UNEXPECTED.to_owned()) };
         // In this order: the address's move then fences the session, and no successor's session is among the former ones.
         while lease.remaining().is_zero() {
             self.clock.sleep(POLL_INTERVAL).await;
@@ -291,12 +271,13 @@ impl Context {
         let mut applied: Option<Settings> = None;
         let mut report = Report { samba: samba_version().await, ..Report::default() };
         let mut limits = Limits::default();
-        let mut requests = self.running.register(ip);
+        let mut requests = self.smb.running.register(ip);
         let mut feed = Feed::default();
         let mut _connections = Vec::new();
         let mut wsdd = None;
         let is_foreign = |client: &Connection| client.server != ip && self.gateway.lease(client.server).is_some();
-        while plan.domain == domain && !self.state.peek(|view| gateway::is_unusable(&view, session)).unwrap_or(false) {
+        let is_unusable = || self.smb.state.peek(|view| gateway::is_unusable(&view, session)).unwrap_or(false);
+        while plan.domain == domain && !is_unusable() {
             // The wildcard also gets the clients of a floating address whose server is not listening yet. They must connect again.
             let all = blocking(move || connections::list(ip)).await.into_iter();
             let (foreign, clients): (Vec<_>, Vec<_>) = all.partition(is_foreign);
@@ -363,7 +344,8 @@ impl Context {
     /// Ends caching if the address has been recalled, or the node stops. A client with a lease may not have sent or closed a file that its program has closed.
     async fn prepare_move(&self, process: &mut Process, applied: &mut Settings) -> Result<(), Problem> {
         let ip = applied.address;
-        let is_recalled = self.state.peek(|view| address::is_recalled(&view, self.state.node, ip)).unwrap_or(false);
+        let state = &self.smb.state;
+        let is_recalled = state.peek(|view| address::is_recalled(&view, state.node, ip)).unwrap_or(false);
         if (is_recalled || self.is_stopping(ip)) && !applied.caching.is_empty() {
             applied.caching.clear();
             self.call(process, Order::Apply(Box::new(applied.clone()))).await?;
@@ -377,7 +359,7 @@ impl Context {
     async fn announce_changes(&self, process: &mut Process, mut feed: Feed, plan: &Plan) -> Result<Feed, Problem> {
         let shares = plan.shares.clone();
         let read = move |view: View| feed.read(&view, &shares).map(|changes| (feed, changes));
-        let (feed, changes) = self.state.read_local(read).await.map_err(cannot("read the file audit"))?;
+        let (feed, changes) = self.smb.state.read_local(read).await.map_err(cannot("read the file audit"))?;
         if !changes.is_empty() {
             self.call(process, Order::Announce(changes)).await?;
         }
@@ -386,14 +368,13 @@ impl Context {
 
     /// Takes the server's reads and denials to the file audit.
     async fn audit_files(&self, process: &mut Process) -> Result<(), Problem> {
-        let Reply::Accesses(accesses) = self.call(process, Order::TakeAccesses).await? else {
-            return Err(UNEXPECTED.to_owned());
-        };
+        let reply = self.call(process, Order::TakeAccesses).await?;
+        let Reply::Accesses(accesses) = reply else { return Err(UNEXPECTED.to_owned()) };
         if accesses.is_empty() {
             return Ok(());
         }
-        let state = self.state.clone();
-        let directory = self.state.read_local(move |view| state.directory(&view)).await;
+        let state = self.smb.state.clone();
+        let directory = self.smb.state.read_local(move |view| state.directory(&view)).await;
         let directory = directory.map_err(cannot("read the accounts"))?;
         for access in accesses.into_file_accesses(&directory) {
             self.file_auditor.observe(access);
@@ -424,12 +405,8 @@ impl Context {
         let mut unwanted = limits.admitted.excess(clients);
         for connection in &unwanted {
             let reason = "the host has too many connections";
-            self.auditor.observe(Observation::denial(
-                Principal::Anonymous,
-                Some(connection.client.ip()),
-                "SMB",
-                reason,
-            ));
+            let host = Some(connection.client.ip());
+            self.auditor.observe(Observation::denial(Principal::Anonymous, host, "SMB", reason));
         }
         let failing: BTreeSet<_> = failures.iter().map(|failure| failure.client).collect();
         let blocked = clients.iter().filter(|connection| lockouts.hosts.contains(&connection.client.ip()));
@@ -448,7 +425,7 @@ impl Context {
     }
 
     async fn plan(&self, ip: IpAddr) -> Result<Plan, Problem> {
-        self.state.read_local(move |view| Plan::read(&view, ip)).await.map_err(cannot("read the shares"))
+        self.smb.state.read_local(move |view| Plan::read(&view, ip)).await.map_err(cannot("read the shares"))
     }
 
     async fn call(&self, process: &mut Process, order: Order) -> Result<Reply, Problem> {
@@ -463,45 +440,40 @@ impl Context {
         plan: Plan,
         lockouts: Lockouts,
     ) -> Result<(Settings, Option<Problem>), Problem> {
-        let domain_users = self.state.read_local(|view| crate::domain::enabled_users(&view)).await;
+        let domain_users = self.smb.state.read_local(|view| crate::domain::enabled_users(&view)).await;
         let domain_users = domain_users.map_err(cannot("read the domain's users"))?;
-        let own_server = self.state.read_local(|view| OwnServer::read(&view)).await;
+        let own_server = self.smb.state.read_local(|view| OwnServer::read(&view)).await;
         let has_own_server =
-            own_server.map_err(cannot("read the shares"))?.is_some_and(|node| node.id == self.state.node);
-        let secrets = Arc::clone(&self.secrets);
+            own_server.map_err(cannot("read the shares"))?.is_some_and(|node| node.id == self.smb.state.node);
+        let secrets = Arc::clone(&self.smb.secrets);
         blocking(move || {
             let secret = |id| String::from_utf8(secrets.export(SharedSecret::Smb(id)).ok()??).ok();
-            let Plan {
-                shares, users, groups, domain, audiences, domain_members, blocked, caching, access_version, ..
-            } = plan;
             let mut settings = Settings {
                 address,
                 has_own_server,
-                shares,
+                shares: plan.shares,
                 users: BTreeMap::new(),
-                groups,
+                groups: plan.groups,
                 domain: None,
-                domain_members,
+                domain_members: plan.domain_members,
                 domain_users,
-                audiences,
+                audiences: plan.audiences,
                 lockouts,
-                blocked,
-                caching,
-                access_version,
+                blocked: plan.blocked,
+                caching: plan.caching,
+                access_version: plan.access_version,
             };
-            if let Some(domain) = domain {
+            if let Some(domain) = plan.domain {
                 let dump = secret(domain.secret).ok_or(NO_COMPUTER_ACCOUNT)?;
                 settings.domain = Some((domain, dump));
             }
             let mut problem = None;
-            for (name, user) in users {
+            for (name, user) in plan.users {
                 let Some(id) = user.secret else { continue };
-                match secret(id) {
-                    Some(hash) => drop(settings.users.insert(name, (user, hash))),
-                    None => {
-                        problem =
-                            Some(format!("the password of {name} has not arrived: if that persists, set it again"))
-                    }
+                if let Some(hash) = secret(id) {
+                    settings.users.insert(name, (user, hash));
+                } else {
+                    problem = Some(format!("the password of {name} has not arrived: if that persists, set it again"));
                 }
             }
             Ok((settings, problem))
@@ -509,9 +481,9 @@ impl Context {
         .await
     }
 
-    async fn close(&self, sessions: Vec<SessionId>) -> Result<(), ClusterError> {
+    async fn close(&self, sessions: Vec<SessionId>) -> Result<()> {
         let closings = sessions.into_iter().map(|session| Operation::CloseSession { session }).collect();
-        <dyn control::State>::submit_all(&self.state, closings).await?;
+        <dyn control::State>::submit_all(&self.smb.state, closings).await?;
         Ok(())
     }
 }
@@ -524,7 +496,7 @@ pub async fn stopped(gateway: &Gateway, clock: &Clock) {
 }
 
 /// Returns the sessions that servers on some nodes have opened for an address, including fenced ones.
-fn sessions_at(view: &View, ip: IpAddr, nodes: &[NodeId]) -> Result<Vec<SessionId>, ClusterError> {
+fn sessions_at(view: &View, ip: IpAddr, nodes: &[NodeId]) -> Result<Vec<SessionId>> {
     let labels: BTreeSet<_> = nodes.iter().map(|node| gateway::address_session_label(*node, ip)).collect();
     let found = view.find_sessions(|session| labels.contains(&session.label))?;
     Ok(found.iter().map(|session| session.id).collect())

@@ -145,10 +145,8 @@ impl WindowsAcls for ServerAcls {
             }
             // Without a controller, every SID would be unknown.
             let mut command = Command::new("wbinfo");
-            command
-                .args(["--ping-dc", "--lookup-sids", &sids.join(","), "--ping-dc"])
-                .stdin(Stdio::null())
-                .kill_on_drop(true);
+            command.args(["--ping-dc", "--lookup-sids", &sids.join(","), "--ping-dc"]);
+            command.stdin(Stdio::null()).kill_on_drop(true);
             self.parse_users(&in_time(run("look up SIDs", &mut command)).await.unwrap_or_default())
         })
     }

@@ -124,10 +124,7 @@ impl Descriptor {
 
     /// Returns a value of version 1, or `None` if there are too many entries.
     pub fn encode(&self, owner: &Sid, group: &Sid) -> Option<Vec<u8>> {
-        let dacl = match &self.dacl {
-            Some(dacl) => Some(encode_dacl(dacl)?),
-            None => None,
-        };
+        let dacl = if let Some(dacl) = &self.dacl { Some(encode_dacl(dacl)?) } else { None };
         let mut header = [&VERSION_1_HEADER[..], &[1, 0], &self.control.to_le_bytes()].concat();
         let mut body: Vec<u8> = Vec::new();
         for part in [Some(encode_sid(owner)), Some(encode_sid(group)), self.sacl.clone(), dacl] {

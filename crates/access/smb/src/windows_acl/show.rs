@@ -148,12 +148,8 @@ impl View<'_> {
                 }
             }
         }
-        let ace = |(Entry { position, sid, mask }, flags): (Entry, u8)| Ace {
-            is_deny: matches!(position, Position::DenyUser | Position::DenyGroup),
-            flags,
-            mask,
-            sid,
-        };
+        let denies = |position| matches!(position, Position::DenyUser | Position::DenyGroup);
+        let ace = |(Entry { position, sid, mask }, flags)| Ace { is_deny: denies(position), flags, mask, sid };
         flags.into_iter().map(ace).collect()
     }
 
