@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use types::{Credentials, ErrorKind};
 use wire::v1;
 
-use crate::error::CliError;
+use crate::{CliError, Result};
 
 const CACHED_MAX: usize = 65_536;
 /// The most IDs of each kind in one request.
@@ -70,26 +70,26 @@ pub async fn prefetch(client: &Client, uids: &[u32], gids: &[u32]) {
 }
 
 /// Returns the UID for a number, or for the name of a user of the cluster or else of this host.
-pub async fn resolve_user(client: &Client, text: &str) -> Result<u32, CliError> {
+pub async fn resolve_user(client: &Client, text: &str) -> Result<u32> {
     cluster_uid(client, text).await?.map_or_else(|| parse_user(text).map_err(|reason| unknown("user", &reason)), Ok)
 }
 
 /// Like [`resolve_user`], for a group.
-pub async fn resolve_group(client: &Client, text: &str) -> Result<u32, CliError> {
+pub async fn resolve_group(client: &Client, text: &str) -> Result<u32> {
     cluster_gid(client, text).await?.map_or_else(|| parse_group(text).map_err(|reason| unknown("group", &reason)), Ok)
 }
 
 /// Like [`resolve_user`], without this host's names.
-pub async fn require_user(client: &Client, text: &str) -> Result<u32, CliError> {
+pub async fn require_user(client: &Client, text: &str) -> Result<u32> {
     cluster_uid(client, text).await?.ok_or_else(|| not_in_cluster("user", text, parse_user(text).ok()))
 }
 
 /// Like [`resolve_group`], without this host's names.
-pub async fn require_group(client: &Client, text: &str) -> Result<u32, CliError> {
+pub async fn require_group(client: &Client, text: &str) -> Result<u32> {
     cluster_gid(client, text).await?.ok_or_else(|| not_in_cluster("group", text, parse_group(text).ok()))
 }
 
-async fn cluster_uid(client: &Client, text: &str) -> Result<Option<u32>, CliError> {
+async fn cluster_uid(client: &Client, text: &str) -> Result<Option<u32>> {
     if let Ok(uid) = text.parse() {
         return Ok(Some(uid));
     }
@@ -97,7 +97,7 @@ async fn cluster_uid(client: &Client, text: &str) -> Result<Option<u32>, CliErro
     Ok(or_unknown(Box::pin(client.resolve_accounts(request)).await)?.users.first().map(|user| user.id))
 }
 
-async fn cluster_gid(client: &Client, text: &str) -> Result<Option<u32>, CliError> {
+async fn cluster_gid(client: &Client, text: &str) -> Result<Option<u32>> {
     if let Ok(gid) = text.parse() {
         return Ok(Some(gid));
     }
@@ -115,7 +115,7 @@ fn not_in_cluster(kind: &str, name: &str, host_id: Option<u32>) -> CliError {
 
 /// Like [`parse_credentials`], with the cluster's names first. An account of the cluster alone gets only its primary group,
 /// because the nodes add its current memberships to each request.
-pub async fn resolve_credentials(client: &Client, text: &str) -> Result<Credentials, CliError> {
+pub async fn resolve_credentials(client: &Client, text: &str) -> Result<Credentials> {
     let Some((user, rest)) = text.split_once(':') else {
         let request = v1::AccountName { name: text.to_owned() };
         let account = or_unknown(Box::pin(client.get_account(request)).await)?;
@@ -184,17 +184,10 @@ pub fn parse_group(text: &str) -> Result<u32, String> {
 
 /// Parses `USER`, `USER:GROUP` or `USER:GROUP:GROUP,…`. A user alone gets the groups of a login on this host.
 pub fn parse_credentials(text: &str) -> Result<Credentials, String> {
-    let credentials = match text.split_once(':') {
-        None => login_credentials(text)?,
-        Some((user, rest)) => {
-            let (group, groups) = rest.split_once(':').unwrap_or((rest, ""));
-            Credentials {
-                uid: parse_user(user)?,
-                gid: parse_group(group)?,
-                groups: groups.split_terminator(',').map(parse_group).collect::<Result<_, _>>()?,
-            }
-        }
-    };
+    let Some((user, rest)) = text.split_once(':') else { return within_limit(login_credentials(text)?) };
+    let (group, others) = rest.split_once(':').unwrap_or((rest, ""));
+    let mut credentials = Credentials::new(parse_user(user)?, parse_group(group)?);
+    credentials.groups = others.split_terminator(',').map(parse_group).collect::<Result<_, _>>()?;
     within_limit(credentials)
 }
 

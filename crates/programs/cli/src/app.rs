@@ -11,12 +11,10 @@ use serde_json::json;
 use wire::ErrorCode;
 
 use crate::commands::{self, Arguments, Command};
-use crate::error::CliError;
 use crate::exit::{Exit, Signal};
-use crate::invocation::Invocation;
 use crate::signals::Signals;
-use crate::ui::output::{Format, Output, print_stderr};
-use crate::ui::streams;
+use crate::ui::{Format, Output, print_stderr, streams};
+use crate::{CliError, Invocation, Result};
 
 /// Includes warnings from `site`, so that a waiting user sees that requests are being retried.
 const DEFAULT_LOG: &str = "error,site=warn";
@@ -26,13 +24,10 @@ pub fn main() -> ExitCode {
     wire::install_crypto_provider();
     let parsed = parse(&mut commands::command(), &std::env::args_os().collect::<Vec<_>>());
     let exit = match parsed {
-        Ok(arguments) => {
-            let format = format_of(&arguments);
-            report(format, run_process(arguments, format))
-        }
+        Ok(arguments) => report(format_of(&arguments), run_process(arguments)),
         Err(exit) => exit,
     };
-    exit.into()
+    exit.code().into()
 }
 
 /// Runs `holdfast` on the caller's runtime, as a simulated process, and returns its exit code.
@@ -68,7 +63,7 @@ fn prepare(arguments: Arguments) -> (Command, Invocation) {
 }
 
 /// Prints the error of a command, if any, and returns how to exit.
-fn report(format: Format, result: Result<(), CliError>) -> Exit {
+fn report(format: Format, result: Result<()>) -> Exit {
     match result {
         Ok(()) | Err(CliError::OutputClosed) => Exit::Success,
         Err(error) => {
@@ -78,7 +73,7 @@ fn report(format: Format, result: Result<(), CliError>) -> Exit {
     }
 }
 
-async fn run_embedded(arguments: Arguments) -> Result<(), CliError> {
+async fn run_embedded(arguments: Arguments) -> Result<()> {
     let (command, mut invocation) = prepare(arguments);
     if command.is_mount() {
         return Err(CliError::usage("a mount needs a process of its own: run the holdfast program".to_owned()));
@@ -87,9 +82,9 @@ async fn run_embedded(arguments: Arguments) -> Result<(), CliError> {
     result.and(invocation.output.flush())
 }
 
-fn run_process(arguments: Arguments, format: Format) -> Result<(), CliError> {
+fn run_process(arguments: Arguments) -> Result<()> {
     let filter = std::env::var("HOLDFAST_LOG").unwrap_or_else(|_| DEFAULT_LOG.to_owned());
-    let log_format = if format == Format::Json { LogFormat::Json } else { LogFormat::Text };
+    let log_format = if arguments.json { LogFormat::Json } else { LogFormat::Text };
     telemetry::init(&TelemetryOptions { filter, format: log_format })
         .map_err(|error| CliError::usage(format!("$HOLDFAST_LOG: {error}")))?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
@@ -105,11 +100,7 @@ fn run_process(arguments: Arguments, format: Format) -> Result<(), CliError> {
 }
 
 /// Runs a command. If it fails or is interrupted, stops its tasks and closes its session.
-async fn execute(
-    command: Command,
-    invocation: &mut Invocation,
-    watch: fn() -> Result<Signals, CliError>,
-) -> Result<(), CliError> {
+async fn execute(command: Command, invocation: &mut Invocation, watch: fn() -> Result<Signals>) -> Result<()> {
     if command.is_mount() {
         // A mount stops cleanly on a signal, and must not be cut off while it commits buffered writes.
         return command.run(invocation).await;

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use wire::{Authority, ClientTls, Endpoint, Identity, v1};
 use zeroize::Zeroizing;
 
-use crate::error::CliError;
 use crate::ui::text;
+use crate::{CliError, Result};
 
 const AUTHORITY_FILE: &str = "authority.pem";
 const CERTIFICATE_FILE: &str = "admin.pem";
@@ -96,7 +96,7 @@ pub struct AdminIdentity {
 
 impl ClusterOptions {
     /// Returns the endpoints to connect to: `--socket`, else the selected context, else a node on this machine.
-    pub fn endpoints(&self) -> Result<Vec<Endpoint>, CliError> {
+    pub fn endpoints(&self) -> Result<Vec<Endpoint>> {
         if let Some(socket) = &self.socket {
             return Ok(vec![Endpoint::Unix(socket.clone())]);
         }
@@ -105,19 +105,17 @@ impl ClusterOptions {
         if self.context.is_none() {
             configuration.check_current_is_unambiguous()?;
         }
-        match self.context.as_ref().or(configuration.current.as_ref()) {
-            Some(name) => configuration.endpoints(&file, name),
-            None => {
-                let is_same_cluster =
-                    |one: &LocalNode, other: &LocalNode| other.cluster.is_none() || one.cluster == other.cluster;
-                let socket = local_socket(is_same_cluster)?.ok_or(CliError::NoCluster { file })?;
-                Ok(vec![Endpoint::Unix(socket)])
-            }
+        if let Some(name) = self.context.as_ref().or(configuration.current.as_ref()) {
+            return configuration.endpoints(&file, name);
         }
+        let is_same_cluster =
+            |one: &LocalNode, other: &LocalNode| other.cluster.is_none() || one.cluster == other.cluster;
+        let socket = local_socket(is_same_cluster)?.ok_or(CliError::NoCluster { file })?;
+        Ok(vec![Endpoint::Unix(socket)])
     }
 
     /// Selects the node on this machine instead of the current context: `--socket`, else the only one.
-    pub fn select_local_node(&mut self) -> Result<(), CliError> {
+    pub fn select_local_node(&mut self) -> Result<()> {
         if self.socket.is_none() {
             let found = if self.context.is_some() { None } else { local_socket(|_, _| false)? };
             let message = "this command runs on a node, without --context: start holdfastd, or pass its --socket";
@@ -128,7 +126,7 @@ impl ClusterOptions {
 
     /// Checks that a new context can be saved: the name is unused, and its directories are writable and have free
     /// space.
-    pub fn prepare(&self, name: &str) -> Result<(), CliError> {
+    pub fn prepare(&self, name: &str) -> Result<()> {
         self.check_new(name)?;
         let file = self.file()?;
         let dir = dir(&file, name);
@@ -140,7 +138,7 @@ impl ClusterOptions {
         probed
     }
 
-    fn check_new(&self, name: &str) -> Result<(), CliError> {
+    fn check_new(&self, name: &str) -> Result<()> {
         let is_dir_name = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
         if !is_dir_name {
             return Err(CliError::usage(format!("invalid context name {name:?}")));
@@ -154,7 +152,7 @@ impl ClusterOptions {
 
     /// Saves credentials as a new context and makes it current. The credential files are written first, so that the
     /// configuration never refers to missing files.
-    pub fn add(&self, name: &str, identity: AdminIdentity) -> Result<PathBuf, CliError> {
+    pub fn add(&self, name: &str, identity: AdminIdentity) -> Result<PathBuf> {
         let file = self.file()?;
         let mut configuration = Configuration::read(&file)?;
         let files = Files::real();
@@ -174,7 +172,7 @@ impl ClusterOptions {
     }
 
     /// Returns the selected context with its name, or `None` if commands use an admin socket.
-    pub fn selected(&self) -> Result<Option<(String, Context)>, CliError> {
+    pub fn selected(&self) -> Result<Option<(String, Context)>> {
         if self.socket.is_some() {
             return Ok(None);
         }
@@ -184,12 +182,12 @@ impl ClusterOptions {
     }
 
     /// Returns the cluster ID in the selected context. A recovered cluster reports another, but answers to this one.
-    pub fn selected_cluster(&self) -> Result<String, CliError> {
+    pub fn selected_cluster(&self) -> Result<String> {
         Ok(self.selected()?.map(|(_, context)| context.cluster).unwrap_or_default())
     }
 
     /// Returns the private key of a context, if the context exists.
-    pub fn private_key(&self, name: &str) -> Result<Option<Zeroizing<String>>, CliError> {
+    pub fn private_key(&self, name: &str) -> Result<Option<Zeroizing<String>>> {
         let file = self.file()?;
         let Some(context) = Configuration::read(&file)?.contexts.remove(name) else { return Ok(None) };
         let [_, key] = context.credential_files(&dir(&file, name));
@@ -197,19 +195,19 @@ impl ClusterOptions {
     }
 
     /// Returns the certificate chain and the private key of a context.
-    pub fn credentials(&self, name: &str) -> Result<(String, Zeroizing<String>), CliError> {
+    pub fn credentials(&self, name: &str) -> Result<(String, Zeroizing<String>)> {
         let [certificate, key] = self.credential_files(name)?;
         Ok((read_text(&certificate)?.to_string(), read_text(&key)?))
     }
 
     /// Replaces the certificate chain of a context with another for the same key.
-    pub fn save_certificate(&self, name: &str, pem: &str) -> Result<(), CliError> {
+    pub fn save_certificate(&self, name: &str, pem: &str) -> Result<()> {
         let [certificate, _] = self.credential_files(name)?;
         Ok(Files::real().write_atomic(&certificate, pem.as_bytes(), PUBLIC_MODE)?)
     }
 
     /// Replaces the roots that a context trusts, if they differ.
-    pub fn save_authority(&self, name: &str, pem: &str) -> Result<(), CliError> {
+    pub fn save_authority(&self, name: &str, pem: &str) -> Result<()> {
         let path = dir(&self.file()?, name).join(AUTHORITY_FILE);
         if *read_text(&path)? != pem {
             Files::real().write_atomic(&path, pem.as_bytes(), PUBLIC_MODE)?;
@@ -223,7 +221,7 @@ impl ClusterOptions {
     }
 
     /// Like [`Self::prepare`], but an earlier context of the same user may be replaced.
-    pub fn prepare_for_user(&self, user: &str) -> Result<(), CliError> {
+    pub fn prepare_for_user(&self, user: &str) -> Result<()> {
         match Configuration::read(&self.file()?)?.contexts.get(user) {
             None => self.prepare(user),
             Some(context) if context.user.as_deref() == Some(user) => Ok(()),
@@ -239,7 +237,7 @@ impl ClusterOptions {
         key_pem: &str,
         export: Option<String>,
         make_current: bool,
-    ) -> Result<PathBuf, CliError> {
+    ) -> Result<PathBuf> {
         let file = self.file()?;
         let mut configuration = Configuration::read(&file)?;
         let user = issued.user.clone().unwrap_or_default();
@@ -270,14 +268,14 @@ impl ClusterOptions {
     }
 
     /// Returns all contexts, sorted by name, each with whether it is current.
-    pub fn contexts(&self) -> Result<Vec<(String, Context, bool)>, CliError> {
+    pub fn contexts(&self) -> Result<Vec<(String, Context, bool)>> {
         let Configuration { current, contexts } = Configuration::read(&self.file()?)?;
         let is_current = |name: &String| current.as_ref() == Some(name);
         Ok(contexts.into_iter().map(|(name, context)| (name.clone(), context, is_current(&name))).collect())
     }
 
     /// Sets the current context.
-    pub fn set_current(&self, name: &str) -> Result<(), CliError> {
+    pub fn set_current(&self, name: &str) -> Result<()> {
         let file = self.file()?;
         let mut configuration = Configuration::read(&file)?;
         configuration.get(name)?;
@@ -287,7 +285,7 @@ impl ClusterOptions {
 
     /// Removes a context and its credentials. The configuration is updated first, so that it never refers to missing
     /// files.
-    pub fn remove(&self, name: &str) -> Result<(), CliError> {
+    pub fn remove(&self, name: &str) -> Result<()> {
         let file = self.file()?;
         let mut configuration = Configuration::read(&file)?;
         configuration.get(name)?;
@@ -305,7 +303,7 @@ impl ClusterOptions {
     }
 
     /// Stores the cluster's current node addresses in the context, so that it keeps working if the first node is lost.
-    pub fn update_endpoints(&self, cluster: &str, addresses: &[String]) -> Result<(), CliError> {
+    pub fn update_endpoints(&self, cluster: &str, addresses: &[String]) -> Result<()> {
         if self.socket.is_some() || addresses.is_empty() {
             return Ok(());
         }
@@ -320,7 +318,7 @@ impl ClusterOptions {
 
     /// Adds new nodes to the context and drops former ones, keeping its order. A context that lists none of the nodes'
     /// own addresses, such as one with a tunnel's, stays as it is.
-    pub fn follow_nodes(&self, addresses: &[String]) -> Result<(), CliError> {
+    pub fn follow_nodes(&self, addresses: &[String]) -> Result<()> {
         let Some((_, context)) = self.selected()? else { return Ok(()) };
         let mut endpoints = context.endpoints.clone();
         endpoints.retain(|endpoint| addresses.contains(endpoint));
@@ -331,7 +329,7 @@ impl ClusterOptions {
         self.update_endpoints(&context.cluster, &endpoints)
     }
 
-    fn file(&self) -> Result<PathBuf, CliError> {
+    fn file(&self) -> Result<PathBuf> {
         if let Some(file) = &self.config {
             return Ok(file.clone());
         }
@@ -342,7 +340,7 @@ impl ClusterOptions {
 
 impl Configuration {
     /// Reads the file, treating a missing file as empty.
-    fn read(file: &Path) -> Result<Self, CliError> {
+    fn read(file: &Path) -> Result<Self> {
         match Files::real().read(file) {
             Err(error) if error.is_not_found() => Ok(Self::default()),
             bytes => Self::decode(file, bytes?),
@@ -350,19 +348,19 @@ impl Configuration {
     }
 
     /// Parses the contents of the file.
-    pub fn decode(file: &Path, bytes: Vec<u8>) -> Result<Self, CliError> {
+    pub fn decode(file: &Path, bytes: Vec<u8>) -> Result<Self> {
         let invalid = |reason| CliError::Configuration { file: file.to_owned(), reason };
         let text = String::from_utf8(bytes).map_err(|error| invalid(error.to_string()))?;
         toml::from_str(&text).map_err(|error| invalid(error.to_string()))
     }
 
     /// Serializes the configuration.
-    pub fn encode(&self, file: &Path) -> Result<String, CliError> {
+    pub fn encode(&self, file: &Path) -> Result<String> {
         toml::to_string(self)
             .map_err(|error| CliError::Configuration { file: file.to_owned(), reason: error.to_string() })
     }
 
-    fn write(&self, file: &Path) -> Result<(), CliError> {
+    fn write(&self, file: &Path) -> Result<()> {
         let text = self.encode(file)?;
         if let Some(dir) = file.parent() {
             Files::real().create_dirs(dir)?;
@@ -370,11 +368,11 @@ impl Configuration {
         Ok(Files::real().write_atomic(file, text.as_bytes(), SECRET_MODE)?)
     }
 
-    fn get(&self, name: &str) -> Result<&Context, CliError> {
+    fn get(&self, name: &str) -> Result<&Context> {
         self.contexts.get(name).ok_or_else(|| CliError::NotFound { what: "context", name: name.to_owned() })
     }
 
-    fn endpoints(&self, file: &Path, name: &str) -> Result<Vec<Endpoint>, CliError> {
+    fn endpoints(&self, file: &Path, name: &str) -> Result<Vec<Endpoint>> {
         let context = self.get(name)?;
         let dir = dir(file, name);
         let [certificate, key] = context.credential_files(&dir);
@@ -396,7 +394,7 @@ impl Configuration {
     }
 
     /// Fails if the user has started a node of another cluster than the current context's, since either may be meant.
-    fn check_current_is_unambiguous(&self) -> Result<(), CliError> {
+    fn check_current_is_unambiguous(&self) -> Result<()> {
         let Some((name, context)) = self.current.as_ref().and_then(|name| self.contexts.get_key_value(name)) else {
             return Ok(());
         };
@@ -433,7 +431,7 @@ fn running_nodes() -> Vec<LocalNode> {
 ///
 /// # Errors
 /// There are both, or the user runs several nodes and the first cannot stand for another according to `stands_for`.
-fn local_socket(stands_for: impl Fn(&LocalNode, &LocalNode) -> bool) -> Result<Option<PathBuf>, CliError> {
+fn local_socket(stands_for: impl Fn(&LocalNode, &LocalNode) -> bool) -> Result<Option<PathBuf>> {
     let default = Path::new(DEFAULT_SOCKET);
     let running = running_nodes();
     // A socket that refuses connections explains more than having none.
@@ -444,11 +442,8 @@ fn local_socket(stands_for: impl Fn(&LocalNode, &LocalNode) -> bool) -> Result<O
     } else if others.iter().all(|other| stands_for(first, other)) {
         return Ok(Some(first.socket.clone()));
     }
-    let sockets: Vec<_> = sockets.iter().map(|socket| socket.display().to_string()).collect();
-    Err(CliError::usage(format!(
-        "several nodes run on this machine: select one with --socket {}",
-        sockets.join(" or ")
-    )))
+    let sockets = Vec::from_iter(sockets.iter().map(|socket| socket.display().to_string())).join(" or ");
+    Err(CliError::usage(format!("several nodes run on this machine: select one with --socket {sockets}")))
 }
 
 fn context_in_use(name: &str) -> CliError {
@@ -462,13 +457,13 @@ fn dir(file: &Path, name: &str) -> PathBuf {
 }
 
 /// Writes and removes a file at least as large as the credentials.
-fn probe(files: &Files, dir: &Path) -> Result<(), CliError> {
+fn probe(files: &Files, dir: &Path) -> Result<()> {
     let path = dir.join(PROBE_FILE);
     files.write_atomic(&path, &[0; PROBE_LENGTH], SECRET_MODE)?;
     Ok(files.remove(&path)?)
 }
 
-fn read_text(file: &Path) -> Result<Zeroizing<String>, CliError> {
+fn read_text(file: &Path) -> Result<Zeroizing<String>> {
     let bytes = Files::real().read(file)?;
     let text = String::from_utf8(bytes)
         .map_err(|_| CliError::Configuration { file: file.to_owned(), reason: "not a PEM file".to_owned() })?;

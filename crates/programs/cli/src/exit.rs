@@ -1,7 +1,5 @@
 //! Exit codes. The table also appears in `--help` and in `docs/cli.md`.
 
-use std::process::ExitCode;
-
 use types::ErrorKind;
 
 /// The exit status of the process. [`TABLE`] describes each value.
@@ -74,12 +72,6 @@ impl From<ErrorKind> for Exit {
             ErrorKind::OverQuota => Self::OverQuota,
             ErrorKind::Internal => Self::Failed,
         }
-    }
-}
-
-impl From<Exit> for ExitCode {
-    fn from(exit: Exit) -> Self {
-        Self::from(exit.code())
     }
 }
 

@@ -9,9 +9,8 @@ use types::Credentials;
 use wire::{ConnectError, Endpoint, Requester};
 
 use crate::config::ClusterOptions;
-use crate::error::CliError;
-use crate::rotation;
-use crate::ui::output::{Output, notify, warn};
+use crate::ui::{Output, notify, warn};
+use crate::{CliError, Result, rotation};
 
 /// Time allowed for closing the session of a failed or interrupted command.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,10 +41,9 @@ impl Invocation {
     }
 
     /// Confines later connections to the named export, or else to the default export of the context, if it has one.
-    pub fn select_export(&mut self, name: Option<String>) -> Result<(), CliError> {
-        let Some(export) = name.or(self.cluster.selected()?.and_then(|(_, context)| context.export)) else {
-            return Ok(());
-        };
+    pub fn select_export(&mut self, name: Option<String>) -> Result<()> {
+        let default = self.cluster.selected()?.and_then(|(_, context)| context.export);
+        let Some(export) = name.or(default) else { return Ok(()) };
         let groups = getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw()).collect();
         let credentials = Credentials { uid: geteuid().as_raw(), gid: getegid().as_raw(), groups };
         self.requester = Some(Requester { export, credentials, relay: None, caller: None });
@@ -58,7 +56,7 @@ impl Invocation {
     }
 
     /// Connects to the selected cluster.
-    pub async fn connect(&self) -> Result<Client, CliError> {
+    pub async fn connect(&self) -> Result<Client> {
         let defaults = Options::new(self.cluster.endpoints()?, self.tasks.clone());
         let client = self.connect_with(Options { no_quorum_timeout: Some(NO_QUORUM_TIMEOUT), ..defaults }).await?;
         if let Some(socket) = self.cluster.selected()?.and_then(|(_, context)| context.socket) {
@@ -69,7 +67,7 @@ impl Invocation {
     }
 
     /// Like [`Self::connect`], for a node that may still be starting.
-    pub async fn wait_for_node(&self) -> Result<Client, CliError> {
+    pub async fn wait_for_node(&self) -> Result<Client> {
         let clock = Clock::real();
         let deadline = clock.now() + START_TIMEOUT;
         let mut has_notified = false;
@@ -88,7 +86,7 @@ impl Invocation {
 
     /// Unless a context is selected, waits until the node on this machine accepts connections and its cluster has formed. It
     /// is for the commands that scripts run right after they have started that node.
-    pub async fn wait_for_local_node(&self) -> Result<(), CliError> {
+    pub async fn wait_for_local_node(&self) -> Result<()> {
         if self.cluster.selected()?.is_some() {
             return Ok(());
         }
@@ -110,16 +108,13 @@ impl Invocation {
             && let Ok(Ok(nodes)) = tokio::time::timeout(DISCOVERY_TIMEOUT, client.node_addresses()).await
         {
             let _ = self.cluster.follow_nodes(&nodes.addresses);
-            let _ = tokio::time::timeout(
-                RENEWAL_TIMEOUT,
-                Box::pin(rotation::follow(client, &self.cluster, &context, &nodes)),
-            )
-            .await;
+            let renewal = Box::pin(rotation::follow(client, &self.cluster, &context, &nodes));
+            let _ = tokio::time::timeout(RENEWAL_TIMEOUT, renewal).await;
         }
     }
 
     /// Like [`Self::connect`], with other endpoints or timeouts.
-    pub async fn connect_with(&self, options: Options) -> Result<Client, CliError> {
+    pub async fn connect_with(&self, options: Options) -> Result<Client> {
         let advice = if matches!(options.endpoints.first(), Some(Endpoint::Unix(_))) {
             "check that holdfastd is running, and that you may use its socket"
         } else {
@@ -141,7 +136,7 @@ impl Invocation {
     }
 
     /// Connects and opens a session, which writes require.
-    pub async fn open_session(&mut self) -> Result<Session, CliError> {
+    pub async fn open_session(&mut self) -> Result<Session> {
         let label = format!("holdfast, process {}", std::process::id());
         let session = self.connect().await?.open_session(&label).await?;
         self.session = Some(session.clone());

@@ -19,7 +19,6 @@ mod exit;
 #[path = "../tests/internal/fuzzing.rs"]
 pub mod fuzzing;
 mod invocation;
-mod prices;
 mod rotation;
 mod signals;
 mod transfer;
@@ -27,4 +26,6 @@ mod ui;
 
 pub use app::{main, run};
 pub use commands::command;
+use error::{CliError, Result};
+use invocation::Invocation;
 pub use ui::streams::Io;

@@ -5,8 +5,8 @@ use auth::{NodeKey, SecretText};
 use client::Client;
 use wire::{Authority, v1};
 
+use crate::Result;
 use crate::config::{ClusterOptions, Context};
-use crate::error::CliError;
 
 /// Trusts the roots that a node has announced. If the context can be written, saves them there, and replaces a
 /// certificate of a former root.
@@ -15,7 +15,7 @@ pub async fn follow(
     options: &ClusterOptions,
     (name, context): &(String, Context),
     announced: &v1::ListAddressesResponse,
-) -> Result<(), CliError> {
+) -> Result<()> {
     // A recovered cluster answers to the context's name with the roots of the lost one, until `user renew`.
     let Some(identity) = client.identity().filter(|_| context.cluster == announced.cluster) else { return Ok(()) };
     identity.trust(&Authority(announced.authority_pem.clone()));

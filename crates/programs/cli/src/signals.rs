@@ -10,8 +10,8 @@ use runtime::{Clock, Files, OnError, Tasks};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::mpsc;
 
-use crate::error::CliError;
 use crate::exit::Signal;
+use crate::{CliError, Result};
 
 /// Time allowed for tasks to clean up. A second signal cuts it short.
 const GRACE: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ pub struct Signals {
 impl Signals {
     /// Installs the signal handlers. `force_exit` is called if the command does not receive a signal or does not exit
     /// in time.
-    pub fn watch(force_exit: impl FnOnce(Signal) + Send + 'static) -> Result<Self, CliError> {
+    pub fn watch(force_exit: impl FnOnce(Signal) + Send + 'static) -> Result<Self> {
         let signals = StopSignals::watch()?;
         // Capacity 1: a free slot shows that the previous signal was received.
         let (sender, receiver) = mpsc::channel(1);
@@ -44,10 +44,7 @@ impl Signals {
     }
 
     /// Runs `command`, cancelling it if a signal arrives.
-    pub async fn run_until_signal<T>(
-        &mut self,
-        command: impl Future<Output = Result<T, CliError>>,
-    ) -> Result<T, CliError> {
+    pub async fn run_until_signal<T>(&mut self, command: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             result = command => result,
             Some(signal) = self.receiver.recv() => Err(CliError::Stopped { signal }),
@@ -86,7 +83,7 @@ pub struct StopSignals {
 }
 
 impl StopSignals {
-    pub fn watch() -> Result<Self, CliError> {
+    pub fn watch() -> Result<Self> {
         let watch = |kind| unix::signal(kind).map_err(|source| CliError::Start { source });
         // Read first, because watching a signal replaces its disposition.
         let ignores_hangup = !dies_on_hangup();

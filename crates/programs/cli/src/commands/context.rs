@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use auth::CredentialsFile;
 use clap::Subcommand;
 use runtime::Files;
-use serde_json::{Value, json};
+use serde_json::json;
 use wire::v1;
 
 use super::examples;
 use crate::config::Context;
-use crate::error::CliError;
-use crate::invocation::Invocation;
+use crate::ui::Row;
+use crate::{CliError, Invocation, Result};
 
 /// Context commands.
 #[derive(Debug, Subcommand)]
@@ -49,7 +49,7 @@ pub enum Command {
     },
 }
 
-pub fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let only = match command {
         Command::List => None,
         Command::Show { name } => Some(name),
@@ -64,12 +64,11 @@ pub fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError
             return Err(CliError::NotFound { what: "context", name });
         }
     }
-    let rows: Vec<_> = contexts.iter().map(row).collect();
-    invocation.output.table(&["", "NAME", "CLUSTER", "ENDPOINTS"], &rows)
+    invocation.output.table(&["", "NAME", "CLUSTER", "ENDPOINTS"], contexts.iter().map(row))
 }
 
 /// Returns the name of the context.
-fn import(file: &Path, invocation: &Invocation) -> Result<String, CliError> {
+fn import(file: &Path, invocation: &Invocation) -> Result<String> {
     let invalid = |reason: String| CliError::usage(format!("{}: {reason}", file.display()));
     let bytes = Files::real().read(file)?;
     let CredentialsFile { user, exports, cluster, endpoints, authority, certificate, key } =
@@ -90,7 +89,7 @@ fn import(file: &Path, invocation: &Invocation) -> Result<String, CliError> {
     Ok(user)
 }
 
-fn row((name, Context { cluster, endpoints, .. }, is_current): &(String, Context, bool)) -> (Vec<String>, Value) {
+fn row((name, Context { cluster, endpoints, .. }, is_current): &(String, Context, bool)) -> Row {
     let star = if *is_current { "*" } else { "" };
     let value = json!({ "name": name, "cluster": cluster, "endpoints": endpoints, "current": is_current });
     (vec![star.to_owned(), name.clone(), cluster.clone(), endpoints.join(" ")], value)

@@ -10,8 +10,7 @@ use clap_mangen::roff::{Roff, roman};
 use runtime::Files;
 use serde_json::json;
 
-use crate::error::CliError;
-use crate::invocation::Invocation;
+use crate::{CliError, Invocation, Result};
 
 const PAGE_MODE: u32 = 0o644;
 
@@ -26,7 +25,7 @@ pub struct Arguments {
     directory: Option<PathBuf>,
 }
 
-pub fn run(Arguments { kind, directory }: &Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub fn run(Arguments { kind, directory }: &Arguments, invocation: &mut Invocation) -> Result<()> {
     match (kind.parse::<Shell>(), directory) {
         (Ok(shell), None) => {
             let mut script = Vec::new();
@@ -38,7 +37,7 @@ pub fn run(Arguments { kind, directory }: &Arguments, invocation: &mut Invocatio
     }
 }
 
-fn manual(directory: &Path, invocation: &mut Invocation) -> Result<(), CliError> {
+fn manual(directory: &Path, invocation: &mut Invocation) -> Result<()> {
     let mut root = super::Arguments::command().disable_help_subcommand(true);
     // Gives the subcommands their full names and the global options.
     root.build();
@@ -51,7 +50,7 @@ fn manual(directory: &Path, invocation: &mut Invocation) -> Result<(), CliError>
 }
 
 /// Writes the pages of a command and its descendants, and returns their number.
-fn write_pages(command: &Command, directory: &Path) -> Result<usize, CliError> {
+fn write_pages(command: &Command, directory: &Path) -> Result<usize> {
     let name = command.get_display_name().unwrap_or_else(|| command.get_name());
     let path = directory.join(format!("{name}.1"));
     let mut page = Vec::new();

@@ -25,9 +25,7 @@ use self::protection::{backup, policy, site, snapshot};
 use self::recovery::{repo, restore};
 use self::sharing::{address, billing, export, group, link, smb, user};
 use crate::config::ClusterOptions;
-use crate::error::CliError;
-use crate::exit;
-use crate::invocation::Invocation;
+use crate::{Invocation, Result, exit};
 
 /// The text of `--version`: version, commit, protocol and repository formats.
 static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
@@ -74,12 +72,8 @@ pub enum Command {
         /// File or directory in the cluster
         path: Option<std::ffi::OsString>,
         /// End this alert instead, once you have dealt with it
-        #[arg(
-            long,
-            value_name = "ALERT",
-            conflicts_with = "path",
-            value_parser = ["ransomware_suspected", "changes_lost"]
-        )]
+        #[arg(long, value_name = "ALERT", conflicts_with = "path")]
+        #[arg(value_parser = ["ransomware_suspected", "changes_lost"])]
         dismiss: Option<String>,
         /// With `--dismiss ransomware_suspected`: files, or directories of files, that may stay encrypted
         #[arg(long, value_name = "PATH", num_args = 1.., requires = "dismiss")]
@@ -94,20 +88,16 @@ pub enum Command {
     #[command(after_help = format!("{}\n\n{}", examples(apply::EXAMPLES), apply::FILE_EXAMPLE))]
     Apply(apply::Arguments),
     /// Create, join or recover a cluster
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast cluster status"]))]
+    #[command(subcommand, after_help = examples(&["holdfast cluster status"]))]
     Cluster(cluster::Command),
     /// Manage pools: how many replicas the data has, and how the cluster recovers them
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast pool set default --replicas 3 --down-timeout 10m"]))]
+    #[command(subcommand, after_help = examples(&["holdfast pool set default --replicas 3 --down-timeout 10m"]))]
     Pool(pool::Command),
     /// Manage the nodes of the cluster
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast node list", "holdfast node remove nas-3"]))]
+    #[command(subcommand, after_help = examples(&["holdfast node list", "holdfast node remove nas-3"]))]
     Node(node::Command),
     /// List, add and remove the disks of nodes
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast disk list", "holdfast disk remove nas-2 /srv/disk3"]))]
+    #[command(subcommand, after_help = examples(&["holdfast disk list", "holdfast disk remove nas-2 /srv/disk3"]))]
     Disk(disk::Command),
     /// Send alerts by e-mail or to a webhook, or a heartbeat to a monitoring service
     #[command(subcommand)]
@@ -126,16 +116,13 @@ pub enum Command {
         command: fs::Command,
     },
     /// Manage exports: the directories that NFS clients and users in the client role may access
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast export create home /home --nfs --clients 192.0.2.0/24"]))]
+    #[command(subcommand, after_help = examples(&["holdfast export create home /home --nfs --clients 192.0.2.0/24"]))]
     Export(export::Command),
     /// Manage floating addresses: IP addresses for NFS and SMB clients that move to another node when theirs fails
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast address create 192.0.2.50/24 --interface eth0"]))]
+    #[command(subcommand, after_help = examples(&["holdfast address create 192.0.2.50/24 --interface eth0"]))]
     Address(address::Command),
     /// Join an Active Directory domain, whose users and groups then work like local ones
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast smb show"]))]
+    #[command(subcommand, after_help = examples(&["holdfast smb show"]))]
     Smb(smb::Command),
     /// Publish files and directories by link, and manage their sponsor slots
     #[command(subcommand, alias = "share")]
@@ -156,36 +143,29 @@ pub enum Command {
     #[command(after_help = examples(apply::protect::EXAMPLES))]
     Protect(Box<apply::protect::Arguments>),
     /// Manage snapshots and snapshot schedules
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast snapshot create monday"]))]
+    #[command(subcommand, after_help = examples(&["holdfast snapshot create monday"]))]
     Snapshot(snapshot::Command),
     /// Manage backup sites: buckets or directories that store backups
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast site add cloud s3://bucket/prefix"]))]
+    #[command(subcommand, after_help = examples(&["holdfast site add cloud s3://bucket/prefix"]))]
     Site(site::Command),
     /// Manage backup policies: what is backed up, to which site, and when
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast policy create nightly --site cloud /home --schedule '30 2 * * *'"]))]
     Policy(policy::Command),
     /// Manage placement rules: which nodes may store the files below a directory
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast placement set /finance --rank A --locations tokyo,osaka"]))]
+    #[command(subcommand, after_help = examples(&["holdfast placement set /finance --rank A --locations tokyo,osaka"]))]
     Placement(placement::Command),
     /// Manage user, group and directory quotas
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast quota set /photos --bytes 200GiB"]))]
+    #[command(subcommand, after_help = examples(&["holdfast quota set /photos --bytes 200GiB"]))]
     Quota(quota::Command),
     /// Charge owners for the capacity that they use, and pay the lenders of nodes
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast billing update --enable", "holdfast billing invoice"]))]
+    #[command(subcommand, after_help = examples(&["holdfast billing update --enable", "holdfast billing invoice"]))]
     Billing(billing::Command),
     /// Run, list, hold and delete backups
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast backup run nightly"]))]
+    #[command(subcommand, after_help = examples(&["holdfast backup run nightly"]))]
     Backup(backup::Command),
     /// Monitor and cancel jobs: backups, restores into the cluster, prunes and verifications
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast job list", "holdfast job wait prune-3"]))]
+    #[command(subcommand, after_help = examples(&["holdfast job list", "holdfast job wait prune-3"]))]
     Job(job::Command),
     /// Show the audit log of administrative actions, or with --files who has changed which files
     #[command(after_help = examples(&[
@@ -202,8 +182,7 @@ pub enum Command {
     #[command(after_help = examples(&["holdfast fsck", "holdfast --socket /run/holdfast/holdfastd.sock fsck --json"]))]
     Fsck,
     /// Inspect and check a backup repository, and export its recovery kit
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast repo list --kit cloud.kit"]))]
+    #[command(subcommand, after_help = examples(&["holdfast repo list --kit cloud.kit"]))]
     Repo(repo::Command),
     /// Restore a backup to a local directory, which needs no cluster, or into the cluster
     #[command(after_help = examples(&[
@@ -216,8 +195,7 @@ pub enum Command {
     ]))]
     Restore(restore::Arguments),
     /// Manage contexts: saved cluster addresses and credentials
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast context list"]))]
+    #[command(subcommand, after_help = examples(&["holdfast context list"]))]
     Context(context::Command),
     /// Generate a shell completion script or the manual pages
     #[command(after_help = examples(&[
@@ -233,21 +211,16 @@ impl Command {
         matches!(self, Self::Mount(_) | Self::Repo(repo::Command::Mount(_)))
     }
 
-    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
         match self {
             Self::Status { dismiss: Some(code), accept, .. } => {
                 let accepted_paths = accept.into_iter().map(|path| path.into_encoded_bytes().into()).collect();
-                invocation
-                    .connect()
-                    .await?
-                    .dismiss_alert(wire::v1::DismissAlertRequest { code, accepted_paths })
-                    .await?;
+                let request = wire::v1::DismissAlertRequest { code, accepted_paths };
+                invocation.connect().await?.dismiss_alert(request).await?;
                 Ok(())
             }
             Self::Status { path: None, .. } => Box::pin(status::run(invocation)).await,
-            Self::Status { path: Some(path), .. } => {
-                Box::pin(status::path::run(path.into_encoded_bytes(), invocation)).await
-            }
+            Self::Status { path: Some(path), .. } => Box::pin(status::path::run(path, invocation)).await,
             Self::Console(arguments) => Box::pin(console::run(arguments, invocation)).await,
             Self::Apply(arguments) => Box::pin(apply::run(arguments, invocation)).await,
             Self::Cluster(command) => Box::pin(cluster::run(command, invocation)).await,

@@ -14,8 +14,8 @@ use runtime::{Tasks, blocking};
 use types::{FileKind, Lin, Name, SnapshotId};
 use wire::Failure;
 
-use crate::error::{CliError, Result};
-use crate::ui::progress::Progress;
+use crate::ui::Progress;
+use crate::{CliError, Result};
 
 /// Files read concurrently.
 const IN_FLIGHT: usize = 8;
@@ -58,7 +58,7 @@ pub struct Download {
     first_paths: HashMap<Lin, RelativePath>,
     links: Vec<(RelativePath, RelativePath)>,
     directories: Vec<(RelativePath, Metadata)>,
-    in_flight: VecDeque<(RelativePath, PendingCopy)>,
+    in_flight: VecDeque<(RelativePath, Pending<Result<Copied>>)>,
     report: DownloadReport,
 }
 
@@ -120,10 +120,8 @@ impl Download {
                     Err(failure) => self.failed(&format!("{path}: {failure}")),
                 }
             }
-            match next {
-                Some(next) => listing = next,
-                None => return Ok(subdirectories),
-            }
+            let Some(next) = next else { return Ok(subdirectories) };
+            listing = next;
         }
     }
 
@@ -164,19 +162,14 @@ impl Download {
     async fn write<T: Send + 'static>(
         &self,
         path: &RelativePath,
-        change: impl FnOnce(&LocalTarget, &RelativePath) -> T + Send + 'static,
-    ) -> T {
+        change: impl FnOnce(&LocalTarget, &RelativePath) -> Result<T, TargetError> + Send + 'static,
+    ) -> Result<T> {
         let (ends, path) = (Arc::clone(&self.ends), path.clone());
-        blocking(move || change(&ends.target, &path)).await
+        Ok(blocking(move || change(&ends.target, &path)).await?)
     }
 
-    /// Records the result of creating a link or a special file.
-    fn record(
-        &mut self,
-        path: &RelativePath,
-        result: Result<Warnings, TargetError>,
-        count: impl FnOnce(&mut Counts),
-    ) -> Result<()> {
+    /// Records the result of creating anything but a directory.
+    fn record(&mut self, path: &RelativePath, result: Result<Warnings>, count: impl FnOnce(&mut Counts)) -> Result<()> {
         match result {
             Ok(warnings) => {
                 self.report.warnings.add(warnings);
@@ -184,7 +177,7 @@ impl Download {
                 self.ends.progress.add_file();
                 Ok(())
             }
-            Err(error) => self.handle_error(path, error.into()),
+            Err(error) => self.handle_error(path, error),
         }
     }
 
@@ -195,10 +188,8 @@ impl Download {
         let (ends, at, shutdown) = (Arc::clone(&self.ends), path.clone(), self.tasks.shutdown());
         // On shutdown, dropping the copy discards the partial file.
         let copy = async move {
-            shutdown
-                .unless_cancelled(ends.copy_file(at, inode, metadata))
-                .await
-                .unwrap_or_else(|| Err(ClientError::Interrupted.into()))
+            let copied = shutdown.unless_cancelled(ends.copy_file(at, inode, metadata)).await;
+            copied.unwrap_or_else(|| Err(ClientError::Interrupted.into()))
         };
         self.in_flight.push_back((path, Pending::start(&self.tasks, "download a file", copy)));
         Ok(())
@@ -207,15 +198,12 @@ impl Download {
     async fn wait_for_oldest(&mut self) -> Result<()> {
         let Some((path, pending)) = self.in_flight.pop_front() else { return Ok(()) };
         match pending.finish().await? {
-            Ok((warnings, bytes)) => {
-                self.report.warnings.add(warnings);
-                self.report.copied.files += 1;
-                self.report.copied.bytes += bytes;
-                self.ends.progress.add_file();
-            }
-            Err(error) => self.handle_error(&path, error)?,
+            Ok((warnings, bytes)) => self.record(&path, Ok(warnings), |copied| {
+                copied.files += 1;
+                copied.bytes += bytes;
+            }),
+            Err(error) => self.handle_error(&path, error),
         }
-        Ok(())
     }
 
     async fn create_links(&mut self) -> Result<()> {
@@ -233,7 +221,7 @@ impl Download {
                     self.report.warnings.add(warnings);
                     self.report.copied.directories += 1;
                 }
-                Err(error) => self.handle_error(&path, error.into())?,
+                Err(error) => self.handle_error(&path, error)?,
             }
         }
         Ok(())
@@ -265,8 +253,8 @@ struct Page {
     next: Option<Name>,
 }
 
-/// A file copy in flight. Yields the metadata warnings and the file size.
-type PendingCopy = Pending<Result<(Warnings, u64)>>;
+/// The metadata warnings and the size of a file that has been copied.
+type Copied = (Warnings, u64);
 
 type Listing = Pending<Result<Page, ClientError>>;
 
@@ -283,12 +271,7 @@ impl Endpoints {
     }
 
     /// Copies a file, and returns its metadata warnings and its size.
-    async fn copy_file(
-        self: Arc<Self>,
-        path: RelativePath,
-        inode: Inode,
-        metadata: Metadata,
-    ) -> Result<(Warnings, u64)> {
+    async fn copy_file(self: Arc<Self>, path: RelativePath, inode: Inode, metadata: Metadata) -> Result<Copied> {
         let mut reader = self.client.read_inode(inode, self.snapshot)?;
         let size = reader.size();
         let creator = Arc::clone(&self);
@@ -308,14 +291,6 @@ impl Endpoints {
 }
 
 fn metadata(inode: &Inode) -> Metadata {
-    let attributes = &inode.attributes;
-    Metadata {
-        kind: attributes.kind,
-        mode: attributes.mode,
-        uid: attributes.uid,
-        gid: attributes.gid,
-        atime: attributes.atime,
-        mtime: attributes.mtime,
-        xattrs: inode.xattrs.clone(),
-    }
+    let types::Attributes { kind, mode, uid, gid, atime, mtime, .. } = inode.attributes;
+    Metadata { kind, mode, uid, gid, atime, mtime, xattrs: inode.xattrs.clone() }
 }

@@ -6,7 +6,6 @@ use client::{CHANGES_MAX, ClientError, Entry, Pending, Session};
 use runtime::Tasks;
 use types::{Change, ErrorKind, FileKind, Lin, Name, Removal};
 
-const REMOVE: &str = "remove";
 /// Directory listings to prefetch.
 const LIST_PREFETCH: usize = 16;
 
@@ -66,16 +65,11 @@ impl<'a> Remover<'a> {
             for Entry { name, lin, kind, .. } in entries {
                 match kind {
                     FileKind::Directory => subdirectories.push((name, lin)),
-                    _ => {
-                        let expect = Removal::NotDirectory;
-                        self.add(Change::Remove { parent: directory, name, expect }).await?;
-                    }
+                    _ => self.add(Change::Remove { parent: directory, name, expect: Removal::NotDirectory }).await?,
                 }
             }
-            match next {
-                Some(next) => listing = next,
-                None => return Ok(subdirectories),
-            }
+            let Some(next) = next else { return Ok(subdirectories) };
+            listing = next;
         }
     }
 
@@ -86,12 +80,8 @@ impl<'a> Remover<'a> {
 
     pub async fn flush(&mut self) -> Result<(), ClientError> {
         let results = self.session.execute(std::mem::take(&mut self.changes)).await?;
-        for failure in results.into_iter().filter_map(Result::err) {
-            // Another client may have removed it first.
-            if failure.kind != ErrorKind::NotFound {
-                return Err(ClientError::Rejected { action: REMOVE, failure });
-            }
-        }
-        Ok(())
+        // Another client may have removed an entry first.
+        let failure = results.into_iter().filter_map(Result::err).find(|failure| failure.kind != ErrorKind::NotFound);
+        failure.map_or(Ok(()), |failure| Err(ClientError::Rejected { action: "remove", failure }))
     }
 }

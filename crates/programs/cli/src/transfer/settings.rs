@@ -6,7 +6,7 @@ use bytes::Bytes;
 use client::{Client, FilePath, LastLink};
 use types::{ErrorKind, Lin, Name};
 
-use crate::error::Result;
+use crate::Result;
 
 /// The most settings that a description names.
 const NAMED_MAX: usize = 10;

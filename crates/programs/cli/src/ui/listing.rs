@@ -3,9 +3,8 @@
 use serde_json::{Value, json};
 use types::{Attributes, Device};
 
-use crate::error::CliError;
-use crate::ui::output::{Format, Output};
-use crate::ui::text;
+use crate::Result;
+use crate::ui::{Format, Output, text};
 
 /// One file in a listing.
 pub struct ListEntry<'a> {
@@ -21,7 +20,7 @@ pub struct ListEntry<'a> {
 
 impl ListEntry<'_> {
     /// Prints the name, or with `long` the columns of `ls -l`.
-    pub fn show(&self, long: bool, output: &mut Output) -> Result<(), CliError> {
+    pub fn show(&self, long: bool, output: &mut Output) -> Result<()> {
         if output.format() == Format::Json {
             return output.result("", &self.value());
         }
@@ -51,7 +50,7 @@ pub fn file_value(path: &[u8], attributes: &Attributes, target: Option<&[u8]>, d
 }
 
 /// Prints the line that precedes a directory's entries in a recursive listing.
-pub fn print_header(path: &[u8], output: &mut Output) -> Result<(), CliError> {
+pub fn print_header(path: &[u8], output: &mut Output) -> Result<()> {
     if output.format() == Format::Text {
         output.name(path)?;
         output.bytes(b":\n")?;

@@ -3,9 +3,12 @@
 //! Only results go to standard output. Warnings, errors and progress go to standard error.
 
 pub mod listing;
-pub mod output;
+mod output;
 pub mod passphrase;
-pub mod progress;
+mod progress;
 pub mod streams;
 pub mod summary;
 pub mod text;
+
+pub(crate) use output::{Format, Output, Row, notify, print_stderr, row, warn};
+pub use progress::Progress;

@@ -8,8 +8,17 @@ use client::printable;
 use comfy_table::{Table, presets};
 use serde_json::{Value, json};
 
-use crate::error::CliError;
 use crate::ui::streams::{self, StandardOutput};
+use crate::{CliError, Result};
+
+/// The cells of a table's row, and the same as a JSON object.
+pub type Row = (Vec<String>, Value);
+
+/// Returns the cells of a row, from values of any types that implement [`Display`].
+macro_rules! row {
+    ($($cell:expr),+ $(,)?) => { vec![$($cell.to_string()),+] };
+}
+pub(crate) use row;
 
 /// The output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,12 +54,12 @@ impl Output {
     }
 
     /// Writes a summary of what a command did. `--quiet` suppresses it in text output.
-    pub fn summary(&mut self, text: impl Display, value: &Value) -> Result<(), CliError> {
+    pub fn summary(&mut self, text: impl Display, value: &Value) -> Result<()> {
         if self.format == Format::Text && self.is_quiet { Ok(()) } else { self.result(text, value) }
     }
 
     /// Writes `text` or `value`, depending on the format.
-    pub fn result(&mut self, text: impl Display, value: &Value) -> Result<(), CliError> {
+    pub fn result(&mut self, text: impl Display, value: &Value) -> Result<()> {
         let written = match self.format {
             Format::Text => writeln!(self.out, "{text}"),
             Format::Json => writeln!(self.out, "{value}"),
@@ -59,45 +68,52 @@ impl Output {
     }
 
     /// Writes a line that exists only in text output.
-    pub fn line(&mut self, text: impl Display) -> Result<(), CliError> {
+    pub fn line(&mut self, text: impl Display) -> Result<()> {
         if self.format == Format::Text { self.result(text, &Value::Null) } else { Ok(()) }
     }
 
+    /// Calls [`Self::line`] for each of `lines`.
+    pub fn lines(&mut self, lines: impl IntoIterator<Item = impl Display>) -> Result<()> {
+        lines.into_iter().try_for_each(|line| self.line(line))
+    }
+
+    /// Prints a warning to standard error.
+    pub fn warn(&self, text: impl Display) {
+        warn(self.format, &text);
+    }
+
     /// Prints an object: as JSON, or with a line for each field that is set.
-    pub fn record(&mut self, object: &Value) -> Result<(), CliError> {
+    pub fn record(&mut self, object: &Value) -> Result<()> {
         self.result(field_lines("", object).join("\n"), object)
     }
 
     /// Writes aligned columns, or one JSON object per row.
-    pub fn table(&mut self, headings: &[&str], rows: &[(Vec<String>, Value)]) -> Result<(), CliError> {
-        if self.format == Format::Json {
-            return rows.iter().try_for_each(|(_, value)| writeln!(self.out, "{value}")).map_err(error);
+    pub fn table(&mut self, headings: &[&str], rows: impl IntoIterator<Item = Row>) -> Result<()> {
+        match self.format {
+            Format::Json => rows.into_iter().try_for_each(|(_, value)| self.result("", &value)),
+            Format::Text => self.text_table(headings, rows.into_iter().map(|(cells, _)| cells)),
         }
-        writeln!(self.out, "{}", format_table(headings, rows.iter().map(|(cells, _)| cells))).map_err(error)
     }
 
     /// Writes aligned columns that exist only in text output.
-    pub fn text_table(&mut self, headings: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Result<(), CliError> {
+    pub fn text_table(&mut self, headings: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Result<()> {
         self.line(format_table(headings, Vec::from_iter(rows).iter()))
     }
 
     /// Like [`Self::text_table`], after an empty line. Writes nothing if there are no rows.
-    pub fn section(&mut self, headings: &[&str], rows: Vec<Vec<String>>) -> Result<(), CliError> {
+    pub fn section(&mut self, headings: &[&str], rows: Vec<Vec<String>>) -> Result<()> {
         if rows.is_empty() { Ok(()) } else { self.line(format!("\n{}", format_table(headings, rows.iter()))) }
     }
 
     /// Writes raw bytes.
-    pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), CliError> {
+    pub fn bytes(&mut self, bytes: &[u8]) -> Result<()> {
         self.out.write_all(bytes).map_err(error)
     }
 
     /// Writes a file name. On a terminal, control characters and invalid UTF-8 are escaped to prevent escape sequence
     /// injection; a pipe receives the raw bytes.
-    pub fn name(&mut self, name: &[u8]) -> Result<(), CliError> {
-        if !self.is_terminal {
-            return self.bytes(name);
-        }
-        self.bytes(printable(name).as_bytes())
+    pub fn name(&mut self, name: &[u8]) -> Result<()> {
+        if self.is_terminal { self.bytes(printable(name).as_bytes()) } else { self.bytes(name) }
     }
 
     /// Discards buffered output.
@@ -107,7 +123,7 @@ impl Output {
     }
 
     /// Flushes buffered output.
-    pub fn flush(&mut self) -> Result<(), CliError> {
+    pub fn flush(&mut self) -> Result<()> {
         self.out.flush().map_err(error)
     }
 }

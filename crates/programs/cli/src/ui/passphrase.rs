@@ -13,8 +13,8 @@ use rustix::fs::{Mode, OFlags};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use zeroize::Zeroizing;
 
-use crate::error::CliError;
 use crate::ui::streams;
+use crate::{CliError, Result};
 
 const PASSPHRASE: Secret = Secret { noun: "passphrase", option: "--passphrase-file", variable: "HOLDFAST_PASSPHRASE" };
 const NEW_PASSPHRASE: Secret =
@@ -70,7 +70,7 @@ impl From<PathBuf> for PassphraseSource {
 
 impl PassphraseSource {
     /// Reads the passphrase. Fails if it is empty.
-    pub async fn read(&self, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
+    pub async fn read(&self, prompt: Prompt) -> Result<Zeroizing<String>> {
         if let Some(known) = &self.known {
             return Ok(Zeroizing::new(known.expose().to_owned()));
         }
@@ -78,24 +78,24 @@ impl PassphraseSource {
     }
 
     /// Reads the passphrase now, and returns a source that yields it without prompting again.
-    pub async fn remembered(&self, prompt: Prompt) -> Result<Self, CliError> {
+    pub async fn remembered(&self, prompt: Prompt) -> Result<Self> {
         let passphrase = self.read(prompt).await?;
         Ok(Self { passphrase_file: None, known: Some(SecretText::new(passphrase.as_str().to_owned())) })
     }
 }
 
 /// Reads a passphrase to add to a repository. Fails if it is empty.
-pub async fn read_new(file: Option<&Path>) -> Result<Zeroizing<String>, CliError> {
+pub async fn read_new(file: Option<&Path>) -> Result<Zeroizing<String>> {
     read(file, NEW_PASSPHRASE, "New passphrase: ", Prompt::Confirm).await
 }
 
 /// Reads the password of a mail server's user.
-pub async fn read_smtp_password(file: Option<&Path>) -> Result<Zeroizing<String>, CliError> {
+pub async fn read_smtp_password(file: Option<&Path>) -> Result<Zeroizing<String>> {
     read(file, SMTP_PASSWORD, "SMTP password: ", Prompt::Once).await
 }
 
 /// Reads the password of a domain's administrator.
-pub async fn read_domain_password(file: Option<&Path>) -> Result<Zeroizing<String>, CliError> {
+pub async fn read_domain_password(file: Option<&Path>) -> Result<Zeroizing<String>> {
     read(file, DOMAIN_PASSWORD, "Password: ", Prompt::Once).await
 }
 
@@ -105,25 +105,22 @@ pub fn account_password_variable() -> Option<&'static str> {
 }
 
 /// Reads a new password for an account.
-pub async fn read_account_password(file: Option<&Path>) -> Result<Zeroizing<String>, CliError> {
+pub async fn read_account_password(file: Option<&Path>) -> Result<Zeroizing<String>> {
     let variable = account_password_variable().unwrap_or("HOLDFAST_PASSWORD");
     read(file, Secret { noun: "password", option: "--password-file", variable }, "Password: ", Prompt::Confirm).await
 }
 
-async fn read(file: Option<&Path>, secret: Secret, label: &str, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
+async fn read(file: Option<&Path>, secret: Secret, label: &str, prompt: Prompt) -> Result<Zeroizing<String>> {
     let found = match (file, std::env::var(secret.variable)) {
         (Some(file), _) => from_file(file)?,
         (None, Ok(value)) => Zeroizing::new(value),
         (None, Err(_)) => from_terminal(open_terminal(), secret, label, prompt).await?,
     };
-    match found.is_empty() {
-        true => Err(secret.error("it is empty")),
-        false => Ok(found),
-    }
+    if found.is_empty() { Err(secret.error("it is empty")) } else { Ok(found) }
 }
 
 /// Reads a secret from the first line of a file.
-pub fn from_file(file: &Path) -> Result<Zeroizing<String>, CliError> {
+pub fn from_file(file: &Path) -> Result<Zeroizing<String>> {
     let bytes = Zeroizing::new(Files::real().read(file)?);
     let error = |reason| CliError::Passphrase { what: format!("the secret in {}", file.display()), reason };
     if bytes.len() > LENGTH_MAX {
@@ -149,7 +146,7 @@ async fn from_terminal(
     secret: Secret,
     label: &str,
     prompt: Prompt,
-) -> Result<Zeroizing<String>, CliError> {
+) -> Result<Zeroizing<String>> {
     let Secret { noun, option, variable } = secret;
     let terminal = Arc::new(terminal.ok_or(CliError::NoTerminal { noun, option, variable })?);
     let failed = |_: io::Error| secret.error("terminal I/O failed");
@@ -205,7 +202,7 @@ impl Drop for EchoGuard {
 mod tests {
     use super::*;
 
-    async fn read(content: &[u8]) -> Result<Zeroizing<String>, CliError> {
+    async fn read(content: &[u8]) -> Result<Zeroizing<String>> {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("passphrase");
         Files::real().write_atomic(&file, content, 0o600).unwrap();

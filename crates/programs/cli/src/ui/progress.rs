@@ -8,8 +8,7 @@ use std::time::Duration;
 use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar, ProgressDrawTarget, ProgressStyle, TermLike};
 use rustix::termios::tcgetwinsize;
 
-use crate::ui::output::{Format, Output, notify};
-use crate::ui::streams;
+use crate::ui::{Format, Output, notify, streams};
 
 /// Refresh interval.
 const TICK: Duration = Duration::from_millis(200);
@@ -120,43 +119,37 @@ impl Drop for Progress {
 #[derive(Debug)]
 struct NarrowTerminal;
 
-impl NarrowTerminal {
-    fn write(&self, text: &str) -> io::Result<()> {
-        io::stderr().write_all(text.as_bytes())
-    }
-}
-
 impl TermLike for NarrowTerminal {
     fn width(&self) -> u16 {
         tcgetwinsize(io::stderr()).map_or(DEFAULT_COLUMNS, |size| size.ws_col).saturating_sub(RIGHT_MARGIN)
     }
 
     fn move_cursor_up(&self, count: usize) -> io::Result<()> {
-        if count == 0 { Ok(()) } else { self.write(&format!("\x1b[{count}A")) }
+        if count == 0 { Ok(()) } else { self.write_str(&format!("\x1b[{count}A")) }
     }
 
     fn move_cursor_down(&self, count: usize) -> io::Result<()> {
-        if count == 0 { Ok(()) } else { self.write(&format!("\x1b[{count}B")) }
+        if count == 0 { Ok(()) } else { self.write_str(&format!("\x1b[{count}B")) }
     }
 
     fn move_cursor_right(&self, count: usize) -> io::Result<()> {
-        if count == 0 { Ok(()) } else { self.write(&format!("\x1b[{count}C")) }
+        if count == 0 { Ok(()) } else { self.write_str(&format!("\x1b[{count}C")) }
     }
 
     fn move_cursor_left(&self, count: usize) -> io::Result<()> {
-        if count == 0 { Ok(()) } else { self.write(&format!("\x1b[{count}D")) }
+        if count == 0 { Ok(()) } else { self.write_str(&format!("\x1b[{count}D")) }
     }
 
     fn write_line(&self, line: &str) -> io::Result<()> {
-        self.write(&format!("{line}\n"))
+        self.write_str(&format!("{line}\n"))
     }
 
     fn write_str(&self, text: &str) -> io::Result<()> {
-        self.write(text)
+        io::stderr().write_all(text.as_bytes())
     }
 
     fn clear_line(&self) -> io::Result<()> {
-        self.write("\r\x1b[2K")
+        self.write_str("\r\x1b[2K")
     }
 
     fn flush(&self) -> io::Result<()> {
@@ -175,14 +168,9 @@ fn line(verb: &str, files: u64, bytes: u64, total: Option<Total>, bytes_per_seco
     let rate = rate(bytes_per_second);
     let noun = if files == 1 { "file" } else { "files" };
     let files = HumanCount(files);
-    match total {
-        None => format!("{verb} {files} {noun}, {done}{rate}"),
-        Some(Total { bytes, remaining }) => {
-            let remaining =
-                if remaining.is_zero() { String::new() } else { format!(", {} left", HumanDuration(remaining)) };
-            format!("{verb} {files} {noun}, {done} of {}{rate}{remaining}", HumanBytes(bytes))
-        }
-    }
+    let Some(Total { bytes, remaining }) = total else { return format!("{verb} {files} {noun}, {done}{rate}") };
+    let remaining = if remaining.is_zero() { String::new() } else { format!(", {} left", HumanDuration(remaining)) };
+    format!("{verb} {files} {noun}, {done} of {}{rate}{remaining}", HumanBytes(bytes))
 }
 
 /// Formats the transfer rate, or nothing if it is not yet known.

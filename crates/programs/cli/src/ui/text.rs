@@ -55,10 +55,7 @@ fn decimal(time: Timestamp) -> String {
 
 /// Returns a file name or path as JSON: a string if it is UTF-8, otherwise `{"base64": ...}`.
 pub fn name(bytes: &[u8]) -> Value {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => text.into(),
-        Err(_) => json!({ "base64": BASE64_STANDARD.encode(bytes) }),
-    }
+    str::from_utf8(bytes).map_or_else(|_| json!({ "base64": BASE64_STANDARD.encode(bytes) }), Value::from)
 }
 
 /// Returns a JSON object with the fields of both.
@@ -69,6 +66,20 @@ pub fn merged(mut object: Value, more: Value) -> Value {
     object
 }
 
+/// Returns a text unless it is empty, which in a response means that it is not set.
+pub fn non_empty(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
+}
+
+/// Formats the cell of a table that may have no value.
+pub fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+pub const fn yes_no(yes: bool) -> &'static str {
+    if yes { "yes" } else { "no" }
+}
+
 /// Formats a byte count with a binary unit.
 pub fn bytes(count: u64) -> String {
     indicatif::HumanBytes(count).to_string()
@@ -77,6 +88,11 @@ pub fn bytes(count: u64) -> String {
 /// Formats a count with the singular or plural noun.
 pub fn count(count: u64, one: &str, many: &str) -> String {
     format!("{} {}", indicatif::HumanCount(count), if count == 1 { one } else { many })
+}
+
+/// Like [`count`], for a noun whose plural adds an s.
+pub fn plural(number: u64, noun: &str) -> String {
+    count(number, noun, &format!("{noun}s"))
 }
 
 /// Formats those counts that are not zero, each with its singular or plural noun.
@@ -109,27 +125,13 @@ pub fn mode(attributes: &Attributes) -> String {
         FileKind::BlockDevice => 'b',
     };
     let mode = attributes.mode;
-    let special = |bit: u32, execute: u32, both: char, alone: char| match (mode & bit != 0, mode & execute != 0) {
-        (true, true) => both,
-        (true, false) => alone,
-        (false, true) => 'x',
-        (false, false) => '-',
-    };
-    let flag = |bit: u32, letter: char| if mode & bit != 0 { letter } else { '-' };
-    [
-        kind,
-        flag(0o400, 'r'),
-        flag(0o200, 'w'),
-        special(0o4000, 0o100, 's', 'S'),
-        flag(0o040, 'r'),
-        flag(0o020, 'w'),
-        special(0o2000, 0o010, 's', 'S'),
-        flag(0o004, 'r'),
-        flag(0o002, 'w'),
-        special(0o1000, 0o001, 't', 'T'),
-    ]
-    .iter()
-    .collect()
+    let flag = |bit: u32, set: char, unset: char| if mode & bit != 0 { set } else { unset };
+    let mut text = String::from(kind);
+    for (shift, special, letter) in [(6, 0o4000, 's'), (3, 0o2000, 's'), (0, 0o1000, 't')] {
+        let execute = flag(1 << shift, flag(special, letter, 'x'), flag(special, letter.to_ascii_uppercase(), '-'));
+        text.extend([flag(4 << shift, 'r', '-'), flag(2 << shift, 'w', '-'), execute]);
+    }
+    text
 }
 
 /// Formats the columns that precede the name in a long listing. Devices show their number instead of a size.

@@ -9,9 +9,8 @@ use wire::v1::principal::Principal;
 
 use super::file_audit::{self, FileOptions};
 use crate::accounts::{prefetch, user_name};
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::text;
+use crate::ui::{row, text};
+use crate::{CliError, Invocation, Result};
 
 /// Arguments of `audit`.
 #[derive(Debug, Args)]
@@ -36,7 +35,7 @@ pub struct Range {
     pub limit: u32,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let Arguments { range, files } = arguments;
     if files.files {
         let client = invocation.connect().await?;
@@ -51,8 +50,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let log = client.audit_log(request).await?;
     let cluster = client.status().await.unwrap_or_default();
     prefetch(&client, &Vec::from_iter(log.records.iter().filter_map(v1::AuditRecord::uid)), &[]).await;
-    let rows: Vec<_> = log.records.iter().map(|record| (cells(record, &cluster), value(record))).collect();
-    invocation.output.table(&["REVISION", "TIME", "PRINCIPAL", "NODE", "ACTION", "RESOURCE", "RESULT"], &rows)?;
+    let rows = log.records.iter().map(|record| (cells(record, &cluster), value(record)));
+    invocation.output.table(&["REVISION", "TIME", "PRINCIPAL", "NODE", "ACTION", "RESOURCE", "RESULT"], rows)?;
     let is_last_page = log.next_page_token.is_empty();
     if is_last_page && since.is_none() && log.truncated > 0 {
         let v1::ListAuditResponse { truncated, truncated_until, .. } = log;
@@ -72,19 +71,12 @@ fn since(input: &str) -> Result<Timestamp, String> {
 
 fn cells(record: &v1::AuditRecord, cluster: &v1::ClusterStatus) -> Vec<String> {
     let escape = |text: &str| client::printable(text.as_bytes());
-    let result = match &record.error {
-        Some(error) => format!("rejected: {}", escape(&error.message)),
-        None => "ok".to_owned(),
-    };
-    vec![
-        record.revision.to_string(),
-        text::time_of(record.at).map_or_else(|| "-".to_owned(), text::time),
-        escape(&record.principal_name(user_name, |node| cluster.node_name(node))),
-        cluster.node_name(record.node),
-        record.action.clone(),
-        escape(&record.resource),
-        result + &record.repetitions(),
-    ]
+    let rejection = record.error.as_ref().map(|error| format!("rejected: {}", escape(&error.message)));
+    let result = rejection.unwrap_or_else(|| "ok".to_owned()) + &record.repetitions();
+    let time = text::or_dash(text::time_of(record.at).map(text::time));
+    let principal = escape(&record.principal_name(user_name, |node| cluster.node_name(node)));
+    let node = cluster.node_name(record.node);
+    row![record.revision, time, principal, node, record.action, escape(&record.resource), result]
 }
 
 /// Returns an object whose only key is the kind of principal.
@@ -108,7 +100,7 @@ fn value(record: &v1::AuditRecord) -> Value {
         "revision": record.revision,
         "time": text::exact_time_of(record.at),
         "principal": principal_value(record.principal.as_ref()),
-        "address": Some(&record.address).filter(|address| !address.is_empty()),
+        "address": text::non_empty(&record.address),
         "count": record.count,
         "node": record.node,
         "request_id": record.request_id,

@@ -5,9 +5,8 @@ use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use serde_json::json;
 use types::UserRole;
 
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::print_stderr;
+use crate::ui::print_stderr;
+use crate::{Invocation, Result};
 
 /// Arguments of `console`.
 #[derive(Debug, Args)]
@@ -17,7 +16,7 @@ pub struct Arguments {
     role: Option<UserRole>,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let link = invocation.connect().await?.console_link(arguments.role).await?;
     let valid_seconds = link.lifetime.map_or(0, wire::whole_seconds);
     let value = json!({

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
-use serde_json::{Value, json};
+use serde_json::json;
 use types::DiskClass;
 use types::encoding::Feature;
 use wire::{AlertCode, v1};
@@ -14,10 +14,8 @@ use crate::commands::cluster::drain::Drain;
 use crate::commands::cluster::upgrade::require_feature;
 use crate::commands::examples;
 use crate::commands::files::placement::check_class_support;
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::warn;
-use crate::ui::text;
+use crate::ui::{Row, row, text};
+use crate::{CliError, Invocation, Result};
 
 /// Disk commands.
 #[derive(Debug, Subcommand)]
@@ -76,29 +74,15 @@ pub enum Command {
     },
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     match command {
         Command::List => {
             let nodes = invocation.connect().await?.status().await?.nodes;
-            let rows: Vec<_> =
-                nodes.iter().flat_map(|node| node.volumes.iter().map(move |volume| row(node, volume))).collect();
-            invocation.output.table(
-                &[
-                    "NODE",
-                    "DIRECTORY",
-                    "UUID",
-                    "STATE",
-                    "GROUPS",
-                    "DATA",
-                    "FREE",
-                    "CAPACITY",
-                    "CLASS",
-                    "LATENCY",
-                    "DEVICE",
-                    "SERIAL",
-                ],
-                &rows,
-            )
+            let rows = nodes.iter().flat_map(|node| node.volumes.iter().map(move |volume| row(node, volume)));
+            let identity = ["NODE", "DIRECTORY", "UUID", "STATE"];
+            let usage = ["GROUPS", "DATA", "FREE", "CAPACITY"];
+            let hardware = ["CLASS", "LATENCY", "DEVICE", "SERIAL"];
+            invocation.output.table(&[identity, usage, hardware].concat(), rows)
         }
         Command::Add { dir, class } => add(dir, class, invocation).await,
         Command::Replace { node, old, new, class, accept_loss, detach } => {
@@ -113,10 +97,10 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let device = |path: &str| Path::new(path).metadata().ok().map(|found| found.dev());
             if device(&format!("{new}/volume")) == device("/") {
                 let advice = "if its disk should be mounted there, stop this with `holdfast job cancel`";
-                warn(invocation.output.format(), &format!("{new} is on the root file system: {advice}"));
+                invocation.output.warn(format!("{new} is on the root file system: {advice}"));
             }
             if accept_loss {
-                warn(invocation.output.format(), &"afterwards, `holdfast fs damaged` lists the files that lost data");
+                invocation.output.warn("afterwards, `holdfast fs damaged` lists the files that lost data");
             }
             Box::pin(super::job::follow(&job, detach, &client, &mut invocation.output)).await
         }
@@ -126,7 +110,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     }
 }
 
-async fn add(dir: PathBuf, class: Option<DiskClass>, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn add(dir: PathBuf, class: Option<DiskClass>, invocation: &mut Invocation) -> Result<()> {
     invocation.cluster.select_local_node()?;
     let dir = std::path::absolute(&dir).unwrap_or(dir).display().to_string();
     let client = invocation.connect().await?;
@@ -140,18 +124,12 @@ async fn add(dir: PathBuf, class: Option<DiskClass>, invocation: &mut Invocation
     // The disk has been added even if the status cannot be read.
     let alerts = client.status().await.unwrap_or_default().alerts;
     if let Some(alert) = alerts.iter().find(|alert| alert.is(AlertCode::DisksNotMirrored)) {
-        warn(invocation.output.format(), &format_args!("{} {}", alert.summary, alert.remedy));
+        invocation.output.warn(format_args!("{} {}", alert.summary, alert.remedy));
     }
     invocation.output.summary(format!("added disk {dir} as {volume}"), &value)
 }
 
-async fn retire(
-    node: &str,
-    disk: String,
-    accept_loss: bool,
-    wait: bool,
-    invocation: &mut Invocation,
-) -> Result<(), CliError> {
+async fn retire(node: &str, disk: String, accept_loss: bool, wait: bool, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let status = client.status().await?;
     let node = super::node::resolve(&status, node)?;
@@ -164,13 +142,12 @@ async fn retire(
         drain.wait(&client, &invocation.output).await?;
     }
     let state = if wait { "retired" } else { "retiring" };
-    invocation
-        .output
-        .summary(format!("{subject} is {state}"), &json!({ "node": node, "volume": volume, "state": state }))
+    let value = json!({ "node": node, "volume": volume, "state": state });
+    invocation.output.summary(format!("{subject} is {state}"), &value)
 }
 
 /// Returns the UUID of the volume of a node that `disk` names.
-fn resolve(status: &v1::ClusterStatus, node: u64, disk: &str) -> Result<String, CliError> {
+fn resolve(status: &v1::ClusterStatus, node: u64, disk: &str) -> Result<String> {
     let is_named = |found: &&v1::VolumeStatus| {
         found.volume == disk || (!disk.is_empty() && Path::new(&found.dir) == Path::new(disk))
     };
@@ -182,7 +159,7 @@ fn resolve(status: &v1::ClusterStatus, node: u64, disk: &str) -> Result<String, 
     found.map(|found| found.volume.clone()).ok_or_else(|| CliError::NotFound { what: "disk", name: disk.to_owned() })
 }
 
-fn row(node: &v1::NodeStatus, volume: &v1::VolumeStatus) -> (Vec<String>, Value) {
+fn row(node: &v1::NodeStatus, volume: &v1::VolumeStatus) -> Row {
     let v1::Node { id, name, .. } = node.node.clone().unwrap_or_default();
     let failure = node.failed_volumes.iter().find(|failed| failed.volume == volume.volume);
     let state = match failure {
@@ -216,10 +193,9 @@ fn row(node: &v1::NodeStatus, volume: &v1::VolumeStatus) -> (Vec<String>, Value)
     });
     let size = |bytes: u64| if volume.capacity_bytes > 0 { text::bytes(bytes) } else { "?".to_owned() };
     let dir = if volume.dir.is_empty() { "?" } else { volume.dir.as_str() };
-    let mut cells =
-        vec![name, dir.to_owned(), volume.volume.clone(), state.to_owned(), volume.placement_groups.to_string()];
+    let mut cells = row![name, dir, volume.volume, state, volume.placement_groups];
     cells.extend([volume.block_bytes, volume.free_bytes, volume.capacity_bytes].map(size));
     let details = [volume.disk_class.clone(), latency_ms.map(|latency| format!("{latency:.1} ms")), device, serial];
-    cells.extend(details.map(|detail| detail.unwrap_or_else(|| "-".to_owned())));
+    cells.extend(details.map(text::or_dash));
     (cells, value)
 }

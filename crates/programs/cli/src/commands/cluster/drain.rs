@@ -6,10 +6,8 @@ use client::Client;
 use runtime::Clock;
 use wire::{ErrorCode, v1};
 
-use crate::error::CliError;
-use crate::ui::output::Output;
-use crate::ui::progress::Progress;
-use crate::ui::text;
+use crate::ui::{Output, Progress, text};
+use crate::{CliError, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Far longer than an election, or than the failure detector needs to notice a dead node.
@@ -28,7 +26,7 @@ pub struct Drain {
 
 impl Drain {
     /// Waits until the drain is complete. Fails if it is cancelled, or if nothing moves any more.
-    pub async fn wait(&self, client: &Client, output: &Output) -> Result<(), CliError> {
+    pub async fn wait(&self, client: &Client, output: &Output) -> Result<()> {
         let clock = Clock::real();
         let line = Progress::new("draining", output);
         let mut last = v1::DrainProgress::default();
@@ -59,6 +57,6 @@ impl Drain {
 }
 
 fn remaining(progress: &v1::DrainProgress) -> String {
-    let groups = text::count(progress.placement_groups.into(), "placement group", "placement groups");
+    let groups = text::plural(progress.placement_groups.into(), "placement group");
     if progress.voter { format!("{groups} and its vote") } else { groups }
 }

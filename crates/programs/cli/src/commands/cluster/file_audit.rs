@@ -12,9 +12,8 @@ use wire::v1;
 use wire::v1::principal::Principal;
 
 use super::audit::{Range, principal_value};
-use crate::error::CliError;
-use crate::ui::output::Output;
-use crate::ui::text;
+use crate::Result;
+use crate::ui::{Output, text};
 
 /// The options of `audit` that concern files.
 #[derive(Debug, Args)]
@@ -32,7 +31,8 @@ pub struct FileOptions {
     #[arg(long, value_name = "CIDR", requires = "files")]
     address: Option<Network>,
     /// Only this action
-    #[arg(long, requires = "files", value_parser = actions())]
+    #[arg(long, requires = "files")]
+    #[arg(value_parser = PossibleValuesParser::new(FileAction::ALL.iter().map(|action| action.name())))]
     action: Option<String>,
     /// Set the size limit of the file audit, such as 2GiB; 0 turns it off
     #[arg(long, value_name = "SIZE", requires = "files", value_parser = text::parse_bytes)]
@@ -49,11 +49,7 @@ struct Listing {
     status: v1::FileAuditStatus,
 }
 
-fn actions() -> PossibleValuesParser {
-    PossibleValuesParser::new(FileAction::ALL.iter().map(|action| action.name()))
-}
-
-pub async fn run(options: FileOptions, range: Range, client: &Client, output: &mut Output) -> Result<(), CliError> {
+pub async fn run(options: FileOptions, range: Range, client: &Client, output: &mut Output) -> Result<()> {
     let FileOptions { path, user, address, action, set_size, .. } = options;
     if let Some(bytes) = set_size {
         return resize(bytes, client, output).await;
@@ -68,19 +64,17 @@ pub async fn run(options: FileOptions, range: Range, client: &Client, output: &m
         ..Default::default()
     };
     let listing = Box::pin(fetch(request, range.limit, client)).await?;
-    let rows: Vec<_> = listing.events.iter().map(|event| (cells(event), value(event))).collect();
-    output.table(&["TIME", "USER", "ADDRESS", "PROTOCOL", "ACTION", "PATH"], &rows)?;
+    let rows = listing.events.iter().map(|event| (cells(event), value(event)));
+    output.table(&["TIME", "USER", "ADDRESS", "PROTOCOL", "ACTION", "PATH"], rows)?;
     if let Some(last) = listing.events.last().filter(|_| listing.has_more) {
         output.line(format!("older events may follow: raise --limit, or continue with --before {}", last.revision))?;
     }
-    match listing.gap(range.since) {
-        Some(line) => output.result(line, &text::merged(json!({ "gap": true }), status_value(&listing.status))),
-        None => Ok(()),
-    }
+    let Some(line) = listing.gap(range.since) else { return Ok(()) };
+    output.result(line, &text::merged(json!({ "gap": true }), status_value(&listing.status)))
 }
 
 /// Reads pages until it has `limit` events. A page is empty if none of the events that the node has examined match.
-async fn fetch(mut request: v1::ListFileEventsRequest, limit: u32, client: &Client) -> Result<Listing, CliError> {
+async fn fetch(mut request: v1::ListFileEventsRequest, limit: u32, client: &Client) -> Result<Listing> {
     let mut listing = Listing::default();
     loop {
         request.page_size = limit.saturating_sub(u32::try_from(listing.events.len()).unwrap_or(limit));
@@ -111,7 +105,7 @@ impl Listing {
     }
 }
 
-async fn resize(bytes: u64, client: &Client, output: &mut Output) -> Result<(), CliError> {
+async fn resize(bytes: u64, client: &Client, output: &mut Output) -> Result<()> {
     let status = client.resize_file_audit(v1::ResizeFileAuditRequest { bytes }).await?;
     let line = match status.bytes_max {
         0 => "turned the file audit off; changes from now on cannot be looked up, or undone for one user".to_owned(),
@@ -150,13 +144,12 @@ pub fn actor_cells(actor: &v1::Actor) -> [String; 3] {
 
 /// Returns the JSON fields that say who has accessed a file.
 pub fn actor_value(actor: &v1::Actor) -> Value {
-    let known = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     json!({
-        "user": known(&actor.user),
+        "user": text::non_empty(&actor.user),
         "uid": actor.uid,
         "verified": actor.verified,
         "principal": principal_value(actor.principal.as_ref()),
-        "address": known(&actor.address),
+        "address": text::non_empty(&actor.address),
         "protocol": actor.protocol,
     })
 }
@@ -166,10 +159,8 @@ fn cells(event: &v1::FileEvent) -> Vec<String> {
     let time = text::time_of(event.at).map_or_else(|| "-".to_owned(), text::time);
     let times = if event.count > 1 { format!(" ({} times)", event.count) } else { String::new() };
     let shown = |path: &[u8]| printable(path) + if event.directory && !path.ends_with(b"/") { "/" } else { "" };
-    let path = match event.new_path.is_empty() {
-        true => shown(&event.path),
-        false => format!("{} -> {}", shown(&event.path), shown(&event.new_path)),
-    };
+    let arrow = (!event.new_path.is_empty()).then(|| format!(" -> {}", shown(&event.new_path)));
+    let path = shown(&event.path) + &arrow.unwrap_or_default();
     vec![time, user, address, protocol, format!("{}{times}", event.action), path]
 }
 

@@ -3,11 +3,10 @@
 use serde_json::json;
 use wire::v1;
 
-use crate::error::CliError;
-use crate::invocation::Invocation;
 use crate::ui::text;
+use crate::{CliError, Invocation, Result};
 
-pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let v1::FsckReport { node, revision, inodes, inconsistencies, total, complete } = client.fsck().await?;
     let name = client.status().await.unwrap_or_default().node_name(node);
@@ -18,10 +17,10 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     let errors = match total {
         0 => "no errors".to_owned(),
         _ if listed < total => format!("{total} errors, {listed} shown"),
-        _ => text::count(total, "error", "errors"),
+        _ => text::plural(total, "error"),
     };
     let stopped = if complete { "" } else { "; stopped early at an unreadable row" };
-    let inode_count = text::count(inodes, "inode", "inodes");
+    let inode_count = text::plural(inodes, "inode");
     let line = format!("checked {inode_count} on node {name} at revision {revision}: {errors}{stopped}");
     let value = json!({ "node": node, "revision": revision, "inodes": inodes, "errors": total, "complete": complete });
     invocation.output.result(line, &value)?;

@@ -8,13 +8,11 @@ pub mod drain;
 pub mod file_audit;
 pub mod fsck;
 pub mod health;
-mod holds;
 pub mod job;
 pub mod labels;
 pub mod node;
 pub mod notify;
 pub mod pool;
-mod scrub;
 pub mod status;
 pub mod upgrade;
 
@@ -29,12 +27,10 @@ use zeroize::Zeroizing;
 
 use crate::commands::cluster::labels::LabelOptions;
 use crate::commands::examples;
-use crate::commands::recovery::import::standby;
+use crate::commands::recovery::import::{self, standby};
 use crate::config::AdminIdentity;
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::{notify, warn};
-use crate::ui::text;
+use crate::ui::{notify, row, text};
+use crate::{CliError, Invocation, Result};
 
 /// Polling interval of `cluster status --wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -126,7 +122,7 @@ pub enum Command {
         "holdfast cluster recover --kit cloud.kit --at 2027-01-05T10:41:07Z",
         "holdfast cluster recover --kit cloud.kit --no-adopt",
     ]))]
-    Recover(Box<crate::commands::recovery::import::Recover>),
+    Recover(Box<import::Recover>),
     /// Make this cluster a standby, which applies each backup and journal entry that the primary adds to the repository
     ///
     /// The cluster must be empty, or the former primary. It is read-only until `cluster promote`. Its nodes hold the private
@@ -166,7 +162,7 @@ pub enum Command {
     },
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     match command {
         Command::Init { bootstrap_expect, name, labels } => init(bootstrap_expect, &name, labels, invocation).await,
         Command::Join { token, labels } => join(token, labels, invocation).await,
@@ -183,7 +179,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let tokens = invocation.connect().await?.create_tokens(count).await?;
             invocation.output.result(tokens.join("\n"), &json!({ "tokens": tokens }))
         }
-        Command::Holds { release } => holds::run(release, invocation).await,
+        Command::Holds { release } => holds(release, invocation).await,
         Command::Upgrade { to } => upgrade::run(to, invocation).await,
         Command::RotateCa { detach } => {
             let client = invocation.connect().await?;
@@ -196,75 +192,60 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             notify(invocation.output.format(), &advice);
             Ok(())
         }
-        Command::Recover(arguments) => {
-            Box::pin(crate::commands::recovery::import::recover(*arguments, invocation)).await
-        }
+        Command::Recover(arguments) => Box::pin(import::recover(*arguments, invocation)).await,
         Command::Follow(arguments) => Box::pin(standby::follow(*arguments, invocation)).await,
         Command::Promote(arguments) => Box::pin(standby::promote(arguments, invocation)).await,
         Command::Demote { force } => Box::pin(standby::demote(force, invocation)).await,
         Command::AcceptTime { rewind, time } => {
             let client = invocation.connect().await?;
-            let now = text::exact_time(if rewind {
-                client.rewind_time(time).await?
-            } else {
-                client.accept_time(time).await?
-            });
+            let now = if rewind { client.rewind_time(time).await? } else { client.accept_time(time).await? };
+            let now = text::exact_time(now);
             invocation.output.result(format!("cluster time is now {now}"), &json!({ "state_time": now }))
         }
     }
 }
 
-async fn init(
-    bootstrap_expect: u32,
-    name: &str,
-    labels: LabelOptions,
-    invocation: &mut Invocation,
-) -> Result<(), CliError> {
+async fn init(bootstrap_expect: u32, name: &str, labels: LabelOptions, invocation: &mut Invocation) -> Result<()> {
     invocation.cluster.select_local_node()?;
     // The admin key is issued only once, so check first that it can be saved.
     invocation.cluster.prepare(name)?;
     let admin = std::env::var("USER").unwrap_or_else(|_| "admin".to_owned());
     let request = v1::InitializeRequest { bootstrap_expect, admin, labels: Some(labels.into()) };
     let created = invocation.connect().await?.initialize(request).await?;
+    let v1::InitializeResponse { cluster, address, tokens, .. } = created;
     let identity = AdminIdentity {
-        cluster: created.cluster.clone(),
-        endpoints: vec![created.address.clone()],
+        cluster: cluster.clone(),
+        endpoints: vec![address.clone()],
         authority_pem: created.authority_pem,
         certificate_pem: created.admin_certificate_pem,
         key_pem: Zeroizing::new(created.admin_key_pem),
     };
     // Even if saving fails, the cluster now exists and its tokens must be printed.
     let saved = invocation.cluster.add(name, identity);
-    let mut lines = vec![format!(
-        "created cluster {} at {} (expected nodes: {bootstrap_expect})",
-        created.cluster, created.address
-    )];
+    let mut lines = vec![format!("created cluster {cluster} at {address} (expected nodes: {bootstrap_expect})")];
     if let Ok(file) = &saved {
         lines.push(format!("saved the admin credentials as context {name:?} in {}", file.display()));
     }
-    if !created.tokens.is_empty() {
+    if !tokens.is_empty() {
         lines.push("run one of these commands on each of the other nodes:".to_owned());
-        lines.extend(created.tokens.iter().map(|token| format!("  holdfast cluster join {token}")));
+        lines.extend(tokens.iter().map(|token| format!("  holdfast cluster join {token}")));
     }
-    let value = json!({
-        "cluster": created.cluster,
-        "address": created.address,
-        "context": saved.is_ok().then_some(name),
-        "config": saved.as_ref().ok(),
-        "tokens": created.tokens,
-    });
+    let context = saved.is_ok().then_some(name);
+    let config = saved.as_ref().ok();
+    let value =
+        json!({ "cluster": cluster, "address": address, "context": context, "config": config, "tokens": tokens });
     invocation.output.result(lines.join("\n"), &value)?;
     saved.map(drop)
 }
 
-async fn join(token: String, labels: LabelOptions, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn join(token: String, labels: LabelOptions, invocation: &mut Invocation) -> Result<()> {
     invocation.cluster.select_local_node()?;
     let client = invocation.connect().await?;
     let joined = client.join(token, Some(labels.into())).await?;
     // The join has succeeded even if the name cannot be looked up.
     let status = client.status().await.unwrap_or_default();
     if let Some(alert) = status.alerts.iter().find(|alert| alert.is(AlertCode::TwoNodes)) {
-        warn(invocation.output.format(), &format_args!("{} {}", alert.summary, alert.remedy));
+        invocation.output.warn(format_args!("{} {}", alert.summary, alert.remedy));
     }
     let name = status.node_name(joined.node);
     let line = format!("joined cluster {} as node {name}", joined.cluster);
@@ -272,7 +253,7 @@ async fn join(token: String, labels: LabelOptions, invocation: &mut Invocation) 
 }
 
 /// Polls until the cluster is ready.
-async fn wait_until_ready(invocation: &Invocation) -> Result<v1::ClusterStatus, CliError> {
+async fn wait_until_ready(invocation: &Invocation) -> Result<v1::ClusterStatus> {
     let client = invocation.wait_for_node().await?;
     loop {
         let status = client.status().await?;
@@ -284,14 +265,11 @@ async fn wait_until_ready(invocation: &Invocation) -> Result<v1::ClusterStatus, 
     }
 }
 
-fn show_status(status: &v1::ClusterStatus, invocation: &mut Invocation) -> Result<(), CliError> {
+fn show_status(status: &v1::ClusterStatus, invocation: &mut Invocation) -> Result<()> {
     invocation.output.result(summary(status), &value(status))?;
     let rows = status.nodes.iter().map(|node| cells(node, status));
     invocation.output.text_table(&["NODE", "ID", "ADDRESS", "ROLE", "STATE", "DATA", "DISK USED", "CAPACITY"], rows)?;
-    health::lines(&status.alerts, status)
-        .into_iter()
-        .chain(clock_jump_hint(status))
-        .try_for_each(|line| invocation.output.line(line))
+    invocation.output.lines(health::lines(&status.alerts, status).into_iter().chain(clock_jump_hint(status)))
 }
 
 /// Describes a clock jump, if any, and the command that accepts it.
@@ -310,25 +288,19 @@ fn summary(status: &v1::ClusterStatus) -> String {
     let leader =
         status.leader.map_or_else(|| "no leader".to_owned(), |id| format!("leader is node {}", status.node_name(id)));
     let reachable = status.nodes.iter().filter(|node| node.reachable).count();
-    let members = text::count(members as u64, "node", "nodes");
+    let members = text::plural(members as u64, "node");
     format!("cluster {}: {state}; {reachable} of {members} up, {leader}", status.cluster)
 }
 
 fn cells(node: &v1::NodeStatus, status: &v1::ClusterStatus) -> Vec<String> {
     let record = node.node.clone().unwrap_or_default();
-    let role = match (node.role(), status.leader == Some(record.id)) {
-        (v1::NodeRole::Voter, true) => "leader",
-        (role, _) => role_name(role),
-    };
-    let state = state(node);
+    let is_leader = node.role() == v1::NodeRole::Voter && status.leader == Some(record.id);
+    let role = if is_leader { "leader" } else { role_name(node.role()) };
     let used = node.capacity_bytes.saturating_sub(node.free_bytes);
-    let sizes = match node.reachable {
-        true => {
-            [text::bytes(node.block_bytes), percentage(used, node.capacity_bytes), text::bytes(node.capacity_bytes)]
-        }
-        false => ["?", "?", "?"].map(str::to_owned),
-    };
-    [vec![record.name, record.id.to_string(), record.address, role.to_owned(), state], sizes.to_vec()].concat()
+    let sizes =
+        [text::bytes(node.block_bytes), percentage(used, node.capacity_bytes), text::bytes(node.capacity_bytes)];
+    let [data, used, capacity] = sizes.map(|size| if node.reachable { size } else { "?".to_owned() });
+    row![record.name, record.id, record.address, role, state(node), data, used, capacity]
 }
 
 fn state(node: &v1::NodeStatus) -> String {
@@ -337,7 +309,7 @@ fn state(node: &v1::NodeStatus) -> String {
     let problems = [
         (!missing_secrets.is_empty()).then(|| format!("missing secrets: {}", missing_secrets.join(", "))),
         (!failed_volumes.is_empty()).then(|| format!("{} of {volumes} volumes failed", failed_volumes.len())),
-        (*missing_replicas > 0).then(|| text::count(*missing_replicas, "missing replica", "missing replicas")),
+        (*missing_replicas > 0).then(|| text::plural(*missing_replicas, "missing replica")),
         node.diverged.then(|| "state diverged".to_owned()),
     ];
     let problems: Vec<_> = problems.into_iter().flatten().collect();
@@ -411,11 +383,40 @@ fn failed_volume(failed: &v1::FailedVolume) -> Value {
     json!({ "volume": failed.volume, "directory": failed.dir, "reason": failed.reason })
 }
 
-fn parse_node_count(text: &str) -> Result<u32, String> {
-    match text.parse() {
-        Ok(count @ (1 | 3 | 5)) => Ok(count),
-        _ => {
-            Err("expected 1, 3 or 5: an even number of nodes tolerates no more failures than one node fewer".to_owned())
-        }
+fn parse_node_count(text: &str) -> Result<u32, &'static str> {
+    let count = text.parse().ok().filter(|count| [1, 3, 5].contains(count));
+    count.ok_or("expected 1, 3 or 5: an even number of nodes tolerates no more failures than one node fewer")
+}
+
+/// Shows why blocks are being kept, or releases a hold.
+async fn holds(release: Option<String>, invocation: &mut Invocation) -> Result<()> {
+    let client = invocation.connect().await?;
+    if let Some(id) = release {
+        client.release_hold(v1::ReleaseHoldRequest { id: id.clone() }).await?;
+        let line = format!("released the hold {id}; the blocks that only it has kept will be deleted");
+        return invocation.output.summary(line, &json!({ "released": id }));
     }
+    let holds = client.holds().await?;
+    if holds.is_empty() {
+        return invocation.output.line("there is no hold: unused blocks are deleted as usual");
+    }
+    holds.iter().try_for_each(|hold| invocation.output.result(describe_hold(hold), &hold_value(hold)))
+}
+
+fn describe_hold(hold: &v1::Hold) -> String {
+    let since = text::time_of(hold.start_time).map(|time| format!(", since {}", text::time(time))).unwrap_or_default();
+    let kept = hold.kept_bytes.map_or_else(|| "blocks that are still being counted".to_owned(), text::bytes);
+    let summary = client::printable(hold.summary.as_bytes());
+    format!("{}{since}: keeps {kept}\n  {summary}\n  {}\n  {}", hold.id, hold.risk, hold.remedy)
+}
+
+fn hold_value(hold: &v1::Hold) -> Value {
+    json!({
+        "id": hold.id,
+        "since": text::exact_time_of(hold.start_time),
+        "kept_bytes": hold.kept_bytes,
+        "summary": hold.summary,
+        "risk": hold.risk,
+        "remedy": hold.remedy,
+    })
 }

@@ -7,9 +7,8 @@ use serde_json::{Value, json};
 use wire::v1::{self, NotificationKind};
 
 use crate::commands::examples;
-use crate::error::CliError;
-use crate::invocation::Invocation;
 use crate::ui::passphrase;
+use crate::{CliError, Invocation, Result};
 
 /// Notification commands.
 #[derive(Debug, Subcommand)]
@@ -73,7 +72,7 @@ pub struct Create {
     heartbeat: Option<String>,
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let output = &mut invocation.output;
     match command {
@@ -84,7 +83,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         }
         Command::List => {
             let rows: Vec<_> = client.notifications().await?.iter().map(|of| (cells(of), value(of))).collect();
-            output.table(&["NOTIFICATION", "KIND", "SERVER", "RECIPIENTS", "STATUS"], &rows)
+            output.table(&["NOTIFICATION", "KIND", "SERVER", "RECIPIENTS", "STATUS"], rows)
         }
         Command::Show { name } => {
             let found = client.notifications().await?.into_iter().find(|notification| notification.name == name);
@@ -101,7 +100,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     }
 }
 
-async fn request(arguments: Create) -> Result<v1::CreateNotificationRequest, CliError> {
+async fn request(arguments: Create) -> Result<v1::CreateNotificationRequest> {
     let Create { name, email, smtp, from, smtp_user, smtp_password_file, webhook, heartbeat } = arguments;
     let (kind, url) = match (webhook, heartbeat) {
         (Some(url), _) => (NotificationKind::Webhook, url),

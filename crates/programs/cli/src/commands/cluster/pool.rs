@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use client::printable;
 use serde_json::{Value, json};
+use types::ErrorKind;
 use wire::v1;
 
 use crate::commands::examples;
 use crate::commands::files::placement::warn_of_unmet_rules;
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::Output;
-use crate::ui::text;
+use crate::ui::{Output, row, text};
+use crate::{CliError, Invocation, Result};
 
 /// Pool commands.
 #[derive(Debug, Subcommand)]
@@ -78,7 +78,7 @@ pub struct Settings {
     erasure_without_backup: Option<bool>,
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let output = &mut invocation.output;
     match command {
@@ -109,45 +109,38 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     }
 }
 
-fn find<'a>(all: &'a v1::ListPoolsResponse, name: &str) -> Result<&'a v1::PoolStatus, CliError> {
+fn find<'a>(all: &'a v1::ListPoolsResponse, name: &str) -> Result<&'a v1::PoolStatus> {
     let found = all.pools.iter().find(|pool| pool.name == name);
     found.ok_or_else(|| CliError::NotFound { what: "pool", name: name.to_owned() })
 }
 
-fn list(all: &v1::ListPoolsResponse, output: &mut Output) -> Result<(), CliError> {
+fn list(all: &v1::ListPoolsResponse, output: &mut Output) -> Result<()> {
     let row = |pool: &v1::PoolStatus| {
-        let counts = [scheme(pool).unwrap_or_else(|| pool.replicas.to_string()), pool.placement_groups.to_string()];
-        let sizes = [pool.data_bytes, pool.under_replicated_bytes, pool.available_bytes].map(text::bytes);
-        (
-            [vec![pool.name.clone()], counts.to_vec(), sizes.to_vec(), vec![pool.constraint.clone()]].concat(),
-            value(all, pool),
-        )
+        let replicas = scheme(pool).unwrap_or_else(|| pool.replicas.to_string());
+        let [data, missing, free] =
+            [pool.data_bytes, pool.under_replicated_bytes, pool.available_bytes].map(text::bytes);
+        (row![pool.name, replicas, pool.placement_groups, data, missing, free, pool.constraint], value(all, pool))
     };
-    let rows: Vec<_> = all.pools.iter().map(row).collect();
-    output.table(&["POOL", "REPLICAS", "GROUPS", "DATA", "UNDER-REPLICATED", "AVAILABLE", "NODES"], &rows)?;
-    erasure_lines(all).into_iter().try_for_each(|line| output.line(line))?;
-    for pool in all.pools.iter().filter(|pool| !pool.problem.is_empty()) {
-        output.line(format!("! {}", pool.problem))?;
-    }
-    Ok(())
+    let rows = all.pools.iter().map(row);
+    output.table(&["POOL", "REPLICAS", "GROUPS", "DATA", "UNDER-REPLICATED", "AVAILABLE", "NODES"], rows)?;
+    output.lines(erasure_lines(all))?;
+    output.lines(all.pools.iter().filter(|pool| !pool.problem.is_empty()).map(|pool| format!("! {}", pool.problem)))
 }
 
-fn show(all: &v1::ListPoolsResponse, name: &str, output: &mut Output) -> Result<(), CliError> {
+fn show(all: &v1::ListPoolsResponse, name: &str, output: &mut Output) -> Result<()> {
     let pool = find(all, name)?;
     output.result(summary(all, pool), &value(all, pool))?;
     let [data, missing, available, capacity] =
         [pool.data_bytes, pool.under_replicated_bytes, pool.available_bytes, pool.capacity_bytes].map(text::bytes);
-    let groups = text::count(pool.placement_groups.into(), "placement group", "placement groups");
+    let groups = text::plural(pool.placement_groups.into(), "placement group");
     let usage = format!("{data} in {groups}, {missing} under-replicated; {available} of {capacity} available");
     output.line(usage)?;
-    let row = |v1::PoolVolume { node, volume, placement_groups, data_bytes }: &v1::PoolVolume| {
-        vec![node.clone(), volume.clone(), placement_groups.to_string(), text::bytes(*data_bytes)]
-    };
+    let row = |of: &v1::PoolVolume| row![of.node, of.volume, of.placement_groups, text::bytes(of.data_bytes)];
     output.text_table(&["NODE", "VOLUME", "GROUPS", "DATA"], pool.volumes.iter().map(row))
 }
 
 fn summary(all: &v1::ListPoolsResponse, pool: &v1::PoolStatus) -> String {
-    let replicas = text::count(pool.replicas.into(), "replica", "replicas");
+    let replicas = text::plural(pool.replicas.into(), "replica");
     let replicas = scheme(pool).map_or(replicas, |scheme| format!("{scheme} shards"));
     let erasure = erasure_summary(all, pool).map(|summary| format!("\n{summary}")).unwrap_or_default();
     let automatic = if pool.replicas_fixed { "" } else { " (automatic)" };
@@ -222,7 +215,7 @@ pub fn survival(losses: Option<u32>) -> String {
     match losses {
         None => "may be partly unreadable".to_owned(),
         Some(0) => "survives no further loss".to_owned(),
-        Some(losses) => format!("survives the loss of {}", text::count(losses.into(), "node", "nodes")),
+        Some(losses) => format!("survives the loss of {}", text::plural(losses.into(), "node")),
     }
 }
 
@@ -256,5 +249,69 @@ fn value(all: &v1::ListPoolsResponse, pool: &v1::PoolStatus) -> Value {
         "available_bytes": pool.available_bytes,
         "problem": (!pool.problem.is_empty()).then_some(&pool.problem),
         "volumes": pool.volumes,
+    })
+}
+
+/// Prints the report of a scrub. Fails if damage remains, or if something could not be checked.
+pub fn print_scrub(job: &v1::Job, report: &v1::ScrubReport, output: &mut Output) -> Result<()> {
+    let total = |field: fn(&v1::NodeScrub) -> u64| report.nodes.iter().map(field).sum::<u64>();
+    let found = total(|node| node.damaged + node.missing);
+    let repaired = total(|node| node.repaired);
+    let incomplete: Vec<_> =
+        report.nodes.iter().filter(|node| !node.problems.is_empty()).map(|node| node.node.as_str()).collect();
+    output.lines(report.nodes.iter().map(node_scrub_line))?;
+    let value = json!({
+        "job": job.name,
+        "pool": job.subject,
+        "bytes_read": total(|node| node.bytes),
+        "errors": found,
+        "repaired": repaired,
+        "lost_blocks": report.lost_blocks,
+        "queued_replicas": report.queued_replicas,
+        "complete": incomplete.is_empty(),
+        "nodes": report.nodes.iter().map(node_scrub_value).collect::<Vec<_>>(),
+    });
+    let errors = text::plural(found, "error");
+    let remainder = scrub_remainder(report);
+    output.result(format!("scrubbed pool {}: {errors}, {repaired} repaired{remainder}", job.subject), &value)?;
+    let findings = report.lost_blocks.max(found.saturating_sub(repaired));
+    if findings > 0 {
+        return Err(CliError::DamageFound { findings });
+    }
+    if incomplete.is_empty() {
+        return Ok(());
+    }
+    let outcome = format!("could not verify everything on {}", incomplete.join(", "));
+    Err(CliError::Job { job: job.name.clone(), outcome, kind: ErrorKind::Unavailable })
+}
+
+fn scrub_remainder(report: &v1::ScrubReport) -> String {
+    match (report.lost_blocks, report.queued_replicas) {
+        (0, 0) => String::new(),
+        (0, queued) => format!("; {} queued for repair", text::count(queued, "replica or shard", "replicas or shards")),
+        (lost, _) => format!("; {} lost: see `holdfast fs damaged`", text::plural(lost, "block")),
+    }
+}
+
+fn node_scrub_line(node: &v1::NodeScrub) -> String {
+    let v1::NodeScrub { damaged, missing, repaired, .. } = node;
+    let blocks = text::plural(node.blocks, "block");
+    let [bytes, metadata] = [node.bytes, node.metadata_bytes].map(text::bytes);
+    let read = format!("read {blocks} ({bytes}) and {metadata} of metadata");
+    let mut lines = vec![format!("{}: {read}; {damaged} damaged, {missing} missing, {repaired} repaired", node.node)];
+    lines.extend(node.problems.iter().map(|problem| format!("! {}: {}", node.node, printable(problem.as_bytes()))));
+    lines.join("\n")
+}
+
+fn node_scrub_value(node: &v1::NodeScrub) -> Value {
+    json!({
+        "name": node.node,
+        "blocks": node.blocks,
+        "bytes": node.bytes,
+        "metadata_bytes": node.metadata_bytes,
+        "damaged": node.damaged,
+        "missing": node.missing,
+        "repaired": node.repaired,
+        "problems": node.problems,
     })
 }

@@ -5,11 +5,10 @@ use serde_json::json;
 use types::encoding::Feature;
 use wire::{ErrorCode, v1};
 
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::Output;
+use crate::ui::{Output, row};
+use crate::{Invocation, Result};
 
-pub async fn run(to: Option<u32>, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(to: Option<u32>, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let Some(level) = to else { return show(&client.status().await?, &mut invocation.output) };
     let former = client.raise_format_level(v1::RaiseFormatLevelRequest { level }).await?.former_level;
@@ -20,7 +19,7 @@ pub async fn run(to: Option<u32>, invocation: &mut Invocation) -> Result<(), Cli
     invocation.output.result(line, &json!({ "format_level": level, "former_level": former }))
 }
 
-fn show(status: &v1::ClusterStatus, output: &mut Output) -> Result<(), CliError> {
+fn show(status: &v1::ClusterStatus, output: &mut Output) -> Result<()> {
     let level = status.format_level;
     let supported = status.supported_format_level();
     let value = json!({ "format_level": level, "supported_level": supported });
@@ -37,14 +36,11 @@ fn show(status: &v1::ClusterStatus, output: &mut Output) -> Result<(), CliError>
 
 fn cells(status: &v1::NodeStatus) -> Vec<String> {
     let name = status.node.as_ref().map(|node| node.name.clone()).unwrap_or_default();
-    match status.reachable {
-        true => vec![name, status.version.clone(), status.format_level.to_string()],
-        false => vec![name, "?".to_owned(), "?".to_owned()],
-    }
+    if status.reachable { row![name, status.version, status.format_level] } else { row![name, "?", "?"] }
 }
 
 /// Refuses an `action` while the cluster may have nodes of an earlier release, which would ignore a part of the request.
-pub async fn require_feature(client: &Client, feature: Feature, action: &'static str) -> Result<(), CliError> {
+pub async fn require_feature(client: &Client, feature: Feature, action: &'static str) -> Result<()> {
     let level = feature.level();
     if client.status().await?.format_level >= level {
         return Ok(());

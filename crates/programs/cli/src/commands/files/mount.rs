@@ -14,10 +14,9 @@ use vfs::{FrontEnd, Vfs};
 
 use super::unmount::Unmount;
 use crate::config::{ClusterOptions, user_directory};
-use crate::error::CliError;
-use crate::invocation::Invocation;
 use crate::signals::StopSignals;
-use crate::ui::output::{Output, notify};
+use crate::ui::{Output, notify};
+use crate::{CliError, Invocation, Result};
 
 /// How often a mount asks for the addresses of the nodes and the roots of the CA.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
@@ -62,7 +61,7 @@ pub struct Arguments {
     rescue_dir: Option<PathBuf>,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let Arguments { path, export, read_only, allow_other, suid, dev, sync, timeout, rescue_dir } = arguments;
     check_mount_point(&path)?;
     let rescue_dir = rescue_directory(rescue_dir, &path)?;
@@ -101,7 +100,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 }
 
 /// Does not create the directory, so that a mistyped path leaves nothing behind.
-fn check_mount_point(path: &Path) -> Result<(), CliError> {
+fn check_mount_point(path: &Path) -> Result<()> {
     if !matches!(path.try_exists(), Ok(false)) {
         return Ok(());
     }
@@ -110,7 +109,7 @@ fn check_mount_point(path: &Path) -> Result<(), CliError> {
 }
 
 /// Returns the absolute path of the rescue directory, which need not exist yet.
-fn rescue_directory(chosen: Option<PathBuf>, mount_point: &Path) -> Result<PathBuf, CliError> {
+fn rescue_directory(chosen: Option<PathBuf>, mount_point: &Path) -> Result<PathBuf> {
     let directory = match chosen {
         Some(directory) => directory,
         None if rustix::process::geteuid().is_root() => PathBuf::from("/var/lib/holdfast-rescue"),
@@ -126,11 +125,7 @@ fn rescue_directory(chosen: Option<PathBuf>, mount_point: &Path) -> Result<PathB
 }
 
 /// Returns the file system, and whether the selected export is read-only.
-async fn connect(
-    invocation: &Invocation,
-    timeout: Duration,
-    strongest_lease: LeaseMode,
-) -> Result<(Arc<Vfs>, bool), CliError> {
+async fn connect(invocation: &Invocation, timeout: Duration, strongest_lease: LeaseMode) -> Result<(Arc<Vfs>, bool)> {
     invocation.wait_for_local_node().await?;
     let endpoints = invocation.cluster.endpoints()?;
     let cluster = invocation.cluster.selected_cluster()?;
@@ -170,7 +165,7 @@ fn this_process() -> String {
 }
 
 /// Lets the mount fail over to nodes that its context does not list, so that it outlives all those that it does.
-async fn discover_nodes(client: &Client, context: &ClusterOptions, cluster: &str) -> Result<(), CliError> {
+async fn discover_nodes(client: &Client, context: &ClusterOptions, cluster: &str) -> Result<()> {
     let addresses = match client.current_attachment().await? {
         Some(export) => export.addresses,
         None => client.node_addresses().await?.addresses,
@@ -188,7 +183,7 @@ pub async fn serve(
     rescue_dir: Option<&Path>,
     signals: &mut StopSignals,
     output: &mut Output,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let mut text = format!("mounted {}", path.display());
     let mut value = json!({ "mounted": path.to_string_lossy() });
     if let Some(directory) = rescue_dir {

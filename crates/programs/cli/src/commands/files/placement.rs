@@ -17,10 +17,8 @@ use super::fs::resolve;
 use crate::commands::cluster::labels;
 use crate::commands::cluster::upgrade::require_feature;
 use crate::commands::examples;
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::{Format, warn};
-use crate::ui::text;
+use crate::ui::{Format, text, warn};
+use crate::{CliError, Invocation, Result};
 
 /// Polling interval of `placement set --wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -100,7 +98,7 @@ impl From<ConstraintOptions> for Constraint {
     }
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let rules = match command {
         Command::Set { path, constraint, best_effort, wait } => {
@@ -117,17 +115,17 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Delete { path } => return delete(&client, &path).await,
     };
     let cells = |rule: &v1::PlacementRule| vec![path(rule), description(rule), rule.pool.clone(), state(rule)];
-    let rows: Vec<_> = rules.iter().map(|rule| (cells(rule), rule_value(rule))).collect();
-    invocation.output.table(&["PATH", "RULE", "POOL", "STATE"], &rows)
+    let rows = rules.iter().map(|rule| (cells(rule), rule_value(rule)));
+    invocation.output.table(&["PATH", "RULE", "POOL", "STATE"], rows)
 }
 
 /// Refuses a class while the cluster may have nodes of an earlier release, which would silently ignore it.
-pub async fn check_class_support(client: &Client, class: Option<DiskClass>) -> Result<(), CliError> {
+pub async fn check_class_support(client: &Client, class: Option<DiskClass>) -> Result<()> {
     if class.is_some() { require_feature(client, Feature::DiskRecords, "set a disk class").await } else { Ok(()) }
 }
 
 /// Deletes the rule of the directory at `path`, or else that of a removed directory that was there.
-async fn delete(client: &Client, path: &OsStr) -> Result<(), CliError> {
+async fn delete(client: &Client, path: &OsStr) -> Result<()> {
     let rules = client.rules().await?;
     let wanted = Path::new("/").join(path);
     let is_wanted = |listed: &[u8]| Path::new(OsStr::from_bytes(listed)) == wanted;
@@ -165,7 +163,7 @@ async fn warn_of_unknown_labels(client: &Client, rule: &v1::PlacementRule, forma
     }
 }
 
-async fn wait_until_met(client: &Client, mut rule: v1::PlacementRule) -> Result<v1::PlacementRule, CliError> {
+async fn wait_until_met(client: &Client, mut rule: v1::PlacementRule) -> Result<v1::PlacementRule> {
     while rule.moving && rule.problem.is_empty() {
         Clock::real().sleep(POLL_INTERVAL).await;
         let current = client.rules().await?.into_iter().find(|current| current.directory == rule.directory);
@@ -201,11 +199,8 @@ const fn state_name(rule: &v1::PlacementRule) -> &'static str {
 }
 
 fn state(rule: &v1::PlacementRule) -> String {
-    if rule.problem.is_empty() {
-        state_name(rule).to_owned()
-    } else {
-        format!("{}: {}", state_name(rule), rule.problem)
-    }
+    let name = state_name(rule);
+    if rule.problem.is_empty() { name.to_owned() } else { format!("{name}: {}", rule.problem) }
 }
 
 fn rule_value(rule: &v1::PlacementRule) -> Value {
@@ -222,7 +217,7 @@ fn rule_value(rule: &v1::PlacementRule) -> Value {
         "best_effort": rule.best_effort,
         "pool": rule.pool,
         "state": state_name(rule),
-        "problem": Some(&rule.problem).filter(|problem| !problem.is_empty()),
+        "problem": text::non_empty(&rule.problem),
     })
 }
 

@@ -7,12 +7,9 @@ use client::{Client, NamedQuota, printable};
 use serde_json::{Value, json};
 use types::{Account, Limits, Quota, QuotaState};
 
-use crate::accounts;
 use crate::commands::examples;
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::Format;
-use crate::ui::text;
+use crate::ui::{Format, row, text};
+use crate::{CliError, Invocation, Result, accounts};
 
 /// Quota commands.
 #[derive(Debug, Subcommand)]
@@ -67,7 +64,7 @@ pub struct Target {
     group: Option<String>,
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let quotas = match command {
         Command::Set { target, bytes, inodes } => {
@@ -76,19 +73,16 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         }
         Command::Show { target } => vec![client.quota(target.account(&client).await?).await?],
         Command::List => client.quotas().await?,
-        Command::Delete { target } => {
-            let account = target.account(&client).await?;
-            return Ok(client.remove_quota(account).await?);
-        }
+        Command::Delete { target } => return Ok(client.remove_quota(target.account(&client).await?).await?),
     };
     prefetch_names(&client, &Vec::from_iter(quotas.iter().map(|named| named.quota.account))).await;
     let format = invocation.output.format();
-    let rows: Vec<_> = quotas.iter().map(|quota| (cells(quota, format), value(quota))).collect();
-    invocation.output.table(&["TARGET", "BYTES USED", "BYTES LIMIT", "INODES USED", "INODES LIMIT", "STATE"], &rows)
+    let rows = quotas.iter().map(|quota| (cells(quota, format), value(quota)));
+    invocation.output.table(&["TARGET", "BYTES USED", "BYTES LIMIT", "INODES USED", "INODES LIMIT", "STATE"], rows)
 }
 
 impl Target {
-    async fn account(&self, client: &Client) -> Result<Account, CliError> {
+    async fn account(&self, client: &Client) -> Result<Account> {
         match (&self.path, &self.user, &self.group) {
             (Some(path), ..) => Ok(Account::Directory(super::fs::resolve(client, path, None).await?.1)),
             (_, Some(user), _) => accounts::resolve_user(client, user).await.map(Account::User),
@@ -130,15 +124,10 @@ pub fn target(account: Account, path: &[u8], format: Format) -> String {
 
 fn cells(named: &NamedQuota, format: Format) -> Vec<String> {
     let Quota { limits, used_bytes, used_inodes, .. } = &named.quota;
-    let or_dash = |limit: Option<String>| limit.unwrap_or_else(|| "-".to_owned());
-    vec![
-        target(named.quota.account, &named.path, format),
-        text::bytes(*used_bytes),
-        or_dash(limits.bytes.map(text::bytes)),
-        used_inodes.to_string(),
-        or_dash(limits.inodes.map(|limit| limit.to_string())),
-        state(named.quota.state).to_owned(),
-    ]
+    let target = target(named.quota.account, &named.path, format);
+    let bytes_limit = text::or_dash(limits.bytes.map(text::bytes));
+    let inodes_limit = text::or_dash(limits.inodes);
+    row![target, text::bytes(*used_bytes), bytes_limit, used_inodes, inodes_limit, state(named.quota.state)]
 }
 
 fn value(NamedQuota { quota, path }: &NamedQuota) -> Value {

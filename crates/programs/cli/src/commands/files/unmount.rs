@@ -11,10 +11,9 @@ use std::time::Duration;
 use runtime::Clock;
 use vfs::{Backlog, Vfs};
 
-use crate::error::CliError;
 use crate::signals::StopSignals;
-use crate::ui::output::{Format, notify};
-use crate::ui::text;
+use crate::ui::{Format, notify, text};
+use crate::{CliError, Result};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKS_PER_NOTICE: u64 = 10;
@@ -34,7 +33,7 @@ pub struct Unmount<'a> {
 
 impl Unmount<'_> {
     /// Commits or rescues all changes. Fails unless all that the mount has ever accepted are in the cluster.
-    pub async fn finish(&self, signals: &mut StopSignals) -> Result<(), CliError> {
+    pub async fn finish(&self, signals: &mut StopSignals) -> Result<()> {
         let gave_up = tokio::select! {
             biased;
             () = Box::pin(self.vfs.commit_all()) => None,
@@ -72,7 +71,7 @@ impl Unmount<'_> {
     fn announce(&self, backlog: Backlog) {
         let notice = format!(
             "waiting for the cluster to commit {} and {} of data from {}; a second signal moves them to the rescue directory",
-            text::count(backlog.changes, "change", "changes"),
+            text::plural(backlog.changes, "change"),
             text::bytes(backlog.bytes),
             self.path.display()
         );

@@ -2,7 +2,6 @@
 
 pub mod backup;
 pub mod policy;
-pub mod retention;
 pub mod settings;
 pub mod site;
 pub mod snapshot;

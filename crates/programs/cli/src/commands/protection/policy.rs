@@ -13,9 +13,8 @@ use crate::commands::examples;
 use crate::commands::files::mount::is_in_mount;
 use crate::commands::protection::settings;
 use crate::commands::protection::tiering_keys::TieringKeyOptions;
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::output::{Format, Output, warn};
+use crate::ui::{Format, Output};
+use crate::{CliError, Invocation, Result};
 
 /// Policy commands.
 #[derive(Debug, Subcommand)]
@@ -120,7 +119,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
 fn warn_about_removed_paths(before: &[String], spec: &PolicySpec, output: &Output) {
     for path in spec.expiring_paths(before) {
         let advice = "its backups will expire; keep one with `holdfast backup hold`";
-        warn(output.format(), &format!("{path} is no longer backed up, and {advice}"));
+        output.warn(format!("{path} is no longer backed up, and {advice}"));
     }
 }
 
@@ -184,10 +183,10 @@ pub fn site_name(id: SiteId, sites: &[Site]) -> String {
 async fn list(client: &Client, only: Option<&str>, output: &mut Output) -> Result<()> {
     let rows = rows(client, only).await?;
     let rows: Vec<_> = rows.into_iter().map(|(cells, fields)| (cells, Value::from_iter(fields))).collect();
-    output.table(&[&["NAME"][..], &status::COLUMNS, &["SITE", "PATHS"]].concat(), &rows)?;
+    output.table(&[&["NAME"][..], &status::COLUMNS, &["SITE", "PATHS"]].concat(), rows.iter().cloned())?;
     if let (Some(_), Some(Value::String(problem))) = (only, rows.first().and_then(|(_, value)| value.get("problem"))) {
         output.flush()?;
-        warn(output.format(), problem);
+        output.warn(problem);
     }
     Ok(())
 }

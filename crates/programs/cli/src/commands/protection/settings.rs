@@ -5,9 +5,8 @@ use policy::{PolicyPatch, SchedulePatch, Setting};
 use serde_json::{Value, json};
 use types::{PolicySpec, SnapshotSchedule};
 
-use crate::error::{CliError, Result};
-use crate::ui::output::Output;
-use crate::ui::text;
+use crate::ui::{Output, text};
+use crate::{CliError, Result};
 
 /// Stands for all rules in `--clear`.
 const RETENTION: &str = "retention";

@@ -13,9 +13,9 @@ use wire::v1;
 
 use crate::commands::recovery::repo::kit::{key_objects, open_registered};
 use crate::commands::recovery::repo::open::read_kit;
-use crate::error::{CliError, Result};
-use crate::ui::output::{Format, notify, warn};
 use crate::ui::passphrase::{PassphraseSource, Prompt};
+use crate::ui::{Format, notify, warn};
+use crate::{CliError, Result};
 
 /// Keys granted with one request.
 const BATCH: usize = 512;
@@ -143,7 +143,7 @@ async fn send(
         }
         client.grant_keys(v1::GrantKeysRequest { site: site.id.0, keys }).await?;
     }
-    let objects = crate::ui::text::count(missing.len() as u64, "more object", "more objects");
+    let objects = crate::ui::text::plural(missing.len() as u64, "more object");
     inform(format, &format!("the nodes can now read {objects} at site {}", site.name));
     Ok(())
 }

@@ -11,10 +11,9 @@ use types::Timestamp;
 
 use super::restore::{date_line, date_value};
 use super::thaw;
-use crate::error::Result;
-use crate::ui::output::{Output, warn};
+use crate::Result;
 use crate::ui::summary::counts_line;
-use crate::ui::text;
+use crate::ui::{Output, text};
 
 /// What a dry run adds to the estimate for the file data.
 #[derive(Default)]
@@ -40,7 +39,7 @@ impl DryRun {
         let Summary { restored, link_groups, requests, bytes_fetched, unreadable, .. } = summary;
         let Counts { directories, files, symlinks, special_files, bytes, .. } = restored;
         for path in unreadable {
-            warn(output.format(), &format!("{path}: contents missing from this partial backup"));
+            output.warn(format!("{path}: contents missing from this partial backup"));
         }
         let mut value = json!({
             "directories": directories,
@@ -87,7 +86,7 @@ impl DryRun {
             Some(time) => format!(", which takes about {time}"),
             None => "; no sample could be read to tell how long that takes".to_owned(),
         };
-        let requests = text::count(requests, "request", "requests");
+        let requests = text::plural(requests, "request");
         lines.push_str(&format!("\nwould download {} in {requests}{time}", text::bytes(usage.bytes_down)));
         lines.extend(self.prices.iter().map(|prices| format!("\nwould cost about {}", prices.format(price(prices)))));
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use repo::{Backup, BackupInfo, Fallback, RebuildOptions, Rebuilt, Repository};
 use restore::sites::{age_warning, unfinished_warnings};
-use restore::{Existing, Filter, LocalTarget, Plan, Report, RestoreError, RestoreOptions, Selection, Source};
+use restore::{Existing, Filter, LocalTarget, Plan, Report, RestoreError, RestoreOptions, Selection, Source, Spool};
 use runtime::{Clock, Files, Seed};
 use serde_json::{Value, json};
 use site::{Recording, Requests, Site};
@@ -17,15 +17,12 @@ use types::{ErrorKind, Timestamp};
 
 use super::dry_run::DryRun;
 use super::thaw::{DownloadOptions, keep_thawed, thaw};
+use crate::commands::protection::site::read_prices;
 use crate::commands::recovery::repo::kits::{Copies, Opened, find_copies, label};
 use crate::commands::recovery::repo::open::{BackupOptions, RecoveryPoint, warn_about_damage};
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::output::{Output, notify, warn};
-use crate::ui::progress::Progress;
 use crate::ui::summary::{add_warnings, counts_line};
-use crate::ui::text;
-use restore::Spool;
+use crate::ui::{Output, Progress, notify, text};
+use crate::{CliError, Invocation, Result};
 
 /// Refresh interval of the progress line.
 const TICK: Duration = Duration::from_millis(200);
@@ -106,7 +103,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         let attempt = Arguments { source, overwrite, ..arguments.clone() };
         match (Box::pin(restore(attempt, &opened, &Spool::default(), invocation)).await, sources.peek()) {
             (Err(error), Some(next)) if is_fault_of_site(&error) => {
-                warn(invocation.output.format(), &format!("{error}; continuing with {}", label(&next.repository)));
+                invocation.output.warn(format!("{error}; continuing with {}", label(&next.repository)));
                 overwrite = may_overwrite;
             }
             (result, _) if arguments.rebuild_tables => return result,
@@ -144,7 +141,7 @@ fn suggest_rebuild(error: CliError) -> CliError {
 
 /// Restores from one repository. The others of `all` supply the blocks that it has lost.
 async fn restore(arguments: Arguments, all: &[Opened], spool: &Spool, invocation: &mut Invocation) -> Result<()> {
-    let prices = arguments.prices.as_deref().map(crate::prices::read).transpose()?;
+    let prices = arguments.prices.as_deref().map(read_prices).transpose()?;
     let clock = Clock::real();
     let site = arguments.source.repository.site().await?;
     let counter = Recording::default();
@@ -202,27 +199,20 @@ async fn warn_about_contents(repository: &Repository, backup: &BackupInfo, outpu
             "this backup is unfinished: the files that it had not completed are {rest}. Deleted files may return, and a \
              renamed file may have its old name, or be missing if another file has taken that"
         );
-        warn(output.format(), &warning);
+        output.warn(warning);
     }
     let now = Timestamp { seconds: Clock::real().wall().seconds, nanoseconds: 0 };
     let age = age_warning(repository, backup, backup.snapshot_time, now);
     let (omissions, age, others) =
         futures::join!(repository.omissions(backup), age, unfinished_warnings(repository, Some(backup)));
     for warning in omissions.unwrap_or_default().iter().map(repo::Omission::warning).chain(age).chain(others) {
-        warn(output.format(), &warning);
+        output.warn(warning);
     }
 }
 
-async fn build_plan(
-    arguments: &Arguments,
-    source: &Source,
-    all: &[Opened],
-    spool: &Spool,
-) -> Result<Plan, RestoreError> {
-    let selection = match &arguments.path {
-        Some(path) => Selection::Path(path.as_bytes().to_vec()),
-        None => Selection::Everything,
-    };
+async fn build_plan(arguments: &Arguments, source: &Source, all: &[Opened], spool: &Spool) -> Result<Plan> {
+    let path = arguments.path.as_ref().map(|path| path.as_bytes().to_vec());
+    let selection = path.map_or(Selection::Everything, Selection::Path);
     let filter = Filter { include: arguments.include.clone(), exclude: arguments.exclude.clone() };
     let others = all.iter().filter(|other| other.repository.id() != source.repository.id());
     let fallbacks = others.map(|other| Fallback::new(&other.repository)).collect();
@@ -232,7 +222,7 @@ async fn build_plan(
         // Each request runs at full speed, so it should hold only a second's worth.
         options.reads.range_length = options.reads.range_length.min(limit.get());
     }
-    Plan::build(source, &selection, &Files::real(), options).await
+    Ok(Plan::build(source, &selection, &Files::real(), options).await?)
 }
 
 /// Runs a plan; with `--thaw`, until no file is left out because it is archived. Fallbacks get the first try.
@@ -271,14 +261,14 @@ async fn rebuild_tables(repository: Repository, dir: PathBuf, invocation: &Invoc
     let options = RebuildOptions { files: Files::real(), seed: Seed::from_os(), dir };
     let (repository, results) = repository.rebuild(&options).await?;
     for Rebuilt { epoch, runs, failure } in results {
-        let tables = text::count(runs.len() as u64, "table", "tables");
+        let tables = text::plural(runs.len() as u64, "table");
         let are = if runs.len() == 1 { "is" } else { "are" };
         let damage = format!("{tables} of backup {epoch} {are} damaged");
         let line = match failure {
             None => format!("{damage}; rebuilt from its data objects"),
             Some(failure) => format!("{damage} and cannot be rebuilt: {failure}"),
         };
-        warn(invocation.output.format(), &line);
+        invocation.output.warn(line);
     }
     Ok(repository)
 }
@@ -340,7 +330,7 @@ fn show_report(report: &Report, backup: &Backup, total: &Requests, output: &mut 
         line.push_str(&format!("; already up to date: {}", kept.join(", ")));
     }
     if report.extents_recovered > 0 {
-        line.push_str(&format!("; {} from other sites", text::count(report.extents_recovered, "extent", "extents")));
+        line.push_str(&format!("; {} from other sites", text::plural(report.extents_recovered, "extent")));
     }
     let mut value = json!({
         "files_kept": report.files_kept,

@@ -10,9 +10,8 @@ use runtime::Clock;
 use site::{Site, ThawTier};
 use wire::v1;
 
-use crate::error::Result;
-use crate::ui::output::{Output, notify};
-use crate::ui::text;
+use crate::Result;
+use crate::ui::{Output, notify, text};
 
 /// How a restore downloads.
 #[derive(Clone, Copy, Debug, Args)]
@@ -82,7 +81,7 @@ pub async fn keep_thawed(site: &Site, objects: Objects, tier: ThawTier) -> Infal
 
 /// Gives the number and the total size of objects.
 pub fn describe(objects: u64, bytes: u64) -> String {
-    format!("{} ({})", text::count(objects, "object", "objects"), text::bytes(bytes))
+    format!("{} ({})", text::plural(objects, "object"), text::bytes(bytes))
 }
 
 /// Returns the end of a result that says how many things were left out because they are archived.

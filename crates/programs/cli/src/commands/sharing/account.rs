@@ -8,9 +8,8 @@ use client::{Client, printable};
 use serde_json::{Value, json};
 use wire::v1;
 
-use crate::error::CliError;
-use crate::ui::output::{Output, warn};
-use crate::ui::passphrase;
+use crate::Result;
+use crate::ui::{Output, passphrase};
 
 /// The options of `user create` that describe the identity.
 #[derive(Debug, Args)]
@@ -86,18 +85,10 @@ impl FormerName {
 
 impl Identity {
     /// Returns `None` if only a role is asked for.
-    pub async fn into_request(self, name: &str, has_role: bool) -> Result<Option<v1::CreateAccountRequest>, CliError> {
+    pub async fn into_request(self, name: &str, has_role: bool) -> Result<Option<v1::CreateAccountRequest>> {
         let Self { full_name, groups, primary_group, uid, file_admin, id, password_file, no_password } = self;
-        let (id_choice, full_name) = (id.choice(), full_name.unwrap_or_default());
-        let request = v1::CreateAccountRequest {
-            full_name,
-            groups,
-            primary_group,
-            uid,
-            file_admin,
-            id_choice,
-            ..Default::default()
-        };
+        let ids = v1::CreateAccountRequest { uid, primary_group, id_choice: id.choice(), ..Default::default() };
+        let request = v1::CreateAccountRequest { full_name: full_name.unwrap_or_default(), groups, file_admin, ..ids };
         if has_role && request == v1::CreateAccountRequest::default() && password_file.is_none() && !no_password {
             return Ok(None);
         }
@@ -115,30 +106,24 @@ impl Changes {
     pub fn into_request(self, name: &str) -> Option<v1::UpdateAccountRequest> {
         let Self { full_name, add_groups, remove_groups, file_admin, no_file_admin, reset_code } = self;
         let file_admin = (file_admin || no_file_admin).then_some(file_admin);
-        let request = v1::UpdateAccountRequest {
-            full_name,
-            add_groups,
-            remove_groups,
-            file_admin,
-            reset_code,
-            ..Default::default()
-        };
-        (request != v1::UpdateAccountRequest::default())
-            .then(|| v1::UpdateAccountRequest { name: name.to_owned(), ..request })
+        let unchanged = || v1::UpdateAccountRequest { name: name.to_owned(), ..Default::default() };
+        let request =
+            v1::UpdateAccountRequest { full_name, add_groups, remove_groups, file_admin, reset_code, ..unchanged() };
+        (request != unchanged()).then_some(request)
     }
 }
 
 /// Sets or removes a password.
-pub async fn passwd(request: v1::SetPasswordRequest, client: &Client, output: &mut Output) -> Result<(), CliError> {
+pub async fn passwd(request: v1::SetPasswordRequest, client: &Client, output: &mut Output) -> Result<()> {
     let verb = if request.password.is_some() { "set" } else { "removed" };
     let account = client.set_password(request).await?;
     output.summary(format!("{verb} the password of user {}", account.name), &value(&account))
 }
 
 /// Blocks or unblocks a user.
-pub async fn block(name: &str, blocked: bool, client: &Client, output: &mut Output) -> Result<(), CliError> {
+pub async fn block(name: &str, blocked: bool, client: &Client, output: &mut Output) -> Result<()> {
     for warning in client.block_user(name, blocked).await? {
-        warn(output.format(), &printable(warning.as_bytes()));
+        output.warn(printable(warning.as_bytes()));
     }
     let line = match blocked {
         true => format!("blocked user {name} from all files and any role, until `holdfast user unblock`"),
@@ -148,13 +133,13 @@ pub async fn block(name: &str, blocked: bool, client: &Client, output: &mut Outp
 }
 
 /// Lists every way in that a user has.
-pub async fn access(name: &str, client: &Client, output: &mut Output) -> Result<(), CliError> {
+pub async fn access(name: &str, client: &Client, output: &mut Output) -> Result<()> {
     let row = |item: &v1::AccessItem| {
         let cells = [item.kind.as_str(), &item.name, if item.open { "open" } else { "closed" }, &item.detail];
         (cells.map(|text| printable(text.as_bytes())).to_vec(), access_value(item))
     };
     let items = client.user_access(name).await?;
-    output.table(&["KIND", "NAME", "STATE", "DETAIL"], &Vec::from_iter(items.iter().map(row)))
+    output.table(&["KIND", "NAME", "STATE", "DETAIL"], items.iter().map(row))
 }
 
 pub fn access_value(item: &v1::AccessItem) -> Value {
@@ -162,7 +147,7 @@ pub fn access_value(item: &v1::AccessItem) -> Value {
 }
 
 /// Changes whether the console asks for one-time codes, or with `None` shows it.
-pub async fn require_code(wanted: Option<bool>, client: &Client, output: &mut Output) -> Result<(), CliError> {
+pub async fn require_code(wanted: Option<bool>, client: &Client, output: &mut Output) -> Result<()> {
     let v1::SignInPolicy { requires_code } = match wanted {
         Some(requires_code) => client.set_sign_in_policy(v1::SignInPolicy { requires_code }).await?,
         None => client.get_sign_in_policy(v1::GetSignInPolicyRequest {}).await?,

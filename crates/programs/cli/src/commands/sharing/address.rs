@@ -11,9 +11,8 @@ use types::Export;
 use wire::v1;
 
 use crate::commands::examples;
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::{Format, Output, warn};
+use crate::ui::{Format, Output, warn};
+use crate::{CliError, Invocation, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Several times as long as a failover.
@@ -69,7 +68,7 @@ pub enum Command {
     },
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let output = &mut invocation.output;
     match command {
@@ -84,8 +83,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             report("Updated", &client.update_address(request).await?, output)
         }
         Command::List => {
-            let rows: Vec<_> = client.floating_addresses().await?.iter().map(|of| (cells(of), value(of))).collect();
-            output.table(&HEADINGS, &rows)
+            output.table(&HEADINGS, client.floating_addresses().await?.iter().map(|of| (cells(of), value(of))))
         }
         Command::Show { address } => {
             let found = client.floating_addresses().await?.into_iter().find(|of| ip(&of.address) == ip(&address));
@@ -104,9 +102,9 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     }
 }
 
-fn report(verb: &str, changed: &v1::Address, output: &mut Output) -> Result<(), CliError> {
+fn report(verb: &str, changed: &v1::Address, output: &mut Output) -> Result<()> {
     for host in changed.hosts.iter().filter(|host| !host.obstacle.is_empty()) {
-        warn(output.format(), &format!("the address cannot move to node {}, which {}", host.node, host.obstacle));
+        output.warn(format!("the address cannot move to node {}, which {}", host.node, host.obstacle));
     }
     let text = match changed.node.as_str() {
         "" => format!("{verb} address {}; no node has it yet.", changed.address),
@@ -117,15 +115,13 @@ fn report(verb: &str, changed: &v1::Address, output: &mut Output) -> Result<(), 
 
 /// Waits until the addresses of a node that has been taken out of service are on others, and warns of those that are not,
 /// and of the shares on its own.
-pub async fn wait_until_moved(client: &Client, node: &str, format: Format) -> Result<(), CliError> {
+pub async fn wait_until_moved(client: &Client, node: &str, format: Format) -> Result<()> {
     let mut staying = client.exports().await?;
     staying.retain(|export| export.smb_node == node && export.smb_address.parse() == Ok(Export::OWN_ADDRESS));
     if !staying.is_empty() {
         let names = staying.into_iter().map(|export| export.name).collect::<Vec<_>>().join(", ");
-        warn(
-            format,
-            &format!("these SMB shares are on the node's own addresses, and unavailable while it is stopped: {names}"),
-        );
+        let problem = "these SMB shares are on the node's own addresses, and unavailable while it is stopped";
+        warn(format, &format!("{problem}: {names}"));
     }
     let clock = Clock::real();
     let deadline = clock.now() + MOVE_TIMEOUT;

@@ -14,10 +14,8 @@ use super::address;
 use crate::commands::cluster::upgrade::require_feature;
 use crate::commands::examples;
 use crate::commands::files::fs::acl;
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::{Format, notify, warn};
-use crate::ui::text;
+use crate::ui::{Format, notify, row, text, warn};
+use crate::{CliError, Invocation, Result};
 
 /// Export commands.
 #[derive(Debug, Subcommand)]
@@ -148,7 +146,7 @@ impl FromArgMatches for Resets {
     }
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let format = invocation.output.format();
     let exports = match command {
@@ -172,8 +170,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         warn(format, &format!("the SMB share {} is unavailable: {}", export.name, export.smb_problem));
     }
     let row = |export| Ok((cells(export), value(export)?));
-    let rows = exports.iter().map(row).collect::<Result<Vec<_>, CliError>>()?;
-    invocation.output.table(&HEADINGS, &rows)
+    let rows = exports.iter().map(row).collect::<Result<Vec<_>>>()?;
+    invocation.output.table(&HEADINGS, rows)
 }
 
 /// Changes an export after creating its floating address, if that is new and another one tells its subnet and interface.
@@ -181,8 +179,8 @@ async fn with_address(
     ip: Option<IpAddr>,
     client: &Client,
     format: Format,
-    change: impl Future<Output = Result<v1::Export, CliError>>,
-) -> Result<v1::Export, CliError> {
+    change: impl Future<Output = Result<v1::Export>>,
+) -> Result<v1::Export> {
     let Some(ip) = ip else { return change.await };
     let existing = client.floating_addresses().await?;
     let is_new = existing.iter().all(|other| address::ip(&other.address) != Some(ip));
@@ -200,7 +198,7 @@ async fn with_address(
     result
 }
 
-async fn create(arguments: Create, client: &Client, format: Format) -> Result<v1::Export, CliError> {
+async fn create(arguments: Create, client: &Client, format: Format) -> Result<v1::Export> {
     let Create { name, path, allow, smb, mut patch } = arguments;
     patch.address = patch.address.or(smb.then_some(Export::OWN_ADDRESS));
     let path = FilePath::new(path)?.absolute();
@@ -221,14 +219,14 @@ async fn create(arguments: Create, client: &Client, format: Format) -> Result<v1
 }
 
 /// Checks the format level for a new export. A node of release 0.3 would ignore newer settings, and create an ordinary share.
-pub async fn require_features(client: &Client, export: &v1::Export) -> Result<(), CliError> {
+pub async fn require_features(client: &Client, export: &v1::Export) -> Result<()> {
     if export.homes || export.recycle_bin.is_some() {
         require_feature(client, Feature::ShareOptions, "create a share with homes or a recycle bin").await?;
     }
     Ok(())
 }
 
-async fn update(mut arguments: Update, client: &Client) -> Result<v1::Export, CliError> {
+async fn update(mut arguments: Update, client: &Client) -> Result<v1::Export> {
     if arguments.smb && arguments.patch.address.is_none() {
         // A share stays where it is.
         let current = client.get_export(v1::GetExportRequest { name: arguments.name.clone() }).await?;
@@ -257,7 +255,7 @@ async fn update(mut arguments: Update, client: &Client) -> Result<v1::Export, Cl
     Ok(client.update_export(request).await?)
 }
 
-fn edit_blocked(mut blocked: Vec<String>, block: &[Network], unblock: &[Network]) -> Result<Vec<String>, CliError> {
+fn edit_blocked(mut blocked: Vec<String>, block: &[Network], unblock: &[Network]) -> Result<Vec<String>> {
     for network in unblock.iter().map(Network::to_string) {
         let missing = || CliError::usage(format!("the export has no block of {network}: see `holdfast export show`"));
         blocked.remove(blocked.iter().position(|other| *other == network).ok_or_else(missing)?);
@@ -279,7 +277,7 @@ fn allowed(export: &v1::Export) -> String {
 }
 
 /// Resolves a path that must lead to a directory.
-pub async fn directory(client: &Client, path: &str) -> Result<Lin, CliError> {
+pub async fn directory(client: &Client, path: &str) -> Result<Lin> {
     let found = client.resolve(&FilePath::new(path.to_owned())?, LastLink::Follow, None).await?;
     if found.kind != FileKind::Directory {
         return Err(CliError::usage(format!("{path} is not a directory")));
@@ -294,9 +292,8 @@ impl From<Update> for v1::UpdateExportRequest {
         let mut fields = update.resets.0;
         // `insecure` is valid only with `nfs`, so `--no-nfs` resets both.
         fields.extend(fields.contains(&"nfs").then_some("insecure"));
-        fields.extend(
-            ExportPatch::SETTINGS.iter().filter(|setting| setting.is_set(&export)).map(|setting| setting.field),
-        );
+        let set = ExportPatch::SETTINGS.iter().filter(|setting| setting.is_set(&export));
+        fields.extend(set.map(|setting| setting.field));
         fields.extend((!update.allow.is_empty() || !update.disallow.is_empty()).then_some("allow"));
         fields.extend((!update.block.is_empty() || !update.unblock.is_empty()).then_some("blocked"));
         let export = v1::Export { allow: update.allow, ..export.into() };
@@ -309,7 +306,7 @@ pub fn settings(export: &v1::Export) -> Result<Export, ClientError> {
     export.try_into().map_err(|source| ClientError::InvalidResponse { action: "get the export", source })
 }
 
-async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Result<()> {
     let export = &client.get_export(v1::GetExportRequest { name }).await?;
     let servers = if export.nfs { client.nfs_servers().await? } else { Vec::new() };
     let MountCommands { fuse, nfs, smb } = MountCommands::new(export, &servers);
@@ -343,9 +340,8 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     }
     if export.current_path.is_empty() {
         lines.truncate(HEADINGS.len());
-        lines.push(
-            "Its directory has been removed, so it cannot be mounted: restore it, or delete the export.".to_owned(),
-        );
+        let note = "Its directory has been removed, so it cannot be mounted: restore it, or delete the export.";
+        lines.push(note.to_owned());
     }
     let value = text::merged(value(export)?, json!({ "nfs_mount_commands": nfs, "mount_command": fuse }));
     invocation.output.result(lines.join("\n"), &value)
@@ -375,21 +371,13 @@ fn cells(export: &v1::Export) -> Vec<String> {
     if !export.blocked.is_empty() {
         clients = format!("{clients} (blocked: {})", export.blocked.join(","));
     }
-    vec![
-        export.name.clone(),
-        path,
-        clients,
-        if export.read_only { "read-only" } else { "read-write" }.to_owned(),
-        if export.root_squash { "squashed" } else { "trusted" }.to_owned(),
-        nfs.to_owned(),
-        smb,
-    ]
+    let access = if export.read_only { "read-only" } else { "read-write" };
+    row![export.name, path, clients, access, if export.root_squash { "squashed" } else { "trusted" }, nfs, smb]
 }
 
-fn value(export: &v1::Export) -> Result<Value, CliError> {
+fn value(export: &v1::Export) -> Result<Value> {
     let settings = settings(export)?;
     let fields = ExportPatch::SETTINGS.iter().map(|setting| (setting.field, (setting.json)(&settings)));
-    let known = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     let others = json!({
         "name": export.name,
         "id": format!("{:016x}", export.id),
@@ -398,10 +386,10 @@ fn value(export: &v1::Export) -> Result<Value, CliError> {
         "current_path": (!export.current_path.is_empty()).then(|| text::name(&export.current_path)),
         // The list of settings has the value of `--no-root-squash`, which is the opposite.
         "root_squash": export.root_squash,
-        "smb_host": known(&export.smb_host),
-        "smb_node": known(&export.smb_node),
-        "smb_problem": known(&export.smb_problem),
-        "smb_warning": known(&export.smb_warning),
+        "smb_host": text::non_empty(&export.smb_host),
+        "smb_node": text::non_empty(&export.smb_node),
+        "smb_problem": text::non_empty(&export.smb_problem),
+        "smb_warning": text::non_empty(&export.smb_warning),
         "blocked": export.blocked,
         "allow": export.allow,
         "has_access_list": export.has_access_list,

@@ -7,9 +7,8 @@ use wire::v1;
 
 use super::account::FormerName;
 use crate::commands::examples;
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::Output;
+use crate::ui::Output;
+use crate::{CliError, Invocation, Result};
 
 /// The most members that a row of `group list` names.
 const LISTED_MEMBERS_MAX: usize = 8;
@@ -63,7 +62,7 @@ pub enum Command {
     },
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let output = &mut invocation.output;
     match command {
@@ -73,7 +72,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         }
         Command::List => {
             let rows: Vec<_> = client.all_groups("").await?.iter().map(|group| (cells(group), value(group))).collect();
-            output.table(&["NAME", "GID", "SOURCE", "MEMBERS"], &rows)
+            output.table(&["NAME", "GID", "SOURCE", "MEMBERS"], rows)
         }
         Command::Show { name } => output.record(&value(&Box::pin(find(&client, &name)).await?)),
         Command::Delete { name } => {
@@ -92,7 +91,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 }
 
 /// Looks up a group by any of its names, or by its GID.
-async fn find(client: &Client, name: &str) -> Result<v1::Group, CliError> {
+async fn find(client: &Client, name: &str) -> Result<v1::Group> {
     let by_name = v1::ResolveRequest { groups: vec![name.to_owned()], ..Default::default() };
     let gids = client.resolve_accounts(by_name).await?.groups.into_iter().map(|group| group.id).collect();
     let known = client.resolve_accounts(v1::ResolveRequest { gids, ..Default::default() }).await?.groups.pop();
@@ -110,7 +109,7 @@ async fn change_members(
     change: v1::UpdateAccountRequest,
     client: &Client,
     output: &mut Output,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let is_of_domain = find(client, group).await?.from_domain;
     for name in &users {
         let account = client.get_account(v1::AccountName { name: name.clone() }).await?;

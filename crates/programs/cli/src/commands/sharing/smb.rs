@@ -7,9 +7,8 @@ use serde_json::{Value, json};
 use wire::v1;
 
 use crate::commands::examples;
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::passphrase;
+use crate::ui::{passphrase, text};
+use crate::{Invocation, Result};
 
 /// SMB commands.
 #[derive(Debug, Subcommand)]
@@ -48,7 +47,7 @@ pub enum Command {
     Refresh,
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let output = &mut invocation.output;
     match command {
@@ -82,11 +81,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 }
 
 fn domain_value(domain: &v1::SmbDomain) -> Value {
-    let known = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
-    json!({
-        "realm": known(&domain.realm),
-        "workgroup": known(&domain.workgroup),
-        "computer": known(&domain.computer),
-        "server": known(&domain.server),
-    })
+    let [realm, workgroup, computer, server] =
+        [&domain.realm, &domain.workgroup, &domain.computer, &domain.server].map(|name| text::non_empty(name));
+    json!({ "realm": realm, "workgroup": workgroup, "computer": computer, "server": server })
 }

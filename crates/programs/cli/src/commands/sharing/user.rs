@@ -13,14 +13,11 @@ use wire::v1::create_user_request::End;
 use wire::{Numbered as _, v1};
 
 use super::account::{self, Changes, Identity};
-use crate::accounts;
 use crate::commands::cluster::upgrade::require_feature;
 use crate::commands::examples;
 use crate::config::ClusterOptions;
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::{Output, warn};
-use crate::ui::{passphrase, text};
+use crate::ui::{Output, passphrase, text};
+use crate::{CliError, Invocation, Result, accounts};
 
 const HEADINGS: [&str; 9] =
     ["NAME", "UID", "GROUPS", "ROLE", "EXPORTS", "RUN AS", "EXPIRES", "ACCOUNT ENDS", "FULL NAME"];
@@ -208,7 +205,7 @@ pub struct Update {
     no_expires: bool,
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     match command {
         Command::Create(arguments) => Box::pin(create(*arguments, &client, invocation)).await,
@@ -247,7 +244,7 @@ struct Row {
     role: Option<v1::User>,
 }
 
-async fn list(client: &Client, output: &mut Output) -> Result<(), CliError> {
+async fn list(client: &Client, output: &mut Output) -> Result<()> {
     let mut rows = BTreeMap::<String, Row>::new();
     for user in client.users().await? {
         rows.insert(user.name.clone(), Row { account: None, role: Some(user) });
@@ -259,7 +256,7 @@ async fn list(client: &Client, output: &mut Output) -> Result<(), CliError> {
     print(rows.into_values().collect(), client, output).await
 }
 
-async fn show(name: String, client: &Client, output: &mut Output) -> Result<(), CliError> {
+async fn show(name: String, client: &Client, output: &mut Output) -> Result<()> {
     let role = find_role(client, &name).await?;
     let account = match client.get_account(v1::AccountName { name }).await {
         Err(error) if role.is_some() && error.kind() == ErrorKind::NotFound => None,
@@ -268,14 +265,14 @@ async fn show(name: String, client: &Client, output: &mut Output) -> Result<(), 
     print(vec![Row { account, role }], client, output).await
 }
 
-async fn find_role(client: &Client, name: &str) -> Result<Option<v1::User>, CliError> {
+async fn find_role(client: &Client, name: &str) -> Result<Option<v1::User>> {
     match client.get_user(v1::GetUserRequest { name: name.to_owned() }).await {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         result => Ok(Some(result?)),
     }
 }
 
-async fn update(arguments: Update, client: &Client, output: &mut Output) -> Result<(), CliError> {
+async fn update(arguments: Update, client: &Client, output: &mut Output) -> Result<()> {
     let Update { name, changes, validity, no_expires } = arguments;
     let (of_account, of_role) = (changes.into_request(&name), validity.into_update(&name, no_expires));
     if of_account.is_none() && of_role.is_none() {
@@ -297,7 +294,7 @@ async fn update(arguments: Update, client: &Client, output: &mut Output) -> Resu
 }
 
 /// A node of release 0.3.0 would ignore a full name.
-async fn check_full_name(client: &Client, full_name: &str) -> Result<(), CliError> {
+async fn check_full_name(client: &Client, full_name: &str) -> Result<()> {
     if full_name.is_empty() {
         return Ok(());
     }
@@ -324,7 +321,7 @@ impl Validity {
     }
 }
 
-async fn revoke(request: v1::RevokeUserRequest, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn revoke(request: v1::RevokeUserRequest, client: &Client, invocation: &mut Invocation) -> Result<()> {
     let name = request.name.clone();
     let v1::RevokeUserResponse { revoked, certified_users, invited_nodes, accounts } =
         client.revoke_user(request).await?;
@@ -336,7 +333,7 @@ async fn revoke(request: v1::RevokeUserRequest, client: &Client, invocation: &mu
         (cells.map(or_dash).collect::<Vec<_>>(), text::merged(value(user), remaining.clone()))
     };
     let headings = ["NAME", "ROLE", "EXPORTS", "RUN AS", "EXPIRES", "ACCOUNT ENDS"];
-    invocation.output.table(&headings, &Vec::from_iter(revoked.iter().map(row)))?;
+    invocation.output.table(&headings, revoked.iter().map(row))?;
     for item in &accounts {
         let what = if item.kind == "setting" { "setting" } else { "account" };
         invocation.output.line(client::printable(format!("{what} {}: {}", item.name, item.detail).as_bytes()))?;
@@ -353,12 +350,12 @@ async fn revoke(request: v1::RevokeUserRequest, client: &Client, invocation: &mu
     ];
     for (names, what, remedy) in remedies.into_iter().filter(|(names, ..)| !names.is_empty()) {
         let names = client::printable(names.join(", ").as_bytes());
-        warn(invocation.output.format(), &format!("{name} may hold the keys of these {what}: {names}; {remedy}"));
+        invocation.output.warn(format!("{name} may hold the keys of these {what}: {names}; {remedy}"));
     }
     Ok(())
 }
 
-async fn create(arguments: Create, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn create(arguments: Create, client: &Client, invocation: &mut Invocation) -> Result<()> {
     let Create { name, identity, role, exports, run_as, validity, output } = arguments;
     if role.is_none() && (validity.has_end() || validity.certificate_lifetime.is_some()) {
         return Err(CliError::usage(ONLY_ROLES_END));
@@ -385,7 +382,7 @@ async fn create(arguments: Create, client: &Client, invocation: &mut Invocation)
 
 impl NewRole {
     /// Makes the checks that the cluster would make only after the identity has been created.
-    async fn check(&self, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
+    async fn check(&self, client: &Client, invocation: &mut Invocation) -> Result<()> {
         let runtime::WallTime { seconds, nanoseconds } = runtime::Clock::real().wall();
         let now = Timestamp { seconds, nanoseconds };
         if self.role != UserRole::Client && (!self.exports.is_empty() || self.run_as.is_some()) {
@@ -405,7 +402,7 @@ impl NewRole {
         resolve_run_as(client, self.run_as.as_deref().filter(|ids| *ids != self.name)).await?;
         Target::named(&self.name, self.output.clone(), invocation)?;
         if self.validity.has_end() {
-            warn(invocation.output.format(), &ONLY_ROLES_END);
+            invocation.output.warn(ONLY_ROLES_END);
         }
         Ok(())
     }
@@ -417,23 +414,21 @@ pub async fn create_role(
     created: Option<v1::UserAccount>,
     client: &Client,
     invocation: &mut Invocation,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let NewRole { name, role, exports, run_as, validity, output, password } = new;
     let run_as = resolve_run_as(client, run_as.as_deref()).await?;
     let mut target = Target::named(&name, output, invocation)?;
     target.export = exports.first().cloned();
     // Never the key of an earlier user of this name, which may have been revoked because the key was stolen.
     let key = NodeKey::generate()?;
+    let valid_for = validity.valid_for.map(|seconds| End::ValidFor(wire::seconds_message(seconds)));
     let request = v1::CreateUserRequest {
         name: name.clone(),
         role: role.number(),
         exports,
         run_as,
         lifetime: validity.certificate_lifetime.map(wire::seconds_message),
-        end: validity
-            .expires
-            .map(|time| End::EndTime(time.into()))
-            .or(validity.valid_for.map(|seconds| End::ValidFor(wire::seconds_message(seconds)))),
+        end: validity.expires.map(|time| End::EndTime(time.into())).or(valid_for),
         certificate_request_pem: key.signing_request()?,
     };
     target.save(client.create_user(request).await?, &key, created.as_ref(), invocation)?;
@@ -444,7 +439,7 @@ pub async fn create_role(
 }
 
 /// Turns the names in a `--run-as` option into IDs.
-pub async fn resolve_run_as(client: &Client, text: Option<&str>) -> Result<Option<String>, CliError> {
+pub async fn resolve_run_as(client: &Client, text: Option<&str>) -> Result<Option<String>> {
     let Some(text) = text else { return Ok(None) };
     Ok(Some(Box::pin(accounts::resolve_credentials(client, text)).await?.to_string()))
 }
@@ -454,13 +449,11 @@ async fn renew(
     output: Option<PathBuf>,
     client: &Client,
     invocation: &mut Invocation,
-) -> Result<(), CliError> {
+) -> Result<()> {
     let target = match (&name, invocation.cluster.selected()?) {
         (Some(name), _) => Target::named(name, output, invocation)?,
         (None, Some((context, _))) => Target { options: invocation.cluster.clone(), context, export: None },
-        (None, None) => {
-            return Err(CliError::usage("the admin socket has no certificate: name a user"));
-        }
+        (None, None) => return Err(CliError::usage("the admin socket has no certificate: name a user")),
     };
     // With the key unchanged, replacing the certificate is one atomic step. But only a caller that renews its own proves that the
     // key is still valid. Another may have been withdrawn because it was stolen.
@@ -483,7 +476,7 @@ struct Target {
 
 impl Target {
     /// Selects the context named after a user, and checks that it can be saved.
-    fn named(user: &str, output: Option<PathBuf>, invocation: &Invocation) -> Result<Self, CliError> {
+    fn named(user: &str, output: Option<PathBuf>, invocation: &Invocation) -> Result<Self> {
         let is_own_directory = output.is_some();
         let options = match output {
             Some(dir) => ClusterOptions { config: Some(dir.join("config.toml")), ..ClusterOptions::default() },
@@ -504,7 +497,7 @@ impl Target {
         key: &NodeKey,
         created: Option<&v1::UserAccount>,
         invocation: &mut Invocation,
-    ) -> Result<(), CliError> {
+    ) -> Result<()> {
         let is_own_file = self.options.config != invocation.cluster.config;
         let file = self.options.save_user(&self.context, &issued, key.to_pem().expose(), self.export, is_own_file)?;
         let user = issued.user.unwrap_or_default();
@@ -526,14 +519,12 @@ impl Target {
 }
 
 fn seconds(input: &str) -> Result<u64, String> {
-    let seconds = text::parse_duration(input)
-        .ok()
-        .map(|duration| duration.as_secs())
-        .filter(|seconds| (1..=auth::CERTIFICATE_LIFETIME_MAX.as_secs()).contains(seconds));
+    let seconds = text::parse_duration(input).ok().map(|duration| duration.as_secs());
+    let seconds = seconds.filter(|seconds| (1..=auth::CERTIFICATE_LIFETIME_MAX.as_secs()).contains(seconds));
     seconds.ok_or_else(|| "expected a duration such as 90d or 12h, of at most 3650 days".to_owned())
 }
 
-async fn print(rows: Vec<Row>, client: &Client, output: &mut Output) -> Result<(), CliError> {
+async fn print(rows: Vec<Row>, client: &Client, output: &mut Output) -> Result<()> {
     let (mut uids, mut gids) = (Vec::new(), Vec::new());
     let pinned = |row: &Row| row.role.as_ref()?.run_as.as_ref()?.parse::<Credentials>().ok();
     for Credentials { uid, gid, groups } in rows.iter().filter_map(pinned) {
@@ -541,8 +532,7 @@ async fn print(rows: Vec<Row>, client: &Client, output: &mut Output) -> Result<(
         gids.extend(groups.into_iter().chain([gid]));
     }
     accounts::prefetch(client, &uids, &gids).await;
-    let rows: Vec<_> = rows.iter().map(|row| (row.cells(), row.value())).collect();
-    output.table(&HEADINGS, &rows)
+    output.table(&HEADINGS, rows.iter().map(|row| (row.cells(), row.value())))
 }
 
 impl Row {

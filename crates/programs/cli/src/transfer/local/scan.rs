@@ -12,9 +12,8 @@ use runtime::{OnError, Tasks, producer_channel, send_blocking};
 use tokio::sync::mpsc;
 use types::{Name, NewInode};
 
-use super::long_path::with_short_path;
-use super::source::{self, FileId, LocalInode};
-use crate::error::{CliError, Result};
+use super::source::{self, FileId, LocalInode, with_short_path};
+use crate::{CliError, Result};
 
 /// Batches that wait for the upload. Each may hold up to 2 MiB of file data.
 const QUEUE_CAPACITY: usize = 32;

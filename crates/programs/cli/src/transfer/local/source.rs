@@ -1,7 +1,8 @@
-//! Reads the metadata and contents of local files.
+//! Reads the metadata and contents of local files, even at paths longer than `PATH_MAX`.
 
 use std::fs::{File, Metadata};
-use std::io::Read;
+use std::io::{self, Read};
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -14,14 +15,15 @@ use rustix::io::Errno;
 use tokio::sync::mpsc;
 use types::{Content, Device, FileKind, NewInode, Timestamp};
 
-use super::long_path::with_short_path;
-use crate::error::{CliError, Result};
 use crate::ui::streams::StandardInput;
+use crate::{CliError, Result};
 
 /// Bytes per read.
 const READ_SIZE: usize = 1 << 20;
 /// Pieces buffered between the reader thread and the upload.
 const QUEUE_CAPACITY: usize = 4;
+/// The longest path that Linux accepts in one call, including the terminating NUL.
+const PATH_MAX: usize = 4096;
 
 /// Device and inode number.
 pub type FileId = (u64, u64);
@@ -143,13 +145,10 @@ pub fn read_stream(tasks: &Tasks) -> Pieces {
             let read = StandardInput.take(READ_SIZE as u64).read_to_end(&mut buffer);
             let piece = match read {
                 Ok(0) => break,
-                Ok(read) => {
-                    let begin = offset;
-                    offset += read as u64;
-                    Ok(Piece { offset: begin, bytes: buffer.into() })
-                }
+                Ok(_) => Ok(Piece { offset, bytes: buffer.into() }),
                 Err(error) => Err(CliError::local("read", Path::new("standard input"), error)),
             };
+            offset += piece.as_ref().map_or(0, |piece| piece.bytes.len() as u64);
             let failed = piece.is_err();
             if send_blocking(&sender, piece).is_err() || failed {
                 break;
@@ -160,14 +159,8 @@ pub fn read_stream(tasks: &Tasks) -> Pieces {
 }
 
 fn new_inode(path: &Path, kind: FileKind, metadata: &Metadata) -> Result<NewInode> {
-    let target = match kind {
-        FileKind::Symlink => {
-            let target = with_short_path(path, Path::read_link)
-                .map_err(|error| CliError::local("read the link", path, error))?;
-            Bytes::copy_from_slice(target.as_os_str().as_bytes())
-        }
-        _ => Bytes::new(),
-    };
+    let target = (kind == FileKind::Symlink).then(|| with_short_path(path, Path::read_link)).transpose();
+    let target = target.map_err(|error| CliError::local("read the link", path, error))?.unwrap_or_default();
     let number = metadata.rdev();
     let device = Device { major: rustix::fs::major(number), minor: rustix::fs::minor(number) };
     Ok(NewInode {
@@ -177,7 +170,7 @@ fn new_inode(path: &Path, kind: FileKind, metadata: &Metadata) -> Result<NewInod
         gid: metadata.gid(),
         atime: Some(time(metadata.atime(), metadata.atime_nsec())),
         mtime: Some(time(metadata.mtime(), metadata.mtime_nsec())),
-        target,
+        target: Bytes::copy_from_slice(target.as_os_str().as_bytes()),
         xattrs: xattrs(path)?,
         content: if kind.is_device() { Content::Device(device) } else { Content::Empty },
         size: if kind == FileKind::File { metadata.len() } else { 0 },
@@ -266,6 +259,27 @@ impl LocalFile {
     }
 }
 
+/// Calls `access` with a path to the same file that is short enough for the kernel.
+///
+/// Leading directories are opened and replaced by `/proc/self/fd/N`. Unlike `openat` and its relatives, that also works
+/// for the extended attribute calls.
+pub fn with_short_path<T>(path: &Path, access: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+    if path.as_os_str().len() < PATH_MAX {
+        return access(path);
+    }
+    let mut short = PathBuf::new();
+    let mut anchor = None;
+    for name in path {
+        if short.as_os_str().len() + 1 + name.len() >= PATH_MAX {
+            let directory =
+                rustix::fs::open(&short, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+            short = format!("/proc/self/fd/{}", anchor.insert(directory).as_raw_fd()).into();
+        }
+        short.push(name);
+    }
+    access(&short)
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::{Seek, Write};
@@ -283,7 +297,7 @@ mod tests {
     fn read_skips_holes() {
         let dir = tempfile::tempdir().unwrap();
         let mut file = tempfile::NamedTempFile::new_in(dir.path()).unwrap();
-        file.seek(std::io::SeekFrom::Start(300_000)).unwrap();
+        file.seek(io::SeekFrom::Start(300_000)).unwrap();
         file.write_all(&[7; 100_000]).unwrap();
         file.as_file().set_len(900_000).unwrap();
         let mut inode = inspect(file.path()).unwrap();

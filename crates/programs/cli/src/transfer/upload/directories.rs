@@ -6,7 +6,7 @@ use client::{Parts, Session, metadata_changes};
 use types::{AttributeChanges, Change, Create, ErrorKind, FileKind, Lin, Name, NewInode, Outcome};
 
 use super::tally::Tally;
-use crate::error::Result;
+use crate::Result;
 use crate::transfer::Inheritance;
 
 /// A directory that exists in the cluster and has yet to be filled.

@@ -6,7 +6,7 @@ use client::{CHANGES_MAX, Session};
 use types::{AttributeChanges, Change, ErrorKind, Lin, Name};
 
 use super::tally::Tally;
-use crate::error::Result;
+use crate::Result;
 use crate::transfer::local::source::FileId;
 
 /// Hard-linked files seen so far, and the links still to create.
@@ -49,9 +49,7 @@ impl Links {
 
     /// Queues a link, with the times to restore on its directory afterwards.
     pub fn add(&mut self, link: PendingLink, directory: Option<AttributeChanges>) {
-        if let Some(times) = directory {
-            self.times.insert(link.parent, times);
-        }
+        self.times.extend(directory.map(|times| (link.parent, times)));
         self.pending.push(link);
     }
 
@@ -93,7 +91,9 @@ pub async fn create_all(session: &Session, links: &mut Links, tally: &mut Tally)
 }
 
 async fn create_batch(session: &Session, batch: Vec<(PendingLink, Lin)>, tally: &mut Tally) -> Result<()> {
-    let results = session.execute(batch.iter().map(link_change).collect()).await?;
+    let changes =
+        batch.iter().map(|(link, lin)| Change::Link { lin: *lin, parent: link.parent, name: link.name.clone() });
+    let results = session.execute(changes.collect()).await?;
     for ((pending, lin), result) in batch.iter().zip(results) {
         let result = match result {
             Err(failure) if failure.kind == ErrorKind::AlreadyExists => {
@@ -107,10 +107,6 @@ async fn create_batch(session: &Session, batch: Vec<(PendingLink, Lin)>, tally: 
         }
     }
     Ok(())
-}
-
-fn link_change((PendingLink { parent, name, .. }, lin): &(PendingLink, Lin)) -> Change {
-    Change::Link { lin: *lin, parent: *parent, name: name.clone() }
 }
 
 fn describe(PendingLink { name, parent, .. }: &PendingLink) -> String {

@@ -6,14 +6,9 @@
 //! errors are printed and counted, and the upload continues.
 
 mod directories;
-mod large;
 mod links;
 mod sync;
 mod tally;
-
-pub use large::write_stream;
-pub use sync::{SyncOptions, SyncReport, TreeSync};
-pub use tally::Report;
 
 use std::collections::VecDeque;
 use std::mem;
@@ -26,12 +21,14 @@ use types::{AttributeChanges, Attributes, Create, ErrorKind, FileKind, Lin, Name
 
 use self::directories::{Directory, NewDirectory, times_of};
 use self::links::{Links, PendingLink};
+pub use self::sync::{SyncOptions, SyncReport, TreeSync};
+pub use self::tally::Report;
 use self::tally::Tally;
 use super::local::scan::{Scanned, ScannedEntry, SeenFiles, scan};
-use super::local::source::{self, Body, FileId, LocalInode, Stamp};
-use crate::error::{CliError, Result};
+use super::local::source::{self, Body, FileId, LocalInode, Pieces, Stamp};
 use crate::transfer::Inheritance;
-use crate::ui::progress::Progress;
+use crate::ui::Progress;
+use crate::{CliError, Result};
 
 /// Directories scanned together.
 const WINDOW: usize = 128;
@@ -263,7 +260,9 @@ impl Upload {
                 {
                     self.tally.rejected(&origin.path, &failure);
                 }
-                Err(error) if error.is_per_file() => self.tally.failed(&with_path(&origin.path, error)),
+                // This error already includes the path.
+                Err(error @ CliError::Local { .. }) => self.tally.failed(&error),
+                Err(error) if error.is_per_file() => self.tally.failed(&format!("{}: {error}", origin.path.display())),
                 Err(error) => return Err(error),
             },
             Some(InFlight::Finished(mut times)) => {
@@ -293,10 +292,30 @@ impl Upload {
     }
 }
 
-/// Prefixes an error with `path`, unless it already includes it.
-fn with_path(path: &Path, error: CliError) -> String {
-    match error {
-        CliError::Local { .. } => error.to_string(),
-        error => format!("{}: {error}", path.display()),
+/// Writes a file from a stream. On error or shutdown, the partial file is discarded.
+pub async fn write_stream(
+    session: &Session,
+    tasks: &Tasks,
+    mut pieces: Pieces,
+    target: Create,
+    progress: &Progress,
+) -> Result<Attributes> {
+    let size = target.inode.size;
+    let mut writer = session.write_file(target);
+    let shutdown = tasks.shutdown();
+    let write_all = async {
+        while let Some(piece) = shutdown.unless_cancelled(pieces.recv()).await.ok_or(ClientError::Interrupted)? {
+            let piece = piece?;
+            writer.write(piece.offset, &piece.bytes).await?;
+            progress.add_bytes(piece.bytes.len() as u64);
+        }
+        Ok::<(), CliError>(())
+    };
+    let written = write_all.await;
+    if let Err(error) = written {
+        writer.abandon().await;
+        return Err(error);
     }
+    writer.extend_to(size);
+    Ok(writer.finish().await?)
 }

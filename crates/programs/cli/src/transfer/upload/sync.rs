@@ -19,12 +19,11 @@ use types::{AttributeChanges, Change, Content, ErrorKind, FileKind, Lin, Name, N
 
 use super::directories::{self, Directory, NewDirectory, is_unprivileged, times_of};
 use super::{InFlight, Report, Upload, WINDOW};
-use crate::error::{CliError, Result};
 use crate::transfer::local::scan::{Scanned, ScannedEntry, scan};
 use crate::transfer::local::source::{self, Body, LocalInode};
 use crate::transfer::{Inheritance, Remover, Settings};
-use crate::ui::output::Output;
-use crate::ui::text;
+use crate::ui::{Output, text};
+use crate::{CliError, Result};
 
 /// Directories that are listed in the cluster at a time.
 const LISTINGS_MAX: usize = 16;
@@ -183,12 +182,8 @@ impl<'a> TreeSync<'a> {
         if self.options.dry_run {
             for NewDirectory { path, parent, inode, .. } in missing {
                 self.upload.tally.created(FileKind::Directory, 0);
-                self.stack.push(visit(Directory {
-                    path,
-                    lin: parent,
-                    times: times_of(&inode),
-                    inheritance: Inheritance::default(),
-                }));
+                let times = times_of(&inode);
+                self.stack.push(visit(Directory { path, lin: parent, times, inheritance: Inheritance::default() }));
             }
             return Ok(());
         }
@@ -204,19 +199,9 @@ impl<'a> TreeSync<'a> {
     }
 
     /// Brings one entry up to date, and returns whether that changes its directory.
-    async fn compare(
-        &mut self,
-        directory: &Directory,
-        ScannedEntry { name, path, result, .. }: ScannedEntry,
-        current: Option<&Inode>,
-    ) -> Result<bool> {
-        let mut found = match result {
-            Ok(found) => found,
-            Err(error) => {
-                self.upload.tally.failed(&error);
-                return Ok(false);
-            }
-        };
+    async fn compare(&mut self, directory: &Directory, entry: ScannedEntry, current: Option<&Inode>) -> Result<bool> {
+        let ScannedEntry { name, path, result, .. } = entry;
+        let Ok(mut found) = result.inspect_err(|error| self.upload.tally.failed(error)) else { return Ok(false) };
         let parent = directory.lin;
         let is_directory = found.inode.kind == FileKind::Directory;
         if !is_directory {
@@ -248,13 +233,8 @@ impl<'a> TreeSync<'a> {
         self.announce(symbol, &path)?;
         self.make_writable(parent).await?;
         if is_directory {
-            self.missing.push(NewDirectory {
-                path,
-                parent,
-                name,
-                inode: found.inode,
-                inheritance: directory.inheritance.clone(),
-            });
+            let inheritance = directory.inheritance.clone();
+            self.missing.push(NewDirectory { path, parent, name, inode: found.inode, inheritance });
         } else if !self.options.dry_run {
             self.upload.add(path, parent, name, found, Some(directory.times.clone())).await?;
         } else if found.link_id.is_none_or(|id| self.upload.links.register(id)) {
@@ -375,13 +355,8 @@ impl<'a> TreeSync<'a> {
     }
 
     /// Deletes the entries that are not among `names`, and returns whether there were any.
-    async fn delete_others(
-        &mut self,
-        directory: &Directory,
-        listing: &Listing,
-        names: &BTreeSet<Name>,
-    ) -> Result<bool> {
-        if names.is_empty() && !listing.is_empty() && directory.path == self.source {
+    async fn delete_others(&mut self, parent: &Directory, listing: &Listing, names: &BTreeSet<Name>) -> Result<bool> {
+        if names.is_empty() && !listing.is_empty() && parent.path == self.source {
             return Err(CliError::usage(format!(
                 "{} is empty, so --delete would delete everything: mount it, or use `holdfast fs rm -r`",
                 self.source.display()
@@ -389,12 +364,12 @@ impl<'a> TreeSync<'a> {
         }
         let before = self.report.deleted;
         for (name, current) in listing.iter().filter(|(name, _)| !names.contains(*name)) {
-            let path = directory.path.join(OsStr::from_bytes(name.as_bytes()));
+            let path = parent.path.join(OsStr::from_bytes(name.as_bytes()));
             if self.is_protected(&path, name, current).await? {
                 continue;
             }
             self.announce('-', &path)?;
-            self.remove(&path, directory.lin, name, current).await?;
+            self.remove(&path, parent.lin, name, current).await?;
             self.report.deleted += 1;
         }
         Ok(self.report.deleted > before)
@@ -408,9 +383,8 @@ impl<'a> TreeSync<'a> {
         let client = self.upload.session.client();
         let affected = Box::pin(self.options.protected.describe(client, name, current.attributes.lin)).await?;
         let Some(affected) = affected else { return Ok(false) };
-        self.upload
-            .tally
-            .failed(&format!("{}: the destination has {affected}: use --yes to remove it", path.display()));
+        let message = format!("{}: the destination has {affected}: use --yes to remove it", path.display());
+        self.upload.tally.failed(&message);
         Ok(true)
     }
 

@@ -8,7 +8,7 @@ use restore::Counts;
 use types::{ErrorKind, FileKind};
 use wire::Failure;
 
-use crate::ui::progress::Progress;
+use crate::ui::Progress;
 
 /// The result of an upload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Plans the exports and the users of a file.
+//! Plans the exports, the users and the floating addresses of a file.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use client::Client;
 use policy::ExportPatch;
 use serde_json::json;
-use types::{ErrorKind, Export, UserRole};
+use types::{ErrorKind, Export, FloatingAddress, UserRole};
 use wire::{Numbered as _, v1};
 
 use super::accounts::Pending;
@@ -15,16 +15,15 @@ use super::file::{Declarations, ExportEntry, Source, UserEntry};
 use super::{Desired, Steps, with_undeclared};
 use crate::commands::protection::settings::{self, Fields};
 use crate::commands::sharing::{address, export, user};
-use crate::error::CliError;
-use crate::ui::output::{Format, warn};
-use crate::ui::passphrase;
+use crate::ui::{Format, passphrase, text, warn};
+use crate::{CliError, Result};
 
 pub async fn plan_exports(
     source: &Source,
     declared: &Declarations,
     client: &Client,
     pending: &Pending,
-) -> Result<Steps, CliError> {
+) -> Result<Steps> {
     if declared.export.is_empty() {
         return Ok(Steps::new());
     }
@@ -105,7 +104,7 @@ fn update_request(current: &v1::Export, wanted: v1::Export) -> v1::UpdateExportR
 }
 
 /// Parses the `allow` of an export, with the names as the cluster spells them.
-async fn acl_entries(texts: &[String], client: &Client, pending: &Pending) -> Result<Vec<v1::AclEntry>, CliError> {
+async fn acl_entries(texts: &[String], client: &Client, pending: &Pending) -> Result<Vec<v1::AclEntry>> {
     if texts.is_empty() {
         return Err(CliError::usage("`allow` needs at least one entry"));
     }
@@ -128,7 +127,7 @@ fn allowed(export: &v1::Export) -> BTreeSet<String> {
     entries.filter(|entry| !["owner=write", "owning-group=none", "everyone=none"].contains(&entry.as_str())).collect()
 }
 
-fn export_fields(export: &v1::Export) -> Result<Fields, CliError> {
+fn export_fields(export: &v1::Export) -> Result<Fields> {
     let settings = export::settings(export)?;
     let mut fields = vec![("path", json!(export.path)), ("smb", json!(settings.smb_address.is_some()))];
     fields.extend(settings::fields(ExportPatch::SETTINGS, &settings));
@@ -142,7 +141,7 @@ pub async fn plan_users(
     client: &Client,
     pending: &Pending,
     format: Format,
-) -> Result<Steps, CliError> {
+) -> Result<Steps> {
     if declared.user.is_empty() {
         return Ok(Steps::new());
     }
@@ -178,10 +177,9 @@ pub async fn plan_users(
             None => (diff, Desired::CreateUser(arguments)),
             // A file that nobody has edited yet must not undo a revocation.
             Some(current) if current.revoked => {
-                warn(
-                    format,
-                    &format!("user {name} stays revoked: remove it from the file, or run `holdfast user create`"),
-                );
+                let warning =
+                    format!("user {name} stays revoked: remove it from the file, or run `holdfast user create`");
+                warn(format, &warning);
                 (Diff::new("user", name, Some(Fields::new()), Fields::new()), Desired::Undeclared)
             }
             Some(current) if current.role != wanted.role => {
@@ -205,7 +203,7 @@ async fn pinned_ids(
     current: Option<&v1::User>,
     client: &Client,
     pending: &Pending,
-) -> Result<Option<String>, CliError> {
+) -> Result<Option<String>> {
     let text = match &new.run_as {
         Some(text) => text,
         None if new.role != UserRole::Client => return Ok(None),
@@ -218,14 +216,10 @@ async fn pinned_ids(
             _ => return Ok(None),
         },
     };
-    if pending.occurs_in(text) {
-        Ok(Some(text.clone()))
-    } else {
-        user::resolve_run_as(client, Some(text.as_str())).await
-    }
+    if pending.occurs_in(text) { Ok(Some(text.clone())) } else { user::resolve_run_as(client, Some(text)).await }
 }
 
-pub async fn update_user(mut request: v1::UpdateUserRequest, client: &Client) -> Result<(), CliError> {
+pub async fn update_user(mut request: v1::UpdateUserRequest, client: &Client) -> Result<()> {
     if let Some(wanted) = &mut request.user {
         wanted.run_as = user::resolve_run_as(client, wanted.run_as.as_deref()).await?;
     }
@@ -253,11 +247,8 @@ fn new_role(name: &str, entry: &UserEntry, pending: &Pending) -> Result<Option<u
     if !(1..=auth::CERTIFICATE_LIFETIME_MAX.as_secs()).contains(&lifetime) {
         return Err("`certificate_lifetime` must be between 1s and 3650d".to_owned());
     }
-    let expires = expires
-        .as_deref()
-        .map(crate::ui::text::parse_time)
-        .transpose()
-        .map_err(|error| format!("`expires`: {error}"))?;
+    let expires =
+        expires.as_deref().map(text::parse_time).transpose().map_err(|error| format!("`expires`: {error}"))?;
     let validity = user::Validity { valid_for: None, expires, certificate_lifetime: Some(lifetime) };
     let file = password_file.as_deref().filter(|_| pending.users.contains(name));
     let password = file.map(passphrase::from_file).transpose().map_err(|error| error.to_string())?;
@@ -279,6 +270,42 @@ fn user_fields(user: &v1::User) -> Fields {
         ("exports", json!(user.exports)),
         ("run_as", json!(user.run_as)),
         ("certificate_lifetime", json!(lifetime.map(policy::exact_duration))),
-        ("expires", json!(crate::ui::text::time_of(user.end_time).map(crate::ui::text::exact_time))),
+        ("expires", json!(text::time_of(user.end_time).map(text::exact_time))),
     ]
+}
+
+pub async fn plan_addresses(source: &Source, declared: &Declarations, client: &Client) -> Result<Steps> {
+    if declared.address.is_empty() {
+        return Ok(Steps::new());
+    }
+    let existing = client.floating_addresses().await?;
+    let fields = |interface: &str| vec![("interface", json!(interface))];
+    let mut steps = Steps::new();
+    for (name, entry) in &declared.address {
+        let invalid = |reason: String| source.entry_error("address", name, entry, reason);
+        let interface = &entry.get_ref().interface;
+        let wanted = FloatingAddress::new(name, interface).map_err(|error| invalid(error.to_string()))?;
+        if steps.iter().any(|(diff, _)| address::ip(&diff.name) == Some(wanted.ip)) {
+            return Err(invalid("it is declared twice".to_owned()));
+        }
+        let address = wanted.to_string();
+        let request = v1::CreateAddressRequest { address, interface: interface.clone(), validate_only: false };
+        let current = existing.iter().find(|current| address::ip(&current.address) == Some(wanted.ip));
+        match current {
+            // The interface is only a preference, which the nodes need not follow.
+            Some(current) if current.address == request.address => {}
+            Some(v1::Address { address, .. }) => {
+                return Err(invalid(format!("it exists as {address}: change it with `holdfast address update`")));
+            }
+            None => {
+                match client.create_address(v1::CreateAddressRequest { validate_only: true, ..request.clone() }).await {
+                    Err(error) if error.kind() == ErrorKind::InvalidRequest => return Err(invalid(error.to_string())),
+                    result => drop(result?),
+                }
+            }
+        }
+        let diff = Diff::new("address", &request.address, current.map(|_| fields(interface)), fields(interface));
+        steps.push((diff, Desired::Address(request)));
+    }
+    Ok(with_undeclared(steps, "address", existing.into_iter().map(|current| current.address)))
 }

@@ -11,8 +11,8 @@ use super::diff::Diff;
 use super::file::{Declarations, Source, UserEntry};
 use super::{Desired, Steps, with_undeclared};
 use crate::commands::protection::settings::Fields;
-use crate::error::CliError;
 use crate::ui::passphrase;
+use crate::{CliError, Result};
 
 /// The users and groups that this run creates. They have no IDs while it is planned.
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub struct Pending {
 
 impl Pending {
     /// Returns `user:NAME` or `group:NAME` as the cluster spells it, or `None` if it is unknown. Other trustees are kept.
-    pub async fn spelling(&self, client: &Client, who: &str) -> Result<Option<String>, CliError> {
+    pub async fn spelling(&self, client: &Client, who: &str) -> Result<Option<String>> {
         let (kind, name) = who.split_once(':').unwrap_or((who, ""));
         let mut request = v1::ResolveRequest::default();
         match kind {
@@ -55,7 +55,7 @@ pub async fn plan_groups(
     declared: &Declarations,
     client: &Client,
     pending: &mut Pending,
-) -> Result<Steps, CliError> {
+) -> Result<Steps> {
     if declared.group.is_empty() {
         return Ok(Steps::new());
     }
@@ -85,7 +85,7 @@ pub async fn plan_identities(
     declared: &Declarations,
     client: &Client,
     pending: &mut Pending,
-) -> Result<Steps, CliError> {
+) -> Result<Steps> {
     let entries: Vec<_> = declared.user.iter().filter(|(_, entry)| entry.get_ref().has_identity()).collect();
     if entries.is_empty() {
         return Ok(Steps::new());
@@ -109,11 +109,7 @@ pub async fn plan_identities(
 }
 
 /// Returns the declared groups as the cluster spells them.
-async fn group_names(
-    entry: &UserEntry,
-    client: &Client,
-    pending: &Pending,
-) -> Result<Option<BTreeSet<String>>, CliError> {
+async fn group_names(entry: &UserEntry, client: &Client, pending: &Pending) -> Result<Option<BTreeSet<String>>> {
     let Some(groups) = &entry.groups else { return Ok(None) };
     let mut names = BTreeSet::new();
     for group in groups {
@@ -128,7 +124,7 @@ async fn group_names(
     Ok(Some(names))
 }
 
-fn creation(name: &str, entry: &UserEntry, groups: BTreeSet<String>) -> Result<(Diff, Desired), CliError> {
+fn creation(name: &str, entry: &UserEntry, groups: BTreeSet<String>) -> Result<(Diff, Desired)> {
     let file_admin = entry.file_admin.unwrap_or_default();
     let diff = Diff::new("account", name, None, fields(entry.uid, &groups, file_admin));
     let password = entry.password_file.as_deref().map(passphrase::from_file).transpose()?;
@@ -144,11 +140,7 @@ fn creation(name: &str, entry: &UserEntry, groups: BTreeSet<String>) -> Result<(
 }
 
 /// Keeps the primary group, and whatever the file does not mention.
-fn update(
-    current: &v1::UserAccount,
-    entry: &UserEntry,
-    groups: Option<BTreeSet<String>>,
-) -> Result<(Diff, Desired), CliError> {
+fn update(current: &v1::UserAccount, entry: &UserEntry, groups: Option<BTreeSet<String>>) -> Result<(Diff, Desired)> {
     if entry.uid.is_some() && entry.uid != current.uid {
         return Err(CliError::usage(format!("its UID is {}, and cannot change", current.uid.unwrap_or_default())));
     }

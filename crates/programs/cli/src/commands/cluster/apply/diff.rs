@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::Result;
 use crate::commands::protection::settings::{Fields, is_set};
-use crate::error::CliError;
-use crate::ui::output::Output;
+use crate::ui::Output;
 
 /// What `apply` does to a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Diff {
         Self { kind, name: name.to_owned(), action: Action::Undeclared, changes: Vec::new() }
     }
 
-    pub fn print(&self, output: &mut Output) -> Result<(), CliError> {
+    pub fn print(&self, output: &mut Output) -> Result<()> {
         let Self { kind, name, action, changes } = self;
         let (sign, action, note) = match action {
             Action::Create => ('+', "create", ""),

@@ -13,7 +13,7 @@ use toml::de::{DeTable, DeValue, Deserializer};
 use types::{Rank, UserRole};
 
 use crate::commands::protection::site::SiteOptions;
-use crate::error::CliError;
+use crate::{CliError, Result};
 
 /// The text of a file, kept to report positions in it.
 pub struct Source {
@@ -188,7 +188,7 @@ impl SiteNames {
 
 impl Source {
     /// Reads a file, or standard input for `-`.
-    pub fn read(path: PathBuf) -> Result<Self, CliError> {
+    pub fn read(path: PathBuf) -> Result<Self> {
         let text = if path == Path::new("-") {
             std::io::read_to_string(crate::ui::streams::StandardInput)
         } else {
@@ -203,7 +203,7 @@ impl Source {
     }
 
     /// Parses the file. Local paths in it are relative to its directory.
-    pub fn parse(&self) -> Result<Declarations, CliError> {
+    pub fn parse(&self) -> Result<Declarations> {
         let mut file =
             parse(&self.text).map_err(|error| self.error(error.span().unwrap_or_default(), error.message()))?;
         let mut paths = Vec::new();
@@ -258,9 +258,8 @@ fn other_keys<T: DeserializeOwned + Default>(
     name: &str,
     consumed: &[&str],
 ) -> Result<T, toml::de::Error> {
-    let Some(entry) = root.get(kind).and_then(|entries| entries.get_ref().get(name)) else {
-        return Ok(T::default());
-    };
+    let entry = root.get(kind).and_then(|entries| entries.get_ref().get(name));
+    let Some(entry) = entry else { return Ok(T::default()) };
     let DeValue::Table(mut table) = entry.get_ref().clone() else { return Ok(T::default()) };
     for key in consumed {
         table.remove(*key);

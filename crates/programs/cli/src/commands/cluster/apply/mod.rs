@@ -5,14 +5,11 @@
 
 mod access;
 mod accounts;
-mod addresses;
 mod diff;
 mod file;
 mod notifications;
-mod placement;
-mod pools;
 pub mod protect;
-mod quotas;
+mod storage;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -31,10 +28,9 @@ use crate::commands::protection::site::{self, SiteSpec};
 use crate::commands::protection::tiering_keys::TieringKeyOptions;
 use crate::commands::recovery::repo;
 use crate::commands::sharing::{export, user};
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::{Format, notify, warn};
 use crate::ui::passphrase::PassphraseSource;
+use crate::ui::{Format, notify, warn};
+use crate::{CliError, Invocation, Result};
 
 pub const EXAMPLES: &[&str] = &["holdfast apply -f backup.toml --dry-run", "holdfast apply -f backup.toml"];
 
@@ -96,11 +92,8 @@ pub struct Arguments {
 /// The declared state of one resource.
 enum Desired {
     Site(Box<SiteEntry>, SiteSpec),
-    Policy {
-        spec: PolicySpec,
-        sites: Vec<String>,
-        modified: Revision,
-    },
+    /// With the names of its sites, and the revision that it replaces.
+    Policy(PolicySpec, Vec<String>, Revision),
     SnapshotSchedule(SnapshotSchedule),
     CreateExport(v1::CreateExportRequest),
     UpdateExport(v1::UpdateExportRequest),
@@ -133,7 +126,7 @@ fn with_undeclared(mut steps: Steps, kind: &'static str, existing: impl Iterator
     steps
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let source = Source::read(arguments.file)?;
     let mut declared = source.parse()?;
     let client = invocation.connect().await?;
@@ -151,18 +144,16 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let users = Box::pin(access::plan_users(&source, &declared, &client, &pending, format)).await?;
     let later = accounts::postpone_quotas(&mut declared, &pending, &exports);
     let postponed = accounts::postponed_steps(&later);
-    let quotas = Box::pin(quotas::plan(&source, &declared, &client, format)).await?;
+    let quotas = Box::pin(storage::plan_quotas(&source, &declared, &client, format)).await?;
     let notifications = Box::pin(notifications::plan(&source, &declared, &client)).await?;
-    let addresses = Box::pin(addresses::plan(&source, &declared, &client)).await?;
-    let pools = Box::pin(pools::plan(&source, &declared, &client)).await?;
-    let rules = Box::pin(placement::plan(&source, &declared, &client)).await?;
+    let addresses = Box::pin(access::plan_addresses(&source, &declared, &client)).await?;
+    let pools = Box::pin(storage::plan_pools(&source, &declared, &client)).await?;
+    let rules = Box::pin(storage::plan_rules(&source, &declared, &client)).await?;
     let backups = plan(&source, declared, &client).await?;
     // A quota precedes the export that it limits, an address and an account their shares, and an export its clients.
-    let steps: Steps =
-        [backups, pools, rules, quotas, addresses, groups, identities, exports, postponed, users, notifications]
-            .into_iter()
-            .flatten()
-            .collect();
+    let kinds =
+        [backups, pools, rules, quotas, addresses, groups, identities, exports, postponed, users, notifications];
+    let steps: Steps = kinds.into_iter().flatten().collect();
     // A closed pipe makes other commands exit successfully; here it must not skip the changes.
     let printed =
         steps.iter().try_for_each(|(diff, _)| diff.print(&mut invocation.output)).and(invocation.output.flush());
@@ -175,7 +166,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     };
     if !arguments.dry_run {
         Box::pin(execute_all(steps, &arguments.passphrase, &client, invocation)).await?;
-        let quotas = Box::pin(quotas::plan(&source, &later, &client, format)).await?;
+        let quotas = Box::pin(storage::plan_quotas(&source, &later, &client, format)).await?;
         Box::pin(execute_all(quotas, &arguments.passphrase, &client, invocation)).await?;
     }
     printed?;
@@ -183,7 +174,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 }
 
 /// Compares the file's sites, policies and schedules with the cluster's. Sites come first, because policies refer to them.
-async fn plan(source: &Source, declared: Declarations, client: &Client) -> Result<Steps, CliError> {
+async fn plan(source: &Source, declared: Declarations, client: &Client) -> Result<Steps> {
     let sites = client.sites().await?;
     let policies = client.policies().await?;
     let schedules = client.snapshot_schedules().await?;
@@ -217,7 +208,7 @@ async fn plan(source: &Source, declared: Declarations, client: &Client) -> Resul
             return Err(source.error(span, "too few sites: each copy needs its own"));
         }
         let diff = Diff::new("policy", &spec.name, old, policy_fields(&spec, &names));
-        steps.push((diff, Desired::Policy { spec, sites: names, modified }));
+        steps.push((diff, Desired::Policy(spec, names, modified)));
     }
     for (name, entry) in declared.snapshot_schedule {
         if entry.get_ref().schedule.is_none() {
@@ -243,7 +234,7 @@ async fn plan(source: &Source, declared: Declarations, client: &Client) -> Resul
     Ok(steps)
 }
 
-fn plan_site(name: &str, entry: SiteEntry, current: Option<&Site>) -> Result<(Diff, Desired), CliError> {
+fn plan_site(name: &str, entry: SiteEntry, current: Option<&Site>) -> Result<(Diff, Desired)> {
     let options = &entry.options;
     let spec = match current {
         None => options.resolve(entry.url.get_ref())?,
@@ -285,6 +276,7 @@ fn site_fields(spec: &SiteSpec, kit_exported: bool) -> Fields {
         bandwidth_limit,
         bandwidth_timezone,
     } = &spec.settings;
+    let ca = Some(json!(ca_certificates)).filter(is_set);
     vec![
         ("url", json!(spec.url)),
         ("endpoint", json!(endpoint)),
@@ -298,10 +290,7 @@ fn site_fields(spec: &SiteSpec, kit_exported: bool) -> Fields {
         ("bandwidth_limit", json!(bandwidth_limit)),
         ("bandwidth_timezone", json!(bandwidth_timezone)),
         ("soft_delete", json!(soft_delete_seconds.map(|_| ::policy::exact_duration(spec.settings.soft_delete())))),
-        (
-            "ca_fingerprint",
-            json!(Some(json!(ca_certificates)).filter(is_set).map(|ca| ::policy::fingerprint(&ca.to_string()))),
-        ),
+        ("ca_fingerprint", json!(ca.map(|ca| ::policy::fingerprint(&ca.to_string())))),
         ("organization", json!(spec.organization)),
         ("location", json!(spec.location)),
         ("kit_exported", json!(kit_exported)),
@@ -313,7 +302,7 @@ async fn execute_all(
     passphrase: &PassphraseSource,
     client: &Client,
     invocation: &mut Invocation,
-) -> Result<(), CliError> {
+) -> Result<()> {
     for (diff, desired) in steps {
         let result = Box::pin(execute(&diff, desired, passphrase, client, invocation)).await;
         result.map_err(|error| CliError::At { path: format!("{} {}", diff.kind, diff.name), source: error.into() })?;
@@ -327,7 +316,7 @@ async fn execute(
     passphrase: &PassphraseSource,
     client: &Client,
     invocation: &mut Invocation,
-) -> Result<(), CliError> {
+) -> Result<()> {
     match (desired, diff.action) {
         (Desired::Site(entry, spec), action) => {
             let name = &diff.name;
@@ -343,17 +332,15 @@ async fn execute(
                     notify(format, &format!("site {name}: credentials rotated"));
                 }
             }
+            let advice = format!("backups cannot start until you run `holdfast repo kit {name} --output FILE`");
             match entry.kit {
                 _ if client.get_site(name).await?.state.kit_exported => {}
                 Some(kit) => repo::kit::export(name, &kit, &passphrase, invocation).await?,
-                None => warn(
-                    format,
-                    &format!("backups cannot start until you run `holdfast repo kit {name} --output FILE`"),
-                ),
+                None => warn(format, &advice),
             }
         }
         (Desired::Undeclared, _) | (_, Action::Unchanged) => {}
-        (Desired::Policy { mut spec, sites, modified }, action) => {
+        (Desired::Policy(mut spec, sites, modified), action) => {
             spec.sites = policy::site_ids(client, &sites).await?;
             let tiering_keys = TieringKeyOptions { kit: Vec::new(), passphrase: passphrase.clone() };
             Box::pin(tiering_keys.grant_for(&spec, client, invocation.output.format())).await?;

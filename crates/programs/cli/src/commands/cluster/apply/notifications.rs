@@ -10,11 +10,11 @@ use wire::v1::{self, NotificationKind};
 use super::diff::Diff;
 use super::file::{Declarations, NotificationEntry, Source};
 use super::{Desired, Steps, with_undeclared};
+use crate::Result;
 use crate::commands::protection::settings::Fields;
-use crate::error::CliError;
 use crate::ui::passphrase;
 
-pub async fn plan(source: &Source, declared: &Declarations, client: &Client) -> Result<Steps, CliError> {
+pub async fn plan(source: &Source, declared: &Declarations, client: &Client) -> Result<Steps> {
     if declared.notification.is_empty() {
         return Ok(Steps::new());
     }

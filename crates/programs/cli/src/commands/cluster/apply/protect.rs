@@ -2,7 +2,7 @@
 //!
 //! Only what is missing is declared, so running it again completes an interrupted run and undoes no later change.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use client::Client;
@@ -19,9 +19,8 @@ use crate::commands::protection::backup;
 use crate::commands::protection::policy::check_root;
 use crate::commands::protection::site::{SiteOptions, update};
 use crate::commands::recovery::repo::kit;
-use crate::error::CliError;
-use crate::invocation::Invocation;
 use crate::ui::passphrase::{PassphraseSource, Prompt};
+use crate::{CliError, Invocation, Result};
 
 pub const EXAMPLES: &[&str] = &[
     "holdfast protect / s3://bucket/prefix --kit nas.kit",
@@ -46,7 +45,7 @@ pub struct Arguments {
     options: SiteOptions,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let location = arguments.url.parse::<site::Location>()?;
     let url = location.to_string();
     if matches!(&location, site::Location::File(dir) if is_in_mount(dir)) {
@@ -60,7 +59,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     if let Some(site) = existing {
         let line = format!("= site {}: exists; `holdfast site update` changes its settings", site.name);
         invocation.output.line(line)?;
-        Box::pin(ensure_kit(site, &arguments.kit, &arguments.passphrase, &client, invocation)).await?;
+        Box::pin(ensure_kit(site, &arguments, &client, invocation)).await?;
         let SiteOptions { bandwidth_limit, bandwidth_timezone, .. } = arguments.options.clone();
         if let Some(limit) = &bandwidth_limit {
             invocation.output.line(format!("~ site {}: bandwidth limit {limit}", site.name))?;
@@ -82,13 +81,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 }
 
 /// Verifies the kit of an existing site in `file`, or writes it there if the site has none yet.
-async fn ensure_kit(
-    site: &Site,
-    file: &Path,
-    passphrase: &PassphraseSource,
-    client: &Client,
-    invocation: &mut Invocation,
-) -> Result<(), CliError> {
+async fn ensure_kit(site: &Site, arguments: &Arguments, client: &Client, invocation: &mut Invocation) -> Result<()> {
+    let Arguments { kit: file, passphrase, .. } = arguments;
     if !file.exists() && site.state.kit_exported {
         // The kit should have been moved to a safe place, and another run must not leave a second copy of the key here.
         let file = file.display();
@@ -107,7 +101,7 @@ async fn ensure_kit(
 }
 
 /// Returns an `apply` file with what is still to be created, and the name of the policy, whether or not it exists.
-async fn find_missing(path: &str, url: &str, sites: &[Site], client: &Client) -> Result<(String, String), CliError> {
+async fn find_missing(path: &str, url: &str, sites: &[Site], client: &Client) -> Result<(String, String)> {
     let mut tables = Vec::new();
     let existing = sites.iter().find(|site| site.url == url);
     let site_name = if let Some(site) = existing {
@@ -155,12 +149,7 @@ fn quoted(text: &str) -> String {
 }
 
 /// Prints the missing resources with their settings, and creates them.
-async fn create(
-    tables: String,
-    arguments: &Arguments,
-    client: &Client,
-    invocation: &mut Invocation,
-) -> Result<(), CliError> {
+async fn create(tables: String, arguments: &Arguments, client: &Client, invocation: &mut Invocation) -> Result<()> {
     let source = Source::generated("protect", tables);
     let mut declared = source.parse()?;
     let has_new_site = !declared.site.is_empty();
@@ -175,11 +164,8 @@ async fn create(
     }
     flush(invocation)?;
     // Both the repository and its kit need the passphrase.
-    let passphrase = if has_new_site {
-        arguments.passphrase.remembered(Prompt::Confirm).await?
-    } else {
-        PassphraseSource::default()
-    };
+    let given = &arguments.passphrase;
+    let passphrase = if has_new_site { given.remembered(Prompt::Confirm).await? } else { PassphraseSource::default() };
     for (diff, desired) in steps {
         Box::pin(execute(&diff, desired, &passphrase, client, invocation)).await?;
     }
@@ -187,12 +173,7 @@ async fn create(
 }
 
 /// Waits for the backup that an interrupted run has started, or starts one.
-async fn back_up(
-    name: String,
-    existing: Option<SiteId>,
-    client: &Client,
-    invocation: &mut Invocation,
-) -> Result<(), CliError> {
+async fn back_up(name: String, existing: Option<SiteId>, client: &Client, invocation: &mut Invocation) -> Result<()> {
     let policy = client.policy(&name).await?;
     let running = existing.and_then(|site| policy.target(site)?.open_job);
     if let Some(id) = running {
@@ -202,12 +183,12 @@ async fn back_up(
     Box::pin(backup::run(command, invocation)).await
 }
 
-fn flush(invocation: &mut Invocation) -> Result<(), CliError> {
+fn flush(invocation: &mut Invocation) -> Result<()> {
     ignore_closed(invocation.output.flush())
 }
 
 /// A closed pipe makes other commands exit successfully; here it must not skip the remaining steps.
-fn ignore_closed(written: Result<(), CliError>) -> Result<(), CliError> {
+fn ignore_closed(written: Result<()>) -> Result<()> {
     match written {
         Err(CliError::OutputClosed) => Ok(()),
         written => written,

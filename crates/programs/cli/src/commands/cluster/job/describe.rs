@@ -9,7 +9,7 @@ use wire::v1::job_progress::Unit;
 use crate::commands::protection::backup;
 use crate::commands::protection::policy::site_name;
 use crate::commands::recovery::import;
-use crate::ui::text;
+use crate::ui::{row, text};
 
 /// Headings for [`cells`].
 pub const HEADINGS: [&str; 6] = ["JOB", "SUBJECT", "STATE", "STARTED", "DURATION", "DETAILS"];
@@ -17,14 +17,9 @@ pub const HEADINGS: [&str; 6] = ["JOB", "SUBJECT", "STATE", "STARTED", "DURATION
 pub fn cells(job: &v1::Job, sites: &[Site]) -> Vec<String> {
     let error = job.error.as_ref().map(|error| printable(error.message.as_bytes()));
     let details: Vec<_> = job.progress.iter().map(progress).chain(counts(job, sites)).chain(error).collect();
-    vec![
-        job.name.clone(),
-        printable(job.subject.as_bytes()),
-        job.state_name().to_owned(),
-        text::time_of(job.start_time).map(text::time).unwrap_or_default(),
-        duration(job).unwrap_or_else(|| "-".to_owned()),
-        details.join("; "),
-    ]
+    let started = text::time_of(job.start_time).map(text::time).unwrap_or_default();
+    let subject = printable(job.subject.as_bytes());
+    row![job.name, subject, job.state_name(), started, text::or_dash(duration(job)), details.join("; ")]
 }
 
 /// Describes a job in one line.

@@ -17,10 +17,8 @@ use crate::commands::protection::snapshot::rollback;
 use crate::commands::protection::{backup, site};
 use crate::commands::recovery::import::{self, Until};
 use crate::commands::recovery::repo;
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::{Output, warn};
-use crate::ui::progress::Progress;
+use crate::ui::{Output, Progress};
+use crate::{CliError, Invocation, Result};
 
 /// Job commands.
 #[derive(Debug, Subcommand)]
@@ -61,28 +59,24 @@ pub enum Command {
     },
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let output = &mut invocation.output;
     match command {
         Command::List { kind, subject } => {
-            let request = v1::ListJobsRequest {
-                kind: kind.unwrap_or_default(),
-                subject: subject.unwrap_or_default(),
-                ..v1::ListJobsRequest::default()
-            };
-            let jobs = client.jobs(request).await?;
+            let kind = kind.unwrap_or_default();
+            let subject = subject.unwrap_or_default();
+            let jobs = client.jobs(v1::ListJobsRequest { kind, subject, ..Default::default() }).await?;
             let sites = client.sites().await?;
-            let rows: Vec<_> = jobs.iter().map(|job| (describe::cells(job, &sites), value(job, &sites))).collect();
-            output.table(&describe::HEADINGS, &rows)
+            output.table(&describe::HEADINGS, jobs.iter().map(|job| (describe::cells(job, &sites), value(job, &sites))))
         }
         Command::Show { id } => show(&client.job(&or_newest(id, &client).await?).await?, &client, output).await,
         Command::Wait { id: Some(id) } => wait(&id, &client, output).await,
-        Command::Wait { id: None } => Box::pin(wait_for_newest(&client, invocation)).await,
+        Command::Wait { id: None } => Box::pin(wait_for_newest(&client, output)).await,
         Command::Cancel { id } => {
             let job = client.cancel_job(v1::CancelJobRequest { name: id.to_string() }).await?;
             if let Some(note) = job.unpack().as_ref().and_then(import::aftermath) {
-                warn(output.format(), &note);
+                output.warn(note);
             }
             show(&job, &client, output).await
         }
@@ -94,7 +88,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 }
 
 /// Prints a job as it is now.
-pub async fn show(job: &v1::Job, client: &Client, output: &mut Output) -> Result<(), CliError> {
+pub async fn show(job: &v1::Job, client: &Client, output: &mut Output) -> Result<()> {
     let sites = client.sites().await?;
     // Only a running job shows a node.
     let cluster =
@@ -103,31 +97,31 @@ pub async fn show(job: &v1::Job, client: &Client, output: &mut Output) -> Result
 }
 
 /// Waits for a job that has just been started, or only prints it if `detach`.
-pub async fn follow(job: &v1::Job, detach: bool, client: &Client, output: &mut Output) -> Result<(), CliError> {
+pub async fn follow(job: &v1::Job, detach: bool, client: &Client, output: &mut Output) -> Result<()> {
     if detach { show(job, client, output).await } else { wait(&name(job)?, client, output).await }
 }
 
 /// Waits for the newest job. A backup to several sites is one job for each, and succeeds only if enough of them do.
-async fn wait_for_newest(client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn wait_for_newest(client: &Client, output: &mut Output) -> Result<()> {
     let name = or_newest(None, client).await?;
     if let Some(job) = backup::details(&client.job(&name).await?)
         && let Some(policy) = client.policies().await?.into_iter().find(|policy| policy.id == job.policy)
         && policy.targets.len() > 1
     {
-        return backup::copies::follow(&policy, &job, true, client, invocation).await;
+        return backup::copies::follow(&policy, &job, true, client, output).await;
     }
-    wait(&name, client, &mut invocation.output).await
+    wait(&name, client, output).await
 }
 
 /// Waits for a job and prints its result. Fails unless it has succeeded.
-pub async fn wait(name: &JobName, client: &Client, output: &mut Output) -> Result<(), CliError> {
+pub async fn wait(name: &JobName, client: &Client, output: &mut Output) -> Result<()> {
     if [JobName::RESTORE, JobName::SNAPSHOT_RESTORE].contains(&name.kind.as_str()) {
         return Box::pin(import::wait(name, Until::Ended, client, output)).await;
     }
     let job = watch(name, client, output).await?;
     if let Some(details) = backup::details(&job) {
         output.result(backup::summary_line(&details), &value(&job, &client.sites().await?))?;
-        details.totals.warnings.iter().for_each(|warning| warn(output.format(), warning));
+        details.totals.warnings.iter().for_each(|warning| output.warn(warning));
         return backup::check_outcome(&details);
     }
     check_outcome(&job)?;
@@ -136,7 +130,7 @@ pub async fn wait(name: &JobName, client: &Client, output: &mut Output) -> Resul
     } else if let Some(report) = job.unpack() {
         repo::verify::print(&job.name, &report, output)
     } else if let Some(report) = job.unpack() {
-        super::scrub::print(&job, &report, output)
+        super::pool::print_scrub(&job, &report, output)
     } else if let Some(report) = job.unpack() {
         site::print_rebuilt(&job, &report, output)
     } else if let Some(report) = job.unpack() {
@@ -151,7 +145,7 @@ pub async fn wait(name: &JobName, client: &Client, output: &mut Output) -> Resul
 }
 
 /// Shows the progress of a job until it has ended, and returns it.
-pub async fn watch(name: &JobName, client: &Client, output: &Output) -> Result<v1::Job, CliError> {
+pub async fn watch(name: &JobName, client: &Client, output: &Output) -> Result<v1::Job> {
     let progress = Progress::new("job", output);
     let job = client.watch_job(name, |job| show_progress(job, &progress)).await?;
     progress.finish();
@@ -169,7 +163,7 @@ pub fn show_progress(job: &v1::Job, progress: &Progress) -> ControlFlow<()> {
 }
 
 /// Fails if a job has failed or been cancelled.
-pub fn check_outcome(job: &v1::Job) -> Result<(), CliError> {
+pub fn check_outcome(job: &v1::Job) -> Result<()> {
     let (kind, outcome) = match job.error.clone().and_then(|error| Failure::try_from(error).ok()) {
         Some(failure) => (failure.kind, format!("failed: {failure}")),
         None if job.state() == JobState::Failed => (ErrorKind::Internal, "failed".to_owned()),
@@ -179,11 +173,11 @@ pub fn check_outcome(job: &v1::Job) -> Result<(), CliError> {
     Err(CliError::Job { job: job.name.clone(), outcome, kind })
 }
 
-pub fn name(job: &v1::Job) -> Result<JobName, CliError> {
+pub fn name(job: &v1::Job) -> Result<JobName> {
     job.name.parse().map_err(|_| ClientError::missing("read the job", "name").into())
 }
 
-async fn or_newest(id: Option<JobName>, client: &Client) -> Result<JobName, CliError> {
+async fn or_newest(id: Option<JobName>, client: &Client) -> Result<JobName> {
     if let Some(id) = id {
         return Ok(id);
     }

@@ -6,8 +6,7 @@ use types::{NodeId, Rank};
 use wire::{Numbered as _, v1};
 
 use crate::commands::cluster::labels::{self, LabelOptions};
-use crate::error::CliError;
-use crate::invocation::Invocation;
+use crate::{Invocation, Result};
 
 /// Arguments of `node diagnose`.
 #[derive(Debug, Args)]
@@ -21,7 +20,7 @@ pub struct Arguments {
     labels: LabelOptions,
 }
 
-pub async fn run(Arguments { node, token, labels }: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(Arguments { node, token, labels }: Arguments, invocation: &mut Invocation) -> Result<()> {
     let is_candidate = token.is_some();
     if is_candidate {
         invocation.cluster.select_local_node()?;

@@ -1,18 +1,16 @@
 //! `holdfast node tasks`: the background tasks of the nodes, and the outcomes of their steps.
 
 use client::ClientError;
-use serde_json::{Value, json};
+use serde_json::json;
 use types::ErrorKind;
 use wire::{ErrorCode, Failure, v1};
 
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::notify;
-use crate::ui::text;
+use crate::ui::{Row, notify, row, text};
+use crate::{Invocation, Result};
 
 const HEADINGS: &[&str] = &["NODE", "TASK", "STATE", "LAST SUCCESS", "ERRORS", "LAST ERROR"];
 
-pub async fn run(node: Option<String>, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(node: Option<String>, invocation: &mut Invocation) -> Result<()> {
     let status = invocation.connect().await?.status().await?;
     let selected = node.map(|node| super::resolve(&status, &node)).transpose()?;
     let mut rows = Vec::new();
@@ -31,10 +29,10 @@ pub async fn run(node: Option<String>, invocation: &mut Invocation) -> Result<()
         }
         rows.extend(reported.tasks.iter().map(|task| row(&node.name, task)));
     }
-    invocation.output.table(HEADINGS, &rows)
+    invocation.output.table(HEADINGS, rows)
 }
 
-fn row(node: &str, task: &v1::TaskStatus) -> (Vec<String>, Value) {
+fn row(node: &str, task: &v1::TaskStatus) -> Row {
     let last_success = text::time_of(task.last_success_time).map(text::time);
     let last_error_time = text::time_of(task.last_error_time).map(text::time);
     let state = match task.consecutive_errors {
@@ -52,13 +50,6 @@ fn row(node: &str, task: &v1::TaskStatus) -> (Vec<String>, Value) {
         "last_error": last_error_time.is_some().then_some(&task.last_error),
         "last_error_time": last_error_time,
     });
-    let cells = vec![
-        node.to_owned(),
-        task.name.clone(),
-        state.to_owned(),
-        last_success.unwrap_or_else(|| "never".to_owned()),
-        task.errors.to_string(),
-        last_error_time.map(|time| format!("{time}: {}", task.last_error)).unwrap_or_default(),
-    ];
-    (cells, value)
+    let last_error = last_error_time.map(|time| format!("{time}: {}", task.last_error)).unwrap_or_default();
+    (row![node, task.name, state, last_success.as_deref().unwrap_or("never"), task.errors, last_error], value)
 }

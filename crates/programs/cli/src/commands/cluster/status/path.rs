@@ -5,13 +5,12 @@ use serde_json::{Value, json};
 use wire::v1;
 use wire::v1::path_protection::State;
 
-use super::{exposure, utc};
-use crate::error::CliError;
-use crate::invocation::Invocation;
+use super::{exposure_summary, exposure_value, utc};
 use crate::ui::text;
+use crate::{CliError, Invocation, Result};
 
-pub async fn run(path: Vec<u8>, invocation: &mut Invocation) -> Result<(), CliError> {
-    let path = FilePath::new(path).map_err(CliError::usage)?.absolute();
+pub async fn run(path: std::ffi::OsString, invocation: &mut Invocation) -> Result<()> {
+    let path = FilePath::new(path.into_encoded_bytes()).map_err(CliError::usage)?.absolute();
     let name = printable(path.as_bytes());
     let path = path.as_bytes();
     let v1::DescribePathResponse { exists, policies } =
@@ -21,17 +20,9 @@ pub async fn run(path: Vec<u8>, invocation: &mut Invocation) -> Result<(), CliEr
     }
     let has = |state| policies.iter().any(|policy| policy.state() == state);
     // The best protection that any policy gives.
-    let best = [
-        State::Current,
-        State::Journaled,
-        State::Changed,
-        State::Suspect,
-        State::Damaged,
-        State::Pending,
-        State::Removed,
-    ]
-    .into_iter()
-    .find(|state| has(*state));
+    let restorable = [State::Current, State::Journaled, State::Changed];
+    let others = [State::Suspect, State::Damaged, State::Pending, State::Removed];
+    let best = restorable.into_iter().chain(others).find(|state| has(*state));
     let (state, summary) = match best {
         Some(State::Removed) if !exists => ("deleted", "deleted since the last backup"),
         None | Some(State::Removed) => ("unprotected", "covered by no policy"),
@@ -43,7 +34,7 @@ pub async fn run(path: Vec<u8>, invocation: &mut Invocation) -> Result<(), CliEr
     let value = json!({ "path": text::name(path), "exists": exists, "state": state, "policies": policies });
     invocation.output.result(lines.join("\n"), &value)?;
     match best {
-        Some(State::Current | State::Journaled | State::Changed) => Ok(()),
+        Some(state) if restorable.contains(&state) => Ok(()),
         Some(State::Removed) if !exists => Ok(()),
         _ => Err(CliError::Unhealthy { subjects: format!("{name} ({summary})") }),
     }
@@ -75,7 +66,7 @@ fn details(policy: &v1::PathProtection) -> Vec<String> {
         }
     }
     if let Some(exposure) = &policy.exposure {
-        lines.push(format!("    {:<12}{}", "unprotected", exposure::summary(exposure)));
+        lines.push(format!("    {:<12}{}", "unprotected", exposure_summary(exposure)));
     }
     lines
 }
@@ -92,7 +83,7 @@ fn value(policy: &v1::PathProtection) -> Value {
         ("url", json!(policy.url)),
         ("state", json!(describe(policy.state()).0)),
         ("partly", json!(policy.partly)),
-        ("exposure", json!(policy.exposure.as_ref().map(exposure::value))),
+        ("exposure", json!(policy.exposure.as_ref().map(exposure_value))),
     ];
     fields.into_iter().chain(events(policy).map(|(name, found)| (name, json!(found.map(event))))).collect()
 }

@@ -8,23 +8,18 @@ use wire::v1;
 use wire::v1::read_data::Amount;
 
 use super::utc;
-use crate::error::CliError;
-use crate::ui::output::Output;
-use crate::ui::text;
+use crate::Result;
+use crate::ui::{Output, text};
 
-pub fn print(sites: &[v1::SiteVerification], output: &mut Output) -> Result<(), CliError> {
+pub fn print(sites: &[v1::SiteVerification], output: &mut Output) -> Result<()> {
     let headings = ["SITE", "STATUS", "VERIFICATION", "PRESENCE CHECKED", "ALL DATA READ SINCE", "LAST DRILL"];
     output.section(&headings, sites.iter().map(cells).collect())?;
     for site in sites {
-        for note in site.notes() {
-            output.line(note)?;
-        }
+        output.lines(site.notes())?;
         if let Some(time) = site.locked_until {
             output.line(format!("Object Lock protects all backups at {} until {}.", site.site, utc(time)))?;
         }
-        for message in site.damaged_files.iter().map(file_line) {
-            output.line(format!("! {}: {message}", site.site))?;
-        }
+        output.lines(site.damaged_files.iter().map(|file| format!("! {}: {}", site.site, file_line(file))))?;
     }
     Ok(())
 }

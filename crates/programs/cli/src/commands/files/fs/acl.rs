@@ -1,4 +1,4 @@
-//! `holdfast fs acl`: shows and changes who may use a file.
+//! `holdfast fs acl` and `access`: show, change and explain who may use a file.
 
 use std::ffi::{OsStr, OsString};
 
@@ -11,10 +11,8 @@ use wire::{JobName, v1};
 use super::path;
 use crate::accounts::{require_group, require_user, resolve_group, resolve_user};
 use crate::commands::cluster::job;
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::Output;
-use crate::ui::text;
+use crate::ui::{Output, Row, row, text};
+use crate::{CliError, Invocation, Result};
 
 /// Arguments of `fs acl`.
 #[derive(Debug, Args)]
@@ -45,7 +43,7 @@ pub struct Arguments {
     detach: bool,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let path = cluster_path(&arguments.path, invocation)?;
     let client = &invocation.connect().await?;
     let output = &mut invocation.output;
@@ -59,16 +57,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         remove.push(resolve_trustee(client, who).await?);
     }
     let only = resolve_entries(client, arguments.only).await?;
-    let request = v1::SetAclRequest {
-        owner: None,
-        owning_group: None,
-        path: path.clone(),
-        set,
-        remove,
-        only,
-        recursive: arguments.recursive,
-        force: arguments.force,
-    };
+    let Arguments { recursive, force, .. } = arguments;
+    let request = v1::SetAclRequest { path: path.clone(), set, remove, only, recursive, force, ..Default::default() };
     if arguments.dry_run {
         return show_preview(&client.preview_acl(v1::PreviewAclRequest { change: Some(request) }).await?, output);
     }
@@ -82,7 +72,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 }
 
 /// Parses a path for the `Permissions` service, which knows no exports.
-pub fn cluster_path(text: &OsStr, invocation: &Invocation) -> Result<Bytes, CliError> {
+fn cluster_path(text: &OsStr, invocation: &Invocation) -> Result<Bytes> {
     if invocation.has_export() {
         return Err(CliError::usage("this command is for admins: run it without an export, and give the full path"));
     }
@@ -97,7 +87,7 @@ pub fn parse_entry(text: &str) -> Result<v1::AclEntry, String> {
 }
 
 /// Replaces the name in `user:NAME` or `group:NAME` by its ID.
-pub async fn resolve_trustee(client: &Client, who: &str) -> Result<String, CliError> {
+pub async fn resolve_trustee(client: &Client, who: &str) -> Result<String> {
     Ok(match who.split_once(':') {
         Some(("user", name)) => format!("user:{}", resolve_user(client, name).await?),
         Some(("group", name)) => format!("group:{}", resolve_group(client, name).await?),
@@ -106,7 +96,7 @@ pub async fn resolve_trustee(client: &Client, who: &str) -> Result<String, CliEr
 }
 
 /// Like [`resolve_trustee`], for each entry. It refuses this host's names, such as `staff`, which no account of the cluster would match.
-pub async fn resolve_entries(client: &Client, mut entries: Vec<v1::AclEntry>) -> Result<Vec<v1::AclEntry>, CliError> {
+pub async fn resolve_entries(client: &Client, mut entries: Vec<v1::AclEntry>) -> Result<Vec<v1::AclEntry>> {
     for entry in &mut entries {
         entry.who = match entry.who.split_once(':') {
             Some(("user", name)) => format!("user:{}", require_user(client, name).await?),
@@ -118,7 +108,7 @@ pub async fn resolve_entries(client: &Client, mut entries: Vec<v1::AclEntry>) ->
 }
 
 /// Waits for the job that changes the permissions of a tree, if there is one. Fails unless it succeeds.
-pub async fn wait_for_job(number: Option<u64>, client: &Client, output: &Output) -> Result<(), CliError> {
+pub async fn wait_for_job(number: Option<u64>, client: &Client, output: &Output) -> Result<()> {
     let Some(number) = number else { return Ok(()) };
     job::check_outcome(&Box::pin(job::watch(&JobName::acl(number), client, output)).await?)
 }
@@ -128,7 +118,7 @@ pub fn entry_text(v1::AclEntry { who, level }: &v1::AclEntry) -> String {
     format!("{}={level}", printable(who.as_bytes()))
 }
 
-fn show_preview(preview: &v1::PreviewAclResponse, output: &mut Output) -> Result<(), CliError> {
+fn show_preview(preview: &v1::PreviewAclResponse, output: &mut Output) -> Result<()> {
     let v1::PreviewAclResponse { examined, changed, restricted, is_partial } = preview;
     let mut lines = vec![format!("Would change {changed} of {examined} files and directories below it.")];
     lines.extend(is_partial.then(|| "The tree is large, so only its upper levels were examined.".to_owned()));
@@ -138,7 +128,7 @@ fn show_preview(preview: &v1::PreviewAclResponse, output: &mut Output) -> Result
     output.result(lines.join("\n"), &value)
 }
 
-fn show(path: &[u8], acl: &v1::FileAcl, job: Option<JobName>, output: &mut Output) -> Result<(), CliError> {
+fn show(path: &[u8], acl: &v1::FileAcl, job: Option<JobName>, output: &mut Output) -> Result<()> {
     let owner = acl.owner.clone().unwrap_or_default();
     let group = acl.group.clone().unwrap_or_default();
     let mut lines = vec![
@@ -170,4 +160,28 @@ fn show(path: &[u8], acl: &v1::FileAcl, job: Option<JobName>, output: &mut Outpu
         "job": job.map(|job| job.to_string()),
     });
     output.result(lines.join("\n"), &value)
+}
+
+/// Arguments of `fs access`.
+#[derive(Debug, Args)]
+pub struct AccessArguments {
+    /// File or directory
+    path: OsString,
+    /// Local or domain user, or a UID
+    #[arg(long, value_name = "NAME")]
+    user: String,
+}
+
+pub async fn access(arguments: AccessArguments, invocation: &mut Invocation) -> Result<()> {
+    let request = v1::CheckAccessRequest { path: cluster_path(&arguments.path, invocation)?, user: arguments.user };
+    let client = invocation.connect().await?;
+    let rows: Vec<_> = client.check_access(request).await?.verdicts.iter().map(verdict_row).collect();
+    invocation.output.table(&["ACTION", "ALLOWED", "ENTRY", "OF", "RULE"], rows)
+}
+
+fn verdict_row(v1::AccessVerdict { action, allowed, path, entry, reason }: &v1::AccessVerdict) -> Row {
+    let deciding = text::or_dash(entry.as_ref().map(entry_text));
+    let value =
+        json!({ "action": action, "allowed": allowed, "path": text::name(path), "entry": entry, "reason": reason });
+    (row![action, text::yes_no(*allowed), deciding, printable(path), reason], value)
 }

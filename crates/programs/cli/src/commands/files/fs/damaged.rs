@@ -6,10 +6,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use wire::v1;
 
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::output::Output;
-use crate::ui::text;
+use crate::ui::{Output, text};
+use crate::{CliError, Invocation, Result};
 
 /// Arguments of `fs damaged`.
 #[derive(Debug, Args)]
@@ -40,10 +38,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     }
     Box::pin(list(&client, arguments.offline, &mut totals, output)).await?;
     output.result(totals.summary(arguments.offline), &json!(totals))?;
-    match totals.unresolved_files {
-        0 => Ok(()),
-        findings => Err(CliError::DamageFound { findings }),
-    }
+    if totals.unresolved_files == 0 { Ok(()) } else { Err(CliError::DamageFound { findings: totals.unresolved_files }) }
 }
 
 async fn give_up(client: &Client, totals: &mut Totals) -> Result<()> {
@@ -89,13 +84,12 @@ impl Totals {
             }
             _ => "some blocks were kept because a node has them after all: wait for their repair",
         };
-        format!("{}; {advice}", text::count(self.files, "damaged file", "damaged files"))
+        format!("{}; {advice}", text::plural(self.files, "damaged file"))
     }
 }
 
 fn line(file: &v1::LostFile) -> String {
-    let blocks =
-        |count: u64, state: &str| (count > 0).then(|| format!("{} {state}", text::count(count, "block", "blocks")));
+    let blocks = |count: u64, state: &str| (count > 0).then(|| format!("{} {state}", text::plural(count, "block")));
     let counts: Vec<_> =
         blocks(file.lost_blocks, "lost").into_iter().chain(blocks(file.given_up_blocks, "given up")).collect();
     format!("{}: {} in {}; {}", printable(&file.path), counts.join(" and "), versions(file), backups(file))
@@ -105,7 +99,7 @@ fn versions(file: &v1::LostFile) -> String {
     let current = file.current.then(|| "the current version".to_owned());
     let named = file.snapshots.iter().map(|name| format!("snapshot {}", printable(name.as_bytes())));
     let unnamed = file.snapshots_total.saturating_sub(file.snapshots.len() as u64);
-    let unnamed = (unnamed > 0).then(|| text::count(unnamed, "older snapshot", "older snapshots"));
+    let unnamed = (unnamed > 0).then(|| text::plural(unnamed, "older snapshot"));
     current.into_iter().chain(named).chain(unnamed).collect::<Vec<_>>().join(", ")
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use client::{Client, ClientError, FilePath, LastLink};
 use types::{ErrorKind, FileKind, Lin, Name};
 
-use crate::error::{CliError, Result};
+use crate::{CliError, Result};
 
 /// A parent directory and an entry name.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,23 +1,28 @@
+//! `holdfast fs ls` and `stat`: show files and their attributes.
+
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use client::{Client, Entry, FilePath, Inode, LastLink, Parts};
-use types::{FileKind, Lin, Name, SnapshotId};
+use serde_json::{Value, json};
+use types::{ErrorKind, FileKind, FileOwner, Lin, Name, SnapshotId};
 
 use super::{At, for_each_path, path};
-use crate::accounts::prefetch;
-use crate::error::Result;
-use crate::invocation::Invocation;
-use crate::ui::listing::{self, ListEntry};
-use crate::ui::output::{Format, Output};
+use crate::accounts::{group_name, prefetch, user_name};
+use crate::commands::files::placement::{explanation_lines, explanation_value};
+use crate::ui::listing::{self, ListEntry, file_value};
+use crate::ui::{Format, Output, text};
+use crate::{Invocation, Result};
 
 /// Inodes per describe request.
 const DESCRIBE_BATCH: usize = 256;
 
 /// Arguments of `fs ls`.
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub struct ListArguments {
     /// Files or directories to list
     #[arg(default_value = "/")]
     paths: Vec<OsString>,
@@ -38,7 +43,7 @@ struct Lister<'a> {
     long: bool,
 }
 
-pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
+pub async fn list(arguments: ListArguments, invocation: &mut Invocation) -> Result<()> {
     let reading = arguments.at.open("fs ls", invocation).await?;
     let client = reading.client.clone();
     let snapshot = reading.snapshot;
@@ -70,13 +75,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 }
 
 impl Lister<'_> {
-    /// Prints a directory page by page and calls `on_subdirectory` for each subdirectory.
-    async fn directory(
-        &mut self,
-        path: &FilePath,
-        lin: Lin,
-        mut on_subdirectory: impl FnMut(FilePath, Lin),
-    ) -> Result<()> {
+    /// Prints a directory page by page and calls `descend` for each subdirectory.
+    async fn directory(&mut self, path: &FilePath, lin: Lin, mut descend: impl FnMut(FilePath, Lin)) -> Result<()> {
         let mut after: Option<Name> = None;
         loop {
             let (entries, more) = self.client.read_directory(lin, after.as_ref(), self.snapshot).await?;
@@ -97,7 +97,7 @@ impl Lister<'_> {
                     ListEntry { path, name, attributes, target, device }.show(self.long, self.output)?;
                 }
                 if *kind == FileKind::Directory {
-                    on_subdirectory(child, *lin);
+                    descend(child, *lin);
                 }
             }
             after = entries.last().map(|entry| entry.name.clone());
@@ -131,9 +131,88 @@ impl Lister<'_> {
             let mut subdirectories = Vec::new();
             self.directory(&path, lin, |path, lin| subdirectories.push((path, lin))).await?;
             self.output.line("")?;
-            subdirectories.reverse();
-            stack.append(&mut subdirectories);
+            stack.extend(subdirectories.into_iter().rev());
         }
         Ok(())
     }
+}
+
+/// Arguments of `fs stat`.
+#[derive(Debug, Args)]
+pub struct StatArguments {
+    /// Files to show; symbolic links are not followed
+    #[arg(required = true)]
+    paths: Vec<OsString>,
+    #[command(flatten)]
+    at: At,
+}
+
+pub async fn stat(arguments: StatArguments, invocation: &mut Invocation) -> Result<()> {
+    let client = invocation.connect().await?;
+    let snapshot = arguments.at.find(&client).await?;
+    let output = &mut invocation.output;
+    for_each_path(&arguments.paths, output.format(), async |text| {
+        let path = path(text)?;
+        let found = client.resolve(&path, LastLink::Keep, snapshot).await?;
+        let inode = client.describe(found.lin, Parts { xattrs: true, content: false }, snapshot).await?;
+        prefetch(&client, &[inode.attributes.uid], &[inode.attributes.gid]).await;
+        let mut lines = stat_lines(&path, &inode);
+        let mut value = stat_value(&path, &inode);
+        let tiering = client.file_tiering(found.lin, snapshot).await?;
+        if tiering.tiered_bytes > 0 {
+            lines.push(format!("tiered  {}, read from a site on demand", text::bytes(tiering.tiered_bytes)));
+        }
+        lines.extend(tiering.pinned.then(|| "pinned  never tiered".to_owned()));
+        value = text::merged(value, json!({ "tiered_bytes": tiering.tiered_bytes, "pinned": tiering.pinned }));
+        match client.explain(found.lin, snapshot).await {
+            Ok(placement) => {
+                lines.extend(explanation_lines(&placement));
+                value = text::merged(value, json!({ "placement": explanation_value(&placement) }));
+            }
+            // The clients of exports may not see the cluster's nodes.
+            Err(error) if error.kind() == ErrorKind::Denied => {}
+            Err(error) => return Err(error.into()),
+        }
+        output.result(lines.join("\n"), &value)
+    })
+    .await
+}
+
+fn stat_value(path: &FilePath, inode: &Inode) -> Value {
+    let xattr = |(name, value): &(bytes::Bytes, bytes::Bytes)| json!({ "name": text::name(name), "value_base64": BASE64_STANDARD.encode(value) });
+    let target = (inode.attributes.kind == FileKind::Symlink).then_some(&inode.target[..]);
+    let mut fields = vec![("xattrs", inode.xattrs.iter().map(xattr).collect::<Value>())];
+    fields.extend(inode.last_access.map(|time| ("last_read", text::exact_time(time).into())));
+    text::merged(file_value(path.as_bytes(), &inode.attributes, target, inode.device), Value::from_iter(fields))
+}
+
+fn owner(FileOwner { uid, gid }: FileOwner) -> String {
+    let ids = format!("{uid}:{gid}");
+    let names = format!("{}:{}", user_name(uid), group_name(gid));
+    if names == ids { ids } else { format!("{names} ({ids})") }
+}
+
+fn stat_lines(path: &FilePath, inode: &Inode) -> Vec<String> {
+    let attributes = &inode.attributes;
+    let mut lines = vec![
+        format!("path    {path}"),
+        format!("type    {}", text::kind(attributes.kind)),
+        format!("inode   {}", attributes.lin),
+        format!("links   {}", attributes.nlink),
+        format!("mode    {:04o} ({})", attributes.mode, text::mode(attributes)),
+        format!("owner   {}", owner(attributes.owner())),
+        format!("size    {} bytes", attributes.size),
+        format!("access  {}", text::exact_time(attributes.atime)),
+        format!("modify  {}", text::exact_time(attributes.mtime)),
+        format!("change  {}", text::exact_time(attributes.ctime)),
+    ];
+    lines.extend(inode.last_access.map(|time| format!("read    {}", text::time(time))));
+    if attributes.kind == FileKind::Symlink {
+        lines.push(format!("target  {}", inode.target.escape_ascii()));
+    }
+    lines.extend(inode.device.map(|device| format!("device  {device}")));
+    for (name, value) in &inode.xattrs {
+        lines.push(format!("xattr   {}={}", name.escape_ascii(), value.escape_ascii()));
+    }
+    lines
 }

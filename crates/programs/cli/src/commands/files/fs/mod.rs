@@ -1,28 +1,16 @@
 //! `holdfast fs`: file operations in the cluster, modelled on the POSIX utilities. Paths are relative to the cluster's
 //! root directory, or to that of the selected export.
 
-mod access;
 pub mod acl;
-mod append;
-mod cat;
-mod clone;
 mod damaged;
 mod destination;
-mod df;
-mod du;
-mod get;
-mod leases;
-mod link;
+mod download;
+mod entries;
+mod in_use;
 mod list;
-mod locks;
-mod mkdir;
-mod open;
-mod put;
-mod remove;
-mod rename;
-mod stat;
-mod sync;
 mod tier;
+mod upload;
+mod usage;
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -34,20 +22,19 @@ use types::{FileKind, Lin, NewInode, SnapshotId, SnapshotState};
 
 pub use self::tier::print_moved;
 use crate::commands::examples;
-use crate::error::CliError;
-use crate::invocation::Invocation;
 use crate::transfer::Inheritance;
-use crate::ui::output::{Format, notify};
+use crate::ui::{Format, notify};
+use crate::{CliError, Invocation, Result};
 
 /// File commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// List directory contents
     #[command(after_help = examples(&["holdfast fs ls -l /photos", "holdfast fs ls -R --at monday /photos"]))]
-    Ls(list::Arguments),
+    Ls(list::ListArguments),
     /// Show the attributes of files
     #[command(after_help = examples(&["holdfast fs stat /photos/cat.jpg"]))]
-    Stat(stat::Arguments),
+    Stat(list::StatArguments),
     /// Show or change who may use a file or directory
     ///
     /// WHO is user:NAME, group:NAME, everyone, owner or owning-group. LEVEL is none, read, write, or letters such as r-x. A
@@ -60,13 +47,13 @@ pub enum Command {
     Acl(acl::Arguments),
     /// Show what a user may do with a file, and which entry decides
     #[command(after_help = examples(&["holdfast fs access /finance/payroll/june.xlsx --user carl"]))]
-    Access(access::Arguments),
+    Access(acl::AccessArguments),
     /// Create directories
     #[command(after_help = examples(&["holdfast fs mkdir -p /projects/2026"]))]
-    Mkdir(mkdir::Arguments),
+    Mkdir(entries::MkdirArguments),
     /// Copy local files into the cluster, replacing existing files
     #[command(after_help = examples(&["holdfast fs put -r photos /photos", "tar c src | holdfast fs put - /src.tar"]))]
-    Put(put::Arguments),
+    Put(upload::PutArguments),
     /// Make a directory in the cluster equal to a local one, copying only what changed
     ///
     /// A file with the same size and modification time is not copied. Owners, modes, times, extended attributes, ACLs, links,
@@ -75,55 +62,55 @@ pub enum Command {
         "holdfast fs sync /srv/old /projects",
         "holdfast fs sync --delete --dry-run /srv/old /projects",
     ]))]
-    Sync(sync::Arguments),
+    Sync(upload::SyncArguments),
     /// Copy files from the cluster, replacing existing local files
     #[command(after_help = examples(&[
         "holdfast fs get /photos/cat.jpg .",
         "holdfast fs get -r --at monday /photos photos-monday",
     ]))]
-    Get(get::Arguments),
+    Get(download::GetArguments),
     /// Print file contents
     #[command(after_help = examples(&[
         "holdfast fs cat /notes.txt",
         "holdfast fs cat --offset 1MiB --length 4KiB /disk.img",
     ]))]
-    Cat(cat::Arguments),
+    Cat(download::CatArguments),
     /// Append standard input to a file
     ///
     /// Input is appended in atomic pieces of 1 MiB. Concurrent appends from other clients can land between pieces, but
     /// never inside one.
     #[command(after_help = examples(&["date | holdfast fs append /log"]))]
-    Append(append::Arguments),
+    Append(upload::AppendArguments),
     /// Remove files or directories
     #[command(after_help = examples(&["holdfast fs rm -r /photos/2019"]))]
-    Rm(remove::Arguments),
+    Rm(entries::RemoveArguments),
     /// Move or rename files
     #[command(after_help = examples(&[
         "holdfast fs mv /draft.txt /final.txt",
         "holdfast fs mv --exchange /current /next",
     ]))]
-    Mv(rename::Arguments),
+    Mv(entries::RenameArguments),
     /// Clone a file by sharing its blocks, without copying data
     #[command(after_help = examples(&[
         "holdfast fs clone /disk.img /disk-copy.img",
         "holdfast fs clone --at monday --replace /report /report-monday",
     ]))]
-    Clone(clone::Arguments),
+    Clone(entries::CloneArguments),
     /// Create a hard or symbolic link
     #[command(after_help = examples(&["holdfast fs ln /report /archive", "holdfast fs ln -s photos/2026 /latest"]))]
-    Ln(link::Arguments),
+    Ln(entries::LinkArguments),
     /// Show file system capacity and usage
     ///
     /// USED is the size of the live files. SNAPSHOTS is the data that only snapshots hold, and BACKUP BASES the part of it
     /// that only the base snapshots of policies hold, which give way when space is low. FREEING returns by itself.
     #[command(after_help = examples(&["holdfast fs df", "holdfast fs df /photos"]))]
-    Df(df::Arguments),
+    Df(usage::DfArguments),
     /// Show the size of each entry of a directory, with everything below it
     ///
     /// The cluster does the counting. SIZE is the sum of the file lengths, as in quotas; ALLOCATED leaves out holes. A file
     /// with several hard links counts once.
     #[command(after_help = examples(&["holdfast fs du /projects", "holdfast fs du --at monday /projects"]))]
-    Du(du::Arguments),
+    Du(usage::DuArguments),
     /// List the files and snapshots that have lost blocks, and the backups that have those blocks
     ///
     /// It lists the losses that reads and scrubs have found; `holdfast pool scrub` finds all of them. `holdfast repo heal`
@@ -135,16 +122,16 @@ pub enum Command {
     /// --close ends a whole session or SMB connection: all of its files are closed, and what its programs have not saved may
     /// be lost. The client can connect again; `holdfast user block` prevents that. NFSv3 does not open files.
     #[command(after_help = examples(&["holdfast fs open /finance", "holdfast fs open --close smb-4711@192.0.2.51"]))]
-    Open(open::Arguments),
+    Open(in_use::OpenArguments),
     /// Show the locks held on files
     #[command(after_help = examples(&["holdfast fs locks /db/data /db/log"]))]
-    Locks(locks::Arguments),
+    Locks(in_use::LocksArguments),
     /// Show which mounts hold leases on directories
     ///
     /// A shared lease lets a mount cache a directory; an exclusive one also lets it buffer changes. Another client's access
     /// recalls the lease. This command recalls nothing, and so does not follow symbolic links.
     #[command(after_help = examples(&["holdfast fs leases", "holdfast fs leases /projects"]))]
-    Leases(leases::Arguments),
+    Leases(in_use::LeasesArguments),
     /// Free the replicas of backed-up files; they are then read from the site
     ///
     /// Each block is verified at the site first. The nodes need the site's private key to read it, which this command
@@ -170,28 +157,28 @@ pub struct At {
     snapshot: Option<String>,
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     match command {
-        Command::Ls(arguments) => list::run(arguments, invocation).await,
-        Command::Stat(arguments) => stat::run(arguments, invocation).await,
+        Command::Ls(arguments) => list::list(arguments, invocation).await,
+        Command::Stat(arguments) => list::stat(arguments, invocation).await,
         Command::Acl(arguments) => Box::pin(acl::run(arguments, invocation)).await,
-        Command::Access(arguments) => Box::pin(access::run(arguments, invocation)).await,
-        Command::Mkdir(arguments) => mkdir::run(arguments, invocation).await,
-        Command::Put(arguments) => Box::pin(put::run(arguments, invocation)).await,
-        Command::Sync(arguments) => Box::pin(sync::run(arguments, invocation)).await,
-        Command::Get(arguments) => Box::pin(get::run(arguments, invocation)).await,
-        Command::Cat(arguments) => cat::run(arguments, invocation).await,
-        Command::Append(arguments) => append::run(arguments, invocation).await,
-        Command::Rm(arguments) => remove::run(arguments, invocation).await,
-        Command::Mv(arguments) => rename::run(arguments, invocation).await,
-        Command::Clone(arguments) => clone::run(arguments, invocation).await,
-        Command::Ln(arguments) => link::run(arguments, invocation).await,
-        Command::Df(arguments) => df::run(arguments, invocation).await,
-        Command::Du(arguments) => Box::pin(du::run(arguments, invocation)).await,
+        Command::Access(arguments) => Box::pin(acl::access(arguments, invocation)).await,
+        Command::Mkdir(arguments) => entries::mkdir(arguments, invocation).await,
+        Command::Put(arguments) => Box::pin(upload::put(arguments, invocation)).await,
+        Command::Sync(arguments) => Box::pin(upload::sync(arguments, invocation)).await,
+        Command::Get(arguments) => Box::pin(download::get(arguments, invocation)).await,
+        Command::Cat(arguments) => download::cat(arguments, invocation).await,
+        Command::Append(arguments) => upload::append(arguments, invocation).await,
+        Command::Rm(arguments) => entries::remove(arguments, invocation).await,
+        Command::Mv(arguments) => entries::rename(arguments, invocation).await,
+        Command::Clone(arguments) => entries::clone(arguments, invocation).await,
+        Command::Ln(arguments) => entries::link(arguments, invocation).await,
+        Command::Df(arguments) => usage::df(arguments, invocation).await,
+        Command::Du(arguments) => Box::pin(usage::du(arguments, invocation)).await,
         Command::Damaged(arguments) => Box::pin(damaged::run(arguments, invocation)).await,
-        Command::Open(arguments) => Box::pin(open::run(arguments, invocation)).await,
-        Command::Locks(arguments) => locks::run(arguments, invocation).await,
-        Command::Leases(arguments) => leases::run(arguments, invocation).await,
+        Command::Open(arguments) => Box::pin(in_use::open(arguments, invocation)).await,
+        Command::Locks(arguments) => in_use::locks(arguments, invocation).await,
+        Command::Leases(arguments) => in_use::leases(arguments, invocation).await,
         Command::Tier(arguments) => Box::pin(tier::tier(arguments, invocation)).await,
         Command::Recall(arguments) => Box::pin(tier::recall(arguments, invocation)).await,
         Command::Pin(arguments) => tier::set_pin(arguments, true, invocation).await,
@@ -209,17 +196,15 @@ struct ReadView {
 
 impl ReadView {
     /// Releases the pin. If the command fails instead, the invocation closes the session.
-    async fn finish(self) -> Result<(), CliError> {
-        match self.session {
-            Some(session) => Ok(session.close().await?),
-            None => Ok(()),
-        }
+    async fn finish(self) -> Result<()> {
+        let Some(session) = self.session else { return Ok(()) };
+        Ok(session.close().await?)
     }
 }
 
 impl At {
     /// Connects and pins the selected snapshot, if any. `command` labels the pin.
-    async fn open(&self, command: &str, invocation: &mut Invocation) -> Result<ReadView, CliError> {
+    async fn open(&self, command: &str, invocation: &mut Invocation) -> Result<ReadView> {
         if self.snapshot.is_none() {
             return Ok(ReadView { client: invocation.connect().await?, snapshot: None, session: None });
         }
@@ -229,7 +214,7 @@ impl At {
     }
 
     /// Pins the selected snapshot, if any, so that it cannot be deleted until `session` closes.
-    async fn pin(&self, command: &str, session: &Session) -> Result<Option<SnapshotId>, CliError> {
+    async fn pin(&self, command: &str, session: &Session) -> Result<Option<SnapshotId>> {
         let snapshot = self.find(session.client()).await?;
         // The clients of an export may not keep an admin from deleting a snapshot.
         if let (Some(snapshot), None) = (snapshot, session.client().attachment()) {
@@ -238,7 +223,7 @@ impl At {
         Ok(snapshot)
     }
 
-    async fn find(&self, client: &Client) -> Result<Option<SnapshotId>, CliError> {
+    async fn find(&self, client: &Client) -> Result<Option<SnapshotId>> {
         let Some(name) = &self.snapshot else { return Ok(None) };
         let snapshots = match client.attachment() {
             Some(_) => client.visible_snapshots().await?,
@@ -250,12 +235,12 @@ impl At {
 }
 
 /// Parses a cluster path from the command line.
-fn path(text: &OsStr) -> Result<FilePath, CliError> {
+fn path(text: &OsStr) -> Result<FilePath> {
     Ok(FilePath::new(Bytes::copy_from_slice(text.as_bytes()))?)
 }
 
 /// Parses a cluster path from the command line, and resolves it, following symbolic links.
-pub async fn resolve(client: &Client, text: &OsStr, at: Option<SnapshotId>) -> Result<(FilePath, Lin), CliError> {
+pub async fn resolve(client: &Client, text: &OsStr, at: Option<SnapshotId>) -> Result<(FilePath, Lin)> {
     let path = path(text)?;
     let lin = client.resolve(&path, LastLink::Follow, at).await?.lin;
     Ok((path, lin))
@@ -280,20 +265,18 @@ async fn new_inode_in(client: &Client, parent: Lin, kind: FileKind, mode: u32) -
 async fn for_each_path(
     paths: &[OsString],
     format: Format,
-    action: impl AsyncFnMut(&OsString) -> Result<(), CliError>,
-) -> Result<(), CliError> {
-    match try_each_path(paths, action, |error| notify(format, error)).await? {
-        0 => Ok(()),
-        failed => Err(CliError::Partial { failed, what: "path" }),
-    }
+    action: impl AsyncFnMut(&OsString) -> Result<()>,
+) -> Result<()> {
+    let failed = try_each_path(paths, action, |error| notify(format, error)).await?;
+    if failed == 0 { Ok(()) } else { Err(CliError::Partial { failed, what: "path" }) }
 }
 
 /// Like [`for_each_path`], but passes per-file errors to `on_error` and returns their count.
 async fn try_each_path(
     paths: &[OsString],
-    mut action: impl AsyncFnMut(&OsString) -> Result<(), CliError>,
+    mut action: impl AsyncFnMut(&OsString) -> Result<()>,
     on_error: impl Fn(&CliError),
-) -> Result<u64, CliError> {
+) -> Result<u64> {
     let mut failed = 0;
     for path in paths {
         match action(path).await {

@@ -11,10 +11,8 @@ use wire::v1;
 use super::{At, for_each_path, resolve};
 use crate::commands::cluster::job;
 use crate::commands::protection::tiering_keys::{Needed, TieringKeyOptions};
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::output::{Output, warn};
-use crate::ui::text;
+use crate::ui::{Output, text};
+use crate::{CliError, Invocation, Result};
 
 /// Arguments of `fs tier` and `fs recall`.
 #[derive(Debug, Args)]
@@ -58,11 +56,8 @@ pub async fn recall(arguments: MoveArguments, invocation: &mut Invocation) -> Re
     let snapshot = arguments.at.find(client).await?;
     let output = &mut invocation.output;
     let sites = client.tiering_status().await?.sites;
-    let mut sites: Vec<_> = sites
-        .iter()
-        .filter(|site| site.tiered_blocks > 0 && !site.has_private_key)
-        .map(|site| SiteId(site.site))
-        .collect();
+    let tiered = sites.iter().filter(|site| site.tiered_blocks > 0 && !site.has_private_key);
+    let mut sites: Vec<_> = tiered.map(|site| SiteId(site.site)).collect();
     // Any site may have a copy of what another has lost.
     sites.extend(arguments.key.sites_of_kits(client).await?);
     for_each_path(&arguments.paths, output.format(), async |text| {
@@ -135,13 +130,8 @@ pub fn print_moved(job: &v1::Job, moved: &v1::MoveReport, output: &mut Output) -
     output.summary(format!("{path}: tiered {}", text::bytes(moved.moved_bytes)), &value)?;
     output.flush()?;
     if moved.pinned_bytes > 0 {
-        warn(
-            output.format(),
-            &format!(
-                "{path}: {} stay in the cluster because of a pin or a snapshot lock",
-                text::bytes(moved.pinned_bytes)
-            ),
-        );
+        let pinned = text::bytes(moved.pinned_bytes);
+        output.warn(format!("{path}: {pinned} stay in the cluster because of a pin or a snapshot lock"));
     }
     let kept = text::bytes(moved.skipped_bytes);
     let reason = match (moved.skipped_bytes, moved.damage.as_str()) {

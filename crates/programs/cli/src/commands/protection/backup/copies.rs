@@ -9,21 +9,12 @@ use wire::JobName;
 
 use super::{check_outcome, site_name, summary_line};
 use crate::commands::cluster::job::{show_progress, value};
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::output::warn;
-use crate::ui::progress::Progress;
+use crate::ui::{Output, Progress};
+use crate::{CliError, Result};
 
 /// Prints each job of the run as it ends, or all at once unless `wait`. Fails if there are too few copies.
-pub async fn follow(
-    policy: &Policy,
-    first: &Job,
-    wait: bool,
-    client: &Client,
-    invocation: &mut Invocation,
-) -> Result<()> {
+pub async fn follow(policy: &Policy, first: &Job, wait: bool, client: &Client, output: &mut Output) -> Result<()> {
     let sites = client.sites().await?;
-    let output = &mut invocation.output;
     let mut printed = BTreeSet::new();
     loop {
         let mut jobs = client.backup_jobs(Some(policy.id)).await?;
@@ -36,7 +27,7 @@ pub async fn follow(
             output.flush()?;
             let reason = if let JobPhase::Failed(reason) = &job.phase { Some(reason) } else { None };
             for warning in reason.into_iter().chain(&job.totals.warnings) {
-                warn(output.format(), &format!("site {site}: {warning}"));
+                output.warn(format!("site {site}: {warning}"));
             }
         }
         let running: Vec<_> =

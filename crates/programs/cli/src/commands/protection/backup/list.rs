@@ -8,9 +8,8 @@ use serde_json::{Value, json};
 use types::Timestamp;
 use wire::v1;
 
-use crate::error::{CliError, Result};
-use crate::ui::output::{Output, notify};
-use crate::ui::text;
+use crate::ui::{Output, notify, row, text};
+use crate::{CliError, Result};
 
 /// Arguments of `backup list`.
 #[derive(Debug, Args)]
@@ -51,8 +50,8 @@ impl Arguments {
         }
         backups.retain(|(_, backup)| self.policy.as_ref().is_none_or(|policy| backup.policy == *policy));
         backups.sort_by_key(|(_, backup)| Reverse(time(backup)));
-        let rows: Vec<_> = backups.iter().map(|(site, backup)| (cells(site, backup), value(site, backup))).collect();
-        output.table(&["BACKUP", "SITE", "POLICY", "TIME", "UPLOADED", "STATE", "PATHS"], &rows)?;
+        let rows = backups.iter().map(|(site, backup)| (cells(site, backup), value(site, backup)));
+        output.table(&["BACKUP", "SITE", "POLICY", "TIME", "UPLOADED", "STATE", "PATHS"], rows)?;
         if failed == 0 { Ok(()) } else { Err(CliError::Partial { failed, what: "site" }) }
     }
 }
@@ -73,15 +72,9 @@ pub fn state(files_unreadable: u64, is_held: bool, purge_time: Option<Timestamp>
 
 fn cells(site: &str, backup: &v1::RetainedBackup) -> Vec<String> {
     let paths: Vec<_> = backup.paths.iter().map(|path| printable(path)).collect();
-    vec![
-        backup.backup.to_string(),
-        site.to_owned(),
-        backup.policy.clone(),
-        text::time(time(backup)),
-        text::bytes(backup.bytes_uploaded),
-        state(backup.files_unreadable, backup.held, text::time_of(backup.purge_time)),
-        paths.join(" "),
-    ]
+    let uploaded = text::bytes(backup.bytes_uploaded);
+    let state = state(backup.files_unreadable, backup.held, text::time_of(backup.purge_time));
+    row![backup.backup, site, backup.policy, text::time(time(backup)), uploaded, state, paths.join(" ")]
 }
 
 fn value(site: &str, backup: &v1::RetainedBackup) -> Value {

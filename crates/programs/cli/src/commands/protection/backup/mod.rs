@@ -3,19 +3,18 @@
 pub mod copies;
 pub mod list;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
+use client::Client;
 use serde_json::{Value, json};
-use types::{Epoch, ErrorKind, Job, JobPhase, JobTotals, Shrinkage, Site};
+use types::{Epoch, ErrorKind, Job, JobPhase, JobTotals, Policy, Shrinkage, Site};
 use wire::v1::edit_backup_request::Edit;
 use wire::{JobName, v1};
 
 use crate::commands::cluster::job;
 use crate::commands::examples;
 use crate::commands::protection::policy::site_name;
-use crate::commands::protection::retention::Selection;
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::text;
+use crate::ui::{Output, text};
+use crate::{CliError, Invocation, Result};
 
 /// Backup commands.
 #[derive(Debug, Subcommand)]
@@ -58,19 +57,19 @@ pub enum Command {
 
 /// Starts a backup, and waits for all its copies unless `detach`.
 pub async fn run_now(
-    policy: &types::Policy,
+    policy: &Policy,
     shrinkage: Shrinkage,
     full: bool,
     detach: bool,
-    client: &client::Client,
-    invocation: &mut Invocation,
+    client: &Client,
+    output: &mut Output,
 ) -> Result<()> {
     let started = client.run_backup(policy.id, shrinkage, full).await?;
     let name = JobName::backup(started.id);
     match (policy.targets.len() == 1, detach) {
-        (true, true) => job::show(&client.job(&name).await?, client, &mut invocation.output).await,
-        (true, false) => job::wait(&name, client, &mut invocation.output).await,
-        (false, _) => Box::pin(copies::follow(policy, &started, !detach, client, invocation)).await,
+        (true, true) => job::show(&client.job(&name).await?, client, output).await,
+        (true, false) => job::wait(&name, client, output).await,
+        (false, _) => Box::pin(copies::follow(policy, &started, !detach, client, output)).await,
     }
 }
 
@@ -80,7 +79,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
         Command::Run { policy, full, accept_shrunk, detach } => {
             let policy = client.policy(&policy).await?;
             let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Reject };
-            Box::pin(run_now(&policy, shrinkage, full, detach, &client, invocation)).await
+            Box::pin(run_now(&policy, shrinkage, full, detach, &client, &mut invocation.output)).await
         }
         Command::List(arguments) => arguments.run(&client, &mut invocation.output).await,
         Command::Hold(backups) => backups.edit(Edit::Hold, &client, &mut invocation.output).await,
@@ -124,13 +123,9 @@ pub fn counts(Job { totals, .. }: &Job) -> String {
         JobTotals::EXPIRED_MAX => format!("; backups {} and possibly more expired", numbers.join(", ")),
         _ => format!("; backups {} expired", numbers.join(", ")),
     };
-    format!(
-        "{} changed, {} read, {} uploaded in {}{expired}",
-        text::count(totals.lins_changed, "inode", "inodes"),
-        text::bytes(totals.bytes_plain),
-        text::bytes(totals.bytes_uploaded),
-        text::count(totals.objects, "object", "objects")
-    )
+    let inodes = text::plural(totals.lins_changed, "inode");
+    let [read, uploaded] = [totals.bytes_plain, totals.bytes_uploaded].map(text::bytes);
+    format!("{inodes} changed, {read} read, {uploaded} uploaded in {}{expired}", text::plural(totals.objects, "object"))
 }
 
 /// Returns the JSON fields that only backup jobs have.
@@ -164,4 +159,44 @@ pub fn value(job: &Job, policy: &str, sites: &[Site]) -> Value {
         "units_done": totals.units_done,
         "bytes_by_node": by_node.collect::<Vec<_>>(),
     })
+}
+
+/// Selects backups at one site.
+#[derive(Debug, Args)]
+pub struct Selection {
+    /// Backup numbers, as in the BACKUP column of `backup list`
+    #[arg(value_name = "BACKUP", required = true)]
+    backups: Vec<u64>,
+    /// The site that has them; required if the cluster has several
+    #[arg(long)]
+    site: Option<String>,
+}
+
+impl Selection {
+    pub async fn edit(self, edit: Edit, client: &Client, output: &mut Output) -> Result<()> {
+        let site = self.site(client).await?;
+        let (state, note) = match edit {
+            Edit::Hold => ("held", ""),
+            Edit::Release | Edit::Unspecified => ("released", ""),
+            Edit::Delete if site.settings.soft_delete().is_zero() => {
+                ("deleted", "; `holdfast repo prune` reclaims its space")
+            }
+            Edit::Delete => ("deleted", "; `holdfast backup list --deleted` shows until when it can be undeleted"),
+            Edit::Undelete => ("undeleted", "; retention rules apply to it again, unless you hold it"),
+        };
+        for backup in self.backups {
+            client.edit_backup(v1::EditBackupRequest { site: site.id.0, backup, edit: edit.into() }).await?;
+            let value = json!({ "site": site.name, "backup": backup, "state": state });
+            output.result(format!("{state} backup {backup} at site {}{note}", site.name), &value)?;
+        }
+        Ok(())
+    }
+
+    async fn site(&self, client: &Client) -> Result<Site> {
+        if let Some(name) = &self.site {
+            return Ok(client.get_site(name).await?);
+        }
+        let usage = |_| CliError::usage("choose the site with --site");
+        <[Site; 1]>::try_from(client.sites().await?).map(|[site]| site).map_err(usage)
+    }
 }

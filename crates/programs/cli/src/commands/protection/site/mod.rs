@@ -20,12 +20,11 @@ use wire::{AlertCode, v1};
 pub use self::moves::print_moved;
 pub use self::options::{AccessOptions, SiteOptions, SiteSpec};
 pub use self::rebuild::{adopt, print_rebuilt, site_of_kit};
+pub use self::usage::read_prices;
 use crate::commands::examples;
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::output::notify;
 use crate::ui::passphrase::{PassphraseSource, Prompt};
-use crate::ui::text;
+use crate::ui::{notify, row, text};
+use crate::{CliError, Invocation, Result};
 
 /// Site commands.
 #[derive(Debug, Subcommand)]
@@ -123,13 +122,10 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
         Command::Update { name, options, .. } => replace_tiering_key(&name, &options, invocation).await,
         Command::List => {
             let sites = invocation.connect().await?.sites().await?;
-            let rows: Vec<_> = sites.iter().map(|site| (cells(site), value(site))).collect();
-            invocation.output.table(&["NAME", "URL", "REPOSITORY", "COMMITS", "KIT", "ORGANIZATION", "LOCATION"], &rows)
+            let rows = sites.iter().map(|site| (cells(site), value(site)));
+            invocation.output.table(&["NAME", "URL", "REPOSITORY", "COMMITS", "KIT", "ORGANIZATION", "LOCATION"], rows)
         }
-        Command::Show { name } => {
-            let site = invocation.connect().await?.get_site(&name).await?;
-            invocation.output.record(&value(&site))
-        }
+        Command::Show { name } => invocation.output.record(&value(&invocation.connect().await?.get_site(&name).await?)),
         Command::Test { name } => test(&name, invocation).await,
         Command::Rebuild(arguments) => Box::pin(arguments.run(invocation)).await,
         Command::Adopt(arguments) => Box::pin(arguments.run(invocation)).await,
@@ -218,11 +214,8 @@ async fn run_update(name: &str, options: &SiteOptions, invocation: &mut Invocati
         update(&client, &site, spec, options).await?
     };
     let word = |changed| if changed { "updated" } else { "unchanged" };
-    let line = format!(
-        "site {name}: settings {}, credentials {}",
-        word(changed),
-        word(updated.credentials != site.credentials)
-    );
+    let credentials = word(updated.credentials != site.credentials);
+    let line = format!("site {name}: settings {}, credentials {credentials}", word(changed));
     if updated.settings.soft_delete() < site.settings.soft_delete() && site.state.head.is_some() {
         let notice = "the shorter soft-delete period takes effect when the previous one has passed";
         notify(invocation.output.format(), &notice);
@@ -239,11 +232,9 @@ async fn run_add(Add { name, url, options, passphrase }: Add, invocation: &mut I
     let spec = options.resolve(&url)?;
     let added = add(&invocation.connect().await?, &name, spec, &options, &passphrase).await?;
     let advice = "export its recovery kit before the first backup";
-    let line = format!(
-        "added site {name} with repository {}\n{advice}: holdfast repo kit {name} --output FILE",
-        added.repository,
-        name = added.name
-    );
+    let Site { name, repository, .. } = &added;
+    let line =
+        format!("added site {name} with repository {repository}\n{advice}: holdfast repo kit {name} --output FILE");
     invocation.output.result(line, &value(&added))
 }
 
@@ -265,34 +256,23 @@ async fn test(name: &str, invocation: &mut Invocation) -> Result<()> {
     let site = client.get_site(name).await?;
     let tests = client.test_site(site.id).await?;
     let cluster = client.status().await.unwrap_or_default();
-    let rows: Vec<_> = tests.iter().map(|test| (test_cells(test, &cluster), test_value(test))).collect();
-    invocation.output.table(
-        &["NODE", "CONDITIONAL PUT", "CAN OVERWRITE", "CAN DELETE", "OBJECT LOCK", "HAS KEYS", "RESULT"],
-        &rows,
-    )?;
+    let headings = ["NODE", "CONDITIONAL PUT", "CAN OVERWRITE", "CAN DELETE", "OBJECT LOCK", "HAS KEYS", "RESULT"];
+    invocation.output.table(&headings, tests.iter().map(|test| (test_cells(test, &cluster), test_value(test))))?;
     if tests.iter().any(|test| test.problem.is_empty() && !test.has_object_lock) {
         let v1::Alert { risk, remedy, .. } = AlertCode::NoObjectLock.alert(name, "");
         notify(invocation.output.format(), &format!("site {name} has no Object Lock. {risk} {remedy}"));
     }
-    match tests.iter().filter(|test| !test.problem.is_empty() || !test.has_keys).count() {
-        0 => Ok(()),
-        failed => Err(CliError::SiteUnusable { failed }),
-    }
+    let failed = tests.iter().filter(|test| !test.problem.is_empty() || !test.has_keys).count();
+    if failed == 0 { Ok(()) } else { Err(CliError::SiteUnusable { failed }) }
 }
 
 /// Capabilities are unknown for a node that cannot use the site. The error comes last because it can be long.
 fn test_cells(test: &v1::SiteTest, cluster: &v1::ClusterStatus) -> Vec<String> {
-    let word = |yes: bool| if yes { "yes" } else { "no" }.to_owned();
-    let capability = |yes: bool| if test.problem.is_empty() { word(yes) } else { "-".to_owned() };
-    vec![
-        cluster.node_name(test.node),
-        capability(test.conditional_create),
-        capability(test.can_overwrite),
-        capability(test.can_delete),
-        capability(test.has_object_lock),
-        word(test.has_keys),
-        if test.problem.is_empty() { "ok".to_owned() } else { test.problem.clone() },
-    ]
+    let capability = |yes: bool| if test.problem.is_empty() { text::yes_no(yes) } else { "-" };
+    let [create, overwrite, delete, lock] =
+        [test.conditional_create, test.can_overwrite, test.can_delete, test.has_object_lock].map(capability);
+    let result = text::non_empty(&test.problem).unwrap_or("ok");
+    row![cluster.node_name(test.node), create, overwrite, delete, lock, text::yes_no(test.has_keys), result]
 }
 
 fn test_value(test: &v1::SiteTest) -> Value {
@@ -315,16 +295,9 @@ fn cells(site: &Site) -> Vec<String> {
         (false, true) => "not adopted",
         (false, false) => "not exported",
     };
-    let label = |label: &str| if label.is_empty() { "-".to_owned() } else { label.to_owned() };
-    vec![
-        site.name.clone(),
-        site.url.clone(),
-        site.repository.to_string(),
-        site.state.head.as_ref().map_or(0, |head| head.number).to_string(),
-        kit.to_owned(),
-        label(&site.organization),
-        label(&site.location),
-    ]
+    let label = |label: &str| text::or_dash(text::non_empty(label));
+    let commits = site.state.head.as_ref().map_or(0, |head| head.number);
+    row![site.name, site.url, site.repository, commits, kit, label(&site.organization), label(&site.location)]
 }
 
 fn value(site: &Site) -> Value {

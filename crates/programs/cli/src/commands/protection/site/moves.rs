@@ -11,10 +11,8 @@ use wire::v1;
 use super::{SiteOptions, SiteSpec};
 use crate::commands::cluster::job;
 use crate::commands::recovery::repo::open::read_kit;
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::output::{Output, warn};
-use crate::ui::text;
+use crate::ui::{Output, text};
+use crate::{CliError, Invocation, Result};
 
 /// Arguments of `site move`.
 #[derive(Debug, Args)]
@@ -67,15 +65,15 @@ pub fn print_moved(job: &v1::Job, report: &v1::SiteMoveReport, output: &mut Outp
     let v1::SiteMoveReport { url, objects_copied, bytes_copied, warning, was_older } = report;
     if *was_older {
         let advice = "run a backup of each policy, and repeat later holds, deletions and changes of passphrases";
-        warn(output.format(), &format!("the copy was older, and the later backups are gone: {advice}"));
+        output.warn(format!("the copy was older, and the later backups are gone: {advice}"));
     }
     if !warning.is_empty() {
-        warn(output.format(), warning);
+        output.warn(warning);
     }
     let line = format!(
         "moved site {name} to {url}; copied {} ({})\nexport a new recovery kit: holdfast repo kit {name} --output FILE\n\
          before you delete the old copy, read the new one: holdfast repo verify {name} --read-data 100%",
-        text::count(*objects_copied, "missing object", "missing objects"),
+        text::plural(*objects_copied, "missing object"),
         text::bytes(*bytes_copied)
     );
     let value = json!({

@@ -121,18 +121,10 @@ impl AccessOptions {
 
 impl From<AccessOptions> for SiteOptions {
     fn from(options: AccessOptions) -> Self {
-        Self {
-            endpoint: options.endpoint,
-            allow_http: options.allow_http,
-            region: options.region,
-            account: options.account,
-            ca_file: options.ca_file,
-            proxy: options.proxy,
-            credentials_file: options.credentials_file.into_iter().next(),
-            profile: options.profile,
-            checksum: options.checksum,
-            ..Self::default()
-        }
+        let AccessOptions { endpoint, allow_http, region, account, ca_file, proxy, profile, checksum, .. } = options;
+        let credentials_file = options.credentials_file.into_iter().next();
+        let credentials = Self { credentials_file, profile, ..Self::default() };
+        Self { endpoint, allow_http, region, account, ca_file, proxy, checksum, ..credentials }
     }
 }
 

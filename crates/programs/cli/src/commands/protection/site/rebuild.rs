@@ -17,11 +17,9 @@ use super::SiteOptions;
 use crate::commands::cluster::job;
 use crate::commands::protection::tiering_keys::{Needed, TieringKeyOptions};
 use crate::commands::recovery::repo::open::read_kit;
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::output::{Format, Output, warn};
 use crate::ui::passphrase::{PassphraseSource, Prompt};
-use crate::ui::text;
+use crate::ui::{Format, Output, text, warn};
+use crate::{CliError, Invocation, Result};
 
 /// Arguments of `site rebuild`.
 #[derive(Debug, Args)]
@@ -127,8 +125,8 @@ impl Rebuild {
 /// Prints the report of a rebuild, and fails if the site is still incomplete.
 pub fn print_rebuilt(job: &v1::Job, report: &v1::RebuildReport, output: &mut Output) -> Result<()> {
     let name = &job.subject;
-    report.warnings.iter().for_each(|warning| warn(output.format(), warning));
-    let copied = text::count(report.backups_copied, "backup", "backups");
+    report.warnings.iter().for_each(|warning| output.warn(warning));
+    let copied = text::plural(report.backups_copied, "backup");
     let value = json!({
         "job": job.name,
         "site": name,
@@ -142,7 +140,7 @@ pub fn print_rebuilt(job: &v1::Job, report: &v1::RebuildReport, output: &mut Out
         (0, findings) => {
             let advice = "`holdfast repo verify` lists it; to start afresh, recall any tiered files (`holdfast fs \
                           recall /`), move the site's contents away and rebuild";
-            warn(output.format(), &format!("site {name} still has damage: {advice}"));
+            output.warn(format!("site {name} still has damage: {advice}"));
             Err(CliError::DamageFound { findings })
         }
         (failed, _) => Err(CliError::Partial { failed, what: "source" }),
@@ -165,7 +163,7 @@ impl Adopt {
         if site.generation > before.generation {
             let advice = "back up every policy now. After a revert or a promotion, backups that are newer than this cluster's \
                           files are held until `holdfast backup release`: see `holdfast backup list`";
-            warn(invocation.output.format(), &advice);
+            invocation.output.warn(advice);
         }
         let line = format!("this cluster owns site {name} as generation {}", site.generation);
         invocation.output.result(line, &super::value(&site))

@@ -1,15 +1,14 @@
 //! `holdfast site usage`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::json;
 use site::Usage;
 use wire::v1;
 
-use crate::error::Result;
-use crate::invocation::Invocation;
 use crate::ui::text;
+use crate::{CliError, Invocation, Result};
 
 /// Arguments of `site usage`.
 #[derive(Debug, Args)]
@@ -26,7 +25,7 @@ pub struct Arguments {
 
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
-        let prices = self.prices.as_deref().map(crate::prices::read).transpose()?;
+        let prices = self.prices.as_deref().map(read_prices).transpose()?;
         let prices = prices.as_ref();
         let client = invocation.connect().await?;
         let site = client.get_site(&self.name).await?;
@@ -63,4 +62,11 @@ impl Arguments {
         headings.extend(prices.map(|_| "COST"));
         invocation.output.section(&headings, rows.into_iter().map(cells).collect())
     }
+}
+
+/// Reads a provider's prices from a TOML file.
+pub fn read_prices(path: &Path) -> Result<site::Prices> {
+    let bytes = runtime::Files::real().read(path)?;
+    toml::from_str(&String::from_utf8_lossy(&bytes))
+        .map_err(|error| CliError::usage(format!("invalid prices in {}: {}", path.display(), error.message())))
 }

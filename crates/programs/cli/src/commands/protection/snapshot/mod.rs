@@ -1,21 +1,25 @@
 //! `holdfast snapshot`: manages cluster-wide snapshots.
 
-mod diff;
-mod restore;
 pub mod rollback;
 mod schedule;
 
-use clap::Subcommand;
-use client::{Client, ClientError};
-use serde_json::{Value, json};
-use types::{Snapshot, SnapshotState};
-use wire::v1::RetainedSpace;
+use std::ffi::{OsStr, OsString};
+use std::mem;
+use std::os::unix::ffi::OsStrExt as _;
+use std::pin::pin;
 
+use clap::{Args, Subcommand};
+use client::{Client, ClientError, FilePath, printable};
+use futures::TryStreamExt as _;
+use serde_json::{Value, json};
+use types::{FileKind, Snapshot, SnapshotState};
+use wire::v1::RetainedSpace;
+use wire::{Numbered as _, v1};
+
+use crate::commands::cluster::job;
 use crate::commands::examples;
-use crate::error::Result;
-use crate::invocation::Invocation;
-use crate::ui::output::{Output, warn};
-use crate::ui::text;
+use crate::ui::{Output, Row, row, text};
+use crate::{Invocation, Result};
 
 /// Snapshot commands.
 #[derive(Debug, Subcommand)]
@@ -28,8 +32,7 @@ pub enum Command {
         name: String,
     },
     /// Manage snapshot schedules and retention
-    #[command(subcommand)]
-    #[command(after_help = examples(&[
+    #[command(subcommand, after_help = examples(&[
         "holdfast snapshot schedule create hourly --schedule '@every 1h' --keep-last 24",
     ]))]
     Schedule(schedule::Command),
@@ -55,7 +58,7 @@ pub enum Command {
         "holdfast snapshot restore monday /photos/cat.jpg",
         "holdfast snapshot restore monday /photos --to /photos.monday",
     ]))]
-    Restore(restore::Arguments),
+    Restore(RestoreArguments),
     /// Make a file or directory equal to its version in a snapshot
     ///
     /// Only what differs is changed, and what was created since is removed. A snapshot is taken first; roll back to that one
@@ -104,10 +107,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
         Command::List => {
             let snapshots = client.snapshots().await?;
             let space = retained_space(&client, &invocation.output).await?;
-            let rows: Vec<_> = snapshots.iter().map(|snapshot| row(snapshot, &space)).collect();
-            invocation
-                .output
-                .table(&["NAME", "CREATED", "REVISION", "STATE", "PINS", "LOCKED UNTIL", "EXCLUSIVE"], &rows)
+            let headings = ["NAME", "CREATED", "REVISION", "STATE", "PINS", "LOCKED UNTIL", "EXCLUSIVE"];
+            invocation.output.table(&headings, snapshots.iter().map(|snapshot| row(snapshot, &space)))
         }
         Command::Show { name } => {
             let snapshot = client.get_snapshot(&name).await?;
@@ -117,9 +118,9 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
         Command::Diff { from, to } => {
             let from = client.get_snapshot(&from).await?;
             let to = client.get_snapshot(&to).await?;
-            diff::run(&client, &from, &to, &mut invocation.output).await
+            diff(&client, &from, &to, &mut invocation.output).await
         }
-        Command::Restore(arguments) => Box::pin(restore::run(arguments, invocation)).await,
+        Command::Restore(arguments) => Box::pin(restore(arguments, invocation)).await,
         Command::Rollback(arguments) => Box::pin(rollback::run(arguments, invocation)).await,
         Command::Lock { name, period } => {
             let locked = client.lock_snapshot(client.get_snapshot(&name).await?.id, period).await?;
@@ -145,25 +146,17 @@ pub async fn retained_space(client: &Client, output: &Output) -> Result<Retained
         None => space.truncated.then(|| "lower bounds".to_owned()),
     };
     if let Some(caveat) = caveat {
-        warn(
-            output.format(),
-            &format!("the sizes of snapshots are {caveat}; they are being measured in the background"),
-        );
+        output.warn(format!("the sizes of snapshots are {caveat}; they are being measured in the background"));
     }
     Ok(space)
 }
 
-fn row(snapshot: &Snapshot, space: &RetainedSpace) -> (Vec<String>, Value) {
+fn row(snapshot: &Snapshot, space: &RetainedSpace) -> Row {
     let exclusive_bytes = space.exclusive_bytes.get(&snapshot.id.0).copied().unwrap_or_default();
-    let cells = vec![
-        snapshot.name.clone(),
-        text::time(snapshot.created),
-        snapshot.revision.to_string(),
-        state(snapshot.state).to_owned(),
-        snapshot.pins.to_string(),
-        lock_end(snapshot),
-        text::bytes(exclusive_bytes),
-    ];
+    let Snapshot { name, revision, pins, .. } = snapshot;
+    let created = text::time(snapshot.created);
+    let cells =
+        row![name, created, revision, state(snapshot.state), pins, lock_end(snapshot), text::bytes(exclusive_bytes)];
     (cells, text::merged(value(snapshot), json!({ "exclusive_bytes": exclusive_bytes })))
 }
 
@@ -181,4 +174,83 @@ fn value(snapshot: &Snapshot) -> Value {
         "pins": snapshot.pins,
         "locked_until": snapshot.locked_until.map(text::exact_time),
     })
+}
+
+/// Arguments of `snapshot restore`.
+#[derive(Debug, Args)]
+pub struct RestoreArguments {
+    /// Snapshot name
+    name: String,
+    /// File or directory in the snapshot
+    path: OsString,
+    /// Restore as this path, which must not exist [default: the original path]
+    #[arg(long, value_name = "PATH")]
+    to: Option<OsString>,
+    /// Return as soon as the job has started
+    #[arg(long)]
+    detach: bool,
+}
+
+async fn restore(arguments: RestoreArguments, invocation: &mut Invocation) -> Result<()> {
+    let RestoreArguments { name, path, to, detach } = arguments;
+    let parse = |path: &OsStr| FilePath::new(path.as_bytes().to_vec());
+    let source = parse(&path)?;
+    let destination = parse(to.as_ref().unwrap_or(&path))?;
+    let client = invocation.connect().await?;
+    let snapshot = client.get_snapshot(&name).await?.id;
+    let started = Box::pin(client.start_snapshot_restore(snapshot, &source, &destination)).await?;
+    Box::pin(job::follow(&started, detach, &client, &mut invocation.output)).await
+}
+
+/// Prints one line or JSON object for each path, as the cluster finds them.
+async fn diff(client: &Client, from: &Snapshot, to: &Snapshot, output: &mut Output) -> Result<()> {
+    let is_reversed = from.revision > to.revision;
+    let (older, newer) = if is_reversed { (to, from) } else { (from, to) };
+    let mut pages = pin!(client.diff_snapshots(older.id, newer.id).await?);
+    while let Some(changes) = pages.try_next().await? {
+        for mut change in changes {
+            if is_reversed {
+                mem::swap(&mut change.old_path, &mut change.new_path);
+            }
+            print_change(&change, output)?;
+        }
+    }
+    Ok(())
+}
+
+fn print_change(change: &v1::PathChange, output: &mut Output) -> Result<()> {
+    let old = &change.old_path[..];
+    let new = &change.new_path[..];
+    let (symbol, verb, path, renamed_from) = match (old, new) {
+        ([], _) => ('+', "added", new, None),
+        (_, []) => ('-', "removed", old, None),
+        _ if old == new => ('M', "modified", new, None),
+        _ => ('R', "renamed", new, Some(old)),
+    };
+    let value = json!({
+        "change": verb,
+        "path": text::name(path),
+        "old_path": renamed_from.map(text::name),
+        "type": FileKind::from_number("kind", change.kind).ok().map(text::kind),
+        "inode": change.lin,
+    });
+    output.result(change_line(symbol, renamed_from, path), &value)
+}
+
+/// Formats a change as a line of text. Any user can choose the names, so they are escaped.
+fn change_line(symbol: char, renamed_from: Option<&[u8]>, path: &[u8]) -> String {
+    let source = renamed_from.map(|old| format!("{} -> ", printable(old))).unwrap_or_default();
+    format!("{symbol} {source}{}", printable(path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bidirectional_and_control_characters_are_escaped() {
+        assert_eq!(change_line('+', None, "/caf\u{e9}".as_bytes()), "+ /caf\u{e9}");
+        let renamed = change_line('R', Some("/a\u{202e}b\n".as_bytes()), "/c\u{2066}".as_bytes());
+        assert_eq!(renamed, r"R /a\xe2\x80\xaeb\n -> /c\xe2\x81\xa6");
+    }
 }

@@ -11,10 +11,8 @@ use types::path_components;
 use wire::v1::{InPlaceChanges, Job, RollbackJob, StartRollbackRequest};
 
 use crate::commands::cluster::job;
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::output::{Output, warn};
-use crate::ui::text;
+use crate::ui::{Output, text};
+use crate::{CliError, Invocation, Result};
 
 /// Arguments of `snapshot rollback`.
 #[derive(Debug, Args)]
@@ -64,7 +62,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 /// Prints the result of a job, and fails if it had to leave a path out.
 pub fn print(job: &Job, report: &RollbackJob, output: &mut Output) -> Result<()> {
     let RollbackJob { snapshot, changes, failed, failures, changed_by, left, left_paths, reattached, .. } = report;
-    failures.iter().for_each(|failure| warn(output.format(), &printable(failure.as_bytes())));
+    failures.iter().for_each(|failure| output.warn(printable(failure.as_bytes())));
     let changes = changes.clone().unwrap_or_default();
     let mut lines: Vec<_> = reattached.iter().map(|line| printable(line.as_bytes())).collect();
     let path = printable(&changes.path);
@@ -102,7 +100,7 @@ fn describe_left(count: u64, listed: &[String]) -> Vec<String> {
 
 /// Says how to undo an undo that has also changed names outside its path.
 fn outside_advice(changes: &InPlaceChanges, common_path: &[u8]) -> Option<String> {
-    let snapshot = Some(&changes.undo_snapshot).filter(|name| !name.is_empty())?;
+    let snapshot = text::non_empty(&changes.undo_snapshot)?;
     let is_outside = !path_components(common_path).eq(path_components(&changes.path));
     let path = printable(&changes.path);
     let command = format!("holdfast snapshot rollback {snapshot} {}", types::shell_word(&printable(common_path)));
@@ -126,7 +124,7 @@ pub fn describe(changes: &InPlaceChanges, action: &str, done: &str) -> String {
 
 /// Says how to undo a restore in place, if it has changed anything.
 pub fn undo_advice(changes: &InPlaceChanges) -> Option<String> {
-    let snapshot = Some(&changes.undo_snapshot).filter(|name| !name.is_empty())?;
+    let snapshot = text::non_empty(&changes.undo_snapshot)?;
     let path = printable(&changes.path);
     if changes.was_missing {
         return Some(format!("{path} did not exist before, as snapshot {snapshot} shows"));
@@ -139,7 +137,7 @@ pub fn changes_value(changes: &InPlaceChanges) -> Value {
     json!({
         "path": text::name(&changes.path),
         "dry_run": changes.dry_run,
-        "undo_snapshot": Some(&changes.undo_snapshot).filter(|name| !name.is_empty()),
+        "undo_snapshot": text::non_empty(&changes.undo_snapshot),
         "added": changes.added,
         "modified": changes.modified,
         "removed": changes.removed,

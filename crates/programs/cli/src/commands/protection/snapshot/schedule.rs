@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 use types::SnapshotSchedule;
 use wire::v1;
 
+use crate::Result;
 use crate::commands::cluster::status;
 use crate::commands::examples;
 use crate::commands::protection::settings;
-use crate::error::Result;
-use crate::ui::output::Output;
+use crate::ui::Output;
 
 /// Snapshot schedule commands.
 #[derive(Debug, Subcommand)]
@@ -107,12 +107,9 @@ pub async fn run(command: Command, client: &Client, output: &mut Output) -> Resu
     let statuses = client.schedule_status().await?.snapshot_schedules;
     let rows = schedules.iter().filter_map(|schedule| {
         let status = statuses.iter().find(|status| status.name == schedule.name)?;
-        let fields = [
-            vec![("name", json!(schedule.name))],
-            settings::snapshot_schedule_fields(schedule),
-            status::fields(status),
-        ];
+        let settings = settings::snapshot_schedule_fields(schedule);
+        let fields = [vec![("name", json!(schedule.name))], settings, status::fields(status)];
         Some(([status::cells(status), vec![schedule.retention.summary()]].concat(), Value::from_iter(fields.concat())))
     });
-    output.table(&[&["NAME"][..], &status::COLUMNS, &["KEEP"]].concat(), &rows.collect::<Vec<_>>())
+    output.table(&[&["NAME"][..], &status::COLUMNS, &["KEEP"]].concat(), rows)
 }

@@ -64,7 +64,7 @@ pub fn summary(job: &RestoreJob) -> Option<String> {
     }
     if let Some(standby) = &job.standby {
         let time = text::exact_time_of(standby.served_time);
-        let kept = Some(&standby.test_snapshot).filter(|name| !name.is_empty());
+        let kept = text::non_empty(&standby.test_snapshot);
         let kept = kept.map(|name| format!("\nthe files of the test are in snapshot {name}")).unwrap_or_default();
         if job.phase() == RestorePhase::Finished && job.generation == 0 {
             let age = time.map(|time| format!("; the files are as of {time}")).unwrap_or_default();
@@ -115,10 +115,8 @@ fn recovery_notes(job: &RestoreJob) -> Vec<String> {
         )
     }));
     if matches!(&job.scope, Some(restore_job::Scope::Cluster(cluster)) if cluster.new_authority) {
-        notes.push(
-            "no earlier certificate is valid: issue new ones with `holdfast user renew NAME --output NEW_DIR`"
-                .to_owned(),
-        );
+        let note = "no earlier certificate is valid: issue new ones with `holdfast user renew NAME --output NEW_DIR`";
+        notes.push(note.to_owned());
     }
     let left = text::bytes(job.tiered_bytes);
     if job.phase() == RestorePhase::Recalling {
@@ -147,7 +145,7 @@ pub fn value(job: &RestoreJob) -> Value {
         "failed": job.failed,
         "failures": job.failures,
         "warnings": job.warnings,
-        "problem": Some(&job.problem).filter(|problem| !problem.is_empty()),
+        "problem": text::non_empty(&job.problem),
         "generation": Some(job.generation).filter(|generation| *generation > 0),
         "archived_objects": job.archived_objects,
         "tiered_bytes": job.tiered_bytes,
@@ -156,8 +154,8 @@ pub fn value(job: &RestoreJob) -> Value {
         "standby": job.standby.as_ref().map(|standby| json!({
             "recovery_point": text::exact_time_of(standby.served_time),
             "caught_up": text::exact_time_of(standby.caught_up_time),
-            "test_snapshot": Some(&standby.test_snapshot).filter(|name| !name.is_empty()),
-            "unsent_snapshot": Some(&standby.unsent_snapshot).filter(|name| !name.is_empty()),
+            "test_snapshot": text::non_empty(&standby.test_snapshot),
+            "unsent_snapshot": text::non_empty(&standby.unsent_snapshot),
         })),
     });
     let changes = job.changes.as_ref().map_or_else(|| json!({}), rollback::changes_value);

@@ -17,14 +17,13 @@ use self::describe::summary;
 pub use self::describe::{aftermath, counts, value};
 pub use self::recover::{Recover, recover};
 use crate::commands::cluster::job;
+use crate::commands::protection::site::read_prices;
 use crate::commands::recovery::dry_run::DryRun;
 use crate::commands::recovery::repo::kits::Opened;
 use crate::commands::recovery::repo::open::{BackupOptions, RecoveryPoint};
 use crate::commands::recovery::restore::Arguments;
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::output::{Output, warn};
-use crate::ui::progress::Progress;
+use crate::ui::{Output, Progress};
+use crate::{CliError, Invocation, Result};
 
 /// How long to wait for a job.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,7 +41,7 @@ pub async fn restore(
     arguments: &Arguments,
     invocation: &mut Invocation,
 ) -> Result<()> {
-    let prices = arguments.prices.as_deref().map(crate::prices::read).transpose()?;
+    let prices = arguments.prices.as_deref().map(read_prices).transpose()?;
     let client = invocation.connect().await?;
     let if_archived = arguments.download.if_archived(wanted.dry_run);
     let RecoveryPoint { repository, backup, skipped } = source.open(if_archived, &invocation.output).await?;
@@ -102,7 +101,7 @@ async fn wait_with(name: &JobName, until: Until, dry_run: &DryRun, client: &Clie
     let job: RestoreJob = described.unpack().unwrap_or_default();
     job.failures.iter().for_each(|failure| progress.warn(printable(failure.as_bytes())));
     progress.finish();
-    job.warnings.iter().chain(&aftermath(&job)).for_each(|warning| warn(output.format(), warning));
+    job.warnings.iter().chain(&aftermath(&job)).for_each(|warning| output.warn(warning));
     let mut lines = summary(&job).unwrap_or_else(|| job::status_line(&described));
     let mut value = job::value(&described, &[]);
     if let Some(v1::RestoreEstimate { requests, bytes, archived_objects, archived_bytes, milliseconds }) = job.estimate

@@ -21,10 +21,8 @@ use crate::commands::recovery::repo::kit::{KIT_MODE, check_kit_path};
 use crate::commands::recovery::repo::kits::newest_site;
 use crate::commands::recovery::repo::open::{BackupOptions, RepositoryOptions, read_kit};
 use crate::commands::recovery::thaw::{ArchivedJournal, DownloadOptions, thaw};
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::output::{Output, notify, warn};
-use crate::ui::text;
+use crate::ui::{Output, notify, text, warn};
+use crate::{CliError, Invocation, Result};
 
 /// Arguments of `cluster recover`.
 #[derive(Debug, Args)]
@@ -71,21 +69,16 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
     }
     let adopt = !arguments.no_adopt;
     let at = arguments.at.map(Into::into);
-    let cluster = v1::RecoverCluster {
-        adopt,
-        instant: arguments.instant,
-        at,
-        has_kit: options.kit()?.is_some(),
-        new_authority: arguments.new_authority,
-        deleted: options.deleted,
-    };
+    let Recover { instant, new_authority, .. } = arguments;
+    let has_kit = options.kit()?.is_some();
+    let cluster = v1::RecoverCluster { adopt, instant, at, has_kit, new_authority, deleted: options.deleted };
     let mut request = options.grant(None, start_restore_request::Scope::Cluster(cluster)).await?;
     request.fallbacks = fallbacks;
     arguments.download.apply(&mut request);
     if let Some(kit) = options.kit()?.filter(|_| adopt)
         && let Some(advice) = renew_kit(kit, arguments.new_kit.as_deref(), &request)?
     {
-        warn(invocation.output.format(), &advice);
+        invocation.output.warn(advice);
     }
     let started = client.start_restore(request).await?;
     if adopt && !others.is_empty() {
@@ -104,7 +97,7 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
     if arguments.instant && adopt && !others.is_empty() {
         let advice = "files are read from one site only: if it fails, run `holdfast fs recall / --kit FILE` with \
                       the kit of another";
-        warn(invocation.output.format(), &advice);
+        invocation.output.warn(advice);
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use serde_json::json;
 use types::encoding::Feature;
 use types::{Policy, Shrinkage, Site, Timestamp};
 use wire::JobName;
-use wire::v1::{self, start_restore_request};
+use wire::v1::{self, PromoteRequest, RestoreJob, start_restore_request};
 
 use super::recover::adopt_other_site;
 use super::{Until, wait};
@@ -19,10 +19,8 @@ use crate::commands::cluster::upgrade::require_feature;
 use crate::commands::protection::backup;
 use crate::commands::protection::site::{AccessOptions, SiteOptions};
 use crate::commands::recovery::repo::open::{RepositoryOptions, locate, read_kit};
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::output::{Output, notify, warn};
-use crate::ui::text;
+use crate::ui::{Output, notify, text};
+use crate::{CliError, Invocation, Result};
 
 /// How often, and how many times, a demotion looks whether the journals have all changes.
 const JOURNAL_POLL: Duration = Duration::from_millis(250);
@@ -100,9 +98,9 @@ pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<
         require_feature(&client, Feature::StandbyTests, "start the test").await?;
     }
     let jobs = client.unresolved_jobs().await?;
-    let mut restores = jobs.iter().filter(|job| !job.has_ended()).filter_map(v1::Job::unpack::<v1::RestoreJob>);
+    let mut restores = jobs.iter().filter(|job| !job.has_ended()).filter_map(v1::Job::unpack::<RestoreJob>);
     let Promote { dry_run, force, no_adopt, new_authority, test, .. } = arguments;
-    let mut request = v1::PromoteRequest { dry_run, force, no_adopt, new_authority, test, ..Default::default() };
+    let mut request = PromoteRequest { dry_run, force, no_adopt, new_authority, test, ..Default::default() };
     let followed = restores.find(|job| job.standby.is_some() && !test);
     let others = followed.map(|job| arguments.add_sites(&job, &mut request)).transpose()?.unwrap_or_default();
     let response = client.promote(request).await?;
@@ -145,10 +143,8 @@ fn show_checks(response: &v1::PromoteResponse, output: &mut Output) -> Result<()
         |check: &v1::PromotionCheck| check.outcome().as_str_name().trim_start_matches("OUTCOME_").to_lowercase();
     let rows = response.checks.iter().map(|check| vec![check.name.clone(), result(check), check.detail.clone()]);
     output.text_table(&["CHECK", "RESULT", "DETAIL"], rows)?;
-    let checks = response
-        .checks
-        .iter()
-        .map(|check| json!({ "name": check.name, "result": result(check), "detail": check.detail }));
+    let check = |of: &v1::PromotionCheck| json!({ "name": of.name, "result": result(of), "detail": of.detail });
+    let checks = response.checks.iter().map(check);
     let [newest, served] = [response.newest_time, response.served_time].map(text::exact_time_of);
     let value = json!({ "recovery_point": newest, "applied": served, "checks": Vec::from_iter(checks) });
     output.result(age(response).unwrap_or_default(), &value)?;
@@ -159,11 +155,7 @@ fn show_checks(response: &v1::PromoteResponse, output: &mut Output) -> Result<()
 
 impl Promote {
     /// Adds the credentials of the `followed` site and the kits of the others to a request. Returns the others' kits and options.
-    fn add_sites(
-        &self,
-        followed: &v1::RestoreJob,
-        request: &mut v1::PromoteRequest,
-    ) -> Result<Vec<(PathBuf, SiteOptions)>> {
+    fn add_sites(&self, followed: &RestoreJob, request: &mut PromoteRequest) -> Result<Vec<(PathBuf, SiteOptions)>> {
         let mut sites: Vec<(site::Location, _)> = Vec::new();
         for path in &self.kit {
             let kit = read_kit(path)?;
@@ -203,7 +195,7 @@ impl Promote {
 
 /// Returns whether a standby's job follows the repository of a kit. The URL decides only if the node does not name the
 /// repository, because two providers can have buckets of the same name.
-fn follows(job: &v1::RestoreJob, repository: &str, url: &str) -> bool {
+fn follows(job: &RestoreJob, repository: &str, url: &str) -> bool {
     let named = job.standby.as_ref().filter(|standby| !standby.repository.is_empty());
     named.map_or_else(|| job.url == url, |standby| standby.repository == repository)
 }
@@ -220,12 +212,12 @@ pub async fn demote(force: bool, invocation: &mut Invocation) -> Result<()> {
         client.policies().await?.into_iter().partition(|policy| policy.spec.schedule.paused);
     for name in paused.iter().map(|policy| &policy.spec.name) {
         let warning = format!("policy {name} is paused, and gets no backup: do not promote a standby that follows it");
-        warn(invocation.output.format(), &warning);
+        invocation.output.warn(warning);
     }
     if policies.len() > 1 {
         let warning =
             "a standby has the files of only one policy: `holdfast cluster promote --dry-run` there names the others";
-        warn(invocation.output.format(), &warning);
+        invocation.output.warn(warning);
     }
     for policy in policies {
         // A backup that is running may lack the last changes.
@@ -234,17 +226,13 @@ pub async fn demote(force: bool, invocation: &mut Invocation) -> Result<()> {
         }
         let name = &policy.spec.name;
         let before = client.policy(name).await?;
-        Box::pin(backup::run_now(&before, Shrinkage::Reject, false, false, &client, invocation)).await?;
+        Box::pin(backup::run_now(&before, Shrinkage::Reject, false, false, &client, &mut invocation.output)).await?;
         let after = client.policy(name).await?;
         let base = |policy: &Policy, site: &Site| policy.target(site.id).map(|target| target.base);
-        for site in
-            sites.iter().filter(|site| base(&after, site).is_some() && base(&after, site) == base(&before, site))
-        {
-            let warning = format!(
-                "site {} did not get this backup of policy {name}: do not promote a standby that follows it",
-                site.name
-            );
-            warn(invocation.output.format(), &warning);
+        let is_behind = |site: &&Site| base(&after, site).is_some() && base(&after, site) == base(&before, site);
+        for Site { name: site, .. } in sites.iter().filter(is_behind) {
+            let advice = "do not promote a standby that follows it";
+            invocation.output.warn(format!("site {site} did not get this backup of policy {name}: {advice}"));
         }
     }
     let exception = if paused.is_empty() { "" } else { ", except by the paused policies" };
@@ -274,7 +262,7 @@ mod tests {
     #[test]
     fn kit_of_another_provider_is_not_that_of_the_followed_site() {
         let url = "s3://backups/nas";
-        let job = |repository: &str| v1::RestoreJob {
+        let job = |repository: &str| RestoreJob {
             url: url.to_owned(),
             standby: Some(v1::StandbyStatus { repository: repository.to_owned(), ..Default::default() }),
             ..Default::default()

@@ -8,9 +8,8 @@ use types::ErrorKind;
 
 use super::open::RepositoryOptions;
 use crate::commands::recovery::thaw::unread;
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
 use crate::ui::text;
+use crate::{CliError, Invocation, Result};
 
 /// Arguments of `repo check`.
 #[derive(Debug, Args)]
@@ -43,9 +42,8 @@ impl Arguments {
             invocation.output.result(finding, &finding_value(finding))?;
         }
         for name in &report.foreign {
-            invocation
-                .output
-                .result(format!("{}: foreign file, ignored", name.escape_debug()), &json!({ "foreign": name }))?;
+            let line = format!("{}: foreign file, ignored", name.escape_debug());
+            invocation.output.result(line, &json!({ "foreign": name }))?;
         }
         for epoch in &report.rebuildable {
             let line = format!(
@@ -57,7 +55,7 @@ impl Arguments {
         for Uncommitted { epoch, objects } in &report.uncommitted {
             let line = format!(
                 "backup {epoch} has {} but no commit: its job is still running or has failed, or the commit is lost",
-                text::count(*objects, "object", "objects")
+                text::plural(*objects, "object")
             );
             invocation.output.result(line, &json!({ "uncommitted": epoch, "objects": objects }))?;
         }
@@ -110,10 +108,7 @@ fn show_report(report: &CheckReport, invocation: &mut Invocation) -> Result<()> 
         "blocks": blocks,
         "errors": findings_total,
     });
-    let errors = match findings_total {
-        0 => "no errors".to_owned(),
-        found => text::count(*found, "error", "errors"),
-    };
+    let errors = if *findings_total == 0 { "no errors".to_owned() } else { text::plural(*findings_total, "error") };
     // A zero count usually means that this kind of check does not read such items.
     let mut counts = text::nonzero_counts(&[
         (*backups, "backup", "backups"),
@@ -122,7 +117,7 @@ fn show_report(report: &CheckReport, invocation: &mut Invocation) -> Result<()> 
         (*rows, "row", "rows"),
         (*blocks, "block", "blocks"),
     ]);
-    counts.push(text::count(*objects, "object", "objects"));
+    counts.push(text::plural(*objects, "object"));
     let line = format!("checked {}: {errors}{}", counts.join(", "), unread(report.archived, "object"));
     invocation.output.result(line, &value)
 }

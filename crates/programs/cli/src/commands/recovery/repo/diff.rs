@@ -6,17 +6,14 @@ use std::os::unix::ffi::OsStrExt;
 use clap::Args;
 use repo::Repository;
 use restore::browse::{Change, Diff, Difference};
-use restore::{Plan, RestoreError, RestoreOptions, Selection, Source};
+use restore::{Plan, RestoreError, RestoreOptions, Selection, Source, Spool};
 use runtime::Files;
 use serde_json::json;
 use types::FileKind;
 
 use super::open::{BackupSelector, RepositoryOptions};
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::output::{Format, Output};
-use crate::ui::text;
-use restore::Spool;
+use crate::ui::{Format, Output, text};
+use crate::{CliError, Invocation, Result};
 
 /// Arguments of `repo diff`.
 #[derive(Debug, Args)]

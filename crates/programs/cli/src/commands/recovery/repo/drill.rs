@@ -19,10 +19,8 @@ use wire::v1;
 use super::open::RepositoryOptions;
 use crate::commands::protection::site::site_of_kit;
 use crate::commands::recovery::thaw::unread;
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::output::{Output, warn};
-use crate::ui::text;
+use crate::ui::{Output, text};
+use crate::{CliError, Invocation, Result};
 
 /// Paths that are checked concurrently.
 const CHECKS_MAX: usize = 8;
@@ -60,46 +58,43 @@ struct Totals {
     failures: Vec<String>,
 }
 
-impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
-        let session = invocation.open_session().await?;
-        let mut findings = 0;
-        let mut without_findings = Ok(());
-        for options in self.repository.each()? {
-            let site = match options.kit()? {
-                Some(kit) => Some(site_of_kit(session.client(), kit).await?.0),
-                None => Box::pin(options.named_site()).await?,
-            };
-            let site = site.ok_or_else(|| CliError::usage("a drill needs --kit or --site"))?;
-            let (tasks, output) = (&invocation.tasks, &invocation.output);
-            let mut drill = Drill { arguments: &self, session: &session, tasks, output, totals: Totals::default() };
-            let result = Box::pin(drill.run(&options, &site)).await;
-            drill.note(&site.url, result)?;
-            let Totals { paths, bytes, uncompared, archived, failures } = drill.totals;
-            if archived > 0 && bytes == 0 && failures.is_empty() {
-                warn(output.format(), &format!("site {}: the whole sample is archived", site.name));
-                without_findings = Err(CliError::ArchivedData);
-                continue;
-            }
-            let failure = failures.first().map(|first| match failures.len() {
-                1 => first.clone(),
-                count => format!("{first}; and {} more", count - 1),
-            });
-            let outcome = if failure.is_none() { "passed" } else { "FAILED" };
-            let drill = Some(v1::Drill { time: None, paths, bytes, failure });
-            session.client().record_drill(v1::RecordDrillRequest { site: site.id.0, drill }).await?;
-            let sample =
-                format!("{}, {}{}", text::count(paths, "path", "paths"), text::bytes(bytes), unread(archived, "item"));
-            let value = json!({
-                "site": site.name, "passed": failures.is_empty(), "paths": paths, "bytes": bytes,
-                "paths_not_compared": uncompared, "archived": archived, "failures": failures,
-            });
-            invocation.output.result(format!("site {}: drill {outcome} on a sample of {sample}", site.name), &value)?;
-            findings += failures.len() as u64;
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
+    let session = invocation.open_session().await?;
+    let mut findings = 0;
+    let mut without_findings = Ok(());
+    for options in arguments.repository.each()? {
+        let site = match options.kit()? {
+            Some(kit) => Some(site_of_kit(session.client(), kit).await?.0),
+            None => Box::pin(options.named_site()).await?,
+        };
+        let site = site.ok_or_else(|| CliError::usage("a drill needs --kit or --site"))?;
+        let (tasks, output) = (&invocation.tasks, &invocation.output);
+        let mut drill = Drill { arguments: &arguments, session: &session, tasks, output, totals: Totals::default() };
+        let result = Box::pin(drill.run(&options, &site)).await;
+        drill.note(&site.url, result)?;
+        let Totals { paths, bytes, uncompared, archived, failures } = drill.totals;
+        if archived > 0 && bytes == 0 && failures.is_empty() {
+            output.warn(format!("site {}: the whole sample is archived", site.name));
+            without_findings = Err(CliError::ArchivedData);
+            continue;
         }
-        session.close().await?;
-        if findings == 0 { without_findings } else { Err(CliError::DamageFound { findings }) }
+        let failure = failures.first().map(|first| match failures.len() {
+            1 => first.clone(),
+            count => format!("{first}; and {} more", count - 1),
+        });
+        let outcome = if failure.is_none() { "passed" } else { "FAILED" };
+        let drill = Some(v1::Drill { time: None, paths, bytes, failure });
+        session.client().record_drill(v1::RecordDrillRequest { site: site.id.0, drill }).await?;
+        let sample = format!("{}, {}{}", text::plural(paths, "path"), text::bytes(bytes), unread(archived, "item"));
+        let value = json!({
+            "site": site.name, "passed": failures.is_empty(), "paths": paths, "bytes": bytes,
+            "paths_not_compared": uncompared, "archived": archived, "failures": failures,
+        });
+        invocation.output.result(format!("site {}: drill {outcome} on a sample of {sample}", site.name), &value)?;
+        findings += failures.len() as u64;
     }
+    session.close().await?;
+    if findings == 0 { without_findings } else { Err(CliError::DamageFound { findings }) }
 }
 
 impl Drill<'_> {
@@ -144,10 +139,8 @@ impl Drill<'_> {
         let original =
             backup.origin.filter(|origin| origin.cluster.to_string() == cluster).map(|origin| origin.snapshot);
         // A recovered cluster has a snapshot of its own with the same contents.
-        let base = policies
-            .iter()
-            .find(|policy| policy.target.base == Some(backup.epoch))
-            .and_then(|policy| policy.target.base_snapshot);
+        let policy = policies.iter().find(|policy| policy.target.base == Some(backup.epoch));
+        let base = policy.and_then(|policy| policy.target.base_snapshot);
         let pinned = match original.or(base) {
             Some(snapshot) => match self.session.pin_snapshot(snapshot, "holdfast repo drill").await {
                 Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -158,7 +151,7 @@ impl Drill<'_> {
         if pinned.is_none() {
             let note =
                 format!("the cluster no longer has the snapshot of backup {}: verifying digests only", backup.epoch);
-            warn(self.output.format(), &note);
+            self.output.warn(note);
         }
         Ok(pinned)
     }
@@ -218,7 +211,7 @@ impl Drill<'_> {
     }
 
     fn fail(&mut self, failure: String) {
-        warn(self.output.format(), &failure);
+        self.output.warn(&failure);
         self.totals.failures.push(failure);
     }
 }

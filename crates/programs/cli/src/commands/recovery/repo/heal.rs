@@ -16,10 +16,8 @@ use types::Extent;
 use wire::v1;
 
 use super::open::RepositoryOptions;
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::output::Output;
-use crate::ui::text;
+use crate::ui::{Output, text};
+use crate::{CliError, Invocation, Result};
 
 /// Lost blocks per pass over the repository's `blocks` table.
 const BATCH: usize = 100_000;
@@ -56,55 +54,39 @@ enum Outcome {
     Refused(String),
 }
 
-impl Outcome {
-    fn problem(&self) -> Option<&str> {
-        match self {
-            Self::Healed => None,
-            Self::NoCopy => Some("the repository has no intact copy of some blocks"),
-            Self::Refused(reason) => Some(reason),
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
+    let inventory = Inventory::of(&Box::pin(arguments.repository.list()).await?);
+    let client = invocation.connect().await?;
+    let output = &mut invocation.output;
+    let snapshot = match arguments.snapshot {
+        Some(name) => {
+            let found = client.snapshots().await?.into_iter().find(|snapshot| snapshot.name == name);
+            Some(found.ok_or(CliError::NotFound { what: "snapshot", name })?.id.0)
+        }
+        None => None,
+    };
+    let path = arguments.path.into_encoded_bytes().into();
+    let request = v1::FindLostBlocksRequest { path, snapshot, quick: arguments.quick };
+    let mut found = client.lost_blocks(&request).await?;
+    let mut batch = Vec::new();
+    let mut totals = Totals::default();
+    while let Some(block) = found.next().await? {
+        batch.push(block);
+        if batch.len() == BATCH {
+            Box::pin(heal(&inventory, &client, std::mem::take(&mut batch), &mut totals, output)).await?;
         }
     }
-}
-
-impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
-        let inventory = Inventory::of(&Box::pin(self.repository.list()).await?);
-        let client = invocation.connect().await?;
-        let output = &mut invocation.output;
-        let snapshot = match self.snapshot {
-            Some(name) => {
-                let found = client.snapshots().await?.into_iter().find(|snapshot| snapshot.name == name);
-                Some(found.ok_or(CliError::NotFound { what: "snapshot", name })?.id.0)
-            }
-            None => None,
-        };
-        let request =
-            v1::FindLostBlocksRequest { path: self.path.into_encoded_bytes().into(), snapshot, quick: self.quick };
-        let mut found = client.lost_blocks(&request).await?;
-        let mut batch = Vec::new();
-        let mut totals = Totals::default();
-        while let Some(block) = found.next().await? {
-            batch.push(block);
-            if batch.len() == BATCH {
-                Box::pin(heal(&inventory, &client, std::mem::take(&mut batch), &mut totals, output)).await?;
-            }
-        }
-        Box::pin(heal(&inventory, &client, batch, &mut totals, output)).await?;
-        let Totals { healed, bytes, lost } = totals;
-        // Nodes take some seconds to record a failed read.
-        let scope = if self.quick { " among those known to be damaged; omit --quick to read all" } else { "" };
-        let line = format!(
-            "healed {} ({}); {lost} still lost{scope}",
-            text::count(healed, "block", "blocks"),
-            text::bytes(bytes)
-        );
-        output.result(line, &json!({ "blocks_healed": healed, "bytes_healed": bytes, "blocks_lost": lost }))?;
-        if lost == 0 {
-            return output.line("this does not check every replica, shard and snapshot: `holdfast pool scrub` does");
-        }
-        output.line("`holdfast fs damaged` lists the files and snapshots, and can give up their lost blocks")?;
-        Err(CliError::DamageFound { findings: lost })
+    Box::pin(heal(&inventory, &client, batch, &mut totals, output)).await?;
+    let Totals { healed, bytes, lost } = totals;
+    // Nodes take some seconds to record a failed read.
+    let scope = if arguments.quick { " among those known to be damaged; omit --quick to read all" } else { "" };
+    let line = format!("healed {} ({}); {lost} still lost{scope}", text::plural(healed, "block"), text::bytes(bytes));
+    output.result(line, &json!({ "blocks_healed": healed, "bytes_healed": bytes, "blocks_lost": lost }))?;
+    if lost == 0 {
+        return output.line("this does not check every replica, shard and snapshot: `holdfast pool scrub` does");
     }
+    output.line("`holdfast fs damaged` lists the files and snapshots, and can give up their lost blocks")?;
+    Err(CliError::DamageFound { findings: lost })
 }
 
 /// Restores the blocks of some extents, and prints the outcome for each file.
@@ -139,12 +121,14 @@ async fn heal(
         }
     }
     for (path, outcome) in files {
-        let problem = outcome.problem();
+        let problem = match &outcome {
+            Outcome::Healed => None,
+            Outcome::NoCopy => Some("the repository has no intact copy of some blocks"),
+            Outcome::Refused(reason) => Some(reason.as_str()),
+        };
         let state = problem.map_or_else(|| "healed".to_owned(), |problem| format!("not healed: {problem}"));
-        output.result(
-            format!("{}: {state}", printable(&path)),
-            &json!({ "path": text::name(&path), "healed": problem.is_none(), "problem": problem }),
-        )?;
+        let value = json!({ "path": text::name(&path), "healed": problem.is_none(), "problem": problem });
+        output.result(format!("{}: {state}", printable(&path)), &value)?;
     }
     Ok(())
 }

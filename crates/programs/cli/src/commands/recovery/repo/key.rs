@@ -10,10 +10,9 @@ use types::Timestamp;
 
 use super::open::{RepositoryOptions, warn_about_damage};
 use crate::commands::examples;
-use crate::error::{CliError, Result};
-use crate::ui::output::{Output, warn};
 use crate::ui::passphrase::read_new;
-use crate::ui::text;
+use crate::ui::{Output, row, text};
+use crate::{CliError, Result};
 
 /// Key commands.
 #[derive(Debug, Subcommand)]
@@ -73,10 +72,7 @@ async fn open(options: &RepositoryOptions, output: &Output) -> Result<(Repositor
     warn_about_damage(&repository, output);
     let mut keys = Vec::new();
     for key in repository.passphrases().await? {
-        let is_current = match &unlock {
-            Unlock::Passphrase(passphrase) => key.opens_with(passphrase).await,
-            _ => false,
-        };
+        let is_current = matches!(&unlock, Unlock::Passphrase(passphrase) if key.opens_with(passphrase).await);
         keys.push((key, is_current));
     }
     Ok((repository, keys))
@@ -87,18 +83,12 @@ async fn list(options: &RepositoryOptions, output: &mut Output) -> Result<()> {
     let row = |(key, is_current): &(StoredKey, bool)| {
         let label = key.object.label.as_deref();
         let created = key.object.created;
-        let cells = vec![
-            key.id.clone(),
-            if *is_current { "yes" } else { "-" }.to_owned(),
-            created.map_or_else(|| "-".to_owned(), text::time),
-            client::printable(label.unwrap_or("-").as_bytes()),
-        ];
-        (
-            cells,
-            json!({ "id": key.id, "current": is_current, "created": created.map(text::exact_time), "label": label }),
-        )
+        let value =
+            json!({ "id": key.id, "current": is_current, "created": created.map(text::exact_time), "label": label });
+        let label = client::printable(label.unwrap_or("-").as_bytes());
+        (row![key.id, if *is_current { "yes" } else { "-" }, text::or_dash(created.map(text::time)), label], value)
     };
-    output.table(&["ID", "IN USE", "CREATED", "LABEL"], &keys.iter().rev().map(row).collect::<Vec<_>>())
+    output.table(&["ID", "IN USE", "CREATED", "LABEL"], keys.iter().rev().map(row))
 }
 
 impl NewKey {
@@ -132,7 +122,7 @@ async fn change(mut new: NewKey, output: &mut Output) -> Result<()> {
     let id = new.add_to(&repository).await?.id;
     for (key, _) in &old {
         let warning = format!("added passphrase {id}, but the old one, {}, may still open the repository", key.id);
-        repository.remove_passphrase(key).await.inspect_err(|_| warn(output.format(), &warning))?;
+        repository.remove_passphrase(key).await.inspect_err(|_| output.warn(&warning))?;
     }
     output.summary(format!("changed the passphrase; its ID is now {id}"), &json!({ "id": id }))
 }

@@ -10,10 +10,9 @@ use serde_json::json;
 use super::open::{open_site, read_kit, warn_about_damage, warn_about_unfinished};
 use crate::commands::files::mount::is_in_mount;
 use crate::commands::protection::site::AccessOptions;
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
 use crate::ui::passphrase::{PassphraseSource, Prompt};
 use crate::ui::text;
+use crate::{CliError, Invocation, Result};
 
 /// The kit decrypts every backup, so only its owner may read it.
 pub const KIT_MODE: u32 = 0o600;
@@ -36,13 +35,11 @@ pub struct Arguments {
     access: Box<AccessOptions>,
 }
 
-impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
-        match (self.verify, self.site, self.output) {
-            (Some(file), ..) => verify(&file, &self.access, invocation).await,
-            (None, Some(site), Some(output)) => export(&site, &output, &self.passphrase, invocation).await,
-            _ => Err(CliError::usage("specify a site and --output, or --verify")),
-        }
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
+    match (arguments.verify, arguments.site, arguments.output) {
+        (Some(file), ..) => verify(&file, &arguments.access, invocation).await,
+        (None, Some(site), Some(output)) => export(&site, &output, &arguments.passphrase, invocation).await,
+        _ => Err(CliError::usage("specify a site and --output, or --verify")),
     }
 }
 
@@ -67,15 +64,10 @@ fn check_outside_mounts(path: &Path) -> Result<()> {
 }
 
 /// Writes the recovery kit. The site is marked as exported only after the written file has opened the repository.
-pub async fn export(
-    name: &str,
-    output: &Path,
-    passphrase: &PassphraseSource,
-    invocation: &mut Invocation,
-) -> Result<()> {
+pub async fn export(name: &str, file: &Path, passphrase: &PassphraseSource, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let site = client.get_site(name).await?;
-    check_kit_path(output)?;
+    check_kit_path(file)?;
     let keys = key_objects(&client, &site).await?;
     let unlock = Unlock::Passphrase(passphrase.read(Prompt::Once).await?);
     let repository = open_registered(&site, &keys, unlock).await?;
@@ -83,11 +75,11 @@ pub async fn export(
     let missing = || CliError::usage("the repository was opened without its private key");
     let private = repository.private_key().cloned().ok_or_else(missing)?;
     let kit = RecoveryKit::of_site(&site, private);
-    Files::real().write_atomic(output, kit.to_text().as_bytes(), KIT_MODE)?;
-    open_with_kit(output, &keys).await?;
+    Files::real().write_atomic(file, kit.to_text().as_bytes(), KIT_MODE)?;
+    open_with_kit(file, &keys).await?;
     client.kit_exported(site.id).await?;
-    let line = format!("wrote the recovery kit to {}; store it outside the cluster", output.display());
-    invocation.output.result(line, &json!({ "file": output, "repository": repository.id() }))
+    let line = format!("wrote the recovery kit to {}; store it outside the cluster", file.display());
+    invocation.output.result(line, &json!({ "file": file, "repository": repository.id() }))
 }
 
 /// Checks that an existing file is the kit of a site, and marks the site as exported, which an interrupted [`export`] has not.
@@ -138,8 +130,7 @@ async fn verify(file: &Path, access: &AccessOptions, invocation: &mut Invocation
     warn_about_unfinished(&repository, &invocation.output).await;
     let id = repository.id();
     let count = repository.backups().len();
-    let line =
-        format!("the kit is valid for repository {id}, which has {}", text::count(count as u64, "backup", "backups"));
+    let line = format!("the kit is valid for repository {id}, which has {}", text::plural(count as u64, "backup"));
     invocation.output.result(line, &json!({ "repository": id, "backups": count }))
 }
 

@@ -12,9 +12,8 @@ use types::Timestamp;
 
 use super::open::{BackupOptions, RepositoryOptions};
 use crate::commands::recovery::thaw::ArchivedJournal;
-use crate::error::{CliError, Result};
-use crate::ui::output::{Output, warn};
-use crate::ui::text;
+use crate::ui::{Output, text};
+use crate::{CliError, Result};
 
 /// How long the other sites may take once one has answered.
 const GRACE: Duration = Duration::from_secs(20);
@@ -49,21 +48,18 @@ async fn open_all(kits: &[RepositoryOptions], output: &Output) -> Result<Vec<Ope
         match Clock::real().timeout(limit, pending.next()).await {
             Ok(Some((index, options, Ok(repository)))) => opened.push(Opened { index, options, repository }),
             Ok(Some((_, options, Err(error)))) => {
-                warn(output.format(), &format!("{}: {error}", label(&options)));
+                output.warn(format!("{}: {error}", label(&options)));
                 failure.get_or_insert(error);
             }
             Ok(None) => break,
             Err(_) => {
-                warn(output.format(), &"continuing without the sites that do not answer, which may have newer backups");
+                output.warn("continuing without the sites that do not answer, which may have newer backups");
                 break;
             }
         }
     }
     opened.sort_by_key(|opened| opened.index);
-    match failure {
-        Some(error) if opened.is_empty() => Err(error),
-        _ => Ok(opened),
-    }
+    failure.filter(|_| opened.is_empty()).map_or(Ok(opened), Err)
 }
 
 /// Finds the newest backup that matches at any site, and its other copies. A number refers to the first kit.
@@ -85,7 +81,7 @@ pub async fn find_copies(wanted: &BackupOptions, output: &Output) -> Result<Copi
             }
             Err(error @ CliError::Usage { .. }) => return Err(error),
             Err(error) => {
-                warn(output.format(), &format!("{}: {error}", label(&site.options)));
+                output.warn(format!("{}: {error}", label(&site.options)));
                 failure.get_or_insert(error);
             }
         }
@@ -117,7 +113,7 @@ pub async fn newest_site(
     until: Option<Timestamp>,
     output: &Output,
 ) -> Result<(usize, Vec<usize>)> {
-    let show = |warning: String| warn(output.format(), &warning);
+    let show = |warning: String| output.warn(warning);
     let opened = open_all(kits, output).await?;
     let mut surveyed = Vec::new();
     let mut candidates = Vec::new();

@@ -1,34 +1,30 @@
 //! `holdfast repo`: inspects and checks repositories. Each command takes a site name or a kit.
 
-mod cat;
+mod browse;
 mod check;
 mod diff;
 mod drill;
-mod find;
 mod heal;
 mod key;
 pub mod kit;
 pub mod kits;
-mod ls;
-mod mount;
 pub mod open;
-mod points;
 pub mod prune;
 pub mod show;
 pub mod verify;
 
+use std::cmp::Reverse;
+
 use clap::Subcommand;
-use repo::{BackupInfo, Deletion};
+use repo::{BackupInfo, Deletion, Interval, RepoError, Repository};
 use serde_json::{Value, json};
-use types::{Epoch, Timestamp};
+use types::Timestamp;
 
 use self::open::{RepositoryOptions, deleted_backups_hint, warn_about_damage, warn_about_suspects};
 use crate::commands::examples;
 use crate::commands::protection::backup::list::state;
-use crate::error::Result;
-use crate::invocation::Invocation;
-use crate::ui::output::notify;
-use crate::ui::text;
+use crate::ui::{Output, Row, notify, row, text};
+use crate::{Invocation, Result};
 
 /// Repository commands.
 #[derive(Debug, Subcommand)]
@@ -52,13 +48,13 @@ pub enum Command {
         "holdfast repo ls -l --kit cloud.kit /photos",
         "holdfast repo ls -R --kit cloud.kit --backup 2 /photos",
     ]))]
-    Ls(ls::Arguments),
+    Ls(browse::LsArguments),
     /// Find files in all backups, and list each version with the backups that have it
     #[command(after_help = examples(&[
         "holdfast repo find --kit cloud.kit '*.odt'",
         "holdfast repo find --kit cloud.kit --policy nightly /home/alice/report.odt",
     ]))]
-    Find(find::Arguments),
+    Find(browse::FindArguments),
     /// List the paths that differ between two backups
     ///
     /// Each line starts with + (added), - (removed), M (content modified), T (type changed) or U (metadata updated).
@@ -66,13 +62,13 @@ pub enum Command {
     Diff(diff::Arguments),
     /// Print files from a backup
     #[command(after_help = examples(&["holdfast repo cat --kit cloud.kit --backup 3 /etc/fstab"]))]
-    Cat(cat::Arguments),
+    Cat(browse::CatArguments),
     /// Show the size of a repository, and of the newest backup of each policy
     #[command(after_help = examples(&["holdfast repo show --site cloud", "holdfast repo show --duckdb --kit cloud.kit > tables.sql"]))]
     Show(show::Arguments),
     /// Mount the backups read-only, as POLICY/NUMBER and POLICY/latest
     #[command(after_help = examples(&["holdfast repo mount --kit cloud.kit /mnt/backups"]))]
-    Mount(mount::Arguments),
+    Mount(browse::MountArguments),
     /// Check a repository for damage; exit with 10 if any is found
     #[command(after_help = examples(&[
         "holdfast repo check --kit cloud.kit --deep",
@@ -122,8 +118,7 @@ pub enum Command {
     ]))]
     Kit(kit::Arguments),
     /// Manage the passphrases of a repository
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast repo key list --kit cloud.kit"]))]
+    #[command(subcommand, after_help = examples(&["holdfast repo key list --kit cloud.kit"]))]
     Key(key::Command),
 }
 
@@ -132,22 +127,22 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
         Command::List { repository, points: false } => list(&repository, invocation).await,
         Command::List { repository, points: true } => {
             let repository = Box::pin(repository.open_head(&invocation.output)).await?;
-            Box::pin(points::list(&repository, &mut invocation.output)).await
+            Box::pin(list_points(&repository, &mut invocation.output)).await
         }
-        Command::Ls(arguments) => arguments.run(invocation).await,
+        Command::Ls(arguments) => browse::ls(arguments, invocation).await,
         Command::Check(arguments) => arguments.run(invocation).await,
-        Command::Verify(arguments) => arguments.run(invocation).await,
-        Command::Drill(arguments) => Box::pin(arguments.run(invocation)).await,
-        Command::Heal(arguments) => Box::pin(arguments.run(invocation)).await,
-        Command::Find(arguments) => Box::pin(arguments.run(invocation)).await,
+        Command::Verify(arguments) => verify::run(arguments, invocation).await,
+        Command::Drill(arguments) => Box::pin(drill::run(arguments, invocation)).await,
+        Command::Heal(arguments) => Box::pin(heal::run(arguments, invocation)).await,
+        Command::Find(arguments) => Box::pin(browse::find(arguments, invocation)).await,
         Command::Diff(arguments) => Box::pin(arguments.run(invocation)).await,
-        Command::Cat(arguments) => Box::pin(arguments.run(invocation)).await,
-        Command::Show(arguments) => Box::pin(arguments.run(invocation)).await,
-        Command::Mount(arguments) => Box::pin(arguments.run(invocation)).await,
+        Command::Cat(arguments) => Box::pin(browse::cat(arguments, invocation)).await,
+        Command::Show(arguments) => Box::pin(show::run(arguments, invocation)).await,
+        Command::Mount(arguments) => Box::pin(browse::mount(arguments, invocation)).await,
         Command::Key(command) => key::run(command, &mut invocation.output).await,
-        Command::Prune(arguments) => arguments.run(invocation).await,
-        Command::Sweep(arguments) => arguments.run(invocation).await,
-        Command::Kit(arguments) => arguments.run(invocation).await,
+        Command::Prune(arguments) => prune::run(arguments, invocation).await,
+        Command::Sweep(arguments) => prune::sweep(arguments, invocation).await,
+        Command::Kit(arguments) => kit::run(arguments, invocation).await,
     }
 }
 
@@ -163,7 +158,7 @@ async fn list(options: &RepositoryOptions, invocation: &mut Invocation) -> Resul
     let rows: Vec<_> = repository.backups().iter().map(row).collect();
     let lock = locked_until.map(|_| "LOCKED UNTIL");
     let headings = ["BACKUP", "POLICY", "TIME", "BASE", "UPLOADED", "OBJECTS", "STATE", "ORIGINAL", "PATHS"];
-    invocation.output.table(&headings.into_iter().chain(lock).collect::<Vec<_>>(), &rows)?;
+    invocation.output.table(&headings.into_iter().chain(lock).collect::<Vec<_>>(), rows)?;
     if let Some(hint) = deleted_backups_hint(&repository) {
         notify(invocation.output.format(), &hint);
     }
@@ -174,17 +169,13 @@ async fn list(options: &RepositoryOptions, invocation: &mut Invocation) -> Resul
 
 fn backup_cells(backup: &BackupInfo, locked_until: Option<Timestamp>, purge_time: Option<Timestamp>) -> Vec<String> {
     let paths: Vec<_> = backup.roots.iter().map(|root| client::printable(&root.path)).collect();
-    let cells = [
-        backup.epoch.to_string(),
-        backup.policy.clone(),
-        text::time(backup.snapshot_time),
-        backup.base.as_ref().map_or_else(|| "-".to_owned(), Epoch::to_string),
-        text::bytes(backup.totals.bytes_uploaded),
-        backup.totals.objects.to_string(),
-        state(backup.unreadable.len() as u64, backup.held, purge_time),
-        backup.origin.map_or_else(|| "-".to_owned(), |origin| origin.uuid.to_string()),
-        paths.join(" "),
-    ];
+    let time = text::time(backup.snapshot_time);
+    let uploaded = text::bytes(backup.totals.bytes_uploaded);
+    let state = state(backup.unreadable.len() as u64, backup.held, purge_time);
+    let original = text::or_dash(backup.origin.map(|origin| origin.uuid));
+    let BackupInfo { epoch, policy, base, totals, .. } = backup;
+    let cells =
+        row![epoch, policy, time, text::or_dash(*base), uploaded, totals.objects, state, original, paths.join(" ")];
     cells.into_iter().chain(locked_until.map(text::time)).collect()
 }
 
@@ -210,4 +201,38 @@ fn backup_value(backup: &BackupInfo, locked_until: Option<Timestamp>, purge_time
         "bytes_read": backup.totals.bytes_plain,
         "roots": backup.roots.iter().map(|root| text::name(&root.path)).collect::<Vec<_>>(),
     })
+}
+
+/// Lists the backups and the intervals of their journals, newest first. Fails afterwards if a journal has a gap.
+async fn list_points(repository: &Repository, output: &mut Output) -> Result<()> {
+    let journals = repository.journals().await?;
+    let mut points: Vec<_> =
+        repository.backups().iter().map(|backup| (backup.snapshot_time, point_row(backup, None))).collect();
+    let mut gaps = Vec::new();
+    for tail in journals.tails() {
+        let Some(anchor) = journals.anchor(tail.journal) else { continue };
+        let end = match Box::pin(journals.read(tail)).await {
+            Ok(_) => u64::MAX,
+            Err(error) => {
+                let RepoError::JournalGap { number, .. } = error else { return Err(error.into()) };
+                gaps.push(error);
+                number
+            }
+        };
+        let intact = journals.intervals().iter().filter(|found| found.journal == tail.journal && found.number < end);
+        points.extend(intact.map(|interval| (interval.time, point_row(anchor, Some(*interval)))));
+    }
+    points.sort_by_key(|(time, _)| Reverse(*time));
+    output.table(&["TIME", "POLICY", "BACKUP", "INTERVAL"], points.into_iter().map(|(_, row)| row))?;
+    let last = gaps.pop();
+    gaps.iter().for_each(|gap| output.warn(gap));
+    last.map_or(Ok(()), |gap| Err(gap.into()))
+}
+
+fn point_row(backup: &BackupInfo, interval: Option<Interval>) -> Row {
+    let time = text::exact_time(interval.map_or(backup.snapshot_time, |interval| interval.time));
+    let number = interval.map(|interval| interval.number);
+    let value = json!({ "time": time, "policy": backup.policy, "backup": backup.epoch, "interval": number });
+    let number = number.map_or_else(|| "-".to_owned(), |number| number.to_string());
+    (vec![time, backup.policy.clone(), backup.epoch.to_string(), number], value)
 }

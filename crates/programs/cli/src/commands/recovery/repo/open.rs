@@ -7,6 +7,9 @@ use std::time::Duration;
 use clap::Args;
 use client::Client;
 use repo::{Backup, BackupInfo, PrivateKey, RecoveryKit, Repository, Unlock};
+use restore::Spool;
+use restore::archive::{self, Objects};
+use restore::sites::{is_before, unfinished_warnings};
 use runtime::{Clock, Files, Tasks, blocking};
 use site::settings::{from_kit_url, to_kit_url};
 use site::{Config, Retry, Site, SiteError};
@@ -18,13 +21,9 @@ use zeroize::Zeroizing;
 use crate::commands::protection::site::{AccessOptions, SiteOptions, site_of_kit};
 use crate::commands::recovery::thaw::{self, ArchivedJournal};
 use crate::config::ClusterOptions;
-use crate::error::{CliError, Result};
-use crate::ui::output::{Output, warn};
 use crate::ui::passphrase::{PassphraseSource, Prompt};
-use crate::ui::text;
-use restore::Spool;
-use restore::archive::{self, Objects};
-use restore::sites::{is_before, unfinished_warnings};
+use crate::ui::{Output, text};
+use crate::{CliError, Result};
 
 /// Retries per request. With backoff they span about two minutes, so that a long restore survives a short outage.
 const RETRIES: u32 = 8;
@@ -213,17 +212,8 @@ impl RepositoryOptions {
     /// private key, if it has been opened. With a kit, this machine needs no access to the site.
     pub async fn grant(&self, key: Option<(RepositoryId, PrivateKey)>, scope: Scope) -> Result<StartRestoreRequest> {
         let RepositoryGrant { url, settings, repository, private_key, credentials } = self.access_to(key).await?;
-        let scope = Some(scope);
-        Ok(StartRestoreRequest {
-            url,
-            settings,
-            repository,
-            private_key,
-            credentials,
-            scope,
-            old_location: self.old_location,
-            ..Default::default()
-        })
+        let options = StartRestoreRequest { scope: Some(scope), old_location: self.old_location, ..Default::default() };
+        Ok(StartRestoreRequest { url, settings, repository, private_key, credentials, ..options })
     }
 
     /// Like [`Self::grant`], without a scope. A job reads the blocks that its own repository has lost through such grants.
@@ -323,11 +313,6 @@ impl BackupOptions {
         Box::pin(self.open_at(&self.repository.site().await?, if_archived, output)).await
     }
 
-    /// Returns whether a time was asked for.
-    pub const fn has_time(&self) -> bool {
-        self.backup.at.is_some()
-    }
-
     /// Like [`Self::open`], through a given connection. Unless a backup was named, the newest matching interval of a
     /// journal is replayed over it.
     pub async fn open_at(&self, site: &Site, if_archived: ArchivedJournal, output: &Output) -> Result<RecoveryPoint> {
@@ -345,7 +330,7 @@ impl BackupOptions {
             warn_about_unfinished(&repository, output).await;
         }
         let mut found = found?;
-        if self.backup.epoch.is_none() && (self.repository.at_commit.is_none() || self.has_time()) {
+        if self.backup.epoch.is_none() && (self.repository.at_commit.is_none() || self.backup.at.is_some()) {
             let journals = Box::pin(repository.journals()).await?;
             if let Some(interval) = journals.newest(&found, self.backup.at)? {
                 let objects = async || Box::pin(journals.read(interval)).await.map(|chain| chain.objects());
@@ -374,7 +359,7 @@ fn skip_journal(backup: &BackupInfo, if_archived: ArchivedJournal, output: &Outp
     if if_archived != ArchivedJournal::Skip {
         return Err(CliError::ArchivedJournal { epoch, time });
     }
-    warn(output.format(), &format!("leaving out the changes after backup {epoch} ({time}): their journal is archived"));
+    output.warn(format!("leaving out the changes after backup {epoch} ({time}): their journal is archived"));
     Ok(())
 }
 
@@ -387,7 +372,7 @@ impl BackupsOptions {
         if matching.is_empty() && (selector.epoch.is_some() || selector.policy.is_some() || selector.at.is_some()) {
             return Err(selector.not_found(deleted_backups_hint(&repository)));
         }
-        repository.lost().iter().for_each(|lost| warn(output.format(), &lost.error()));
+        repository.lost().iter().for_each(|lost| output.warn(lost.error()));
         Ok((repository, matching))
     }
 }
@@ -518,21 +503,19 @@ pub fn deleted_backups_hint(repository: &Repository) -> Option<String> {
         format!(
             "{} can still be restored: list them with `holdfast repo list --deleted`, and pass `--backup NUMBER` to \
              `holdfast restore`",
-            text::count(hidden as u64, "deleted backup", "deleted backups")
+            text::plural(hidden as u64, "deleted backup")
         )
     })
 }
 
 /// Says how to restore the unfinished backups.
 pub async fn warn_about_unfinished(repository: &Repository, output: &Output) {
-    unfinished_warnings(repository, None).await.iter().for_each(|warning| warn(output.format(), warning));
+    unfinished_warnings(repository, None).await.iter().for_each(|warning| output.warn(warning));
 }
 
 /// Warns about the damaged metadata skipped since the last call.
 pub fn warn_about_damage<S>(repository: &Repository<S>, output: &Output) {
-    for damage in repository.take_damage() {
-        warn(output.format(), &damage);
-    }
+    repository.take_damage().iter().for_each(|damage| output.warn(damage));
 }
 
 /// Warns about unauthenticated objects that may be the damaged commit of a newer backup.
@@ -543,7 +526,7 @@ pub fn warn_about_suspects(repository: &Repository, output: &Output) {
              unless it is a stray file, backup {} is lost",
             suspect.commit, suspect.epoch
         );
-        warn(output.format(), &warning);
+        output.warn(warning);
     }
 }
 

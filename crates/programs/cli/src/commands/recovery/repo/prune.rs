@@ -11,10 +11,8 @@ use wire::v1;
 
 use super::open::{RepositoryOptions, warn_about_damage};
 use crate::commands::cluster::job;
-use crate::error::Result;
-use crate::invocation::Invocation;
-use crate::ui::output::{Output, warn};
-use crate::ui::text;
+use crate::ui::{Output, Row, row, text};
+use crate::{Invocation, Result};
 
 /// Arguments of `repo prune`.
 #[derive(Debug, Args)]
@@ -47,28 +45,25 @@ struct Deletion {
     grace: Duration,
 }
 
-impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
-        let client = invocation.connect().await?;
-        let site = self.site.find(&client).await?;
-        let grace = self.deletion.grace.try_into().ok();
-        let started = client.prune(v1::PruneRequest { site: site.id.0, dry_run: self.deletion.dry_run, grace }).await?;
-        Box::pin(job::follow(&started, self.detach, &client, &mut invocation.output)).await
-    }
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
+    let client = invocation.connect().await?;
+    let site = arguments.site.find(&client).await?;
+    let grace = arguments.deletion.grace.try_into().ok();
+    let started =
+        client.prune(v1::PruneRequest { site: site.id.0, dry_run: arguments.deletion.dry_run, grace }).await?;
+    Box::pin(job::follow(&started, arguments.detach, &client, &mut invocation.output)).await
 }
 
-impl SweepArguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
-        let repository = self.repository.list().await?;
-        let Deletion { dry_run, grace } = self.deletion;
-        let now = Timestamp { seconds: Clock::real().wall().seconds, nanoseconds: 0 };
-        let report = Box::pin(repository.sweep(SweepOptions { grace, now, dry_run })).await?;
-        warn_about_damage(&repository, &invocation.output);
-        show_sweep(Vec::new(), Vec::new(), &report, dry_run, &mut invocation.output)
-    }
+pub async fn sweep(arguments: SweepArguments, invocation: &mut Invocation) -> Result<()> {
+    let repository = arguments.repository.list().await?;
+    let Deletion { dry_run, grace } = arguments.deletion;
+    let now = Timestamp { seconds: Clock::real().wall().seconds, nanoseconds: 0 };
+    let report = Box::pin(repository.sweep(SweepOptions { grace, now, dry_run })).await?;
+    warn_about_damage(&repository, &invocation.output);
+    show_sweep(Vec::new(), Vec::new(), &report, dry_run, &mut invocation.output)
 }
 
-fn decision_row(backup: &v1::RetentionDecision) -> (Vec<String>, Value) {
+fn decision_row(backup: &v1::RetentionDecision) -> Row {
     let time = Timestamp { seconds: backup.time.unwrap_or_default().seconds, nanoseconds: 0 };
     let (action, reason) = match backup.reasons.as_slice() {
         [] => ("remove", "no retention rule selects it".to_owned()),
@@ -83,10 +78,7 @@ fn decision_row(backup: &v1::RetentionDecision) -> (Vec<String>, Value) {
         "reason": reason,
     });
     let uploaded = text::bytes(backup.bytes_uploaded);
-    (
-        vec![backup.backup.to_string(), backup.policy.clone(), text::time(time), uploaded, action.to_owned(), reason],
-        value,
-    )
+    (row![backup.backup, backup.policy, text::time(time), uploaded, action, reason], value)
 }
 
 /// Prints the report of a prune job.
@@ -95,7 +87,7 @@ pub fn print(job: &str, pruned: &v1::PruneReport, output: &mut Output) -> Result
     let shown = pruned.backups.iter().rev().filter(|backup| dry_run || backup.reasons.is_empty());
     let rows: Vec<_> = shown.map(decision_row).collect();
     if !rows.is_empty() {
-        output.table(&["BACKUP", "POLICY", "TIME", "UPLOADED", "ACTION", "REASON"], &rows)?;
+        output.table(&["BACKUP", "POLICY", "TIME", "UPLOADED", "ACTION", "REASON"], rows)?;
     }
     let [unused, repacked, mut deleted, mut waiting, deferred] =
         [pruned.unused, pruned.repacked, pruned.deleted, pruned.waiting, pruned.deferred]
@@ -122,7 +114,7 @@ pub fn print(job: &str, pruned: &v1::PruneReport, output: &mut Output) -> Result
     ];
     let next_purge = text::time_of(pruned.next_purge_time);
     if let Some(time) = next_purge {
-        let count = text::count(pruned.soft_deleted, "backup", "backups");
+        let count = text::plural(pruned.soft_deleted, "backup");
         lines.push(format!("soft-deleted: {count}, whose space counts as used until {} or later", text::time(time)));
     }
     let fields = vec![
@@ -140,13 +132,9 @@ pub fn print(job: &str, pruned: &v1::PruneReport, output: &mut Output) -> Result
         ("bytes_downloaded", json!(pruned.bytes_downloaded)),
         ("bytes_freed", json!(freed)),
     ];
-    show_sweep(
-        lines,
-        fields,
-        &SweepReport { deleted, waiting, deferred, deferral: pruned.deferral.clone(), is_versioned: pruned.versioned },
-        dry_run,
-        output,
-    )
+    let deferral = pruned.deferral.clone();
+    let report = SweepReport { deleted, waiting, deferred, deferral, is_versioned: pruned.versioned };
+    show_sweep(lines, fields, &report, dry_run, output)
 }
 
 /// Prints the result of a sweep after the given lines or fields.
@@ -161,16 +149,12 @@ fn show_sweep(
     let caveat = if dry_run && deleted.objects > 0 { ", unless Object Lock or the credentials forbid it" } else { "" };
     lines.push(format!("deleted:  {}{caveat}", describe(*deleted)));
     if *is_versioned {
-        lines.push(
-            "The bucket is versioned: this frees nothing until a lifecycle rule expires noncurrent versions."
-                .to_owned(),
-        );
+        let note = "The bucket is versioned: this frees nothing until a lifecycle rule expires noncurrent versions.";
+        lines.push(note.to_owned());
     }
     if waiting.objects > 0 {
-        lines.push(format!(
-            "waiting:  {}, for a prune after the grace period and any unfinished backup",
-            describe(*waiting)
-        ));
+        let waiting = describe(*waiting);
+        lines.push(format!("waiting:  {waiting}, for a prune after the grace period and any unfinished backup"));
     }
     if deferred.objects > 0 {
         lines.push(format!("deferred: {}, which the site does not allow deleting", describe(*deferred)));
@@ -190,15 +174,15 @@ fn show_sweep(
     if let Some(reason) = deferral {
         output.flush()?;
         if deferred.objects == 0 {
-            warn(output.format(), reason);
+            output.warn(reason);
             return Ok(());
         }
         let advice = "a later prune tries again; if no lock is the cause, run `holdfast repo sweep` with credentials that may delete";
-        warn(output.format(), &format!("deletion deferred: {reason}; {advice}"));
+        output.warn(format!("deletion deferred: {reason}; {advice}"));
     }
     Ok(())
 }
 
 fn describe(amount: Amount) -> String {
-    format!("{} ({})", text::count(amount.objects, "object", "objects"), text::bytes(amount.bytes))
+    format!("{} ({})", text::plural(amount.objects, "object"), text::bytes(amount.bytes))
 }

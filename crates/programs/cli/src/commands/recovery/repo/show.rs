@@ -3,16 +3,14 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use restore::{Plan, Selection, Source};
+use restore::{Plan, Selection, Source, Spool};
 use runtime::Files;
 use serde_json::json;
 use site::{DATA_PREFIX, Site};
 
 use super::open::BackupsOptions;
-use crate::error::Result;
-use crate::invocation::Invocation;
 use crate::ui::text;
-use restore::Spool;
+use crate::{Invocation, Result};
 
 /// Arguments of `repo show`.
 #[derive(Debug, Args)]
@@ -24,59 +22,50 @@ pub struct Arguments {
     duckdb: bool,
 }
 
-impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
-        let (repository, backups) = self.source.open(&invocation.output).await?;
-        if self.duckdb {
-            // Plain SQL even with `--json`, because keys must never appear in JSON output
-            // (docs/protocols/storage-cluster.md#secrets).
-            let url = repository.site().url().trim_end_matches('/');
-            let dir = url.strip_prefix("file://").unwrap_or(url);
-            return invocation.output.bytes(repository.duckdb_statements(dir).as_bytes());
-        }
-        let (objects, bytes, data_bytes) = stored(repository.site()).await?;
-        let count = repository.backups().len() as u64;
-        let mut lines = vec![format!(
-            "{}; {} stored in {}: {} of data, {} of metadata",
-            text::count(count, "backup", "backups"),
-            text::bytes(bytes),
-            text::count(objects, "object", "objects"),
-            text::bytes(data_bytes),
-            text::bytes(bytes - data_bytes)
-        )];
-        let newest: BTreeMap<_, _> = backups.iter().map(|backup| (&backup.policy, backup)).collect();
-        let mut values = Vec::new();
-        for (policy, backup) in newest {
-            let source = Source { repository: repository.clone(), set: backup.set, epoch: backup.epoch };
-            let spool = Spool::default();
-            let plan = Plan::build(&source, &Selection::Everything, &Files::real(), spool.options("names")).await?;
-            let summary = plan.summary().await?;
-            lines.push(format!(
-                "backup {} of {policy}: {}, {}, {} to restore",
-                backup.epoch,
-                text::count(summary.restored.files, "file", "files"),
-                text::count(summary.restored.directories, "directory", "directories"),
-                text::bytes(summary.restored.bytes)
-            ));
-            values.push(json!({
-                "backup": backup.epoch,
-                "policy": policy,
-                "files": summary.restored.files,
-                "directories": summary.restored.directories,
-                "symlinks": summary.restored.symlinks,
-                "bytes": summary.restored.bytes,
-            }));
-        }
-        let value = json!({
-            "backups": count,
-            "objects": objects,
-            "bytes_stored": bytes,
-            "data_bytes": data_bytes,
-            "metadata_bytes": bytes - data_bytes,
-            "newest": values,
-        });
-        invocation.output.result(lines.join("\n"), &value)
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
+    let (repository, backups) = arguments.source.open(&invocation.output).await?;
+    if arguments.duckdb {
+        // Plain SQL even with `--json`, because keys must never appear in JSON output
+        // (docs/protocols/storage-cluster.md#secrets).
+        let url = repository.site().url().trim_end_matches('/');
+        let dir = url.strip_prefix("file://").unwrap_or(url);
+        return invocation.output.bytes(repository.duckdb_statements(dir).as_bytes());
     }
+    let (objects, bytes, data_bytes) = stored(repository.site()).await?;
+    let count = repository.backups().len() as u64;
+    let [total, data, metadata] = [bytes, data_bytes, bytes - data_bytes].map(text::bytes);
+    let stored = format!("{total} stored in {}", text::plural(objects, "object"));
+    let mut lines =
+        vec![format!("{}; {stored}: {data} of data, {metadata} of metadata", text::plural(count, "backup"))];
+    let newest: BTreeMap<_, _> = backups.iter().map(|backup| (&backup.policy, backup)).collect();
+    let mut values = Vec::new();
+    for (policy, backup) in newest {
+        let source = Source { repository: repository.clone(), set: backup.set, epoch: backup.epoch };
+        let spool = Spool::default();
+        let plan = Plan::build(&source, &Selection::Everything, &Files::real(), spool.options("names")).await?;
+        let summary = plan.summary().await?;
+        let files = text::plural(summary.restored.files, "file");
+        let directories = text::count(summary.restored.directories, "directory", "directories");
+        let size = text::bytes(summary.restored.bytes);
+        lines.push(format!("backup {} of {policy}: {files}, {directories}, {size} to restore", backup.epoch));
+        values.push(json!({
+            "backup": backup.epoch,
+            "policy": policy,
+            "files": summary.restored.files,
+            "directories": summary.restored.directories,
+            "symlinks": summary.restored.symlinks,
+            "bytes": summary.restored.bytes,
+        }));
+    }
+    let value = json!({
+        "backups": count,
+        "objects": objects,
+        "bytes_stored": bytes,
+        "data_bytes": data_bytes,
+        "metadata_bytes": bytes - data_bytes,
+        "newest": values,
+    });
+    invocation.output.result(lines.join("\n"), &value)
 }
 
 /// Returns the number of objects at a site, referenced or not, their bytes, and the bytes of the data objects.

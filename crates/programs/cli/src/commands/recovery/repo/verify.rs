@@ -7,10 +7,8 @@ use wire::v1::read_data::Amount;
 
 use crate::commands::cluster::job;
 use crate::commands::cluster::status::repositories;
-use crate::error::{CliError, Result};
-use crate::invocation::Invocation;
-use crate::ui::output::Output;
-use crate::ui::text;
+use crate::ui::{Output, text};
+use crate::{CliError, Invocation, Result};
 
 /// Arguments of `repo verify`.
 #[derive(Debug, Args)]
@@ -31,26 +29,21 @@ pub struct Arguments {
     detach: bool,
 }
 
-impl Arguments {
-    pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
-        let client = invocation.connect().await?;
-        let output = &mut invocation.output;
-        let site = self.site.find(&client).await?.id.0;
-        let read_data = self.read_data.map(|amount| v1::ReadData { amount: Some(amount) });
-        if let Some(interval_seconds) = self.every {
-            let request = v1::ScheduleVerificationRequest {
-                site,
-                interval: Some(wire::seconds_message(interval_seconds)),
-                read_data,
-                accept_presence: self.accept_presence,
-            };
-            let status = client.schedule_verification(request).await?;
-            let line = format!("verification of site {}: {}", status.site, repositories::schedule(&status));
-            return output.result(line, &repositories::value(&status));
-        }
-        let started = client.verify(v1::VerifyRequest { site, read_data }).await?;
-        Box::pin(job::follow(&started, self.detach, &client, output)).await
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
+    let client = invocation.connect().await?;
+    let output = &mut invocation.output;
+    let site = arguments.site.find(&client).await?.id.0;
+    let read_data = arguments.read_data.map(|amount| v1::ReadData { amount: Some(amount) });
+    if let Some(interval_seconds) = arguments.every {
+        let interval = Some(wire::seconds_message(interval_seconds));
+        let request =
+            v1::ScheduleVerificationRequest { site, interval, read_data, accept_presence: arguments.accept_presence };
+        let status = client.schedule_verification(request).await?;
+        let line = format!("verification of site {}: {}", status.site, repositories::schedule(&status));
+        return output.result(line, &repositories::value(&status));
     }
+    let started = client.verify(v1::VerifyRequest { site, read_data }).await?;
+    Box::pin(job::follow(&started, arguments.detach, &client, output)).await
 }
 
 /// Prints the report of a verification job, and fails if damage remains.
@@ -67,8 +60,8 @@ pub fn print(job: &str, report: &v1::VerifyReport, output: &mut Output) -> Resul
     let unhealed = unhealed.max(status.lost_objects);
     let outcome = match (report.findings_total, unhealed) {
         (0, _) => "no errors".to_owned(),
-        (found, 0) => format!("{}, all healed", text::count(found, "error", "errors")),
-        (found, left) => format!("{}, {left} not healed", text::count(found, "error", "errors")),
+        (found, 0) => format!("{}, all healed", text::plural(found, "error")),
+        (found, left) => format!("{}, {left} not healed", text::plural(found, "error")),
     };
     let value: Value = json!({
         "job": job,
@@ -91,7 +84,7 @@ fn counts(report: &v1::VerifyReport) -> String {
         0 => String::new(),
         count => format!(", skipped {count} in an archive class"),
     };
-    let objects = text::count(report.objects, "object", "objects");
+    let objects = text::plural(report.objects, "object");
     let bytes = text::bytes(report.bytes);
     format!("{objects} ({bytes}), read {} ({}){archived}", report.objects_read, text::bytes(report.bytes_read))
 }

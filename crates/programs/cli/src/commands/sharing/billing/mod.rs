@@ -9,12 +9,9 @@ use client::Client;
 use types::{ErrorKind, Rank};
 use wire::{ErrorCode, Numbered as _, v1};
 
-use crate::accounts;
 use crate::commands::examples;
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::{Format, warn};
-use crate::ui::text;
+use crate::ui::{Format, text, warn};
+use crate::{CliError, Invocation, Result, accounts};
 
 /// Billing commands.
 #[derive(Debug, Subcommand)]
@@ -125,7 +122,7 @@ pub struct Settings {
     name: Vec<(String, String)>,
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let output = &mut invocation.output;
     let format = output.format();
@@ -159,7 +156,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 }
 
 /// Gets invoices. An owner that is not a name on invoices may be a user of the cluster or of this host.
-async fn invoices(client: &Client, request: v1::InvoicesRequest) -> Result<v1::InvoiceList, CliError> {
+async fn invoices(client: &Client, request: v1::InvoicesRequest) -> Result<v1::InvoiceList> {
     let result = client.invoices(request.clone()).await;
     if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound)
         && let Ok(uid) = accounts::resolve_user(client, &request.owner).await
@@ -170,7 +167,7 @@ async fn invoices(client: &Client, request: v1::InvoicesRequest) -> Result<v1::I
 }
 
 /// Refuses a currency that differs from that of the open month, whose amounts would be shown in it unconverted.
-async fn check_currency(client: &Client, new: &str) -> Result<(), CliError> {
+async fn check_currency(client: &Client, new: &str) -> Result<()> {
     let period = match client.invoices(v1::InvoicesRequest::default()).await {
         Err(error) if error.code() == ErrorCode::BillingDisabled => None,
         list => list?.period,
@@ -195,7 +192,7 @@ fn warn_if_disabled(format: Format, is_enabled: bool) {
 }
 
 impl Settings {
-    async fn request(self, client: &Client) -> Result<v1::ConfigureBillingRequest, CliError> {
+    async fn request(self, client: &Client) -> Result<v1::ConfigureBillingRequest> {
         let mut names = Vec::new();
         for (user, name) in self.name {
             names.push((accounts::resolve_user(client, &user).await?, name));

@@ -7,17 +7,16 @@ use types::{Rank, Timestamp};
 use wire::{Numbered as _, v1};
 
 use super::Layout;
+use crate::Result;
 use crate::accounts::user_name;
-use crate::error::CliError;
-use crate::ui::output::Output;
-use crate::ui::text;
+use crate::ui::{Output, text};
 
 /// The notices shown below the prices.
 const RECENT_NOTICES: usize = 5;
 const LEGEND: &str =
     "MONTHLY: a full month at the current capacity. AMOUNT: month to date. PROJECTED: at the month's end.";
 
-pub fn invoices(output: &mut Output, layout: Layout, list: &v1::InvoiceList) -> Result<(), CliError> {
+pub fn invoices(output: &mut Output, layout: Layout, list: &v1::InvoiceList) -> Result<()> {
     let invoices = list.invoices.iter().map(|invoice| json!(invoice)).collect();
     let mut list = list.clone();
     // JSON and CSV are the same on every host.
@@ -30,7 +29,7 @@ pub fn invoices(output: &mut Output, layout: Layout, list: &v1::InvoiceList) -> 
     statement(output, layout, list.period.as_ref(), &Sheet::invoices(&list), ("invoices", invoices))
 }
 
-pub fn payouts(output: &mut Output, layout: Layout, list: &v1::PayoutList) -> Result<(), CliError> {
+pub fn payouts(output: &mut Output, layout: Layout, list: &v1::PayoutList) -> Result<()> {
     let payouts = list.payouts.iter().map(|payout| json!(payout)).collect();
     statement(output, layout, list.period.as_ref(), &Sheet::payouts(list), ("payouts", payouts))
 }
@@ -41,7 +40,7 @@ fn statement(
     period: Option<&v1::BillingPeriod>,
     sheet: &Sheet,
     (what, values): (&str, Vec<Value>),
-) -> Result<(), CliError> {
+) -> Result<()> {
     let v1::BillingPeriod { month, closed, until, currency, enabled, months } = period.cloned().unwrap_or_default();
     let until = time(until.unwrap_or_default().seconds);
     match layout {
@@ -63,7 +62,7 @@ fn statement(
     }
 }
 
-pub fn prices(output: &mut Output, layout: Layout, list: &v1::PriceList, only_notices: bool) -> Result<(), CliError> {
+pub fn prices(output: &mut Output, layout: Layout, list: &v1::PriceList, only_notices: bool) -> Result<()> {
     let mut notices = Sheet::notices(list, time);
     match (layout, only_notices) {
         (Layout::Json, _) => {
@@ -85,7 +84,7 @@ pub fn prices(output: &mut Output, layout: Layout, list: &v1::PriceList, only_no
 }
 
 /// Reports the result of changing the settings.
-pub fn settings(output: &mut Output, list: &v1::PriceList) -> Result<(), CliError> {
+pub fn settings(output: &mut Output, list: &v1::PriceList) -> Result<()> {
     let price = |price: &v1::RankPrice| format!("{} {}", rank(price.rank), price.unit_price);
     let prices = list.ranks.iter().map(price).collect::<Vec<_>>().join(", ");
     let summary = if list.enabled {
@@ -96,7 +95,7 @@ pub fn settings(output: &mut Output, list: &v1::PriceList) -> Result<(), CliErro
     output.summary(summary, &prices_value(list))
 }
 
-fn table(output: &mut Output, sheet: &Sheet) -> Result<(), CliError> {
+fn table(output: &mut Output, sheet: &Sheet) -> Result<()> {
     let heading = |column: &&str| column.replace("gb_months", "gb-months").replace('_', " ").to_uppercase();
     let headings: Vec<String> = sheet.columns.iter().map(heading).collect();
     let cells = |row: &Vec<String>| row.iter().map(|cell| printable(cell.as_bytes())).collect::<Vec<_>>();

@@ -13,10 +13,8 @@ use wire::v1;
 
 use crate::accounts::{prefetch, user_name};
 use crate::commands::examples;
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::{Format, Output, print_stderr, warn};
-use crate::ui::text;
+use crate::ui::{Format, Output, print_stderr, text, warn};
+use crate::{CliError, Invocation, Result};
 
 /// Share link commands.
 #[derive(Debug, Subcommand)]
@@ -38,8 +36,7 @@ pub enum Command {
     #[command(after_help = examples(&["holdfast link revoke 5f0c2a9be417"]))]
     Revoke(Link),
     /// Offer, list and book the spaces for sponsors on shared pages
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast link slot list"]))]
+    #[command(subcommand, after_help = examples(&["holdfast link slot list"]))]
     Slot(slot::Command),
 }
 
@@ -70,7 +67,7 @@ impl From<Link> for v1::ShareRequest {
     }
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let shares = match command {
         Command::Create(arguments) => return create(arguments, invocation).await,
         Command::List => invocation.connect().await?.shares().await?,
@@ -83,8 +80,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Revoke(link) => vec![invocation.connect().await?.revoke_share(link.into()).await?],
         Command::Slot(command) => return Box::pin(slot::run(command, invocation)).await,
     };
-    let rows: Vec<_> = shares.iter().map(|share| (cells(share), value(share))).collect();
-    invocation.output.table(&HEADINGS, &rows)?;
+    invocation.output.table(&HEADINGS, shares.iter().map(|share| (cells(share), value(share))))?;
     if invocation.output.format() == Format::Text && shares.iter().any(|share| share.state() == v1::ShareState::Removed)
     {
         invocation.output.summary(format!("\n{REMOVED}"), &Value::Null)?;
@@ -99,7 +95,7 @@ const UNCONFINED_WARNING: &str = "an admin's link publishes every file beneath t
                                   their owner may read (mode 0600); with --export, an export's permissions apply";
 
 /// Prints only the link to standard output, so that scripts can capture it.
-async fn create(Create { path, expires, export }: Create, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn create(Create { path, expires, export }: Create, invocation: &mut Invocation) -> Result<()> {
     let path = absolute_path(path)?;
     invocation.select_export(export)?;
     let client = invocation.connect().await?;
@@ -126,7 +122,7 @@ async fn create(Create { path, expires, export }: Create, invocation: &mut Invoc
 }
 
 /// Other commands resolve a relative path from the root. Here, `.` typed inside a mount would then publish everything.
-fn absolute_path(path: OsString) -> Result<FilePath, CliError> {
+fn absolute_path(path: OsString) -> Result<FilePath> {
     let given = path.into_encoded_bytes();
     let absolute = FilePath::new(given.clone())?.absolute();
     let is_disguised_root = absolute.as_bytes() == b"/" && given != b"/";
@@ -137,7 +133,7 @@ fn absolute_path(path: OsString) -> Result<FilePath, CliError> {
     Err(CliError::usage(message))
 }
 
-fn show(share: &v1::Share, output: &mut Output) -> Result<(), CliError> {
+fn show(share: &v1::Share, output: &mut Output) -> Result<()> {
     let field = |(heading, cell): (&&str, String)| format!("{:11}{cell}", heading.to_lowercase() + ":");
     let mut lines: Vec<_> = HEADINGS.iter().zip(cells(share)).map(field).collect();
     lines.push(format!("creator:   {}", share.creator));

@@ -8,10 +8,8 @@ use wire::v1;
 
 use super::{Link, time};
 use crate::commands::examples;
-use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::output::Output;
-use crate::ui::text;
+use crate::ui::{Output, row, text};
+use crate::{Invocation, Result};
 
 /// The regions that a list names for each slot.
 const REGIONS_SHOWN: usize = 3;
@@ -71,7 +69,7 @@ pub struct Book {
     from: Option<Timestamp>,
 }
 
-pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let output = &mut invocation.output;
     match command {
@@ -91,9 +89,9 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     }
 }
 
-fn print_slots(slots: &[v1::Slot], output: &mut Output) -> Result<(), CliError> {
-    let rows: Vec<_> = slots.iter().map(|slot| (cells(slot), value(slot))).collect();
-    output.table(&["ID", "TITLE", "PRICE/DAY", "VIEWS", "DOWNLOADS", "VIEWS BY REGION"], &rows)?;
+fn print_slots(slots: &[v1::Slot], output: &mut Output) -> Result<()> {
+    let rows = slots.iter().map(|slot| (cells(slot), value(slot)));
+    output.table(&["ID", "TITLE", "PRICE/DAY", "VIEWS", "DOWNLOADS", "VIEWS BY REGION"], rows)?;
     let mut bookings = Vec::new();
     for slot in slots {
         let row = |booking| [vec![slot.id.clone()], booking_cells(booking)].concat();
@@ -107,14 +105,9 @@ fn cells(slot: &v1::Slot) -> Vec<String> {
     regions.sort_by_key(|(_, counts)| std::cmp::Reverse(counts.views));
     let regions = regions.iter().take(REGIONS_SHOWN).map(|(name, counts)| format!("{name} {}", counts.views));
     let total = slot.total.unwrap_or_default();
-    vec![
-        slot.id.clone(),
-        printable(slot.title.as_bytes()),
-        if slot.offered { slot.price.clone() } else { "withdrawn".to_owned() },
-        total.views.to_string(),
-        total.downloads.to_string(),
-        regions.collect::<Vec<_>>().join(", "),
-    ]
+    let price = if slot.offered { slot.price.as_str() } else { "withdrawn" };
+    let regions = Vec::from_iter(regions).join(", ");
+    row![slot.id, printable(slot.title.as_bytes()), price, total.views, total.downloads, regions]
 }
 
 pub fn value(slot: &v1::Slot) -> Value {
@@ -132,19 +125,14 @@ pub fn value(slot: &v1::Slot) -> Value {
 
 const BOOKING_HEADINGS: [&str; 6] = ["BOOKING", "FROM", "UNTIL", "CREDIT", "TEXT", "URL"];
 
-fn print_booking(booking: &v1::Booking, output: &mut Output) -> Result<(), CliError> {
-    output.table(&BOOKING_HEADINGS, &[(booking_cells(booking), booking_value(booking))])
+fn print_booking(booking: &v1::Booking, output: &mut Output) -> Result<()> {
+    output.table(&BOOKING_HEADINGS, [(booking_cells(booking), booking_value(booking))])
 }
 
 fn booking_cells(booking: &v1::Booking) -> Vec<String> {
-    vec![
-        booking.id.clone(),
-        time(booking.start).unwrap_or_default(),
-        if booking.cancelled { "cancelled".to_owned() } else { time(booking.end).unwrap_or_default() },
-        booking.amount.clone(),
-        printable(booking.text.as_bytes()),
-        booking.url.clone(),
-    ]
+    let [start, end] = [booking.start, booking.end].map(|field| time(field).unwrap_or_default());
+    let end = if booking.cancelled { "cancelled" } else { &end };
+    row![booking.id, start, end, booking.amount, printable(booking.text.as_bytes()), booking.url]
 }
 
 fn booking_value(booking: &v1::Booking) -> Value {
