@@ -7,8 +7,10 @@ use thiserror::Error;
 use types::ErrorKind;
 use wire::{ErrorCode, Failure, InvalidMessage};
 
+pub type Result<T, E = PageError> = std::result::Result<T, E>;
+
 /// The result of a handler.
-pub type PageResult = Result<Response, PageError>;
+pub type PageResult = Result<Response>;
 
 /// A failed request. It is shown inside the console's layout.
 #[derive(Clone, Debug, Error)]

@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use crate::ui::{self, Tone};
-use crate::{Page, PageError};
+use crate::{Page, PageError, Result};
 
 /// The field that tells apart the forms of a page, which all post to its path.
 pub const SECTION: &str = "section";
@@ -21,6 +21,9 @@ pub struct Fields {
     #[serde(skip)]
     error: Option<PageError>,
 }
+
+/// A form without values.
+pub static BLANK: Fields = Fields { values: BTreeMap::new(), error: None };
 
 /// Everything about a form but its controls.
 pub struct Frame<'a> {
@@ -50,7 +53,7 @@ impl Fields {
 
     /// Reads the controls `names` of a form that uploads a file, and ignores its other fields. Of several controls with the same
     /// name, the last one that is not blank counts.
-    pub async fn read_upload(mut upload: Multipart, names: &[&str]) -> Result<Self, PageError> {
+    pub async fn read_upload(mut upload: Multipart, names: &[&str]) -> Result<Self> {
         let mut values = BTreeMap::new();
         while let Some(field) = upload.next_field().await.map_err(PageError::invalid)? {
             let Some(name) = field.name().filter(|name| names.contains(name)).map(str::to_owned) else { continue };
@@ -110,7 +113,7 @@ impl Fields {
         name: &str,
         label: &str,
         parse: impl FnOnce(&str) -> Result<T, E>,
-    ) -> Result<Option<T>, PageError> {
+    ) -> Result<Option<T>> {
         let parsed = self.optional(name).as_deref().map(parse).transpose();
         parsed.map_err(|error| PageError::invalid(format!("{label}: {error}")))
     }
@@ -120,21 +123,15 @@ impl Fields {
     }
 
     /// Returns the secret of [`new_secret`], if both entries match.
-    pub fn new_secret(&self, name: &str) -> Result<&str, PageError> {
-        if self.exact(name) == self.exact(&format!("{name}_again")) {
-            Ok(self.exact(name))
-        } else {
-            Err(PageError::invalid(format!("The two entries of the {name} differ. Enter it again.")))
-        }
+    pub fn new_secret(&self, name: &str) -> Result<&str> {
+        let differ = || PageError::invalid(format!("The two entries of the {name} differ. Enter it again."));
+        (self.exact(name) == self.exact(&format!("{name}_again"))).then(|| self.exact(name)).ok_or_else(differ)
     }
 
     /// A text control that may stay empty.
     pub fn input(&self, name: &str, label: &str, hint: &str) -> Markup {
-        ui::field(
-            label,
-            hint,
-            html! { input name=(name) value=(self.exact(name)) autocomplete="off" spellcheck="false"; },
-        )
+        let control = html! { input name=(name) value=(self.exact(name)) autocomplete="off" spellcheck="false"; };
+        ui::field(label, hint, control)
     }
 
     /// A text control that must be filled.
@@ -197,10 +194,8 @@ impl Fields {
 
     /// Gives the page that shows this form the status of its error.
     pub fn respond(&self, response: Response) -> Response {
-        match &self.error {
-            Some(error) => (error.status, response).into_response(),
-            None => response,
-        }
+        let Some(error) = &self.error else { return response };
+        (error.status, response).into_response()
     }
 }
 

@@ -15,7 +15,7 @@ use types::Observation;
 
 use crate::page::CSRF_FIELD;
 use crate::service::host_of;
-use crate::{App, Page, PageError, PageResult, layout, login};
+use crate::{App, Page, PageError, PageResult, Result, layout, login};
 
 const BODY_LENGTH_MAX: usize = 1 << 20;
 /// In a form or a query. Two bytes encode a field, which takes about a hundred once it is decoded.
@@ -51,8 +51,8 @@ pub fn is_cross_origin(headers: &HeaderMap) -> bool {
 
 /// Passes a request on with its [`Page`] if it belongs to a session whose user is still valid.
 pub async fn require_session(State(app): State<App>, request: Request, next: Next) -> Response {
-    let Some(session) = login::session_token(&app, request.headers()).and_then(|token| app.sessions.find(&token))
-    else {
+    let token = login::session_token(&app, request.headers());
+    let Some(session) = token.and_then(|token| app.sessions.logins.find(&token)) else {
         return login::sign_in_page(&app, request.headers(), "You are not signed in.");
     };
     let address = request.extensions().get().map(|web::Peer(peer)| peer.ip());
@@ -101,7 +101,7 @@ async fn handle(page: &Page, mut request: Request, next: Next) -> PageResult {
 }
 
 /// Requires the session's CSRF token and, if the client names an origin, that it is the console's own.
-async fn reject_forgery(page: &Page, request: Request) -> Result<Request, PageError> {
+async fn reject_forgery(page: &Page, request: Request) -> Result<Request> {
     let forbidden = |message: &str| PageError::new(StatusCode::FORBIDDEN, message);
     let (parts, body) = request.into_parts();
     if is_cross_origin(&parts.headers) {
@@ -121,12 +121,10 @@ async fn reject_forgery(page: &Page, request: Request) -> Result<Request, PageEr
 }
 
 /// Limits the fields of a URL-encoded form or query.
-fn check_field_count(encoded: &[u8]) -> Result<(), PageError> {
+fn check_field_count(encoded: &[u8]) -> Result<()> {
     if encoded.split(|byte| *byte == b'&').nth(FIELDS_MAX).is_some() {
-        return Err(PageError::new(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            format!("The form has more than {FIELDS_MAX} fields."),
-        ));
+        let message = format!("The form has more than {FIELDS_MAX} fields.");
+        return Err(PageError::new(StatusCode::PAYLOAD_TOO_LARGE, message));
     }
     Ok(())
 }

@@ -67,7 +67,7 @@ fn account(page: &Page) -> Markup {
     };
     html! {
         div.account {
-            p { a href="/account" { strong { (name) } } br; span.muted { (page.role().name()) " on " (page.app.environment.node) } }
+            p { a href="/account" { strong { (name) } } br; span.muted { (page.session.delegation.role().name()) " on " (page.app.environment.node) } }
             (page.form("/logout", html! { button.small { "Sign out" } }))
             p.release.muted { "Holdfast " (env!("CARGO_PKG_VERSION")) }
         }

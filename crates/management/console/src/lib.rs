@@ -7,9 +7,8 @@
 //! - `service` starts the listener and issues links; `sessions` holds them.
 //! - `setup` has the link and the form with which a node that has no cluster gets one.
 //! - `guard` checks every request: host, session, origin and CSRF token.
-//! - `pages` has a module for each tab of the `navigation`. A handler receives a [`Page`] and builds on [`ui`].
+//! - `pages` has a module for each tab of the `navigation`. A handler receives a `Page` and builds on `ui`.
 
-mod app;
 mod chart;
 mod config;
 mod error;
@@ -24,12 +23,12 @@ mod prompts;
 mod service;
 mod sessions;
 mod setup;
-pub mod ui;
+mod ui;
 
-pub use app::App;
 pub use config::Config;
-pub use error::{PageError, PageResult};
+use error::{PageError, PageResult, Result};
 pub use login::{PasswordSignIn, SignInStep};
-pub use page::Page;
+use page::Page;
 pub use prompts::{CodePrompt, PasswordPrompt};
+use service::App;
 pub use service::{Console, Environment, StartError};

@@ -1,13 +1,15 @@
 //! Signing in, with a link or a password, and signing out.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use auth::Delegation;
-use axum::extract::{DefaultBodyLimit, Extension, RawQuery, State};
+use axum::extract::rejection::ExtensionRejection;
+use axum::extract::{DefaultBodyLimit, Extension, FromRequestParts, RawQuery, State};
 use axum::http::header::SET_COOKIE;
-use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::get;
 use axum::{Form, Router};
@@ -56,6 +58,60 @@ pub enum SignInStep {
     WithoutRole(Arc<dyn PasswordPrompt>),
 }
 
+/// A request from a browser that need not be signed in. Handlers receive it as an extractor.
+pub struct Visitor {
+    pub app: App,
+    pub address: IpAddr,
+    pub headers: HeaderMap,
+}
+
+impl FromRequestParts<App> for Visitor {
+    type Rejection = ExtensionRejection;
+
+    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, ExtensionRejection> {
+        let Extension(web::Peer(peer)) = Extension::from_request_parts(parts, app).await?;
+        Ok(Self { app: app.clone(), address: peer.ip(), headers: parts.headers.clone() })
+    }
+}
+
+impl Visitor {
+    /// Says why the request may not sign in with a password, if so.
+    pub fn obstacle(&self) -> Option<&'static str> {
+        if !self.app.environment.passwords.is_enabled() {
+            return Some("no user has a password");
+        }
+        if !guard::is_confidential(&self.app, &self.headers) {
+            return Some("passwords are accepted only over HTTPS, or at a loopback address");
+        }
+        guard::is_cross_origin(&self.headers).then_some("the request came from another site")
+    }
+
+    /// Replaces the browser's session, and redirects it to `path`.
+    pub fn start_session(&self, delegation: Delegation, resource: &str, path: &str) -> Response {
+        self.audit(delegation.caller().principal(), resource, None);
+        end_session(&self.app, &self.headers);
+        let token = self.app.sessions.open(delegation);
+        ([(SET_COOKIE, cookie(&self.app, &token, SESSION_LIFETIME))], Redirect::to(path)).into_response()
+    }
+
+    pub fn audit(&self, principal: Principal, resource: &str, denial: Option<&str>) {
+        let event = AuditEvent { action: Action::LogIn, resource: resource.to_owned() };
+        let denial = denial.map(str::to_owned);
+        self.app.environment.auditor.observe(Observation { principal, address: Some(self.address), event, denial });
+    }
+
+    /// Records a sign-in with a password that has failed.
+    pub fn audit_failure(&self, failure: &Failure) {
+        // A name that no account has may be a password in the wrong field, so it is not recorded.
+        let resource = failure.fields.get("user").map(|user| format!("password of {user}"));
+        self.audit(Principal::Anonymous, resource.as_deref().unwrap_or("password"), Some(&failure.message));
+    }
+
+    pub fn sign_in_page(&self, reason: &str) -> Response {
+        sign_in_page(&self.app, &self.headers, reason)
+    }
+}
+
 pub fn routes() -> Router<App> {
     prompts::routes()
         .route(PATH, get(with_link).post(with_password))
@@ -64,13 +120,7 @@ pub fn routes() -> Router<App> {
 }
 
 /// Exchanges the token of a link for a session cookie.
-async fn with_link(
-    State(app): State<App>,
-    Extension(web::Peer(peer)): Extension<web::Peer>,
-    method: Method,
-    RawQuery(query): RawQuery,
-    headers: HeaderMap,
-) -> Response {
+async fn with_link(visitor: Visitor, method: Method, RawQuery(query): RawQuery) -> Response {
     // Link checkers must not use the link up.
     if method == Method::HEAD {
         return StatusCode::OK.into_response();
@@ -78,12 +128,12 @@ async fn with_link(
     let Some(link) = web::name::query(&query.unwrap_or_default(), "token") else {
         return Redirect::to("/").into_response();
     };
-    let Some(delegation) = app.sessions.redeem(&String::from_utf8_lossy(&link)) else {
+    let Some(delegation) = visitor.app.sessions.links.take(&String::from_utf8_lossy(&link)) else {
         let denial = "the link is unknown, has expired or has been used";
-        audit(&app, peer, Principal::Anonymous, "console", Some(denial));
-        return sign_in_page(&app, &headers, "This link has expired or has already been used.");
+        visitor.audit(Principal::Anonymous, "console", Some(denial));
+        return visitor.sign_in_page("This link has expired or has already been used.");
     };
-    start_session(&app, peer, &headers, delegation, "console")
+    visitor.start_session(delegation, "console", "/")
 }
 
 #[derive(Deserialize)]
@@ -93,49 +143,24 @@ struct Credentials {
 }
 
 /// Exchanges a user's name and password for a session cookie, or for the next form.
-async fn with_password(
-    State(app): State<App>,
-    Extension(web::Peer(peer)): Extension<web::Peer>,
-    headers: HeaderMap,
-    Form(Credentials { user, password }): Form<Credentials>,
-) -> Response {
-    let result = match obstacle(&app, &headers) {
+async fn with_password(visitor: Visitor, Form(Credentials { user, password }): Form<Credentials>) -> Response {
+    let result = match visitor.obstacle() {
         Some(reason) => Err(Failure::new(ErrorKind::Denied, ErrorCode::Denied, reason)),
-        None => app.environment.passwords.sign_in(user, password, peer.ip()).await,
+        None => visitor.app.environment.passwords.sign_in(user, password, visitor.address).await,
     };
     match result {
-        Ok(SignInStep::Done(delegation)) => start_session(&app, peer, &headers, delegation, "password"),
-        Ok(SignInStep::Code(prompt)) => prompts::ask_for_code(&app, prompt),
+        Ok(SignInStep::Done(delegation)) => visitor.start_session(delegation, "password", "/"),
+        Ok(SignInStep::Code(prompt)) => prompts::ask_for_code(&visitor.app, prompt),
         Ok(SignInStep::WithoutRole(prompt)) => {
-            audit(&app, peer, prompt.principal(), "password, without a role", None);
-            prompts::ask_for_password(&app, prompt)
+            visitor.audit(prompt.principal(), "password, without a role", None);
+            prompts::ask_for_password(&visitor.app, prompt)
         }
-        Err(failure) => refuse(&app, peer, &headers, &failure),
+        Err(failure) => {
+            visitor.audit_failure(&failure);
+            let page = visitor.sign_in_page(&format!("Sign-in failed: {}.", failure.message));
+            (status_of(&failure), page).into_response()
+        }
     }
-}
-
-/// Says why a request may not sign in with a password, if so.
-pub fn obstacle(app: &App, headers: &HeaderMap) -> Option<&'static str> {
-    if !app.environment.passwords.is_enabled() {
-        return Some("no user has a password");
-    }
-    if !guard::is_confidential(app, headers) {
-        return Some("passwords are accepted only over HTTPS, or at a loopback address");
-    }
-    guard::is_cross_origin(headers).then_some("the request came from another site")
-}
-
-fn refuse(app: &App, peer: SocketAddr, headers: &HeaderMap, failure: &Failure) -> Response {
-    audit_failure(app, peer, failure);
-    (status_of(failure), sign_in_page(app, headers, &format!("Sign-in failed: {}.", failure.message))).into_response()
-}
-
-/// Records a sign-in with a password that has failed.
-pub fn audit_failure(app: &App, peer: SocketAddr, failure: &Failure) {
-    // A name that no account has may be a password in the wrong field, so it is not recorded.
-    let resource =
-        failure.fields.get("user").map_or_else(|| "password".to_owned(), |user| format!("password of {user}"));
-    audit(app, peer, Principal::Anonymous, &resource, Some(failure.message.as_str()));
 }
 
 /// Returns the status of the response to a failed step of a sign-in.
@@ -146,36 +171,6 @@ pub fn status_of(failure: &Failure) -> StatusCode {
         ErrorKind::Denied => StatusCode::UNAUTHORIZED,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     }
-}
-
-pub fn start_session(
-    app: &App,
-    peer: SocketAddr,
-    headers: &HeaderMap,
-    delegation: Delegation,
-    resource: &str,
-) -> Response {
-    (open_session(app, peer, headers, delegation, resource), Redirect::to("/")).into_response()
-}
-
-/// Replaces the browser's session, and returns the header that sets the new cookie.
-pub fn open_session(
-    app: &App,
-    peer: SocketAddr,
-    headers: &HeaderMap,
-    delegation: Delegation,
-    resource: &str,
-) -> [(HeaderName, String); 1] {
-    audit(app, peer, delegation.caller().principal(), resource, None);
-    end_session(app, headers);
-    let token = app.sessions.open(delegation);
-    [(SET_COOKIE, cookie(app, &token, SESSION_LIFETIME))]
-}
-
-pub fn audit(app: &App, peer: SocketAddr, principal: Principal, resource: &str, denial: Option<&str>) {
-    let event = AuditEvent { action: Action::LogIn, resource: resource.to_owned() };
-    let observation = Observation { principal, address: Some(peer.ip()), event, denial: denial.map(str::to_owned) };
-    app.environment.auditor.observe(observation);
 }
 
 pub async fn log_out(State(app): State<App>, headers: HeaderMap) -> Response {
@@ -214,7 +209,7 @@ pub fn session_token(app: &App, headers: &HeaderMap) -> Option<String> {
 /// Ends the session that a request belongs to, if any.
 pub fn end_session(app: &App, headers: &HeaderMap) {
     if let Some(token) = session_token(app, headers) {
-        app.sessions.end(&token);
+        app.sessions.logins.take(&token);
     }
 }
 

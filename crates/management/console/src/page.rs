@@ -13,11 +13,10 @@ use jiff::tz::TimeZone;
 use maud::{Markup, Render, html};
 use parking_lot::Mutex;
 use runtime::Clock;
-use types::UserRole;
 use wire::Connection;
 
 use crate::sessions::Login;
-use crate::{App, PageError, guard, layout};
+use crate::{App, PageError, Result, guard, layout};
 
 /// The form field that carries the CSRF token.
 pub const CSRF_FIELD: &str = "csrf";
@@ -34,9 +33,11 @@ pub struct Page {
     pub(crate) app: App,
     pub(crate) session: Arc<Login>,
     pub(crate) uri: Uri,
-    is_refresh: bool,
+    /// Whether only the page's [live](crate::ui::live) regions will be used.
+    pub is_refresh: bool,
     is_confidential: bool,
-    zone: TimeZone,
+    /// The browser's time zone, or UTC if that is unknown.
+    pub zone: TimeZone,
     /// The warnings of the cluster's responses so far, which the CLI would print, as sentences to append to a notice.
     warnings: Arc<Mutex<String>>,
 }
@@ -51,17 +52,13 @@ impl Page {
     }
 
     /// Fails unless the request may carry a password or a key.
-    pub(crate) fn require_confidential(&self) -> Result<(), PageError> {
+    pub(crate) fn require_confidential(&self) -> Result<()> {
         if self.is_confidential { Ok(()) } else { Err(PageError::new(StatusCode::FORBIDDEN, NEEDS_HTTPS)) }
     }
 
     /// Returns the controls for a secret, or the reason why none may be entered.
     pub(crate) fn if_confidential(&self, controls: Markup) -> Markup {
-        if self.is_confidential {
-            controls
-        } else {
-            html! { p { (NEEDS_HTTPS) } }
-        }
+        html! { @if self.is_confidential { (controls) } @else { p { (NEEDS_HTTPS) } } }
     }
 
     /// Returns a connection to this node that acts as the user. Unlike `client`, it does not retry.
@@ -70,7 +67,7 @@ impl Page {
     }
 
     /// Returns a client of this node that acts as the user.
-    pub(crate) async fn client(&self) -> Result<Client, PageError> {
+    pub(crate) async fn client(&self) -> Result<Client> {
         let client = self.app.client(self.session.delegation.clone()).await?;
         let warnings = Arc::clone(&self.warnings);
         client.on_warning(move |warning| warnings.lock().extend([" Warning: ", warning, "."]));
@@ -84,7 +81,7 @@ impl Page {
     }
 
     /// Fails with the message `refusal` unless the user may call `method`.
-    pub(crate) fn require(&self, method: &str, refusal: &str) -> Result<(), PageError> {
+    pub(crate) fn require(&self, method: &str, refusal: &str) -> Result<()> {
         if self.may(method) { Ok(()) } else { Err(PageError::new(StatusCode::FORBIDDEN, refusal)) }
     }
 
@@ -98,11 +95,6 @@ impl Page {
         self.session.delegation.caller()
     }
 
-    /// Returns the user's role.
-    pub fn role(&self) -> UserRole {
-        self.session.delegation.role()
-    }
-
     /// Returns the node's clock.
     pub fn clock(&self) -> &Clock {
         &self.app.environment.clock
@@ -113,19 +105,9 @@ impl Page {
         self.clock().wall().seconds
     }
 
-    /// Returns the browser's time zone, or UTC if that is unknown.
-    pub const fn zone(&self) -> &TimeZone {
-        &self.zone
-    }
-
     /// Returns the name of [`Self::zone`] for a new schedule, or `None` for UTC.
     pub fn zone_name(&self) -> Option<&str> {
         self.zone.iana_name().filter(|name| *name != "UTC")
-    }
-
-    /// Returns whether only the page's [live](crate::ui::live) regions will be used.
-    pub(crate) const fn is_refresh(&self) -> bool {
-        self.is_refresh
     }
 
     /// Returns the bytes of a query parameter, which need not be UTF-8.
@@ -175,12 +157,17 @@ impl Page {
 
     /// Returns a button that posts to `action`. A destructive one first asks the question `confirm`.
     pub fn button(&self, action: &str, label: impl Render, confirm: Option<&str>) -> Markup {
-        html! {
-            form.inline method="post" action=(action) data-confirm=[confirm] {
-                (self.csrf())
-                button.danger[confirm.is_some()] { (label) }
-            }
-        }
+        self.inline_form(action, confirm, html! { button.danger[confirm.is_some()] { (label) } })
+    }
+
+    /// Like [`Self::button`], for a button with hidden fields.
+    pub fn inline_form(&self, action: &str, confirm: Option<&str>, controls: Markup) -> Markup {
+        html! { form.inline method="post" action=(action) data-confirm=[confirm] { (self.csrf()) (controls) } }
+    }
+
+    /// Like [`Self::form`], for a form that uploads a file.
+    pub fn upload_form(&self, action: &str, fields: Markup) -> Markup {
+        html! { form method="post" enctype="multipart/form-data" action=(action) { (self.csrf()) (fields) } }
     }
 
     /// Like [`Self::button`], but returns nothing if the user may not call `method`.
@@ -192,7 +179,7 @@ impl Page {
 impl<S: Send + Sync> FromRequestParts<S> for Page {
     type Rejection = PageError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, PageError> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self> {
         let page = parts.extensions.get::<Self>().cloned();
         page.ok_or_else(|| PageError::new(StatusCode::UNAUTHORIZED, "You are not signed in."))
     }

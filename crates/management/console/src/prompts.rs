@@ -6,8 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use auth::Delegation;
-use axum::extract::{Extension, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::get;
 use axum::{Form, Router};
@@ -16,8 +15,10 @@ use serde::Deserialize;
 use types::Principal;
 use wire::Failure;
 
+use crate::login;
+use crate::login::Visitor;
 use crate::ui::{self, Tone};
-use crate::{App, layout, login};
+use crate::{App, layout};
 
 const CODE_PATH: &str = "/login/code";
 const PASSWORD_PATH: &str = "/login/password";
@@ -64,32 +65,23 @@ pub enum Prompt {
     Password(Arc<dyn PasswordPrompt>),
 }
 
-impl Prompt {
-    pub fn user(&self) -> &str {
-        match self {
-            Self::Code(prompt) => prompt.user(),
-            Self::Password(prompt) => prompt.user(),
-        }
-    }
-}
-
 pub fn routes() -> Router<App> {
     let home = || get(|| std::future::ready(Redirect::to("/")));
     Router::new().route(CODE_PATH, home().post(with_code)).route(PASSWORD_PATH, home().post(change_password))
 }
 
 pub fn ask_for_code(app: &App, prompt: Arc<dyn CodePrompt>) -> Response {
-    let ticket = app.sessions.create_ticket(Prompt::Code(Arc::clone(&prompt)));
+    let ticket = app.sessions.tickets.issue(prompt.user().to_owned(), Prompt::Code(Arc::clone(&prompt)));
     code_page(&*prompt, &ticket, None)
 }
 
 pub fn ask_for_password(app: &App, prompt: Arc<dyn PasswordPrompt>) -> Response {
-    let ticket = app.sessions.create_ticket(Prompt::Password(Arc::clone(&prompt)));
+    let ticket = app.sessions.tickets.issue(prompt.user().to_owned(), Prompt::Password(Arc::clone(&prompt)));
     password_page(prompt.user(), &ticket, None)
 }
 
-fn find(app: &App, headers: &HeaderMap, ticket: &str) -> Option<Prompt> {
-    app.sessions.find_ticket(ticket).filter(|_| login::obstacle(app, headers).is_none())
+fn find(visitor: &Visitor, ticket: &str) -> Option<Prompt> {
+    visitor.app.sessions.tickets.find(ticket).filter(|_| visitor.obstacle().is_none())
 }
 
 #[derive(Deserialize)]
@@ -98,23 +90,18 @@ struct Answer {
     code: String,
 }
 
-async fn with_code(
-    State(app): State<App>,
-    Extension(web::Peer(peer)): Extension<web::Peer>,
-    headers: HeaderMap,
-    Form(Answer { ticket, code }): Form<Answer>,
-) -> Response {
-    let Some(Prompt::Code(prompt)) = find(&app, &headers, &ticket) else {
-        return login::sign_in_page(&app, &headers, EXPIRED);
+async fn with_code(visitor: Visitor, Form(Answer { ticket, code }): Form<Answer>) -> Response {
+    let Some(Prompt::Code(prompt)) = find(&visitor, &ticket) else {
+        return visitor.sign_in_page(EXPIRED);
     };
-    match prompt.answer(code, peer.ip()).await {
+    match prompt.answer(code, visitor.address).await {
         Ok(delegation) => {
-            app.sessions.end_ticket(&ticket);
-            login::start_session(&app, peer, &headers, delegation, "password and code")
+            visitor.app.sessions.tickets.take(&ticket);
+            visitor.start_session(delegation, "password and code", "/")
         }
         Err(failure) => {
             let resource = format!("code of {}", prompt.user());
-            login::audit(&app, peer, Principal::Anonymous, &resource, Some(failure.message.as_str()));
+            visitor.audit(Principal::Anonymous, &resource, Some(failure.message.as_str()));
             let problem = format!("Sign-in failed: {}.", failure.message);
             (login::status_of(&failure), code_page(&*prompt, &ticket, Some(&problem))).into_response()
         }
@@ -128,24 +115,18 @@ struct Change {
     confirmation: String,
 }
 
-async fn change_password(
-    State(app): State<App>,
-    headers: HeaderMap,
-    Form(Change { ticket, new, confirmation }): Form<Change>,
-) -> Response {
-    let Some(Prompt::Password(prompt)) = find(&app, &headers, &ticket) else {
-        return login::sign_in_page(&app, &headers, EXPIRED);
+async fn change_password(visitor: Visitor, Form(Change { ticket, new, confirmation }): Form<Change>) -> Response {
+    let Some(Prompt::Password(prompt)) = find(&visitor, &ticket) else {
+        return visitor.sign_in_page(EXPIRED);
     };
-    let again = |status: StatusCode, problem: &str| {
-        (status, password_page(prompt.user(), &ticket, Some(problem))).into_response()
-    };
+    let again = |status, problem: &str| (status, password_page(prompt.user(), &ticket, Some(problem))).into_response();
     if new != confirmation {
         return again(StatusCode::BAD_REQUEST, "The two new passwords differ. Enter them again.");
     }
     if let Err(failure) = prompt.change(new).await {
         return again(login::status_of(&failure), &format!("The request failed: {}.", failure.message));
     }
-    app.sessions.end_ticket(&ticket);
+    visitor.app.sessions.tickets.take(&ticket);
     let done =
         ui::empty("Your password has been changed", "Use the new one the next time that you connect to a share.");
     layout::standalone("Password changed", &done)

@@ -1,20 +1,27 @@
-//! Starts the listener, and implements the `Console` service, which issues login links.
+//! The listener, its routes and the state that they share, and the `Console` service, which issues login links.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use auth::{Caller, Delegation, RolePolicy};
+use axum::Router;
+use axum::middleware::from_fn_with_state;
+use axum::routing::post;
+use client::Client;
 use runtime::net::{NetError, TcpListener};
 use runtime::{Clock, Files, OnError, Seed, Tasks, blocking};
 use thiserror::Error;
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, UserRole};
 use web::{Tls, TlsError};
-use wire::Numbered as _;
-use wire::{ErrorCode, Failure, RpcResult, v1};
+use wire::{Connection, Endpoint, ErrorCode, Failure, Numbered as _, RpcResult, v1};
 
 use crate::sessions::{LINK_LIFETIME, Sessions};
-use crate::{App, Config, login, setup};
+use crate::{Config, PageError, Result, guard, layout, login, pages, setup};
+
+/// Outlasts a leader election, but not the deadline of a page.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the console needs from its node.
 pub struct Environment {
@@ -127,7 +134,7 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
     };
     // Cookies are not scoped by port (RFC 6265, section 8.5), and one host may lead to several nodes.
     let cookie = format!("holdfast-{}", hex::encode(seed.bytes::<4>())).into();
-    let sessions = Arc::new(Sessions::new(clock.clone(), seed.clone()));
+    let sessions = Arc::new(Sessions::new(clock, seed));
     let policy = Arc::new(RolePolicy::of_protocol());
     let is_https = tls.is_some();
     let setup_turn = Arc::default();
@@ -175,8 +182,55 @@ impl v1::console_server::Console for Console {
                 link.lifetime = Some(wire::duration_message(setup::LINK_LIFETIME));
                 link.is_setup = true;
             }
-            _ => link.url = format!("{}{}?token={}", link.url, login::PATH, app.sessions.create_link(delegation)),
+            _ => {
+                let token = app.sessions.links.issue(delegation.caller().to_string(), delegation);
+                link.url = format!("{}{}?token={token}", link.url, login::PATH);
+            }
         }
         Ok(Response::new(link))
+    }
+}
+
+/// The state of the console's router. Clones share it.
+#[derive(Clone)]
+pub struct App {
+    pub(crate) environment: Arc<Environment>,
+    pub(crate) policy: Arc<RolePolicy>,
+    pub(crate) sessions: Arc<Sessions>,
+    /// The host in login links.
+    pub(crate) host: Arc<str>,
+    /// The name of the session cookie.
+    pub(crate) cookie: Arc<str>,
+    pub(crate) is_https: bool,
+    /// Lets one submission of the setup form run at a time.
+    pub(crate) setup_turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl App {
+    pub(crate) fn into_router(self) -> Router {
+        let not_found = || std::future::ready(PageError::not_found("There is no page at this address."));
+        let private = pages::routes().route("/logout", post(login::log_out)).fallback(not_found);
+        let public = web::stylesheet().merge(layout::assets()).merge(login::routes());
+        private
+            .layer(from_fn_with_state(self.clone(), guard::require_session))
+            .merge(public)
+            .layer(from_fn_with_state(self.clone(), guard::require_known_host))
+            .with_state(self)
+    }
+
+    /// Returns a connection to this node that acts with the rights of `delegation`.
+    pub(crate) fn api(&self, delegation: Delegation) -> Connection {
+        let api = Arc::clone(&self.environment.api);
+        Connection::in_process(Arc::new(move |mut request: axum::extract::Request<tonic::body::Body>| {
+            request.extensions_mut().insert(delegation.clone());
+            api(request)
+        }))
+    }
+
+    /// Returns a client on such a connection.
+    pub(crate) async fn client(&self, delegation: Delegation) -> Result<Client> {
+        let Environment { clock, tasks, .. } = &*self.environment;
+        let defaults = client::Options::new(vec![Endpoint::InProcess(self.api(delegation))], tasks.clone());
+        Ok(Client::connect(client::Options { clock: clock.clone(), retry_timeout: RETRY_TIMEOUT, ..defaults }).await?)
     }
 }

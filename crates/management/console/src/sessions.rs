@@ -30,73 +30,56 @@ pub struct Login {
 
 /// The unused links and the sessions of a node.
 pub struct Sessions {
-    clock: Clock,
-    seed: Seed,
-    links: Mutex<Tokens<Delegation>>,
+    pub links: Issuer<Delegation>,
     /// For the forms that follow a right password, where that does not open a session.
-    tickets: Mutex<Tokens<Prompt>>,
-    sessions: Mutex<Tokens<Arc<Login>>>,
+    pub tickets: Issuer<Prompt>,
+    pub logins: Issuer<Arc<Login>>,
 }
 
 impl Sessions {
-    pub fn new(clock: Clock, seed: Seed) -> Self {
-        let links = Tokens::new(LINK_LIFETIME);
-        let sessions = Tokens::new(SESSION_LIFETIME);
-        let tickets = Mutex::new(Tokens::new(TICKET_LIFETIME));
-        Self { clock, seed, links: Mutex::new(links), tickets, sessions: Mutex::new(sessions) }
-    }
-
-    /// Returns the token of a new link.
-    pub fn create_link(&self, delegation: Delegation) -> String {
-        let token = self.random_token();
-        self.links.lock().insert(&token, delegation.caller().to_string(), delegation, self.now());
-        token
-    }
-
-    /// Consumes a link.
-    pub fn redeem(&self, link: &str) -> Option<Delegation> {
-        self.links.lock().remove(link, self.now())
-    }
-
-    /// Returns the token of a new ticket.
-    pub fn create_ticket(&self, prompt: Prompt) -> String {
-        let token = self.random_token();
-        self.tickets.lock().insert(&token, prompt.user().to_owned(), prompt, self.now());
-        token
-    }
-
-    pub fn find_ticket(&self, ticket: &str) -> Option<Prompt> {
-        self.tickets.lock().get(ticket, self.now()).cloned()
-    }
-
-    pub fn end_ticket(&self, ticket: &str) {
-        self.tickets.lock().remove(ticket, self.now());
+    pub fn new(clock: &Clock, seed: &Seed) -> Self {
+        let links = Issuer::new(clock, seed, LINK_LIFETIME);
+        let tickets = Issuer::new(clock, seed, TICKET_LIFETIME);
+        Self { links, tickets, logins: Issuer::new(clock, seed, SESSION_LIFETIME) }
     }
 
     /// Returns the token of a new session.
     pub fn open(&self, delegation: Delegation) -> String {
-        let token = self.random_token();
-        let owner = delegation.caller().to_string();
-        let session = Login { delegation, csrf_token: self.random_token(), notice: Mutex::new(None) };
-        self.sessions.lock().insert(&token, owner, Arc::new(session), self.now());
+        let login = Login { delegation, csrf_token: random_token(&self.logins.seed), notice: Mutex::new(None) };
+        self.logins.issue(login.delegation.caller().to_string(), Arc::new(login))
+    }
+}
+
+/// Issues the tokens that stand for one kind of value.
+pub struct Issuer<T> {
+    clock: Clock,
+    seed: Seed,
+    tokens: Mutex<Tokens<T>>,
+}
+
+impl<T: Clone> Issuer<T> {
+    fn new(clock: &Clock, seed: &Seed, lifetime: Duration) -> Self {
+        Self { clock: clock.clone(), seed: seed.clone(), tokens: Mutex::new(Tokens::new(lifetime)) }
+    }
+
+    pub fn issue(&self, owner: String, value: T) -> String {
+        let token = random_token(&self.seed);
+        self.tokens.lock().insert(&token, owner, value, self.clock.wall().seconds);
         token
     }
 
-    pub fn find(&self, token: &str) -> Option<Arc<Login>> {
-        self.sessions.lock().get(token, self.now()).cloned()
+    pub fn find(&self, token: &str) -> Option<T> {
+        self.tokens.lock().get(token, self.clock.wall().seconds).cloned()
     }
 
-    pub fn end(&self, token: &str) {
-        self.sessions.lock().remove(token, self.now());
+    /// Ends a token, and returns its value if it was valid.
+    pub fn take(&self, token: &str) -> Option<T> {
+        self.tokens.lock().remove(token, self.clock.wall().seconds)
     }
+}
 
-    fn random_token(&self) -> String {
-        hex::encode(self.seed.bytes::<32>())
-    }
-
-    fn now(&self) -> i64 {
-        self.clock.wall().seconds
-    }
+fn random_token(seed: &Seed) -> String {
+    hex::encode(seed.bytes::<32>())
 }
 
 /// A bounded map from secret tokens to values that expire. Times are seconds since the Unix epoch.
@@ -140,10 +123,8 @@ impl<T> Tokens<T> {
     }
 
     fn remove(&mut self, token: &str, now: i64) -> Option<T> {
-        self.entries
-            .remove(&blake3::hash(token.as_bytes()))
-            .filter(|entry| now < entry.expires)
-            .map(|entry| entry.value)
+        let entry = self.entries.remove(&blake3::hash(token.as_bytes()))?;
+        (now < entry.expires).then_some(entry.value)
     }
 }
 

@@ -4,14 +4,13 @@
 //! The link opens no session. Its holder may submit this one form as the user who asked for the link, and then signs in with
 //! the new password like any remote admin.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{Caller, Delegation};
 use axum::Form;
-use axum::extract::{Extension, RawQuery, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::extract::RawQuery;
+use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use client::Client;
 use maud::{Markup, html};
@@ -21,8 +20,9 @@ use types::Principal;
 use wire::v1;
 
 use crate::form::{self, Fields};
+use crate::login::Visitor;
 use crate::pages::guide;
-use crate::{App, Environment, PageError, SignInStep, guard, layout, login, ui};
+use crate::{App, Environment, Result, SignInStep, guard, layout, ui};
 
 pub const PATH: &str = "/setup";
 /// Lets an admin install the package in the evening, and go on the next morning.
@@ -46,11 +46,8 @@ struct StoredLink {
 impl StoredLink {
     fn parse(line: &str) -> Option<Self> {
         let mut words = line.split(' ');
-        Some(Self {
-            uid: words.next()?.parse().ok()?,
-            expires: words.next()?.parse().ok()?,
-            digest: words.next()?.parse().ok()?,
-        })
+        let uid = words.next()?.parse().ok()?;
+        Some(Self { uid, expires: words.next()?.parse().ok()?, digest: words.next()?.parse().ok()? })
     }
 
     /// Digests compare in constant time.
@@ -77,68 +74,58 @@ async fn creator_of_link(app: &App, token: &str) -> Option<u32> {
     ((app.environment.is_unjoined)() && link.accepts(token, app.environment.clock.wall().seconds)).then_some(link.uid)
 }
 
-pub async fn show(
-    State(app): State<App>,
-    Extension(web::Peer(peer)): Extension<web::Peer>,
-    RawQuery(query): RawQuery,
-    headers: HeaderMap,
-) -> Response {
+pub async fn show(visitor: Visitor, RawQuery(query): RawQuery) -> Response {
     let Some(token) = web::name::query(&query.unwrap_or_default(), "token") else {
         return Redirect::to("/").into_response();
     };
     let token = String::from_utf8_lossy(&token);
-    match creator_of_link(&app, &token).await {
+    match creator_of_link(&visitor.app, &token).await {
         Some(_) => render(&Fields::of(&[("token", &token), ("user", "admin"), ("purpose", "new")])),
-        None => refuse(&app, peer, &headers),
+        None => refuse(&visitor),
     }
 }
 
-pub async fn submit(
-    State(app): State<App>,
-    Extension(web::Peer(peer)): Extension<web::Peer>,
-    headers: HeaderMap,
-    Form(fields): Form<Fields>,
-) -> Response {
-    if !guard::is_confidential(&app, &headers) || guard::is_cross_origin(&headers) {
+pub async fn submit(visitor: Visitor, Form(fields): Form<Fields>) -> Response {
+    if !guard::is_confidential(&visitor.app, &visitor.headers) || guard::is_cross_origin(&visitor.headers) {
         return (StatusCode::FORBIDDEN, "Open the setup link over HTTPS, or at a loopback address.").into_response();
     }
     // A browser abandons its request when the button is pressed again. That must not leave a cluster without a password.
     let (reply, response) = oneshot::channel();
-    app.environment.tasks.clone().spawn("setup", OnError::Log, async move {
-        let _ = reply.send(Box::pin(respond(&app, peer, &headers, fields)).await);
+    visitor.app.environment.tasks.clone().spawn("setup", OnError::Log, async move {
+        let _ = reply.send(Box::pin(respond(&visitor, fields)).await);
     });
     response.await.unwrap_or_else(|_| StatusCode::SERVICE_UNAVAILABLE.into_response())
 }
 
-async fn respond(app: &App, peer: SocketAddr, headers: &HeaderMap, fields: Fields) -> Response {
+async fn respond(visitor: &Visitor, fields: Fields) -> Response {
+    let app = &visitor.app;
     let turn = app.setup_turn.lock().await;
     if let Some(uid) = creator_of_link(app, fields.text("token")).await {
-        login::audit(app, peer, Principal::User(uid), "setup link", None);
+        visitor.audit(Principal::User(uid), "setup link", None);
         if let Err(error) = Box::pin(set_up(app, uid, &fields)).await {
             return render(&fields.rejected(error));
         }
         if fields.text("purpose") == "join" {
             let notice = "This server has joined the cluster. In a few seconds, its admins can sign in here. Add its disks under Nodes.";
-            return (StatusCode::OK, login::sign_in_page(app, headers, notice)).into_response();
+            return (StatusCode::OK, visitor.sign_in_page(notice)).into_response();
         }
     }
     drop(turn);
     // With a spent link this is an ordinary sign-in, which lets the second of two quick submissions succeed.
     let (user, password) = (fields.text("user").to_owned(), fields.exact("password").to_owned());
-    match app.environment.passwords.sign_in(user, password, peer.ip()).await {
+    match app.environment.passwords.sign_in(user, password, visitor.address).await {
         Ok(SignInStep::Done(delegation)) => {
-            let cookie = login::open_session(app, peer, headers, delegation, "password");
-            (cookie, guide::start(fields.text("purpose") == "recover")).into_response()
+            visitor.start_session(delegation, "password", guide::start(fields.text("purpose") == "recover"))
         }
-        Ok(_) => refuse(app, peer, headers),
+        Ok(_) => refuse(visitor),
         Err(failure) => {
-            login::audit_failure(app, peer, &failure);
-            login::sign_in_page(app, headers, SPENT)
+            visitor.audit_failure(&failure);
+            visitor.sign_in_page(SPENT)
         }
     }
 }
 
-async fn set_up(app: &App, uid: u32, fields: &Fields) -> Result<(), PageError> {
+async fn set_up(app: &App, uid: u32, fields: &Fields) -> Result<()> {
     let client = app.client(Delegation::by_secret(Caller::Local { uid }, |_| Ok(()))).await?;
     if fields.text("purpose") == "join" {
         // The token is the last word of the command that other consoles show.
@@ -152,7 +139,7 @@ async fn set_up(app: &App, uid: u32, fields: &Fields) -> Result<(), PageError> {
 }
 
 /// The admin gets a role but no UID, which could collide with one in the backup of a cluster that is to be recovered.
-async fn create_cluster(app: &App, client: &Client, name: &str, password: &str) -> Result<(), PageError> {
+async fn create_cluster(app: &App, client: &Client, name: &str, password: &str) -> Result<()> {
     client.initialize(v1::InitializeRequest { bootstrap_expect: 1, admin: name.to_owned(), labels: None }).await?;
     client.set_password(v1::SetPasswordRequest { name: name.to_owned(), password: Some(password.to_owned()) }).await?;
     while !client.status().await?.ready {
@@ -161,9 +148,9 @@ async fn create_cluster(app: &App, client: &Client, name: &str, password: &str) 
     Ok(())
 }
 
-fn refuse(app: &App, peer: SocketAddr, headers: &HeaderMap) -> Response {
-    login::audit(app, peer, Principal::Anonymous, "setup link", Some("the link is not valid"));
-    login::sign_in_page(app, headers, SPENT)
+fn refuse(visitor: &Visitor) -> Response {
+    visitor.audit(Principal::Anonymous, "setup link", Some("the link is not valid"));
+    visitor.sign_in_page(SPENT)
 }
 
 fn render(fields: &Fields) -> Response {

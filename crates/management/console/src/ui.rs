@@ -3,8 +3,9 @@
 use maud::{Markup, Render, html};
 use web::format;
 
-/// What a color says about a state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What a color says about a state. It is displayed as its CSS class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum Tone {
     /// It is as it should be.
     Good,
@@ -18,28 +19,15 @@ pub enum Tone {
     Neutral,
 }
 
-impl Tone {
-    /// Returns the CSS class.
-    pub const fn class(self) -> &'static str {
-        match self {
-            Self::Good => "good",
-            Self::Warn => "warn",
-            Self::Bad => "bad",
-            Self::Info => "info",
-            Self::Neutral => "neutral",
-        }
-    }
-}
-
 /// A state in a word or two.
 pub fn badge(tone: Tone, text: impl Render) -> Markup {
-    html! { span class={ "badge " (tone.class()) } { (text) } }
+    html! { span class={ "badge " (tone) } { (text) } }
 }
 
 /// A message that spans the page.
 pub fn alert(tone: Tone, text: impl Render) -> Markup {
     let role = if tone == Tone::Bad { "alert" } else { "status" };
-    html! { div class={ "alert " (tone.class()) } role=(role) { (text) } }
+    html! { div class={ "alert " (tone) } role=(role) { (text) } }
 }
 
 /// A message from the API, in which text between backticks is shown as code.
@@ -93,6 +81,48 @@ pub fn table_or(headings: &[&str], rows: Markup, empty: Markup) -> Markup {
     if rows.0.is_empty() { empty } else { table(headings, rows) }
 }
 
+/// Builds a [`table`] with a row for each item, one column at a time, so that each heading stands beside its cells.
+pub struct Table<T> {
+    headings: Vec<String>,
+    rows: Vec<(T, Markup)>,
+}
+
+impl<T: Copy> Table<T> {
+    pub fn of(items: impl IntoIterator<Item = T>) -> Self {
+        Self { headings: Vec::new(), rows: items.into_iter().map(|item| (item, Markup::default())).collect() }
+    }
+
+    pub fn column<R: Render>(self, heading: &str, cell: impl Fn(T) -> R) -> Self {
+        self.styled(heading, "", cell)
+    }
+
+    /// Adds a right-aligned column.
+    pub fn number<R: Render>(self, heading: &str, cell: impl Fn(T) -> R) -> Self {
+        self.styled(&format!("#{heading}"), "num", cell)
+    }
+
+    /// Adds a column whose cells have a CSS class.
+    pub fn styled<R: Render>(mut self, heading: &str, class: &str, cell: impl Fn(T) -> R) -> Self {
+        self.headings.push(heading.to_owned());
+        for (item, row) in &mut self.rows {
+            row.0 += &html! { td class=[(!class.is_empty()).then_some(class)] { (cell(*item)) } }.0;
+        }
+        self
+    }
+
+    /// Renders the table, or `empty` if it has no rows.
+    pub fn or(self, empty: Markup) -> Markup {
+        if self.rows.is_empty() { empty } else { self.render() }
+    }
+}
+
+impl<T> Render for Table<T> {
+    fn render(&self) -> Markup {
+        let headings: Vec<_> = self.headings.iter().map(String::as_str).collect();
+        table(&headings, html! { @for (_, cells) in &self.rows { tr { (cells) } } })
+    }
+}
+
 /// Stands in for an empty list, and says how to fill it.
 pub fn empty(title: impl Render, hint: impl Render) -> Markup {
     html! { div.empty { strong { (title) } (hint) } }
@@ -135,6 +165,11 @@ pub fn ago(now: i64, seconds: i64) -> Markup {
     let rounded = format::duration(if distance < 60 { distance } else { distance / 60 * 60 });
     let text = if seconds > now { format!("in {rounded}") } else { format!("{rounded} ago") };
     html! { time data-seconds=(seconds) title=(format::time(seconds)) { (text) } }
+}
+
+/// A [`time`], followed by its distance from `now`.
+pub fn time_and_age(now: i64, seconds: i64) -> Markup {
+    html! { (time(seconds)) " " span.muted { (ago(now, seconds)) } }
 }
 
 /// Like [`ago`], for a time in a response. Shows `absent` if there is none.

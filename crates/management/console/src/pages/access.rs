@@ -7,7 +7,7 @@ use wire::v1;
 
 use super::names::{self, Namesakes, SUGGESTIONS_MAX};
 use crate::form::Fields;
-use crate::{Page, PageError, ui};
+use crate::{Page, PageError, Result, ui};
 
 /// The control of an existing entry is named by this and the entry's `who`.
 const ENTRY_PREFIX: &str = "entry.";
@@ -26,7 +26,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    pub async fn parse(page: &Page, fields: &Fields) -> Result<Self, PageError> {
+    pub async fn parse(page: &Page, fields: &Fields) -> Result<Self> {
         let mut changes = Self::default();
         for who in fields.suffixes(ENTRY_PREFIX) {
             match fields.optional(&format!("{ENTRY_PREFIX}{who}")) {
@@ -56,7 +56,7 @@ impl Changes {
 }
 
 /// Puts `user:` or `group:` before a bare name.
-async fn qualify(page: &Page, text: String) -> Result<String, PageError> {
+async fn qualify(page: &Page, text: String) -> Result<String> {
     if text.contains(':') || CLASSES.iter().any(|(who, _)| *who == text) {
         return Ok(text);
     }
@@ -69,7 +69,7 @@ async fn qualify(page: &Page, text: String) -> Result<String, PageError> {
 }
 
 /// Returns the names that [`controls`] suggests. A page includes them once.
-pub async fn suggestions(page: &Page) -> Result<Markup, PageError> {
+pub async fn suggestions(page: &Page) -> Result<Markup> {
     let client = page.client().await?;
     let request = v1::ListAccountsRequest { page_size: SUGGESTIONS_MAX, ..Default::default() };
     let groups = client.list_groups(request.clone()).await?.groups;

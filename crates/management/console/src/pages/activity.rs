@@ -78,7 +78,7 @@ fn charts(page: &Page, report: &v1::ActivityReport) -> Markup {
     let figures = charts.map(|(title, unit, measure, lines)| {
         let series: Vec<Series> =
             kinds.into_iter().take(lines).map(|(name, totals)| line(report, name, totals, measure)).collect();
-        chart::render(title, unit, &series, page.zone())
+        chart::render(title, unit, &series, &page.zone)
     });
     html! { div.charts { @for figure in &figures { (figure) } } }
 }
@@ -99,19 +99,14 @@ fn clients(report: &v1::ActivityReport, now: i64) -> Markup {
     if report.clients.is_empty() {
         return ui::empty("No clients", "Mounts, NFS clients and SMB clients appear here while they are connected.");
     }
-    let rows = html! {
-        @for client in &report.clients {
-            tr {
-                td { (protocol_name(client.protocol())) }
-                td { (ui::name(client.name.as_bytes())) }
-                td { (client.user) }
-                td { (client.server) }
-                td { (ui::ago_or(now, client.start_time, "")) }
-            }
-        }
-    };
+    let table = ui::Table::of(&report.clients)
+        .column("Protocol", |client| protocol_name(client.protocol()))
+        .column("Client", |client| ui::name(client.name.as_bytes()))
+        .column("User", |client| &client.user)
+        .column("Server", |client| &client.server)
+        .column("Connected", |client| ui::ago_or(now, client.start_time, ""));
     html! {
-        (ui::table(&["Protocol", "Client", "User", "Server", "Connected"], rows))
+        (table)
         @if report.omitted_clients > 0 { p.muted { "And " (format::count(report.omitted_clients)) " more." } }
     }
 }

@@ -9,7 +9,7 @@ use wire::v1;
 
 use crate::form::{Fields, Frame};
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 const ADD_ADDRESS: Frame<'static> = Frame::new("Add an address", "/addresses", "Addresses/Create", "Add address");
 const ADDRESS_HINT: &str =
@@ -56,11 +56,9 @@ pub async fn take_shares(page: Page, Path(ip): Path<String>) -> PageResult {
 }
 
 /// Moves the shares on a node's own addresses to a floating one.
-async fn move_shares(page: &Page, address: String) -> Result<(), PageError> {
-    page.api()
-        .addresses()
-        .update(v1::UpdateAddressRequest { address, take_shares: true, ..Default::default() })
-        .await?;
+async fn move_shares(page: &Page, address: String) -> Result<()> {
+    let request = v1::UpdateAddressRequest { address, take_shares: true, ..Default::default() };
+    page.api().addresses().update(request).await?;
     Ok(())
 }
 

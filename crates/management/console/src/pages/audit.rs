@@ -22,10 +22,18 @@ pub async fn log(page: Page) -> PageResult {
     let cluster = page.api().cluster().status(v1::ClusterStatusRequest {}).await?.into_inner();
     let uids: BTreeSet<u32> = records.iter().filter_map(v1::AuditRecord::uid).collect();
     let names = Names::fetch(&page, uids, BTreeSet::new()).await?;
-    let rows = html! { @for record in &records { (row(record, &cluster, &names)) } };
+    let node_name = |id: u64| cluster.node_name(id);
+    let user_name = |uid| names.user(uid);
+    let table = ui::Table::of(&records)
+        .column("Time", |record| html! { @if let Some(at) = record.at { (ui::time(at.seconds)) } })
+        .styled("Principal", "principal", |record| ui::name(record.principal_name(user_name, node_name).as_bytes()))
+        .styled("Action", "mono", |record| &record.action)
+        .column("Resource", |record| ui::name(record.resource.as_bytes()))
+        .styled("Node", "nowrap", |record| node_name(record.node))
+        .column("Result", result);
     let empty = ui::empty("No events", "Administrative actions and their results are recorded here.");
     let body = html! {
-        (ui::table_or(&["Time", "Principal", "Action", "Resource", "Node", "Result"], rows, empty))
+        (table.or(empty))
         nav.pager aria-label="Pages" {
             @if !has_more && truncated > 0 {
                 span.muted { (format::plural(truncated, "older event has", "older events have")) " been dropped." }
@@ -39,23 +47,7 @@ pub async fn log(page: Page) -> PageResult {
     Ok(page.render("Audit log", body))
 }
 
-fn row(record: &v1::AuditRecord, cluster: &v1::ClusterStatus, names: &Names) -> Markup {
-    let node_name = |id: u64| cluster.node_name(id);
-    html! {
-        tr {
-            td { @if let Some(at) = record.at { (ui::time(at.seconds)) } }
-            td.principal { (ui::name(record.principal_name(|uid| names.user(uid), node_name).as_bytes())) }
-            td.mono { (record.action) }
-            td { (ui::name(record.resource.as_bytes())) }
-            td.nowrap { (node_name(record.node)) }
-            td {
-                @if let Some(error) = &record.error {
-                    (ui::badge(Tone::Bad, "rejected")) " " span.muted { (ui::message(&error.message)) }
-                } @else {
-                    (ui::badge(Tone::Good, "ok"))
-                }
-                (record.repetitions())
-            }
-        }
-    }
+fn result(record: &v1::AuditRecord) -> Markup {
+    let Some(error) = &record.error else { return html! { (ui::badge(Tone::Good, "ok")) (record.repetitions()) } };
+    html! { (ui::badge(Tone::Bad, "rejected")) " " span.muted { (ui::message(&error.message)) } (record.repetitions()) }
 }

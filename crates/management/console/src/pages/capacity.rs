@@ -18,7 +18,7 @@ const HORIZON_DAYS: f64 = 3650.0;
 pub async fn show(page: Page) -> PageResult {
     let samples =
         page.api().cluster().get_capacity_history(v1::GetCapacityHistoryRequest {}).await?.into_inner().samples;
-    Ok(page.render("Capacity", render(&samples, page.zone())))
+    Ok(page.render("Capacity", render(&samples, &page.zone)))
 }
 
 fn render(samples: &[v1::CapacitySample], zone: &jiff::tz::TimeZone) -> Markup {

@@ -5,11 +5,11 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use maud::{Markup, html};
 use web::format;
-use wire::v1;
+use wire::v1::{self, NodeStatus, UnusedDisk};
 
 use super::nodes::disk_state;
 use crate::form::{self, Fields, Frame};
-use crate::{Page, PageError, ui};
+use crate::{Page, PageError, Result, ui};
 
 pub const ADD: &str = "add_disk";
 pub const REPLACE: &str = "replace_disk";
@@ -19,7 +19,7 @@ const HOW_TO_OFFER: &str = "A disk appears here once it has an empty file system
                             below `/srv` or `/mnt`. List it in `/etc/fstab`, so that it is mounted after a restart.";
 
 /// Lists the disks that a node offers. The node 0 is this one.
-async fn unused(page: &Page, node: u64) -> Result<Vec<v1::UnusedDisk>, PageError> {
+async fn unused(page: &Page, node: u64) -> Result<Vec<UnusedDisk>> {
     let mut nodes = page.api().nodes();
     let listed = page.clock().timeout(LIST_TIMEOUT, nodes.list_unused_disks(v1::ListUnusedDisksRequest { node })).await;
     let late = |_| PageError::new(StatusCode::GATEWAY_TIMEOUT, "The node did not list its disks in time.");
@@ -27,7 +27,7 @@ async fn unused(page: &Page, node: u64) -> Result<Vec<v1::UnusedDisk>, PageError
 }
 
 /// Makes the disk that is mounted at `dir` a volume of a node. The node 0 is this one.
-pub async fn add(page: &Page, node: u64, dir: &str) -> Result<(), PageError> {
+pub async fn add(page: &Page, node: u64, dir: &str) -> Result<()> {
     if dir.is_empty() {
         return Err(PageError::invalid("Choose a disk."));
     }
@@ -36,12 +36,12 @@ pub async fn add(page: &Page, node: u64, dir: &str) -> Result<(), PageError> {
 }
 
 /// Describes a disk by its mount point, size and device.
-fn describe(disk: &v1::UnusedDisk) -> String {
+fn describe(disk: &UnusedDisk) -> String {
     format!("{} ({}, {})", disk.dir, format::bytes(disk.capacity_bytes), disk.device)
 }
 
 /// Returns the control `dir`, which selects one of `disks`, and says why the others cannot be used.
-fn choices(fields: &Fields, disks: &[v1::UnusedDisk]) -> Markup {
+fn choices(fields: &Fields, disks: &[UnusedDisk]) -> Markup {
     html! {
         @for disk in disks {
             label.check.muted[!disk.problem.is_empty()] {
@@ -58,18 +58,15 @@ fn choices(fields: &Fields, disks: &[v1::UnusedDisk]) -> Markup {
 }
 
 /// Starts to replace or remove the chosen disk, and returns the notice.
-pub async fn replace(page: &Page, node: u64, fields: &Fields) -> Result<String, PageError> {
+pub async fn replace(page: &Page, node: u64, fields: &Fields) -> Result<String> {
     let (volume, dir) = (fields.text("volume").to_owned(), fields.exact("dir").to_owned());
     let accept_loss = fields.is_checked("accept_loss");
     if volume.is_empty() || !fields.is_checked("dir") {
         return Err(PageError::invalid("Choose the old disk, and what replaces it."));
     }
     if dir.is_empty() {
-        page.api()
-            .nodes()
-            .retire_volume(v1::RetireVolumeRequest { node, volume, accept_loss })
-            .await
-            .map_err(advise)?;
+        let request = v1::RetireVolumeRequest { node, volume, accept_loss };
+        page.api().nodes().retire_volume(request).await.map_err(advise)?;
         return Ok("The disk is being emptied. Keep it until it is no longer listed.".to_owned());
     }
     let request = v1::ReplaceVolumeRequest { node, volume, dir, disk_class: None, accept_loss };
@@ -84,16 +81,15 @@ fn advise(status: tonic::Status) -> PageError {
 }
 
 /// Returns both forms. `submitted` is the one that was rejected, if any.
-pub async fn cards(page: &Page, action: &str, node: &v1::NodeStatus, submitted: &Fields) -> Markup {
-    if page.is_refresh() || !page.may("Nodes/ListUnusedDisks") {
+pub async fn cards(page: &Page, action: &str, node: &NodeStatus, submitted: &Fields) -> Markup {
+    if page.is_refresh || !page.may("Nodes/ListUnusedDisks") {
         return Markup::default();
     }
     let (disks, failure) = match unused(page, node.node.as_ref().map_or(0, |node| node.id)).await {
         Ok(disks) => (disks, None),
         Err(error) => (Vec::new(), Some(format!("Cannot list the unused disks: {error}"))),
     };
-    let blank = Fields::default();
-    let fields = submitted.section_or(ADD, &blank);
+    let fields = submitted.section_or(ADD, &form::BLANK);
     let addition = if disks.iter().any(|disk| disk.problem.is_empty()) {
         let confirm = Some("Store data on this disk? It can then be removed only by moving its data away.");
         let frame = Frame { title: "Add a disk", action, method: "Nodes/AddVolume", button: "Add disk", confirm };
@@ -111,13 +107,7 @@ pub async fn cards(page: &Page, action: &str, node: &v1::NodeStatus, submitted: 
     }
 }
 
-fn replacement_card(
-    page: &Page,
-    action: &str,
-    node: &v1::NodeStatus,
-    disks: &[v1::UnusedDisk],
-    submitted: &Fields,
-) -> Markup {
+fn replacement_card(page: &Page, action: &str, node: &NodeStatus, disks: &[UnusedDisk], submitted: &Fields) -> Markup {
     let failed = node.failed_volumes.first().map_or("", |failed| &failed.volume);
     let initial = Fields::of(&[("volume", failed)]);
     let fields = submitted.section_or(REPLACE, &initial);

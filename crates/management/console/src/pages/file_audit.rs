@@ -1,6 +1,6 @@
 //! The file audit: who has done what to which files, newest event first.
 
-use maud::{Markup, html};
+use maud::{Markup, Render, html};
 use types::{FileAction, Timestamp};
 use web::format;
 use wire::v1;
@@ -8,7 +8,7 @@ use wire::v1;
 use super::browser::location::unescape;
 use crate::form::Fields;
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageResult, Result};
 
 pub const PATH: &str = "/audit/files";
 const FILTERS: [&str; 5] = ["path", "user", "address", "action", "since"];
@@ -40,17 +40,15 @@ pub async fn show(page: Page) -> PageResult {
     Ok(fields.respond(page.render("File activity", html! { (filters(&fields)) (found) })))
 }
 
-async fn fetch(page: &Page, fields: &Fields) -> Result<v1::ListFileEventsResponse, PageError> {
-    let since = fields.parse("since", "Last", policy::parse_duration)?.map(|period| Timestamp {
-        seconds: page.now().saturating_sub_unsigned(period.as_secs()).max(0),
-        nanoseconds: 0,
-    });
+async fn fetch(page: &Page, fields: &Fields) -> Result<v1::ListFileEventsResponse> {
+    let period = fields.parse("since", "Last", policy::parse_duration)?;
+    let since = period.map(|period| page.now().saturating_sub_unsigned(period.as_secs()).max(0));
     let request = v1::ListFileEventsRequest {
         path: unescape(fields.text("path")).into(),
         user: fields.text("user").to_owned(),
         address: fields.text("address").to_owned(),
         action: fields.text("action").to_owned(),
-        since: since.map(Into::into),
+        since: since.map(|seconds| Timestamp { seconds, nanoseconds: 0 }.into()),
         page_size: EVENTS_PER_PAGE,
         ..Default::default()
     };
@@ -90,11 +88,10 @@ fn events(page: &Page, fields: &Fields, found: &v1::ListFileEventsResponse) -> M
     let query = FILTERS.map(|name| format!("{name}={}", web::name::encode(fields.text(name).as_bytes())));
     let newest = format!("{PATH}?{}", query.join("&"));
     let has_more = !found.next_page_token.is_empty();
-    let rows = html! { @for event in &found.events { (row(event)) } };
     html! {
         @if let Some(status) = &found.status { (gap(status)) }
         @if !found.events.is_empty() {
-            (ui::table(&["Time", "User", "Action", "Path"], rows))
+            (table(&found.events))
         } @else if has_more {
             (ui::empty("No events so far", "Press Older to search further back."))
         } @else {
@@ -119,17 +116,14 @@ fn gap(status: &v1::FileAuditStatus) -> Markup {
     }
 }
 
-fn row(event: &v1::FileEvent) -> Markup {
-    let tone = if event.action == FileAction::Denied.name() { Tone::Bad } else { Tone::Neutral };
-    html! {
-        tr {
-            td.nowrap { @if let Some(at) = event.at { (ui::time(at.seconds)) } }
-            td.principal { (actor(event.actor.as_ref())) }
-            td.nowrap {
-                (ui::badge(tone, event.action.as_str()))
-                @if event.count > 1 { " " span.muted { (format::count(event.count.into())) " times" } }
-            }
-            td { (ui::name(&event.path)) @if !event.new_path.is_empty() { " → " (ui::name(&event.new_path)) } }
-        }
-    }
+fn table(events: &[v1::FileEvent]) -> impl Render {
+    let tone = |action: &str| if action == FileAction::Denied.name() { Tone::Bad } else { Tone::Neutral };
+    let badge = |action| ui::badge(tone(action), action);
+    let moved = |path: &[u8]| html! { @if !path.is_empty() { " → " (ui::name(path)) } };
+    let times = |count: u32| html! { @if count > 1 { " " span.muted { (format::count(count.into())) " times" } } };
+    ui::Table::of(events)
+        .styled("Time", "nowrap", |event| html! { @if let Some(at) = event.at { (ui::time(at.seconds)) } })
+        .styled("User", "principal", |event| actor(event.actor.as_ref()))
+        .styled("Action", "nowrap", |event| html! { (badge(&event.action)) (times(event.count)) })
+        .column("Path", |event| html! { (ui::name(&event.path)) (moved(&event.new_path)) })
 }

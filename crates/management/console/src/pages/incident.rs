@@ -13,7 +13,7 @@ use super::browser::location::escape;
 use super::file_audit;
 use crate::form::{self, Fields};
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 pub const PATH: &str = "/incident";
 /// The method that a user needs to see the page.
@@ -54,7 +54,7 @@ pub async fn block(page: Page, Form(fields): Form<Fields>) -> PageResult {
 }
 
 /// Blocks or unblocks a user, and returns the notice.
-pub async fn block_user(client: &Client, name: &str, is_blocked: bool) -> Result<String, PageError> {
+pub async fn block_user(client: &Client, name: &str, is_blocked: bool) -> Result<String> {
     let warnings = client.block_user(name, is_blocked).await?;
     let verb = if is_blocked { "Blocked" } else { "Unblocked" };
     let notes: Vec<_> = warnings.iter().map(|warning| format!(" Note: {}.", warning.trim_end_matches('.'))).collect();
@@ -62,7 +62,7 @@ pub async fn block_user(client: &Client, name: &str, is_blocked: bool) -> Result
 }
 
 /// Blocks the address on every export, because an infected host would turn to the others.
-async fn block_address(client: &Client, address: &str) -> Result<String, PageError> {
+async fn block_address(client: &Client, address: &str) -> Result<String> {
     let network = String::from(address.parse::<Network>().map_err(PageError::invalid)?);
     for mut export in client.exports().await? {
         if !export.blocked.contains(&network) {
@@ -106,19 +106,14 @@ fn suspects(page: &Page, incident: &v1::Incident) -> Markup {
     if incident.suspects.is_empty() {
         return html! { p { "The file audit does not name a writer. See the alert on the " a href="/" { "overview" } "." } };
     }
-    let rows = html! {
-        @for suspect in &incident.suspects {
-            tr {
-                td { (file_audit::actor(suspect.actor.as_ref())) }
-                td.num { (format::count(suspect.files)) }
-                td { @if suspect.blocked { (ui::badge(Tone::Good, "blocked")) } }
-                td { div.actions { (block_buttons(page, suspect)) } }
-            }
-        }
-    };
+    let table = ui::Table::of(&incident.suspects)
+        .column("Suspect", |suspect| file_audit::actor(suspect.actor.as_ref()))
+        .number("Files", |suspect| format::count(suspect.files))
+        .column("", |suspect| html! { @if suspect.blocked { (ui::badge(Tone::Good, "blocked")) } })
+        .column("", |suspect| html! { div.actions { (block_buttons(page, suspect)) } });
     let is_asserted = |actor: &v1::Actor| !actor.verified && actor.principal.is_none() && actor.uid.is_some();
     html! {
-        (ui::table(&["Suspect", "#Files", "", ""], rows))
+        (table)
         @if incident.suspects.iter().filter_map(|suspect| suspect.actor.as_ref()).any(is_asserted) {
             p.muted { "An NFS client can claim to be any user, so block its address." }
         }
@@ -131,14 +126,8 @@ fn address(suspect: &v1::Suspect) -> &str {
 
 fn block_buttons(page: &Page, suspect: &v1::Suspect) -> Markup {
     let button = |section: &str, target: &str, label: &str, question: String| {
-        html! {
-            form.inline method="post" action=(PATH) data-confirm=(question) {
-                (page.csrf())
-                (form::section(section))
-                input type="hidden" name="target" value=(target);
-                button { (label) }
-            }
-        }
+        let target = html! { input type="hidden" name="target" value=(target); };
+        page.inline_form(PATH, Some(&question), html! { (form::section(section)) (target) button { (label) } })
     };
     let user = web::name::display(suspect.user.as_bytes());
     let address = address(suspect);
@@ -170,11 +159,8 @@ fn undo(page: &Page, incident: &v1::Incident, snapshot: Option<SnapshotId>) -> M
 
 fn undo_form(page: &Page, incident: &v1::Incident, snapshot: SnapshotId, suspect: &v1::Suspect) -> Markup {
     // An account may have been used from several hosts.
-    let (filter, value) = if suspect.user.is_empty() {
-        ("changed_from", address(suspect))
-    } else {
-        ("changed_by", suspect.user.as_str())
-    };
+    let user = suspect.user.as_str();
+    let (filter, value) = if user.is_empty() { ("changed_from", address(suspect)) } else { ("changed_by", user) };
     let path = escape(&incident.path);
     let fields = Fields::of(&[("path", path.as_str()), (filter, value)]);
     let controls = html! {

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use types::{Policy, PolicyId, Site, SiteId};
 
-use crate::{Page, PageError, ui};
+use crate::{Page, PageError, Result, ui};
 
 /// All policies and sites.
 pub struct Inventory {
@@ -12,13 +12,13 @@ pub struct Inventory {
 }
 
 impl Inventory {
-    pub async fn fetch(page: &Page) -> Result<Self, PageError> {
+    pub async fn fetch(page: &Page) -> Result<Self> {
         let client = page.client().await?;
         Ok(Self { policies: client.policies().await?, sites: client.sites().await? })
     }
 
     /// Returns a policy, or the error page for a missing one.
-    pub fn policy(&self, id: PolicyId) -> Result<&Policy, PageError> {
+    pub fn policy(&self, id: PolicyId) -> Result<&Policy> {
         let missing = || PageError::not_found(format!("There is no policy {id}. It may have been deleted."));
         self.policies.iter().find(|policy| policy.id == id).ok_or_else(missing)
     }

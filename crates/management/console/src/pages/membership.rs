@@ -8,7 +8,7 @@ use wire::v1::{self, NodeMode};
 use super::disks;
 use super::nodes::{self, name, node_states};
 use crate::form::{self, Fields, Frame};
-use crate::{Page, PageError, PageResult, ui};
+use crate::{Page, PageError, PageResult, Result, ui};
 
 const SET_MODE: &str = "Nodes/SetMode";
 /// The value of the field `mode` in the form that removes a node.
@@ -57,14 +57,14 @@ pub async fn submit(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>)
     }
 }
 
-async fn find(page: &Page, id: u64) -> Result<v1::NodeStatus, PageError> {
+async fn find(page: &Page, id: u64) -> Result<v1::NodeStatus> {
     let cluster = page.api().cluster().status(v1::ClusterStatusRequest {}).await?.into_inner();
     let found = cluster.member(id).cloned();
     found.ok_or_else(|| PageError::not_found(format!("There is no node {id}. It may have been removed.")))
 }
 
 /// Returns the end of a sentence that tells what happens to the node.
-async fn set_mode(page: &Page, id: u64, node_name: &str, fields: &Fields) -> Result<&'static str, PageError> {
+async fn set_mode(page: &Page, id: u64, node_name: &str, fields: &Fields) -> Result<&'static str> {
     // The API's `force` accepts a loss of data unless the mode is maintenance, so each meaning has a checkbox of its own.
     let (mode, force, outcome) = match fields.text("mode") {
         "in-service" => (NodeMode::InService, false, "is in service."),

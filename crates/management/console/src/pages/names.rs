@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use wire::v1;
 
 use crate::form::Fields;
-use crate::{Page, PageError, ui};
+use crate::{Page, PageError, Result, ui};
 
 /// The limit of `Accounts/Resolve`, for each list.
 const IDS_PER_REQUEST: usize = 1000;
@@ -21,7 +21,7 @@ pub struct Names {
 }
 
 impl Names {
-    pub async fn fetch(page: &Page, mut uids: BTreeSet<u32>, mut gids: BTreeSet<u32>) -> Result<Self, PageError> {
+    pub async fn fetch(page: &Page, mut uids: BTreeSet<u32>, mut gids: BTreeSet<u32>) -> Result<Self> {
         let client = page.client().await?;
         let mut names = Self::default();
         while !uids.is_empty() || !gids.is_empty() {
@@ -53,7 +53,7 @@ pub struct Namesakes {
 }
 
 /// Looks a name up. A number stands for itself.
-pub async fn look_up(page: &Page, name: &str) -> Result<Namesakes, PageError> {
+pub async fn look_up(page: &Page, name: &str) -> Result<Namesakes> {
     if let Ok(id) = name.parse::<u32>() {
         return Ok(Namesakes { uid: Some(id), gid: Some(id) });
     }
@@ -64,7 +64,7 @@ pub async fn look_up(page: &Page, name: &str) -> Result<Namesakes, PageError> {
 }
 
 /// Returns the control `user`, which suggests the names of users.
-pub async fn user_control(page: &Page, fields: &Fields) -> Result<Markup, PageError> {
+pub async fn user_control(page: &Page, fields: &Fields) -> Result<Markup> {
     let request = v1::ListAccountsRequest { page_size: SUGGESTIONS_MAX, ..Default::default() };
     let users = page.client().await?.list_accounts(request).await?.accounts;
     let input = html! {

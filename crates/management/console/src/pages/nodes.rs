@@ -48,11 +48,9 @@ pub fn recovery(cluster: &v1::ClusterStatus, pools: &[v1::PoolStatus]) -> Markup
     };
     let total: u64 = pools.iter().map(|pool| member_bytes(pool).saturating_mul(pool.replicas.into())).sum();
     let placed = total.saturating_sub(recovery.under_replicated_bytes + recovery.misplaced_bytes);
+    let progress = html! { (format::bytes(placed)) " of " (format::bytes(total)) (ui::progress(placed, total)) };
     let facts = [
-        (
-            "Replicas in place",
-            html! { (format::bytes(placed)) " of " (format::bytes(total)) (ui::progress(placed, total)) },
-        ),
+        ("Replicas in place", progress),
         ("Under-replicated", html! { (format::bytes(recovery.under_replicated_bytes)) }),
         ("To move", html! { (format::bytes(recovery.misplaced_bytes)) }),
         ("Placement groups", html! { (format::count(recovery.moving_groups.into())) " moving" }),
@@ -68,7 +66,7 @@ pub fn fill(capacity: u64, free: u64) -> Markup {
         free if free < capacity / 5 => Tone::Warn,
         _ => Tone::Info,
     };
-    html! { div class=(tone.class()) { (ui::progress(capacity.saturating_sub(free), capacity)) } }
+    html! { div class=(tone) { (ui::progress(capacity.saturating_sub(free), capacity)) } }
 }
 
 /// The cell for some space. The capacity is 0 if it is unknown.

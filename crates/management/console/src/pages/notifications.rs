@@ -7,7 +7,7 @@ use wire::v1::{self, NotificationKind};
 
 use crate::form::{self, Fields, Frame};
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 const KINDS: [(&str, &str); 3] = [("email", "E-mail"), ("webhook", "Webhook"), ("heartbeat", "Heartbeat")];
 const ADD_NOTIFICATION: Frame<'static> =
@@ -70,7 +70,7 @@ pub async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
     Ok(page.redirect("/notifications", format!("Removed notification {name}.")))
 }
 
-pub fn request(page: &Page, fields: &Fields) -> Result<v1::CreateNotificationRequest, PageError> {
+pub fn request(page: &Page, fields: &Fields) -> Result<v1::CreateNotificationRequest> {
     if !fields.exact("smtp_password").is_empty() {
         page.require_confidential()?;
     }

@@ -19,13 +19,19 @@ const QUESTION: &str = "End this client's connection? All of its files are close
 pub async fn list(page: Page) -> PageResult {
     let request = v1::ListOpenFilesRequest { path: unescape(&page.query_text("path")).into(), local: false };
     let found = page.client().await?.open_files(request).await?;
-    let rows = html! { @for file in found.files.iter().take(ROWS_MAX) { (row(&page, file)) } };
+    let locked = ui::badge(Tone::Warn, "locked");
+    let table = ui::Table::of(found.files.iter().take(ROWS_MAX))
+        .column("Path", |file| ui::name(&file.path))
+        .column("User", |file| actor(file.actor.as_ref()))
+        .column("Client", |file| ui::name(file.label.as_bytes()))
+        .styled("Mode", "nowrap", |file| html! { (file.mode) @if file.locked { " " (locked) } })
+        .column("", |file| html! { @if page.may("FileAudit/CloseOpenFile") { (close_button(&page, file)) } });
     let unreachable = format!("The SMB clients of these nodes are missing: {}.", found.unreachable_nodes.join(", "));
     let empty = ui::empty("No open files", "Clients of NFS version 3 do not open files, so they never appear here.");
     let body = html! {
         (page.search("path", "File or directory"))
         @if !found.unreachable_nodes.is_empty() { (ui::alert(Tone::Warn, unreachable)) }
-        (ui::table_or(&["Path", "User", "Client", "Mode", ""], rows, empty))
+        (table.or(empty))
         @if found.truncated || found.files.len() > ROWS_MAX { p.muted { "There are more. Search for a directory." } }
     };
     Ok(page.render("Open files", body))
@@ -36,22 +42,7 @@ pub async fn close(page: Page, Form(fields): Form<Fields>) -> PageResult {
     Ok(page.redirect(PATH, "Ended the connection."))
 }
 
-fn row(page: &Page, file: &v1::OpenFile) -> Markup {
-    html! {
-        tr {
-            td { (ui::name(&file.path)) }
-            td { (actor(file.actor.as_ref())) }
-            td { (ui::name(file.label.as_bytes())) }
-            td.nowrap { (file.mode) @if file.locked { " " (ui::badge(Tone::Warn, "locked")) } }
-            td {
-                @if page.may("FileAudit/CloseOpenFile") {
-                    form.inline method="post" action=(CLOSE_PATH) data-confirm=(QUESTION) {
-                        (page.csrf())
-                        input type="hidden" name="id" value=(file.id);
-                        button.danger { "Close" }
-                    }
-                }
-            }
-        }
-    }
+fn close_button(page: &Page, file: &v1::OpenFile) -> Markup {
+    let controls = html! { input type="hidden" name="id" value=(file.id); button.danger { "Close" } };
+    page.inline_form(CLOSE_PATH, Some(QUESTION), controls)
 }

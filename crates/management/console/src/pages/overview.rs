@@ -1,12 +1,12 @@
 //! The overview: whether the data is safe, as `holdfast status` judges it.
 
-use maud::{Markup, html};
+use maud::{Markup, Render as _, html};
 use web::format;
 use wire::{AlertCode, v1};
 
 use super::{alerts, guide, nodes};
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageResult, Result};
 
 const BACKED_UP_WITH_WARNINGS: &str = "Backed up, with warnings";
 const CHECK_ICON: &str = "M12 2.5l8 3v6q0 7-8 10-8-3-8-10v-6zM8.5 12l2.5 2.5 4.5-5";
@@ -52,7 +52,7 @@ pub async fn overview(page: Page) -> PageResult {
     Ok(page.render("Overview", ui::live("overview", body)))
 }
 
-async fn fetch(page: &Page) -> Result<SystemStatus, PageError> {
+async fn fetch(page: &Page) -> Result<SystemStatus> {
     let cluster = page.api().cluster().status(v1::ClusterStatusRequest {}).await?.into_inner();
     let alerts = page.api().alerts().list(v1::ListAlertsRequest {}).await?.into_inner().alerts;
     if !cluster.ready {
@@ -68,35 +68,24 @@ async fn fetch(page: &Page) -> Result<SystemStatus, PageError> {
 fn verdict(status: &SystemStatus) -> Markup {
     let has = |code| status.alerts.iter().any(|alert| alert.is(code));
     let has_severity = |severity| status.alerts.iter().any(|alert| alert.severity() == severity);
-    let (tone, title) = if has(AlertCode::Forming) && !has(AlertCode::NoQuorum) {
-        (Tone::Warn, "The cluster is waiting for its nodes")
-    } else if has(AlertCode::NoQuorum) {
-        (Tone::Bad, "The cluster is unavailable")
-    } else if has(AlertCode::RansomwareSuspected) {
-        (Tone::Bad, "Ransomware is suspected")
-    } else if has(AlertCode::PoolUnwritable) {
-        (Tone::Bad, "Files cannot be written")
-    } else if has(AlertCode::DataUnreadable) || has(AlertCode::BlocksLost) {
-        (Tone::Bad, "Some files cannot be read")
-    } else if status.alerts.iter().any(v1::Alert::is_failure) {
-        (Tone::Bad, "Attention is needed")
-    } else if has(AlertCode::StandbyTesting) {
-        (Tone::Warn, "A test is running: its changes will be discarded")
-    } else if status.is_standby() {
-        (Tone::Info, "This cluster is a standby")
-    } else if status.schedules.policies.is_empty() {
-        (Tone::Warn, "Nothing is backed up")
-    } else if has(AlertCode::BackupWaiting) {
-        (Tone::Warn, "Changes are not backed up")
-    } else if has(AlertCode::NoPolicy) {
-        (Tone::Warn, "Some files are in no policy")
-    } else if has_severity(v1::Severity::Warning) {
-        (Tone::Warn, BACKED_UP_WITH_WARNINGS)
-    } else {
-        (Tone::Good, "Healthy and backed up")
-    };
+    let verdicts = [
+        (has(AlertCode::Forming) && !has(AlertCode::NoQuorum), Tone::Warn, "The cluster is waiting for its nodes"),
+        (has(AlertCode::NoQuorum), Tone::Bad, "The cluster is unavailable"),
+        (has(AlertCode::RansomwareSuspected), Tone::Bad, "Ransomware is suspected"),
+        (has(AlertCode::PoolUnwritable), Tone::Bad, "Files cannot be written"),
+        (has(AlertCode::DataUnreadable) || has(AlertCode::BlocksLost), Tone::Bad, "Some files cannot be read"),
+        (status.alerts.iter().any(v1::Alert::is_failure), Tone::Bad, "Attention is needed"),
+        (has(AlertCode::StandbyTesting), Tone::Warn, "A test is running: its changes will be discarded"),
+        (status.is_standby(), Tone::Info, "This cluster is a standby"),
+        (status.schedules.policies.is_empty(), Tone::Warn, "Nothing is backed up"),
+        (has(AlertCode::BackupWaiting), Tone::Warn, "Changes are not backed up"),
+        (has(AlertCode::NoPolicy), Tone::Warn, "Some files are in no policy"),
+        (has_severity(v1::Severity::Warning), Tone::Warn, BACKED_UP_WITH_WARNINGS),
+    ];
+    let first = verdicts.into_iter().find_map(|(applies, tone, title)| applies.then_some((tone, title)));
+    let (tone, title) = first.unwrap_or((Tone::Good, "Healthy and backed up"));
     html! {
-        section #verdict class={ "alert verdict " (tone.class()) } {
+        section #verdict class={ "alert verdict " (tone) } {
             (ui::icon(if matches!(tone, Tone::Good | Tone::Info) { CHECK_ICON } else { WARNING_ICON }))
             div {
                 h2 { (title) }
@@ -156,21 +145,17 @@ fn protection(page: &Page, schedules: &v1::ScheduleStatusResponse) -> Markup {
         };
         return ui::empty("No backup policies", hint);
     }
-    let row = |exposure: &v1::Exposure| {
-        let status = schedules.policies.iter().find(|status| status.name == exposure.policy);
-        html! {
-            tr {
-                td { a href="/policies" { (exposure.policy) } }
-                td { (exposure.site) @if exposure.continuous { " " (ui::badge(Tone::Info, "continuous")) } }
-                td { @if let Some(status) = status { (ui::states(status)) } }
-                td { (ui::ago_or(page.now(), exposure.recovery_point, "none")) }
-                td.nowrap { (unprotected(exposure)) }
-                td { (ui::ago_or(page.now(), status.and_then(|status| status.next_run), "not scheduled")) }
-            }
-        }
-    };
-    let rows = html! { @for exposure in &schedules.exposures { (row(exposure)) } };
-    ui::table(&["Policy", "Site", "Status", "Recovery point", "Unprotected changes", "Next run"], rows)
+    let status = |exposure: &v1::Exposure| schedules.policies.iter().find(|status| status.name == exposure.policy);
+    let next_run = |exposure| status(exposure)?.next_run;
+    let continuous = ui::badge(Tone::Info, "continuous");
+    ui::Table::of(&schedules.exposures)
+        .column("Policy", |exposure| html! { a href="/policies" { (exposure.policy) } })
+        .column("Site", |exposure| html! { (exposure.site) @if exposure.continuous { " " (continuous) } })
+        .column("Status", |exposure| status(exposure).map(ui::states).unwrap_or_default())
+        .column("Recovery point", |exposure| ui::ago_or(page.now(), exposure.recovery_point, "none"))
+        .styled("Unprotected changes", "nowrap", unprotected)
+        .column("Next run", |exposure| ui::ago_or(page.now(), next_run(exposure), "not scheduled"))
+        .render()
 }
 
 fn unprotected(exposure: &v1::Exposure) -> Markup {
@@ -186,38 +171,22 @@ fn unprotected(exposure: &v1::Exposure) -> Markup {
 }
 
 fn sites(sites: &[v1::SiteVerification], now: i64) -> Markup {
-    let rows = html! {
-        @for site in sites {
-            tr {
-                td { a href="/sites" { (site.site) } }
-                td { (ui::state(site.health())) }
-                td { (ui::ago_or(now, site.verified, "never")) }
-                td { (ui::ago_or(now, site.data_read, "never")) }
-                td { (ui::ago_or(now, site.drill.as_ref().and_then(|drill| drill.time), "never")) }
-            }
-        }
-    };
-    let hint = html! { "Add a bucket or directory under " a href="/sites" { "Sites" } "." };
-    ui::table_or(
-        &["Site", "Status", "Presence checked", "All data read", "Last drill"],
-        rows,
-        ui::empty("No sites", hint),
-    )
+    ui::Table::of(sites)
+        .column("Site", |site| html! { a href="/sites" { (site.site) } })
+        .column("Status", |site| ui::state(site.health()))
+        .column("Presence checked", |site| ui::ago_or(now, site.verified, "never"))
+        .column("All data read", |site| ui::ago_or(now, site.data_read, "never"))
+        .column("Last drill", |site| ui::ago_or(now, site.drill.as_ref().and_then(|drill| drill.time), "never"))
+        .or(ui::empty("No sites", html! { "Add a bucket or directory under " a href="/sites" { "Sites" } "." }))
 }
 
 fn snapshot_schedules(schedules: &[v1::ScheduleStatus], now: i64) -> Markup {
-    let rows = html! {
-        @for status in schedules {
-            tr {
-                td { (status.name) }
-                td { (ui::states(status)) }
-                td { (ui::ago_or(now, status.last_success, "never")) }
-                td { (ui::ago_or(now, status.next_run, "not scheduled")) }
-            }
-        }
-    };
-    let hint = html! { "Create one under " a href="/schedules" { "Schedules" } "." };
-    ui::table_or(&["Schedule", "Status", "Last snapshot", "Next run"], rows, ui::empty("No snapshot schedules", hint))
+    ui::Table::of(schedules)
+        .column("Schedule", |status| &status.name)
+        .column("Status", ui::states)
+        .column("Last snapshot", |status| ui::ago_or(now, status.last_success, "never"))
+        .column("Next run", |status| ui::ago_or(now, status.next_run, "not scheduled"))
+        .or(ui::empty("No snapshot schedules", html! { "Create one under " a href="/schedules" { "Schedules" } "." }))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use super::exports;
 use super::names::{self, Names};
 use crate::form::{Fields, Frame};
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 const DIRECTORY: &str = "directory";
 const USER: &str = "user";
@@ -42,7 +42,7 @@ pub async fn delete(page: Page, Path((kind, id)): Path<(String, String)>) -> Pag
     Ok(page.redirect("/quotas", "Removed the quota."))
 }
 
-async fn submit(page: &Page, fields: &Fields) -> Result<(), PageError> {
+async fn submit(page: &Page, fields: &Fields) -> Result<()> {
     let limits = limits(fields)?;
     let client = page.client().await?;
     let account = if fields.text("kind") == DIRECTORY {
@@ -55,7 +55,7 @@ async fn submit(page: &Page, fields: &Fields) -> Result<(), PageError> {
     Ok(())
 }
 
-async fn owner(page: &Page, kind: &str, name: &str) -> Result<Account, PageError> {
+async fn owner(page: &Page, kind: &str, name: &str) -> Result<Account> {
     let found = Box::pin(names::look_up(page, name)).await?;
     let account = match kind {
         USER => found.uid.map(Account::User),
@@ -66,7 +66,7 @@ async fn owner(page: &Page, kind: &str, name: &str) -> Result<Account, PageError
 }
 
 /// Parses the values of [`limit_controls`].
-pub fn limits(fields: &Fields) -> Result<Limits, PageError> {
+pub fn limits(fields: &Fields) -> Result<Limits> {
     Ok(Limits {
         bytes: fields.parse("bytes", "Size limit", policy::parse_quota)?,
         inodes: fields.parse("inodes", "File limit", str::parse::<u64>)?,
@@ -96,7 +96,7 @@ pub fn facts(quota: &Quota) -> Markup {
     ])
 }
 
-async fn owner_names(page: &Page, quotas: &[NamedQuota]) -> Result<Names, PageError> {
+async fn owner_names(page: &Page, quotas: &[NamedQuota]) -> Result<Names> {
     let (mut uids, mut gids) = (BTreeSet::new(), BTreeSet::new());
     for named in quotas {
         match named.quota.account {

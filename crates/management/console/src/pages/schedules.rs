@@ -8,7 +8,7 @@ use types::SnapshotSchedule;
 use wire::v1;
 
 use crate::form::{Fields, Frame};
-use crate::{Page, PageError, PageResult, ui};
+use crate::{Page, PageError, PageResult, Result, ui};
 
 /// The key in [`SchedulePatch::SETTINGS`], the label and the hint of each optional control.
 const SETTINGS: [(&str, &str, &str); 2] = [
@@ -67,19 +67,19 @@ pub async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
     Ok(page.redirect("/schedules", notice))
 }
 
-async fn submit(page: &Page, fields: &Fields) -> Result<(), PageError> {
+async fn submit(page: &Page, fields: &Fields) -> Result<()> {
     let schedule = parse(fields.text("name"), fields)?;
     Ok(page.client().await?.create_snapshot_schedule(schedule).await?)
 }
 
-async fn save(page: &Page, name: &str, fields: &Fields) -> Result<(), PageError> {
+async fn save(page: &Page, name: &str, fields: &Fields) -> Result<()> {
     let client = page.client().await?;
     let modified = client.snapshot_schedule(name).await?.modified;
     let schedule = SnapshotSchedule { modified, ..parse(name, fields)? };
     Ok(client.update_snapshot_schedule(schedule).await?)
 }
 
-fn parse(name: &str, fields: &Fields) -> Result<SnapshotSchedule, PageError> {
+fn parse(name: &str, fields: &Fields) -> Result<SnapshotSchedule> {
     let mut schedule = SnapshotSchedule { name: name.to_owned(), ..SnapshotSchedule::default() };
     for setting in SchedulePatch::SETTINGS {
         fields.parse(setting.key, &label(setting.key), |text| (setting.set)(&mut schedule, text))?;

@@ -16,7 +16,7 @@ use wire::v1;
 
 use super::browser::location::{Location, Source};
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 const ROWS_MAX: usize = 50;
 /// How long a page waits for a walk or for a site. It is well below the deadline of the page.
@@ -102,20 +102,17 @@ fn directory_link(parent: &Location, name: &Name) -> Markup {
 }
 
 fn usage_table(location: &Location, usage: &Usage) -> Markup {
-    let rows = html! {
-        @for entry in &usage.largest {
-            // Only a directory with entries has more than one inode.
-            @let directory = Name::new(entry.name.clone()).ok().filter(|_| entry.inodes > 1);
-            tr {
-                td { @if let Some(name) = &directory { (directory_link(location, name)) } @else { (ui::name(&entry.name)) } }
-                td.num { (format::count(entry.inodes)) }
-                td.num { (format::bytes(entry.bytes)) }
-                td.space { (ui::progress(entry.bytes, usage.bytes)) }
-            }
-        }
+    // Only a directory with entries has more than one inode.
+    let link = |entry: &v1::EntryUsage| {
+        Name::new(entry.name.clone()).ok().filter(|_| entry.inodes > 1).map(|name| directory_link(location, &name))
     };
+    let table = ui::Table::of(&usage.largest)
+        .column("Name", |entry| link(entry).unwrap_or_else(|| ui::name(&entry.name)))
+        .number("Inodes", |entry| format::count(entry.inodes))
+        .number("Size", |entry| format::bytes(entry.bytes))
+        .styled("Share", "space", |entry| ui::progress(entry.bytes, usage.bytes));
     html! {
-        (ui::table(&["Name", "#Inodes", "#Size", "Share"], rows))
+        (table)
         p.muted {
             (format::bytes(usage.bytes)) " in " (format::plural(usage.entries, "entry", "entries"))
             @if usage.entries > ROWS_MAX as u64 { ", of which the " (ROWS_MAX) " largest are shown" }
@@ -130,16 +127,11 @@ pub async fn snapshots(page: Page) -> PageResult {
     let space = client.retained_space().await?;
     let exclusive = |id: u64| space.exclusive_bytes.get(&id).copied().unwrap_or_default();
     snapshots.sort_by_key(|snapshot| Reverse(exclusive(snapshot.id.0)));
-    let rows = html! {
-        @for snapshot in snapshots.iter().take(ROWS_MAX) {
-            tr {
-                td { (ui::name(snapshot.name.as_bytes())) }
-                td { (ui::ago(page.now(), snapshot.created.seconds)) }
-                td.num { (format::bytes(exclusive(snapshot.id.0))) }
-                td.space { (ui::progress(exclusive(snapshot.id.0), space.snapshot_bytes)) }
-            }
-        }
-    };
+    let table = ui::Table::of(snapshots.iter().take(ROWS_MAX))
+        .column("Snapshot", |snapshot| ui::name(snapshot.name.as_bytes()))
+        .column("Created", |snapshot| ui::ago(page.now(), snapshot.created.seconds))
+        .number("Deleting frees", |snapshot| format::bytes(exclusive(snapshot.id.0)))
+        .styled("Share", "space", |snapshot| ui::progress(exclusive(snapshot.id.0), space.snapshot_bytes));
     let body = html! {
         div.stats {
             (ui::stat("Held by snapshots", format::bytes(space.snapshot_bytes), "and by no live file"))
@@ -149,7 +141,7 @@ pub async fn snapshots(page: Page) -> PageResult {
         @if snapshots.is_empty() {
             (ui::empty("No snapshots", "A snapshot takes space as the files in it are changed or deleted."))
         } @else {
-            (ui::table(&["Snapshot", "Created", "#Deleting frees", "Share"], rows))
+            (table)
             p.muted {
                 "Data that several snapshots hold is freed only with the last of them. "
                 a href="/snapshots" { "All snapshots" }
@@ -163,11 +155,7 @@ pub async fn sites(page: Page) -> PageResult {
     let client = page.client().await?;
     let sites = client.sites().await?;
     let tiering = client.tiering_status().await?;
-    let mut pending = Vec::new();
-    for site in &sites {
-        pending.push(site_row(&page, &client, site, &tiering));
-    }
-    let rows = join_all(pending).await;
+    let rows = join_all(sites.iter().map(|site| site_row(&page, &client, site, &tiering))).await;
     let headings = ["Site", "#Backups", "#Uploaded by them", "#In use at the last prune", "#Tiered"];
     let body = html! {
         @if rows.is_empty() {
@@ -191,7 +179,7 @@ async fn site_row(page: &Page, client: &Client, site: &Site, tiering: &v1::Tieri
     html! { tr { td { (ui::name(site.name.as_bytes())) } (cells) td.num { (format::bytes(tiered)) } } }
 }
 
-async fn repository_cells(client: &Client, site: &Site) -> Result<Markup, PageError> {
+async fn repository_cells(client: &Client, site: &Site) -> Result<Markup> {
     let backups = client.retained_backups(v1::ListRetainedRequest { site: site.id.0 }).await?.backups;
     let uploaded: u64 = backups.iter().map(|backup| backup.bytes_uploaded).sum();
     let prune = last_prune(client, site).await?;
@@ -202,7 +190,7 @@ async fn repository_cells(client: &Client, site: &Site) -> Result<Markup, PageEr
     })
 }
 
-async fn last_prune(client: &Client, site: &Site) -> Result<Option<v1::PruneReport>, PageError> {
+async fn last_prune(client: &Client, site: &Site) -> Result<Option<v1::PruneReport>> {
     let request = v1::ListJobsRequest { kind: "prune".to_owned(), subject: site.name.clone(), ..Default::default() };
     let jobs = client.jobs(request).await?;
     let Some(job) = jobs.iter().find(|job| job.state() == v1::JobState::Succeeded) else { return Ok(None) };

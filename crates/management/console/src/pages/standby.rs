@@ -28,14 +28,13 @@ pub async fn checks(page: Page) -> PageResult {
         Outcome::Warning => ui::badge(Tone::Warn, "warning"),
         Outcome::Failed | Outcome::Unspecified => ui::badge(Tone::Bad, "failed"),
     };
-    let rows = html! {
-        @for check in &response.checks {
-            tr { td.nowrap { (check.name) } td { (badge(check.outcome())) } td { (ui::message(&check.detail)) } }
-        }
-    };
+    let table = ui::Table::of(&response.checks)
+        .styled("Check", "nowrap", |check| &check.name)
+        .column("Result", |check| badge(check.outcome()))
+        .column("Detail", |check| ui::message(&check.detail));
     let body = html! {
         p { "Newest recovery point: " (ui::ago_or(page.now(), response.newest_time, "unknown")) }
-        (ui::table(&["Check", "Result", "Detail"], rows))
+        (table)
         p { "These checks use the credentials with which the standby follows. To try others, or further sites, run:" }
         (ui::command("holdfast cluster promote --dry-run --kit FILE --credentials-file FILE"))
     };

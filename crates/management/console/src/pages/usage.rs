@@ -9,7 +9,7 @@ use web::format;
 use wire::v1;
 
 use crate::chart::{self, Series, Unit};
-use crate::{Page, PageError, PageResult, ui};
+use crate::{Page, PageError, PageResult, Result, ui};
 
 /// The columns that hold text rather than numbers.
 const TEXT_COLUMNS: [&str; 10] =
@@ -64,7 +64,7 @@ pub async fn show(page: Page) -> PageResult {
 }
 
 /// Fails unless billing is enabled.
-pub(super) fn require_billing(page: &Page) -> Result<(), PageError> {
+pub(super) fn require_billing(page: &Page) -> Result<()> {
     if page.has_billing() {
         return Ok(());
     }
@@ -125,7 +125,7 @@ fn history(page: &Page, points: &[v1::UsagePoint]) -> Markup {
     });
     html! {
         div.columns {
-            (chart::render("Usage by rank", Unit::Bytes, &series, page.zone()))
+            (chart::render("Usage by rank", Unit::Bytes, &series, &page.zone))
             (ui::card("All owners", html! {
                 (ui::facts(&sizes))
                 p.muted { "A file is billed at the rank of its placement rule, or else at rank C. A GB is 10⁹ bytes." }

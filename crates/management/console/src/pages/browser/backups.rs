@@ -50,13 +50,8 @@ pub async fn edit(page: Page, edit: Edit) -> PageResult {
 
 /// Renders a card for each site. One that cannot be read does not hide the others.
 pub async fn cards(page: &Page, sites: &[Site], filter: &Filter) -> Markup {
-    let mut reads = Vec::new();
-    for site in sites {
-        let mut catalog = page.api().catalog();
-        let request = v1::ListRetainedRequest { site: site.id.0 };
-        reads.push(async move { catalog.list_retained(request).await });
-    }
-    let results = join_all(reads).await;
+    let read = |site| async move { page.api().catalog().list_retained(v1::ListRetainedRequest { site }).await };
+    let results = join_all(sites.iter().map(|site| read(site.id.0))).await;
     let hint = html! { "Backups are stored at a " a href="/sites" { "site" } ": a bucket or a directory." };
     html! {
         @if sites.is_empty() { (ui::empty("No backups", hint)) }
@@ -114,7 +109,6 @@ fn row(page: &Page, site: &Site, backup: &v1::RetainedBackup, location: &Locatio
     };
     let start = start.unwrap_or_else(|| location.within(source));
     let filter = Filter { location: location.clone(), policy: Some(backup.policy.clone().into_bytes()), before: None };
-    let time = backup.time.unwrap_or_default().seconds;
     html! {
         tr {
             td.nowrap {
@@ -122,7 +116,7 @@ fn row(page: &Page, site: &Site, backup: &v1::RetainedBackup, location: &Locatio
                 @if backup.held { " " (ui::badge(Tone::Info, "held")) }
                 @if backup.files_unreadable > 0 { " " (ui::badge(Tone::Warn, "partial")) }
             }
-            td { (ui::time(time)) " " span.muted { (ui::ago(page.now(), time)) } }
+            td { (ui::time_and_age(page.now(), backup.time.unwrap_or_default().seconds)) }
             td { a href=(filter.url(site)) { (ui::name(backup.policy.as_bytes())) } }
             td {
                 @for path in backup.paths.iter().take(3) { div { (ui::name(path)) } }

@@ -1,7 +1,5 @@
 //! The page of a directory or file, in any source.
 
-use std::collections::BTreeSet;
-
 use axum::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
@@ -16,7 +14,7 @@ use super::permissions;
 use crate::form::{Fields, Frame};
 use crate::pages::names::Names;
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 pub const FOLDER_PATH: &str = "/files/folder";
 const ENTRIES_PER_PAGE: u32 = 100;
@@ -31,7 +29,8 @@ pub async fn show(page: Page) -> PageResult {
     if location.source != Source::Live && page.may("Namespace/ReadDirectory") {
         listing.mark_deleted(&page, &location, &from).await?;
     }
-    let (uids, gids) = owners(&listing);
+    let entries = listing.entries.iter().map(|(_, entry)| entry).chain([&listing.found]);
+    let (uids, gids) = entries.map(|entry| (entry.attributes.uid, entry.attributes.gid)).unzip();
     let names = Box::pin(Names::fetch(&page, uids, gids)).await?;
     let is_directory = listing.found.attributes.kind == FileKind::Directory;
     let buttons = html! {
@@ -62,12 +61,6 @@ pub async fn show(page: Page) -> PageResult {
         Source::Backup(..) => "Files in a backup",
     };
     Ok(page.render_with(title, buttons, body))
-}
-
-/// Returns the UIDs and the GIDs in a listing.
-fn owners(listing: &Listing) -> (BTreeSet<u32>, BTreeSet<u32>) {
-    let entries = listing.entries.iter().map(|(_, entry)| entry).chain([&listing.found]);
-    entries.map(|entry| (entry.attributes.uid, entry.attributes.gid)).unzip()
 }
 
 fn missing(page: &Page, location: &Location, error: &PageError) -> Response {
@@ -204,7 +197,7 @@ pub async fn create_folder(page: Page, Form(fields): Form<Fields>) -> PageResult
     }
 }
 
-async fn make_directory(page: &Page, name: &str) -> Result<Location, PageError> {
+async fn make_directory(page: &Page, name: &str) -> Result<Location> {
     let name = Name::new(name.as_bytes().to_vec()).map_err(PageError::invalid)?;
     let new = Location::of(page)?.within(Source::Live).join(&name);
     let path =
@@ -218,9 +211,8 @@ fn folder_form(page: &Page, fields: &Fields) -> PageResult {
     let action = location.url(FOLDER_PATH);
     let frame = Frame::new("Folder", &action, "Files/MakeDirectory", "Create folder");
     let name = fields.required("name", "Name", "It inherits the permissions of the folder above.");
-    Ok(fields.respond(
-        page.render("New folder", html! { (location.breadcrumbs("/files")) (fields.card(page, &frame, name)) }),
-    ))
+    let body = html! { (location.breadcrumbs("/files")) (fields.card(page, &frame, name)) };
+    Ok(fields.respond(page.render("New folder", body)))
 }
 
 pub async fn delete(page: Page) -> PageResult {

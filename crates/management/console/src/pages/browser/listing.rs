@@ -7,7 +7,7 @@ use types::{Attributes, Epoch, ErrorKind, FileKind, Lin, NAME_LENGTH_MAX, Name, 
 use wire::{InvalidMessage, v1};
 
 use super::location::{Location, Source};
-use crate::{Page, PageError};
+use crate::{Page, PageError, Result};
 
 /// Live entries that are read to tell which entries of an earlier page have been deleted.
 const COMPARED_MAX: u32 = 512;
@@ -57,12 +57,16 @@ impl TryFrom<v1::CatalogEntry> for Entry {
 
 impl Listing {
     /// Reads up to `limit` entries, from the first name that is not below `from`.
-    pub async fn read(page: &Page, location: &Location, from: &[u8], limit: u32) -> Result<Self, PageError> {
+    pub async fn read(page: &Page, location: &Location, from: &[u8], limit: u32) -> Result<Self> {
         if from.len() > NAME_LENGTH_MAX || from.contains(&b'/') || from.contains(&0) {
             return Err(PageError::invalid("A name has at most 255 bytes, and no slash."));
         }
         let snapshot = match location.source {
-            Source::Backup(site, backup) => return from_backup(page, (site, backup), location, from, limit).await,
+            Source::Backup(SiteId(site), Epoch(backup)) => {
+                let path = location.path().into();
+                let request = v1::BrowseRequest { site, backup, path, from: from.to_vec().into(), limit };
+                return from_backup(page, request).await;
+            }
             Source::Snapshot(snapshot) => Some(snapshot),
             Source::Live => None,
         };
@@ -75,7 +79,7 @@ impl Listing {
     }
 
     /// Marks the entries that the live directory lacks. If it has very many others, only the first ones are compared.
-    pub async fn mark_deleted(&mut self, page: &Page, location: &Location, from: &[u8]) -> Result<(), PageError> {
+    pub async fn mark_deleted(&mut self, page: &Page, location: &Location, from: &[u8]) -> Result<()> {
         let (live, end) = match Self::read(page, &location.within(Source::Live), from, COMPARED_MAX).await {
             Err(error) if error.status == StatusCode::NOT_FOUND => (Vec::new(), None),
             listing => listing.map(|listing| (listing.entries, listing.next))?,
@@ -89,11 +93,7 @@ impl Listing {
 }
 
 /// Looks up a path without following any symbolic link.
-pub async fn find(
-    client: &Client,
-    path: &RelativePath,
-    snapshot: Option<SnapshotId>,
-) -> Result<Option<Attributes>, PageError> {
+pub async fn find(client: &Client, path: &RelativePath, snapshot: Option<SnapshotId>) -> Result<Option<Attributes>> {
     let names = &path.names();
     match client.lookup(Lin::ROOT, names, snapshot).await {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -102,17 +102,13 @@ pub async fn find(
 }
 
 /// Like [`find`], but a missing path is an error.
-pub async fn existing(
-    client: &Client,
-    location: &Location,
-    snapshot: Option<SnapshotId>,
-) -> Result<Attributes, PageError> {
+pub async fn existing(client: &Client, location: &Location, snapshot: Option<SnapshotId>) -> Result<Attributes> {
     let found = find(client, &location.path, snapshot).await?;
     let problem = if snapshot.is_some() { "is not in the snapshot" } else { "does not exist" };
     found.ok_or_else(|| PageError::not_found(format!("{} {problem}.", web::name::display(&location.path()))))
 }
 
-async fn describe_snapshot(client: &Client, id: SnapshotId) -> Result<Version, PageError> {
+async fn describe_snapshot(client: &Client, id: SnapshotId) -> Result<Version> {
     let found = client.snapshots().await?.into_iter().find(|snapshot| snapshot.id == id);
     let snapshot = found.ok_or_else(|| PageError::not_found("The snapshot has been deleted."))?;
     let label = format!("snapshot {}", web::name::display(snapshot.name.as_bytes()));
@@ -125,7 +121,7 @@ async fn from_namespace(
     location: &Location,
     from: &[u8],
     limit: u32,
-) -> Result<Listing, PageError> {
+) -> Result<Listing> {
     let mut found = Entry::new(existing(client, location, snapshot).await?);
     let mut entries = Vec::<(Name, Entry)>::new();
     let mut next = None;
@@ -161,16 +157,8 @@ fn predecessor(name: &[u8]) -> Option<Name> {
     Name::new(name).ok()
 }
 
-async fn from_backup(
-    page: &Page,
-    (site, backup): (SiteId, Epoch),
-    location: &Location,
-    from: &[u8],
-    limit: u32,
-) -> Result<Listing, PageError> {
-    let path = location.path().into();
-    let from = from.to_vec().into();
-    let request = v1::BrowseRequest { site: site.0, backup: backup.0, path, from, limit };
+async fn from_backup(page: &Page, request: v1::BrowseRequest) -> Result<Listing> {
+    let site = SiteId(request.site);
     let response = page.api().catalog().browse(request).await?.into_inner();
     let sites = page.client().await?.sites().await?;
     let site = sites.into_iter().find(|other| other.id == site).map(|site| site.name).unwrap_or_default();

@@ -4,7 +4,7 @@ use client::FilePath;
 use maud::{Markup, html};
 use types::{Epoch, Name, RelativePath, SiteId, SnapshotId};
 
-use crate::{Page, PageError, ui};
+use crate::{Page, PageError, Result, ui};
 
 /// Where files are read from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct Location {
 
 impl Location {
     /// Parses the query parameters `path`, and either `snapshot` or `site` and `backup`.
-    pub fn of(page: &Page) -> Result<Self, PageError> {
+    pub fn of(page: &Page) -> Result<Self> {
         let source = match (number(page, "snapshot")?, number(page, "site")?, number(page, "backup")?) {
             (None, None, None) => Source::Live,
             (Some(snapshot), None, None) => Source::Snapshot(SnapshotId(snapshot)),
@@ -33,7 +33,7 @@ impl Location {
         Self::parse(source, &page.query("path").unwrap_or_default())
     }
 
-    pub fn parse(source: Source, path: &[u8]) -> Result<Self, PageError> {
+    pub fn parse(source: Source, path: &[u8]) -> Result<Self> {
         Ok(Self { source, path: RelativePath::parse(path).map_err(PageError::invalid)? })
     }
 
@@ -42,7 +42,7 @@ impl Location {
         self.path.absolute()
     }
 
-    pub fn file_path(&self) -> Result<FilePath, PageError> {
+    pub fn file_path(&self) -> Result<FilePath> {
         FilePath::new(self.path()).map_err(PageError::invalid)
     }
 
@@ -93,7 +93,7 @@ impl Location {
 }
 
 /// Parses an optional numeric query parameter.
-pub fn number(page: &Page, key: &str) -> Result<Option<u64>, PageError> {
+pub fn number(page: &Page, key: &str) -> Result<Option<u64>> {
     let parse = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).parse::<u64>();
     page.query(key).map(parse).transpose().map_err(|_| PageError::invalid(format!("`{key}` must be a number.")))
 }

@@ -9,7 +9,7 @@ use crate::form::{self, Fields, Frame};
 use crate::pages::access::{self, Changes};
 use crate::pages::names;
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 pub const PATH: &str = "/files/permissions";
 const OWNER: &str = "owner";
@@ -31,12 +31,7 @@ pub async fn update(page: Page, Form(fields): Form<Fields>) -> PageResult {
 }
 
 /// Returns the job that was started, if any.
-async fn submit(
-    page: &Page,
-    client: &client::Client,
-    location: &Location,
-    fields: &Fields,
-) -> Result<Option<u64>, PageError> {
+async fn submit(page: &Page, client: &client::Client, location: &Location, fields: &Fields) -> Result<Option<u64>> {
     let Changes { set, remove } = Changes::parse(page, fields).await?;
     let (owner, owning_group) = (fields.optional(OWNER), fields.optional("owning_group"));
     if fields.text(form::SECTION) == OWNER && owner.is_none() && owning_group.is_none() {
@@ -63,8 +58,7 @@ async fn submit(
 }
 
 async fn render(page: &Page, submitted: &Fields) -> PageResult {
-    let blank = Fields::default();
-    let fields = submitted.section_or("", &blank);
+    let fields = submitted.section_or("", &form::BLANK);
     let location = Location::of(page)?.within(Source::Live);
     let acl = page.client().await?.get_acl(v1::GetAclRequest { path: location.path().into() }).await?;
     let suggestions = access::suggestions(page).await?;
@@ -82,7 +76,7 @@ async fn render(page: &Page, submitted: &Fields) -> PageResult {
         (overview(&acl))
         (fields.card(page, &frame, controls))
         (suggestions)
-        (owner_card(page, &action, submitted.section_or(OWNER, &blank)))
+        (owner_card(page, &action, submitted.section_or(OWNER, &form::BLANK)))
         (check)
     };
     Ok(submitted.respond(page.render("Permissions", body)))
@@ -116,10 +110,8 @@ fn overview(acl: &v1::FileAcl) -> Markup {
         facts.push(("New files inherit", access::summary(&acl.inheritable)));
     }
     if acl.follows_access_list {
-        facts.push((
-            "Access list",
-            html! { "The users and groups follow a share's access list, until you change an entry here." },
-        ));
+        let text = html! { "The users and groups follow a share's access list, until you change an entry here." };
+        facts.push(("Access list", text));
     }
     if acl.has_windows_acl {
         facts.push(("Windows ACL", html! { "It may restrict SMB clients further. A change here replaces it." }));
@@ -128,7 +120,7 @@ fn overview(acl: &v1::FileAcl) -> Markup {
 }
 
 /// The query names the user.
-async fn check_card(page: &Page, location: &Location) -> Result<Markup, PageError> {
+async fn check_card(page: &Page, location: &Location) -> Result<Markup> {
     let user = page.query_text("user");
     let mut fields = Fields::of(&[("user", user.as_str())]);
     let mut verdicts = Vec::new();
@@ -140,15 +132,15 @@ async fn check_card(page: &Page, location: &Location) -> Result<Markup, PageErro
         }
     }
     let user_control = names::user_control(page, &fields).await?;
-    let rows = html! { @for verdict in &verdicts { (verdict_row(verdict)) } };
+    let result = |allowed| if allowed { ui::badge(Tone::Good, "allowed") } else { ui::badge(Tone::Bad, "denied") };
+    let table = ui::Table::of(&verdicts)
+        .column("Action", |verdict| &verdict.action)
+        .column("Result", |verdict| result(verdict.allowed))
+        .column("Decided at", |verdict| html! { (ui::name(&verdict.path)) (access::summary(verdict.entry.as_slice())) })
+        .column("Reason", |verdict| ui::message(&verdict.reason));
     let body = html! {
-        form method="post" action=(location.url("/files/access")) {
-            (page.csrf())
-            (fields.error())
-            (user_control)
-            button { "Check access" }
-        }
-        @if !verdicts.is_empty() { (ui::table(&["Action", "Result", "Decided at", "Reason"], rows)) }
+        (page.form(&location.url("/files/access"), html! { (fields.error()) (user_control) button { "Check access" } }))
+        @if !verdicts.is_empty() { (table) }
     };
     Ok(ui::card("What a user may do", body))
 }
@@ -156,15 +148,4 @@ async fn check_card(page: &Page, location: &Location) -> Result<Markup, PageErro
 pub async fn check(page: Page, Form(fields): Form<Fields>) -> PageResult {
     let user = web::name::encode(fields.text("user").as_bytes());
     Ok(page.redirect(&format!("{}&user={user}", Location::of(&page)?.url(PATH)), ""))
-}
-
-fn verdict_row(verdict: &v1::AccessVerdict) -> Markup {
-    html! {
-        tr {
-            td { (verdict.action) }
-            td { @if verdict.allowed { (ui::badge(Tone::Good, "allowed")) } @else { (ui::badge(Tone::Bad, "denied")) } }
-            td { (ui::name(&verdict.path)) (access::summary(verdict.entry.as_slice())) }
-            td { (ui::message(&verdict.reason)) }
-        }
-    }
 }

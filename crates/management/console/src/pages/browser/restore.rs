@@ -16,7 +16,7 @@ use crate::pages::browser::listing::{self, Listing};
 use crate::pages::browser::location::{Location, Source, escape, unescape};
 use crate::pages::jobs::general;
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 /// The alternative names that are tried if the original one is in use.
 const SUGGESTIONS_MAX: usize = 20;
@@ -59,7 +59,7 @@ pub async fn submit(page: Page, form: Multipart) -> PageResult {
 }
 
 /// Returns the URL of the job.
-async fn start(page: &Page, location: &Location, fields: &Fields) -> Result<String, PageError> {
+async fn start(page: &Page, location: &Location, fields: &Fields) -> Result<String> {
     if !fields.exact("destination").starts_with('/') {
         return Err(PageError::invalid("The destination must be an absolute path."));
     }
@@ -97,7 +97,7 @@ async fn start(page: &Page, location: &Location, fields: &Fields) -> Result<Stri
 }
 
 /// Returns the original path if it is free, or else a similar one.
-async fn free_destination(client: &Client, original: &Location) -> Result<Location, PageError> {
+async fn free_destination(client: &Client, original: &Location) -> Result<Location> {
     let mut destination = original.within(Source::Live);
     for number in 1..=SUGGESTIONS_MAX {
         if listing::find(client, &destination.path, None).await?.is_none() {

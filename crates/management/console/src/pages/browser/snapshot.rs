@@ -18,7 +18,7 @@ use crate::form::{Fields, Frame};
 use crate::pages::incident;
 use crate::pages::jobs::general::{rollback_notes, wait_briefly};
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 const ROLLBACK: &str = "Restores/StartRollback";
 
@@ -86,7 +86,7 @@ pub async fn lock(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -
     })
 }
 
-async fn submit_lock(client: &Client, snapshot: SnapshotId, fields: &Fields) -> Result<(), PageError> {
+async fn submit_lock(client: &Client, snapshot: SnapshotId, fields: &Fields) -> Result<()> {
     let period = policy::parse_duration(fields.text("period")).map_err(PageError::invalid)?;
     client.lock_snapshot(snapshot, period).await?;
     Ok(())
@@ -145,7 +145,7 @@ pub async fn show_rollback(page: Page, Path((id, job)): Path<(u64, String)>) -> 
     Ok(page.render("Rollback", if job.has_ended() { body } else { ui::live("rollback", body) }))
 }
 
-async fn find(client: &Client, id: u64) -> Result<Snapshot, PageError> {
+async fn find(client: &Client, id: u64) -> Result<Snapshot> {
     let found = client.snapshots().await?.into_iter().find(|snapshot| snapshot.id == SnapshotId(id));
     found.ok_or_else(|| PageError::not_found(format!("There is no snapshot {id}. It may have been deleted.")))
 }

@@ -8,7 +8,7 @@ use types::{Name, Snapshot, SnapshotId, SnapshotState};
 use super::location::{Location, Source, number};
 use crate::form::Fields;
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 const SNAPSHOTS_PER_PAGE: usize = 50;
 
@@ -62,7 +62,7 @@ fn row(page: &Page, snapshot: &Snapshot, space: &wire::v1::RetainedSpace) -> Mar
     html! {
         tr {
             td { (ui::name(snapshot.name.as_bytes())) }
-            td { (ui::time(snapshot.created.seconds)) " " span.muted { (ui::ago(page.now(), snapshot.created.seconds)) } }
+            td { (ui::time_and_age(page.now(), snapshot.created.seconds)) }
             td {
                 @if !is_live {
                     (ui::badge(Tone::Warn, "deleting"))
@@ -100,11 +100,10 @@ pub async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     }
 }
 
-async fn submit(page: &Page, name: &str) -> Result<(), PageError> {
+async fn submit(page: &Page, name: &str) -> Result<()> {
     // The name appears in `.snapshot` directories.
     Name::new(name.to_owned()).map_err(PageError::invalid)?;
-    let client = page.client().await?;
-    client.create_snapshot(name).await?;
+    page.client().await?.create_snapshot(name).await?;
     Ok(())
 }
 

@@ -3,13 +3,13 @@
 use client::Client;
 use futures::future::try_join_all;
 use maud::{Markup, html};
-use types::{Attributes, FileKind, Snapshot};
+use types::{FileKind, Snapshot};
 use web::format;
 
 use super::backups::{self, Filter};
 use super::listing;
 use super::location::{Location, Source};
-use crate::{Page, PageError, PageResult, ui};
+use crate::{Page, PageResult, Result, ui};
 
 /// The newest snapshots that are searched, with one request each.
 const SNAPSHOTS_MAX: usize = 50;
@@ -27,42 +27,28 @@ pub async fn show(page: Page) -> PageResult {
     Ok(page.render_with("Earlier versions", live, body))
 }
 
-async fn snapshots(page: &Page, client: &Client, location: &Location) -> Result<Markup, PageError> {
+async fn snapshots(page: &Page, client: &Client, location: &Location) -> Result<Markup> {
     let mut snapshots = client.snapshots().await?;
     snapshots.retain(Snapshot::is_visible);
     snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.id));
     let has_more = snapshots.len() > SNAPSHOTS_MAX;
     snapshots.truncate(SNAPSHOTS_MAX);
-    let mut lookups = Vec::new();
-    for snapshot in &snapshots {
-        lookups.push(listing::find(client, &location.path, Some(snapshot.id)));
-    }
+    let lookups = snapshots.iter().map(|snapshot| listing::find(client, &location.path, Some(snapshot.id)));
     let found = try_join_all(lookups).await?;
-    let rows = html! {
-        @for (snapshot, attributes) in snapshots.iter().zip(&found) {
-            @if let Some(attributes) = attributes { (row(page, location, snapshot, attributes)) }
-        }
-    };
+    let url = |snapshot: &Snapshot| location.within(Source::Snapshot(snapshot.id)).url("/files");
+    let versions = snapshots.iter().zip(&found).filter_map(|(snapshot, file)| Some((snapshot, file.as_ref()?)));
+    let table = ui::Table::of(versions)
+        .column("Snapshot", |(snapshot, _)| ui::name(snapshot.name.as_bytes()))
+        .column("Taken", |(snapshot, _)| ui::time_and_age(page.now(), snapshot.created.seconds))
+        .column("Modified", |(_, file)| ui::time(file.mtime.seconds))
+        .number("Size", |(_, file)| html! { @if file.kind == FileKind::File { (format::bytes(file.size)) } })
+        .column("", |(snapshot, _)| html! { div.actions { a.button href=(url(snapshot)) { "Browse" } } });
     let empty = html! { p.muted { "This path was not found in a snapshot." } };
     let body = html! {
-        (ui::table_or(&["Snapshot", "Taken", "Modified", "#Size", ""], rows, empty))
+        (table.or(empty))
         @if has_more {
             p.muted { "Only the newest " (SNAPSHOTS_MAX) " of the " a href="/snapshots" { "snapshots" } " were searched." }
         }
     };
     Ok(ui::card("Snapshots", body))
-}
-
-fn row(page: &Page, location: &Location, snapshot: &Snapshot, attributes: &Attributes) -> Markup {
-    let location = location.within(Source::Snapshot(snapshot.id));
-    let taken = snapshot.created.seconds;
-    html! {
-        tr {
-            td { (ui::name(snapshot.name.as_bytes())) }
-            td { (ui::time(taken)) " " span.muted { (ui::ago(page.now(), taken)) } }
-            td { (ui::time(attributes.mtime.seconds)) }
-            td.num { @if attributes.kind == FileKind::File { (format::bytes(attributes.size)) } }
-            td { div.actions { a.button href=(location.url("/files")) { "Browse" } } }
-        }
-    }
 }

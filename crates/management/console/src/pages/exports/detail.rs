@@ -12,7 +12,7 @@ use crate::form::{self, Fields, Frame};
 use crate::pages::access::{self, Changes};
 use crate::pages::quotas;
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageResult, Result};
 
 const ACCESS: &str = "access";
 const QUOTA: &str = "quota";
@@ -38,26 +38,25 @@ pub async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fie
     }
 }
 
-async fn save_access(page: &Page, export: &v1::Export, fields: &Fields) -> Result<String, PageError> {
+async fn save_access(page: &Page, export: &v1::Export, fields: &Fields) -> Result<String> {
     let allow = Changes::parse(page, fields).await?.applied_to(export.allow.clone());
     save(page, v1::Export { allow, ..export.clone() }, &["allow"]).await
 }
 
-async fn save_settings(page: &Page, export: &v1::Export, fields: &Fields) -> Result<String, PageError> {
+async fn save_settings(page: &Page, export: &v1::Export, fields: &Fields) -> Result<String> {
     let etag = fields.text("etag").to_owned();
     let update = v1::Export { name: export.name.clone(), etag, ..super::settings(fields)? };
     let mask: Vec<_> = ExportPatch::SETTINGS.iter().map(|setting| setting.field).chain(["blocked"]).collect();
     save(page, update, &mask).await
 }
 
-async fn save(page: &Page, export: v1::Export, mask: &[&str]) -> Result<String, PageError> {
+async fn save(page: &Page, export: v1::Export, mask: &[&str]) -> Result<String> {
     let request =
         v1::UpdateExportRequest { export: Some(export), update_mask: Some(wire::mask(mask)), validate_only: false };
-    let client = page.client().await?;
-    Ok(super::notice("Updated", &client.update_export(request).await?))
+    Ok(super::notice("Updated", &page.client().await?.update_export(request).await?))
 }
 
-async fn save_quota(page: &Page, export: &v1::Export, fields: &Fields) -> Result<String, PageError> {
+async fn save_quota(page: &Page, export: &v1::Export, fields: &Fields) -> Result<String> {
     let limits = quotas::limits(fields)?;
     page.client().await?.set_quota(Account::Directory(Lin(export.root)), limits).await?;
     Ok(if limits == Limits::default() { "The share has no limits." } else { "The quota is set." }.to_owned())
@@ -138,8 +137,7 @@ fn mounts(page: &Page, export: &v1::Export, commands: &MountCommands) -> [(&'sta
 }
 
 fn access_card(page: &Page, export: &v1::Export, submitted: &Fields) -> Markup {
-    let initial = Fields::default();
-    let fields = submitted.section_or(ACCESS, &initial);
+    let fields = submitted.section_or(ACCESS, &form::BLANK);
     let action = super::url(&export.name);
     let frame = Frame::new("Who has access", &action, "Exports/Update", "Save access");
     let controls = html! {
@@ -150,7 +148,7 @@ fn access_card(page: &Page, export: &v1::Export, submitted: &Fields) -> Markup {
     fields.card(page, &frame, controls)
 }
 
-async fn quota_card(page: &Page, export: &v1::Export, submitted: &Fields) -> Result<Markup, PageError> {
+async fn quota_card(page: &Page, export: &v1::Export, submitted: &Fields) -> Result<Markup> {
     let account = Account::Directory(Lin(export.root));
     let all = page.client().await?.quotas().await?;
     let quota = all.iter().map(|named| &named.quota).find(|quota| quota.account == account);
@@ -170,12 +168,7 @@ async fn quota_card(page: &Page, export: &v1::Export, submitted: &Fields) -> Res
     Ok(ui::card("Quota", body))
 }
 
-fn settings_card(
-    page: &Page,
-    export: &v1::Export,
-    submitted: &Fields,
-    addresses: &[String],
-) -> Result<Markup, PageError> {
+fn settings_card(page: &Page, export: &v1::Export, submitted: &Fields, addresses: &[String]) -> Result<Markup> {
     let settings = Export::try_from(export)?;
     let changed = ExportPatch::SETTINGS.iter().filter(|setting| setting.is_set(&settings));
     let mut values: Vec<_> = changed.map(|setting| (setting.key, (setting.text)(&settings))).collect();

@@ -16,7 +16,7 @@ use wire::v1;
 use super::access::{self, Changes};
 use crate::form::{Fields, Frame};
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageError, PageResult};
+use crate::{App, Page, PageError, PageResult, Result};
 
 const NEW_EXPORT: Frame<'static> = Frame::new("New share", "/exports", "Exports/Create", "Create share");
 
@@ -55,7 +55,7 @@ async fn list(page: Page) -> PageResult {
 }
 
 /// Returns the address to propose for a new share: a floating one if there is any, since only that fails over.
-pub async fn default_address(page: &Page) -> Result<String, PageError> {
+pub async fn default_address(page: &Page) -> Result<String> {
     Ok(smb_addresses(page).await?.into_iter().next().unwrap_or_else(|| OWN_ADDRESS.to_owned()))
 }
 
@@ -75,7 +75,7 @@ async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
 
 /// Creates a share from the values of a form. Only `name` is required: the directory is `/NAME` without `path`, and every
 /// account has access without the rows of [`access::controls`]. The other values are those of [`settings_controls`].
-pub async fn create_share(page: &Page, fields: &Fields) -> Result<v1::Export, PageError> {
+pub async fn create_share(page: &Page, fields: &Fields) -> Result<v1::Export> {
     let settings = settings(fields)?;
     let name = fields.text("name");
     let path = fields.optional("path").unwrap_or_else(|| format!("/{}", name.trim_end_matches('$')));
@@ -95,7 +95,7 @@ fn notice(verb: &str, export: &v1::Export) -> String {
 }
 
 /// Parses the values of [`settings_controls`].
-fn settings(fields: &Fields) -> Result<v1::Export, PageError> {
+fn settings(fields: &Fields) -> Result<v1::Export> {
     let blocked = fields.parse("blocked", "Blocked addresses", policy::parse_networks)?.unwrap_or_default();
     let mut export = Export { blocked, ..Export::default() };
     for setting in ExportPatch::SETTINGS {
@@ -116,7 +116,7 @@ fn settings(fields: &Fields) -> Result<v1::Export, PageError> {
 }
 
 /// Resolves a path that must lead to a directory.
-pub async fn directory(client: &Client, path: &FilePath) -> Result<Lin, PageError> {
+pub async fn directory(client: &Client, path: &FilePath) -> Result<Lin> {
     let found = client.resolve(path, LastLink::Follow, None).await?;
     if found.kind != FileKind::Directory {
         return Err(PageError::invalid(format!("{path} is not a directory.")));
@@ -125,7 +125,7 @@ pub async fn directory(client: &Client, path: &FilePath) -> Result<Lin, PageErro
 }
 
 /// Returns the floating addresses without their prefix lengths.
-async fn smb_addresses(page: &Page) -> Result<Vec<String>, PageError> {
+async fn smb_addresses(page: &Page) -> Result<Vec<String>> {
     let addresses = page.client().await?.floating_addresses().await?;
     Ok(addresses.iter().filter_map(|address| address.address.split('/').next()).map(str::to_owned).collect())
 }

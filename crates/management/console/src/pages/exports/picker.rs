@@ -6,7 +6,7 @@ use types::{FileKind, Lin, Name, RelativePath};
 
 use crate::form::Fields;
 use crate::pages::browser::listing;
-use crate::{Page, PageError, PageResult, ui};
+use crate::{Page, PageError, PageResult, Result, ui};
 
 pub const PATH: &str = "/directories";
 /// The entries that are read, including files.
@@ -45,7 +45,7 @@ pub async fn show(page: Page) -> PageResult {
 }
 
 /// Returns the names of the first subdirectories, and whether there may be more.
-async fn subdirectories(client: &Client, lin: Lin) -> Result<(Vec<Name>, bool), PageError> {
+async fn subdirectories(client: &Client, lin: Lin) -> Result<(Vec<Name>, bool)> {
     let mut names = Vec::new();
     let mut after: Option<Name> = None;
     let mut read = 0;
@@ -62,7 +62,7 @@ async fn subdirectories(client: &Client, lin: Lin) -> Result<(Vec<Name>, bool), 
     }
 }
 
-async fn nearest_directory(client: &Client, mut path: RelativePath) -> Result<(RelativePath, Lin), PageError> {
+async fn nearest_directory(client: &Client, mut path: RelativePath) -> Result<(RelativePath, Lin)> {
     for _ in 0..LEVELS_MAX {
         match listing::find(client, &path, None).await? {
             Some(found) if found.kind == FileKind::Directory => return Ok((path, found.lin)),

@@ -6,12 +6,12 @@ use wire::v1;
 
 use crate::form::{self, Fields};
 use crate::ui::{self, Tone};
-use crate::{Page, PageError};
+use crate::{Page, PageError, Result};
 
 pub const SECTION: &str = "protection";
 
 /// Adds the export's directory to the paths of a policy.
-pub async fn add_to_policy(page: &Page, export: &v1::Export, fields: &Fields) -> Result<String, PageError> {
+pub async fn add_to_policy(page: &Page, export: &v1::Export, fields: &Fields) -> Result<String> {
     let path = String::from_utf8(export.current_path.to_vec()).ok().filter(|path| !path.is_empty());
     let path = path.ok_or_else(|| PageError::invalid("A policy cannot name the directory of this share."))?;
     let client = page.client().await?;
@@ -37,7 +37,7 @@ fn contains(directory: &[u8], path: &[u8]) -> bool {
     path_components(directory).all(|name| names.next() == Some(name))
 }
 
-pub async fn card(page: &Page, export: &v1::Export, submitted: &Fields) -> Result<Markup, PageError> {
+pub async fn card(page: &Page, export: &v1::Export, submitted: &Fields) -> Result<Markup> {
     let client = page.client().await?;
     let policies = client.policies().await?;
     let status = client.schedule_status().await?;
@@ -77,8 +77,7 @@ fn last_run(page: &Page, status: &v1::ScheduleStatus) -> Markup {
 }
 
 fn add_form(page: &Page, export: &v1::Export, submitted: &Fields, policies: &[&Policy]) -> Markup {
-    let initial = Fields::default();
-    let fields = submitted.section_or(SECTION, &initial);
+    let fields = submitted.section_or(SECTION, &form::BLANK);
     let options: Vec<_> =
         policies.iter().map(|policy| (policy.spec.name.as_str(), policy.spec.name.as_str())).collect();
     let controls = html! {

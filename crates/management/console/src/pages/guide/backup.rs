@@ -8,7 +8,7 @@ use types::{Shrinkage, Site};
 use super::{BACKUP, ensure_snapshots};
 use crate::form::Fields;
 use crate::pages::sites::{add, kit};
-use crate::{Page, PageError, PageResult, ui};
+use crate::{Page, PageError, PageResult, Result, ui};
 
 pub const START_PATH: &str = "/guide/backup/start";
 const SITE_NAME: &str = "cloud";
@@ -36,7 +36,7 @@ pub async fn start(page: Page, upload: Multipart) -> PageResult {
     }
 }
 
-async fn protect(page: &Page, fields: &Fields) -> Result<&'static str, PageError> {
+async fn protect(page: &Page, fields: &Fields) -> Result<&'static str> {
     let client = page.client().await?;
     let site =
         client.sites().await?.into_iter().next().ok_or_else(|| PageError::not_found("The site has been removed."))?;
@@ -73,12 +73,6 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
 }
 
 fn start_form(page: &Page, site: &Site, fields: &Fields) -> Markup {
-    html! {
-        form method="post" enctype="multipart/form-data" action=(START_PATH) {
-            (page.csrf())
-            (fields.error())
-            @if !site.state.kit_exported { (kit::upload_control(site)) }
-            button.primary { "Back up every night" }
-        }
-    }
+    let kit = html! { @if !site.state.kit_exported { (kit::upload_control(site)) } };
+    page.upload_form(START_PATH, html! { (fields.error()) (kit) button.primary { "Back up every night" } })
 }

@@ -7,7 +7,7 @@ use wire::v1;
 
 use super::Step;
 use crate::form::Fields;
-use crate::{Page, PageError, PageResult, ui};
+use crate::{Page, PageError, PageResult, Result, ui};
 
 /// The checkbox of a disk is named by this and its mount point.
 const DISK_PREFIX: &str = "disk.";
@@ -27,7 +27,7 @@ pub async fn submit(page: Page, Form(fields): Form<Fields>, step: Step) -> PageR
     }
 }
 
-async fn add(page: &Page, fields: &Fields) -> Result<(), PageError> {
+async fn add(page: &Page, fields: &Fields) -> Result<()> {
     let client = page.client().await?;
     let status = client.status().await?;
     let dirs = fields.suffixes(DISK_PREFIX);
@@ -48,12 +48,8 @@ async fn add(page: &Page, fields: &Fields) -> Result<(), PageError> {
 }
 
 fn own_volumes(status: &v1::ClusterStatus) -> Vec<&v1::VolumeStatus> {
-    status
-        .member(status.answered_by)
-        .into_iter()
-        .flat_map(|node| &node.volumes)
-        .filter(|volume| !volume.retiring)
-        .collect()
+    let volumes = status.member(status.answered_by).into_iter().flat_map(|node| &node.volumes);
+    volumes.filter(|volume| !volume.retiring).collect()
 }
 
 async fn render(page: &Page, step: Step, fields: &Fields) -> PageResult {

@@ -8,7 +8,7 @@ mod email;
 mod sharing;
 
 use axum::Router;
-use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::response::Response;
 use axum::routing::{get, post};
 use maud::{Markup, html};
 use types::Lin;
@@ -16,7 +16,7 @@ use wire::v1;
 
 use super::exports;
 use crate::form::Fields;
-use crate::{App, Page, PageError, PageResult, ui};
+use crate::{App, Page, PageResult, Result, ui};
 
 /// A page of the guide.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,9 +51,9 @@ pub fn routes() -> Router<App> {
         .route(DONE.path, get(done))
 }
 
-/// Redirects to the first step for a new server, or for one that replaces a lost cluster.
-pub fn start(is_recovery: bool) -> Response {
-    Redirect::to(if is_recovery { RECOVERY_DISKS.path } else { DISKS.path }).into_response()
+/// Returns the path of the first step for a new server, or for one that replaces a lost cluster.
+pub const fn start(is_recovery: bool) -> &'static str {
+    if is_recovery { RECOVERY_DISKS.path } else { DISKS.path }
 }
 
 impl Step {
@@ -91,7 +91,7 @@ impl Step {
 }
 
 /// Schedules snapshots, unless the cluster has a schedule.
-async fn ensure_snapshots(page: &Page) -> Result<(), PageError> {
+async fn ensure_snapshots(page: &Page) -> Result<()> {
     let client = page.client().await?;
     if client.snapshot_schedules().await?.is_empty() {
         client.create_snapshot_schedule(policy::defaults::snapshot_schedule(page.zone_name())).await?;
@@ -127,7 +127,7 @@ async fn done(page: Page) -> PageResult {
 
 /// Returns the overview's card that leads an admin here, until there is a backup and a snapshot schedule. The cluster must be
 /// ready.
-pub async fn invitation(page: &Page, schedules: &v1::ScheduleStatusResponse) -> Result<Markup, PageError> {
+pub async fn invitation(page: &Page, schedules: &v1::ScheduleStatusResponse) -> Result<Markup> {
     let has_backup = schedules.exposures.iter().any(|exposure| exposure.recovery_point.is_some());
     if (has_backup && !schedules.snapshot_schedules.is_empty()) || !page.may("Sites/Add") {
         return Ok(Markup::default());

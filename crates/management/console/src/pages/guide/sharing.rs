@@ -8,7 +8,7 @@ use wire::v1;
 use super::{PEOPLE, SHARE, ensure_snapshots};
 use crate::form::{self, Fields};
 use crate::pages::{access, exports};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 const ROWS: usize = 4;
 /// The most accounts that the step lists by name.
@@ -27,7 +27,7 @@ pub async fn submit_people(page: Page, Form(fields): Form<Fields>) -> PageResult
 }
 
 /// Creates all the accounts of the form or none, and returns their names.
-async fn create_people(page: &Page, fields: &Fields) -> Result<String, PageError> {
+async fn create_people(page: &Page, fields: &Fields) -> Result<String> {
     let account = |row| v1::CreateAccountRequest {
         name: fields.text(&format!("name{row}")).to_lowercase(),
         full_name: fields.text(&format!("full_name{row}")).to_owned(),
@@ -44,9 +44,8 @@ async fn create_people(page: &Page, fields: &Fields) -> Result<String, PageError
     if let Caller::User { name, .. } = page.caller()
         && names.contains(&name.to_lowercase())
     {
-        return Err(PageError::invalid(format!(
-            "`{name}` is your account for this console. Choose another name for files."
-        )));
+        let message = format!("`{name}` is your account for this console. Choose another name for files.");
+        return Err(PageError::invalid(message));
     }
     let problems = page.client().await?.import_accounts(v1::ImportAccountsRequest { accounts }).await?.problems;
     let Some(problem) = problems.first() else { return Ok(names.join(", ")) };

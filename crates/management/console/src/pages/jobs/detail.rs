@@ -26,14 +26,7 @@ pub async fn show(page: Page, id: u64) -> PageResult {
         (ui::card("Workers", workers(&job, &cluster.nodes, seconds)))
         (ui::card("Details", details(&page, &inventory, &job)))
     };
-    Ok(page.render(
-        &format!("Job {id}"),
-        if job.is_finished() {
-            html! { div #job { (body) } }
-        } else {
-            ui::live("job", body)
-        },
-    ))
+    Ok(page.render(&format!("Job {id}"), html! { div #job data-live[!job.is_finished()] { (body) } }))
 }
 
 fn problems(job: &Job) -> Markup {
@@ -88,10 +81,8 @@ fn progress(page: &Page, job: &Job) -> Markup {
 
 /// Lists the current nodes, and removed ones that took part.
 fn workers(job: &Job, nodes: &[v1::NodeStatus], seconds: f64) -> Markup {
-    let nodes: BTreeMap<NodeId, (&v1::Node, bool)> = nodes
-        .iter()
-        .filter_map(|status| status.node.as_ref().map(|node| (NodeId(node.id), (node, status.reachable))))
-        .collect();
+    let nodes = nodes.iter().filter_map(|status| Some((status.node.as_ref()?, status.reachable)));
+    let nodes: BTreeMap<_, _> = nodes.map(|(node, reachable)| (NodeId(node.id), (node, reachable))).collect();
     let mut read: BTreeMap<NodeId, u64> = nodes.keys().map(|id| (*id, 0)).collect();
     read.extend(job.totals.bytes_by_node.iter().copied());
     let rows = html! {

@@ -4,47 +4,45 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use client::Client;
-use maud::{Markup, html};
+use maud::{Markup, Render as _, html};
 use web::format;
 use wire::JobName;
 use wire::v1::{self, JobState, RestoreJob, RollbackJob, restore_job};
 
 use crate::pages::browser::location::{Location, Source};
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 const BRIEF: Duration = Duration::from_secs(2);
 
 /// Returns the name of a job that has just started, after a short wait, so that a brief job is shown with its result at once.
-pub async fn wait_briefly(page: &Page, client: &Client, job: &v1::Job) -> Result<JobName, PageError> {
+pub async fn wait_briefly(page: &Page, client: &Client, job: &v1::Job) -> Result<JobName> {
     let name: JobName = job.name.parse().map_err(PageError::invalid)?;
     let _still_running = page.clock().timeout(BRIEF, client.watch_job(&name, |_| ControlFlow::Continue(()))).await;
     Ok(name)
 }
 
 /// Returns the jobs, newest first. Each kind bounds its history.
-pub async fn fetch(page: &Page) -> Result<Vec<v1::Job>, PageError> {
+pub async fn fetch(page: &Page) -> Result<Vec<v1::Job>> {
     let mut jobs = page.client().await?.jobs(v1::ListJobsRequest { page_size: u32::MAX, ..Default::default() }).await?;
     jobs.retain(|job| job.kind != JobName::BACKUP);
     Ok(jobs)
 }
 
 pub fn table(page: &Page, jobs: &[v1::Job]) -> Markup {
-    let rows = html! {
-        @for job in jobs {
-            tr {
-                td.nowrap { a href={ "/jobs/" (job.name) } { (job.name) } }
-                td { (ui::name(job.subject.as_bytes())) }
-                td { (state(job)) @if !job.problems.is_empty() { " " (ui::badge(Tone::Warn, "needs attention")) } }
-                td.nowrap { (ui::ago(page.now(), job.start_time.unwrap_or_default().seconds)) }
-                td {
-                    @if let Some(current) = &job.progress { (progress(current)) }
-                    @if let Some(error) = &job.error { (ui::message(&error.message)) }
-                }
+    let attention = ui::badge(Tone::Warn, "needs attention");
+    ui::Table::of(jobs)
+        .styled("Job", "nowrap", |job| html! { a href={ "/jobs/" (job.name) } { (job.name) } })
+        .column("Subject", |job| ui::name(job.subject.as_bytes()))
+        .column("State", |job| html! { (state(job)) @if !job.problems.is_empty() { " " (attention) } })
+        .styled("Started", "nowrap", |job| ui::ago(page.now(), job.start_time.unwrap_or_default().seconds))
+        .column("Details", |job| {
+            html! {
+                @if let Some(current) = &job.progress { (progress(current)) }
+                @if let Some(error) = &job.error { (ui::message(&error.message)) }
             }
-        }
-    };
-    ui::table(&["Job", "Subject", "State", "Started", "Details"], rows)
+        })
+        .render()
 }
 
 pub async fn show(page: Page, name: &JobName) -> PageResult {
@@ -97,17 +95,13 @@ fn progress(progress: &v1::JobProgress) -> Markup {
 fn verdict(job: &v1::Job, restore: &RestoreJob) -> Markup {
     let failed = format::plural(restore.failed, "path", "paths");
     let error = ui::message(job.error.as_ref().map_or("", |error| &error.message));
+    let hint = html! { code { "holdfast job wait " (job.name) } " says what." };
     match job.state() {
         JobState::Succeeded if restore.scope.is_some() => {
             ui::alert(Tone::Good, html! { "Restored " (ui::name(job.subject.as_bytes())) "." })
         }
         JobState::Partial if restore.failed > 0 => ui::alert(Tone::Bad, html! { (failed) " could not be restored." }),
-        JobState::Partial => ui::alert(
-            Tone::Warn,
-            html! {
-                "The job had to leave something out: " code { "holdfast job wait " (job.name) } " says what."
-            },
-        ),
+        JobState::Partial => ui::alert(Tone::Warn, html! { "The job had to leave something out: " (hint) }),
         JobState::Failed => ui::alert(Tone::Bad, html! { "The job failed: " (error) }),
         JobState::Cancelled => ui::alert(Tone::Warn, "The job was cancelled. What it had done remains."),
         _ if restore.problem.is_empty() => Markup::default(),
@@ -143,10 +137,7 @@ fn buttons(page: &Page, job: &v1::Job, restore: &RestoreJob) -> Markup {
 
 /// Returns `None` for the recovery of a cluster.
 const fn restored_path(job: &RestoreJob) -> Option<&v1::RestorePath> {
-    match &job.scope {
-        Some(restore_job::Scope::Path(path)) => Some(path),
-        _ => None,
-    }
+    if let Some(restore_job::Scope::Path(path)) = &job.scope { Some(path) } else { None }
 }
 
 /// Shows what an undo has left, and the settings that came back with their directories.

@@ -2,20 +2,20 @@
 
 mod detail;
 pub mod general;
-mod history;
 
 use axum::Router;
 use axum::extract::Path;
 use axum::routing::{get, post};
-use maud::{Markup, html};
-use types::{Job, JobId, PolicyId, Timestamp};
+use maud::{Markup, Render, html};
+use types::{Job, JobId, JobPhase, Policy, PolicyId, SiteId, Timestamp};
 use web::format;
 use wire::{JobName, v1};
 
-pub use self::history::charts;
 use super::browser::location::number;
 use super::inventory::Inventory;
+use crate::chart::{Series, Unit};
 use crate::{App, Page, PageError, PageResult, ui};
+use crate::{Result, chart};
 
 /// The most jobs in a list or chart. The cluster keeps as many for each policy and site.
 const JOBS_MAX: u32 = 100;
@@ -59,7 +59,7 @@ async fn list(page: Page) -> PageResult {
 }
 
 /// Parses the name of a job. A number alone is that of a backup job.
-fn job_name(text: &str) -> Result<JobName, PageError> {
+fn job_name(text: &str) -> Result<JobName> {
     text.parse().map(JobId).map(JobName::backup).or_else(|_| text.parse()).map_err(PageError::invalid)
 }
 
@@ -81,35 +81,31 @@ async fn dismiss(page: Page, Path(job): Path<String>) -> PageResult {
 }
 
 /// Returns the newest jobs, newest first, optionally of one policy only.
-pub async fn fetch(page: &Page, policy: Option<PolicyId>) -> Result<Vec<Job>, PageError> {
+pub async fn fetch(page: &Page, policy: Option<PolicyId>) -> Result<Vec<Job>> {
     let request =
         v1::ListBackupsRequest { policy: policy.map(PolicyId::get), page_size: JOBS_MAX, ..Default::default() };
     Ok(wire::each(page.api().backups().list(request).await?.into_inner().jobs)?)
 }
 
 /// Lists jobs.
-pub fn table(page: &Page, inventory: &Inventory, jobs: &[Job]) -> Markup {
-    let rows = html! {
-        @for job in jobs {
-            tr {
-                td.nowrap { a href={ "/jobs/" (job.id.0) } { "Job " (job.id.0) } }
-                td { (inventory.policy_link(job.policy)) }
-                td { (inventory.site_name(job.site)) }
-                td {
-                    (ui::state(job.phase_name()))
-                    @let warnings = job.totals.warnings.len() as u64;
-                    @if warnings > 0 { " " span.muted.nowrap { (format::plural(warnings, "warning", "warnings")) } }
-                    @if !job.is_finished() { " " (ui::progress(job.totals.units_done, job.totals.units)) }
-                }
-                td.nowrap { (ui::ago(page.now(), job.started.seconds)) }
-                td.num { (duration(elapsed(job, page.now()))) }
-                td.num { (format::count(job.totals.lins_changed)) }
-                td.num { (format::bytes(job.totals.bytes_plain)) }
-                td.num { (format::bytes(job.totals.bytes_uploaded)) }
+pub fn table(page: &Page, inventory: &Inventory, jobs: &[Job]) -> impl Render {
+    ui::Table::of(jobs)
+        .styled("Job", "nowrap", |job| html! { a href={ "/jobs/" (job.id.0) } { "Job " (job.id.0) } })
+        .column("Policy", |job| inventory.policy_link(job.policy))
+        .column("Site", |job| inventory.site_name(job.site))
+        .column("State", |job| {
+            html! {
+                (ui::state(job.phase_name()))
+                @let warnings = job.totals.warnings.len() as u64;
+                @if warnings > 0 { " " span.muted.nowrap { (format::plural(warnings, "warning", "warnings")) } }
+                @if !job.is_finished() { " " (ui::progress(job.totals.units_done, job.totals.units)) }
             }
-        }
-    };
-    ui::table(&["Job", "Policy", "Site", "State", "Started", "#Duration", "#Changed", "#Read", "#Uploaded"], rows)
+        })
+        .styled("Started", "nowrap", |job| ui::ago(page.now(), job.started.seconds))
+        .number("Duration", |job| duration(elapsed(job, page.now())))
+        .number("Changed", |job| format::count(job.totals.lins_changed))
+        .number("Read", |job| format::bytes(job.totals.bytes_plain))
+        .number("Uploaded", |job| format::bytes(job.totals.bytes_uploaded))
 }
 
 /// Returns how long a job has run by the Unix time `now`, in seconds.
@@ -126,4 +122,41 @@ fn rate(bytes: u64, seconds: f64) -> f64 {
 
 fn duration(seconds: f64) -> String {
     if seconds < 10.0 { format!("{seconds:.1} s") } else { format::duration(seconds as u64) }
+}
+
+/// Draws duration, upload size and throughput, with a line for each policy and site. `jobs` are newest first.
+pub fn charts(page: &Page, inventory: &Inventory, jobs: &[Job]) -> Markup {
+    if !jobs.iter().any(has_succeeded) {
+        return html! {};
+    }
+    let chart = |title: &str, unit: Unit, measure: &dyn Fn(&Job) -> f64| {
+        let targets =
+            inventory.policies.iter().flat_map(|policy| policy.spec.sites.iter().map(move |site| (policy, *site)));
+        let series = targets.map(|(policy, site)| {
+            let jobs =
+                jobs.iter().rev().filter(|job| job.policy == policy.id && job.site == site && has_succeeded(job));
+            let points = jobs.map(|job| (job.started.seconds, measure(job))).collect();
+            Series { name: series_name(inventory, policy, site), points }
+        });
+        let series: Vec<_> = series.filter(|series| !series.points.is_empty()).collect();
+        chart::render(title, unit, &series, &page.zone)
+    };
+    let seconds = |finished: &Job| elapsed(finished, finished.started.seconds);
+    let charts = [
+        chart("Duration", Unit::Seconds, &seconds),
+        chart("Uploaded", Unit::Bytes, &|job| job.totals.bytes_uploaded as f64),
+        chart("Read throughput", Unit::BytesPerSecond, &|job| rate(job.totals.bytes_plain, seconds(job))),
+    ];
+    html! { div.charts { @for chart in &charts { (chart) } } }
+}
+
+fn has_succeeded(job: &Job) -> bool {
+    matches!(job.phase, JobPhase::Succeeded(_))
+}
+
+fn series_name(inventory: &Inventory, policy: &Policy, site: SiteId) -> String {
+    match inventory.site(site).filter(|_| policy.targets.len() > 1) {
+        Some(site) => format!("{} at {}", policy.spec.name, site.name),
+        None => policy.spec.name.clone(),
+    }
 }

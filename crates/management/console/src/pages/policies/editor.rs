@@ -14,7 +14,7 @@ use super::fields::{Control, FIELDS, Field, Section};
 use super::{name, url};
 use crate::pages::inventory::Inventory;
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 /// The controls of a submitted form.
 pub type Controls = Vec<(String, String)>;
@@ -60,7 +60,7 @@ pub async fn submit(page: Page, id: Option<Path<u64>>, Form(controls): Form<Cont
 
 impl Editor {
     /// Loads a policy, or prepares a new one.
-    pub async fn open(page: Page, id: Option<u64>) -> Result<Self, PageError> {
+    pub async fn open(page: Page, id: Option<u64>) -> Result<Self> {
         let method = if id.is_some() { "Policies/Update" } else { "Policies/Create" };
         page.require(method, "Only an admin can create or change policies.")?;
         let inventory = Inventory::fetch(&page).await?;
@@ -98,7 +98,7 @@ impl Editor {
     }
 
     /// Finds mistakes that the API accepts, but that would make backups or tiering fail later.
-    async fn check(&self, spec: &PolicySpec, errors: &mut Errors) -> Result<(), PageError> {
+    async fn check(&self, spec: &PolicySpec, errors: &mut Errors) -> Result<()> {
         let before = self.spec().cloned().unwrap_or_default();
         for path in &spec.definition.paths {
             if before.definition.paths.contains(path) {
@@ -136,15 +136,11 @@ impl Editor {
     }
 
     fn render(&self, draft: &Draft, errors: &Errors, failure: Option<&PageError>) -> Response {
-        let (title, action, preview, back) = match &self.current {
-            Some(policy) => (
-                format!("Edit policy {}", name(policy)),
-                url(policy, "/edit"),
-                url(policy, "/preview"),
-                url(policy, ""),
-            ),
-            None => ("New policy".into(), "/policies/new".into(), "/policies/new/preview".into(), "/policies".into()),
+        let (title, action, back) = match &self.current {
+            Some(policy) => (format!("Edit policy {}", name(policy)), url(policy, "/edit"), url(policy, "")),
+            None => ("New policy".into(), "/policies/new".into(), "/policies".into()),
         };
+        let preview = self.current.as_ref().map_or("/policies/new/preview".into(), |policy| url(policy, "/preview"));
         let fields = |section: Section| FIELDS.iter().filter(move |field| field.section == section);
         let controls =
             |section: Section| html! { @for field in fields(section) { (self.field(field, draft, errors)) } };

@@ -37,6 +37,10 @@ pub struct Field {
 }
 
 impl Field {
+    const fn hint(self, hint: &'static str) -> Self {
+        Self { hint, ..self }
+    }
+
     /// Returns the text of the field.
     pub fn get(&self, spec: &PolicySpec) -> String {
         let checkbox = |is_checked: bool| if is_checked { CHECKED.to_owned() } else { String::new() };
@@ -68,135 +72,50 @@ impl Field {
     }
 }
 
-const fn retention_rule(key: &'static str, label: &'static str) -> Field {
-    Field { key, section: Section::Retention, label, hint: "", control: Control::Count }
+const fn field(section: Section, key: &'static str, label: &'static str, control: Control) -> Field {
+    Field { key, section, label, hint: "", control }
 }
 
 /// All settings except the name, which cannot change, and whether the policy is paused.
 pub static FIELDS: &[Field] = &[
-    Field {
-        key: "paths",
-        section: Section::Data,
-        label: "Paths",
-        hint: "Directories or files in the cluster, one per line.",
-        control: Control::Lines("/home"),
-    },
-    Field {
-        key: "site",
-        section: Section::Data,
-        label: "Site",
-        hint: "Where the backups are stored, in order of preference.",
-        control: Control::Sites,
-    },
-    Field {
-        key: "schedule",
-        section: Section::Schedule,
-        label: "Schedule",
-        hint: "Such as `30 2 * * *`, `@daily` or `@every 15m`.",
-        control: Control::Text("on demand"),
-    },
-    Field {
-        key: "timezone",
-        section: Section::Schedule,
-        label: "Time zone",
-        hint: "Such as Europe/Berlin. Also applies to retention.",
-        control: Control::Text("UTC"),
-    },
-    retention_rule("keep_last", "Keep last"),
-    retention_rule("keep_hourly", "Keep hourly"),
-    retention_rule("keep_daily", "Keep daily"),
-    retention_rule("keep_weekly", "Keep weekly"),
-    retention_rule("keep_monthly", "Keep monthly"),
-    retention_rule("keep_yearly", "Keep yearly"),
-    Field {
-        key: "keep_within",
-        section: Section::Retention,
-        label: "Keep within",
-        hint: "Nobody can delete a younger backup, such as 3d. A lower value takes effect once the old one has passed.",
-        control: Control::Text("no minimum"),
-    },
-    Field {
-        key: "exclude",
-        section: Section::Exclusions,
-        label: "Exclude",
-        hint: "Patterns in gitignore syntax, one per line.",
-        control: Control::Lines("*.tmp"),
-    },
-    Field {
-        key: "exclude_larger_than",
-        section: Section::Exclusions,
-        label: "Exclude files larger than",
-        hint: "Such as 2GiB.",
-        control: Control::Text("no limit"),
-    },
-    Field {
-        key: "exclude_caches",
-        section: Section::Exclusions,
-        label: "Exclude caches",
-        hint: "directories with a CACHEDIR.TAG",
-        control: Control::Checkbox,
-    },
-    Field {
-        key: "copies",
-        section: Section::Copies,
-        label: "Copies",
-        hint: "By default, one at each site. The remaining sites take over from those that fail.",
-        control: Control::Count,
-    },
-    Field {
-        key: "distinct_organization",
-        section: Section::Copies,
-        label: "Distinct organizations",
-        hint: "for the cluster and each copy",
-        control: Control::Checkbox,
-    },
-    Field {
-        key: "distinct_location",
-        section: Section::Copies,
-        label: "Distinct locations",
-        hint: "for the cluster and each copy",
-        control: Control::Checkbox,
-    },
-    Field {
-        key: "bandwidth_limit",
-        section: Section::Transfer,
-        label: "Bandwidth limit",
-        hint: "The upload rate of all nodes combined, such as 10MiB/s.",
-        control: Control::Text("no limit"),
-    },
-    Field {
-        key: "compression_level",
-        section: Section::Transfer,
-        label: "Compression level",
-        hint: "From 1 to 19. Compresses data again, which saves space at the site and costs CPU time.",
-        control: Control::Text("as stored"),
-    },
-    Field {
-        key: "continuous",
-        section: Section::Transfer,
-        label: "Send changes every",
-        hint: "Protects changes between backups, such as 5s.",
-        control: Control::Text("off"),
-    },
-    Field {
-        key: "keep_journal",
-        section: Section::Transfer,
-        label: "Keep changes for",
-        hint: "How far before the newest backup they are kept, such as 7d.",
-        control: Control::Text("1d"),
-    },
-    Field {
-        key: "tier_after",
-        section: Section::Tiering,
-        label: "Tier after",
-        hint: "Frees the local replicas of backed-up data that was not accessed for this long, such as 90d.",
-        control: Control::Text("never"),
-    },
-    Field {
-        key: "tier_watermark",
-        section: Section::Tiering,
-        label: "Tier above",
-        hint: "Frees them while the cluster is fuller than this, such as 80%.",
-        control: Control::Text("never"),
-    },
+    field(Section::Data, "paths", "Paths", Control::Lines("/home"))
+        .hint("Directories or files in the cluster, one per line."),
+    field(Section::Data, "site", "Site", Control::Sites).hint("Where the backups are stored, in order of preference."),
+    field(Section::Schedule, "schedule", "Schedule", Control::Text("on demand"))
+        .hint("Such as `30 2 * * *`, `@daily` or `@every 15m`."),
+    field(Section::Schedule, "timezone", "Time zone", Control::Text("UTC"))
+        .hint("Such as Europe/Berlin. Also applies to retention."),
+    field(Section::Retention, "keep_last", "Keep last", Control::Count),
+    field(Section::Retention, "keep_hourly", "Keep hourly", Control::Count),
+    field(Section::Retention, "keep_daily", "Keep daily", Control::Count),
+    field(Section::Retention, "keep_weekly", "Keep weekly", Control::Count),
+    field(Section::Retention, "keep_monthly", "Keep monthly", Control::Count),
+    field(Section::Retention, "keep_yearly", "Keep yearly", Control::Count),
+    field(Section::Retention, "keep_within", "Keep within", Control::Text("no minimum")).hint(
+        "Nobody can delete a younger backup, such as 3d. A lower value takes effect once the old one has passed.",
+    ),
+    field(Section::Exclusions, "exclude", "Exclude", Control::Lines("*.tmp"))
+        .hint("Patterns in gitignore syntax, one per line."),
+    field(Section::Exclusions, "exclude_larger_than", "Exclude files larger than", Control::Text("no limit"))
+        .hint("Such as 2GiB."),
+    field(Section::Exclusions, "exclude_caches", "Exclude caches", Control::Checkbox)
+        .hint("directories with a CACHEDIR.TAG"),
+    field(Section::Copies, "copies", "Copies", Control::Count)
+        .hint("By default, one at each site. The remaining sites take over from those that fail."),
+    field(Section::Copies, "distinct_organization", "Distinct organizations", Control::Checkbox)
+        .hint("for the cluster and each copy"),
+    field(Section::Copies, "distinct_location", "Distinct locations", Control::Checkbox)
+        .hint("for the cluster and each copy"),
+    field(Section::Transfer, "bandwidth_limit", "Bandwidth limit", Control::Text("no limit"))
+        .hint("The upload rate of all nodes combined, such as 10MiB/s."),
+    field(Section::Transfer, "compression_level", "Compression level", Control::Text("as stored"))
+        .hint("From 1 to 19. Compresses data again, which saves space at the site and costs CPU time."),
+    field(Section::Transfer, "continuous", "Send changes every", Control::Text("off"))
+        .hint("Protects changes between backups, such as 5s."),
+    field(Section::Transfer, "keep_journal", "Keep changes for", Control::Text("1d"))
+        .hint("How far before the newest backup they are kept, such as 7d."),
+    field(Section::Tiering, "tier_after", "Tier after", Control::Text("never"))
+        .hint("Frees the local replicas of backed-up data that was not accessed for this long, such as 90d."),
+    field(Section::Tiering, "tier_watermark", "Tier above", Control::Text("never"))
+        .hint("Frees them while the cluster is fuller than this, such as 80%."),
 ];

@@ -17,7 +17,7 @@ use super::inventory::Inventory;
 use super::jobs;
 use crate::form::Fields;
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageError, PageResult};
+use crate::{App, Page, PageResult, Result};
 
 /// The number of jobs listed on a policy's page.
 const RECENT_JOBS: usize = 10;
@@ -36,29 +36,24 @@ pub fn routes() -> Router<App> {
         .route("/policies/{id}/delete", post(delete))
 }
 
-async fn statuses(page: &Page) -> Result<Vec<v1::ScheduleStatus>, PageError> {
+async fn statuses(page: &Page) -> Result<Vec<v1::ScheduleStatus>> {
     Ok(page.api().schedules().status(v1::ScheduleStatusRequest {}).await?.into_inner().policies)
 }
 
 async fn list(page: Page) -> PageResult {
     let inventory = Inventory::fetch(&page).await?;
     let statuses = statuses(&page).await?;
-    let rows = html! {
-        @for status in &statuses {
-            @if let Some(policy) = inventory.policies.iter().find(|policy| policy.spec.name == status.name) {
-                tr {
-                    td { (inventory.policy_link(policy.id)) }
-                    td { (ui::states(status)) }
-                    td.mono { (lines(&policy.spec.definition.paths.join("\n"), 3)) }
-                    td { (inventory.site_names(policy)) }
-                    td { (ui::schedule(&policy.spec.schedule)) }
-                    td.nowrap { (ui::ago_or(page.now(), status.last_success, "never")) }
-                    td.nowrap { (ui::ago_or(page.now(), status.next_run, "none")) }
-                    td.nowrap { (run_button(&page, policy, status)) }
-                }
-            }
-        }
-    };
+    let policy = |name: &str| inventory.policies.iter().find(|policy| policy.spec.name == name);
+    let listed = statuses.iter().filter_map(|status| Some((policy(&status.name)?, status)));
+    let table = ui::Table::of(listed)
+        .column("Policy", |(policy, _)| inventory.policy_link(policy.id))
+        .column("State", |(_, status)| ui::states(status))
+        .styled("Paths", "mono", |(policy, _)| lines(&policy.spec.definition.paths.join("\n"), 3))
+        .column("Sites", |(policy, _)| inventory.site_names(policy))
+        .column("Schedule", |(policy, _)| ui::schedule(&policy.spec.schedule))
+        .styled("Last success", "nowrap", |(_, status)| ui::ago_or(page.now(), status.last_success, "never"))
+        .styled("Next run", "nowrap", |(_, status)| ui::ago_or(page.now(), status.next_run, "none"))
+        .styled("", "nowrap", |(policy, status)| run_button(&page, policy, status));
     let body = html! {
         @for status in &statuses { (problems(status)) }
         @if statuses.is_empty() {
@@ -67,7 +62,7 @@ async fn list(page: Page) -> PageResult {
                 @if page.may("Policies/Create") { a.button href="/guide/backup" { "Back up everything every night" } }
             }))
         } @else {
-            (ui::table(&["Policy", "State", "Paths", "Sites", "Schedule", "Last success", "Next run", ""], rows))
+            (table)
         }
     };
     let actions = html! { @if page.may("Policies/Create") { a.button.primary href="/policies/new" { "New policy" } } };

@@ -41,13 +41,9 @@ async fn preview(editor: &Editor, controls: Controls) -> Markup {
     let (Ok(zone), true) = (zone, is_valid) else { return warnings };
 
     // A new policy inherits the backups of a deleted one with the same name.
-    let mut sites = Vec::new();
-    for &site in spec.sites.iter().take(Copies::SITES_MAX) {
-        if !spec.name.is_empty() && editor.inventory.site(site).is_some() {
-            sites.push(existing_backups(editor, &spec, site, &zone));
-        }
-    }
-    let sites = join_all(sites).await;
+    let is_known = |site: &SiteId| !spec.name.is_empty() && editor.inventory.site(*site).is_some();
+    let sites = spec.sites.iter().copied().take(Copies::SITES_MAX).filter(is_known);
+    let sites = join_all(sites.map(|site| existing_backups(editor, &spec, site, &zone))).await;
     let now = Timestamp { seconds: editor.page.now(), nanoseconds: 0 };
     let forecast = move || {
         let calendar = Calendar::of(&spec.schedule).ok().flatten();
@@ -85,14 +81,13 @@ fn warnings(editor: &Editor, spec: &PolicySpec, errors: &Errors) -> Markup {
 fn next_runs(calendar: Option<&Calendar>, spec: &PolicySpec, zone: &TimeZone, now: Timestamp) -> Markup {
     let Some(calendar) = calendar else { return html! { p { "Without a schedule, the policy runs only on demand." } } };
     let slots = successors(calendar.next_after(now), |slot| calendar.next_after(*slot)).take(NEXT_RUNS);
-    let rows = html! {
-        @for slot in slots {
-            tr { td.nowrap { (local(slot.seconds, zone)) } td.nowrap { (ui::ago(now.seconds, slot.seconds)) } }
-        }
-    };
+    let table =
+        ui::Table::of(slots)
+            .styled("Time", "nowrap", |slot| local(slot.seconds, zone))
+            .styled("", "nowrap", |slot| ui::ago(now.seconds, slot.seconds));
     html! {
         @if spec.schedule.paused { p { "The policy is paused, and runs at these times only once it is resumed." } }
-        div #next-runs { (ui::table(&["Time", ""], rows)) }
+        div #next-runs { (table) }
     }
 }
 
@@ -110,11 +105,9 @@ fn steady_state(calendar: &Calendar, spec: &PolicySpec, zone: &TimeZone, now: Ti
         }
         return html! { p { "Without retention rules, every backup is kept and the site keeps growing." } };
     };
-    let rows = html! {
-        @for (slot, rules) in kept.iter().rev().take(ROWS_MAX) {
-            tr { td.nowrap { (local(slot.seconds, zone)) } td { (rules.join(", ")) } }
-        }
-    };
+    let table = ui::Table::of(kept.iter().rev().take(ROWS_MAX))
+        .styled("Backup of", "nowrap", |(slot, _)| local(slot.seconds, zone))
+        .column("Kept by", |(_, rules)| rules.join(", "));
     let (more, earlier) = if is_truncated { ("at least ", " or earlier") } else { ("", "") };
     html! {
         p {
@@ -123,7 +116,7 @@ fn steady_state(calendar: &Calendar, spec: &PolicySpec, zone: &TimeZone, now: Ti
             ", the oldest from " span.nowrap { (local(oldest.seconds, zone)) } (earlier) "."
         }
         (minimum)
-        div.scroll { (ui::table(&["Backup of", "Kept by"], rows)) }
+        div.scroll { (table) }
     }
 }
 
@@ -143,15 +136,11 @@ async fn existing_backups(editor: &Editor, spec: &PolicySpec, site: SiteId, zone
 fn decisions(oldest_first: &[v1::RetentionDecision], zone: &TimeZone) -> Markup {
     let expired = oldest_first.iter().filter(|backup| backup.reasons.is_empty()).count() as u64;
     let all = format::plural(oldest_first.len() as u64, "backup", "backups");
-    let rows = html! {
-        @for backup in oldest_first.iter().rev().take(ROWS_MAX) {
-            tr {
-                td.num { (backup.backup) }
-                td.nowrap { (local(backup.time.unwrap_or_default().seconds, zone)) }
-                td { @if backup.reasons.is_empty() { (ui::badge(Tone::Bad, "expires")) } (backup.reasons.join(", ")) }
-            }
-        }
-    };
+    let expires = ui::badge(Tone::Bad, "expires");
+    let table = ui::Table::of(oldest_first.iter().rev().take(ROWS_MAX))
+        .number("Backup", |backup| backup.backup)
+        .styled("Time", "nowrap", |backup| local(backup.time.unwrap_or_default().seconds, zone))
+        .column("Kept by", |backup| html! { @if backup.reasons.is_empty() { (expires) } (backup.reasons.join(", ")) });
     html! {
         p {
             @if expired == 0 { "None of " (all) " would expire." } @else {
@@ -159,7 +148,7 @@ fn decisions(oldest_first: &[v1::RetentionDecision], zone: &TimeZone) -> Markup 
                 " now. Each backup or prune applies the rules."
             }
         }
-        div.scroll { (ui::table(&["#Backup", "Time", "Kept by"], rows)) }
+        div.scroll { (table) }
     }
 }
 

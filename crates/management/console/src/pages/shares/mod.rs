@@ -13,7 +13,7 @@ use wire::v1;
 
 use crate::form::Fields;
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageError, PageResult};
+use crate::{App, Page, PageError, PageResult, Result};
 
 const TITLE: &str = "Links";
 /// The field that replaces `path` if the file browser chose it. It is percent-encoded, because it need not be UTF-8.
@@ -58,7 +58,7 @@ async fn create(page: Page, Form(form): Form<Fields>) -> PageResult {
     Ok(page.render(TITLE, ui::card("Link created", body)))
 }
 
-async fn submit(page: &Page, form: &Fields) -> Result<v1::CreateShareResponse, PageError> {
+async fn submit(page: &Page, form: &Fields) -> Result<v1::CreateShareResponse> {
     let path = form.optional(CHOSEN).as_deref().map_or_else(|| form.exact("path").as_bytes().to_vec(), name::decode);
     let lifetime =
         form.optional("expires").as_deref().map(policy::parse_duration).transpose().map_err(PageError::invalid)?;

@@ -8,7 +8,7 @@ use super::{count_cells, figures, render};
 use crate::form::Fields;
 use crate::pages::usage::require_billing;
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 pub async fn list(page: Page) -> PageResult {
     require_billing(&page)?;
@@ -50,9 +50,9 @@ pub async fn cancel(page: Page, Path((link, booking)): Path<(String, String)>) -
         .redirect("/shares/slots", format!("Cancelled the booking. Its owner keeps a credit of {}.", booking.amount)))
 }
 
-async fn submit(page: &Page, id: &str, form: &Fields) -> Result<v1::Booking, PageError> {
+async fn submit(page: &Page, id: &str, form: &Fields) -> Result<v1::Booking> {
     // The browser sends a date and time without a zone.
-    let start = form.optional("start").map(|text| page.zone().to_timestamp(text.parse()?));
+    let start = form.optional("start").map(|text| page.zone.to_timestamp(text.parse()?));
     let start: Option<jiff::Timestamp> =
         start.transpose().map_err(|_| PageError::invalid("The start is not a time."))?;
     let request = v1::BookSlotRequest {
@@ -97,21 +97,15 @@ fn availability(page: &Page, slot: &v1::Slot) -> Markup {
 fn bookings(page: &Page, slot: &v1::Slot) -> Markup {
     let time = |time: Option<v1::Timestamp>| ui::time(time.map_or(0, |time| time.seconds));
     let question = "Cancel this booking, and reverse the credit for the days that have not begun?";
-    let rows = html! {
-        @for booking in &slot.bookings {
-            tr {
-                td { (ui::name(booking.text.as_bytes())) div.muted.name { (booking.url) } }
-                td { (time(booking.start)) }
-                td { (time(booking.end)) }
-                td.num { (booking.amount) }
-                td { div.actions {
-                    @let action = format!("/shares/slots/{}/cancel/{}", slot.id, booking.id);
-                    (page.button_for("Shares/CancelBooking", &action, "Cancel", Some(question)))
-                } }
-            }
-        }
-    };
-    ui::table_or(&["Sponsor", "From", "Until", "#Credit", ""], rows, ui::empty("No bookings", ""))
+    let action = |booking| format!("/shares/slots/{}/cancel/{booking}", slot.id);
+    let cancel = |booking| page.button_for("Shares/CancelBooking", &action(booking), "Cancel", Some(question));
+    ui::Table::of(&slot.bookings)
+        .column("Sponsor", |booking| html! { (ui::name(booking.text.as_bytes())) div.muted.name { (booking.url) } })
+        .column("From", |booking| time(booking.start))
+        .column("Until", |booking| time(booking.end))
+        .number("Credit", |booking| &booking.amount)
+        .column("", |booking| html! { div.actions { (cancel(&booking.id)) } })
+        .or(ui::empty("No bookings", ""))
 }
 
 fn fields(page: &Page, form: &Fields) -> Markup {

@@ -10,7 +10,7 @@ use wire::v1;
 
 use super::kit;
 use crate::form::{self, Fields, Frame};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 const ADD_SITE: Frame<'static> = Frame::new("Add a site", "/sites", "Sites/Add", "Add site");
 
@@ -28,7 +28,7 @@ pub async fn add(page: Page, Form(fields): Form<Fields>) -> PageResult {
 }
 
 /// Adds the site that `name` and the values of [`controls`] describe.
-pub async fn submit(page: &Page, fields: &Fields) -> Result<Added, PageError> {
+pub async fn submit(page: &Page, fields: &Fields) -> Result<Added> {
     // The API would refuse too, but only after the costly derivation of a key.
     page.require(ADD_SITE.method, "Only an admin can add a site.")?;
     page.require_confidential()?;
@@ -77,7 +77,7 @@ pub fn bandwidth_controls(fields: &Fields) -> Markup {
 }
 
 /// Parses the values of [`identity_controls`].
-pub fn identity(provider: Option<Provider>, fields: &Fields) -> Result<Option<SiteIdentity>, PageError> {
+pub fn identity(provider: Option<Provider>, fields: &Fields) -> Result<Option<SiteIdentity>> {
     let identity = match (provider, fields.optional("key_id"), fields.optional("secret")) {
         (None, None, None) => return Ok(None),
         (None, ..) => return Err(PageError::invalid("A `file://` site needs no credentials: leave them empty.")),

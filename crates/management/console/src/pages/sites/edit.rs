@@ -8,7 +8,7 @@ use types::{Site, SiteCredentials, SiteId};
 use wire::v1;
 
 use crate::form::{self, Fields, Frame};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 pub fn path(site: &Site) -> String {
     format!("/sites/{}/edit", site.id.0)
@@ -40,12 +40,12 @@ fn has_key(fields: &Fields) -> bool {
     fields.optional("key_id").or_else(|| fields.optional("secret")).is_some()
 }
 
-pub async fn find(page: &Page, id: u64) -> Result<Site, PageError> {
+pub async fn find(page: &Page, id: u64) -> Result<Site> {
     let found = page.client().await?.sites().await?.into_iter().find(|site| site.id == SiteId(id));
     found.ok_or_else(|| PageError::not_found(format!("There is no site {id}. It may have been removed.")))
 }
 
-async fn submit(page: &Page, mut site: Site, fields: &Fields) -> Result<(), PageError> {
+async fn submit(page: &Page, mut site: Site, fields: &Fields) -> Result<()> {
     let url: Location = site.url.parse().map_err(PageError::invalid)?;
     let identity = if has_key(fields) { super::add::identity(url.provider(), fields)? } else { None };
     site.organization = fields.text("organization").to_owned();

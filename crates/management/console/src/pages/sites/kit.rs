@@ -13,7 +13,7 @@ use repo::{RecoveryKit, Repository, Unlock};
 use types::Site;
 
 use crate::form::{self, Fields, Frame};
-use crate::{Page, PageError, PageResult, ui};
+use crate::{Page, PageError, PageResult, Result, ui};
 
 const TITLE: &str = "Recovery kit";
 const READ_KEYS: &str = "Sites/ReadKeyObjects";
@@ -48,12 +48,12 @@ pub async fn confirm(page: Page, Path(id): Path<u64>, upload: Multipart) -> Page
     Ok(page.redirect("/sites", format!("The kit opens site {}. Keep it outside the cluster.", site.name)))
 }
 
-async fn find(page: &Page, id: u64) -> Result<Site, PageError> {
+async fn find(page: &Page, id: u64) -> Result<Site> {
     page.require(READ_KEYS, "Only an admin can handle a recovery kit.")?;
     super::edit::find(page, id).await
 }
 
-async fn from_passphrase(page: &Page, record: &Site, passphrase: String) -> Result<RecoveryKit, PageError> {
+async fn from_passphrase(page: &Page, record: &Site, passphrase: String) -> Result<RecoveryKit> {
     let memory = site::Memory::default();
     for (name, bytes) in page.client().await?.key_objects(record.id).await?.objects {
         memory.replace(&name, Some(bytes));
@@ -67,7 +67,7 @@ async fn from_passphrase(page: &Page, record: &Site, passphrase: String) -> Resu
 }
 
 /// Marks a site's kit as exported, if the value of [`upload_control`] opens the site.
-pub async fn confirm_saved(page: &Page, site: &Site, fields: &Fields) -> Result<(), PageError> {
+pub async fn confirm_saved(page: &Page, site: &Site, fields: &Fields) -> Result<()> {
     page.require_confidential()?;
     if !fields.is_checked("kit") {
         return Err(PageError::invalid("Choose the file of the recovery kit."));
@@ -119,13 +119,7 @@ pub fn upload_control(site: &Site) -> Markup {
 }
 
 fn confirmation(page: &Page, site: &Site, upload: &Fields) -> Markup {
-    let form = html! {
-        form method="post" enctype="multipart/form-data" action={ (path(site)) "/confirm" } {
-            (page.csrf())
-            (upload.error())
-            (upload_control(site))
-            button.primary { "Check kit" }
-        }
-    };
+    let controls = html! { (upload.error()) (upload_control(site)) button.primary { "Check kit" } };
+    let form = page.upload_form(&format!("{}/confirm", path(site)), controls);
     ui::card("Check the saved kit", page.if_confidential(form))
 }

@@ -97,9 +97,8 @@ fn obstacle(site: &Site) -> Option<(&'static str, String)> {
         None
     } else {
         let command = format!("holdfast repo kit {name} --output FILE");
-        Some((
-            "no recovery kit",
-            format!("no backup can start until its recovery kit is saved: press Recovery kit, or run `{command}`"),
-        ))
+        let advice =
+            format!("no backup can start until its recovery kit is saved: press Recovery kit, or run `{command}`");
+        Some(("no recovery kit", advice))
     }
 }

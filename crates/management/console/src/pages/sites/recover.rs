@@ -8,7 +8,7 @@ use types::SiteCredentials;
 use wire::v1::{self, start_restore_request};
 
 use crate::form::Fields;
-use crate::{Page, PageError, PageResult, ui};
+use crate::{Page, PageError, PageResult, Result, ui};
 
 pub const PATH: &str = "/recover";
 /// The controls of the form. Other fields are ignored.
@@ -29,11 +29,11 @@ pub async fn submit(page: Page, upload: Multipart) -> PageResult {
     })
 }
 
-fn require_admin(page: &Page) -> Result<(), PageError> {
+fn require_admin(page: &Page) -> Result<()> {
     page.require("Restores/Start", "Only an admin can recover a cluster.")
 }
 
-async fn start(page: &Page, fields: &Fields) -> Result<v1::Job, PageError> {
+async fn start(page: &Page, fields: &Fields) -> Result<v1::Job> {
     let kit: RecoveryKit = fields.exact("kit").parse().map_err(PageError::invalid)?;
     let (location, settings) = site::settings::from_kit_url(&kit.url).map_err(PageError::invalid)?;
     site::settings::validate(&location, &settings).map_err(PageError::invalid)?;

@@ -7,7 +7,7 @@ use wire::v1;
 use super::{GROUP_PREFIX, PASSWORD_HINT, ROLES, certificates, groups};
 use crate::form::{self, Fields, Frame};
 use crate::pages::{file_audit, incident};
-use crate::{Page, PageError, PageResult, ui};
+use crate::{Page, PageResult, Result, ui};
 
 const FULL_NAME: &str = "full_name";
 const ROLE: &str = "role";
@@ -52,12 +52,8 @@ pub async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fie
     }
 }
 
-pub async fn block(page: Page, Path(name): Path<String>) -> PageResult {
-    Ok(page.redirect(&url(&name), Box::pin(incident::block_user(&page.client().await?, &name, true)).await?))
-}
-
-pub async fn unblock(page: Page, Path(name): Path<String>) -> PageResult {
-    Ok(page.redirect(&url(&name), Box::pin(incident::block_user(&page.client().await?, &name, false)).await?))
+pub async fn set_blocked(page: Page, Path(name): Path<String>, is_blocked: bool) -> PageResult {
+    Ok(page.redirect(&url(&name), Box::pin(incident::block_user(&page.client().await?, &name, is_blocked)).await?))
 }
 
 pub async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
@@ -66,13 +62,13 @@ pub async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
     Ok(page.redirect("/users", notice))
 }
 
-async fn save_full_name(page: &Page, name: String, fields: &Fields) -> Result<&'static str, PageError> {
+async fn save_full_name(page: &Page, name: String, fields: &Fields) -> Result<&'static str> {
     let full_name = Some(fields.text(FULL_NAME).to_owned());
     page.client().await?.update_account(v1::UpdateAccountRequest { name, full_name, ..Default::default() }).await?;
     Ok("Saved the full name.")
 }
 
-async fn save_role(page: &Page, name: String, fields: &Fields) -> Result<&'static str, PageError> {
+async fn save_role(page: &Page, name: String, fields: &Fields) -> Result<&'static str> {
     let client = page.client().await?;
     let before = client.get_account(v1::AccountName { name: name.clone() }).await?;
     let role = super::role(fields)?;
@@ -83,7 +79,7 @@ async fn save_role(page: &Page, name: String, fields: &Fields) -> Result<&'stati
     })
 }
 
-async fn save_groups(page: &Page, name: String, fields: &Fields) -> Result<&'static str, PageError> {
+async fn save_groups(page: &Page, name: String, fields: &Fields) -> Result<&'static str> {
     let only_in = |prefix: &str, other: &str| {
         let mut names = fields.suffixes(prefix);
         names.retain(|name| !fields.is_checked(&format!("{other}{name}")));
@@ -101,7 +97,7 @@ async fn save_groups(page: &Page, name: String, fields: &Fields) -> Result<&'sta
     Ok("Saved the groups.")
 }
 
-async fn save_password(page: &Page, name: String, fields: &Fields) -> Result<&'static str, PageError> {
+async fn save_password(page: &Page, name: String, fields: &Fields) -> Result<&'static str> {
     let is_removal = fields.is_checked("remove");
     if !is_removal {
         page.require_confidential()?;
@@ -111,7 +107,7 @@ async fn save_password(page: &Page, name: String, fields: &Fields) -> Result<&'s
     Ok(if is_removal { "Removed the password." } else { "The password is set." })
 }
 
-async fn reset_code(page: &Page, name: String) -> Result<&'static str, PageError> {
+async fn reset_code(page: &Page, name: String) -> Result<&'static str> {
     let request = v1::UpdateAccountRequest { name, reset_code: true, ..Default::default() };
     page.client().await?.update_account(request).await?;
     Ok("Reset the one-time code.")
@@ -169,17 +165,12 @@ fn overview(account: &v1::UserAccount) -> Markup {
 }
 
 fn access_card(items: &[v1::AccessItem]) -> Markup {
-    let rows = html! {
-        @for item in items {
-            tr {
-                td { (item.kind) }
-                td { (ui::name(item.name.as_bytes())) }
-                td { @if item.open { "open" } @else { "closed" } }
-                td { (ui::name(item.detail.as_bytes())) }
-            }
-        }
-    };
-    html! { section.card { h2 { "Access" } (ui::table(&["Kind", "Name", "State", "Detail"], rows)) } }
+    let table = ui::Table::of(items)
+        .column("Kind", |item| &item.kind)
+        .column("Name", |item| ui::name(item.name.as_bytes()))
+        .column("State", |item| if item.open { "open" } else { "closed" })
+        .column("Detail", |item| ui::name(item.detail.as_bytes()));
+    ui::card("Access", table)
 }
 
 fn full_name_card(page: &Page, account: &v1::UserAccount, submitted: &Fields) -> Markup {
@@ -221,8 +212,7 @@ fn groups_card(page: &Page, account: &v1::UserAccount, submitted: &Fields, mut g
 }
 
 fn password_card(page: &Page, action: &str, submitted: &Fields) -> Markup {
-    let initial = Fields::default();
-    let fields = submitted.section_or(PASSWORD, &initial);
+    let fields = submitted.section_or(PASSWORD, &form::BLANK);
     let frame = Frame::new("Reset the password", action, "Accounts/SetPassword", "Set password");
     let controls = html! {
         (form::section(PASSWORD))
@@ -233,9 +223,8 @@ fn password_card(page: &Page, action: &str, submitted: &Fields) -> Markup {
 }
 
 fn code_card(page: &Page, action: &str, submitted: &Fields) -> Markup {
-    let initial = Fields::default();
     let confirm = Some("Reset the one-time code? Whoever has the password can then set up another one.");
     let frame = Frame { title: "One-time code", action, method: UPDATE, button: "Reset code", confirm };
     let controls = html! { (form::section(CODE)) p.muted { "Reset it if the user has lost the authenticator app." } };
-    submitted.section_or(CODE, &initial).card(page, &frame, controls)
+    submitted.section_or(CODE, &form::BLANK).card(page, &frame, controls)
 }

@@ -12,7 +12,7 @@ use wire::{Numbered as _, v1};
 use crate::form::{Fields, Frame};
 use crate::pages::names;
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 pub const PATH: &str = "/users/certificates";
 /// The checkbox of an export is named by this and the export's name.
@@ -59,7 +59,7 @@ pub async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fie
     }
 }
 
-async fn save(page: &Page, name: &str, fields: &Fields) -> Result<(), PageError> {
+async fn save(page: &Page, name: &str, fields: &Fields) -> Result<()> {
     let user = v1::User {
         name: name.to_owned(),
         etag: fields.text("etag").to_owned(),
@@ -81,16 +81,8 @@ pub async fn renew(page: Page, Path(name): Path<String>) -> PageResult {
     created(&page, &credentials_file(issued, &key))
 }
 
-pub async fn revoke(page: Page, Path(name): Path<String>) -> PageResult {
-    Box::pin(submit_revocation(&page, v1::RevokeUserRequest { name, cascade: false })).await
-}
-
-pub async fn cascade(page: Page, Path(name): Path<String>) -> PageResult {
-    Box::pin(submit_revocation(&page, v1::RevokeUserRequest { name, cascade: true })).await
-}
-
-async fn submit_revocation(page: &Page, request: v1::RevokeUserRequest) -> PageResult {
-    let response = page.client().await?.revoke_user(request).await?;
+pub async fn revoke(page: Page, Path(name): Path<String>, cascade: bool) -> PageResult {
+    let response = Box::pin(page.client().await?.revoke_user(v1::RevokeUserRequest { name, cascade })).await?;
     let mut notice = Vec::from_iter(response.revoked.iter().map(|user| format!("Revoked user {}.", user.name)));
     for (names, what) in [(response.certified_users, "users"), (response.invited_nodes, "nodes")] {
         if !names.is_empty() {
@@ -104,7 +96,7 @@ async fn submit_revocation(page: &Page, request: v1::RevokeUserRequest) -> PageR
     Ok(page.redirect(PATH, notice.join(" ")))
 }
 
-async fn submit(page: &Page, fields: &Fields) -> Result<CredentialsFile, PageError> {
+async fn submit(page: &Page, fields: &Fields) -> Result<CredentialsFile> {
     let role: UserRole = fields.text("role").parse().map_err(PageError::invalid)?;
     let valid_for = fields.parse("valid_for", "Account ends after", policy::parse_duration)?;
     let exports = fields.suffixes(EXPORT_PREFIX);
@@ -133,7 +125,7 @@ async fn submit(page: &Page, fields: &Fields) -> Result<CredentialsFile, PageErr
 }
 
 /// Parses `UID:GID`, or the name of an account.
-async fn run_as(page: &Page, fields: &Fields) -> Result<Option<String>, PageError> {
+async fn run_as(page: &Page, fields: &Fields) -> Result<Option<String>> {
     match fields.optional("run_as") {
         Some(name) if !name.contains(':') => {
             identity(page, &name).await?.map(Some).ok_or_else(|| names::unknown("user", &name))
@@ -143,7 +135,7 @@ async fn run_as(page: &Page, fields: &Fields) -> Result<Option<String>, PageErro
 }
 
 /// Returns the `UID:GID` of an account, if it exists and has them.
-async fn identity(page: &Page, name: &str) -> Result<Option<String>, PageError> {
+async fn identity(page: &Page, name: &str) -> Result<Option<String>> {
     let found = page.client().await?.get_account(v1::AccountName { name: name.to_owned() }).await;
     match found {
         Ok(account) => Ok(account.uid.zip(account.groups.first()).map(|(uid, group)| format!("{uid}:{}", group.id))),

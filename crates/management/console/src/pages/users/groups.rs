@@ -1,7 +1,7 @@
 //! Groups and their members.
 
 use axum::extract::{Form, Path};
-use maud::{Markup, html};
+use maud::html;
 use web::format;
 use wire::v1;
 
@@ -9,7 +9,7 @@ use super::account;
 use crate::form::{Fields, Frame};
 use crate::pages::names;
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult, Result};
 
 pub const PATH: &str = "/users/groups";
 const UPDATE: &str = "Accounts/UpdateAccount";
@@ -25,7 +25,7 @@ fn is_local(group: &v1::Group) -> bool {
 }
 
 /// Returns the groups that a user can join.
-pub async fn local_names(page: &Page) -> Result<Vec<String>, PageError> {
+pub async fn local_names(page: &Page) -> Result<Vec<String>> {
     let groups = page.client().await?.all_groups("").await?;
     Ok(groups.into_iter().filter(is_local).map(|group| group.name).collect())
 }
@@ -41,7 +41,7 @@ pub async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     }
 }
 
-async fn submit(page: &Page, fields: &Fields) -> Result<v1::Group, PageError> {
+async fn submit(page: &Page, fields: &Fields) -> Result<v1::Group> {
     let request = v1::CreateGroupRequest {
         name: fields.text("name").to_owned(),
         gid: fields.parse("id", "Group ID", str::parse::<u32>)?,
@@ -80,31 +80,27 @@ pub async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
 
 async fn render_list(page: &Page, fields: &Fields) -> PageResult {
     let listed = page.client().await?.list_groups(super::list_request(page)).await?;
+    let table = ui::Table::of(&listed.groups)
+        .column("Name", |group| html! { a href=(url(&group.name)) { (ui::name(group.name.as_bytes())) } })
+        .column("Members", |group| format::plural(group.members.len() as u64, "member", "members"))
+        .number("Group ID", |group| group.gid)
+        .column("", |group| {
+            html! {
+                @if group.from_domain { (ui::badge(Tone::Info, "domain")) }
+                @if group.built_in { (ui::badge(Tone::Neutral, "built in")) }
+            }
+        });
     let controls = html! {
         div.fields { (fields.required("name", "Name", "Such as `finance`.")) }
         (super::id_controls(fields, "Group ID"))
     };
     let body = html! {
         (page.search("filter", "Part of a name"))
-        (ui::table(&["Name", "Members", "#Group ID", ""], html! { @for group in &listed.groups { (row(group)) } }))
+        (table)
         (super::pager(page, PATH, &listed.next_page_token))
         (fields.card(page, &NEW_GROUP, controls))
     };
     Ok(fields.respond(page.render("Groups", body)))
-}
-
-fn row(group: &v1::Group) -> Markup {
-    html! {
-        tr {
-            td { a href=(url(&group.name)) { (ui::name(group.name.as_bytes())) } }
-            td { (format::plural(group.members.len() as u64, "member", "members")) }
-            td.num { (group.gid) }
-            td {
-                @if group.from_domain { (ui::badge(Tone::Info, "domain")) }
-                @if group.built_in { (ui::badge(Tone::Neutral, "built in")) }
-            }
-        }
-    }
 }
 
 async fn render_group(page: &Page, name: &str, fields: &Fields) -> PageResult {
@@ -124,11 +120,7 @@ async fn render_group(page: &Page, name: &str, fields: &Fields) -> PageResult {
     };
     let body = html! {
         nav.crumbs { a href=(PATH) { "All groups" } " / " (ui::name(name.as_bytes())) }
-        @if group.members.is_empty() {
-            (ui::empty("No members", next_step))
-        } @else {
-            (ui::table(&["Member", ""], html! { @for member in &group.members { (member_row(page, group, member)) } }))
-        }
+        (members(page, group).or(ui::empty("No members", next_step)))
         @if is_local(group) {
             (fields.card(page, &frame, user_control))
             @if !group.members.is_empty() && page.may("Accounts/DeleteGroup") {
@@ -142,12 +134,9 @@ async fn render_group(page: &Page, name: &str, fields: &Fields) -> PageResult {
     Ok(fields.respond(page.render_with(&format!("Group {}", web::name::display(name.as_bytes())), actions, body)))
 }
 
-fn member_row(page: &Page, group: &v1::Group, member: &str) -> Markup {
-    let remove = html! { button name="remove" value=(member) { "Remove" } };
-    html! {
-        tr {
-            td { (account::link(page, member)) }
-            td { div.actions { @if is_local(group) && page.may(UPDATE) { (page.form(&url(&group.name), remove)) } } }
-        }
-    }
+fn members<'a>(page: &Page, group: &'a v1::Group) -> ui::Table<&'a String> {
+    let remove = |name: &str| page.form(&url(&group.name), html! { button name="remove" value=(name) { "Remove" } });
+    ui::Table::of(&group.members)
+        .column("Member", |member| account::link(page, member))
+        .column("", |member| html! { div.actions { @if is_local(group) && page.may(UPDATE) { (remove(member)) } } })
 }

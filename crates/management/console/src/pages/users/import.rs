@@ -7,11 +7,11 @@ use web::format;
 use wire::{Numbered as _, v1};
 
 use crate::form::Fields;
-use crate::{Page, PageError, PageResult, ui};
+use crate::{Page, PageError, PageResult, Result, ui};
 
 pub const PATH: &str = "/users/import";
 /// The name of both controls: the file and the text.
-pub(crate) const FIELD: &str = "table";
+const FIELD: &str = "table";
 const COLUMNS: [&str; 5] = ["name", "full name", "password", "groups", "role"];
 const EXAMPLE: &str = "name,full name,password,groups\nann,Ann Lee,a long first password,finance staff";
 /// The most problems that an error lists.
@@ -46,7 +46,7 @@ fn render(page: &Page, fields: &Fields) -> PageResult {
 }
 
 /// The controls, for a form of the type `multipart/form-data`. They start empty, because the table may have passwords.
-pub(crate) fn controls() -> Markup {
+fn controls() -> Markup {
     let columns = "The first row names the columns: `name`, and any of `full name`, `password`, `groups` and `role`. \
                    Groups that do not exist are created. If any row has a mistake, nobody is created.";
     html! {
@@ -58,8 +58,8 @@ pub(crate) fn controls() -> Markup {
     }
 }
 
-/// Creates the users in a table, and returns the notice.
-pub(crate) async fn import(page: &Page, table: &str) -> Result<String, PageError> {
+/// Creates all the users in a table and the groups that they lack, or nothing. Returns the notice.
+async fn import(page: &Page, table: &str) -> Result<String> {
     let rows = parse(table)?;
     let (mut numbers, mut accounts, mut problems) = (Vec::new(), Vec::new(), Vec::new());
     for Row { number, account } in rows {
@@ -72,38 +72,27 @@ pub(crate) async fn import(page: &Page, table: &str) -> Result<String, PageError
         }
     }
     refuse(&problems)?;
-    create_all(page, accounts, &numbers).await
-}
-
-/// Creates all of `accounts` and the groups that they lack, or nothing. An error calls each account by its entry in `labels`.
-/// Returns the notice.
-pub(crate) async fn create_all(
-    page: &Page,
-    accounts: Vec<v1::CreateAccountRequest>,
-    labels: &[String],
-) -> Result<String, PageError> {
     if accounts.iter().any(|account| account.password.is_some()) {
         page.require_confidential()?;
     }
     let mut notice = format!("Created {}", format::plural(accounts.len() as u64, "user", "users"));
     let response = page.api().accounts().import_accounts(v1::ImportAccountsRequest { accounts }).await?.into_inner();
-    let label = |index: u32| labels.get(index as usize).map_or("", String::as_str);
-    refuse(&Vec::from_iter(
-        response.problems.iter().map(|found| format!("{}: {}.", label(found.index), found.message)),
-    ))?;
+    let label = |index: u32| numbers.get(index as usize).map_or("", String::as_str);
+    let problems = response.problems.iter().map(|found| format!("{}: {}.", label(found.index), found.message));
+    refuse(&Vec::from_iter(problems))?;
     if !response.new_groups.is_empty() {
         notice = format!("{notice}, and these groups: {}", response.new_groups.join(", "));
     }
     Ok(notice + ".")
 }
 
-fn refuse(problems: &[String]) -> Result<(), PageError> {
+fn refuse(problems: &[String]) -> Result<()> {
     let Some(listed) = problems.chunks(PROBLEMS_MAX).next() else { return Ok(()) };
     let count = format::plural(problems.len() as u64, "mistake", "mistakes");
     Err(PageError::invalid(format!("Nobody was created, because of {count}. {}", listed.join(" "))))
 }
 
-fn parse(table: &str) -> Result<Vec<Row>, PageError> {
+fn parse(table: &str) -> Result<Vec<Row>> {
     // The upload was decoded as UTF-8, and this character stands for what was not.
     if table.contains(char::REPLACEMENT_CHARACTER) {
         return Err(PageError::invalid("The file is not in UTF-8. In Excel, save it as CSV UTF-8."));

@@ -10,13 +10,13 @@ use axum::Router;
 use axum::extract::Form;
 use axum::response::Response;
 use axum::routing::{get, post};
-use maud::{Markup, html};
+use maud::{Markup, Render, html};
 use types::UserRole;
 use wire::{Numbered as _, v1};
 
 use crate::form::{self, Fields, Frame};
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageError, PageResult};
+use crate::{App, Page, PageResult, Result};
 
 const ROWS_PER_PAGE: u32 = 100;
 /// The checkbox of a group is named by this and the group's name.
@@ -36,8 +36,8 @@ pub fn routes() -> Router<App> {
         .route("/users", get(list).post(create))
         .route(import::PATH, get(import::show).post(import::submit))
         .route("/users/accounts/{name}", get(account::show).post(account::update))
-        .route("/users/accounts/{name}/block", post(account::block))
-        .route("/users/accounts/{name}/unblock", post(account::unblock))
+        .route("/users/accounts/{name}/block", post(|page, name| account::set_blocked(page, name, true)))
+        .route("/users/accounts/{name}/unblock", post(|page, name| account::set_blocked(page, name, false)))
         .route("/users/accounts/{name}/delete", post(account::delete))
         .route(SIGN_IN.action, get(show_sign_in).post(set_sign_in))
         .route(groups::PATH, get(groups::list).post(groups::create))
@@ -46,8 +46,8 @@ pub fn routes() -> Router<App> {
         .route(certificates::PATH, get(certificates::list).post(certificates::create))
         .route("/users/certificates/{name}", get(certificates::show).post(certificates::update))
         .route("/users/certificates/{name}/renew", post(certificates::renew))
-        .route("/users/certificates/{name}/revoke", post(certificates::revoke))
-        .route("/users/certificates/{name}/cascade", post(certificates::cascade))
+        .route("/users/certificates/{name}/revoke", post(|page, name| certificates::revoke(page, name, false)))
+        .route("/users/certificates/{name}/cascade", post(|page, name| certificates::revoke(page, name, true)))
         .route(domain::PATH, get(domain::show).post(domain::join))
         .route(domain::REFRESH_PATH, post(domain::refresh))
         .route(domain::LEAVE_PATH, post(domain::leave))
@@ -65,7 +65,7 @@ async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
 }
 
 /// Creates the user that the controls `name`, `full_name`, `password`, `password_again` and `role` describe.
-pub(crate) async fn submit(page: &Page, fields: &Fields) -> Result<v1::UserAccount, PageError> {
+pub(crate) async fn submit(page: &Page, fields: &Fields) -> Result<v1::UserAccount> {
     let password = fields.new_secret("password")?;
     if !password.is_empty() {
         page.require_confidential()?;
@@ -85,14 +85,13 @@ pub(crate) async fn submit(page: &Page, fields: &Fields) -> Result<v1::UserAccou
 }
 
 /// Returns the number of the role that was chosen among [`ROLES`].
-fn role(fields: &Fields) -> Result<i32, PageError> {
+fn role(fields: &Fields) -> Result<i32> {
     Ok(fields.parse("role", "Role", str::parse::<UserRole>)?.map_or(0, UserRole::number))
 }
 
 async fn render(page: &Page, fields: &Fields) -> PageResult {
     let listed = page.client().await?.list_accounts(list_request(page)).await?;
     let groups = groups::local_names(page).await?;
-    let rows = html! { @for account in &listed.accounts { (row(page, account)) } };
     let controls = html! {
         div.fields {
             (fields.required("name", "Name", "For signing in, such as `ann`."))
@@ -110,7 +109,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
         } @else if listed.accounts.is_empty() {
             (ui::empty("No users", "A user has one account for SMB, mounts, quotas and the console."))
         } @else {
-            (ui::table(&["Name", "Full name", "Groups", "Role", "#User ID", ""], rows))
+            (table(page, &listed.accounts))
         }
         (pager(page, "/users", &listed.next_page_token))
         (fields.card(page, &NEW_USER, controls))
@@ -120,17 +119,14 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     Ok(fields.respond(page.render_with("Users", import, body)))
 }
 
-fn row(page: &Page, account: &v1::UserAccount) -> Markup {
-    html! {
-        tr {
-            td { (account::link(page, &account.name)) }
-            td { (ui::name(account.full_name.as_bytes())) }
-            td { (account::group_names(account)) }
-            td { @if account.role() != v1::UserRole::Unspecified { (account.role().name()) } }
-            td.num { @if let Some(uid) = account.uid { (uid) } }
-            td { (badges(account)) }
-        }
-    }
+fn table(page: &Page, accounts: &[v1::UserAccount]) -> impl Render {
+    ui::Table::of(accounts)
+        .column("Name", |account| account::link(page, &account.name))
+        .column("Full name", |account| ui::name(account.full_name.as_bytes()))
+        .column("Groups", account::group_names)
+        .column("Role", |account| if account.role() == v1::UserRole::Unspecified { "" } else { account.role().name() })
+        .number("User ID", |account| html! { @if let Some(uid) = account.uid { (uid) } })
+        .column("", badges)
 }
 
 fn badges(account: &v1::UserAccount) -> Markup {
@@ -181,11 +177,8 @@ fn id_choice(fields: &Fields) -> v1::IdChoice {
 
 /// Selects the page of a list that the query of the search form or [`pager`] names.
 fn list_request(page: &Page) -> v1::ListAccountsRequest {
-    v1::ListAccountsRequest {
-        page_size: ROWS_PER_PAGE,
-        page_token: page.query_text("page"),
-        filter: page.query_text("filter"),
-    }
+    let page_token = page.query_text("page");
+    v1::ListAccountsRequest { page_size: ROWS_PER_PAGE, page_token, filter: page.query_text("filter") }
 }
 
 fn pager(page: &Page, path: &str, next_page_token: &str) -> Markup {
