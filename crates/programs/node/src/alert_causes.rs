@@ -94,19 +94,15 @@ fn explains(status: &v1::ClusterStatus, cause: &Coded<'_>, effect: &Coded<'_>) -
         (Code::NodeDown, Code::SmbUnavailable) => quotes(&format!("node {subject}, which serves it")),
         (Code::AddressUnassigned, Code::SmbUnavailable) => quotes(&format!("no node has the address {subject}:")),
         (Code::NodeDown | Code::DiskFailed | Code::DiskStalled, _) => {
-            outage_explains(status, &offline_volumes(status, cause.alert), effect, is_later)
+            outage_explains(status, cause.alert, effect, is_later)
         }
         _ => false,
     }
 }
 
-/// Returns whether the absence of `volumes` explains an alert.
-fn outage_explains(
-    status: &v1::ClusterStatus,
-    volumes: &[&v1::VolumeStatus],
-    effect: &Coded<'_>,
-    is_later: bool,
-) -> bool {
+/// Returns whether the absence of the volumes that `outage` reports explains an alert.
+fn outage_explains(status: &v1::ClusterStatus, outage: &v1::Alert, effect: &Coded<'_>, is_later: bool) -> bool {
+    let volumes = offline_volumes(status, outage);
     let has_replicas = volumes.iter().any(|volume| volume.placement_groups > 0);
     let is_rebuilding = status.nodes.iter().any(|node| node.backfilling_groups > 0);
     match effect.code {
@@ -165,7 +161,7 @@ fn explain_losses(status: &mut v1::ClusterStatus, view: &View) -> Result<(), Clu
         let Some(index) = status.alerts.iter().position(|alert| alert.is(code)) else { continue };
         let losses =
             if code == Code::BlocksLost { cluster::repair::losses(view)? } else { unreadable(view, &status.nodes)? };
-        let mut causes = outages_behind(status, &losses, &view.placement_groups()?)?;
+        let mut causes = outages_behind(status, &losses, view)?;
         let blocks = losses.count(|_| true, REPAIRS_MAX)?.blocks;
         if lost.replace(blocks).is_some_and(|lost| lost >= blocks) {
             causes.push(Code::BlocksLost.name().to_owned());
@@ -180,11 +176,8 @@ fn explain_losses(status: &mut v1::ClusterStatus, view: &View) -> Result<(), Clu
 }
 
 /// Returns the keys of the alerts about the nodes and disks that have lost blocks; none if those do not explain every loss.
-fn outages_behind(
-    status: &v1::ClusterStatus,
-    losses: &Losses,
-    groups: &[PlacementGroup],
-) -> Result<Vec<String>, ClusterError> {
+fn outages_behind(status: &v1::ClusterStatus, losses: &Losses, view: &View) -> Result<Vec<String>, ClusterError> {
+    let groups = view.placement_groups()?;
     let mut causes = Vec::new();
     let mut explained = BTreeSet::new();
     for alert in &status.alerts {

@@ -64,10 +64,8 @@ impl Alerts {
 
     async fn collect(&self) -> Result<v1::ClusterStatus, ClusterError> {
         let status = cluster_status(&self.state, &self.survey, &self.identity, Scope::AllNodes).await;
-        let mut status = status.unwrap_or_else(|error| {
-            self.of_damage()
-                .unwrap_or_else(|| self.unknown_status(v1::Alert::of_check("nodes", Err::<Vec<_>, _>(error))))
-        });
+        let unknown = |error| self.unknown_status(v1::Alert::of_check("nodes", Err::<Vec<_>, _>(error)));
+        let mut status = status.unwrap_or_else(|error| self.of_damage().unwrap_or_else(|| unknown(error)));
         let now = wall_time(&self.clock);
         let mut alerts = std::mem::take(&mut status.alerts);
         alerts.extend(status.nodes.iter().filter_map(|node| of_node_certificate(node, now)));
@@ -144,10 +142,8 @@ fn of_tiering(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
 }
 
 fn of_certificate(user: &User, now: Timestamp) -> Option<v1::Alert> {
-    if user.revoked
-        || user.expires == User::NEVER_CERTIFIED
-        || !auth::is_expiring(user.expires, user.lifetime_seconds, now)
-    {
+    let is_certified = !user.revoked && user.expires != User::NEVER_CERTIFIED;
+    if !is_certified || !auth::is_expiring(user.expires, user.lifetime_seconds, now) {
         return None;
     }
     let summary = expiry(&format!("user {}", user.name), user.expires, now);

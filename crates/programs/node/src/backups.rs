@@ -60,29 +60,25 @@ impl Peers for BackupHost {
     }
 
     fn has_keys(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<bool, PeerError>> {
-        async move {
+        Box::pin(async move {
             let mut client = self.connection(node)?.keys();
             let response = self.peers.call(node, LIST_KEYS_TIMEOUT, client.list(peer::ListKeysRequest {})).await;
             let keys = response.map_err(|failure| PeerError::new(node, failure))?.keys;
             let name = SharedSecret::Repository(site.repository).to_string();
             Ok(keys.iter().any(|key| key.name == name && key.fingerprint == site.keys_fingerprint[..]))
-        }
-        .boxed()
+        })
     }
 
     fn site_problem(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<Option<String>, PeerError>> {
-        async move {
+        Box::pin(async move {
             let mut client = self.connection(node)?.sites();
             let response =
                 self.peers.call(node, SITE_TEST_TIMEOUT, client.test(v1::TestSiteRequest { site: site.id.0 })).await;
             let tests = response.map_err(|failure| PeerError::new(node, failure))?.nodes;
-            let untested = || {
-                PeerError::new(node, Failure::new(ErrorKind::Unavailable, ErrorCode::NoAnswer, "no site test result"))
-            };
+            let untested = || unavailable(node, ErrorCode::NoAnswer, "no site test result");
             let test = tests.into_iter().find(|test| test.node == node.0).ok_or_else(untested)?;
             Ok(Some(test.problem).filter(|problem| !problem.is_empty()))
-        }
-        .boxed()
+        })
     }
 
     fn secret(&self, name: SharedSecret) -> BoxFuture<'_, Option<Vec<u8>>> {
@@ -132,13 +128,14 @@ impl BackupHost {
     }
 
     fn connection(&self, node: NodeId) -> Result<Connection, PeerError> {
-        let unknown = || {
-            Failure::new(ErrorKind::Unavailable, ErrorCode::NoNode, format!("node {node} is not registered here yet"))
-        };
-        let known = self.peers.registry.node(node).ok_or_else(|| PeerError::new(node, unknown()))?;
-        let channel = self.peers.channel(&known, Traffic::Log);
-        channel.map_err(|error| PeerError::new(node, error))
+        let unknown = || unavailable(node, ErrorCode::NoNode, format!("node {node} is not registered here yet"));
+        let known = self.peers.registry.node(node).ok_or_else(unknown)?;
+        self.peers.channel(&known, Traffic::Log).map_err(|error| PeerError::new(node, error))
     }
+}
+
+fn unavailable(node: NodeId, code: ErrorCode, message: impl Into<String>) -> PeerError {
+    PeerError::new(node, Failure::new(ErrorKind::Unavailable, code, message))
 }
 
 /// Tells erasure coding which files have a verified backup.
@@ -155,28 +152,24 @@ impl cluster::erasure::BackedUp for VerifiedBackups {
     }
 }
 
-fn coverage_failure(error: &backup::PlanError) -> ClusterError {
+pub fn coverage_failure(error: &backup::PlanError) -> ClusterError {
     Failure::new(error.kind(), ErrorCode::Backup, error.to_string()).into()
 }
 
 impl BlockSource for BackupHost {
     fn read(&self, extent: &Extent) -> BoxFuture<'_, Result<Bytes, BlockReadError>> {
-        let pg = extent.pg;
-        let block = extent.block;
-        let reader = self.reader.expecting(extent.digest);
-        async move {
+        let Extent { pg, block, digest, .. } = *extent;
+        let reader = self.reader.expecting(digest);
+        Box::pin(async move {
             let read = reader.read(pg, block.into()).await;
             let failed = |error: ClusterError| BlockReadError { block, kind: error.kind(), reason: error.to_string() };
             Ok(read.map_err(failed)?.stored)
-        }
-        .boxed()
+        })
     }
 
     fn excerpt(&self, extent: &Extent, length: u32) -> BoxFuture<'_, Option<BlockExcerpt>> {
-        let offset = extent.block_offset;
-        let pg = extent.pg;
-        let id = extent.block;
-        async move {
+        let Extent { pg, block: id, block_offset: offset, .. } = *extent;
+        Box::pin(async move {
             // Reading a tiered block would cost a download.
             let location = self.state.read_local(move |view| view.block_location(id)).await.ok()?;
             location.filter(|location| !matches!(location, BlockLocation::Cloud(_)))?;
@@ -184,7 +177,6 @@ impl BlockSource for BackupHost {
             let excerpt = self.reader.read(pg, part).await.ok()?.stored;
             let stored_length = block::FrameTable::parse(&excerpt).ok()?.stored_length();
             Some(BlockExcerpt { bytes: block::decode_excerpt(&excerpt, offset, length).ok()?, stored_length })
-        }
-        .boxed()
+        })
     }
 }

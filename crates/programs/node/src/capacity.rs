@@ -1,15 +1,17 @@
 //! A year of daily samples of the usable space, in one replicated record.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::balance::list_pools;
-use cluster::net::Survey;
 use cluster::{ClusterError, ReplicatedState};
 use control::{By, State, Task};
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
 use types::{PoolId, Record, Timestamp};
 use wire::v1;
+
+use crate::daemon::Member;
 
 const SAMPLES_MAX: usize = 366;
 const DAY_SECONDS: i64 = 86_400;
@@ -57,24 +59,20 @@ impl History {
 }
 
 /// Returns `None` while the size of the pool is unknown.
-async fn measure(state: &ReplicatedState, survey: &Survey, clock: &Clock) -> Result<Option<Sample>, ClusterError> {
-    let pools = list_pools(state, survey).await?.pools;
+async fn measure(member: &Member) -> Result<Option<Sample>, ClusterError> {
+    let pools = list_pools(&member.state, &member.survey).await?.pools;
     let pool = pools.iter().find(|pool| pool.id == PoolId::DEFAULT.0 && pool.capacity_bytes > 0);
     Ok(pool.map(|pool| Sample {
-        time: clock.wall().seconds,
+        time: member.platform.clock.wall().seconds,
         capacity_bytes: pool.capacity_bytes,
         used_bytes: pool.capacity_bytes.saturating_sub(pool.available_bytes),
     }))
 }
 
 /// Returns the stored samples, with a current one for today.
-pub async fn history(
-    state: &ReplicatedState,
-    survey: &Survey,
-    clock: &Clock,
-) -> Result<v1::CapacityHistory, ClusterError> {
-    let mut history = History::read(state).await?;
-    measure(state, survey, clock).await?.into_iter().for_each(|sample| history.add(sample));
+pub async fn history(member: &Member) -> Result<v1::CapacityHistory, ClusterError> {
+    let mut history = History::read(&member.state).await?;
+    measure(member).await?.into_iter().for_each(|sample| history.add(sample));
     let message = |Sample { time, capacity_bytes, used_bytes }| v1::CapacitySample {
         time: Some(Timestamp { seconds: time, nanoseconds: 0 }.into()),
         capacity_bytes,
@@ -85,8 +83,7 @@ pub async fn history(
 
 /// The leader's task that stores the samples.
 pub struct Sampler {
-    pub state: ReplicatedState,
-    pub survey: Survey,
+    pub member: Arc<Member>,
     /// The first step is skipped, because other nodes and disks may not be up yet.
     pub has_waited: bool,
 }
@@ -95,11 +92,11 @@ impl Task for Sampler {
     type Error = ClusterError;
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
-        let state: &dyn State = &self.state;
+        let state: &dyn State = &self.member.state;
         if std::mem::replace(&mut self.has_waited, true)
             && state.is_leader()
-            && !History::read(&self.state).await?.has_day_of(clock.wall().seconds)
-            && let Some(sample) = Box::pin(measure(&self.state, &self.survey, clock)).await?
+            && !History::read(&self.member.state).await?.has_day_of(clock.wall().seconds)
+            && let Some(sample) = Box::pin(measure(&self.member)).await?
         {
             let update = state.update(History::NAME, By::NODE, |history: &mut History| history.add(sample));
             Box::pin(update).await.map_err(wire::Failure::from)?;

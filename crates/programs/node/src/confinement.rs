@@ -106,12 +106,8 @@ impl Confinement {
     /// Follows symbolic links, and blocks. The error does not tell whether the path exists.
     fn check_directory(&self, path: &Path) -> Result<(), Failure> {
         let existing = path.ancestors().find_map(|ancestor| ancestor.canonicalize().ok()).unwrap_or_default();
-        if self
-            .directories
-            .iter()
-            .filter_map(|allowed| allowed.canonicalize().ok())
-            .any(|allowed| existing.starts_with(allowed))
-        {
+        let mut allowed = self.directories.iter().filter_map(|allowed| allowed.canonicalize().ok());
+        if allowed.any(|allowed| existing.starts_with(allowed)) {
             return Ok(());
         }
         Err(confined(&format!("use {} on the nodes: list it in confinement.directories", path.display())))
@@ -119,10 +115,8 @@ impl Confinement {
 }
 
 fn confined(what: &str) -> Failure {
-    let message = format!(
-        "a remote admin may not {what} in the nodes' configuration, or run the command on a node with --socket"
-    );
-    Failure::new(ErrorKind::Denied, ErrorCode::Confined, message)
+    let advice = "in the nodes' configuration, or run the command on a node with --socket";
+    Failure::new(ErrorKind::Denied, ErrorCode::Confined, format!("a remote admin may not {what} {advice}"))
 }
 
 #[cfg(test)]

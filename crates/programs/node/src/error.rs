@@ -17,6 +17,8 @@ use wire::{ConnectError, ErrorCode, Failure};
 
 use crate::config::ConfigError;
 
+pub type Result<T, E = NodeError> = std::result::Result<T, E>;
+
 /// An error from the node's lifecycle or from enrolment.
 #[derive(Debug, Error)]
 pub enum NodeError {

@@ -62,7 +62,7 @@ use clap::error::ErrorKind as ClapErrorKind;
 use self::cli::{Arguments, Command, EXIT_USAGE};
 pub use self::config::{Config, ConfigError};
 pub use self::embedded::{Exit, serve};
-use self::error::NodeError;
+use self::error::{NodeError, Result};
 pub use self::lifecycle::repair::RESTART_VARIABLE;
 
 /// The newest format level that this program supports.
@@ -89,7 +89,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-fn check_config(file: &Path) -> Result<(), NodeError> {
+fn check_config(file: &Path) -> Result<()> {
     Config::read(&runtime::Files::real(), file)?;
     print_line(std::io::stdout(), &format!("{}: ok", file.display()));
     Ok(())

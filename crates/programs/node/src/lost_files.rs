@@ -11,9 +11,11 @@ use namespace::{LostFile, LostPage, View};
 use tokio::sync::mpsc;
 use tonic::Status;
 use types::{Digest, Lin, Name, Site, SiteId};
-use wire::{ErrorCode, Failure, v1};
+use wire::v1;
+use wire::v1::ListLostFilesResponse;
 
 use crate::alert_causes::unreadable;
+use crate::backups::coverage_failure;
 use crate::daemon::Member;
 
 /// The snapshots that the description of a file names.
@@ -48,11 +50,7 @@ struct SiteContents {
 }
 
 /// Returns the page of lost files after `after`. With `offline`, what no working disk can provide counts as lost.
-pub async fn list(
-    member: &Member,
-    after: Option<Lin>,
-    offline: bool,
-) -> Result<v1::ListLostFilesResponse, ClusterError> {
+pub async fn list(member: &Member, after: Option<Lin>, offline: bool) -> Result<ListLostFilesResponse, ClusterError> {
     let mut nodes = Vec::new();
     if offline {
         nodes = Box::pin(cluster_status(&member.state, &member.survey, &member.identity, Scope::AllNodes)).await?.nodes;
@@ -63,12 +61,8 @@ pub async fn list(
     };
     let page = member.state.read(read).await?;
     let wanted = page.digests();
-    let mut lookups = Vec::new();
-    for site in page.sites {
-        lookups.push(Box::pin(look_up(member, site, &wanted)));
-    }
-    let sites = join_all(lookups).await;
-    Ok(v1::ListLostFilesResponse {
+    let sites = join_all(page.sites.into_iter().map(|site| Box::pin(look_up(member, site, &wanted)))).await;
+    Ok(ListLostFilesResponse {
         files: page.files.iter().map(|entry| entry.describe(&sites)).collect(),
         next_page_token: page.next.map(|lin| lin.0.to_string()).unwrap_or_default(),
     })
@@ -106,9 +100,7 @@ fn newest_backups(view: &View, file: &LostFile) -> Result<Vec<NewestBackup>, Clu
                 && target.base_unreadable.iter().all(|(unreadable, _)| *unreadable != file.lin)
             {
                 let members = backup::members(&view.at(base)?, definition, vec![file.lin]);
-                let members =
-                    members.map_err(|error| Failure::new(error.kind(), ErrorCode::Backup, error.to_string()))?;
-                if !members.is_empty() {
+                if !members.map_err(|error| coverage_failure(&error))?.is_empty() {
                     backups.push(NewestBackup { site: target.site, policy: policy.spec.name.clone(), number: epoch.0 });
                 }
             }

@@ -32,7 +32,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// `metadata_damaged`, and repairs itself if it can.
 pub async fn scrub_metadata(member: &Member) -> Result<u64, Failure> {
     let identity_bytes = heal_identity_files(member).await?;
-    member.metadata_space.check_growth().map_err(|error| {
+    member.files.metadata_space.check_growth().map_err(|error| {
         let message = format!("not verified, because that needs free space: {error}");
         Failure { message, ..Failure::from(error) }
     })?;
@@ -80,13 +80,13 @@ impl Task for Scrubber {
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, Failure> {
         // At startup the monitor may not have measured the space yet.
-        self.member.metadata_space.clone().step(clock).await?;
+        self.member.files.metadata_space.clone().step(clock).await?;
         let period = self.member.pace.borrow().scrub_period_seconds.unsigned_abs() / 2;
         let age = if std::mem::take(&mut self.is_new) { Some(0) } else { self.seconds_since_scrub(clock).await };
         if let Some(age) = age.filter(|age| *age < period) {
             heal_identity_files(&self.member).await?;
             return Ok(Duration::from_secs(period - age));
-        } else if self.member.metadata_space.check_growth().is_err() {
+        } else if self.member.files.metadata_space.check_growth().is_err() {
             // `data_dir_full` reports the cause.
             heal_identity_files(&self.member).await?;
             tracing::info!("postponed the scrub of the metadata until the data directory has space");

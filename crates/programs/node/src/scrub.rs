@@ -84,11 +84,8 @@ async fn scrub_pool(member: &Arc<Member>, pool: PoolId, progress: &Progress) -> 
     let scope = member.state.read(move |view| Scope::read(&view, pool)).await?;
     let statuses = member.survey.nodes().await?;
     progress.begin_transfer("reading", scope.stored_bytes(&statuses));
-    let reader = Reader { member, progress, bytes: AtomicU64::new(0) };
-    let mut scrubs = Vec::new();
-    for node in &scope.nodes {
-        scrubs.push(Box::pin(reader.scrub(node, scope.volumes_of(node))));
-    }
+    let reader = Reader { member, scope: &scope, progress, bytes: AtomicU64::new(0) };
+    let scrubs = scope.nodes.iter().map(|node| Box::pin(reader.scrub(node)));
     let totals = join_all(scrubs).await;
     progress.begin("repairing");
     wait_for_repairs(member, scope.damaged_nodes(&totals)).await?;
@@ -109,10 +106,6 @@ impl Scope {
             groups: groups.iter().map(|group| group.id).collect(),
             volumes: groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.volume).collect(),
         })
-    }
-
-    fn volumes_of(&self, node: &Node) -> Vec<VolumeId> {
-        node.volumes.iter().copied().filter(|volume| self.volumes.contains(volume)).collect()
     }
 
     fn stored_bytes(&self, nodes: &[v1::NodeStatus]) -> u64 {
@@ -142,6 +135,7 @@ impl Scope {
 /// Follows the scrubs of the nodes.
 struct Reader<'a> {
     member: &'a Arc<Member>,
+    scope: &'a Scope,
     progress: &'a Progress,
     /// What all nodes have read.
     bytes: AtomicU64,
@@ -149,21 +143,16 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     /// Returns what a node has checked. If it stops answering, that is one of its problems.
-    async fn scrub(&self, node: &Node, volumes: Vec<VolumeId>) -> v1::NodeScrub {
+    async fn scrub(&self, node: &Node) -> v1::NodeScrub {
         let mut totals = v1::NodeScrub::default();
-        if let Err(error) = self.follow(node, volumes, &mut totals).await {
+        if let Err(error) = self.follow(node, &mut totals).await {
             totals.problems.push(format!("not checked completely: {error}"));
         }
         v1::NodeScrub { node: node.name.clone(), ..totals }
     }
 
-    async fn follow(
-        &self,
-        node: &Node,
-        volumes: Vec<VolumeId>,
-        totals: &mut v1::NodeScrub,
-    ) -> Result<(), ClusterError> {
-        let mut reports = Box::pin(self.open(node, volumes)).await?;
+    async fn follow(&self, node: &Node, totals: &mut v1::NodeScrub) -> Result<(), ClusterError> {
+        let mut reports = Box::pin(self.open(node)).await?;
         while !totals.finished {
             let report = self.member.platform.clock.timeout(REPORT_TIMEOUT, reports.next()).await;
             let report = report.ok().flatten().ok_or_else(|| timed_out(node.id))??;
@@ -174,7 +163,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    async fn open(&self, node: &Node, volumes: Vec<VolumeId>) -> Result<Totals, ClusterError> {
+    async fn open(&self, node: &Node) -> Result<Totals, ClusterError> {
+        let volumes = Vec::from_iter(node.volumes.iter().copied().filter(|volume| self.scope.volumes.contains(volume)));
         if node.id == self.member.node() {
             return Ok(scrub_node(Arc::clone(self.member), volumes));
         }
@@ -206,10 +196,7 @@ pub fn scrub_node(member: Arc<Member>, volumes: Vec<VolumeId>) -> Totals {
 }
 
 async fn check_node(member: Arc<Member>, volumes: Vec<VolumeId>, totals: Arc<Mutex<v1::NodeScrub>>) {
-    let mut checks = Vec::new();
-    for volume in volumes {
-        checks.push(Box::pin(check_volume(&member, volume, &totals)));
-    }
+    let checks = volumes.into_iter().map(|volume| Box::pin(check_volume(&member, volume, &totals)));
     let (_, metadata) = join(join_all(checks), Box::pin(crate::metadata_scrub::scrub_metadata(&member))).await;
     match metadata {
         Ok(bytes) => totals.lock().metadata_bytes = bytes,
@@ -222,7 +209,7 @@ async fn check_volume(member: &Member, volume: VolumeId, totals: &Mutex<v1::Node
         state: member.state.clone(),
         volumes: Arc::clone(&member.volumes),
         losses: member.losses.clone(),
-        activity: member.activity.clone(),
+        activity: member.reporter.activity.clone(),
         pace: member.pace.subscribe(),
     };
     if let Err(error) = scrub.run(volume, totals).await {

@@ -34,11 +34,8 @@ impl Mount {
         let dir = fields.next()?.replace(r"\040", " ").replace(r"\134", r"\").into();
         let is_writable = fields.next()?.starts_with("rw");
         let mut fields = of_file_system.split(' ');
-        Some(Self {
-            dir,
-            is_disk: FILE_SYSTEMS.contains(&fields.next()?) && is_writable,
-            source: fields.next()?.into(),
-        })
+        let is_disk = FILE_SYSTEMS.contains(&fields.next()?) && is_writable;
+        Some(Self { dir, is_disk, source: fields.next()?.into() })
     }
 }
 

@@ -11,7 +11,7 @@ use auth::{DEFAULT_SOCKET, LocalNodes};
 use runtime::Files;
 use rustix::fs::{Access, access};
 
-use crate::NodeError;
+use crate::{NodeError, Result};
 
 const INSTANCES_MAX: u16 = 20;
 /// The distance between the ports of two instances.
@@ -36,13 +36,11 @@ impl Instance {
     ///
     /// # Errors
     /// The directory is not writable or holds the metadata of a node, or all sets of ports are in use.
-    pub fn open(files: &Files, dir: &Path) -> Result<Self, NodeError> {
+    pub fn open(files: &Files, dir: &Path) -> Result<Self> {
         let dir = super::absolute(dir);
         if dir.join("identity.toml").exists() {
-            let reason = format!(
-                "{} is the `data_dir` of a node with a configuration file: start that with --config",
-                dir.display()
-            );
+            let advice = "start that with --config";
+            let reason = format!("{} is the `data_dir` of a node with a configuration file: {advice}", dir.display());
             return Err(super::overrides::invalid_data_dir(reason).into());
         }
         let path = dir.join("instance");
@@ -57,11 +55,6 @@ impl Instance {
         files.create_dirs(&dir)?;
         files.write_atomic(&path, format!("{number}\n").as_bytes(), NUMBER_MODE)?;
         Ok(Self { dir, number, _claim: Some(claimed) })
-    }
-
-    /// Returns the default `listen` address of each table of the configuration.
-    pub fn listeners(&self) -> Vec<(&'static str, SocketAddr)> {
-        listeners(self.number)
     }
 
     /// Returns the NFS address of a node without a configuration file. Only the first instance has one, and it gives way to
@@ -101,7 +94,8 @@ fn has_free_ports(number: u16) -> bool {
     listeners(number).into_iter().all(|(_, address)| TcpListener::bind(address).is_ok())
 }
 
-fn listeners(number: u16) -> Vec<(&'static str, SocketAddr)> {
+/// Returns an instance's default `listen` address for each table of the configuration.
+pub fn listeners(number: u16) -> Vec<(&'static str, SocketAddr)> {
     let address = |host: Ipv4Addr, port: u16| SocketAddr::from((host, port + number * PORT_STEP));
     let mut listeners = vec![
         ("network", address(Ipv4Addr::UNSPECIFIED, NETWORK_PORT)),

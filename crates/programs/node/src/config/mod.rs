@@ -3,7 +3,6 @@
 //! Unknown keys are rejected, so that a typo cannot silently leave a default in place. Relative paths are resolved
 //! against the file's directory. `cluster-config/holdfastd.toml` documents every key.
 
-mod error;
 mod instance;
 mod limits;
 pub(crate) mod memory;
@@ -19,9 +18,9 @@ use audit::SyslogTarget;
 use runtime::Files;
 use runtime::telemetry::{LogFormat, TelemetryOptions};
 use serde::Deserialize;
+use thiserror::Error;
 use types::{Labels, Network, Node, Rank};
 
-pub use error::ConfigError;
 pub use instance::Instance;
 pub use limits::LimitsConfig;
 pub use overrides::Overrides;
@@ -334,8 +333,7 @@ impl Config {
     /// # Errors
     /// The file is unreadable or invalid. The error names the file and the key.
     pub fn read(files: &Files, path: &Path) -> Result<Self, ConfigError> {
-        let config: Self = toml::from_str(&read_text(files, path)?)
-            .map_err(|error| ConfigError::Syntax { path: path.to_owned(), reason: error.to_string() })?;
+        let config: Self = toml::from_str(&read_text(files, path)?).map_err(|error| syntax_error(path, error))?;
         config.completed(path)
     }
 
@@ -404,9 +402,12 @@ impl validate::InvalidValue {
 }
 
 fn read_text(files: &Files, path: &Path) -> Result<String, ConfigError> {
-    let bytes = files.read(path).map_err(|source| ConfigError::Read { source })?;
-    String::from_utf8(bytes)
-        .map_err(|_| ConfigError::Syntax { path: path.to_owned(), reason: "the file is not UTF-8".to_owned() })
+    let bytes = files.read(path).map_err(ConfigError::Read)?;
+    String::from_utf8(bytes).map_err(|_| syntax_error(path, "the file is not UTF-8"))
+}
+
+fn syntax_error(path: &Path, reason: impl ToString) -> ConfigError {
+    ConfigError::Syntax { path: path.to_owned(), reason: reason.to_string() }
 }
 
 /// Resolves a path against the working directory, if there is one.
@@ -436,6 +437,32 @@ fn default_advertise(listen: SocketAddr) -> String {
 /// Converts MiB to bytes.
 pub const fn mebibytes(count: u32) -> u64 {
     (count as u64) << 20
+}
+
+/// An unreadable or invalid configuration file.
+#[derive(Debug, Error)]
+pub enum ConfigError {
+    /// The file cannot be read. The I/O error includes the path.
+    #[error("cannot read the configuration: {0}")]
+    Read(#[source] runtime::FileError),
+    /// The file is not valid TOML, or has an unknown key, a missing key or a value of the wrong type.
+    #[error("{}: {reason}", path.display())]
+    Syntax {
+        /// The file.
+        path: PathBuf,
+        /// The parser's message, with line and key.
+        reason: String,
+    },
+    /// A value is invalid.
+    #[error("{}: {key}: {reason}", path.display())]
+    Value {
+        /// The file.
+        path: PathBuf,
+        /// The key.
+        key: &'static str,
+        /// Why the value is invalid.
+        reason: String,
+    },
 }
 
 #[cfg(test)]

@@ -7,8 +7,8 @@ use clap::Args;
 use runtime::Files;
 use toml::{Table, Value};
 
-use super::instance::Instance;
-use super::{Config, ConfigError, NfsConfig, read_text};
+use super::instance::{Instance, listeners};
+use super::{Config, ConfigError, NfsConfig, read_text, syntax_error};
 
 /// Stands for the file in errors if there is none.
 const COMMAND_LINE: &str = "the command line";
@@ -44,7 +44,7 @@ impl Overrides {
             // Only errors from the text itself have line numbers.
             return Config::read(files, path);
         }
-        let syntax = |error: toml::de::Error| ConfigError::Syntax { path: path.to_owned(), reason: error.to_string() };
+        let syntax = |error: toml::de::Error| syntax_error(path, error);
         let text = file.map(|file| read_text(files, file)).transpose()?.unwrap_or_default();
         let mut table: Table = toml::from_str(&text).map_err(syntax)?;
         self.apply(&mut table);
@@ -93,7 +93,7 @@ fn apply_instance(instance: &Instance, table: &mut Table) {
     table.insert("data_dir".to_owned(), path(&instance.dir.join("data")));
     table.insert("volumes".to_owned(), Value::Array(vec![path(&instance.dir.join("volume-1"))]));
     set_default(table, "admin", "socket", path(&instance.socket()));
-    for (name, address) in instance.listeners() {
+    for (name, address) in listeners(instance.number) {
         set_default(table, name, "listen", Value::String(address.to_string()));
     }
 }

@@ -8,7 +8,7 @@ use control::Task;
 use runtime::{Clock, Files, blocking};
 use tokio::sync::watch;
 
-use super::{BlocksConfig, ConfigError, mebibytes, read_text, validate};
+use super::{BlocksConfig, ConfigError, mebibytes, read_text, syntax_error, validate};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -36,8 +36,7 @@ impl PaceReloader {
         // The file may be in the middle of being replaced, or have been a pipe.
         let Some(text) = read_text(&self.files, &self.path).ok().filter(|text| !text.is_empty()) else { return Ok(()) };
         let parse = |mut file: toml::Table| file.remove("blocks").map(toml::Value::try_into).transpose();
-        let syntax =
-            |error: toml::de::Error| ConfigError::Syntax { path: self.path.clone(), reason: error.to_string() };
+        let syntax = |error: toml::de::Error| syntax_error(&self.path, error);
         let blocks: BlocksConfig = toml::from_str(&text).and_then(parse).map_err(syntax)?.unwrap_or_default();
         validate::check_blocks(&blocks).map_err(|invalid| invalid.in_file(&self.path))?;
         let pace = Pace::from(&blocks);

@@ -61,12 +61,10 @@ pub fn check(config: &Config) -> Result<(), InvalidValue> {
     config.metadata.cache_mib.map_or(Ok(()), |mib| require_in(CACHE_MIB, "metadata.cache_mib", mib))?;
     require_in(ALERT_INTERVAL_SECONDS, "alerts.interval_seconds", config.alerts.interval_seconds)?;
     require_in(LEASE_SECONDS, "sessions.lease_seconds", config.sessions.lease_seconds)?;
-    require(config.sessions.unpublished_mib > 0, "sessions.unpublished_mib", || "must be at least 1".to_owned())?;
-    require(config.backup.max_concurrent_jobs > 0, "backup.max_concurrent_jobs", || "must be at least 1".to_owned())?;
-    require(config.backup.checkpoint_seconds > 0, "backup.checkpoint_seconds", || "must be at least 1".to_owned())?;
-    require(config.backup.fresh_snapshot_seconds > 0, "backup.fresh_snapshot_seconds", || {
-        "must be at least 1".to_owned()
-    })?;
+    require_positive("sessions.unpublished_mib", config.sessions.unpublished_mib)?;
+    require_positive("backup.max_concurrent_jobs", config.backup.max_concurrent_jobs)?;
+    require_positive("backup.checkpoint_seconds", config.backup.checkpoint_seconds)?;
+    require_positive("backup.fresh_snapshot_seconds", config.backup.fresh_snapshot_seconds)?;
     require_in(OBJECT_MIB, "backup.object_mib", config.backup.object_mib)
 }
 
@@ -88,14 +86,10 @@ fn check_limits(limits: &LimitsConfig) -> Result<(), InvalidValue> {
         let is_ordered = [min, shares.per_user, shares.per_address, shares.total].is_sorted();
         require(is_ordered, key, || format!("must have {min} <= per_user <= per_address <= total"))?;
     }
-    [
-        ("limits.handshakes_per_address", limits.handshakes_per_address),
-        ("limits.nfs_connections_per_address", limits.nfs_connections_per_address),
-        ("limits.http_connections_per_address", limits.http_connections_per_address),
-        ("limits.actions_per_hour", limits.actions_per_hour),
-    ]
-    .into_iter()
-    .try_for_each(|(key, value)| require(value > 0, key, || "must be at least 1".to_owned()))
+    require_positive("limits.handshakes_per_address", limits.handshakes_per_address)?;
+    require_positive("limits.nfs_connections_per_address", limits.nfs_connections_per_address)?;
+    require_positive("limits.http_connections_per_address", limits.http_connections_per_address)?;
+    require_positive("limits.actions_per_hour", limits.actions_per_hour)
 }
 
 fn check_socket(config: &Config) -> Result<(), InvalidValue> {
@@ -204,9 +198,8 @@ fn same_port(one: SocketAddr, other: SocketAddr) -> bool {
 }
 
 fn check_log(config: &Config) -> Result<(), InvalidValue> {
-    if let Err(error) = config.log.format.parse::<LogFormat>() {
-        return Err(InvalidValue { key: "log.format", reason: error.to_string() });
-    }
+    let format = config.log.format.parse::<LogFormat>();
+    format.map_err(|error| InvalidValue { key: "log.format", reason: error.to_string() })?;
     check_filter(&config.log.filter).map_err(|error| InvalidValue { key: "log.filter", reason: error.to_string() })
 }
 
@@ -216,4 +209,8 @@ fn require(condition: bool, key: &'static str, reason: impl FnOnce() -> String) 
 
 fn require_in(range: RangeInclusive<u32>, key: &'static str, value: u32) -> Result<(), InvalidValue> {
     require(range.contains(&value), key, || format!("must be between {} and {}", range.start(), range.end()))
+}
+
+fn require_positive<T: Default + PartialOrd>(key: &'static str, value: T) -> Result<(), InvalidValue> {
+    require(value > T::default(), key, || "must be at least 1".to_owned())
 }

@@ -6,10 +6,12 @@ use tokio::sync::oneshot;
 use types::{DiskClass, Labels, Principal};
 use wire::{ErrorCode, Failure, v1};
 
-use crate::{NodeError, unused_disks};
+use crate::{Result, unused_disks};
 
 /// The capacity of the command queue.
 pub const COMMAND_QUEUE: usize = 4;
+
+type Reply<T> = oneshot::Sender<Result<T>>;
 
 /// A request to the lifecycle task.
 pub enum Command {
@@ -19,12 +21,12 @@ pub enum Command {
         bootstrap_expect: u32,
         admin: String,
         labels: Labels,
-        reply: oneshot::Sender<Result<v1::InitializeResponse, NodeError>>,
+        reply: Reply<v1::InitializeResponse>,
     },
     /// Joins the cluster that issued `token`.
-    Join { token: String, labels: Labels, reply: oneshot::Sender<Result<v1::JoinClusterResponse, NodeError>> },
+    Join { token: String, labels: Labels, reply: Reply<v1::JoinClusterResponse> },
     /// Makes a directory a volume of this node.
-    AddVolume { volume: NewVolume, reply: oneshot::Sender<Result<v1::AddVolumeResponse, NodeError>> },
+    AddVolume { volume: NewVolume, reply: Reply<v1::AddVolumeResponse> },
 }
 
 /// A directory that should become a volume.
@@ -41,15 +43,10 @@ pub struct NewVolume {
 impl super::Daemon {
     /// Returns the data directory and those of the volumes. A new drive may take the place of a volume that has failed.
     pub fn dirs_in_use(&self) -> Vec<PathBuf> {
-        let mut dirs = self.member().map_or_else(
-            |_| self.config.volumes.clone(),
-            |member| {
-                let working = member.volumes.dirs().into_iter().filter(|(id, _)| member.volumes.is_writable(*id));
-                working.map(|(_, dir)| dir).collect()
-            },
-        );
-        dirs.push(self.config.data_dir.clone());
-        dirs
+        let data_dir = [self.config.data_dir.clone()];
+        let Ok(member) = self.member() else { return [&self.config.volumes[..], &data_dir].concat() };
+        let working = member.volumes.dirs().into_iter().filter(|(id, _)| member.volumes.is_writable(*id));
+        working.map(|(_, dir)| dir).chain(data_dir).collect()
     }
 
     /// Lists the disks that this node offers.
@@ -64,10 +61,7 @@ impl super::Daemon {
     }
 
     /// Submits a command and waits for its result.
-    pub async fn submit<T>(
-        &self,
-        request: impl FnOnce(oneshot::Sender<Result<T, NodeError>>) -> Command,
-    ) -> Result<T, Failure> {
+    pub async fn submit<T>(&self, request: impl FnOnce(Reply<T>) -> Command) -> Result<T, Failure> {
         let stopping = || Failure::new(types::ErrorKind::Unavailable, ErrorCode::Stopping, "node is shutting down");
         let (reply, result) = oneshot::channel();
         self.commands.send(request(reply)).await.map_err(|_| stopping())?;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use runtime::{FileError, Files, LockGuard};
 use rustix::process::geteuid;
 
-use crate::NodeError;
+use crate::{NodeError, Result};
 
 const KEYSTORE: &str = "keystore";
 const TOKENS: &str = "tokens.toml";
@@ -15,18 +15,67 @@ const CONSOLE_CERTIFICATE: &str = "console.pem";
 /// The data directory of a node, locked for this process.
 #[derive(Debug)]
 pub struct DataDir {
-    path: PathBuf,
+    /// The directory, which also holds the identity file.
+    pub path: PathBuf,
+    /// The directory of the Raft log, vote and state store.
+    pub raft: PathBuf,
+    /// The marker file that distinguishes a lost Raft log from a new one.
+    pub raft_marker: PathBuf,
+    /// The marker file that keeps `--force-new-cluster` from taking effect twice.
+    pub force_marker: PathBuf,
+    /// The marker file that lets the repair after a restart give up a damaged state.
+    pub discard_marker: PathBuf,
+    /// The directory for the metadata of the node that this one was before it joined again.
+    pub former: PathBuf,
+    /// The keystore directory.
+    pub keystore: PathBuf,
+    /// The file with the fingerprints of the members' keys.
+    pub member_keys: PathBuf,
+    /// The file of issued join tokens.
+    pub tokens: PathBuf,
+    /// The file that records when the clock last agreed with state time.
+    pub clock: PathBuf,
+    /// The file of the notifications that were sent without a quorum.
+    pub notified: PathBuf,
+    /// The file with the revision of the last audit record that was sent to syslog.
+    pub syslog_position: PathBuf,
+    /// Like [`Self::syslog_position`], for the file audit.
+    pub file_syslog_position: PathBuf,
+    /// The file of the console's self-signed certificate and its key.
+    pub console_certificate: PathBuf,
+    /// The file with the digest of the console's setup link.
+    pub setup_link: PathBuf,
+    /// The directory for the temporary files of backup jobs.
+    pub scratch: PathBuf,
     /// Held for the life of the process: two daemons would corrupt the directory.
     _lock: LockGuard,
 }
 
 impl DataDir {
     /// Creates the directory if needed, and locks it.
-    pub fn open(files: &Files, path: &Path) -> Result<Self, NodeError> {
+    pub fn open(files: &Files, path: &Path) -> Result<Self> {
         check_user(files, path)?;
         files.create_dirs(path)?;
         let lock = files.lock(&path.join("lock"))?;
-        Ok(Self { path: path.to_owned(), _lock: lock })
+        Ok(Self {
+            path: path.to_owned(),
+            raft: path.join("raft"),
+            raft_marker: path.join("raft.marker"),
+            force_marker: path.join("forced.marker"),
+            discard_marker: path.join("discard.marker"),
+            former: path.join("former"),
+            keystore: path.join(KEYSTORE),
+            member_keys: path.join("member-keys"),
+            tokens: path.join(TOKENS),
+            clock: path.join("clock.toml"),
+            notified: path.join("notified.json"),
+            syslog_position: path.join("syslog.position"),
+            file_syslog_position: path.join("syslog-files.position"),
+            console_certificate: path.join(CONSOLE_CERTIFICATE),
+            setup_link: path.join("setup-link"),
+            scratch: path.join("scratch"),
+            _lock: lock,
+        })
     }
 
     /// Makes the identity files in the data directory `path` agree with their second copies, and returns the bytes
@@ -41,90 +90,10 @@ impl DataDir {
     pub fn repair_report(path: &Path) -> PathBuf {
         path.join("repair-report.txt")
     }
-
-    /// Returns the directory, which also holds the identity file.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Returns the directory of the Raft log, vote and state store.
-    pub fn raft(&self) -> PathBuf {
-        self.path.join("raft")
-    }
-
-    /// Returns the marker file that distinguishes a lost Raft log from a new one.
-    pub fn raft_marker(&self) -> PathBuf {
-        self.path.join("raft.marker")
-    }
-
-    /// Returns the marker file that keeps `--force-new-cluster` from taking effect twice.
-    pub fn force_marker(&self) -> PathBuf {
-        self.path.join("forced.marker")
-    }
-
-    /// Returns the marker file that lets the repair after a restart give up a damaged state.
-    pub fn discard_marker(&self) -> PathBuf {
-        self.path.join("discard.marker")
-    }
-
-    /// Returns the directory for the metadata of the node that this one was before it joined again.
-    pub fn former(&self) -> PathBuf {
-        self.path.join("former")
-    }
-
-    /// Returns the keystore directory.
-    pub fn keystore(&self) -> PathBuf {
-        self.path.join(KEYSTORE)
-    }
-
-    /// Returns the file with the fingerprints of the members' keys.
-    pub fn member_keys(&self) -> PathBuf {
-        self.path.join("member-keys")
-    }
-
-    /// Returns the file of issued join tokens.
-    pub fn tokens(&self) -> PathBuf {
-        self.path.join(TOKENS)
-    }
-
-    /// Returns the file that records when the clock last agreed with state time.
-    pub fn clock(&self) -> PathBuf {
-        self.path.join("clock.toml")
-    }
-
-    /// Returns the file of the notifications that were sent without a quorum.
-    pub fn notified(&self) -> PathBuf {
-        self.path.join("notified.json")
-    }
-
-    /// Returns the file with the revision of the last audit record that was sent to syslog.
-    pub fn syslog_position(&self) -> PathBuf {
-        self.path.join("syslog.position")
-    }
-
-    /// Like [`Self::syslog_position`], for the file audit.
-    pub fn file_syslog_position(&self) -> PathBuf {
-        self.path.join("syslog-files.position")
-    }
-
-    /// Returns the file of the console's self-signed certificate and its key.
-    pub fn console_certificate(&self) -> PathBuf {
-        self.path.join(CONSOLE_CERTIFICATE)
-    }
-
-    /// Returns the file with the digest of the console's setup link.
-    pub fn setup_link(&self) -> PathBuf {
-        self.path.join("setup-link")
-    }
-
-    /// Returns the directory for the temporary files of backup jobs.
-    pub fn scratch(&self) -> PathBuf {
-        self.path.join("scratch")
-    }
 }
 
 /// Keeps root, as under `sudo`, from leaving files that the node's own user cannot open.
-fn check_user(files: &Files, data_dir: &Path) -> Result<(), NodeError> {
+fn check_user(files: &Files, data_dir: &Path) -> Result<()> {
     // Each election replaces the vote, so it belongs to whoever runs the node. The directory may be anybody's.
     match data_dir.join("raft/vote").metadata().map(|vote| vote.uid()) {
         Ok(owner) if owner != 0 && geteuid().is_root() && owner_of_new_file(files, data_dir) != Some(owner) => {

@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use auth::{Credentials, Identity, Keystore, Roots, TokenStore};
+use auth::{
+    AuthorityCertificate, Credentials, Identity, Inviter, Keystore, Roots, Token, TokenStore, cluster_name,
+    token_fingerprint,
+};
 use backup::sites::SiteAdmin;
 use blockstore::volumes::Volumes;
-use cluster::data::{BlockMover, BlockReader, BlockWriter, PreviousBlocks};
-use cluster::maintenance::{MetadataSpace, SpaceMeter};
+use cluster::data::{BlockMover, PreviousBlocks};
+use cluster::maintenance::SpaceMeter;
 use cluster::membership::RevocationSync;
 use cluster::net::{Peers, Survey};
 use cluster::secrets::Keyring;
@@ -18,16 +21,20 @@ use gateway::Gateway;
 use parking_lot::Mutex;
 use runtime::{Tasks, blocking};
 use tokio::sync::{Semaphore, watch};
-use types::{ErrorKind, NewNode, Node, NodeId, Operation, Outcome, Principal, Registration, Site, SiteId};
-use wire::{ErrorCode, Failure};
+use types::{
+    Action, AuditEvent, ErrorKind, NewNode, Node, NodeId, Operation, Outcome, Principal, Registration, Site, SiteId,
+};
+use wire::{ClientTls, Connection, Endpoint, ErrorCode, Failure};
 use zeroize::Zeroizing;
 
 use super::Platform;
-use crate::NodeError;
 use crate::alerts::Alerts;
 use crate::backups::BackupServices;
 use crate::config::Config;
 use crate::imports::ImportHost;
+use crate::{NodeError, Result};
+
+const TOKEN_LIFETIME: Duration = Duration::from_hours(24);
 
 /// The components of a node that belongs to a cluster, which the lifecycle assembles.
 ///
@@ -40,7 +47,6 @@ pub struct Member {
     pub background: Tasks,
 
     pub state: ReplicatedState,
-    pub metadata_space: MetadataSpace,
     pub space_meter: SpaceMeter,
     /// Admits one `fsck` at a time.
     pub fsck_slot: Arc<Semaphore>,
@@ -48,17 +54,13 @@ pub struct Member {
     pub volumes: Arc<Volumes>,
     /// The subgroup of `background` that maintains each volume.
     pub volume_tasks: Mutex<BTreeMap<types::VolumeId, Tasks>>,
-    pub revert_guard: cluster::gc::RevertGuard,
     pub losses: cluster::repair::LossReporter,
-    pub reader: BlockReader,
-    pub writer: BlockWriter,
     /// Access to tiered blocks.
     pub cloud: Arc<tiering::CloudTier>,
-    pub activity: cluster::repair::Activity,
     pub pace: watch::Sender<cluster::pacing::Pace>,
     pub repair: Arc<cluster::repair::Lanes>,
 
-    /// The handles of the gRPC services for file system clients.
+    /// The data path, and the other handles of the gRPC services for file system clients.
     pub files: Arc<service::FileContext>,
     /// File access for NFS, share links and the `Files` service.
     pub gateway: Arc<Gateway>,
@@ -121,9 +123,8 @@ impl Member {
 
     /// Returns the backup services, or a transient error while the node is starting.
     pub fn backups(&self) -> Result<&BackupServices, Failure> {
-        self.backups
-            .get()
-            .ok_or_else(|| Failure::new(ErrorKind::Unavailable, ErrorCode::Starting, "the node is still starting"))
+        let starting = || Failure::new(ErrorKind::Unavailable, ErrorCode::Starting, "the node is still starting");
+        self.backups.get().ok_or_else(starting)
     }
 
     /// Reads the current record of a site.
@@ -154,12 +155,9 @@ impl Member {
 
     /// Returns a handle to the floating addresses.
     pub fn addresses(&self) -> address::Addresses {
-        address::Addresses {
-            state: self.state.clone(),
-            peers: self.peers.clone(),
-            machine: self.machine.clone(),
-            clock: self.platform.clock.clone(),
-        }
+        let state = self.state.clone();
+        let clock = self.platform.clock.clone();
+        address::Addresses { state, peers: self.peers.clone(), machine: self.machine.clone(), clock }
     }
 
     /// Returns a handle to the notifications.
@@ -188,18 +186,13 @@ impl Member {
     /// Returns a handle for managing share links.
     pub fn links(&self) -> link::Links {
         let Platform { clock, seed, .. } = self.platform.clone();
-        link::Links {
-            state: self.state.clone(),
-            survey: self.survey.clone(),
-            url: self.config.share_url(),
-            clock,
-            seed,
-        }
+        let url = self.config.share_url();
+        link::Links { state: self.state.clone(), survey: self.survey.clone(), url, clock, seed }
     }
 
     /// Returns a handle for moving blocks.
     pub fn mover(&self) -> BlockMover {
-        BlockMover::new(self.state.clone(), self.reader.clone(), self.writer.clone(), self.survey.clone())
+        BlockMover::new(self.state.clone(), self.files.reader.clone(), self.files.writer.clone(), self.survey.clone())
     }
 
     /// Adds a node to the replicated state, which assigns its ID.
@@ -211,7 +204,7 @@ impl Member {
     }
 
     /// Signs a certificate for `node`, whose key the caller has authenticated, and returns it with its chain.
-    pub async fn certify(&self, request: &str, node: NodeId, lifetime: Duration) -> Result<String, NodeError> {
+    pub async fn certify(&self, request: &str, node: NodeId, lifetime: Duration) -> Result<String> {
         let (keystore, cluster) = (self.keystore.clone(), self.identity.cluster);
         let authority = blocking(move || keystore.authority(cluster)).await?;
         let (authority, roots) = authority.ok_or_else(|| NodeError::NotAuthority { node: self.node() })?;
@@ -222,32 +215,65 @@ impl Member {
 
     /// Returns the handles that restore jobs use.
     pub fn imports(&self) -> import::ImportContext {
+        let Platform { clock, seed, files, .. } = self.platform.clone();
+        let previous = self.previous_blocks();
         import::ImportContext {
             meter: backup::Sites::meter(&*self.secrets),
             cluster: self.identity.cluster,
             state: self.shared_state(),
             node: self.node(),
-            host: Arc::new(ImportHost {
-                files: Arc::clone(&self.files),
-                keyring: self.keyring.clone(),
-                previous: self.previous_blocks(),
-            }),
+            host: Arc::new(ImportHost { files: Arc::clone(&self.files), keyring: self.keyring.clone(), previous }),
             tiering: self.tiering(),
             keystore: self.keystore.clone(),
-            clock: self.platform.clock.clone(),
-            seed: self.platform.seed.clone(),
-            files: self.platform.files.clone(),
+            clock,
+            seed,
+            files,
         }
     }
 
     /// Returns a handle for restoring from snapshots.
     pub fn snapshot_restorer(&self) -> rollback::SnapshotRestorer {
-        rollback::SnapshotRestorer {
-            state: self.state.clone(),
-            jobs: self.jobs(),
-            seed: self.platform.seed.clone(),
-            client: self.gateway.client_options().clone(),
+        let seed = self.platform.seed.clone();
+        let client = self.gateway.client_options().clone();
+        rollback::SnapshotRestorer { state: self.state.clone(), jobs: self.jobs(), seed, client }
+    }
+
+    /// Issues join tokens and returns them once the audit log records them.
+    ///
+    /// # Errors
+    /// This node lacks the CA key that it needs to redeem them, or they could not be stored or audited.
+    pub async fn issue_tokens(
+        self: &Arc<Self>,
+        principal: Principal,
+        inviter: Option<Inviter>,
+        count: u32,
+    ) -> Result<Vec<String>> {
+        let member = Arc::clone(self);
+        let tokens = blocking(move || member.create_tokens(inviter.as_ref(), count)).await?;
+        if !tokens.is_empty() {
+            let fingerprints: Vec<_> = tokens.iter().map(|token| token_fingerprint(token.secret.expose())).collect();
+            let event = AuditEvent { action: Action::CreateTokens, resource: fingerprints.join(", ") };
+            self.state.propose_for(principal, Operation::Audit(event)).await?;
         }
+        Ok(tokens.iter().map(Token::encode).collect())
+    }
+
+    fn create_tokens(&self, inviter: Option<&Inviter>, count: u32) -> Result<Vec<Token>> {
+        let cluster = self.identity.cluster;
+        let address = &self.config.network.advertise;
+        let (authority, _) = self.keystore.authority(cluster)?.ok_or(NodeError::NotAuthority { node: self.node() })?;
+        let now = self.platform.wall();
+        let mut store = self.pki.tokens.lock();
+        // Otherwise a revoked admin could leave the store full.
+        let is_gone = |admin: &Inviter| self.revocations.list.has_lost_access(&admin.name, admin.generation, now);
+        store.withdraw(|inviter| inviter.is_some_and(is_gone))?;
+        let mut tokens = Vec::new();
+        for _ in 0..count {
+            let secret = store.issue(now, TOKEN_LIFETIME, inviter.cloned(), &self.platform.seed)?;
+            let authority_pin = authority.certificate().pin();
+            tokens.push(Token { cluster, address: address.clone(), authority_pin, secret });
+        }
+        Ok(tokens)
     }
 }
 
@@ -255,4 +281,11 @@ impl Member {
 pub fn client_identity(credentials: &Credentials, introductions_pem: &str) -> wire::Identity {
     let key_pem = Zeroizing::new(credentials.key_pem.expose().to_owned());
     wire::Identity::new([&credentials.chain_pem, introductions_pem].concat(), key_pem)
+}
+
+/// Connects to the node that issued a token, without a client certificate.
+pub async fn connect_to_issuer(token: &Token, authority: &AuthorityCertificate) -> Result<Connection> {
+    let authority = wire::Authority(authority.pem().to_owned());
+    let tls = ClientTls { server_name: cluster_name(token.cluster), authority, identity: None };
+    Ok(Endpoint::Tcp { address: token.address.clone(), tls }.connect().await?)
 }

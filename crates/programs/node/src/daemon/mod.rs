@@ -4,10 +4,8 @@ mod command;
 mod data_dir;
 mod limits;
 mod member;
-mod platform;
 mod repair;
 mod requests;
-mod tokens;
 
 use std::sync::{Arc, OnceLock};
 
@@ -18,24 +16,22 @@ use blockstore::volumes::Opener;
 use blockstore::{BlockStoreMetrics, Context};
 use cluster::ClusterError;
 use exports::ExportContext;
-use runtime::Tasks;
+use runtime::{Clock, Files, Metrics, Seed, Tasks};
 use service::{AuditContext, FileContext, Provider};
 use tokio::sync::{mpsc, watch};
-use types::ErrorKind;
+use types::{ErrorKind, Timestamp};
 use wire::{ErrorCode, Failure};
 
 use self::limits::Limits;
 use self::repair::RepairState;
-use crate::NodeError;
 use crate::cli::Arguments;
 use crate::config::{Config, mebibytes};
+use crate::{NodeError, Result};
 
 pub use self::command::{COMMAND_QUEUE, Command, NewVolume};
 pub use self::data_dir::DataDir;
-pub use self::member::{Member, Pki, client_identity};
-pub use self::platform::Platform;
+pub use self::member::{Member, Pki, client_identity, connect_to_issuer};
 pub use self::requests::RequestTracker;
-pub use self::tokens::connect_to_issuer;
 
 /// The process, whether or not it has joined a cluster.
 pub struct Daemon {
@@ -114,7 +110,6 @@ impl Daemon {
         dir: DataDir,
         commands: mpsc::Sender<Command>,
     ) -> Self {
-        let volume_cache = crate::config::memory::volume_cache(&platform.files);
         let block_metrics = BlockStoreMetrics::new(&platform.metrics);
         let requests = Arc::new(RequestTracker::new(&platform.metrics, &platform.seed));
         let listeners = platform.tasks.child("listeners");
@@ -122,6 +117,7 @@ impl Daemon {
             limits: Limits::new(&config.limits, &platform.metrics),
             observations: Arc::new(Observations::new(platform.clock.clone(), &platform.metrics)),
             accesses: Arc::new(Accesses::new(platform.clock.clone())),
+            volume_cache: crate::config::memory::volume_cache(&platform.files),
             platform,
             config,
             config_file: arguments.config.clone(),
@@ -137,7 +133,6 @@ impl Daemon {
             console: console::Console::default(),
             repair: RepairState::default(),
             block_metrics,
-            volume_cache,
             stage: Stage::default(),
         }
     }
@@ -146,18 +141,13 @@ impl Daemon {
     pub fn volume_opener(&self) -> Opener {
         let Platform { clock, files, tasks, seed, .. } = self.platform.clone();
         let blocks = &self.config.blocks;
+        let metrics = self.block_metrics.clone();
         Opener {
             clock,
             segment_bytes: mebibytes(blocks.segment_mib),
             reserve_bytes: mebibytes(blocks.reserve_mib),
             capacity_bytes: blocks.capacity_mib.map(mebibytes),
-            context: Context {
-                files,
-                tasks,
-                seed,
-                metrics: self.block_metrics.clone(),
-                cache: self.volume_cache.clone(),
-            },
+            context: Context { files, tasks, seed, metrics, cache: self.volume_cache.clone() },
         }
     }
 
@@ -170,7 +160,7 @@ impl Daemon {
     }
 
     /// Fails if the node is already a member, or has been removed.
-    pub fn ensure_unjoined(&self) -> Result<(), NodeError> {
+    pub fn ensure_unjoined(&self) -> Result<()> {
         match self.member() {
             Ok(member) => Err(NodeError::AlreadyMember { identity: member.identity.to_string() }),
             Err(removed) if removed.code == ErrorCode::NodeRemoved => Err(ClusterError::from(removed).into()),
@@ -211,12 +201,12 @@ impl Daemon {
 
     /// Opens the keystore, and creates it if necessary. Blocks the calling thread.
     pub fn open_keystore(&self) -> Result<Keystore, KeystoreError> {
-        Keystore::open(self.platform.files.clone(), self.dir.keystore())
+        Keystore::open(self.platform.files.clone(), self.dir.keystore.clone())
     }
 
     /// Returns the identity file.
     pub fn identity_file(&self) -> auth::IdentityFile {
-        auth::IdentityFile::new(self.platform.files.clone(), self.dir.path().to_owned())
+        auth::IdentityFile::new(self.platform.files.clone(), self.dir.path.clone())
     }
 
     /// Records that the node is waiting for `cluster init` or `cluster join`.
@@ -254,6 +244,35 @@ impl Provider<audit::Context> for Daemon {
 impl Provider<ExportContext> for Daemon {
     fn context(&self) -> Result<&Arc<ExportContext>, Failure> {
         Ok(&self.member()?.exports)
+    }
+}
+
+/// The clock, randomness, file system, metrics and tasks of the process. Clones share them.
+#[derive(Clone)]
+pub struct Platform {
+    pub clock: Clock,
+    pub seed: Seed,
+    pub files: Files,
+    pub metrics: Metrics,
+    /// The root task group. Cancelling it shuts the process down.
+    pub tasks: Tasks,
+}
+
+impl Platform {
+    /// Returns the platform backed by the operating system.
+    pub fn real() -> Self {
+        Self {
+            clock: Clock::real(),
+            seed: Seed::from_os(),
+            files: Files::real(),
+            metrics: Metrics::new(),
+            tasks: Tasks::new("holdfastd"),
+        }
+    }
+
+    /// Returns the wall clock time.
+    pub fn wall(&self) -> Timestamp {
+        control::wall_time(&self.clock)
     }
 }
 

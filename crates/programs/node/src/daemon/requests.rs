@@ -19,7 +19,8 @@ pub struct RequestTracker {
     gauges: Family<Labels, Gauge>,
     /// Only for the methods of the protocol, since anyone can send any path.
     counters: BTreeMap<&'static str, Counter>,
-    data_requests: Counter,
+    /// The requests that have arrived on data connections.
+    pub data_requests: Counter,
 }
 
 #[derive(Default)]
@@ -56,11 +57,6 @@ impl RequestTracker {
     /// Returns the in-flight gauge of a listener.
     pub fn gauge(&self, listener: &str) -> Gauge {
         self.gauges.get_or_create(&vec![("listener", listener.to_owned())]).clone()
-    }
-
-    /// Counts a request that has arrived on a data connection.
-    pub fn count_data_request(&self) {
-        self.data_requests.inc();
     }
 
     /// Allocates a request number.

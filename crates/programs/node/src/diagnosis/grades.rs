@@ -27,10 +27,8 @@ const MTTR: Scale = Scale { name: "mttr", unit: "hours", a: 1.0, b: 12.0 };
 impl Scale {
     fn rank(&self, value: f64) -> Rank {
         let meets = |limit: f64| if self.a > self.b { value >= limit } else { value <= limit };
-        [(self.a, Rank::A), (self.b, Rank::B)]
-            .into_iter()
-            .find(|(limit, _)| meets(*limit))
-            .map_or(Rank::C, |(_, rank)| rank)
+        let limits = [(self.a, Rank::A), (self.b, Rank::B)];
+        limits.into_iter().find(|(limit, _)| meets(*limit)).map_or(Rank::C, |(_, rank)| rank)
     }
 
     fn grade(&self, value: Option<f64>) -> v1::Criterion {

@@ -19,11 +19,8 @@ const RESOLUTION: f64 = 1e-5;
 /// Measures the target over a new connection.
 pub async fn measure(member: &Member, target: MeasureRequest) -> Result<Measurement, ClusterError> {
     let identity = client_identity(&member.pki.credentials.borrow(), &member.pki.introductions_pem);
-    let tls = ClientTls {
-        server_name: auth::node_name(member.identity.cluster, NodeId(target.node)),
-        authority: wire::Authority(target.authority_pem),
-        identity: Some(identity),
-    };
+    let server_name = auth::node_name(member.identity.cluster, NodeId(target.node));
+    let tls = ClientTls { server_name, authority: wire::Authority(target.authority_pem), identity: Some(identity) };
     let connection = Endpoint::Tcp { address: target.address, tls }.connect().await?;
     let mut timer = Timer { connection, clock: member.platform.clock.clone(), round_trip: 0.0 };
     let mut round_trip = f64::MAX;

@@ -44,8 +44,9 @@ const TIERING_KEY_GRACE_MIN: Duration = Duration::from_secs(40);
 pub fn spawn(daemon: &Daemon, member: &Arc<Member>) {
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
     runner.spawn("certificate", CertificateRenewer { member: Arc::clone(member) });
-    runner.spawn("site fencing", SiteFencer { member: Arc::clone(member) });
-    runner.spawn("member keys", KeyRecorder::new(daemon, member.peers.registry.clone()));
+    runner.spawn("site fencing", SiteFencer(Arc::clone(member)));
+    let path = daemon.dir.member_keys.clone();
+    runner.spawn("member keys", KeyRecorder { member: Arc::clone(member), path, written: Vec::new() });
     spawn_format_level(member);
     spawn_control(&runner, member);
     spawn_alerts(&runner, member, &daemon.dir);
@@ -80,8 +81,8 @@ fn spawn_format_level(member: &Member) {
     member.background.spawn("format level", OnError::Exit, task);
 }
 
-fn spawn_control(runner: &TaskRunner, member: &Member) {
-    let Member { state, peers, survey, .. } = member;
+fn spawn_control(runner: &TaskRunner, member: &Arc<Member>) {
+    let Member { state, peers, survey, .. } = &**member;
     runner.spawn("heartbeat", Heartbeat::new(peers.clone(), member.config.network.advertise.clone()));
     runner.spawn("failure detector", FailureDetector::new(state.clone(), peers.clone()));
     let bootstrap_expect = member.identity.bootstrap_expect.into();
@@ -99,15 +100,14 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     runner.spawn("lease revoker", Revoker::new(state.clone()));
     runner.spawn("lease delay limiter", DelayLimiter::new(state.clone()));
     runner.spawn("housekeeping", Housekeeper { state: state.clone() });
-    runner.spawn("block digests", DigestCopier { state: state.clone(), space: member.metadata_space.clone() });
+    runner.spawn("block digests", DigestCopier { state: state.clone(), space: member.files.metadata_space.clone() });
     let samples = Arc::clone(&member.reporter.samples);
     runner.spawn("consistency", ConsistencyChecker::new(state.clone(), peers.clone(), survey.clone(), samples));
-    runner.spawn("metadata space", member.metadata_space.clone());
+    runner.spawn("metadata space", member.files.metadata_space.clone());
     runner.spawn("space meter", member.space_meter.clone());
     let releaser = BaseReleaser::new(state.clone(), peers.clone(), survey.clone(), member.space_meter.clone());
     runner.spawn("base release", releaser);
-    let volumes = Arc::clone(&member.volumes);
-    runner.spawn("metrics collector", Collector::new(state.clone(), peers.clone(), volumes, &member.platform.metrics));
+    runner.spawn("metrics collector", Collector::new(member));
 }
 
 /// Starts the tasks that move floating addresses and serve SMB at them. The node hosts them while it serves requests.
@@ -143,8 +143,8 @@ fn spawn_audit(runner: &TaskRunner, member: &Member, dir: &DataDir) {
             state: member.state.clone(),
             host: config.name.clone(),
             files: platform.files.clone(),
-            position_file: dir.syslog_position(),
-            file_position_file: config.audit.syslog_files.then(|| dir.file_syslog_position()),
+            position_file: dir.syslog_position.clone(),
+            file_position_file: config.audit.syslog_files.then(|| dir.file_syslog_position.clone()),
         };
         syslog.spawn(runner, &platform.metrics);
     }
@@ -155,17 +155,18 @@ fn spawn_alerts(runner: &TaskRunner, member: &Member, dir: &DataDir) {
     let metrics = &member.platform.metrics;
     let health = HealthMonitor::new(state.clone(), survey.clone(), identity.clone(), metrics);
     runner.spawn("health", health.clone());
-    let notifier = notify::Notifier::new(member.notifications(), runner, member.platform.files.clone(), dir.notified());
+    let notifier =
+        notify::Notifier::new(member.notifications(), runner, member.platform.files.clone(), dir.notified.clone());
     let interval = Duration::from_secs(member.config.alerts.interval_seconds.into());
     runner.spawn("alerts", AlertMonitor::new(member.alerts.clone(), notifier, health, interval, metrics));
 }
 
-fn spawn_storage(runner: &TaskRunner, member: &Member) {
+fn spawn_storage(runner: &TaskRunner, member: &Arc<Member>) {
     let state = || member.state.clone();
     let volumes = || Arc::clone(&member.volumes);
     let metrics = &member.platform.metrics;
     let tick = tick_period(member.config.sessions.lease_seconds);
-    let guard = || member.revert_guard.clone();
+    let guard = || member.files.revert_guard.clone();
     let locks = Arc::clone(&member.repair.removal_locks);
 
     let passes = runner.tasks.reporter("gc orphan scan", runner.clock.clone());
@@ -192,9 +193,9 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     };
     runner.spawn("erasure coding", Converter::new(conversion));
     runner.spawn("disk monitor", DiskMonitor::new(state(), member.survey.clone()));
-    runner.spawn("capacity history", Sampler { state: state(), survey: member.survey.clone(), has_waited: false });
+    runner.spawn("capacity history", Sampler { member: Arc::clone(member), has_waited: false });
     runner.spawn("volume monitor", VolumeMonitor::new(state(), volumes()));
-    runner.spawn("previous volumes", PreviousVolumes::new(state(), volumes(), member.config.name.clone()));
+    runner.spawn("previous volumes", PreviousVolumes { member: Arc::clone(member), is_open: false });
     for volume in member.volumes.ids() {
         spawn_volume(member, volume);
     }
@@ -209,37 +210,35 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
     let name = |task: &str| format!("{task} {volume}");
     runner.spawn(&name("compact"), Compactor { volumes: volumes(), volume, pace: member.pace.subscribe() });
     runner.spawn(&name("damage"), DamageReporter::new(state(), volumes(), losses.clone(), volume));
-    let guard = member.revert_guard.clone();
+    let guard = member.files.revert_guard.clone();
     let reconciler = Reconciler::new(state(), volumes(), losses.clone(), guard, volume, member.identity.cluster);
     runner.spawn(&name("reconcile"), reconciler);
     let repair = RepairContext {
         state: state(),
         peers: member.peers.clone(),
-        reader: member.reader.clone(),
+        reader: member.files.reader.clone(),
         volumes: volumes(),
         volume,
         lanes: Arc::clone(&member.repair),
-        activity: member.activity.clone(),
+        activity: member.reporter.activity.clone(),
         losses: losses.clone(),
     };
     runner.spawn(&name("repair"), Repairer::new(repair, &runner.clock));
     runner.spawn(&name("reopen"), Reopener::new(volumes(), volume));
-    runner.spawn(&name("scrub"), Scrubber::new(volumes(), volume, member.pace.subscribe(), member.activity.clone()));
+    let scrubber = Scrubber::new(volumes(), volume, member.pace.subscribe(), member.reporter.activity.clone());
+    runner.spawn(&name("scrub"), scrubber);
     member.volume_tasks.lock().insert(volume, runner.tasks);
 }
 
 fn spawn_backups(runner: &TaskRunner, daemon: &Daemon, member: &Arc<Member>) {
     let Member { state, config, platform, background, .. } = &**member;
-    let launching = jobs::launch(Arc::clone(member), daemon.dir.scratch(), daemon.work.clone());
+    let launching = jobs::launch(Arc::clone(member), daemon.dir.scratch.clone(), daemon.work.clone());
     background.spawn("incarnation", OnError::Exit, launching);
     let (survey, shutdown) = (member.survey.clone(), background.shutdown());
     let limiting = async move { _ = shutdown.unless_cancelled(Box::pin(survey.limit_owner_check())).await };
     background.spawn("owner check", OnError::Exit, limiting);
-    let scheduler = Scheduler {
-        node: state.node,
-        state: member.shared_state(),
-        clock: platform.clock.clone(),
-        max_concurrent_jobs: config.backup.max_concurrent_jobs,
-    };
+    let clock = platform.clock.clone();
+    let max_concurrent_jobs = config.backup.max_concurrent_jobs;
+    let scheduler = Scheduler { node: state.node, state: member.shared_state(), clock, max_concurrent_jobs };
     scheduler.spawn(runner, &platform.metrics);
 }

@@ -12,8 +12,8 @@ use types::{Action, ClusterId, Condition, Labels, NewNode, NodeId, Principal, Re
 use wire::v1;
 
 use super::{join, member};
-use crate::NodeError;
 use crate::daemon::{Daemon, Member};
+use crate::{NodeError, Result};
 
 /// The first node ID that the state machine assigns.
 const FIRST_NODE: NodeId = NodeId(1);
@@ -21,7 +21,7 @@ const FIRST_NODE: NodeId = NodeId(1);
 /// The maximum length of a certificate's common name (RFC 5280, appendix A.1).
 const ADMIN_NAME_MAX: usize = 64;
 
-/// Creates a cluster, starts this node as its member, and certifies the first administrator.
+/// Creates a cluster, starts this node as its member, certifies the first administrator, and issues the join tokens.
 ///
 /// # Errors
 /// The node is already a member, an argument is invalid, or a step failed. A failed attempt can be repeated.
@@ -31,49 +31,14 @@ pub async fn bootstrap(
     bootstrap_expect: u32,
     admin: &str,
     labels: &Labels,
-) -> Result<v1::InitializeResponse, NodeError> {
+) -> Result<v1::InitializeResponse> {
     daemon.ensure_unjoined()?;
-    let bootstrap_expect = u16::try_from(bootstrap_expect)
-        .ok()
-        .filter(|nodes| matches!(nodes, 1 | 3 | 5))
-        .ok_or(NodeError::BootstrapExpect { bootstrap_expect })?;
+    let expected = u16::try_from(bootstrap_expect).ok().filter(|nodes| matches!(nodes, 1 | 3 | 5));
+    let bootstrap_expect = expected.ok_or(NodeError::BootstrapExpect { bootstrap_expect })?;
     if admin.is_empty() || admin.len() > ADMIN_NAME_MAX {
         return Err(NodeError::AdminName { length: admin.len() });
     }
     let (member, authority) = Box::pin(found(daemon, &principal, bootstrap_expect, labels)).await?;
-    issue_credentials(&member, &authority, principal, admin).await
-}
-
-/// Creates a cluster without users, and starts this node as its member. The node must not be a member yet.
-pub async fn found(
-    daemon: &Arc<Daemon>,
-    principal: &Principal,
-    bootstrap_expect: u16,
-    labels: &Labels,
-) -> Result<(Arc<Member>, Authority), NodeError> {
-    daemon.blocking(join::clear_failed_attempt).await?;
-    // Bind first, so that a port conflict is found before anything is written.
-    let listener = runtime::net::listen(daemon.config.network.listen).await?;
-    let claim = Claim { cluster: None, reuses_others: daemon.reuse_volumes };
-    let volumes = daemon.volume_opener().claim(&daemon.config.volumes, claim).await?.volumes;
-    let ids = volumes.ids();
-    let (identity, authority) = daemon.blocking(move |daemon| prepare(daemon, bootstrap_expect, ids)).await?;
-    let member = member::open(daemon, identity, volumes).await?;
-    if let Err(error) = register(daemon, &member, principal, labels).await {
-        join::abandon(&member).await;
-        return Err(error);
-    }
-    member::start(daemon, &member, listener);
-    Ok((member, authority))
-}
-
-/// Issues the first administrator's certificate and the join tokens.
-async fn issue_credentials(
-    member: &Arc<Member>,
-    authority: &Authority,
-    principal: Principal,
-    admin: &str,
-) -> Result<v1::InitializeResponse, NodeError> {
     let now = member.platform.wall();
     let credentials = authority.issue_admin(admin, member.platform.seed.bytes(), now)?;
     let mut user = User::new(admin.to_owned(), UserRole::Admin, CERTIFICATE_LIFETIME_MAX);
@@ -91,8 +56,31 @@ async fn issue_credentials(
     })
 }
 
+/// Creates a cluster without users, and starts this node as its member. The node must not be a member yet.
+pub async fn found(
+    daemon: &Arc<Daemon>,
+    principal: &Principal,
+    bootstrap_expect: u16,
+    labels: &Labels,
+) -> Result<(Arc<Member>, Authority)> {
+    daemon.blocking(join::clear_failed_attempt).await?;
+    // Bind first, so that a port conflict is found before anything is written.
+    let listener = runtime::net::listen(daemon.config.network.listen).await?;
+    let claim = Claim { cluster: None, reuses_others: daemon.reuse_volumes };
+    let volumes = daemon.volume_opener().claim(&daemon.config.volumes, claim).await?.volumes;
+    let ids = volumes.ids();
+    let (identity, authority) = daemon.blocking(move |daemon| prepare(daemon, bootstrap_expect, ids)).await?;
+    let member = member::open(daemon, identity, volumes).await?;
+    if let Err(error) = register(daemon, &member, principal, labels).await {
+        join::abandon(&member).await;
+        return Err(error);
+    }
+    member::start(daemon, &member, listener);
+    Ok((member, authority))
+}
+
 /// Writes the identity as joining, then the keys and the empty Raft log. Blocks the calling thread.
-fn prepare(daemon: &Daemon, bootstrap_expect: u16, volumes: Vec<VolumeId>) -> Result<(Identity, Authority), NodeError> {
+fn prepare(daemon: &Daemon, bootstrap_expect: u16, volumes: Vec<VolumeId>) -> Result<(Identity, Authority)> {
     let platform = &daemon.platform;
     let cluster = ClusterId(platform.seed.uuid());
     let identity = Identity::joining(cluster, FIRST_NODE, bootstrap_expect, volumes);
@@ -114,12 +102,7 @@ fn prepare(daemon: &Daemon, bootstrap_expect: u16, volumes: Vec<VolumeId>) -> Re
 }
 
 /// Initializes Raft, registers this node, and marks the identity as member.
-async fn register(
-    daemon: &Arc<Daemon>,
-    member: &Member,
-    principal: &Principal,
-    labels: &Labels,
-) -> Result<(), NodeError> {
+async fn register(daemon: &Arc<Daemon>, member: &Member, principal: &Principal, labels: &Labels) -> Result<()> {
     let key = member.pki.credentials.borrow().fingerprint()?;
     member.state.consensus.initialize().await?;
     let node = NewNode {

@@ -7,10 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::{
-    Credentials, KeyFingerprint, KnownKey, Membership as _, NextRoot, NodeKey, Roots, cluster_name,
-    is_under_current_root,
-};
+use auth::{Credentials, KeyFingerprint, KnownKey, Membership as _, NextRoot, NodeKey, Roots, is_under_current_root};
 use cluster::ClusterError;
 use cluster::net::Registry;
 use control::Task;
@@ -20,7 +17,7 @@ use types::Node;
 use wire::{ClientTls, Endpoint, Failure, peer};
 
 use crate::daemon::{Member, client_identity};
-use crate::{NodeError, rotation};
+use crate::{NodeError, Result, rotation};
 
 /// Between two looks at the local state.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -37,7 +34,7 @@ pub struct CertificateRenewer {
 impl Task for CertificateRenewer {
     type Error = NodeError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, NodeError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         let lifetime = self.lifetime();
         let followed = self.follow_rotation().await;
         self.renew_if_due(lifetime).await.and(followed)?;
@@ -62,16 +59,15 @@ impl CertificateRenewer {
     }
 
     /// Adopts the replicated roots, and fetches the key of the next one if this node keeps the CA key.
-    async fn follow_rotation(&self) -> Result<(), NodeError> {
+    async fn follow_rotation(&self) -> Result<()> {
         let member = &self.member;
         let read = |view: namespace::View| {
             Ok::<_, ClusterError>((view.record::<Roots>(Roots::NAME)?, view.record::<NextRoot>(Roots::NAME)?))
         };
         let (roots, next) = member.state.read_local(read).await?;
         // A node that has just joined has newer roots than the log that it replays.
-        if let Some(roots) =
-            roots.map(|stored| stored.value).filter(|roots| roots.supersedes(&member.pki.roots.borrow()))
-        {
+        let roots = roots.map(|stored| stored.value);
+        if let Some(roots) = roots.filter(|roots| roots.supersedes(&member.pki.roots.borrow())) {
             self.adopt(roots).await?;
         }
         if let Some(next) = next.filter(|_| member.keyring.keeps_authority_key(member.node()))
@@ -83,7 +79,7 @@ impl CertificateRenewer {
         Ok(())
     }
 
-    async fn adopt(&self, roots: Roots) -> Result<(), NodeError> {
+    async fn adopt(&self, roots: Roots) -> Result<()> {
         let member = Arc::clone(&self.member);
         let rotations = roots.rotations();
         blocking(move || {
@@ -111,7 +107,7 @@ impl CertificateRenewer {
         member.pki.credentials.send_replace(credentials);
     }
 
-    async fn renew_if_due(&self, lifetime: Duration) -> Result<(), NodeError> {
+    async fn renew_if_due(&self, lifetime: Duration) -> Result<()> {
         let member = &self.member;
         let current = member.pki.credentials.borrow().clone();
         if self.is_under_current_root() && !current.needs_renewal(lifetime, member.platform.wall())? {
@@ -126,7 +122,7 @@ impl CertificateRenewer {
         Ok(blocking(move || keystore.put_node(&renewed)).await?)
     }
 
-    async fn obtain(&self, request: String, lifetime: Duration) -> Result<String, NodeError> {
+    async fn obtain(&self, request: String, lifetime: Duration) -> Result<String> {
         let mut result = self.member.certify(&request, self.member.node(), lifetime).await;
         let request = peer::RenewRequest { certificate_request_pem: request, lifetime_seconds: lifetime.as_secs() };
         let mut peers = self.member.peers.others();
@@ -141,11 +137,9 @@ impl CertificateRenewer {
     }
 
     async fn ask(&self, peer: Node, request: peer::RenewRequest) -> Result<String, Failure> {
-        let tls = ClientTls {
-            server_name: cluster_name(self.member.identity.cluster),
-            authority: wire::Authority(self.member.pki.roots.borrow().trusted_pem()),
-            identity: None,
-        };
+        let authority = wire::Authority(self.member.pki.roots.borrow().trusted_pem());
+        let tls =
+            ClientTls { server_name: auth::cluster_name(self.member.identity.cluster), authority, identity: None };
         let mut client = Endpoint::Tcp { address: peer.address, tls }.connect_lazily()?.enrolment();
         let chain = self.member.peers.call(peer.id, PEER_TIMEOUT, client.renew(request)).await?.certificate_pem;
         if is_under_current_root(&chain, &self.member.pki.roots.borrow().trusted_pem()) {
@@ -158,10 +152,8 @@ impl CertificateRenewer {
 /// Lets outgoing connections recognize the registered nodes by their keys.
 pub fn known_servers(registry: &Registry) -> wire::KnownServers {
     let registry = registry.clone();
-    Arc::new(move |name, certificate| match registry.key_of(auth::node_of_name(name)?) {
-        KnownKey::Registered(key) => {
-            Some(KeyFingerprint::of_certificate(certificate).is_ok_and(|found| found.as_str() == key))
-        }
-        _ => None,
+    Arc::new(move |name, certificate| {
+        let KnownKey::Registered(key) = registry.key_of(auth::node_of_name(name)?) else { return None };
+        Some(KeyFingerprint::of_certificate(certificate).is_ok_and(|found| found.as_str() == key))
     })
 }

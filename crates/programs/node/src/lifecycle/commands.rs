@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use super::{bootstrap, join, removal, volumes};
-use crate::NodeError;
+use crate::Result;
 use crate::daemon::{Command, Daemon};
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -15,8 +15,8 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// Executes commands until shutdown.
 pub async fn serve(daemon: Arc<Daemon>, mut commands: mpsc::Receiver<Command>) {
     let shutdown = daemon.platform.tasks.shutdown();
-    while let Some(received) = shutdown.unless_cancelled(daemon.platform.clock.timeout(INTERVAL, commands.recv())).await
-    {
+    let clock = &daemon.platform.clock;
+    while let Some(received) = shutdown.unless_cancelled(clock.timeout(INTERVAL, commands.recv())).await {
         let Ok(received) = received else {
             if let Some(Err(error)) = shutdown.unless_cancelled(Box::pin(follow_cluster(&daemon))).await {
                 tracing::warn!(%error, "failed to update the identity file");
@@ -27,20 +27,18 @@ pub async fn serve(daemon: Arc<Daemon>, mut commands: mpsc::Receiver<Command>) {
         // The command takes effect even if the client has disconnected.
         match command {
             Command::Bootstrap { principal, bootstrap_expect, admin, labels, reply } => {
-                let _ = reply
-                    .send(Box::pin(bootstrap::bootstrap(&daemon, principal, bootstrap_expect, &admin, &labels)).await);
+                let founding = bootstrap::bootstrap(&daemon, principal, bootstrap_expect, &admin, &labels);
+                drop(reply.send(Box::pin(founding).await));
             }
             Command::Join { token, labels, reply } => {
-                let _ = reply.send(Box::pin(join::join(&daemon, &token, labels)).await);
+                drop(reply.send(Box::pin(join::join(&daemon, &token, labels)).await))
             }
-            Command::AddVolume { volume, reply } => {
-                let _ = reply.send(Box::pin(volumes::add(&daemon, volume)).await);
-            }
+            Command::AddVolume { volume, reply } => drop(reply.send(Box::pin(volumes::add(&daemon, volume)).await)),
         }
     }
 }
 
-async fn follow_cluster(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
+async fn follow_cluster(daemon: &Arc<Daemon>) -> Result<()> {
     let Ok(member) = daemon.member() else { return Ok(()) };
     let registry = &member.peers.registry;
     if registry.is_removed(member.node()) {

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use types::Export;
 use wire::Endpoint;
 
-use crate::NodeError;
+use crate::Result;
 use crate::daemon::{Daemon, Member, Platform};
 
 /// How long the gateway retries through an outage. Until then its session makes a change apply exactly once, whereas a
@@ -32,19 +32,17 @@ pub fn new_gateway(daemon: &Arc<Daemon>, state: ReplicatedState) -> Gateway {
     let socket = socket.expect("only the address and TLS settings of a TCP endpoint can be invalid");
     let endpoints = vec![Endpoint::InProcess(socket.with_data_handler(crate::rpc::in_process(daemon)))];
     let tasks = Tasks::new("gateway");
-    Gateway::new(
-        state,
-        client::Options { clock, seed, retry_timeout: RETRY_TIMEOUT, ..client::Options::new(endpoints, tasks) },
-        daemon.config.nfs.as_ref().is_some_and(|nfs| nfs.manage_gids),
-        Arc::clone(&daemon.accesses) as _,
-    )
+    let options =
+        client::Options { clock, seed, retry_timeout: RETRY_TIMEOUT, ..client::Options::new(endpoints, tasks) };
+    let manage_gids = daemon.config.nfs.as_ref().is_some_and(|nfs| nfs.manage_gids);
+    Gateway::new(state, options, manage_gids, Arc::clone(&daemon.accesses) as _)
 }
 
 /// Binds the configured ports, and serves them once the node is a member.
 ///
 /// # Errors
 /// A port cannot be bound, or a certificate cannot be loaded.
-pub async fn start(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
+pub async fn start(daemon: &Arc<Daemon>) -> Result<()> {
     let listener = match &daemon.config.nfs {
         Some(nfs) if !nfs.on_demand => Some(runtime::net::listen(nfs.listen).await?),
         _ => None,
@@ -63,11 +61,7 @@ pub async fn start(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
 }
 
 /// Starts the servers, and reports a panic in the gateway's tasks.
-async fn supervise(
-    daemon: &Arc<Daemon>,
-    listener: Option<TcpListener>,
-    links: Option<link::Listener>,
-) -> Result<(), NodeError> {
+async fn supervise(daemon: &Arc<Daemon>, listener: Option<TcpListener>, links: Option<link::Listener>) -> Result<()> {
     // The daemon owns the sender, so this cannot fail.
     let _ = daemon.serving.subscribe().wait_for(|is_serving| *is_serving).await.map(drop);
     let Ok(member) = daemon.member() else { return Ok(()) };
@@ -122,16 +116,12 @@ impl Task for NfsOnDemand {
         let exports =
             member.state.read_local(|view| view.records::<Export>()).await.map_err(|error| error.to_string())?;
         if exports.iter().any(|export| export.value.nfs) {
-            let listener = match runtime::net::listen(address).await {
-                // The kernel has no IPv6.
-                Err(error)
-                    if Errno::from_io_error(&error.source) == Some(Errno::AFNOSUPPORT)
-                        && address.ip().is_unspecified() =>
-                {
-                    runtime::net::listen(SocketAddr::from(([0; 4], address.port()))).await
-                }
-                result => result,
-            };
+            let mut listener = runtime::net::listen(address).await;
+            let errno = listener.as_ref().err().and_then(|error| Errno::from_io_error(&error.source));
+            // The kernel has no IPv6.
+            if errno == Some(Errno::AFNOSUPPORT) && address.ip().is_unspecified() {
+                listener = runtime::net::listen(SocketAddr::from(([0; 4], address.port()))).await;
+            }
             let advice = "stop the host's other NFS server, or change nfs.listen";
             let listener =
                 listener.map_err(|error| format!("cannot serve NFS on {address}: {}: {advice}", error.source))?;

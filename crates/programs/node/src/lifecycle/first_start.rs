@@ -10,36 +10,43 @@ use std::time::Duration;
 
 use auth::{LocalNode, LocalNodes};
 use blockstore::volumes::VolumeError;
+use client::{Client, ClientError, Options};
 use cluster::ClusterError;
 use futures::future::try_join_all;
-use rustix::process::geteuid;
-use types::{ErrorKind, Principal};
+use rustix::process::{getegid, geteuid};
+use types::{AttributeChanges, Change, ErrorKind, Lin, Principal};
+use wire::Endpoint;
 
 use super::{bootstrap, join};
-use crate::NodeError;
 use crate::cli::FirstStart;
 use crate::config::absolute;
 use crate::daemon::Daemon;
+use crate::{NodeError, Result};
 
 /// How long a founder listens for former peers, which send a heartbeat every second.
 const LISTEN_PERIOD: Duration = Duration::from_secs(3);
+/// The lowest ID of an account that belongs to a person, as in login.defs(5).
+const UID_MIN: u32 = 1000;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A new cluster is ready within a second. One that is joined may be waiting for further nodes, and is not waited for.
+const WELCOME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Founds or joins a cluster. The node must not be a member.
-pub async fn run(daemon: &Arc<Daemon>, options: &FirstStart) -> Result<(), NodeError> {
+pub async fn run(daemon: &Arc<Daemon>, options: &FirstStart) -> Result<()> {
     if !options.bootstrap {
         let token = read_token(daemon, options).await?;
         let joined = Box::pin(join::join(daemon, token.trim(), daemon.config.labels())).await;
-        return joined.map(drop).map_err(|error| refusal(error, daemon.dir.path()));
+        return joined.map(drop).map_err(|error| refusal(error, &daemon.dir.path));
     }
     daemon.blocking(refuse_if_recorded).await?;
     // Before this node listens, since one of the addresses may be its own.
-    Box::pin(refuse_if_answered(daemon, &options.peer)).await?;
+    Box::pin(try_join_all(options.peer.iter().map(|address| refuse_if_member_at(daemon, address)))).await?;
     Box::pin(refuse_if_called(daemon)).await?;
     let principal = Principal::User(geteuid().as_raw());
     Box::pin(bootstrap::found(daemon, &principal, 1, &daemon.config.labels())).await.map(drop)
 }
 
-async fn read_token(daemon: &Arc<Daemon>, options: &FirstStart) -> Result<String, NodeError> {
+async fn read_token(daemon: &Arc<Daemon>, options: &FirstStart) -> Result<String> {
     let Some(path) = options.join_file.clone() else { return Ok(options.join.clone().unwrap_or_default()) };
     let bytes = daemon.blocking(move |daemon| daemon.platform.files.read(&path)).await?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -67,7 +74,7 @@ fn stale_token(rejection: &str, data_dir: &Path) -> NodeError {
     NodeError::CannotJoin { reason }
 }
 
-fn refuse_if_recorded(daemon: &Daemon) -> Result<(), NodeError> {
+fn refuse_if_recorded(daemon: &Daemon) -> Result<()> {
     let nodes = LocalNodes::of_user(daemon.platform.files.clone());
     let data_dir = absolute(&daemon.config.data_dir);
     let evidence = match nodes.get(&data_dir).and_then(|node| node.cluster) {
@@ -82,21 +89,15 @@ fn is_unreadable(nodes: &LocalNodes, data_dir: &Path) -> bool {
     nodes.path(data_dir).exists() && nodes.get(data_dir).is_none()
 }
 
-async fn refuse_if_answered(daemon: &Daemon, peers: &[String]) -> Result<(), NodeError> {
-    try_join_all(peers.iter().map(|address| refuse_if_member_at(daemon, address))).await.map(drop)
-}
-
-async fn refuse_if_member_at(daemon: &Daemon, address: &str) -> Result<(), NodeError> {
+async fn refuse_if_member_at(daemon: &Daemon, address: &str) -> Result<()> {
     if !auth::is_member_at(address, &daemon.platform.clock).await? {
         return Ok(());
     }
-    Err(NodeError::CannotBootstrap {
-        evidence: format!("a member of a cluster answers at {address}"),
-        remedy: "leave out that --peer".to_owned(),
-    })
+    let evidence = format!("a member of a cluster answers at {address}");
+    Err(NodeError::CannotBootstrap { evidence, remedy: "leave out that --peer".to_owned() })
 }
 
-async fn refuse_if_called(daemon: &Daemon) -> Result<(), NodeError> {
+async fn refuse_if_called(daemon: &Daemon) -> Result<()> {
     tracing::info!("listening for the nodes of an existing cluster before creating a new one");
     let clock = &daemon.platform.clock;
     let listener = runtime::net::listen(daemon.config.network.listen).await?;
@@ -128,4 +129,54 @@ pub fn record(daemon: &Daemon, instance: Option<u16>) {
              unnoticed: set XDG_STATE_HOME to a writable directory"
         );
     }
+}
+
+/// Prepares a new cluster for its founder, and prints what to do next. A failure is no reason to stop the node.
+/// The node takes these last steps as a client of its own admin socket.
+pub async fn complete(daemon: &Daemon, is_founder: bool) {
+    match daemon.platform.clock.timeout(WELCOME_TIMEOUT, Box::pin(welcome(daemon, is_founder))).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::warn!(%error, "cannot complete the first start: check `holdfast status`"),
+        Err(_) => tracing::warn!("the cluster is not ready yet: check `holdfast status`"),
+    }
+}
+
+async fn welcome(daemon: &Daemon, is_founder: bool) -> Result<(), ClientError> {
+    let config = &daemon.config;
+    let endpoints = vec![Endpoint::Unix(config.admin.socket.clone())];
+    let client = Client::connect(Options::new(endpoints, daemon.platform.tasks.child("welcome"))).await?;
+    if is_founder {
+        while !client.status().await?.ready {
+            daemon.platform.clock.sleep(POLL_INTERVAL).await;
+        }
+        Box::pin(give_root_to_user(&client)).await?;
+    }
+    let action = if is_founder { "Founded" } else { "Joined" };
+    let cluster = client.status().await?.cluster;
+    let mut lines = vec![format!("{action} cluster {cluster}. This node is at {}.", config.network.advertise)];
+    if config.console.enabled {
+        lines.push(format!("  Console:    {}", client.console_link(None).await?.url));
+        lines.push("              The link works once; `holdfast console` prints another.".to_owned());
+    }
+    let steps = [
+        "  Mount:      holdfast mount /mnt/nas",
+        "  Back up:    holdfast protect / s3://bucket/prefix --kit nas.kit",
+        "  Add a node: run `holdfast cluster token` here, and `holdfastd --data-dir DIR --join TOKEN` there",
+    ];
+    lines.extend(steps.map(str::to_owned));
+    crate::print_line(std::io::stdout(), &lines.join("\n"));
+    Ok(())
+}
+
+/// An ordinary user could otherwise neither write to their mount nor change its owner.
+async fn give_root_to_user(client: &Client) -> Result<(), ClientError> {
+    let uid = geteuid().as_raw();
+    if uid < UID_MIN {
+        return Ok(());
+    }
+    let changes = AttributeChanges { uid: Some(uid), gid: Some(getegid().as_raw()), ..AttributeChanges::default() };
+    let session = client.open_session("first start").await?;
+    let change = Change::SetAttributes { lin: Lin::ROOT, changes };
+    session.execute_one("change the owner of the root directory", change).await?;
+    session.close().await
 }

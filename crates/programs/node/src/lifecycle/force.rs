@@ -18,8 +18,8 @@ use namespace::View;
 use runtime::Clock;
 use types::{ClusterId, NodeId, Principal, Stored};
 
-use crate::NodeError;
 use crate::daemon::{Daemon, DataDir, Member};
+use crate::{NodeError, Result};
 
 const MARKER: &[u8] = b"--force-new-cluster has been used, and is ignored until holdfastd has started without it\n";
 /// The delay before a site is tried again, and the longest that one delays the start.
@@ -31,13 +31,13 @@ const LEADER_POLL: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// Another node is running, or this one is a quorum by itself. Nothing has changed then.
-pub async fn apply(daemon: &Arc<Daemon>, node: NodeId, raft: &mut Stopped, peers: &Peers) -> Result<(), NodeError> {
+pub async fn apply(daemon: &Arc<Daemon>, node: NodeId, raft: &mut Stopped, peers: &Peers) -> Result<()> {
     if !raft.is_forcing() {
-        let was_used = daemon.blocking(|daemon| daemon.platform.files.exists(&daemon.dir.force_marker())).await?;
+        let was_used = daemon.blocking(|daemon| daemon.platform.files.exists(&daemon.dir.force_marker)).await?;
         match (daemon.force_new_cluster, was_used) {
             (false, false) => return Ok(()),
             (false, true) => {
-                return Ok(daemon.blocking(|daemon| daemon.platform.files.remove(&daemon.dir.force_marker())).await?);
+                return Ok(daemon.blocking(|daemon| daemon.platform.files.remove(&daemon.dir.force_marker)).await?);
             }
             (true, true) => {
                 tracing::warn!("ignoring --force-new-cluster, which has already taken effect: remove the option");
@@ -56,13 +56,13 @@ pub async fn apply(daemon: &Arc<Daemon>, node: NodeId, raft: &mut Stopped, peers
     })
     .await?;
     peers.registry.load(&raft.view()?)?;
-    daemon.blocking(|daemon| daemon.platform.files.write_atomic(&daemon.dir.force_marker(), MARKER, 0o600)).await?;
+    daemon.blocking(|daemon| daemon.platform.files.write_atomic(&daemon.dir.force_marker, MARKER, 0o600)).await?;
     tracing::warn!("forced a new cluster: all other nodes are fenced; continue with docs/runbooks.md");
     Ok(())
 }
 
 /// Returns the reason for the hold. `has_begun` says whether an earlier process has begun the change, as `--repair` does.
-async fn finding(daemon: &Arc<Daemon>, has_begun: bool) -> Result<Finding, NodeError> {
+async fn finding(daemon: &Arc<Daemon>, has_begun: bool) -> Result<Finding> {
     let name = &daemon.config.name;
     let report = DataDir::repair_report(&daemon.config.data_dir);
     let place = format!("{} on {name}", report.display());
@@ -72,7 +72,7 @@ async fn finding(daemon: &Arc<Daemon>, has_begun: bool) -> Result<Finding, NodeE
     Ok(Finding { cause: Cause::ClusterForced, places: vec![format!("node {name}")] })
 }
 
-async fn check(daemon: &Daemon, raft: &mut Stopped, peers: &Peers) -> Result<(), NodeError> {
+async fn check(daemon: &Daemon, raft: &mut Stopped, peers: &Peers) -> Result<()> {
     if raft.has_lost_state() {
         let reason = "this node's metadata was damaged, and it has not fetched it again; choose another survivor, \
                       or run holdfastd with --repair if none is intact";
@@ -91,7 +91,7 @@ async fn check(daemon: &Daemon, raft: &mut Stopped, peers: &Peers) -> Result<(),
 }
 
 /// Checks a node that `--repair` has prepared to leave the other voters, which that could not contact.
-async fn check_salvaged(daemon: &Daemon, has_lost_state: bool, peers: &Peers) -> Result<(), NodeError> {
+async fn check_salvaged(daemon: &Daemon, has_lost_state: bool, peers: &Peers) -> Result<()> {
     let pending = |reason: &str| Err(NodeError::RepairPending { reason: reason.to_owned() });
     if has_lost_state {
         return pending("the repair was interrupted, so repeat it");
@@ -106,7 +106,7 @@ async fn check_salvaged(daemon: &Daemon, has_lost_state: bool, peers: &Peers) ->
     pending(&format!(
         "other nodes are running ({}). If they have a leader, move {} aside and join them again. Otherwise stop them",
         running.join(", "),
-        daemon.dir.path().display()
+        daemon.dir.path.display()
     ))
 }
 
@@ -116,7 +116,7 @@ pub async fn fence_sites(
     secrets: &Arc<Secrets>,
     cluster: ClusterId,
     clock: &Clock,
-) -> Result<(), NodeError> {
+) -> Result<()> {
     let read = |view: View| view.records::<UnfencedSite>().map(|sites| (sites, view));
     let (sites, view) = state.read_local(read).await?;
     let fence = |site: Stored<UnfencedSite>| {
@@ -134,15 +134,13 @@ pub async fn fence_sites(
 }
 
 /// The task that adopts the backup repositories of a forced cluster.
-pub struct SiteFencer {
-    pub member: Arc<Member>,
-}
+pub struct SiteFencer(pub Arc<Member>);
 
 impl Task for SiteFencer {
     type Error = ClusterError;
 
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
-        let member = &self.member;
+        let member = &self.0;
         if member.state.read_local(|view| view.records::<UnfencedSite>()).await?.is_empty() {
             return Ok(FENCE_INTERVAL);
         }

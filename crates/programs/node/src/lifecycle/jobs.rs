@@ -29,13 +29,6 @@ struct JobKinds {
 }
 
 impl JobKinds {
-    fn new(backups: &Runner, restorer: Restorer) -> Self {
-        Self {
-            runner: restorer.register(backups.job_runner()),
-            names: [JobName::BACKUP, JobName::RESTORE, Prune::NAME, Verify::NAME].into(),
-        }
-    }
-
     fn register<K: JobKind>(mut self, context: K::Context) -> Self {
         self.names.insert(K::NAME);
         Self { runner: self.runner.register::<K>(context), ..self }
@@ -50,33 +43,25 @@ pub async fn launch(member: Arc<Member>, scratch_dir: PathBuf, service: WorkServ
     let Member { state, config, platform, background, .. } = &*member;
     let shutdown = background.shutdown();
     let restorer = Restorer::new(member.imports(), scratch_dir.join("restore")).await;
-    let register = || {
-        state.propose(Operation::Register(Registration::StartNode {
-            node: state.node,
-            name: config.name.clone(),
-            address: config.network.advertise.clone(),
-        }))
-    };
+    let address = config.network.advertise.clone();
+    let registration = Registration::StartNode { node: state.node, name: config.name.clone(), address };
+    let register = || state.propose(Operation::Register(registration.clone()));
     let mut reporter = background.reporter("start of jobs", platform.clock.clone());
     while let Some(result) = shutdown.unless_cancelled(register()).await {
         match result {
             Ok(Outcome::Incarnation(incarnation)) => {
                 // A backup that is due must not open its site before reverted metadata has been noticed.
-                match shutdown.unless_cancelled(member.revert_guard.check()).await {
-                    Some(Ok(())) => {
-                        let runner = start(&member, incarnation, restorer, scratch_dir, &service);
-                        // Nor before a promotion has been noticed, which may not have fenced that site.
-                        if shutdown.unless_cancelled(state.owner_checked.cancelled()).await.is_some() {
-                            runner.spawn(background.child("backup"));
-                        }
-                        return;
+                let Some(checked) = shutdown.unless_cancelled(member.files.revert_guard.check()).await else { return };
+                let Err(error) = checked else {
+                    let runner = start(&member, incarnation, restorer, scratch_dir, &service);
+                    // Nor before a promotion has been noticed, which may not have fenced that site.
+                    if shutdown.unless_cancelled(state.owner_checked.cancelled()).await.is_some() {
+                        runner.spawn(background.child("backup"));
                     }
-                    Some(Err(error)) => {
-                        tracing::info!(%error, "failed to compare the volumes with the metadata; retrying");
-                        reporter.failed(&format!("the volumes cannot be compared with the metadata: {error}"));
-                    }
-                    None => return,
-                }
+                    return;
+                };
+                tracing::info!(%error, "failed to compare the volumes with the metadata; retrying");
+                reporter.failed(&format!("the volumes cannot be compared with the metadata: {error}"));
             }
             Ok(other) => tracing::error!(?other, "unexpected outcome of registering the incarnation"),
             Err(error) => tracing::info!(%error, "failed to register the incarnation; retrying"),
@@ -99,7 +84,7 @@ fn start(
     let host = Arc::new(BackupHost {
         state: member.state.clone(),
         peers: member.peers.clone(),
-        reader: member.reader.clone(),
+        reader: member.files.reader.clone(),
         secrets: Arc::clone(&member.secrets),
         keyring: member.keyring.clone(),
     });
@@ -125,7 +110,8 @@ fn start(
     let tasks = TaskRunner { tasks: background.clone(), clock: platform.clock.clone() };
     runner.maintainer().schedule_verifications(&tasks, &platform.metrics);
     let tiering = member.tiering();
-    let jobs = JobKinds::new(&runner, restorer)
+    let names = [JobName::BACKUP, JobName::RESTORE, Prune::NAME, Verify::NAME].into();
+    let jobs = JobKinds { runner: restorer.register(runner.job_runner()), names }
         .register::<Rebuild>(rebuilder.clone())
         .register::<Move>(Mover { maintainer: runner.maintainer(), keystore: member.keystore.clone() })
         .register::<Tier>(tiering.clone())
@@ -136,12 +122,9 @@ fn start(
         .register::<exports::EditTree>(Arc::clone(&member.exports))
         .register::<Rollback>(member.snapshot_restorer())
         .register::<SnapshotRestore>(member.snapshot_restorer());
-    member.backups.get_or_init(|| BackupServices {
-        maintainer: runner.maintainer(),
-        rebuilder,
-        incidents: runner.incidents(),
-        job_kinds: jobs.names,
-    });
+    let incidents = runner.incidents();
+    let services = BackupServices { maintainer: runner.maintainer(), rebuilder, incidents, job_kinds: jobs.names };
+    member.backups.get_or_init(|| services);
     jobs.runner.spawn(background);
     runner.maintainer().watch_owners(&tasks, member.state.owner_checked.clone());
     runner

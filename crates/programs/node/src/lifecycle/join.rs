@@ -12,20 +12,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::{
-    Acquaintances, AuthorityCertificate, Credentials, Identity, MembershipState, NodeKey, Roots, Secret, Token,
-    fetch_authority,
-};
+use auth::{Acquaintances, AuthorityCertificate, Credentials, Identity, MembershipState, NodeKey, Roots, Token};
 use blockstore::volumes::{Claim, Claimed};
 use cluster::ClusterError;
 use cluster::format_level::{FLOOR, Unfinished};
 use consensus::Status;
 use types::{ClusterId, ErrorKind, Labels, NodeId, VolumeId};
-use wire::{Connection, ErrorCode, Failure, peer, v1};
+use wire::peer::{JoinRequest, JoinResponse};
+use wire::{Connection, ErrorCode, Failure, v1};
 
 use super::{member, removal, shutdown};
-use crate::NodeError;
 use crate::daemon::{Daemon, Member, connect_to_issuer};
+use crate::{NodeError, Result};
 
 /// Allows for the transfer of a large Raft snapshot.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -36,7 +34,7 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// The node is already a member, the token is rejected, or the cluster is unreachable. A failed attempt can be
 /// repeated.
-pub async fn join(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<v1::JoinClusterResponse, NodeError> {
+pub async fn join(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<v1::JoinClusterResponse> {
     // A removed node may join again, unless it has run as a member in this process.
     if daemon.started_member().is_some() {
         daemon.ensure_unjoined()?;
@@ -48,7 +46,7 @@ pub async fn join(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<v
     let previous_key = previous.filter(|previous| previous.cluster == token.cluster).map(|previous| previous.key);
     // Bind first, so that a port conflict is found before anything is written.
     let listener = runtime::net::listen(daemon.config.network.listen).await?;
-    let authority = fetch_authority(token.cluster, &token.address, token.authority_pin).await?;
+    let authority = auth::fetch_authority(token.cluster, &token.address, token.authority_pin).await?;
     let mut claimed = daemon.volume_opener().claim(&daemon.config.volumes, claim(daemon, &token)).await?;
     let enrolling = async {
         if let Some(former) = former {
@@ -78,7 +76,7 @@ fn claim(daemon: &Daemon, token: &Token) -> Claim {
 }
 
 /// Labels the volumes that only the former identity proves to be of `cluster`: release 0.2.0 wrote no labels.
-async fn label_volumes(former: &Identity, cluster: ClusterId, claimed: &mut Claimed) -> Result<(), NodeError> {
+async fn label_volumes(former: &Identity, cluster: ClusterId, claimed: &mut Claimed) -> Result<()> {
     for volume in claimed.unlabelled.clone() {
         let was_its_own = former.volumes.contains(&volume) || former.added.iter().any(|added| added.id == volume);
         if was_its_own && former.cluster == cluster {
@@ -97,11 +95,12 @@ async fn enrol(
     previous_key: Option<NodeKey>,
     claimed: &mut Claimed,
     labels: Labels,
-) -> Result<Identity, NodeError> {
+) -> Result<Identity> {
     let joining = Identity::joining(token.cluster, NodeId(0), 0, claimed.volumes.ids());
     let key = daemon.blocking(move |daemon| prepare(daemon, &joining, previous_key)).await?;
     loop {
-        let error = match send_request(daemon, token, &authority, &key, claimed, labels.clone()).await {
+        let request = request(daemon, token, &key, claimed, labels.clone())?;
+        let error = match send_request(token, &authority, request).await {
             Ok(response) => return store(daemon, token, key, response, claimed.volumes.ids()).await,
             Err(error) => error,
         };
@@ -128,19 +127,19 @@ pub struct PreviousAttempt {
 ///
 /// # Errors
 /// The directory holds a Raft log without an identity, or belongs to a member.
-pub fn clear_failed_attempt(daemon: &Daemon) -> Result<Option<PreviousAttempt>, NodeError> {
+pub fn clear_failed_attempt(daemon: &Daemon) -> Result<Option<PreviousAttempt>> {
     let files = &daemon.platform.files;
     let dir = &daemon.dir;
     let Some(identity) = daemon.identity_file().read()? else {
-        let has_log = files.exists(&dir.raft())? || files.exists(&dir.raft_marker())?;
-        return if has_log { Err(NodeError::MissingIdentity { path: dir.raft() }) } else { Ok(None) };
+        let has_log = files.exists(&dir.raft)? || files.exists(&dir.raft_marker)?;
+        return if has_log { Err(NodeError::MissingIdentity { path: dir.raft.clone() }) } else { Ok(None) };
     };
     if identity.state == MembershipState::Member {
         return Err(NodeError::AlreadyMember { identity: identity.to_string() });
     }
-    files.remove_dir_all(&dir.raft())?;
-    files.remove_if_exists(&dir.raft_marker())?;
-    files.remove_if_exists(&dir.tokens())?;
+    files.remove_dir_all(&dir.raft)?;
+    files.remove_if_exists(&dir.raft_marker)?;
+    files.remove_if_exists(&dir.tokens)?;
     let key = daemon.open_keystore()?.node_key()?.map(|pem| NodeKey::from_pem(&pem)).transpose()?;
     Ok(key.map(|key| PreviousAttempt { cluster: identity.cluster, key }))
 }
@@ -153,25 +152,17 @@ pub async fn abandon(member: &Member) {
 }
 
 /// Writes the identity as joining, and this node's key. Blocks the calling thread.
-fn prepare(daemon: &Daemon, joining: &Identity, previous_key: Option<NodeKey>) -> Result<NodeKey, NodeError> {
+fn prepare(daemon: &Daemon, joining: &Identity, previous_key: Option<NodeKey>) -> Result<NodeKey> {
     daemon.identity_file().write(joining)?;
     let key = previous_key.map_or_else(NodeKey::generate, Ok)?;
     daemon.open_keystore()?.put_node_key(&key.to_pem())?;
     Ok(key)
 }
 
-/// Sends the enrolment request to the node that issued the token.
-async fn send_request(
-    daemon: &Daemon,
-    token: &Token,
-    authority: &AuthorityCertificate,
-    key: &NodeKey,
-    claimed: &Claimed,
-    labels: Labels,
-) -> Result<peer::JoinResponse, NodeError> {
+fn request(daemon: &Daemon, token: &Token, key: &NodeKey, claimed: &Claimed, labels: Labels) -> Result<JoinRequest> {
     let all: Vec<String> = claimed.volumes.ids().iter().map(VolumeId::to_string).collect();
     let (volumes, returning_volumes) = if claimed.has_blocks { (Vec::new(), all) } else { (all, Vec::new()) };
-    let request = peer::JoinRequest {
+    Ok(JoinRequest {
         secret: token.secret.expose().to_vec().into(),
         certificate_request_pem: key.signing_request()?,
         name: daemon.config.name.clone(),
@@ -181,7 +172,11 @@ async fn send_request(
         unlabelled_volumes: claimed.unlabelled.iter().map(VolumeId::to_string).collect(),
         labels: Some(labels.into()),
         format_level: crate::FORMAT_LEVEL,
-    };
+    })
+}
+
+/// Sends the enrolment request to the node that issued the token.
+async fn send_request(token: &Token, authority: &AuthorityCertificate, request: JoinRequest) -> Result<JoinResponse> {
     Box::pin(check_cluster_level(connect_to_issuer(token, authority).await?, request.clone())).await?;
     let connection = connect_to_issuer(token, authority).await?;
     Ok(connection.enrolment().join(request).await?.into_inner())
@@ -191,8 +186,8 @@ async fn send_request(
 ///
 /// Earlier releases tell a candidate their level only by refusing it. So this asks to join at the level below the floor,
 /// and without a signing request, which a cluster at that level rejects before it registers anything.
-async fn check_cluster_level(connection: Connection, request: peer::JoinRequest) -> Result<(), ClusterError> {
-    let probe = peer::JoinRequest { format_level: FLOOR - 1, certificate_request_pem: String::new(), ..request };
+async fn check_cluster_level(connection: Connection, request: JoinRequest) -> Result<(), ClusterError> {
+    let probe = JoinRequest { format_level: FLOOR - 1, certificate_request_pem: String::new(), ..request };
     let Err(status) = connection.enrolment().join(probe).await else { return Ok(()) };
     let failure = Failure::from(status);
     match (failure.kind, &failure.code) {
@@ -207,9 +202,9 @@ async fn store(
     daemon: &Arc<Daemon>,
     token: &Token,
     key: NodeKey,
-    response: peer::JoinResponse,
+    response: JoinResponse,
     volumes: Vec<VolumeId>,
-) -> Result<Identity, NodeError> {
+) -> Result<Identity> {
     let invalid =
         |reason: String| NodeError::from(ClusterError::InvalidResponse { peer: token.address.clone(), reason });
     if response.cluster != token.cluster.to_string() {
@@ -223,7 +218,7 @@ async fn store(
         keystore.put_node(&Credentials::of_chain(response.certificate_pem, &key)?)?;
         let members = response.members.into_iter().map(|member| (NodeId(member.id), member.key_fingerprint)).collect();
         keystore.put_acquaintances(&Acquaintances { introductions_pem: response.introductions_pem, members })?;
-        keystore.put_gear_seed(&Secret::new(response.gear_seed.to_be_bytes()))?;
+        keystore.put_gear_seed(&auth::Secret::new(response.gear_seed.to_be_bytes()))?;
         member::create_log(daemon, NodeId(response.node))?;
         let identity = Identity::joining(cluster, NodeId(response.node), bootstrap_expect, volumes).into_member();
         daemon.identity_file().write(&identity)?;
@@ -233,7 +228,7 @@ async fn store(
 }
 
 /// Waits until this node is in the Raft group and has applied everything committed so far.
-async fn catch_up(member: &Member) -> Result<(), NodeError> {
+async fn catch_up(member: &Member) -> Result<()> {
     let node = member.node();
     let is_member =
         move |status: &Status| status.leader.is_some() && status.members.iter().any(|member| member.node == node);

@@ -30,7 +30,7 @@ use crate::alerts::Alerts;
 use crate::backups::BackupHost;
 use crate::config::{Config, mebibytes};
 use crate::daemon::{Daemon, DataDir, Member, Pki, Platform, client_identity};
-use crate::{NodeError, rpc};
+use crate::{NodeError, Result, rpc};
 
 /// The contents of the keystore that a member needs at startup.
 struct Keys {
@@ -41,11 +41,21 @@ struct Keys {
     gear_seed: u64,
 }
 
+/// The components that [`open`] has started, from which the contexts of the services are made.
+struct Started {
+    identity: Identity,
+    keys: Keys,
+    revocations: RevocationSync,
+    reporter: Arc<NodeReporter>,
+    /// Its reader reads only replicas.
+    host: BackupHost,
+}
+
 /// Opens the data directory and starts Raft.
 ///
 /// # Errors
 /// A file is missing, corrupt, or belongs to another node.
-pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) -> Result<Arc<Member>, NodeError> {
+pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) -> Result<Arc<Member>> {
     let Platform { tasks, clock, files, metrics, .. } = &daemon.platform;
     let config = &daemon.config;
     let node = identity.node;
@@ -82,23 +92,18 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
     });
     let reader = BlockReader::new(state.clone(), peers.clone(), volumes);
     let host = BackupHost { state, peers, reader, secrets, keyring };
-    Ok(Arc::new(assemble(daemon, identity, keys, revocations, reporter, &host)))
+    Ok(Arc::new(assemble(daemon, Started { identity, keys, revocations, reporter, host })))
 }
 
-/// Creates the handles of the file services, and the access to tiered blocks. The reader of `host` reads only replicas.
-fn file_context(
-    daemon: &Arc<Daemon>,
-    identity: &Identity,
-    gear_seed: u64,
-    reporter: &Arc<NodeReporter>,
-    host: &BackupHost,
-) -> (Arc<FileContext>, Arc<CloudTier>) {
+/// Creates the handles of the file services, and the access to tiered blocks.
+fn file_context(daemon: &Arc<Daemon>, started: &Started) -> (Arc<FileContext>, Arc<CloudTier>) {
+    let Started { identity, keys, reporter, host, .. } = started;
     let Platform { clock, files, .. } = &daemon.platform;
     let BackupHost { state, peers, reader, .. } = host;
     let NodeReporter { volumes, tasks, .. } = &**reporter;
     let gateway = Arc::new(file_access::new_gateway(daemon, state.clone()));
     let cache_bytes = mebibytes(daemon.config.tiering.cache_mib);
-    let cache_dir = daemon.dir.scratch().join("tier");
+    let cache_dir = daemon.dir.scratch.join("tier");
     let cloud = Arc::new(host.clone().into_cloud_tier(clock.clone(), files.clone(), cache_dir, cache_bytes));
     let context = FileContext {
         state: state.clone(),
@@ -124,7 +129,7 @@ fn file_context(
         auditor: Arc::clone(&daemon.observations) as _,
         sessions: SessionCharges::default(),
         session_lease: Duration::from_secs(daemon.config.sessions.lease_seconds.into()),
-        gear_seed,
+        gear_seed: keys.gear_seed,
         bootstrap_expect: identity.bootstrap_expect,
         is_formed: tokio::sync::OnceCell::new(),
         network: daemon.network.clone(),
@@ -135,10 +140,7 @@ fn file_context(
 
 fn account_context(
     daemon: &Daemon,
-    identity: &Identity,
-    keystore: &Keystore,
-    revocations: &RevocationSync,
-    host: &BackupHost,
+    Started { identity, keys, revocations, host, .. }: &Started,
 ) -> Arc<AccountContext> {
     let Platform { clock, seed, .. } = &daemon.platform;
     let BackupHost { state, peers, secrets, keyring, .. } = host;
@@ -157,7 +159,7 @@ fn account_context(
         seed: seed.clone(),
         peers: peers.clone(),
         address: daemon.config.network.advertise.clone(),
-        keystore: keystore.clone(),
+        keystore: keys.keystore.clone(),
         keyring: keyring.clone(),
         secrets: secrets.clone(),
         revocations: revocations.clone(),
@@ -191,21 +193,13 @@ fn audit_context(daemon: &Daemon, accounts: &Arc<AccountContext>, files: &FileCo
     })
 }
 
-/// Creates the contexts of all services from the components that [`open`] has started.
-fn assemble(
-    daemon: &Arc<Daemon>,
-    identity: Identity,
-    keys: Keys,
-    revocations: RevocationSync,
-    reporter: Arc<NodeReporter>,
-    host: &BackupHost,
-) -> Member {
+/// Creates the contexts of all services.
+fn assemble(daemon: &Arc<Daemon>, started: Started) -> Member {
     let config = &daemon.config;
-    let (files, cloud) = file_context(daemon, &identity, keys.gear_seed, &reporter, host);
-    let BackupHost { state, peers, secrets, keyring, .. } = host.clone();
-    let accounts = account_context(daemon, &identity, &keys.keystore, &revocations, host);
-    let exports = export_context(&accounts, &files);
-    let audit = audit_context(daemon, &accounts, &files);
+    let (files, cloud) = file_context(daemon, &started);
+    let accounts = account_context(daemon, &started);
+    let Started { identity, keys, revocations, reporter, host } = started;
+    let BackupHost { state, peers, secrets, keyring, .. } = host;
     let alerts = Alerts {
         state: state.clone(),
         survey: files.survey.clone(),
@@ -222,29 +216,24 @@ fn assemble(
         platform: daemon.platform.clone(),
         config: config.clone(),
         background: files.background.clone(),
-        metadata_space: files.metadata_space.clone(),
         space_meter: SpaceMeter::new(state.clone()),
         fsck_slot: Arc::new(tokio::sync::Semaphore::new(1)),
         volumes: Arc::clone(&files.volumes),
         volume_tasks: Mutex::default(),
-        revert_guard: files.revert_guard.clone(),
         losses: cluster::repair::LossReporter::new(state.clone(), Arc::clone(&files.volumes)),
-        reader: files.reader.clone(),
-        writer: files.writer.clone(),
         cloud,
-        activity: reporter.activity.clone(),
         repair: Arc::new(cluster::repair::Lanes::new(pace.subscribe(), &daemon.platform.metrics)),
         pace,
         gateway: Arc::clone(&files.gateway),
         file_servers: files.gateway.tasks().child("file servers"),
         machine: address::Machine::new(config.nfs.as_ref().map(|nfs| nfs.listen)),
         survey: files.survey.clone(),
+        exports: export_context(&accounts, &files),
+        audit: audit_context(daemon, &accounts, &files),
         state,
         files,
         smb: accounts.smb.clone(),
         accounts,
-        exports,
-        audit,
         peers,
         reporter,
         alerts,
@@ -257,7 +246,7 @@ fn assemble(
     }
 }
 
-async fn start_raft(daemon: &Arc<Daemon>, node: NodeId, peers: &Peers) -> Result<ReplicatedState, NodeError> {
+async fn start_raft(daemon: &Arc<Daemon>, node: NodeId, peers: &Peers) -> Result<ReplicatedState> {
     let Platform { tasks, clock, files, metrics, .. } = daemon.platform.clone();
     let transport = Arc::new(peers.clone());
     let context = Context { tasks, clock: clock.clone(), files, metrics, transport };
@@ -291,7 +280,7 @@ fn check_format_level(raft: &Stopped, node: NodeId) -> Result<(), ClusterError> 
 
 /// Refuses to start the only voter with a log that lacks what another node has applied. It would elect itself, and overwrite the
 /// only copy of those changes.
-async fn check_only_voter(raft: &mut Stopped, peers: &Peers) -> Result<(), NodeError> {
+async fn check_only_voter(raft: &mut Stopped, peers: &Peers) -> Result<()> {
     // During a repair, the membership may be any earlier one.
     if peers.others().is_empty() || raft.is_incomplete() || !raft.is_only_voter().await? {
         return Ok(());
@@ -324,7 +313,7 @@ pub fn start(daemon: &Arc<Daemon>, member: &Arc<Member>, listener: TcpListener) 
 }
 
 /// Creates the empty Raft log of a node that is about to become a member. Blocks the calling thread.
-pub fn create_log(daemon: &Daemon, node: NodeId) -> Result<(), NodeError> {
+pub fn create_log(daemon: &Daemon, node: NodeId) -> Result<()> {
     Ok(consensus::create(&raft_options(&daemon.config, &daemon.dir, node), &daemon.platform.files)?)
 }
 
@@ -335,17 +324,17 @@ pub fn raft_options(config: &Config, dir: &DataDir, node: NodeId) -> Options {
     let metadata = &config.metadata;
     let keeps_for_absent = metadata.keep_log_for_absent_nodes;
     let retention = Retention { keeps_for_absent, ..Retention::of_entries(metadata.log_entries.into()) };
-    let defaults = Options::new(node, config.network.advertise.clone(), dir.raft(), dir.raft_marker());
+    let defaults = Options::new(node, config.network.advertise.clone(), dir.raft.clone(), dir.raft_marker.clone());
     // Space is freed a segment at a time, so a short log needs small segments.
     let segment_bytes = defaults.segment_bytes.min(retention.keep_entries * ENTRY_BYTES);
     Options { retention, segment_bytes, reserve_bytes: mebibytes(metadata.reserve_mib), ..defaults }
 }
 
 fn open_clock_tracker(daemon: &Daemon) -> ClockTracker {
-    ClockTracker::open(daemon.platform.files.clone(), daemon.dir.clock(), daemon.platform.clock.clone())
+    ClockTracker::open(daemon.platform.files.clone(), daemon.dir.clock.clone(), daemon.platform.clock.clone())
 }
 
-fn read_keys(daemon: &Daemon, node: NodeId) -> Result<Keys, NodeError> {
+fn read_keys(daemon: &Daemon, node: NodeId) -> Result<Keys> {
     let keystore = daemon.open_keystore()?;
     let missing = |what| NodeError::MissingSecret { node, what };
     let roots = keystore.roots()?.ok_or_else(|| missing("the CA certificate"))?;
@@ -354,7 +343,7 @@ fn read_keys(daemon: &Daemon, node: NodeId) -> Result<Keys, NodeError> {
     let credentials = watch::Sender::new(keystore.node()?.ok_or_else(|| missing("its certificate or key"))?);
     let Acquaintances { introductions_pem, members } = keystore.acquaintances()?;
     let gear_seed = u64::from_be_bytes(*keystore.gear_seed()?.ok_or_else(|| missing("the gear seed"))?.expose());
-    let tokens = Mutex::new(TokenStore::open(daemon.platform.files.clone(), daemon.dir.tokens())?);
+    let tokens = Mutex::new(TokenStore::open(daemon.platform.files.clone(), daemon.dir.tokens.clone())?);
     let pki = Pki { credentials, roots: watch::Sender::new(roots), introductions_pem, tokens };
     Ok(Keys { keystore, pki, first_members: members, gear_seed })
 }

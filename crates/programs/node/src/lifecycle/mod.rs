@@ -13,12 +13,10 @@ mod member;
 mod member_keys;
 mod polling;
 mod previous;
-mod readiness;
 mod removal;
 pub mod repair;
 mod shutdown;
 mod startup;
 mod volumes;
-mod welcome;
 
 pub use startup::{run, run_embedded};

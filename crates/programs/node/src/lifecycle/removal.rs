@@ -12,11 +12,11 @@ use std::sync::Arc;
 use auth::{IDENTITY_FILE, Identity, MembershipState};
 
 use super::file_access;
-use crate::NodeError;
 use crate::daemon::{Daemon, DataDir};
+use crate::{NodeError, Result};
 
 /// Stops everything but the admin socket.
-pub async fn leave(daemon: &Arc<Daemon>, identity: Identity) -> Result<(), NodeError> {
+pub async fn leave(daemon: &Arc<Daemon>, identity: Identity) -> Result<()> {
     if let Some(member) = daemon.started_member() {
         // Close the TLS port first, so that clients fail over instead of receiving an error.
         daemon.network.shutdown().cancel();
@@ -39,27 +39,27 @@ pub async fn leave(daemon: &Arc<Daemon>, identity: Identity) -> Result<(), NodeE
 
 /// Moves the metadata of a removed node into a subdirectory, in place of that of any earlier one. Blocks the calling
 /// thread.
-pub fn set_aside(daemon: &Daemon) -> Result<(), NodeError> {
+pub fn set_aside(daemon: &Daemon) -> Result<()> {
     let files = &daemon.platform.files;
     let dir = &daemon.dir;
-    let former = dir.former();
-    files.create_dirs(&former)?;
-    let identity = dir.path().join(IDENTITY_FILE);
-    let positions =
-        [dir.force_marker(), dir.clock(), dir.notified(), dir.syslog_position(), dir.file_syslog_position()];
-    let membership = [dir.raft(), dir.raft_marker(), dir.keystore(), dir.tokens(), identity];
-    for path in positions.into_iter().chain([DataDir::repair_report(dir.path())]).chain(membership) {
+    let former = &dir.former;
+    files.create_dirs(former)?;
+    let identity = dir.path.join(IDENTITY_FILE);
+    let report = DataDir::repair_report(&dir.path);
+    let positions = [&dir.force_marker, &dir.clock, &dir.notified, &dir.syslog_position, &dir.file_syslog_position];
+    let membership = [&dir.raft, &dir.raft_marker, &dir.keystore, &dir.tokens, &identity];
+    for path in positions.into_iter().chain([&report]).chain(membership) {
         let Some(name) = path.file_name() else { continue };
-        if !files.exists(&path)? {
+        if !files.exists(path)? {
             continue;
         }
         let target = former.join(name);
         if target.is_dir() {
             files.remove_dir_all(&target)?;
         }
-        files.rename(&path, &target)?;
-        files.sync_dir(&former)?;
-        files.sync_dir(dir.path())?;
+        files.rename(path, &target)?;
+        files.sync_dir(former)?;
+        files.sync_dir(&dir.path)?;
     }
     tracing::warn!(path = %former.display(), "put the metadata of the removed node aside");
     Ok(())

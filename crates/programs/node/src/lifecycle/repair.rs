@@ -20,9 +20,9 @@ use runtime::Files;
 use types::NodeId;
 
 use super::member::raft_options;
-use crate::NodeError;
 use crate::config::Config;
 use crate::daemon::{Daemon, DataDir};
+use crate::{NodeError, Result};
 
 /// The environment variable that is set in a process that has been executed again in order to repair its metadata.
 pub const RESTART_VARIABLE: &str = "HOLDFAST_METADATA_DAMAGED";
@@ -45,13 +45,13 @@ pub fn explain_start(daemon: &Daemon, error: NodeError) -> NodeError {
 /// Restores damaged identity files before they are read, and leaves it to those reads to report a failure. Blocks the
 /// calling thread.
 pub fn heal_identity_files(daemon: &Daemon) {
-    if let Err(error) = DataDir::heal_identity_files(&daemon.platform.files, daemon.dir.path()) {
+    if let Err(error) = DataDir::heal_identity_files(&daemon.platform.files, &daemon.dir.path) {
         tracing::warn!(%error, "cannot compare the identity files with their second copies");
     }
 }
 
 /// Repairs the log and the state if the process was restarted for that.
-pub async fn before_resuming(daemon: &Arc<Daemon>, node: NodeId, context: &Context) -> Result<(), NodeError> {
+pub async fn before_resuming(daemon: &Arc<Daemon>, node: NodeId, context: &Context) -> Result<()> {
     let repair = &daemon.repair;
     if !repair.is_resumed.load(Ordering::Relaxed) {
         return Ok(());
@@ -86,19 +86,18 @@ pub async fn before_resuming(daemon: &Arc<Daemon>, node: NodeId, context: &Conte
 }
 
 /// Lets the next process give up the state, if this one has found an intact source or has failed to run on the state.
-pub async fn before_restarting(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
+pub async fn before_restarting(daemon: &Arc<Daemon>) -> Result<()> {
     if daemon.repair.restart.is_cancelled() || is_postponed(daemon) {
-        daemon.blocking(|daemon| daemon.platform.files.write_atomic(&daemon.dir.discard_marker(), b"", 0o600)).await?;
+        daemon.blocking(|daemon| daemon.platform.files.write_atomic(&daemon.dir.discard_marker, b"", 0o600)).await?;
     }
     Ok(())
 }
 
-fn take_discard_marker(daemon: &Daemon) -> Result<DamagedState, NodeError> {
-    let marker = daemon.dir.discard_marker();
-    if !daemon.platform.files.exists(&marker)? {
+fn take_discard_marker(daemon: &Daemon) -> Result<DamagedState> {
+    if !daemon.platform.files.exists(&daemon.dir.discard_marker)? {
         return Ok(DamagedState::Keep);
     }
-    daemon.platform.files.remove(&marker)?;
+    daemon.platform.files.remove(&daemon.dir.discard_marker)?;
     Ok(DamagedState::Discard)
 }
 
@@ -135,24 +134,19 @@ fn is_damage(error: &NodeError) -> bool {
 /// Executes this program again with the same arguments. Returns only if that fails.
 pub fn restart(cause: &NodeError) {
     let is_repair = matches!(cause, NodeError::RestartForRepair);
-    tracing::error!(
-        "restarting to {}",
-        if is_repair { "repair damaged metadata" } else { "check the log and the volumes" }
-    );
+    let purpose = if is_repair { "repair damaged metadata" } else { "check the log and the volumes" };
+    tracing::error!("restarting to {purpose}");
     // An upgrade may have replaced the file.
     let program = std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
     let mut arguments = std::env::args_os();
-    let error = Command::new(program)
-        .arg0(arguments.next().unwrap_or_default())
-        .args(arguments)
-        .env_remove(RESTART_VARIABLE)
-        .envs(is_repair.then_some((RESTART_VARIABLE, "1")))
-        .exec();
+    let mut command = Command::new(program);
+    command.arg0(arguments.next().unwrap_or_default()).args(arguments);
+    let error = command.env_remove(RESTART_VARIABLE).envs(is_repair.then_some((RESTART_VARIABLE, "1"))).exec();
     tracing::error!(%error, "cannot restart");
 }
 
 /// Refuses `--repair` for a directory without an identity file.
-pub fn require_node(data_dir: &Path) -> Result<(), NodeError> {
+pub fn require_node(data_dir: &Path) -> Result<()> {
     if data_dir.join(auth::IDENTITY_FILE).exists() { Ok(()) } else { Err(not_a_member(data_dir)) }
 }
 
@@ -164,7 +158,7 @@ fn not_a_member(data_dir: &Path) -> NodeError {
 ///
 /// # Errors
 /// The node is running, needs no such repair, or cannot be repaired. Nothing has been removed then.
-pub fn salvage(files: &Files, config: &Config, accepts_loss: bool) -> Result<(), NodeError> {
+pub fn salvage(files: &Files, config: &Config, accepts_loss: bool) -> Result<()> {
     let path = &config.data_dir;
     require_node(path)?;
     let dir = DataDir::open(files, path)?;
@@ -187,7 +181,7 @@ pub fn salvage(files: &Files, config: &Config, accepts_loss: bool) -> Result<(),
 }
 
 /// Refuses to give up what a node without a vote may still have.
-fn refuse_avoidable_loss(salvage: &Salvage) -> Result<(), NodeError> {
+fn refuse_avoidable_loss(salvage: &Salvage) -> Result<()> {
     let learners = salvage.learners();
     if salvage.losses.is_empty() || learners.is_empty() {
         return Ok(());
@@ -236,7 +230,7 @@ fn report(salvage: &Salvage, dir: &DataDir) -> String {
          The blocks of lost files are kept until you release them: see `holdfast cluster holds`.\n\
          This report is in {}.\n{}",
         salvage.losses.join("\n"),
-        DataDir::repair_report(dir.path()).display(),
-        recovery_steps(dir.path())
+        DataDir::repair_report(&dir.path).display(),
+        recovery_steps(&dir.path)
     )
 }

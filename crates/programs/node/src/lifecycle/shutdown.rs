@@ -18,8 +18,8 @@ use std::time::Duration;
 use runtime::Clock;
 use tokio::time::Instant;
 
-use crate::NodeError;
 use crate::daemon::{Daemon, Member};
+use crate::{NodeError, Result};
 
 /// For all steps together; well below systemd's default of 90 seconds.
 const DEADLINE: Duration = Duration::from_secs(28);
@@ -43,8 +43,9 @@ const STAMP_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// The first step that failed or timed out.
-pub async fn run(daemon: &Daemon) -> Result<(), NodeError> {
-    let mut progress = Progress::new(daemon.platform.clock.clone());
+pub async fn run(daemon: &Daemon) -> Result<()> {
+    let clock = daemon.platform.clock.clone();
+    let mut progress = Progress { deadline: clock.now() + DEADLINE, clock, first_failure: None };
     let member = daemon.started_member().cloned();
     daemon.serving.send_replace(false);
     if let Some(member) = &member {
@@ -56,7 +57,10 @@ pub async fn run(daemon: &Daemon) -> Result<(), NodeError> {
     if let Some(member) = &member {
         member.background.shutdown().cancel();
     }
-    drain_requests(daemon, &progress).await;
+    let aborted = daemon.requests.drain(&progress.clock, progress.at_most(DRAIN_TIMEOUT)).await;
+    if !aborted.is_empty() {
+        tracing::warn!(methods = aborted.join(", "), "aborting requests that did not finish in time");
+    }
     if let Some(member) = &member {
         flush_observations(daemon, member).await;
         stamp_volumes(member, &progress).await;
@@ -97,7 +101,7 @@ async fn flush_observations(daemon: &Daemon, member: &Member) {
 
 /// Lets the next start notice a data directory that lacks even the last few seconds.
 async fn stamp_volumes(member: &Member, progress: &Progress) {
-    let stamped = progress.clock.timeout(progress.at_most(STAMP_TIMEOUT), member.revert_guard.stamp()).await;
+    let stamped = progress.clock.timeout(progress.at_most(STAMP_TIMEOUT), member.files.revert_guard.stamp()).await;
     if !matches!(stamped, Ok(Ok(()))) {
         tracing::info!("the volumes may lack a stamp for the latest changes");
     }
@@ -110,10 +114,6 @@ struct Progress {
 }
 
 impl Progress {
-    fn new(clock: Clock) -> Self {
-        Self { deadline: clock.now() + DEADLINE, clock, first_failure: None }
-    }
-
     fn remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(self.clock.now())
     }
@@ -127,13 +127,6 @@ impl Progress {
             tracing::warn!(%failure, "shutdown step failed; continuing");
             self.first_failure.get_or_insert(failure);
         }
-    }
-}
-
-async fn drain_requests(daemon: &Daemon, progress: &Progress) {
-    let aborted = daemon.requests.drain(&progress.clock, progress.at_most(DRAIN_TIMEOUT)).await;
-    if !aborted.is_empty() {
-        tracing::warn!(methods = aborted.join(", "), "aborting requests that did not finish in time");
     }
 }
 
@@ -156,7 +149,7 @@ async fn transfer_leadership(member: &Member, progress: &Progress) {
 }
 
 /// Stops Raft and closes the volumes, the latter even if the former fails.
-pub async fn close(member: &Member, limit: Duration) -> Result<(), NodeError> {
+pub async fn close(member: &Member, limit: Duration) -> Result<()> {
     let clock = &member.platform.clock;
     let deadline = clock.now() + limit;
     let stopped = member.state.consensus.stop(limit).await;

@@ -1,5 +1,6 @@
 //! Starts the process and runs it until shutdown.
 
+use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,12 +14,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use wire::ErrorCode;
 
-use super::{commands, file_access, first_start, member, polling, removal, repair, shutdown, volumes, welcome};
-use crate::NodeError;
+use super::{commands, file_access, first_start, member, polling, removal, repair, shutdown, volumes};
 use crate::cli::{Arguments, FirstStart};
 use crate::config::{Config, Instance};
 use crate::daemon::{COMMAND_QUEUE, Command, Daemon, DataDir, Platform};
 use crate::rpc;
+use crate::{NodeError, Result};
 
 /// Anyone who can open the socket is an administrator.
 const SOCKET_MODE: u32 = 0o600;
@@ -30,7 +31,7 @@ const OPEN_FILES: u64 = 4096;
 const OPEN_FILES_PER_VOLUME: u64 = 512;
 
 /// Runs a node until SIGTERM or SIGINT.
-pub fn run(arguments: &Arguments) -> Result<(), NodeError> {
+pub fn run(arguments: &Arguments) -> Result<()> {
     let platform = Platform::real();
     let overrides = &arguments.overrides;
     if arguments.repair {
@@ -58,7 +59,7 @@ pub fn run(arguments: &Arguments) -> Result<(), NodeError> {
 }
 
 /// Runs a node on the caller's runtime until `stop` is cancelled, and changes nothing that belongs to the whole process.
-pub async fn run_embedded(arguments: &Arguments, stop: Shutdown) -> Result<(), NodeError> {
+pub async fn run_embedded(arguments: &Arguments, stop: Shutdown) -> Result<()> {
     let platform = Platform::real();
     let config = arguments.overrides.load(&platform.files, arguments.config.as_deref(), None)?;
     if arguments.repair {
@@ -86,11 +87,13 @@ async fn serve(
     arguments: &Arguments,
     instance: Option<u16>,
     stop: Option<Shutdown>,
-) -> Result<(), NodeError> {
+) -> Result<()> {
     // Install the handlers first, so that a signal during startup also causes an orderly shutdown.
     let mut stop = stop_request(stop)?;
     let (sender, receiver) = mpsc::channel(COMMAND_QUEUE);
-    let dir = lock_data_dir(&platform, &config).await?;
+    let files = platform.files.clone();
+    let path = config.data_dir.clone();
+    let dir = blocking(move || DataDir::open(&files, &path)).await?;
     let (listener, socket) = runtime::net::listen_unix(&config.admin.socket, SOCKET_MODE)?;
     let daemon = Arc::new(Daemon::new(platform, config, arguments, dir, sender));
     let serving = rpc::serve_local(Arc::clone(&daemon), listener);
@@ -138,14 +141,14 @@ async fn start_and_wait(
     receiver: mpsc::Receiver<Command>,
     first: &FirstStart,
     instance: Option<u16>,
-) -> Result<(), NodeError> {
+) -> Result<()> {
     // A node that has only a configuration file writes nothing outside the directories in it.
     let is_recorded = instance.is_some() || first.is_requested();
     if is_recorded {
         daemon.blocking(move |daemon| first_start::record(daemon, instance)).await;
     }
     daemon.blocking(repair::heal_identity_files).await;
-    serve_metrics(daemon).await?;
+    crate::metrics::start(daemon).await?;
     serve_console(daemon).await?;
     file_access::start(daemon).await?;
     let is_empty = !resume_membership(daemon).await?;
@@ -164,43 +167,21 @@ async fn start_and_wait(
     daemon.platform.tasks.spawn("commands", OnError::Exit, serving);
     tracing::info!(socket = %daemon.config.admin.socket.display(), "node started");
     if is_first_start {
-        welcome::run(daemon, first.bootstrap).await;
+        first_start::complete(daemon, first.bootstrap).await;
     }
-    super::readiness::notify();
+    notify_readiness();
     daemon.platform.tasks.shutdown().cancelled().await;
     daemon.platform.tasks.failure().map_or(Ok(()), |failure| Err(failure.into()))
 }
 
-async fn lock_data_dir(platform: &Platform, config: &Config) -> Result<DataDir, NodeError> {
-    let files = platform.files.clone();
-    let path = config.data_dir.clone();
-    blocking(move || DataDir::open(&files, &path)).await
-}
-
-async fn serve_metrics(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
-    let Platform { metrics, tasks, .. } = daemon.platform.clone();
-    let listener = runtime::net::listen(daemon.config.metrics.listen).await?;
-    crate::metrics::describe_node(&metrics, &daemon.config.name);
-    let serving = crate::metrics::serve(
-        listener,
-        daemon.config.metrics.clients.clone(),
-        daemon.limits.scrapers.clone(),
-        metrics,
-        crate::metrics::probes::routes(Arc::clone(daemon)),
-        tasks.clone(),
-    );
-    tasks.spawn("metrics", OnError::Exit, serving);
-    Ok(())
-}
-
-async fn serve_console(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
+async fn serve_console(daemon: &Arc<Daemon>) -> Result<()> {
     let Platform { clock, seed, files, .. } = daemon.platform.clone();
     let (owner, candidate) = (Arc::clone(daemon), Arc::clone(daemon));
     let environment = console::Environment {
         node: daemon.config.name.clone(),
         advertise: daemon.config.network.advertise.clone(),
-        certificate_path: daemon.dir.console_certificate(),
-        setup_link_path: daemon.dir.setup_link(),
+        certificate_path: daemon.dir.console_certificate.clone(),
+        setup_link_path: daemon.dir.setup_link.clone(),
         is_unjoined: Arc::new(move || candidate.member().is_err_and(|failure| failure.code == ErrorCode::NoCluster)),
         api: rpc::delegated(daemon),
         connections: daemon.limits.console.clone(),
@@ -216,7 +197,7 @@ async fn serve_console(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
 }
 
 /// Resumes membership. Returns false if the node has never completed a bootstrap or a join.
-async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool, NodeError> {
+async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool> {
     let found = daemon.blocking(|daemon| daemon.identity_file().read()).await?;
     if daemon.force_new_cluster && found.as_ref().is_none_or(|identity| identity.state != MembershipState::Member) {
         return Err(NodeError::CannotForce { reason: "this node is not a member of a cluster".to_owned() });
@@ -236,7 +217,7 @@ async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool, NodeError> {
 }
 
 /// Returns a future that waits until `stop` is cancelled or, without one, for SIGTERM or SIGINT. It yields the cause's name.
-fn stop_request(stop: Option<Shutdown>) -> Result<BoxFuture<'static, &'static str>, NodeError> {
+fn stop_request(stop: Option<Shutdown>) -> Result<BoxFuture<'static, &'static str>> {
     if let Some(stop) = stop {
         return Ok(stop.cancelled_owned().map(|()| "a request to stop").boxed());
     }
@@ -248,4 +229,12 @@ fn stop_request(stop: Option<Shutdown>) -> Result<BoxFuture<'static, &'static st
             _ = interrupt.recv() => "SIGINT",
         }
     }))
+}
+
+/// Makes `systemctl start` return, as described in sd_notify(3). Does nothing outside a unit with `Type=notify`.
+fn notify_readiness() {
+    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
+    if let Err(error) = UnixDatagram::unbound().and_then(|socket| socket.send_to(b"READY=1", &path)) {
+        tracing::warn!(%error, socket = %path.display(), "failed to notify the service manager");
+    }
 }

@@ -21,13 +21,13 @@ use wire::{ErrorCode, Failure, v1};
 
 use super::background;
 use crate::daemon::{Daemon, Member, NewVolume};
-use crate::{NodeError, unused_disks};
+use crate::{NodeError, Result, unused_disks};
 
 /// Opens the volumes of a member. If some have traded directories, records that in its identity.
 ///
 /// # Errors
 /// A directory is in use or holds a foreign volume, or the identity file cannot be written.
-pub async fn open(daemon: &Arc<Daemon>, identity: &mut Identity) -> Result<Volumes, NodeError> {
+pub async fn open(daemon: &Arc<Daemon>, identity: &mut Identity) -> Result<Volumes> {
     let (dirs, expected) = identity.locate_volumes(&daemon.config.volumes);
     let volumes = daemon.volume_opener().open(&dirs, &expected).await?;
     if volumes.ids() != expected {
@@ -43,7 +43,7 @@ pub async fn open(daemon: &Arc<Daemon>, identity: &mut Identity) -> Result<Volum
 ///
 /// # Errors
 /// The directory is unsuitable, or there is no leader.
-pub async fn add(daemon: &Arc<Daemon>, new: NewVolume) -> Result<v1::AddVolumeResponse, NodeError> {
+pub async fn add(daemon: &Arc<Daemon>, new: NewVolume) -> Result<v1::AddVolumeResponse> {
     let member = daemon.member().map_err(ClusterError::from)?;
     if new.class.is_some() {
         member.state.read(|view| format_level::require(&view, Feature::DiskRecords, "setting a class")).await?;
@@ -70,7 +70,7 @@ pub async fn add(daemon: &Arc<Daemon>, new: NewVolume) -> Result<v1::AddVolumeRe
     Ok(v1::AddVolumeResponse { volume: id.to_string(), existed: existing.is_some() && resumed.is_none() })
 }
 
-async fn create(daemon: &Arc<Daemon>, member: &Arc<Member>, new: NewVolume) -> Result<VolumeId, NodeError> {
+async fn create(daemon: &Arc<Daemon>, member: &Arc<Member>, new: NewVolume) -> Result<VolumeId> {
     let dir = new.dir.clone();
     let claim = Claim { cluster: Some(member.identity.cluster), reuses_others: false };
     let Claimed { volumes, has_blocks, unlabelled } =
@@ -131,12 +131,7 @@ fn unusable(dir: &Path, reason: &str) -> ClusterError {
 }
 
 /// Checks that a replacement is large enough, before anything is written to it.
-async fn check_room(
-    daemon: &Daemon,
-    member: &Member,
-    new: &NewVolume,
-    existing: Option<VolumeId>,
-) -> Result<(), ClusterError> {
+async fn check_room(daemon: &Daemon, member: &Member, new: &NewVolume, existing: Option<VolumeId>) -> Result<()> {
     let Some(needed) = new.needed_bytes else { return Ok(()) };
     let Opener { reserve_bytes, capacity_bytes, context, .. } = daemon.volume_opener();
     let dir = new.dir.clone();
@@ -153,7 +148,7 @@ async fn check_room(
     }
     let [room, needed] = [room, needed].map(types::rounded_bytes);
     let advice = "use a larger one, or spread the data with `holdfast disk add` and `holdfast disk remove`";
-    Err(unusable(&new.dir, &format!("it is too small, with room for {room} of the {needed} needed; {advice}")))
+    Err(unusable(&new.dir, &format!("it is too small, with room for {room} of the {needed} needed; {advice}")).into())
 }
 
 async fn check_directory(daemon: &Daemon, member: &Member, new: &NewVolume) -> Result<(), ClusterError> {
@@ -199,7 +194,7 @@ async fn check_directory(daemon: &Daemon, member: &Member, new: &NewVolume) -> R
 ///
 /// # Errors
 /// There is no leader, or the identity file cannot be written.
-pub async fn close_retired(daemon: &Arc<Daemon>, member: &Member) -> Result<(), NodeError> {
+pub async fn close_retired(daemon: &Arc<Daemon>, member: &Member) -> Result<()> {
     let node = member.node();
     let registered = member.state.read(move |view| view.node(node)).await?.volumes;
     for (volume, dir) in member.volumes.dirs().into_iter().filter(|(volume, _)| !registered.contains(volume)) {
@@ -209,7 +204,7 @@ pub async fn close_retired(daemon: &Arc<Daemon>, member: &Member) -> Result<(), 
 }
 
 /// Removes a volume from the identity file, stops its tasks and closes it.
-async fn forget(daemon: &Arc<Daemon>, member: &Member, volume: VolumeId, dir: PathBuf) -> Result<(), NodeError> {
+async fn forget(daemon: &Arc<Daemon>, member: &Member, volume: VolumeId, dir: PathBuf) -> Result<()> {
     tracing::info!(%volume, dir = %dir.display(), "closing retired volume");
     daemon.blocking(move |daemon| update_identity(daemon, |identity| identity.retire(volume, &dir))).await?;
     member.volume_tasks.lock().remove(&volume).into_iter().for_each(|tasks| tasks.shutdown().cancel());
@@ -218,9 +213,9 @@ async fn forget(daemon: &Arc<Daemon>, member: &Member, volume: VolumeId, dir: Pa
 }
 
 /// Changes the identity file. Blocks the calling thread.
-fn update_identity(daemon: &Daemon, change: impl FnOnce(&mut Identity)) -> Result<(), NodeError> {
+fn update_identity(daemon: &Daemon, change: impl FnOnce(&mut Identity)) -> Result<()> {
     let file = daemon.identity_file();
-    let mut identity = file.read()?.ok_or_else(|| NodeError::MissingIdentity { path: daemon.dir.raft() })?;
+    let mut identity = file.read()?.ok_or_else(|| NodeError::MissingIdentity { path: daemon.dir.raft.clone() })?;
     change(&mut identity);
     Ok(file.write(&identity)?)
 }

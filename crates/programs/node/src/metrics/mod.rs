@@ -1,31 +1,46 @@
-//! The Prometheus endpoint, and the task that samples the node's gauges.
+//! The Prometheus endpoint, the task that samples the node's gauges, and the probes of liveness and readiness for container
+//! orchestrators, which have no certificate for the gRPC health service.
 
 mod collector;
-pub mod probes;
 
 use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::routing::get;
+use http::StatusCode;
 use http::header::{CONNECTION, CONTENT_TYPE};
 use runtime::limits::Connections;
 use runtime::net::TcpListener;
-use runtime::{Metrics, Tasks};
+use runtime::{Metrics, OnError, Tasks};
 use types::Network;
 use web::Admission;
+
+use crate::Result;
+use crate::daemon::{Daemon, Platform};
 
 pub use self::collector::Collector;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// Longer than an election.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Exports the node's name and version as labels, which queries can join to other series.
-pub fn describe_node(metrics: &Metrics, name: &str) {
-    let labels = vec![("name", name.to_owned()), ("version", env!("CARGO_PKG_VERSION").to_owned())];
+/// Starts the listener. Exports the node's name and version as labels, which queries can join to other series.
+pub async fn start(daemon: &Arc<Daemon>) -> Result<()> {
+    let Platform { metrics, tasks, .. } = daemon.platform.clone();
+    let listener = runtime::net::listen(daemon.config.metrics.listen).await?;
+    let labels = vec![("name", daemon.config.name.clone()), ("version", env!("CARGO_PKG_VERSION").to_owned())];
     metrics.gauges("node_info", "Always 1; the labels describe this node").get_or_create(&labels).set(1);
+    let clients = daemon.config.metrics.clients.clone();
+    let probes = probes(Arc::clone(daemon));
+    let serving = serve(listener, clients, daemon.limits.scrapers.clone(), metrics, probes, tasks.clone());
+    tasks.spawn("metrics", OnError::Exit, serving);
+    Ok(())
 }
 
 /// Serves `GET /metrics` and `probes` to loopback and to `clients` until `tasks` shuts down.
-pub async fn serve(
+async fn serve(
     listener: TcpListener,
     clients: Vec<Network>,
     connections: Connections,
@@ -43,6 +58,25 @@ pub async fn serve(
 
 fn is_admitted(clients: &[Network], peer: IpAddr) -> bool {
     peer.to_canonical().is_loopback() || clients.iter().any(|network| network.contains(peer))
+}
+
+/// Returns the routes `/livez` and `/readyz`. Liveness does not depend on other nodes, because a restart would not help.
+fn probes(daemon: Arc<Daemon>) -> Router {
+    let live = || std::future::ready("live\n");
+    let ready = move || readiness(Arc::clone(&daemon));
+    Router::new().route("/livez", get(live)).route("/readyz", get(ready))
+}
+
+/// A node is ready if it can serve a linearizable read, for which it must reach a quorum and have caught up.
+async fn readiness(daemon: Arc<Daemon>) -> (StatusCode, &'static str) {
+    let is_serving = *daemon.serving.borrow();
+    let Some(member) = daemon.started_member().filter(|_| is_serving) else {
+        return (StatusCode::SERVICE_UNAVAILABLE, "starting, stopping or not a member of a cluster\n");
+    };
+    match daemon.platform.clock.timeout(READ_TIMEOUT, member.state.latest()).await {
+        Ok(Ok(_)) => (StatusCode::OK, "ready\n"),
+        _ => (StatusCode::SERVICE_UNAVAILABLE, "no quorum, or catching up\n"),
+    }
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use types::{Labels, NodeId};
 use wire::{peer, v1};
 
 use super::server::serve_probes;
-use crate::NodeError;
+use crate::Result;
 use crate::daemon::{Daemon, connect_to_issuer};
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ impl Drop for StopOnDrop {
 ///
 /// # Errors
 /// The node is already a member, the token is rejected, or the nodes cannot reach each other.
-pub async fn diagnose(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<v1::DiagnosisReport, NodeError> {
+pub async fn diagnose(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<v1::DiagnosisReport> {
     daemon.ensure_unjoined()?;
     let token: Token = token.parse()?;
     let listener = runtime::net::listen(daemon.config.network.listen).await?;
@@ -61,7 +61,7 @@ pub async fn diagnose(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Resu
 }
 
 /// Returns a certificate for node 0, and the CA that signed it in PEM.
-fn temporary_credentials(daemon: &Daemon, token: &Token) -> Result<(Credentials, String), NodeError> {
+fn temporary_credentials(daemon: &Daemon, token: &Token) -> Result<(Credentials, String)> {
     let now = daemon.platform.wall();
     let serial = daemon.platform.seed.bytes();
     let authority = Authority::create(token.cluster, now)?;

@@ -74,8 +74,7 @@ impl DataServer {
         let process = connection.connect_info();
         connection.write_all(ALPN).await?;
         loop {
-            let frame = Frame::read(&mut connection, BODY_LENGTH_MAX).await?;
-            let mut request = self.request(frame)?;
+            let mut request = self.request(Frame::read(&mut connection, BODY_LENGTH_MAX).await?)?;
             request.extensions_mut().insert(process);
             let Ok(response) = self.service.call(request).await;
             write(response, &mut connection).await?;
@@ -83,7 +82,7 @@ impl DataServer {
     }
 
     fn request(&self, Frame { path, metadata, body }: Frame) -> io::Result<http::Request<Body>> {
-        self.daemon.requests.count_data_request();
+        self.daemon.requests.data_requests.inc();
         let mut request = http::Request::new(body);
         *request.uri_mut() = path.try_into().map_err(io::Error::other)?;
         *request.headers_mut() = metadata;
@@ -106,11 +105,10 @@ impl DataServer {
             Ok(charge) => charge,
             Err(refusal) => {
                 head.skip_body(connection).await?;
-                return self.refuse(refusal.into(), connection, certificate).await;
+                return write(self.refusal(refusal.into(), certificate), connection).await;
             }
         };
-        let frame = head.read_body(connection).await?;
-        let mut request = self.request(frame)?;
+        let mut request = self.request(head.read_body(connection).await?)?;
         request.extensions_mut().insert(certificate.clone());
         let lists = certificate.allowance.clone().map(decode_budget);
         let Ok(response) = wire::with_decode_budget(lists, self.service.call(request)).await;
@@ -119,7 +117,7 @@ impl DataServer {
             Ok(_charge) => write(response, connection).await,
             Err(refusal) => {
                 drop(response);
-                self.refuse(refusal.into(), connection, certificate).await
+                write(self.refusal(refusal.into(), certificate), connection).await
             }
         }
     }
@@ -135,15 +133,10 @@ impl DataServer {
         }
     }
 
-    /// Answers a request that exceeds a limit, and audits that.
-    async fn refuse(
-        &mut self,
-        status: Status,
-        connection: &mut TlsConnection,
-        peer: &PeerCertificate,
-    ) -> io::Result<()> {
+    /// Returns the answer to a request that exceeds a limit, and audits that.
+    fn refusal(&self, status: Status, peer: &PeerCertificate) -> http::Response<Body> {
         Origin::Network(peer.clone()).audit_call(self.daemon.audit(), "data connection", Some(&status));
-        write(status.into_http(), connection).await
+        status.into_http()
     }
 }
 

@@ -42,14 +42,12 @@ fn with_request_id<B>(mut response: http::Response<B>, id: Option<&RequestId>) -
 
 /// Logs the result of a request. Client errors are logged only at debug level.
 fn log(error: Option<&Status>) {
-    match error {
-        None => tracing::debug!("request completed"),
-        Some(status) => match status.code() {
-            Code::Unavailable | Code::Internal | Code::DataLoss | Code::Unknown | Code::ResourceExhausted => {
-                tracing::info!(code = ?status.code(), reason = status.message(), "request failed");
-            }
-            code => tracing::debug!(?code, reason = status.message(), "request rejected"),
-        },
+    let Some(status) = error else { return tracing::debug!("request completed") };
+    match status.code() {
+        Code::Unavailable | Code::Internal | Code::DataLoss | Code::Unknown | Code::ResourceExhausted => {
+            tracing::info!(code = ?status.code(), reason = status.message(), "request failed");
+        }
+        code => tracing::debug!(?code, reason = status.message(), "request rejected"),
     }
 }
 

@@ -8,8 +8,7 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::{Acceptor, AuthorityCertificate};
-use auth::{AuthorizerLayer, ConnectionQueues, Listener, LocalConnection, RolePolicy, TlsConnection};
+use auth::{Acceptor, AuthorizerLayer, ConnectionQueues, Listener, LocalConnection, RolePolicy, TlsConnection};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use runtime::OnError;
 use runtime::net::{TcpListener, UnixListener};
@@ -26,8 +25,8 @@ use super::data::DataServer;
 use super::limits::request_length_max;
 use super::middleware::TrackingLayer;
 use super::peer::PeerService;
-use crate::NodeError;
 use crate::daemon::{Daemon, Member};
+use crate::{NodeError, Result};
 
 /// HTTP/2's default of 64 KiB would stall a 4 MiB block 64 times.
 const STREAM_WINDOW: u32 = 8 << 20;
@@ -54,7 +53,7 @@ const ADMISSIONS_MAX: usize = 512;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves the admin socket until the listeners are shut down.
-pub async fn serve_local(daemon: Arc<Daemon>, listener: UnixListener) -> Result<(), NodeError> {
+pub async fn serve_local(daemon: Arc<Daemon>, listener: UnixListener) -> Result<()> {
     let stopped = daemon.listeners.shutdown().cancelled_owned();
     let tracking = TrackingLayer::new(&daemon, "admin");
     let authorizer = AuthorizerLayer::new(RolePolicy::of_protocol(), Listener::Local, daemon.platform.clock.clone());
@@ -64,13 +63,9 @@ pub async fn serve_local(daemon: Arc<Daemon>, listener: UnixListener) -> Result<
         .try_buffer_unordered(ADMISSIONS_MAX)
         .filter_map(|offered| ready(offered.transpose()))
         .boxed();
-    builder()
-        .layer(tracking)
-        .layer(authorizer)
-        .add_routes(routes(&daemon))
-        .serve_with_incoming_shutdown(connections, stopped)
-        .await
-        .map_err(|source| NodeError::Server { server: "admin", source })
+    let router = builder().layer(tracking).layer(authorizer).add_routes(routes(&daemon));
+    let served = router.serve_with_incoming_shutdown(connections, stopped).await;
+    served.map_err(|source| NodeError::Server { server: "admin", source })
 }
 
 /// Returns the services for calls within the process, which present a user's [`auth::Delegation`].
@@ -84,7 +79,7 @@ pub fn delegated(daemon: &Arc<Daemon>) -> wire::Handler {
 }
 
 /// Serves the TLS port until the listeners are shut down.
-pub async fn serve_network(daemon: Arc<Daemon>, member: Arc<Member>, listener: TcpListener) -> Result<(), NodeError> {
+pub async fn serve_network(daemon: Arc<Daemon>, member: Arc<Member>, listener: TcpListener) -> Result<()> {
     let (authenticated_tx, authenticated) = mpsc::channel(ACCEPT_QUEUE);
     let (unauthenticated_tx, unauthenticated) = mpsc::channel(ACCEPT_QUEUE);
     let roots = || member.pki.roots.borrow().all();
@@ -108,10 +103,11 @@ pub async fn serve_network(daemon: Arc<Daemon>, member: Arc<Member>, listener: T
         Ok::<_, NodeError>(())
     };
     let serve = |server, routes, connections| serve_connections(&daemon, &member, server, routes, connections);
+    let enrolment = peer::enrolment_server::methods(PeerService { daemon: Arc::clone(&daemon) });
     tokio::try_join!(
         follow_renewals,
         serve(builder(), routes(&daemon), authenticated),
-        serve(unauthenticated_builder(), unauthenticated_routes(&daemon), unauthenticated)
+        serve(unauthenticated_builder(), wire::routes(enrolment, request_length_max), unauthenticated)
     )?;
     Ok(())
 }
@@ -129,10 +125,10 @@ impl auth::Membership for UnknownMembers {
 pub async fn serve_probes(
     daemon: Arc<Daemon>,
     cluster: types::ClusterId,
-    (credentials, authority): (auth::Credentials, AuthorityCertificate),
+    (credentials, authority): (auth::Credentials, auth::AuthorityCertificate),
     listener: TcpListener,
     tasks: runtime::Tasks,
-) -> Result<(), NodeError> {
+) -> Result<()> {
     let clock = daemon.platform.clock.clone();
     let (authenticated, connections) = mpsc::channel(ACCEPT_QUEUE);
     // The receiver is dropped, which closes every connection without a certificate.
@@ -144,15 +140,11 @@ pub async fn serve_probes(
     let membership = Arc::new(UnknownMembers);
     let listener = Listener::Network { cluster, membership, revocations: auth::Revocations::default() };
     let probes = peer::probes_server::methods(PeerService { daemon });
-    builder()
-        .layer(AuthorizerLayer::new(RolePolicy::of_protocol(), listener, clock))
-        .add_routes(wire::routes(probes, request_length_max))
-        .serve_with_incoming_shutdown(
-            ReceiverStream::new(connections).map(Ok::<_, Infallible>),
-            tasks.shutdown().cancelled_owned(),
-        )
-        .await
-        .map_err(|source| NodeError::Server { server: "probe", source })
+    let authorizer = AuthorizerLayer::new(RolePolicy::of_protocol(), listener, clock);
+    let router = builder().layer(authorizer).add_routes(wire::routes(probes, request_length_max));
+    let connections = ReceiverStream::new(connections).map(Ok::<_, Infallible>);
+    let served = router.serve_with_incoming_shutdown(connections, tasks.shutdown().cancelled_owned()).await;
+    served.map_err(|source| NodeError::Server { server: "probe", source })
 }
 
 async fn serve_connections(
@@ -161,12 +153,10 @@ async fn serve_connections(
     server: Server,
     routes: Routes,
     connections: mpsc::Receiver<TlsConnection>,
-) -> Result<(), NodeError> {
-    let listener = Listener::Network {
-        cluster: member.identity.cluster,
-        membership: Arc::new(member.peers.registry.clone()),
-        revocations: member.revocations.list.clone(),
-    };
+) -> Result<()> {
+    let cluster = member.identity.cluster;
+    let membership = Arc::new(member.peers.registry.clone());
+    let listener = Listener::Network { cluster, membership, revocations: member.revocations.list.clone() };
     let tracking = TrackingLayer::new(daemon, "network");
     let authorizer = AuthorizerLayer::new(RolePolicy::of_protocol(), listener.clone(), member.platform.clock.clone());
     let data = DataServer::new(daemon, &tracking, &authorizer);
@@ -180,19 +170,13 @@ async fn serve_connections(
         .map(|connection| listener.admit(connection, clock.clone(), catch_up()).boxed())
         .buffer_unordered(ADMISSIONS_MAX)
         .filter_map(ready)
-        .filter_map(|connection| {
-            ready(connection.admit(member.identity.cluster, &limits.users, &limits.acceptor, clock))
-        })
+        .filter_map(|connection| ready(connection.admit(cluster, &limits.users, &limits.acceptor, clock)))
         .filter_map(move |connection| ready(data.offer(connection)))
         .boxed();
-    server
-        .layer(tracking)
-        .layer(authorizer)
-        .layer(tower::layer::layer_fn(Budgeted))
-        .add_routes(routes)
-        .serve_with_incoming_shutdown(connections.map(Ok::<_, Infallible>), daemon.network.shutdown().cancelled_owned())
-        .await
-        .map_err(|source| NodeError::Server { server: "network", source })
+    let router = server.layer(tracking).layer(authorizer).layer(tower::layer::layer_fn(Budgeted)).add_routes(routes);
+    let stopped = daemon.network.shutdown().cancelled_owned();
+    let served = router.serve_with_incoming_shutdown(connections.map(Ok::<_, Infallible>), stopped).await;
+    served.map_err(|source| NodeError::Server { server: "network", source })
 }
 
 fn builder() -> Server {
@@ -265,8 +249,4 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
 
 fn catalog(daemon: Arc<Daemon>) -> backup::CatalogService {
     backup::CatalogService::new(move || Some(daemon.member().ok()?.backups().ok()?.maintainer.context.clone()))
-}
-
-fn unauthenticated_routes(daemon: &Arc<Daemon>) -> Routes {
-    wire::routes(peer::enrolment_server::methods(PeerService { daemon: Arc::clone(daemon) }), request_length_max)
 }

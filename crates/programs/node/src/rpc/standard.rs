@@ -25,7 +25,7 @@ use crate::daemon::Daemon;
 /// Adds health checking and both versions of reflection to `routes`.
 pub fn add_services(routes: Routes, daemon: Arc<Daemon>) -> Routes {
     routes
-        .add_service(HealthServer::new(HealthService { daemon }))
+        .add_service(HealthServer::from_arc(daemon))
         .add_service(Lazy::new(|| reflection().build_v1().expect("the built-in descriptors are valid")))
         .add_service(Lazy::new(|| reflection().build_v1alpha().expect("the built-in descriptors are valid")))
 }
@@ -63,24 +63,20 @@ impl<S: Service<R> + Clone, R> Service<R> for Lazy<S> {
     }
 }
 
-struct HealthService {
-    daemon: Arc<Daemon>,
-}
-
 #[tonic::async_trait]
-impl Health for HealthService {
+impl Health for Daemon {
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
 
     async fn check(&self, request: Request<HealthCheckRequest>) -> RpcResult<HealthCheckResponse> {
         if !is_known(&request.get_ref().service) {
             return Err(Status::not_found("unknown service"));
         }
-        Ok(Response::new(response(*self.daemon.serving.borrow())))
+        Ok(Response::new(response(*self.serving.borrow())))
     }
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> RpcResult<Self::WatchStream> {
         let updates = if is_known(&request.get_ref().service) {
-            let mut serving = self.daemon.serving.subscribe();
+            let mut serving = self.serving.subscribe();
             serving.mark_changed();
             let next = |mut serving: tokio::sync::watch::Receiver<bool>| async move {
                 serving.changed().await.ok()?;
@@ -94,7 +90,7 @@ impl Health for HealthService {
             stream::iter([unknown]).chain(stream::pending()).boxed()
         };
         // An open stream would keep the listener from closing.
-        Ok(Response::new(updates.take_until(self.daemon.listeners.shutdown().cancelled_owned()).map(Ok).boxed()))
+        Ok(Response::new(updates.take_until(self.listeners.shutdown().cancelled_owned()).map(Ok).boxed()))
     }
 }
 

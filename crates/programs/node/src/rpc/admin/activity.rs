@@ -1,14 +1,12 @@
 //! The `Activity` service: the recent I/O of all nodes, and the connected clients.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::time::Duration;
 
 use cluster::ClusterError;
 use cluster::net::{Peers, Traffic};
 use futures::future::join_all;
 use namespace::View;
-use runtime::limits::PeerAddress;
 use tonic::{Request, Response};
 use types::{Directory, Node, Principal};
 use wire::v1::ClientProtocol;
@@ -25,22 +23,19 @@ const CLIENTS_MAX: usize = 1000;
 impl Activity for AdminService {
     async fn get(&self, request: Request<v1::GetActivityRequest>) -> RpcResult<v1::ActivityReport> {
         let member = self.daemon.member()?;
+        let server = || member.config.name.clone();
         let nfs_peers = self.daemon.limits.nfs.peers();
-        let mut clients: Vec<_> = nfs_peers.into_iter().map(|peer| nfs_client(peer, &member.config.name)).collect();
+        let mut clients = Vec::from_iter(nfs_peers.into_iter().map(|peer| client(ClientProtocol::Nfs, server(), peer)));
         // Only the connections to floating addresses are in the replicated state.
         let own = member.gateway.connections_to(types::Export::OWN_ADDRESS);
         let hosts: BTreeSet<_> = own.iter().map(|(_, client)| client.ip()).collect();
-        clients.extend(hosts.into_iter().map(|host| smb_client(member.config.name.clone(), host)));
+        clients.extend(hosts.into_iter().map(|host| client(ClientProtocol::Smb, server(), host)));
         let mut report = v1::ActivityReport { clients, ..member.files.io_history.report() };
         if is_from_node(&request) {
             return Ok(Response::new(report));
         }
         let others = member.peers.others();
-        let mut queries = Vec::new();
-        for node in &others {
-            queries.push(query_peer(&member.peers, node));
-        }
-        let answers = join_all(queries).await;
+        let answers = join_all(others.iter().map(|node| query_peer(&member.peers, node))).await;
         for (node, answer) in others.into_iter().zip(answers) {
             match answer {
                 Some(answer) => merge(&mut report, answer),
@@ -49,7 +44,8 @@ impl Activity for AdminService {
         }
         let state = member.state.clone();
         let native = member.state.read_local(move |view| native_clients(&view, &*state.directory(&view)?)).await?;
-        let smb = member.state.read_local(|view| smb_clients(&view)).await?;
+        let smb = member.state.read_local(|view| address::clients(&view, smb::PORT)).await?;
+        let smb = smb.into_iter().map(|(server, host)| client(ClientProtocol::Smb, server, host));
         report.clients.extend(native.into_iter().chain(smb));
         sort_and_limit_clients(&mut report);
         Ok(Response::new(report))
@@ -83,15 +79,6 @@ fn sort_and_limit_clients(report: &mut v1::ActivityReport) {
     report.clients.truncate(CLIENTS_MAX);
 }
 
-fn nfs_client(peer: PeerAddress, node: &str) -> v1::ConnectedClient {
-    v1::ConnectedClient {
-        protocol: ClientProtocol::Nfs.into(),
-        name: peer.to_string(),
-        server: node.to_owned(),
-        ..Default::default()
-    }
-}
-
 /// Returns the live sessions of users. Those of the nodes' own NFS and SMB servers are left out.
 fn native_clients(view: &View, directory: &Directory) -> Result<Vec<v1::ConnectedClient>, ClusterError> {
     let gateways: Vec<String> = view.nodes()?.iter().map(|node| gateway::session_label(node.id)).collect();
@@ -116,10 +103,6 @@ fn native_clients(view: &View, directory: &Directory) -> Result<Vec<v1::Connecte
     Ok(clients)
 }
 
-fn smb_clients(view: &View) -> Result<Vec<v1::ConnectedClient>, ClusterError> {
-    Ok(address::clients(view, smb::PORT)?.into_iter().map(|(server, client)| smb_client(server, client)).collect())
-}
-
-fn smb_client(server: String, client: IpAddr) -> v1::ConnectedClient {
-    v1::ConnectedClient { protocol: ClientProtocol::Smb.into(), name: client.to_string(), server, ..Default::default() }
+fn client(protocol: ClientProtocol, server: String, address: impl ToString) -> v1::ConnectedClient {
+    v1::ConnectedClient { protocol: protocol.into(), name: address.to_string(), server, ..Default::default() }
 }

@@ -51,10 +51,7 @@ impl Cluster for AdminService {
     }
 
     async fn get_capacity_history(&self, _: Request<v1::GetCapacityHistoryRequest>) -> RpcResult<v1::CapacityHistory> {
-        let member = self.daemon.member()?;
-        Ok(Response::new(
-            Box::pin(crate::capacity::history(&member.state, &member.survey, &member.platform.clock)).await?,
-        ))
+        Ok(Response::new(Box::pin(crate::capacity::history(self.daemon.member()?)).await?))
     }
 
     async fn accept_time(&self, request: Request<v1::AcceptTimeRequest>) -> RpcResult<v1::AcceptTimeResponse> {
@@ -62,9 +59,8 @@ impl Cluster for AdminService {
         let shown = wire::time("shown", request.shown)?;
         let is_far_ahead = move |view: namespace::View| {
             let ahead = view.state_time().seconds_after(shown);
-            Ok::<_, ClusterError>(
-                (view.time_jump().is_none() && ahead > namespace::TIME_SLACK.as_secs()).then_some(ahead),
-            )
+            let is_far = view.time_jump().is_none() && ahead > namespace::TIME_SLACK.as_secs();
+            Ok::<_, ClusterError>(is_far.then_some(ahead))
         };
         if let Some(ahead) = member.state.read(is_far_ahead).await? {
             let reason = format!(
@@ -88,19 +84,15 @@ impl Cluster for AdminService {
     }
 
     async fn fsck(&self, _: Request<v1::FsckRequest>) -> RpcResult<Self::FsckStream> {
-        let member = self.daemon.member()?;
-        Ok(Response::new(fsck::start(&member.state, &member.background, &member.fsck_slot)?))
+        Ok(Response::new(fsck::start(self.daemon.member()?)?))
     }
 
     async fn list_addresses(&self, _: Request<v1::ListAddressesRequest>) -> RpcResult<v1::ListAddressesResponse> {
         let member = self.daemon.member()?;
         let cluster = member.identity.cluster.to_string();
         let authority_pem = member.pki.roots.borrow().trusted_pem();
-        Ok(Response::new(v1::ListAddressesResponse {
-            cluster,
-            addresses: service::node_addresses(&member.peers, &member.config.network.advertise),
-            authority_pem,
-        }))
+        let addresses = service::node_addresses(&member.peers, &member.config.network.advertise);
+        Ok(Response::new(v1::ListAddressesResponse { cluster, addresses, authority_pem }))
     }
 
     async fn rotate_authority(&self, request: Request<v1::RotateAuthorityRequest>) -> RpcResult<v1::Job> {
@@ -151,17 +143,12 @@ fn check_rewind(status: &v1::ClusterStatus, actual: Timestamp) -> Result<(), Fai
     for (node, clock) in status.nodes.iter().filter_map(|status| Some((status.node.as_ref()?, status.clock?.now?))) {
         let difference = clock.seconds.abs_diff(actual.seconds);
         if difference > namespace::TIME_SLACK.as_secs() {
-            return refuse(format!(
-                "the clock of node {} is {difference} s from the given time: correct it, or give the current time",
-                node.name
-            ));
+            let advice = "correct it, or give the current time";
+            return refuse(format!("the clock of node {} is {difference} s from the given time: {advice}", node.name));
         }
         // Clock reports have whole seconds.
         is_ahead |= state_time.seconds > clock.seconds.saturating_add(1);
     }
-    if is_ahead {
-        Ok(())
-    } else {
-        refuse("cluster time is not ahead of the clocks, so it cannot be set back".to_owned())
-    }
+    let reason = "cluster time is not ahead of the clocks, so it cannot be set back";
+    if is_ahead { Ok(()) } else { refuse(reason.to_owned()) }
 }

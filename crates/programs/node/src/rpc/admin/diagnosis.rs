@@ -18,11 +18,8 @@ impl Diagnosis for AdminService {
         let found = member.peers.registry.node(node).zip(declared);
         let (record, declared) = found.ok_or_else(|| Failure::from(OperationError::NoNode { node }))?;
         let labels = labels.unwrap_or_default().applied_to(declared)?;
-        let target = peer::MeasureRequest {
-            node: node.0,
-            address: record.address,
-            authority_pem: member.pki.roots.borrow().trusted_pem(),
-        };
+        let authority_pem = member.pki.roots.borrow().trusted_pem();
+        let target = peer::MeasureRequest { node: node.0, address: record.address, authority_pem };
         let report = diagnosis::diagnose(member, target, labels).await?;
         Ok(Response::new(v1::DiagnosisReport { name: record.name, ..report }))
     }

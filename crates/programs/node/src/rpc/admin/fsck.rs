@@ -6,28 +6,29 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cluster::ReplicatedState;
 use namespace::{Inconsistency, StoreError, View};
-use runtime::{OnError, Tasks};
-use tokio::sync::{Semaphore, mpsc};
+use runtime::OnError;
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use types::{ErrorKind, NodeId};
 use wire::{ErrorCode, Failure, v1};
 
+use crate::daemon::Member;
+
 pub type ReportStream = ReceiverStream<Result<v1::FsckReport, Status>>;
 
-/// Starts a check if `slot` is free. Dropping the stream or shutting down cancels it.
-pub fn start(state: &ReplicatedState, tasks: &Tasks, slot: &Arc<Semaphore>) -> Result<ReportStream, Failure> {
+/// Starts a check unless one is running. Dropping the stream or shutting down cancels it.
+pub fn start(Member { state, background, fsck_slot, .. }: &Member) -> Result<ReportStream, Failure> {
     let node = state.node;
-    let permit = Arc::clone(slot).try_acquire_owned().map_err(|_| {
+    let permit = Arc::clone(fsck_slot).try_acquire_owned().map_err(|_| {
         let message = format!("a check is already running on node {node}: wait for it to finish");
         Failure::new(ErrorKind::Conflict, ErrorCode::FsckRunning, message)
     })?;
     let (sender, reports) = mpsc::channel(1);
     let state = state.clone();
-    let shutdown = tasks.shutdown();
-    tasks.spawn("fsck", OnError::Log, async move {
+    let shutdown = background.shutdown();
+    background.spawn("fsck", OnError::Log, async move {
         let cancelled = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&cancelled);
         let checking = state.read_local(move |view| {

@@ -1,13 +1,14 @@
 //! The `Jobs` service: one view of backups and the jobs of the `control` crate.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 use std::time::Duration;
 
 use backup::jobs::{Verify, describe_backups};
-use cluster::{ClusterError, ReplicatedState};
-use control::job::{JobKind as _, Jobs as JobHandle};
+use cluster::ClusterError;
+use control::job::JobKind as _;
 use namespace::View;
-use tokio::sync::mpsc;
+use tokio::sync::mpsc::{self, Sender};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, JobId, JobOperation, Principal, Timestamp};
@@ -64,7 +65,7 @@ impl Jobs for AdminService {
         // An unknown job is an error of the RPC, not of the stream. The local state then includes the job as well.
         read_job(member, name.clone()).await?;
         let (sender, states) = mpsc::channel(WATCH_QUEUE);
-        let watching = watch(member.state.clone(), member.jobs(), name, Redaction::of(&request), sender.clone());
+        let watching = watch(Arc::clone(member), name, Redaction::of(&request), sender.clone());
         spawn_until_closed(member, "watch job", sender, watching);
         Ok(Response::new(ReceiverStream::new(states)))
     }
@@ -76,14 +77,11 @@ impl Jobs for AdminService {
             let message = format!("only an admin may cancel a {} job", name.kind);
             return Err(Failure::new(ErrorKind::Denied, ErrorCode::AdminOnly, message).into());
         }
-        match name.kind.as_str() {
-            JobName::BACKUP => {
-                member.state.propose_for(principal, JobOperation::Cancel { job: JobId(name.number) }.into()).await?;
-            }
-            _ => {
-                member.imports().check_cancellable(&name).await.map_err(import::ImportError::into_failure)?;
-                member.jobs().cancel(principal, name.clone()).await?;
-            }
+        if name.kind == JobName::BACKUP {
+            member.state.propose_for(principal, JobOperation::Cancel { job: JobId(name.number) }.into()).await?;
+        } else {
+            member.imports().check_cancellable(&name).await.map_err(import::ImportError::into_failure)?;
+            member.jobs().cancel(principal, name.clone()).await?;
         }
         let job = read_job(member, name).await?;
         job.check_cancelled()?;
@@ -160,25 +158,17 @@ fn parse_token(token: &str) -> Option<Position> {
 }
 
 /// Sends the job's current state and every change until it ends.
-async fn watch(
-    state: ReplicatedState,
-    jobs: JobHandle,
-    name: JobName,
-    redaction: Redaction,
-    states: mpsc::Sender<Result<v1::Job, Status>>,
-) {
+async fn watch(member: Arc<Member>, name: JobName, redaction: Redaction, states: Sender<Result<v1::Job, Status>>) {
+    let jobs = member.jobs();
     let interval = if name.kind == JobName::BACKUP { BACKUP_WATCH_INTERVAL } else { WATCH_INTERVAL };
     let mut sent = None;
     loop {
         let name = name.clone();
         let now = jobs.now();
         let read = move |view: View| find(&view, &name, now).map(|job| (view.applied_index(), redaction.job(job)));
-        let (index, job) = match state.read_local(read).await {
+        let (index, job) = match member.state.read_local(read).await {
             Ok(read) => read,
-            Err(error) => {
-                let _gone = states.send(Err(error.into())).await;
-                return;
-            }
+            Err(error) => return drop(states.send(Err(error.into())).await),
         };
         if sent.as_ref() != Some(&job) {
             if states.send(Ok(job.clone())).await.is_err() || job.has_ended() {

@@ -50,9 +50,8 @@ impl v1::shares_server::Shares for AdminService {
 
     async fn list_slots(&self, request: Request<v1::ListSlotsRequest>) -> RpcResult<v1::ListSlotsResponse> {
         let links = self.daemon.member()?.links();
-        Ok(Response::new(
-            links.list_slots(Page::new(request.get_ref().page_size, &request.get_ref().page_token)?).await?,
-        ))
+        let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
+        Ok(Response::new(links.list_slots(page).await?))
     }
 
     async fn book_slot(&self, request: Request<v1::BookSlotRequest>) -> RpcResult<v1::Booking> {

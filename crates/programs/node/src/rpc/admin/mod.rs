@@ -11,7 +11,6 @@ mod jobs;
 mod links;
 mod nodes;
 mod placement;
-mod pools;
 mod protection;
 mod quotas;
 mod redaction;

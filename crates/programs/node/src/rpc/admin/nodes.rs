@@ -10,7 +10,7 @@ use wire::peer::replicas_client::ReplicasClient;
 use wire::v1::nodes_server::Nodes;
 use wire::{Failure, RpcResult, peer, v1};
 
-use crate::daemon::NewVolume;
+use crate::daemon::{Member, NewVolume};
 use crate::rpc::{AdminService, invalid_setting, parse_class, principal};
 
 /// How long another node may take to list its disks.
@@ -18,13 +18,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl AdminService {
     fn node_admin<T>(&self, request: &Request<T>, node: u64) -> Result<NodeAdmin<'_>, Failure> {
-        let member = self.daemon.member()?;
-        Ok(NodeAdmin {
-            state: &member.state,
-            survey: &member.survey,
-            principal: principal(request)?,
-            node: NodeId(node),
-        })
+        let Member { state, survey, .. } = &**self.daemon.member()?;
+        Ok(NodeAdmin { state, survey, principal: principal(request)?, node: NodeId(node) })
     }
 
     /// Returns the node that a request names, unless that is this one.
@@ -67,16 +62,14 @@ impl Nodes for AdminService {
             v1::NodeMode::Removing => Mode::Removing,
             v1::NodeMode::Unspecified => return Err(invalid_setting("the mode is missing or unknown").into()),
         };
-        let admin = self.node_admin(&request, change.node)?;
-        admin.set_mode(mode, change.force).await?;
+        self.node_admin(&request, change.node)?.set_mode(mode, change.force).await?;
         Ok(Response::new(v1::SetNodeModeResponse {}))
     }
 
     async fn progress(&self, request: Request<v1::DrainProgressRequest>) -> RpcResult<v1::DrainProgress> {
         let v1::DrainProgressRequest { node, volume } = request.into_inner();
         let volume = if volume.is_empty() { None } else { Some(VolumeId(wire::uuid("volume", &volume)?)) };
-        let member = self.daemon.member()?;
-        Ok(Response::new(drain_progress(&member.survey, NodeId(node), volume).await?))
+        Ok(Response::new(drain_progress(&self.daemon.member()?.survey, NodeId(node), volume).await?))
     }
 
     async fn list_unused_disks(
@@ -88,9 +81,8 @@ impl Nodes for AdminService {
             return Ok(Response::new(self.daemon.unused_disks().await));
         };
         let mut client = self.replicas_of(node).await?;
-        Ok(Response::new(
-            self.daemon.member()?.peers.call(node, LIST_TIMEOUT, client.list_unused_disks(request)).await?,
-        ))
+        let peers = &self.daemon.member()?.peers;
+        Ok(Response::new(peers.call(node, LIST_TIMEOUT, client.list_unused_disks(request)).await?))
     }
 
     async fn add_volume(&self, request: Request<v1::AddVolumeRequest>) -> RpcResult<v1::AddVolumeResponse> {

@@ -1,11 +1,13 @@
-//! The `Placement` service: node labels and the placement rules of directories.
+//! The `Placement` and `Pools` services: node labels, the placement rules of directories, and their pools.
 
+use cluster::balance::{list_pools, update_pool};
 use cluster::{ClusterError, rules};
 use namespace::{StoreError, View};
 use service::admission::admit_holder;
 use tonic::{Request, Response};
 use types::{Action, Condition, Constraint, ErrorKind, Labels, Lin, NodeId, OperationError, RecordUpdate, SnapshotId};
 use wire::v1::placement_server::Placement;
+use wire::v1::pools_server::Pools;
 use wire::{ErrorCode, Failure, Page, RpcResult, v1};
 
 use crate::rpc::{AdminService, too_many};
@@ -25,10 +27,8 @@ impl Placement for AdminService {
         let condition = Condition::as_read(stored.as_ref());
         let labels = labels.unwrap_or_default().applied_to(stored.map(|stored| stored.value).unwrap_or_default())?;
         let update = RecordUpdate::default().put(&node.to_string(), &labels, condition);
-        member
-            .state
-            .propose_for(principal, update.audited(Action::LabelNode, format!("{name}: {labels}")).into())
-            .await?;
+        let update = update.audited(Action::LabelNode, format!("{name}: {labels}"));
+        member.state.propose_for(principal, update.into()).await?;
         Ok(Response::new(labels.into()))
     }
 
@@ -73,5 +73,25 @@ impl Placement for AdminService {
             lins.into_iter().map(|lin| view.pool_for(Lin(lin)).map(|pool| pool.0)).collect()
         };
         Ok(Response::new(v1::ChoosePoolsResponse { pools: member.state.read_leased(read).await? }))
+    }
+}
+
+#[tonic::async_trait]
+impl Pools for AdminService {
+    async fn list(&self, _: Request<v1::ListPoolsRequest>) -> RpcResult<v1::ListPoolsResponse> {
+        let member = self.daemon.member()?;
+        Ok(Response::new(list_pools(&member.state, &member.survey).await?))
+    }
+
+    async fn update(&self, request: Request<v1::UpdatePoolRequest>) -> RpcResult<v1::ListPoolsResponse> {
+        let (member, principal, request) = self.unpack(request)?;
+        member.files.require_formed().await?;
+        update_pool(&member.state, &member.survey, principal, request).await?;
+        Ok(Response::new(list_pools(&member.state, &member.survey).await?))
+    }
+
+    async fn scrub(&self, request: Request<v1::ScrubPoolRequest>) -> RpcResult<v1::Job> {
+        let (member, principal, request) = self.unpack(request)?;
+        Ok(Response::new(crate::scrub::start(member, principal, request.name).await?))
     }
 }

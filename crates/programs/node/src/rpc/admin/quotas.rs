@@ -17,8 +17,7 @@ use crate::rpc::{AdminService, principal};
 impl AdminService {
     /// Returns a quota with its current usage.
     async fn current_quota(&self, account: Account) -> RpcResult<v1::Quota> {
-        let read =
-            move |view: View| view.quota(account).map_err(ClusterError::from).and_then(|quota| with_path(&view, quota));
+        let read = move |view: View| with_path(&view, view.quota(account)?);
         Ok(Response::new(self.daemon.member()?.state.read(read).await?))
     }
 }
@@ -31,8 +30,7 @@ impl Quotas for AdminService {
         let account = account_of(account)?;
         let limits = Limits::from(limits.ok_or(InvalidMessage::Missing { field: "limits" })?);
         let set = QuotaOperation::Set { account, limits };
-        let state = &self.daemon.member()?.state;
-        state.propose_for(principal, Operation::Quota(set)).await?;
+        self.daemon.member()?.state.propose_for(principal, Operation::Quota(set)).await?;
         self.current_quota(account).await
     }
 

@@ -19,7 +19,7 @@ use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, peer, v1};
 use super::PeerService;
 use crate::daemon::Member;
 use crate::rpc::check_address;
-use crate::{NodeError, diagnosis};
+use crate::{NodeError, Result, diagnosis};
 
 /// Small, because the sender is unauthenticated. A valid request has a few KiB.
 pub const MESSAGE_LENGTH_MAX: usize = 64 << 10;
@@ -60,11 +60,10 @@ impl Enrolment for PeerService {
         format_level::admit(level, request.format_level)?;
         let own = member.pki.credentials.borrow().clone();
         let cluster = member.identity.cluster;
-        let introductions_pem =
-            auth::introduce(cluster, node.id, &request.certificate_request_pem, &own, &member.pki.introductions_pem)
-                .map_err(NodeError::from)?;
-        let certificate_pem =
-            member.certify(&request.certificate_request_pem, node.id, auth::CERTIFICATE_LIFETIME_MAX).await?;
+        let request_pem = &request.certificate_request_pem;
+        let introductions = auth::introduce(cluster, node.id, request_pem, &own, &member.pki.introductions_pem);
+        let introductions_pem = introductions.map_err(NodeError::from)?;
+        let certificate_pem = member.certify(request_pem, node.id, auth::CERTIFICATE_LIFETIME_MAX).await?;
         let mut members = member.state.read(|view| view.nodes()).await?;
         members.retain(|node| !member.peers.registry.is_fenced(node.id));
         let roots_toml = member.pki.roots.borrow().to_toml();
@@ -112,25 +111,19 @@ fn new_node(request: &peer::JoinRequest) -> Result<NewNode, InvalidMessage> {
     if volumes.is_empty() || volumes.len() > VOLUMES_MAX {
         return Err(InvalidMessage::Range { field: "volumes", value: volumes.len() as u64 });
     }
-    Ok(NewNode {
-        name: request.name.clone(),
-        address: request.address.clone(),
-        volumes,
-        key_fingerprint: String::new(),
-    })
+    let peer::JoinRequest { name, address, .. } = request;
+    Ok(NewNode { name: name.clone(), address: address.clone(), volumes, key_fingerprint: String::new() })
 }
 
 fn volume_ids(texts: &[String]) -> Result<Vec<VolumeId>, InvalidMessage> {
-    let volume = |text: &String| {
-        text.parse::<VolumeId>().map_err(|_| InvalidMessage::Uuid { field: "volumes", text: text.clone() })
-    };
-    texts.iter().map(volume).collect()
+    let invalid = |text: &String| InvalidMessage::Uuid { field: "volumes", text: text.clone() };
+    texts.iter().map(|text| text.parse().map_err(|_| invalid(text))).collect()
 }
 
 type TokenCheck = fn(&TokenStore, &[u8], Timestamp) -> Result<(), TokenStoreError>;
 
 /// Checks a token and the admin who created it, and returns [`Invitation::invited_by`].
-async fn check_token(member: &Arc<Member>, secret: Bytes, check: TokenCheck) -> Result<Vec<String>, NodeError> {
+async fn check_token(member: &Arc<Member>, secret: Bytes, check: TokenCheck) -> Result<Vec<String>> {
     let now = member.platform.wall();
     let issuer = Arc::clone(member);
     let inviter = blocking(move || {
@@ -179,14 +172,13 @@ fn rejected(reason: &str) -> ClusterError {
     Failure::new(ErrorKind::Denied, ErrorCode::TokenRejected, message).into()
 }
 
-async fn redeem(member: &Arc<Member>, request: &peer::JoinRequest) -> Result<KeyFingerprint, NodeError> {
+async fn redeem(member: &Arc<Member>, request: &peer::JoinRequest) -> Result<KeyFingerprint> {
     let member = Arc::clone(member);
     let secret = request.secret.clone();
     let certificate_request = request.certificate_request_pem.clone();
     blocking(move || {
         let fingerprint = Authority::verify_request(&certificate_request)?;
-        let mut store = member.pki.tokens.lock();
-        store.redeem(&secret, &fingerprint, member.platform.wall())?;
+        member.pki.tokens.lock().redeem(&secret, &fingerprint, member.platform.wall())?;
         Ok(fingerprint)
     })
     .await

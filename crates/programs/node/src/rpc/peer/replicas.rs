@@ -31,13 +31,9 @@ impl Replicas for PeerService {
             member.volumes.check_room(replica, probe_bytes, priority).await.map_err(ClusterError::from)?;
             return Ok(Response::new(peer::PutResponse {}));
         }
-        let blocks = stored_blocks(blocks)?;
-        let blocks = blocks.into_iter().map(|block| block.into_new(group.id)).collect();
-        member
-            .volumes
-            .put_for(replica, blocks, priority, Requester::of_put(&group))
-            .await
-            .map_err(ClusterError::from)?;
+        let blocks = stored_blocks(blocks)?.into_iter().map(|block| block.into_new(group.id)).collect();
+        let requester = Requester::of_put(&group);
+        member.volumes.put_for(replica, blocks, priority, requester).await.map_err(ClusterError::from)?;
         Ok(Response::new(peer::PutResponse {}))
     }
 
@@ -72,10 +68,8 @@ impl Replicas for PeerService {
     async fn scrub(&self, request: Request<peer::ScrubRequest>) -> RpcResult<Self::ScrubStream> {
         calling_node(&request)?;
         let member = self.daemon.member()?;
-        let mut volumes = BTreeSet::new();
-        for volume in &request.get_ref().volumes {
-            volumes.insert(types::VolumeId(wire::uuid("volumes", volume)?));
-        }
+        let volumes = request.get_ref().volumes.iter().map(|volume| wire::uuid("volumes", volume).map(types::VolumeId));
+        let volumes = volumes.collect::<Result<BTreeSet<_>, _>>()?;
         Ok(Response::new(crate::scrub::scrub_node(Arc::clone(member), volumes.into_iter().collect())))
     }
 
@@ -92,8 +86,7 @@ impl Replicas for PeerService {
     ) -> RpcResult<peer::AddReplacementResponse> {
         let principal = types::Principal::Node(calling_node(&request)?);
         let peer::AddReplacementRequest { dir, disk_class, needed_bytes } = request.into_inner();
-        let class = parse_class(disk_class)?;
-        let new = NewVolume { principal, dir: dir.into(), class, needed_bytes };
+        let new = NewVolume { principal, dir: dir.into(), class: parse_class(disk_class)?, needed_bytes };
         Ok(Response::new(peer::AddReplacementResponse { volume: self.daemon.add_volume(new).await?.volume }))
     }
 
@@ -102,8 +95,7 @@ impl Replicas for PeerService {
         request: Request<peer::FindPreviousRequest>,
     ) -> RpcResult<peer::FindPreviousResponse> {
         calling_node(&request)?;
-        let previous = self.daemon.member()?.previous_blocks();
-        Ok(Response::new(previous.serve_find(request.into_inner()).await?))
+        Ok(Response::new(self.daemon.member()?.previous_blocks().serve_find(request.into_inner()).await?))
     }
 
     async fn read_previous(
@@ -111,8 +103,7 @@ impl Replicas for PeerService {
         request: Request<peer::ReadPreviousRequest>,
     ) -> RpcResult<peer::ReadPreviousResponse> {
         calling_node(&request)?;
-        let previous = self.daemon.member()?.previous_blocks();
-        Ok(Response::new(previous.serve_read(request.into_inner()).await?))
+        Ok(Response::new(self.daemon.member()?.previous_blocks().serve_read(request.into_inner()).await?))
     }
 
     async fn remove_previous(
@@ -120,8 +111,7 @@ impl Replicas for PeerService {
         request: Request<peer::RemovePreviousRequest>,
     ) -> RpcResult<peer::RemovePreviousResponse> {
         calling_node(&request)?;
-        let previous = self.daemon.member()?.previous_blocks();
-        Ok(Response::new(previous.serve_remove(request.into_inner()).await?))
+        Ok(Response::new(self.daemon.member()?.previous_blocks().serve_remove(request.into_inner()).await?))
     }
 }
 

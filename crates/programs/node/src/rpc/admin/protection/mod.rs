@@ -1,6 +1,5 @@
 //! Services for snapshots, backups and their sites.
 
-mod backups;
 mod policies;
 mod repositories;
 mod restores;

@@ -37,8 +37,7 @@ impl Repositories for AdminService {
         let grace = grace.and_then(|grace| Duration::try_from(grace).ok());
         let grace = grace.ok_or_else(|| invalid_setting("specify a grace period of zero or more"))?;
         let site = member.site(SiteId(site)).await?;
-        let job = member.jobs().start(principal, &Prune::manual(&site, grace, dry_run)).await?;
-        Ok(Response::new(job))
+        Ok(Response::new(member.jobs().start(principal, &Prune::manual(&site, grace, dry_run)).await?))
     }
 
     async fn preview_retention(

@@ -68,9 +68,8 @@ impl Restores for AdminService {
         }
         if let Some(confinement) = member.config.confinement.of_caller(&request) {
             for v1::RepositoryGrant { url, settings, credentials, .. } in request.get_ref().other_sites.clone() {
-                confinement
-                    .check_site(&url, &settings.unwrap_or_default().into(), &credentials.unwrap_or_default().into())
-                    .await?;
+                let settings = settings.unwrap_or_default().into();
+                confinement.check_site(&url, &settings, &credentials.unwrap_or_default().into()).await?;
             }
         }
         let request = request.into_inner();

@@ -49,10 +49,8 @@ impl Schedules for AdminService {
         }
         // An etag for a later version would let the update replace settings that it was not compared with.
         if matches!(principal, Principal::Operator(_)) && (modified > current.modified || keeps_less(&new, &current)) {
-            return Err(admin_only(
-                "change when a schedule runs, lower its retention or its lock period, or pause one that locks",
-            )
-            .into());
+            let action = "change when a schedule runs, lower its retention or its lock period, or pause one that locks";
+            return Err(admin_only(action).into());
         }
         let update = ScheduleOperation::Update(SnapshotSchedule { modified, ..new });
         self.daemon.member()?.state.propose_for(principal, Operation::Schedule(update)).await?;
@@ -109,8 +107,6 @@ fn keeps_less(new: &SnapshotSchedule, old: &SnapshotSchedule) -> bool {
 fn validated(message: v1::SnapshotSchedule) -> Result<SnapshotSchedule, Failure> {
     let new = SnapshotSchedule::try_from(message)?;
     schedule::validate_name(&new.name).and(schedule::validate(&new.schedule)).map_err(invalid_setting)?;
-    match new.schedule.expression {
-        Some(_) => Ok(new),
-        None => Err(invalid_setting("a snapshot schedule needs an expression such as '@every 1h'")),
-    }
+    let missing = || invalid_setting("a snapshot schedule needs an expression such as '@every 1h'");
+    new.schedule.expression.is_some().then_some(new).ok_or_else(missing)
 }

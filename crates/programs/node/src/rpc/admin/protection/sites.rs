@@ -142,10 +142,9 @@ impl Sites for AdminService {
 
     async fn test(&self, request: Request<v1::TestSiteRequest>) -> RpcResult<v1::TestSiteResponse> {
         let member = self.daemon.member()?;
-        let is_forwarded = is_from_node(&request);
         let id = SiteId(request.get_ref().site);
         let mut nodes = vec![Box::pin(self.site_admin(&request)?.test(id)).await?];
-        if !is_forwarded {
+        if !is_from_node(&request) {
             let others = member.peers.others().into_iter();
             nodes.extend(join_all(others.map(|node| test_remote(member, node, id))).await);
             nodes.sort_by_key(|test| test.node);
@@ -179,9 +178,6 @@ async fn test_remote(member: &Member, node: Node, site: SiteId) -> v1::SiteTest 
         let response = member.peers.call(node.id, REMOTE_TEST_TIMEOUT, client.test(request)).await?;
         response.nodes.into_iter().next().ok_or_else(|| timed_out(node.id))
     };
-    testing.await.unwrap_or_else(|error: Failure| v1::SiteTest {
-        node: node.id.0,
-        problem: error.to_string(),
-        ..Default::default()
-    })
+    let failed = |error: Failure| v1::SiteTest { node: node.id.0, problem: error.to_string(), ..Default::default() };
+    testing.await.unwrap_or_else(failed)
 }

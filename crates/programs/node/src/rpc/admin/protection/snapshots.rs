@@ -28,9 +28,8 @@ impl Snapshots for AdminService {
         let principal = principal(&request)?;
         let name = request.into_inner().name;
         if name.starts_with(Snapshot::JOURNAL_PREFIX) {
-            return Err(
-                invalid_setting(format!("names that start with {:?} are reserved", Snapshot::JOURNAL_PREFIX)).into()
-            );
+            let reason = format!("names that start with {:?} are reserved", Snapshot::JOURNAL_PREFIX);
+            return Err(invalid_setting(reason).into());
         }
         if matches!(principal, Principal::Operator(_))
             && self.daemon.member()?.state.read(|view| view.snapshots()).await?.len() >= OPERATOR_SNAPSHOTS_MAX
@@ -76,9 +75,8 @@ impl Snapshots for AdminService {
     }
 
     async fn lock(&self, request: Request<v1::LockSnapshotRequest>) -> RpcResult<v1::Snapshot> {
-        let state = &self.daemon.member()?.state;
-        let principal = principal(&request)?;
-        let v1::LockSnapshotRequest { snapshot, period } = request.into_inner();
+        let (member, principal, v1::LockSnapshotRequest { snapshot, period }) = self.unpack(request)?;
+        let state = &member.state;
         let snapshot = SnapshotId(snapshot);
         let period = wire::duration("period", period)?.unwrap_or_default();
         check_lock_period(&principal, period)?;
@@ -123,9 +121,8 @@ impl Snapshots for AdminService {
 pub(super) fn check_lock_period(principal: &Principal, period: Duration) -> Result<(), Failure> {
     if period.is_zero() || period > Snapshot::LOCK_MAX {
         let limit = policy::exact_duration(Snapshot::LOCK_MAX);
-        return Err(invalid_setting(format!(
-            "a lock must last more than 0s and at most {limit}; it can be extended later"
-        )));
+        let reason = format!("a lock must last more than 0s and at most {limit}; it can be extended later");
+        return Err(invalid_setting(reason));
     }
     if period > Snapshot::OPERATOR_LOCK_MAX && matches!(principal, Principal::Operator(_)) {
         let limit = policy::exact_duration(Snapshot::OPERATOR_LOCK_MAX);

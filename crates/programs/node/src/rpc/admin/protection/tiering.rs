@@ -2,7 +2,6 @@
 
 use backup::Keys as _;
 use backup::sites::GrantedKey;
-use cluster::ClusterError;
 use cluster::leases::Holders;
 use control::By;
 use control::job::JobKind;
@@ -26,11 +25,9 @@ impl Tiering for AdminService {
         &self,
         request: Request<v1::PrepareTieringKeyRequest>,
     ) -> RpcResult<v1::PrepareTieringKeyResponse> {
-        let member = self.daemon.member()?;
-        let by = By::principal(principal(&request)?);
-        let v1::PrepareTieringKeyRequest { site, replace } = request.into_inner();
+        let (member, principal, v1::PrepareTieringKeyRequest { site, replace }) = self.unpack(request)?;
         let site = member.site(SiteId(site)).await?;
-        let public = Box::pin(member.tiering_keys().prepare(by, &site, replace)).await?;
+        let public = Box::pin(member.tiering_keys().prepare(By::principal(principal), &site, replace)).await?;
         Ok(Response::new(v1::PrepareTieringKeyResponse { public_key: public.to_vec().into() }))
     }
 
@@ -78,9 +75,8 @@ impl Tiering for AdminService {
     }
 
     async fn set_pin(&self, request: Request<v1::SetPinRequest>) -> RpcResult<v1::SetPinResponse> {
-        let state = &self.daemon.member()?.state;
-        let principal = principal(&request)?;
-        let v1::SetPinRequest { lin, pinned } = request.into_inner();
+        let (member, principal, v1::SetPinRequest { lin, pinned }) = self.unpack(request)?;
+        let state = &member.state;
         let update = state.read(move |view| tiering::set_pin(&view, Lin(lin), pinned)).await?;
         state.propose_for(principal, update.into()).await?;
         let pinned = state.read(move |view| tiering::describe(&view, Lin(lin), None)).await?.pinned;
@@ -93,7 +89,8 @@ impl Tiering for AdminService {
         let lin = Lin(request.get_ref().lin);
         let snapshot = request.get_ref().snapshot.map(SnapshotId);
         let read = move |head: View| {
-            admission.authorize(&at(&head, snapshot)?, lin, Need::Attributes)?;
+            let view = snapshot.map_or_else(|| Ok(head.clone()), |snapshot| head.at(snapshot))?;
+            admission.authorize(&view, lin, Need::Attributes)?;
             tiering::describe(&head, lin, snapshot)
         };
         Ok(Response::new(member.state.read(read).await?))
@@ -111,8 +108,4 @@ impl AdminService {
         let tree = member.state.read(move |head| Tree::new(&head, Lin(lin), snapshot.map(SnapshotId))).await?;
         Ok(Response::new(member.jobs().start(principal, &kind(tree)).await?))
     }
-}
-
-fn at(head: &View, snapshot: Option<SnapshotId>) -> Result<View, ClusterError> {
-    Ok(snapshot.map_or_else(|| Ok(head.clone()), |snapshot| head.at(snapshot))?)
 }

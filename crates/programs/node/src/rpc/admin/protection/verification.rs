@@ -36,8 +36,7 @@ impl Verification for AdminService {
         let (member, principal, v1::VerifyRequest { site, read_data }) = self.unpack(request)?;
         let read = read_data.map(ReadData::try_from).transpose()?.unwrap_or(ReadData::Bytes(0));
         let site = member.site(SiteId(site)).await?;
-        let job = member.jobs().start(principal, &Verify::new(&site, read)).await?;
-        Ok(Response::new(job))
+        Ok(Response::new(member.jobs().start(principal, &Verify::new(&site, read)).await?))
     }
 
     async fn schedule(&self, request: Request<v1::ScheduleVerificationRequest>) -> RpcResult<v1::SiteVerification> {
@@ -113,9 +112,8 @@ impl Verification for AdminService {
                 let _gone = sender.send(Err(failed(error.kind(), &error).into())).await;
             } else if snapshot.is_none() {
                 let known = sender.clone();
-                if let Err(error) =
-                    runtime::blocking(move || lost_files::send_known(&view, &names, quick, &known)).await
-                {
+                let send_known = move || lost_files::send_known(&view, &names, quick, &known);
+                if let Err(error) = runtime::blocking(send_known).await {
                     let _gone = sender.send(Err(error.into())).await;
                 }
             }
@@ -179,7 +177,7 @@ impl Verification for AdminService {
 /// until the next pass of repair.
 async fn restore_replicas(member: &Member, group: PlacementGroup, block: StoredBlock) -> Result<(), ClusterError> {
     let id = block.id;
-    let acknowledged = member.writer.replicate(Put { group: group.clone(), blocks: vec![block] }).await?;
+    let acknowledged = member.files.writer.replicate(Put { group: group.clone(), blocks: vec![block] }).await?;
     for (index, &Replica { node, volume, state, .. }) in group.replicas.iter().enumerate() {
         // A volume that has just joined the group may still be deleting a stray replica of the block.
         if acknowledged.contains(index) && state == ReplicaState::Active {
