@@ -74,7 +74,7 @@ impl Link {
         let Some(subject) = authority(view, accounts, self.account.as_ref(), self.confinement.as_ref(), now)? else {
             return Ok(Err(ShareState::Denied));
         };
-        let reader = Reader::new(view, subject);
+        let reader = Reader { view, subject };
         Ok(unless_rejected(reader.check_root(&root))?.map(|()| reader).ok_or(ShareState::Denied))
     }
 

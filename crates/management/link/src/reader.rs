@@ -14,8 +14,8 @@ const PAGE_ENTRIES: usize = 200;
 
 /// Reads one view as one subject.
 pub struct Reader<'a> {
-    view: &'a View,
-    subject: Subject,
+    pub view: &'a View,
+    pub subject: Subject,
 }
 
 /// One page of a directory.
@@ -26,16 +26,7 @@ pub struct Listing {
     pub next: Option<Name>,
 }
 
-impl<'a> Reader<'a> {
-    pub const fn new(view: &'a View, subject: Subject) -> Self {
-        Self { view, subject }
-    }
-
-    /// Returns the root of the subject's export.
-    pub const fn export_root(&self) -> Lin {
-        self.subject.root
-    }
-
+impl Reader<'_> {
     /// Checks that an inode is inside the subject's export, reachable by path, and readable.
     pub fn check_root(&self, root: &Attributes) -> Result<(), Failure> {
         self.view.authorize(&self.subject, root.lin, Need::Attributes)?;
@@ -79,8 +70,7 @@ impl<'a> Reader<'a> {
 
     /// Stricter than [`Need::Read`], which also admits whoever owns or may execute a file, as NFS requires.
     fn check_readable(&self, file: &Attributes) -> Result<(), Failure> {
-        let lin = file.lin;
-        let kind = file.kind;
+        let Attributes { lin, kind, .. } = *file;
         let may = |wanted| self.view.permits(&self.subject, lin, wanted);
         let is_readable = match kind {
             FileKind::File => may(Permissions::READ)?,

@@ -3,17 +3,15 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use cluster::ClusterError;
 use namespace::View;
 use types::{
-    Action, Attributes, Condition, Directory, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate, RelativePath,
-    Revision, Stored, Subject, Timestamp,
+    Action, Attributes, Condition, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate, RelativePath, Revision,
+    Stored, Subject, Timestamp,
 };
 use web::name::display;
-use wire::v1;
-use wire::{ErrorCode, Page};
+use wire::{ErrorCode, Page, v1};
 
-use super::{Actor, Links, failure, figures, invalid, slots};
+use super::{Actor, Links, Present, Result, failure, figures, invalid, slots};
 use crate::figures::Figures;
 use crate::link::{Confinement, Link, authority};
 use crate::reader::Reader;
@@ -36,16 +34,14 @@ impl Links {
         actor: Actor,
         admission: Option<(Export, Subject)>,
         request: v1::CreateShareRequest,
-    ) -> Result<v1::CreateShareResponse, ClusterError> {
+    ) -> Result<v1::CreateShareResponse> {
         let names = parse_path(&request.path)?;
         let lifetime = request.lifetime.map(wire::whole_seconds).map(lifetime).transpose()?;
         let base = self.public_url().await?;
         let token = Token::generate(&self.seed);
         let principal = actor.principal.clone();
-        let prepare = move |view: &View,
-                            accounts: &Directory,
-                            now: Timestamp|
-              -> Result<(RecordUpdate, v1::Share), ClusterError> {
+        let prepare = move |present: Present<'_>| {
+            let Present { view, accounts, now } = present;
             let confinement = admission.map(|(export, subject)| Confinement {
                 export: export.name,
                 export_id: export.id,
@@ -75,7 +71,7 @@ impl Links {
                 .put(&id, &link, Condition::Absent)
                 .put(&id, &Figures::default(), Condition::Absent)
                 .audited(Action::CreateShare, resource(&id, &link));
-            Ok((update, message(view, accounts, now, &actor, &id, &link)?))
+            Ok((update, message(present, &actor, &id, &link)?))
         };
         let (update, share) = self.state.recalling(|| self.read(prepare.clone())).await?;
         self.state.propose_for(principal, update.into()).await?;
@@ -83,15 +79,15 @@ impl Links {
     }
 
     /// Lists the links that the caller may manage, newest first.
-    pub async fn list(&self, actor: Actor, page: Page<Revision>) -> Result<v1::ListSharesResponse, ClusterError> {
-        self.read(move |view, accounts, now| {
-            let mut links = view.records::<Link>()?;
+    pub async fn list(&self, actor: Actor, page: Page<Revision>) -> Result<v1::ListSharesResponse> {
+        self.read(move |present| {
+            let mut links = present.view.records::<Link>()?;
             links.retain(|link| actor.may_manage(&link.value) && page.after.is_none_or(|after| link.created < after));
             links.sort_by_key(|link| Reverse(link.created));
             let next_page_token = page.truncate(&mut links, |link| link.created);
             let mut shares = Vec::new();
             for link in &links {
-                let share = message(view, accounts, now, &actor, &link.name, &link.value)?;
+                let share = message(present, &actor, &link.name, &link.value)?;
                 shares.push(v1::Share { contents: Default::default(), regions: Default::default(), ..share });
             }
             Ok(v1::ListSharesResponse { shares, next_page_token })
@@ -100,32 +96,32 @@ impl Links {
     }
 
     /// Returns a link with all its figures.
-    pub async fn get(&self, actor: Actor, request: v1::ShareRequest) -> Result<v1::Share, ClusterError> {
-        self.read(move |view, accounts, now| {
-            let link = actor.find(view, &request.link)?;
-            message(view, accounts, now, &actor, &link.name, &link.value)
+    pub async fn get(&self, actor: Actor, request: v1::ShareRequest) -> Result<v1::Share> {
+        self.read(move |present| {
+            let link = actor.find(present.view, &request.link)?;
+            message(present, &actor, &link.name, &link.value)
         })
         .await
     }
 
     /// Revokes a link and cancels its bookings. Idempotent.
-    pub async fn revoke(&self, actor: Actor, request: v1::ShareRequest) -> Result<v1::Share, ClusterError> {
-        self.change(actor.clone(), request.link, move |view, accounts, now, Stored { name: id, value: link, .. }| {
-            link.revoked.get_or_insert(now);
+    pub async fn revoke(&self, actor: Actor, request: v1::ShareRequest) -> Result<v1::Share> {
+        self.change(actor.clone(), request.link, move |present, Stored { name: id, value: link, .. }| {
+            link.revoked.get_or_insert(present.now);
             let mut update = RecordUpdate::default().audited(Action::RevokeShare, resource(id, link));
             if let Some(slot) = &mut link.slot {
                 slot.offered = false;
                 for booking in &mut slot.bookings {
-                    update = booking.cancel(update, id, link.owner, now);
+                    update = booking.cancel(update, id, link.owner, present.now);
                 }
             }
-            Ok((update, message(view, accounts, now, &actor, id, link)?))
+            Ok((update, message(present, &actor, id, link)?))
         })
         .await
     }
 
     /// Returns the URL of this node's listener, or else of another's.
-    async fn public_url(&self) -> Result<String, ClusterError> {
+    async fn public_url(&self) -> Result<String> {
         if let Some(url) = &self.url {
             return Ok(url.clone());
         }
@@ -138,16 +134,15 @@ impl Links {
     }
 }
 
-fn parse_path(path: &[u8]) -> Result<Vec<Name>, ClusterError> {
+fn parse_path(path: &[u8]) -> Result<Vec<Name>> {
     if path.is_empty() || path.len() > PATH_LENGTH_MAX {
         return Err(invalid(format!("the path to share must be 1 to {PATH_LENGTH_MAX} bytes long")));
     }
-    RelativePath::parse(path)
-        .map(|path| path.names())
-        .map_err(|error| invalid(format!("cannot share {}: {error}", display(path))))
+    let unusable = |error| invalid(format!("cannot share {}: {error}", display(path)));
+    Ok(RelativePath::parse(path).map_err(unusable)?.names())
 }
 
-fn lifetime(seconds: u64) -> Result<Duration, ClusterError> {
+fn lifetime(seconds: u64) -> Result<Duration> {
     if (1..=LIFETIME_DAYS_MAX * SECONDS_PER_DAY).contains(&seconds) {
         return Ok(Duration::from_secs(seconds));
     }
@@ -155,9 +150,9 @@ fn lifetime(seconds: u64) -> Result<Duration, ClusterError> {
 }
 
 /// Finds what is to be shared.
-fn resolve(view: &View, subject: Subject, path: &[Name]) -> Result<Attributes, ClusterError> {
-    let reader = Reader::new(view, subject);
-    let error = match reader.resolve(reader.export_root(), path) {
+fn resolve(view: &View, subject: Subject, path: &[Name]) -> Result<Attributes> {
+    let reader = Reader { view, subject };
+    let error = match reader.resolve(reader.subject.root, path) {
         Ok(file) => return Ok(file.attributes),
         Err(namespace::Failure::Store(error)) => return Err(error.into()),
         Err(namespace::Failure::Rejected(leased @ OperationError::Leased(_))) => return Err(leased.into()),
@@ -171,15 +166,12 @@ fn resolve(view: &View, subject: Subject, path: &[Name]) -> Result<Attributes, C
         }
         error => error.to_string(),
     };
-    Err(wire::Failure {
-        message: format!("{}: {reason}", display(&RelativePath::from_iter(path).absolute())),
-        ..error.into()
-    }
-    .into())
+    let message = format!("{}: {reason}", display(&RelativePath::from_iter(path).absolute()));
+    Err(wire::Failure { message, ..error.into() }.into())
 }
 
 /// Enforces a creator's limit, and returns the deletes of its oldest ended links.
-fn make_room(view: &View, creator: &str, now: Timestamp) -> Result<RecordUpdate, ClusterError> {
+fn make_room(view: &View, creator: &str, now: Timestamp) -> Result<RecordUpdate> {
     let links = view.records::<Link>()?.into_iter().filter(|link| link.value.creator == creator);
     let (mut ended, others): (Vec<_>, Vec<_>) = links.partition(|link| link.value.ended(now).is_some());
     if others.len() >= LINKS_MAX {
@@ -198,17 +190,10 @@ fn resource(id: &str, link: &Link) -> String {
     format!("{id}: {}{}", display(&link.path), export.unwrap_or_default())
 }
 
-fn message(
-    view: &View,
-    accounts: &Directory,
-    now: Timestamp,
-    actor: &Actor,
-    id: &str,
-    link: &Link,
-) -> Result<v1::Share, ClusterError> {
+fn message(Present { view, accounts, now }: Present<'_>, actor: &Actor, id: &str, link: &Link) -> Result<v1::Share> {
     let (state, path) = match link.open(view, accounts, now)? {
         Ok(reader) => {
-            let base = if actor.is_client() { reader.export_root() } else { Lin::ROOT };
+            let base = if actor.is_client() { reader.subject.root } else { Lin::ROOT };
             (v1::ShareState::Active, current_path(view, base, link.root)?)
         }
         Err(inactive) => (inactive, None),
@@ -230,8 +215,8 @@ fn message(
 }
 
 /// Returns a path of an inode from the directory `base`, if its first link is beneath it.
-fn current_path(view: &View, base: Lin, lin: Lin) -> Result<Option<Vec<u8>>, ClusterError> {
-    let names = |directory| -> Result<Option<Vec<Name>>, ClusterError> {
+fn current_path(view: &View, base: Lin, lin: Lin) -> Result<Option<Vec<u8>>> {
+    let names = |directory| -> Result<Option<Vec<Name>>> {
         Ok(view.directory_path(directory)?.and_then(|path| RelativePath::parse(&path).ok()).map(|path| path.names()))
     };
     let Some((parent, name)) = view.links(lin)?.into_iter().next() else { return Ok(None) };

@@ -16,6 +16,8 @@ use crate::figures::Figures;
 use crate::link::{Account, Link, current_time};
 use crate::token;
 
+type Result<T, E = ClusterError> = std::result::Result<T, E>;
+
 /// Manages links and their sponsor slots, on any node.
 ///
 /// # Errors
@@ -62,21 +64,30 @@ impl Actor {
     }
 
     /// Finds a link by its ID or URL. Errors do not repeat the text, which may hold a token.
-    fn find(&self, view: &View, link: &str) -> Result<Stored<Link>, ClusterError> {
+    fn find(&self, view: &View, link: &str) -> Result<Stored<Link>> {
         let id = token::parse_id(link).ok_or_else(|| invalid("expected the ID of a share link, or its URL"))?;
         let found = view.record::<Link>(&id)?.filter(|link| self.may_manage(&link.value));
         found.ok_or_else(|| failure(ErrorKind::NotFound, ErrorCode::NoShare, format!("share link {id} does not exist")))
     }
 }
 
+/// A view of the state, with its accounts and the time.
+#[derive(Clone, Copy)]
+struct Present<'a> {
+    view: &'a View,
+    accounts: &'a Directory,
+    now: Timestamp,
+}
+
 impl Links {
-    /// Performs a linearizable read, which also receives the accounts and the time.
-    async fn read<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&View, &Directory, Timestamp) -> Result<T, ClusterError> + Send + 'static,
-    ) -> Result<T, ClusterError> {
-        let (state, clock) = (self.state.clone(), self.clock.clone());
-        self.state.read(move |view| read(&view, &*state.directory(&view)?, current_time(&view, &clock))).await
+    /// Performs a linearizable read.
+    async fn read<T: Send + 'static>(&self, read: impl FnOnce(Present<'_>) -> Result<T> + Send + 'static) -> Result<T> {
+        let state = self.state.clone();
+        let clock = self.clock.clone();
+        let read = move |view| {
+            read(Present { view: &view, accounts: &*state.directory(&view)?, now: current_time(&view, &clock) })
+        };
+        self.state.read(read).await
     }
 
     /// Reads a link, lets `change` modify it, and stores it together with the update that `change` returns.
@@ -84,24 +95,21 @@ impl Links {
         &self,
         actor: Actor,
         link: String,
-        change: impl FnOnce(&View, &Directory, Timestamp, &mut Stored<Link>) -> Result<(RecordUpdate, T), ClusterError>
-        + Clone
-        + Send
-        + Sync
-        + 'static,
-    ) -> Result<T, ClusterError> {
+        change: impl FnOnce(Present<'_>, &mut Stored<Link>) -> Result<(RecordUpdate, T)> + Clone + Send + Sync + 'static,
+    ) -> Result<T> {
         let by = By::principal(actor.principal.clone());
         let (state, clock) = (self.state.clone(), self.clock.clone());
-        let prepare = move |view: &View| -> Result<(RecordUpdate, T), ClusterError> {
+        let prepare = move |view: &View| -> Result<(RecordUpdate, T)> {
             let mut link = actor.find(view, &link)?;
-            let (update, response) = change(view, &*state.directory(view)?, current_time(view, &clock), &mut link)?;
+            let present = Present { view, accounts: &*state.directory(view)?, now: current_time(view, &clock) };
+            let (update, response) = change(present, &mut link)?;
             Ok((update.put(&link.name, &link.value, Condition::Unchanged(link.modified)), response))
         };
         <dyn State>::transact(&self.state, by, prepare, Ok).await
     }
 }
 
-fn figures(view: &View, id: &str) -> Result<Figures, ClusterError> {
+fn figures(view: &View, id: &str) -> Result<Figures> {
     Ok(view.record::<Figures>(id)?.map(|stored| stored.value).unwrap_or_default())
 }
 

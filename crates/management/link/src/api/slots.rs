@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use cluster::ClusterError;
-use namespace::View;
-use types::{Action, Directory, ErrorKind, RecordUpdate, Stored, Timestamp};
+use types::{Action, ErrorKind, RecordUpdate, Stored, Timestamp};
 use url::Url;
 use web::format::time;
 use web::name::display;
 use wire::{ErrorCode, RequestId, v1};
 
-use super::{Actor, Links, failure, figures, invalid};
+use super::{Actor, Links, Present, Result, failure, figures, invalid};
 use crate::figures::Figures;
 use crate::link::Link;
 use crate::slot::{Booking, SECONDS_PER_DAY, Slot};
@@ -27,15 +26,15 @@ const START_SLACK: Duration = Duration::from_secs(60);
 
 impl Links {
     /// Offers a link's slot, or changes its price or title. Existing bookings keep their price.
-    pub async fn offer_slot(&self, actor: Actor, request: v1::OfferSlotRequest) -> Result<v1::Slot, ClusterError> {
+    pub async fn offer_slot(&self, actor: Actor, request: v1::OfferSlotRequest) -> Result<v1::Slot> {
         let price = billing::parse_amount(&request.price)?;
         let title = Some(request.title.as_str()).filter(|title| !title.is_empty());
         let title = title.map(|title| plain_text("title", title)).transpose()?;
-        self.change(actor, request.link, move |view, accounts, now, Stored { name: id, value: link, .. }| {
-            require_active(view, accounts, now, id, link)?;
+        self.change(actor, request.link, move |present, Stored { name: id, value: link, .. }| {
+            require_active(present, id, link)?;
             let old = link.slot.take().unwrap_or_else(|| Slot { title: display(link.name()), ..Slot::default() });
             let slot = Slot { title: title.unwrap_or(old.title), price, offered: true, bookings: old.bookings };
-            let response = message(id, link, &slot, &figures(view, id)?, now);
+            let response = message(id, link, &slot, &figures(present.view, id)?, present.now);
             link.slot = Some(slot);
             Ok((RecordUpdate::default().audited(Action::OfferSlot, format!("{id}: {price} a day")), response))
         })
@@ -43,8 +42,8 @@ impl Links {
     }
 
     /// Stops accepting bookings. Idempotent.
-    pub async fn withdraw_slot(&self, actor: Actor, request: v1::ShareRequest) -> Result<v1::Slot, ClusterError> {
-        self.change(actor, request.link, |view, _, now, Stored { name: id, value: link, .. }| {
+    pub async fn withdraw_slot(&self, actor: Actor, request: v1::ShareRequest) -> Result<v1::Slot> {
+        self.change(actor, request.link, |Present { view, now, .. }, Stored { name: id, value: link, .. }| {
             let slot = Slot { offered: false, ..link.slot.take().ok_or_else(|| not_offered(id))? };
             let response = message(id, link, &slot, &figures(view, id)?, now);
             link.slot = Some(slot);
@@ -54,8 +53,8 @@ impl Links {
     }
 
     /// Lists the slots that are on offer or booked, without their tokens or paths.
-    pub async fn list_slots(&self, page: wire::Page<String>) -> Result<v1::ListSlotsResponse, ClusterError> {
-        self.read(move |view, accounts, now| {
+    pub async fn list_slots(&self, page: wire::Page<String>) -> Result<v1::ListSlotsResponse> {
+        self.read(move |Present { view, accounts, now }| {
             let mut slots = Vec::new();
             for Stored { name: id, value: link, .. } in view.records::<Link>()? {
                 if let Some(slot) = &link.slot
@@ -72,19 +71,20 @@ impl Links {
     }
 
     /// Books a slot and credits the link's owner. The booking's ID derives from the request's, so a retry books nothing.
-    pub async fn book_slot(&self, actor: Actor, request: v1::BookSlotRequest) -> Result<v1::Booking, ClusterError> {
+    pub async fn book_slot(&self, actor: Actor, request: v1::BookSlotRequest) -> Result<v1::Booking> {
         let v1::BookSlotRequest { link, text, url, start, days } = request;
         let text = plain_text("sponsor's text", &text)?;
         let url = sponsor_url(&url)?;
         let start = start.map(Timestamp::try_from).transpose()?;
         let request = RequestId::current().unwrap_or_else(|| RequestId::new(self.seed.u64(), 1));
         let booking_id: String = blake3::hash(request.as_str().as_bytes()).to_hex().chars().take(10).collect();
-        self.change(actor, link, move |view, accounts, now, Stored { name: id, value: link, .. }| {
+        self.change(actor, link, move |present, Stored { name: id, value: link, .. }| {
+            let now = present.now;
             let mut bookings = link.slot.iter().flat_map(|slot| &slot.bookings);
             if let Some(booked) = bookings.find(|booking| booking.id == booking_id) {
                 return Ok((RecordUpdate::default(), v1::Booking::from(booked)));
             }
-            require_active(view, accounts, now, id, link)?;
+            require_active(present, id, link)?;
             let slot = link.slot.as_mut().filter(|slot| slot.offered).ok_or_else(|| not_offered(id))?;
             // Whole seconds, so that the next booking can start at the time that is shown as this one's end.
             let start = Timestamp { nanoseconds: 0, ..start.unwrap_or(now) };
@@ -104,13 +104,9 @@ impl Links {
     }
 
     /// Cancels a booking. Idempotent.
-    pub async fn cancel_booking(
-        &self,
-        actor: Actor,
-        request: v1::CancelBookingRequest,
-    ) -> Result<v1::Booking, ClusterError> {
+    pub async fn cancel_booking(&self, actor: Actor, request: v1::CancelBookingRequest) -> Result<v1::Booking> {
         let v1::CancelBookingRequest { link, booking: wanted } = request;
-        self.change(actor, link, move |_, _, now, Stored { name: id, value: link, .. }| {
+        self.change(actor, link, move |Present { now, .. }, Stored { name: id, value: link, .. }| {
             let mut bookings = link.slot.iter_mut().flat_map(|slot| &mut slot.bookings);
             let Some(booking) = bookings.find(|booking| booking.id == wanted) else {
                 let message = format!("slot {id} has no such booking: see `holdfast link slot list`");
@@ -137,20 +133,10 @@ pub fn message(id: &str, link: &Link, slot: &Slot, figures: &Figures, now: Times
     }
 }
 
-fn require_active(
-    view: &View,
-    accounts: &Directory,
-    now: Timestamp,
-    id: &str,
-    link: &Link,
-) -> Result<(), ClusterError> {
-    link.open(view, accounts, now)?.map(drop).map_err(|inactive| {
-        failure(
-            ErrorKind::Conflict,
-            ErrorCode::ShareInactive,
-            format!("share link {id} is not active: {}", inactive.name()),
-        )
-    })
+fn require_active(present: Present<'_>, id: &str, link: &Link) -> Result<()> {
+    let Err(inactive) = link.open(present.view, present.accounts, present.now)? else { return Ok(()) };
+    let message = format!("share link {id} is not active: {}", inactive.name());
+    Err(failure(ErrorKind::Conflict, ErrorCode::ShareInactive, message))
 }
 
 fn not_offered(id: &str) -> ClusterError {
@@ -158,7 +144,7 @@ fn not_offered(id: &str) -> ClusterError {
     failure(ErrorKind::NotFound, ErrorCode::NoSlot, message)
 }
 
-fn check_period(booking: &Booking, expires: Option<Timestamp>, now: Timestamp) -> Result<(), ClusterError> {
+fn check_period(booking: &Booking, expires: Option<Timestamp>, now: Timestamp) -> Result<()> {
     if !(1..=DAYS_MAX).contains(&booking.days) {
         return Err(invalid(format!("a booking must last 1 to {DAYS_MAX} days")));
     }
@@ -173,7 +159,7 @@ fn check_period(booking: &Booking, expires: Option<Timestamp>, now: Timestamp) -
     }
 }
 
-fn check_vacancy(slot: &Slot, new: &Booking, now: Timestamp) -> Result<(), ClusterError> {
+fn check_vacancy(slot: &Slot, new: &Booking, now: Timestamp) -> Result<()> {
     let message = match slot.upcoming(now).find(|other| other.start < new.end() && new.start < other.end()) {
         Some(other) => {
             let start = time(other.start.seconds);
@@ -186,7 +172,7 @@ fn check_vacancy(slot: &Slot, new: &Booking, now: Timestamp) -> Result<(), Clust
     Err(failure(ErrorKind::Conflict, ErrorCode::SlotBooked, message))
 }
 
-fn plain_text(what: &str, text: &str) -> Result<String, ClusterError> {
+fn plain_text(what: &str, text: &str) -> Result<String> {
     let text = text.trim();
     if (1..=TEXT_LENGTH_MAX).contains(&text.chars().count()) && !text.contains(char::is_control) {
         return Ok(text.to_owned());
@@ -195,7 +181,7 @@ fn plain_text(what: &str, text: &str) -> Result<String, ClusterError> {
 }
 
 /// Returns the normal form of a web address. Credentials are rejected, since they can disguise the host.
-fn sponsor_url(text: &str) -> Result<String, ClusterError> {
+fn sponsor_url(text: &str) -> Result<String> {
     let is_plain = |url: &Url| url.username().is_empty() && url.password().is_none();
     let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https") && is_plain(url));
     url.map(String::from).filter(|url| url.len() <= URL_LENGTH_MAX).ok_or_else(|| {
