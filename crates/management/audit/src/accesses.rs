@@ -19,6 +19,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use types::{FileAccess, FileAuditOperation, FileAuditor, Lin, Operation, Principal, Request};
 
+use crate::Result;
+
 /// How long the [`Recorder`] waits between two commits.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two events in the file audit for the same access.
@@ -158,13 +160,13 @@ impl Accesses {
     ///
     /// # Errors
     /// The cluster cannot commit, for example for lack of a quorum. The accesses then stay pending.
-    pub async fn flush(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
+    pub async fn flush(&self, state: &ReplicatedState) -> Result<()> {
         self.commit(state, PERIOD).await
     }
 
     /// Commits the counts that are due at most `ahead` from now, or discards them if the file audit is off. They stay
     /// pending if the commit fails or is cancelled.
-    async fn commit(&self, state: &ReplicatedState, ahead: Duration) -> Result<(), ClusterError> {
+    async fn commit(&self, state: &ReplicatedState, ahead: Duration) -> Result<()> {
         let _committing = self.committing.lock().await;
         let due = self.pending.lock().due(self.clock.now(), ahead);
         for batch in due.chunks(REQUESTS_PER_PROPOSAL) {
@@ -178,7 +180,7 @@ impl Accesses {
     }
 }
 
-fn is_recording(view: &namespace::View) -> Result<bool, ClusterError> {
+fn is_recording(view: &namespace::View) -> Result<bool> {
     Ok(view.file_audit()?.bytes_max > 0)
 }
 
@@ -203,7 +205,7 @@ pub struct Recorder {
 impl Task for Recorder {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         if self.accesses.pending.lock().tallies.is_empty() {
             self.accesses.arrived.notified().await;
         }

@@ -10,16 +10,14 @@
 //! | `accesses` | the same for reads of files and denied accesses, in the file audit |
 //! | `actions` | recording administrative actions that take effect outside Raft |
 //! | `log` | the `Audit` gRPC service |
-//! | `file_audit` | the `FileAudit` gRPC service: file events, open files, blocking a user |
+//! | `file_audit` | the `FileAudit` gRPC service: file events, open files, blocking a user; the retention alert |
 //! | `syslog` | forwarding to syslog |
-//! | `retention` | the alert for a file audit that is too small |
 
 mod accesses;
 mod actions;
 mod file_audit;
 mod log;
 mod observations;
-mod retention;
 mod syslog;
 
 use std::sync::Arc;
@@ -31,11 +29,12 @@ use control::TaskRunner;
 use runtime::Tasks;
 
 pub use self::accesses::Accesses;
-pub use self::file_audit::FileAuditService;
+pub use self::file_audit::{FileAuditService, retention_alert};
 pub use self::log::AuditService;
 pub use self::observations::Observations;
-pub use self::retention::retention_alert;
 pub use self::syslog::{Syslog, SyslogTarget};
+
+type Result<T, E = cluster::ClusterError> = std::result::Result<T, E>;
 
 /// The handles of a cluster member that this crate's services and tasks use.
 pub struct Context {

@@ -21,6 +21,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use types::{AuditEvent, Auditor, Author, Observation, Occurrences, Operation, Principal, Request};
 
+use crate::Result;
+
 /// The pause between two commits, and the first interval after which the repeats of an event are committed.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The longest interval after which repeats are committed. A kind of event that does not recur for this long is
@@ -168,14 +170,10 @@ impl Drop for Taken<'_> {
 impl Observations {
     /// Creates an empty set of pending events, and registers the metric that counts them.
     pub fn new(clock: Clock, metrics: &Metrics) -> Self {
-        Self {
-            pending: Mutex::default(),
-            arrived: Notify::new(),
-            committing: tokio::sync::Mutex::default(),
-            clock,
-            observed: metrics
-                .counter("audit_observations", "Denials, logins and other events observed for the audit log"),
-        }
+        let observed =
+            metrics.counter("audit_observations", "Denials, logins and other events observed for the audit log");
+        let committing = tokio::sync::Mutex::default();
+        Self { pending: Mutex::default(), arrived: Notify::new(), committing, clock, observed }
     }
 
     /// Commits all pending events to the audit log without waiting until they are due, such as before a query or a
@@ -183,12 +181,12 @@ impl Observations {
     ///
     /// # Errors
     /// The cluster cannot commit, for example for lack of a quorum. The events then stay pending.
-    pub async fn flush(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
+    pub async fn flush(&self, state: &ReplicatedState) -> Result<()> {
         self.commit(state, INTERVAL_MAX).await
     }
 
     /// Commits the counts that are due at most `ahead` from now.
-    async fn commit(&self, state: &ReplicatedState, ahead: Duration) -> Result<(), ClusterError> {
+    async fn commit(&self, state: &ReplicatedState, ahead: Duration) -> Result<()> {
         let _committing = self.committing.lock().await;
         let now = self.clock.now();
         let counts = self.pending.lock().take(now, now + ahead);
@@ -231,7 +229,7 @@ pub struct Recorder {
 impl Task for Recorder {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         if self.observations.pending.lock().tallies.is_empty() {
             self.observations.arrived.notified().await;
         }

@@ -80,12 +80,8 @@ impl Socket {
     /// Returns whether the socket can still be used. It checks TCP by reading, because the first write to a connection
     /// that the receiver has closed appears to succeed, and its message would be lost.
     fn is_open(&self) -> bool {
-        match self {
-            Self::Tcp(stream) => {
-                stream.try_read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
-            }
-            Self::Unix(_) | Self::Udp(_) => true,
-        }
+        let Self::Tcp(stream) = self else { return true };
+        stream.try_read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
     async fn send(&mut self, message: &str) -> io::Result<()> {
@@ -212,10 +208,10 @@ impl Task for Forwarder {
     async fn step(&mut self, clock: &Clock) -> io::Result<Duration> {
         let position = self.position().await;
         let (log, limit) = (self.log, self.batch_size());
-        let (state, host) = (self.syslog.state.clone(), self.syslog.host.clone());
+        let syslog = self.syslog.clone();
         let read = self.syslog.state.read_local(move |view| match log {
-            Log::Admin => admin_batch(&view, &host, position, limit),
-            Log::Files => file_batch(&view, &*state.directory(&view)?, &host, position, limit),
+            Log::Admin => admin_batch(&view, &syslog.host, position, limit),
+            Log::Files => file_batch(&view, &syslog, position, limit),
         });
         let Some(Batch { messages, last }) = read.await.map_err(io::Error::other)? else { return Ok(POLL_INTERVAL) };
         let is_behind = messages.len() >= limit;
@@ -248,13 +244,9 @@ fn admin_batch(view: &View, host: &str, position: Revision, limit: usize) -> Res
 
 /// Formats up to `limit` file events after `position`, or returns `None` if there are none. If the file audit has
 /// dropped events that were never sent, a `file.gap` message says so. Performs blocking I/O.
-fn file_batch(
-    view: &View,
-    directory: &Directory,
-    host: &str,
-    position: Revision,
-    limit: usize,
-) -> Result<Option<Batch>, StoreError> {
+fn file_batch(view: &View, syslog: &Syslog, position: Revision, limit: usize) -> Result<Option<Batch>, StoreError> {
+    let Syslog { state, host, .. } = syslog;
+    let directory = &*state.directory(view)?;
     let events = view.file_events_after(position, limit)?;
     let Some(last) = events.last().map(|event| event.revision) else { return Ok(None) };
     // The gap of a share lies among the events of others, so it may reach beyond this batch.

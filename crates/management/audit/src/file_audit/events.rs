@@ -1,6 +1,5 @@
 //! Lists the events of the file audit, filtered by user, address, path, action and time.
 
-use cluster::ClusterError;
 use cluster::accounts::actor_filter;
 use cluster::leases::Holders;
 use namespace::{FileAuditStatus, FileEventPage, View};
@@ -9,14 +8,11 @@ use types::{ActorFilter, Directory, FileAction, FileEventFilter, Revision, Times
 use wire::{Failure, Page, event_message, invalid_setting, v1};
 
 use super::normalized;
-use crate::Context;
+use crate::{Context, Result};
 
 /// Returns one page of the matching events, newest first. For the first page, mounts are asked to commit their buffered
 /// changes, so that it includes them.
-pub async fn list(
-    context: &Context,
-    request: v1::ListFileEventsRequest,
-) -> Result<v1::ListFileEventsResponse, ClusterError> {
+pub async fn list(context: &Context, request: v1::ListFileEventsRequest) -> Result<v1::ListFileEventsResponse> {
     let page = Page::<Revision>::new(request.page_size, &request.page_token)?;
     let before = page.after.or(request.before.map(Revision));
     let state = context.state.clone();
@@ -29,7 +25,7 @@ pub async fn list(
         }
     }
     let state = context.state.clone();
-    let read = move |view: View| -> Result<_, ClusterError> {
+    let read = move |view: View| -> Result<_> {
         let directory = state.directory(&view)?;
         // `Page::limit` asks for one extra item, to detect a further page. The store reports that itself, so subtract
         // it.
@@ -44,7 +40,7 @@ pub async fn list(
 }
 
 /// Returns the status of the file audit, without the gaps that do not concern a path.
-fn status_at(view: &View, path: &[u8]) -> Result<FileAuditStatus, ClusterError> {
+fn status_at(view: &View, path: &[u8]) -> Result<FileAuditStatus> {
     let gap = view.file_audit_gaps(Revision::default())?.into_iter().find(|gap| gap.concerns(path));
     let complete_after = gap.as_ref().map(|gap| gap.until).unwrap_or_default();
     Ok(FileAuditStatus { complete_after, complete_since: gap.map(|gap| gap.time), ..view.file_audit()? })
@@ -59,11 +55,7 @@ pub fn status_message(status: &FileAuditStatus) -> v1::FileAuditStatus {
     }
 }
 
-fn read_filter(
-    view: &View,
-    directory: &Directory,
-    request: &v1::ListFileEventsRequest,
-) -> Result<FileEventFilter, ClusterError> {
+fn read_filter(view: &View, directory: &Directory, request: &v1::ListFileEventsRequest) -> Result<FileEventFilter> {
     Ok(FileEventFilter {
         actor: actor(view, directory, request)?,
         path: Some(normalized(&request.path)?).filter(|path| !path.is_empty()),
@@ -74,7 +66,7 @@ fn read_filter(
 
 /// Resolves the user and address that a request names to a filter. The user may have been deleted since. An unknown
 /// name is an error, because a mistyped one would otherwise look like a user who has done nothing.
-fn actor(view: &View, directory: &Directory, request: &v1::ListFileEventsRequest) -> Result<ActorFilter, ClusterError> {
+fn actor(view: &View, directory: &Directory, request: &v1::ListFileEventsRequest) -> Result<ActorFilter> {
     let mut filter = actor_filter(directory, &request.user, &request.address)?;
     if let Some(name) = &filter.client
         && filter.uid.is_none()

@@ -1,29 +1,29 @@
 //! Identifies the client sessions and SMB connections that hold files open, and closes them at an administrator's
 //! request.
 
-use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
-use cluster::ClusterError;
 use cluster::net::Traffic;
 use namespace::{SessionState, StoreError, View};
 use types::{Action, AuditEvent, ErrorKind, Node, Operation, Principal, SessionId};
 use wire::{ErrorCode, Failure, invalid_setting, v1};
 
-use crate::Context;
+use crate::{Context, Result};
 
 /// The timeout of a request to another node that lists or closes the open files of its SMB servers.
 pub const PEER_TIMEOUT: Duration = Duration::from_secs(11);
 
 /// A client that holds files open. Its text form, `session-N` or `smb-PID@ADDRESS`, is the ID that `holdfast fs open`
 /// shows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Holder {
     /// The cluster session of a mount, a CLI command or an NFSv4 client.
+    #[display("session-{}", _0.0)]
     Session(SessionId),
     /// An SMB client's connection: the ID of the Samba process that serves it, and the floating address of that server.
+    #[display("smb-{process}@{server}")]
     Smb { process: u32, server: IpAddr },
 }
 
@@ -31,15 +31,6 @@ pub enum Holder {
 pub struct SmbServer {
     pub ip: IpAddr,
     pub node: Node,
-}
-
-impl fmt::Display for Holder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Session(session) => write!(f, "session-{}", session.0),
-            Self::Smb { process, server } => write!(f, "smb-{process}@{server}"),
-        }
-    }
 }
 
 impl FromStr for Holder {
@@ -59,7 +50,7 @@ impl FromStr for Holder {
 impl Holder {
     /// Returns the audit event for closing this holder. Fails if the session or SMB server no longer exists, or if the
     /// session is a node's own, which all its NFS or SMB clients share. Performs blocking I/O.
-    pub fn audit_event(self, view: &View) -> Result<AuditEvent, ClusterError> {
+    pub fn audit_event(self, view: &View) -> Result<AuditEvent> {
         let Self::Session(id) = self else {
             self.smb_node(view)?;
             return Ok(AuditEvent { action: Action::CloseFile, resource: self.to_string() });
@@ -74,7 +65,7 @@ impl Holder {
     }
 
     /// Closes the session or the SMB connection. For a connection to another node, the request is forwarded there.
-    pub async fn close(self, context: &Context) -> Result<(), ClusterError> {
+    pub async fn close(self, context: &Context) -> Result<()> {
         if let Self::Session(session) = self {
             // The fence keeps a mount from reclaiming its locks.
             let fence = Operation::FenceSessions { sessions: vec![session], update: types::RecordUpdate::default() };
@@ -92,13 +83,13 @@ impl Holder {
     }
 
     /// Closes an SMB connection to a server on this node. Fails for any other holder.
-    pub async fn close_here(self, context: &Context) -> Result<(), ClusterError> {
+    pub async fn close_here(self, context: &Context) -> Result<()> {
         let Self::Smb { process, server } = self else { return Err(self.missing().into()) };
         let smb = context.smb.clone();
         if Box::pin(smb.disconnect(server, process)).await? { Ok(()) } else { Err(self.missing().into()) }
     }
 
-    fn smb_node(self, view: &View) -> Result<Node, ClusterError> {
+    fn smb_node(self, view: &View) -> Result<Node> {
         let is_own = |found: &SmbServer| matches!(self, Self::Smb { server, .. } if server == found.ip);
         Ok(smb_servers(view)?.into_iter().rfind(is_own).ok_or_else(|| self.missing())?.node)
     }

@@ -9,18 +9,23 @@ use std::sync::Arc;
 
 use accounts::Editor;
 use bytes::Bytes;
+use cluster::accounts::read_directory;
+use namespace::View;
 use service::{Provider, is_from_node, principal};
 use tonic::{Request, Response};
-use types::{FileAuditOperation, Operation, path_components};
+use types::{FileAuditOperation, Operation, Revision, Timestamp, path_components};
 use wire::v1::file_audit_server::FileAudit;
-use wire::{Failure, RpcResult, invalid_setting, v1};
+use wire::{AlertCode, Failure, RpcResult, invalid_setting, v1};
 
-use crate::Context;
+use crate::{Context, Result};
 
 /// The smallest size in bytes to which the file audit can be limited. The size 0 is also allowed, and turns it off.
 const SIZE_MIN: u64 = 1 << 20;
 /// The longest path in bytes that a query may name, which is Linux's `PATH_MAX`.
 const PATH_LENGTH_MAX: usize = 4096;
+/// How far back the file audit should reach. Undoing a user's changes needs all events since a snapshot, which is
+/// usually that of the night before.
+const RETENTION_MIN_SECONDS: u64 = 86_400;
 
 /// The handlers of the `FileAudit` gRPC service.
 pub struct FileAuditService(pub Arc<dyn Provider<Context>>);
@@ -112,6 +117,26 @@ fn normalized(path: &[u8]) -> Result<Bytes, Failure> {
         normalized.extend_from_slice(name);
     }
     Ok(normalized.into())
+}
+
+/// Returns an alert if the file audit is full, and has dropped changes that are less than a day old.
+///
+/// # Errors
+/// The state cannot be read.
+pub fn retention_alert(view: &View, now: Timestamp) -> Result<Option<v1::Alert>> {
+    let status = view.file_audit()?;
+    let is_full = status.is_pruned && status.bytes_max > 0;
+    let since = status.complete_since.filter(|since| is_full && now.seconds_after(*since) < RETENTION_MIN_SECONDS);
+    let Some(since) = since.map(policy::schedule::utc) else { return Ok(None) };
+    let loss = match view.file_audit_gaps(Revision::default())?.into_iter().next().and_then(|gap| gap.actor) {
+        Some(actor) => {
+            let user = actor.describe(&*read_directory(view)?);
+            format!("has dropped changes up to {since} by {user}, who had the largest share of it")
+        }
+        None => format!("has only the changes since {since}"),
+    };
+    let summary = format!("The file audit of {} MiB is full, and {loss}.", status.bytes_max >> 20);
+    Ok(Some(AlertCode::FileAuditShort.alert("", summary)))
 }
 
 #[cfg(test)]

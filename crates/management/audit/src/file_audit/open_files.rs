@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster::ClusterError;
 use cluster::leases::Holders;
 use cluster::net::Traffic;
 use control::optional;
@@ -16,7 +15,7 @@ use types::{Actor, Directory, Export, FileKind, Lin, Name, Node, Origin, Princip
 use wire::{actor_message, invalid_setting, v1};
 
 use super::holders::{Holder, PEER_TIMEOUT, is_server_session, smb_servers};
-use crate::Context;
+use crate::{Context, Result};
 
 /// The most files in one listing. Beyond that, the response is marked as truncated.
 const FILES_MAX: usize = 10_000;
@@ -27,7 +26,7 @@ const PAGE: usize = 1024;
 type Hold = (Lin, SessionId);
 
 /// Lists the open files at or beneath a normalized path, on all nodes.
-pub async fn list(context: &Context, path: Bytes) -> Result<v1::ListOpenFilesResponse, ClusterError> {
+pub async fn list(context: &Context, path: Bytes) -> Result<v1::ListOpenFilesResponse> {
     let state = &context.state;
     if !path.is_empty() {
         // A mount may have created the path without committing it yet, so make mounts commit their changes there first.
@@ -35,18 +34,14 @@ pub async fn list(context: &Context, path: Bytes) -> Result<v1::ListOpenFilesRes
     }
     let read = || {
         let (path, replicated) = (path.clone(), state.clone());
-        state.read(move |view| -> Result<_, ClusterError> {
+        state.read(move |view| -> Result<_> {
             let sessions = Sessions::read(&view, replicated.directory(&view)?, resolve_unleased(&view, &path)?)?;
             Ok((sessions.files()?, smb_servers(&view)?))
         })
     };
     let (files, servers) = Box::pin(state.recalling(read)).await?;
     let nodes: BTreeMap<_, _> = servers.into_iter().map(|server| (server.node.id, server.node)).collect();
-    let mut queries = Vec::new();
-    for node in nodes.values() {
-        queries.push(query(context, node, path.clone()));
-    }
-    let answers = join_all(queries).await;
+    let answers = join_all(nodes.values().map(|node| query(context, node, path.clone()))).await;
     let mut listing = v1::ListOpenFilesResponse { files, ..Default::default() };
     for (node, answer) in nodes.into_values().zip(answers) {
         match answer {
@@ -63,7 +58,7 @@ pub async fn list(context: &Context, path: Bytes) -> Result<v1::ListOpenFilesRes
     Ok(sorted_and_limited(listing))
 }
 
-async fn query(context: &Context, node: &Node, path: Bytes) -> Result<v1::ListOpenFilesResponse, ClusterError> {
+async fn query(context: &Context, node: &Node, path: Bytes) -> Result<v1::ListOpenFilesResponse> {
     if node.id == context.state.node {
         return Box::pin(list_local(context, path)).await;
     }
@@ -73,11 +68,10 @@ async fn query(context: &Context, node: &Node, path: Bytes) -> Result<v1::ListOp
 }
 
 /// Lists the files at or beneath a normalized path that clients of this node's SMB servers have open.
-pub async fn list_local(context: &Context, path: Bytes) -> Result<v1::ListOpenFilesResponse, ClusterError> {
-    let smb = context.smb.clone();
-    let opened = Box::pin(smb.open_files()).await?;
+pub async fn list_local(context: &Context, path: Bytes) -> Result<v1::ListOpenFilesResponse> {
+    let opened = Box::pin(context.smb.open_files()).await?;
     let state = context.state.clone();
-    let read = move |view: View| -> Result<_, ClusterError> {
+    let read = move |view: View| -> Result<_> {
         let directory = state.directory(&view)?;
         let roots = share_roots(&view)?;
         let files = opened.into_iter().filter_map(|file| smb_file(file, &roots, &directory));
@@ -102,7 +96,7 @@ fn sorted_and_limited(mut listing: v1::ListOpenFilesResponse) -> v1::ListOpenFil
 
 /// Returns the current path of each export's directory, by the export's name. Samba reports open files relative to
 /// these.
-fn share_roots(view: &View) -> Result<BTreeMap<String, Bytes>, ClusterError> {
+fn share_roots(view: &View) -> Result<BTreeMap<String, Bytes>> {
     let mut roots = BTreeMap::new();
     for export in view.records::<Export>()? {
         let current = optional(view.directory_path(export.value.root))?.flatten();
@@ -136,7 +130,7 @@ fn joined(directory: &[u8], below: &[u8]) -> Bytes {
 /// # Errors
 /// `Leased` for a file in a directory that a mount has leased. The mount may have opened it without telling the
 /// cluster, so the caller recalls the lease, which makes the mount commit its open handles, and tries again.
-fn resolve_unleased(view: &View, path: &[u8]) -> Result<Lin, ClusterError> {
+fn resolve_unleased(view: &View, path: &[u8]) -> Result<Lin> {
     let mut lin = Lin::ROOT;
     for name in types::path_components(path) {
         lin = view.lookup(lin, &Name::new(name.to_vec()).map_err(invalid_setting)?)?.lin;
@@ -159,14 +153,14 @@ struct Sessions<'a> {
 }
 
 impl<'a> Sessions<'a> {
-    fn read(view: &'a View, directory: Arc<Directory>, top: Lin) -> Result<Self, ClusterError> {
+    fn read(view: &'a View, directory: Arc<Directory>, top: Lin) -> Result<Self> {
         let live = view.find_sessions(|session| !session.has_expired && !is_server_session(session))?;
         Ok(Self { view, directory, top, live: live.into_iter().map(|session| (session.id, session)).collect() })
     }
 
     /// Returns the open and the locked files, followed by the leased directories. It stops early only after it has more
     /// than [`FILES_MAX`], so the caller can tell that the list is incomplete.
-    fn files(&self) -> Result<Vec<v1::OpenFile>, ClusterError> {
+    fn files(&self) -> Result<Vec<v1::OpenFile>> {
         let mut held: BTreeMap<Hold, Option<Actor>> = self.locked()?.into_iter().map(|hold| (hold, None)).collect();
         let mut page = self.view.open_handles(None, PAGE)?;
         while let Some(last) = page.last().map(|last| (last.lin, last.session)).filter(|_| held.len() <= FILES_MAX) {
@@ -182,7 +176,7 @@ impl<'a> Sessions<'a> {
         opened.chain(leased).collect()
     }
 
-    fn is_listed(&self, (lin, session): Hold) -> Result<bool, ClusterError> {
+    fn is_listed(&self, (lin, session): Hold) -> Result<bool> {
         if !self.live.contains_key(&session) {
             return Ok(false);
         }
@@ -190,14 +184,14 @@ impl<'a> Sessions<'a> {
         Ok(self.top == Lin::ROOT || lin == self.top || optional(self.view.is_beneath(lin, self.top))? == Some(true))
     }
 
-    fn is_locked(&self, (lin, session): Hold) -> Result<bool, ClusterError> {
+    fn is_locked(&self, (lin, session): Hold) -> Result<bool> {
         let locks = optional(self.view.locks(lin))?.unwrap_or_default();
         Ok(locks.iter().any(|lock| lock.held.session == session))
     }
 
     /// Returns the files on which a session holds a lock. They are looked up separately, because a session with a
     /// directory lease can lock a file without committing an open handle.
-    fn locked(&self) -> Result<BTreeSet<Hold>, ClusterError> {
+    fn locked(&self) -> Result<BTreeSet<Hold>> {
         let mut locked = BTreeSet::new();
         for session in self.live.values().filter(|session| session.locks > 0) {
             for lin in self.view.locked_by(session.id)? {
@@ -212,7 +206,7 @@ impl<'a> Sessions<'a> {
 
     /// Returns the directories that sessions have leased, except those whose parent the same session has leased too. A
     /// session may have files open there that the cluster does not know of.
-    fn leased(&self) -> Result<Vec<Hold>, ClusterError> {
+    fn leased(&self) -> Result<Vec<Hold>> {
         let mut leased = BTreeSet::new();
         let mut page = self.view.leases(Lin(0), PAGE)?;
         while let Some(last) = page.last().map(|lease| lease.directory) {
@@ -232,11 +226,11 @@ impl<'a> Sessions<'a> {
         Ok(topmost)
     }
 
-    fn first_link(&self, lin: Lin) -> Result<Option<(Lin, Name)>, ClusterError> {
+    fn first_link(&self, lin: Lin) -> Result<Option<(Lin, Name)>> {
         Ok(optional(self.view.links(lin))?.and_then(|links| links.into_iter().next()))
     }
 
-    fn path(&self, lin: Lin) -> Result<Bytes, ClusterError> {
+    fn path(&self, lin: Lin) -> Result<Bytes> {
         let Some((parent, name)) = self.first_link(lin)? else {
             return Ok(if lin == Lin::ROOT { "/".into() } else { format!("<deleted inode {lin}>").into() });
         };
@@ -244,7 +238,7 @@ impl<'a> Sessions<'a> {
         Ok(joined(&above, name.as_bytes()))
     }
 
-    fn message(&self, hold: Hold, opener: Option<Actor>, mode: &str) -> Result<v1::OpenFile, ClusterError> {
+    fn message(&self, hold: Hold, opener: Option<Actor>, mode: &str) -> Result<v1::OpenFile> {
         let (lin, id) = hold;
         let session = self.live.get(&id);
         Ok(v1::OpenFile {
