@@ -64,9 +64,7 @@ impl Books {
     /// Reads the records, and advances them to the time of the view.
     pub fn read(view: &View) -> Result<Self, StoreError> {
         let settings = view.record(SINGLETON)?;
-        let pricing = view.record(SINGLETON)?;
-        let meter = view.record(SINGLETON)?;
-        let read = AsRead { settings, pricing, meter };
+        let read = AsRead { settings, pricing: view.record(SINGLETON)?, meter: view.record(SINGLETON)? };
         let credits = view.records_after::<Credit>("", CREDITS_PER_UPDATE)?;
         let mut books = Self {
             settings: value(read.settings.as_ref()),

@@ -131,12 +131,9 @@ pub fn lent_nodes(view: &View) -> Result<Vec<LentNode>, ClusterError> {
     for node in view.nodes()? {
         let state = states.of(node.id);
         let labels = labels.remove(&node.id).unwrap_or_default();
-        let mut volumes = BTreeMap::new();
-        for &volume in &node.volumes {
-            if matches!(state.disposition(volume), Disposition::Target | Disposition::Keep) {
-                volumes.insert(volume.to_string(), Space::default());
-            }
-        }
+        let is_lent = |volume| matches!(state.disposition(volume), Disposition::Target | Disposition::Keep);
+        let lent = node.volumes.iter().filter(|volume| is_lent(**volume));
+        let volumes: BTreeMap<_, _> = lent.map(|volume| (volume.to_string(), Space::default())).collect();
         if !volumes.is_empty() {
             let lender = if labels.organization.is_empty() { node.name.clone() } else { labels.organization };
             nodes.push(LentNode { name: node.name, lender, rank: labels.rank, volumes });

@@ -42,11 +42,8 @@ fn notice(notice: &Notice) -> v1::PriceNotice {
         before: notice.before.map(|before| before.of(rank).to_string()),
         after: notice.prices.of(rank).to_string(),
     };
-    v1::PriceNotice {
-        effective: Some(timestamp(notice.effective)),
-        reason: notice.reason.clone(),
-        prices: RANKS.map(change).to_vec(),
-    }
+    let prices = RANKS.map(change).to_vec();
+    v1::PriceNotice { effective: Some(timestamp(notice.effective)), reason: notice.reason.clone(), prices }
 }
 
 /// Returns what the lender of a node with this rank and capacity would be paid, or `None` while billing is disabled.
