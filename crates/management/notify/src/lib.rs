@@ -3,14 +3,12 @@
 //! [`Notifications`] manages the destinations. On each node, a [`History`] follows the alerts, and a [`Notifier`] sends
 //! the changes. This crate does not decide what an alert is.
 
-mod history;
 mod message;
 mod notifications;
 mod notifier;
 mod text;
 mod transport;
 
-pub use history::History;
 pub use notifications::{Notifications, alerts};
-pub use notifier::{Notifier, Role};
+pub use notifier::{History, Notifier, Role};
 pub use transport::Sender;

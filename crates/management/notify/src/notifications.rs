@@ -46,13 +46,8 @@ impl Record for Notification {
 
 impl Notification {
     fn describe(self, name: String) -> v1::Notification {
-        let described = v1::Notification {
-            name,
-            server: self.server,
-            failure: self.failure,
-            version: self.secret,
-            ..Default::default()
-        };
+        let Self { server, failure, secret: version, .. } = self;
+        let described = v1::Notification { name, server, failure, version, ..Default::default() };
         match self.transport {
             Transport::Email { sender, recipients } => {
                 v1::Notification { kind: NotificationKind::Email.into(), sender, recipients, ..described }
@@ -125,15 +120,8 @@ impl Notifications {
         } else if existing.len() >= NOTIFICATIONS_MAX {
             return Err(invalid_setting(format!("there are {NOTIFICATIONS_MAX} notifications already: delete one")));
         }
-        let mut record = Notification {
-            transport,
-            server,
-            secret: 0,
-            request,
-            delivered: BTreeMap::new(),
-            messages: 0,
-            failure: None,
-        };
+        let delivered = BTreeMap::new();
+        let mut record = Notification { transport, server, secret: 0, request, delivered, messages: 0, failure: None };
         if validate_only {
             return Ok(record.describe(name));
         }
@@ -208,16 +196,11 @@ impl Notifications {
         blocking(move || secrets.export(name)).await
     }
 
-    pub(crate) async fn send(
-        &self,
-        notification: &Notification,
-        message: &Message,
-        timeout: Duration,
-    ) -> Result<(), String> {
-        let encoded = self.secret(notification).await.map_err(|failure| failure.message)?;
+    pub(crate) async fn send(&self, to: &Notification, message: &Message, timeout: Duration) -> Result<(), String> {
+        let encoded = self.secret(to).await.map_err(|failure| failure.message)?;
         let secret = encoded.and_then(|encoded| serde_json::from_slice(&encoded).ok());
         let secret = secret.ok_or("this node lacks its secret; if that persists, delete it and create it again")?;
-        notification.transport.send(&secret, message, &self.clock, timeout).await
+        to.transport.send(&secret, message, &self.clock, timeout).await
     }
 
     /// Changes the record of a notification, unless it has been deleted or replaced.
@@ -248,9 +231,8 @@ fn parse(request: v1::CreateNotificationRequest) -> Result<(Transport, Secret), 
     let v1::CreateNotificationRequest { url, recipients, sender, smtp_user, smtp_password, .. } = request;
     let longest = recipients.iter().chain([&url, &sender, &smtp_user, &smtp_password]).map(String::len).max();
     if recipients.len() > RECIPIENTS_MAX || longest > Some(SETTING_LENGTH_MAX) {
-        return Err(invalid_setting(format!(
-            "use at most {RECIPIENTS_MAX} recipients, and {SETTING_LENGTH_MAX} bytes a setting"
-        )));
+        let advice = format!("use at most {RECIPIENTS_MAX} recipients, and {SETTING_LENGTH_MAX} bytes a setting");
+        return Err(invalid_setting(advice));
     }
     let transport = match kind {
         NotificationKind::Email => {
@@ -266,7 +248,6 @@ fn parse(request: v1::CreateNotificationRequest) -> Result<(Transport, Secret), 
 
 /// Not `Unavailable`, which a client would retry.
 fn undelivered(server: &str, reason: &str) -> Failure {
-    invalid_setting(format!(
-        "cannot deliver to {server}: {reason}; check the address and login, and that the nodes can reach it"
-    ))
+    let advice = "check the address and login, and that the nodes can reach it";
+    invalid_setting(format!("cannot deliver to {server}: {reason}; {advice}"))
 }

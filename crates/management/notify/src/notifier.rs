@@ -19,7 +19,7 @@ use control::{StateError, Supervisor, TaskRunner};
 use runtime::{Files, blocking};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
-use types::Stored;
+use types::{Stored, Timestamp};
 use wire::{AlertCode, v1};
 
 use crate::Notifications;
@@ -88,13 +88,9 @@ impl Agreed {
 impl Notifier {
     /// Creates a notifier that has seen nothing yet. It keeps what it sends without a quorum in the file at `path`.
     pub fn new(notifications: Notifications, runner: &TaskRunner, files: Files, path: PathBuf) -> Self {
-        Self {
-            notifications,
-            previous: None,
-            agreed: watch::Sender::new(None),
-            senders: runner.supervisor(BACKOFF_MIN),
-            unrecorded: Arc::new(Mutex::new(Unrecorded { notices: BTreeMap::new(), files, path })),
-        }
+        let senders = runner.supervisor(BACKOFF_MIN);
+        let unrecorded = Arc::new(Mutex::new(Unrecorded { notices: BTreeMap::new(), files, path }));
+        Self { notifications, previous: None, agreed: watch::Sender::new(None), senders, unrecorded }
     }
 
     /// Takes the result of an evaluation, with the most severe alerts first, and has what is due sent in the background.
@@ -178,13 +174,10 @@ impl Sender {
         let Notification { delivered, transport, .. } = &to.value;
         let is_heartbeat = *transport == Transport::Heartbeat;
         let is_own_failure = |alert: &v1::Alert| alert.is(AlertCode::NotificationFailing) && alert.subject == to.name;
-        let new: Vec<_> = agreed
-            .firing
-            .iter()
-            .filter(|alert| !is_heartbeat && !delivered.contains_key(&alert.key()) && !is_own_failure(alert))
-            .take(DELIVERED_MAX.saturating_sub(delivered.len()))
-            .map(|alert| (alert.key(), Notice::new(alert, &to.value)))
-            .collect();
+        let is_new =
+            |alert: &&v1::Alert| !is_heartbeat && !delivered.contains_key(&alert.key()) && !is_own_failure(alert);
+        let new = agreed.firing.iter().filter(is_new).take(DELIVERED_MAX.saturating_sub(delivered.len()));
+        let new: Vec<_> = new.map(|alert| (alert.key(), Notice::new(alert, &to.value))).collect();
         let cleared: BTreeMap<_, _> =
             delivered.iter().filter(|(key, notice)| agreed.has_cleared(key, notice)).collect();
         // After a failure with nothing left to say, a test message finds out whether the destination works again.
@@ -241,7 +234,6 @@ impl Sender {
         let mut unrecorded = self.unrecorded.lock().await;
         unrecorded.notices.remove(&self.secret);
         unrecorded.save().await;
-        drop(unrecorded);
         Ok(())
     }
 }
@@ -272,5 +264,24 @@ impl Unrecorded {
         if let Err(error) = blocking(move || files.write_atomic(&path, &bytes, 0o600)).await {
             tracing::warn!(%error, "failed to save the notifications sent without a quorum");
         }
+    }
+}
+
+/// The alerts of the last evaluation, and when each was first seen. Clones share it.
+#[derive(Clone, Default)]
+pub struct History(Arc<parking_lot::Mutex<BTreeMap<String, v1::Timestamp>>>);
+
+impl History {
+    /// Gives each alert without a start time the one that is remembered, or else `now`.
+    pub fn date(&self, alerts: &mut [v1::Alert], now: Timestamp) {
+        let seen = self.0.lock();
+        for alert in alerts {
+            alert.start_time = alert.start_time.or_else(|| seen.get(&alert.key()).copied()).or(Some(now.into()));
+        }
+    }
+
+    /// Remembers the start times of `alerts`, and forgets all others.
+    pub fn remember(&self, alerts: &[v1::Alert]) {
+        *self.0.lock() = alerts.iter().filter_map(|alert| Some((alert.key(), alert.start_time?))).collect();
     }
 }

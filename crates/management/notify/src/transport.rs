@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use lettre::message::Mailbox;
 use lettre::message::header::ContentType;
+use lettre::transport::smtp;
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::{SmtpTransport, Transport as _};
 use reqwest::header::CONTENT_TYPE;
@@ -24,6 +25,9 @@ pub(crate) const LONG_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// The scheme of a mail relay without TLS.
 const PLAIN_SMTP: &str = "smtp+plain";
+
+/// An error is a reason to show to the administrator.
+type Result<T, E = String> = std::result::Result<T, E>;
 
 /// Receives the messages in a simulation, which provides it through [`runtime::host::service`].
 pub trait Sender: Send + Sync {
@@ -50,7 +54,7 @@ pub(crate) struct Secret {
 
 impl Transport {
     /// Checks the settings, and returns the part of the URL that may be shown.
-    pub fn validate(&self, secret: &Secret) -> Result<String, String> {
+    pub fn validate(&self, secret: &Secret) -> Result<String> {
         let (schemes, advice) = match self {
             Self::Email { .. } => (
                 vec!["smtp", "smtps", PLAIN_SMTP],
@@ -65,9 +69,8 @@ impl Transport {
                 return Err("the URL must not contain a login: use --smtp-user and --smtp-password-file".to_owned());
             }
             if url.scheme() == PLAIN_SMTP && !secret.user.is_empty() {
-                return Err(
-                    "smtp+plain:// would send the login unencrypted: omit it, or use smtp:// or smtps://".to_owned()
-                );
+                let reason = "smtp+plain:// would send the login unencrypted: omit it, or use smtp:// or smtps://";
+                return Err(reason.to_owned());
             }
             recipients.iter().chain([sender]).try_for_each(|address| mailbox(address).map(drop))?;
         }
@@ -75,13 +78,7 @@ impl Transport {
         Ok(format!("{}://{}{port}", url.scheme(), url.host_str().unwrap_or_default()))
     }
 
-    pub async fn send(
-        &self,
-        secret: &Secret,
-        message: &Message,
-        clock: &Clock,
-        timeout: Duration,
-    ) -> Result<(), String> {
+    pub async fn send(&self, secret: &Secret, message: &Message, clock: &Clock, timeout: Duration) -> Result<()> {
         wire::install_crypto_provider();
         let send = async {
             if let Some(simulated) = runtime::host::service::<dyn Sender>() {
@@ -97,20 +94,14 @@ impl Transport {
     }
 }
 
-fn mailbox(address: &str) -> Result<Mailbox, String> {
+fn mailbox(address: &str) -> Result<Mailbox> {
     address.parse().map_err(|error| format!("invalid e-mail address {address:?}: {error}"))
 }
 
-async fn mail(
-    secret: &Secret,
-    sender: &str,
-    recipients: &[String],
-    message: &Message,
-    timeout: Duration,
-) -> Result<(), String> {
+async fn mail(secret: &Secret, from: &str, to: &[String], message: &Message, timeout: Duration) -> Result<()> {
     let mut builder =
-        lettre::Message::builder().from(mailbox(sender)?).subject(message.title()).message_id(Some(message.mail_id()));
-    for recipient in recipients {
+        lettre::Message::builder().from(mailbox(from)?).subject(message.title()).message_id(Some(message.mail_id()));
+    for recipient in to {
         builder = builder.to(mailbox(recipient)?);
     }
     let mail = builder.header(ContentType::TEXT_PLAIN).body(message.text()).map_err(|error| error.to_string())?;
@@ -128,11 +119,7 @@ async fn mail(
 }
 
 /// `smtp://` requires STARTTLS, except to a relay on the same host. Blocks.
-fn mailer(
-    url: &Url,
-    login: Option<Credentials>,
-    timeout: Duration,
-) -> Result<SmtpTransport, lettre::transport::smtp::Error> {
+fn mailer(url: &Url, login: Option<Credentials>, timeout: Duration) -> Result<SmtpTransport, smtp::Error> {
     let host = match url.host() {
         Some(Host::Ipv6(address)) => address.to_string(),
         _ => url.host_str().unwrap_or_default().to_owned(),
@@ -153,7 +140,7 @@ fn mailer(
 }
 
 /// Sends a POST with the message, or else a GET.
-async fn request(url: &str, message: Option<&Message>) -> Result<(), String> {
+async fn request(url: &str, message: Option<&Message>) -> Result<()> {
     let send = async {
         // A redirect would turn the POST into a GET, whose success means nothing.
         let client = reqwest::Client::builder().redirect(redirect::Policy::none()).dns_resolver(Arc::new(Resolver));
