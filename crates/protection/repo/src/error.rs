@@ -11,6 +11,9 @@ use crate::names::{BOOTSTRAP_NAME, ObjectNumber, TABLES_PREFIX};
 /// A result whose error is a [`RepoError`], unless it names another.
 pub(crate) type Result<T, E = RepoError> = std::result::Result<T, E>;
 
+/// The result of decoding part of an object. The error describes the damage, and the caller adds the object's name.
+pub(crate) type Decoded<T> = Result<T, &'static str>;
+
 /// An error reading or writing a repository. Each message names the affected object once.
 #[derive(Debug, Error)]
 #[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
@@ -200,6 +203,10 @@ pub enum RepoError {
 impl RepoError {
     pub(crate) fn damaged(name: impl ToString, reason: &'static str) -> Self {
         Self::Damaged { name: name.to_string(), reason }
+    }
+
+    pub(crate) fn limit(name: impl ToString, limit: &'static str) -> Self {
+        Self::Limit { name: name.to_string(), limit }
     }
 
     /// Describes an object that has been authenticated but cannot be decoded.

@@ -33,7 +33,7 @@ mod tables;
 mod write;
 
 pub use error::RepoError;
-use error::Result;
+use error::{Decoded, Result};
 pub use format::keys::{
     KeyObject, KitError, NewKeys, PASSPHRASE_LENGTH_MIN, PassphraseCost, PrivateKey, ReaderKeys, RecoveryKit,
     SealedSecrets, Secret, WrappedKey, WriterKeys,
@@ -49,9 +49,10 @@ pub use format::metadata::owner::OwnerObject;
 pub use format::metadata::soft_delete::{Deletion, SoftDelete};
 pub use format::metadata::state::Omission;
 pub use format::names::{Interval, JournalId, Writer};
+use format::object::ObjectReader;
 pub use format::object::{
-    BlockAddress, BlockIdentity, OBJECT_VERSION, ObjectKey, ObjectOptions, ObjectReader, ObjectSummary, ObjectWriter,
-    OpenedSlot, STRIPE_LENGTH, SealedObject, SealedSlot, SlotKey, StoredBlock, Trailer,
+    BlockAddress, BlockIdentity, OBJECT_VERSION, ObjectKey, ObjectOptions, ObjectSummary, ObjectWriter, OpenedSlot,
+    STRIPE_LENGTH, SealedObject, SealedSlot, SlotKey, StoredBlock, Trailer,
 };
 pub use format::{mirror, names};
 pub use journal::{Chain, JournalCursor, JournalEntry, Journals};

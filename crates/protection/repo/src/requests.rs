@@ -10,21 +10,21 @@ use site::{Listed, Site, SiteError};
 use crate::{RepoError, Result};
 
 /// Requests in flight. Each takes a socket or a file descriptor.
-pub(crate) const REQUESTS_MAX: usize = 32;
+pub const REQUESTS_MAX: usize = 32;
+
+/// The objects under a prefix, in name order.
+type Listing<'a> = BoxStream<'a, Result<Listed, SiteError>>;
 
 /// Runs the futures, [`REQUESTS_MAX`] at a time, and returns their results in order or the first error.
 ///
 /// Takes a `Vec` because a borrowing closure held across an await would keep callers from being `Send`.
-pub(crate) async fn try_all<T, E>(futures: Vec<impl Future<Output = Result<T, E>>>) -> Result<Vec<T>, E> {
+pub async fn try_all<T, E>(futures: Vec<impl Future<Output = Result<T, E>>>) -> Result<Vec<T>, E> {
     stream::iter(futures).buffered(REQUESTS_MAX).try_collect().await
 }
 
 /// Runs `read`, and if that finds damage, runs it again on a new connection
 /// (docs/protocols/protection-repository.md#second-reads).
-pub(crate) async fn confirming_damage<T, F: Future<Output = Result<T>>>(
-    site: &Site,
-    read: impl Fn() -> F,
-) -> Result<T> {
+pub async fn confirming_damage<T, F: Future<Output = Result<T>>>(site: &Site, read: impl Fn() -> F) -> Result<T> {
     match read().await {
         Err(error) if error.is_damage() => site.reconnect(),
         result => return result,
@@ -33,7 +33,7 @@ pub(crate) async fn confirming_damage<T, F: Future<Output = Result<T>>>(
 }
 
 /// Fails unless an object exists and has `expected` bytes.
-pub(crate) async fn check_size(site: &Site, name: &str, expected: u64, needed_by: &str) -> Result<()> {
+pub async fn check_size(site: &Site, name: &str, expected: u64, needed_by: &str) -> Result<()> {
     let check = || async move {
         match site.size(name).await {
             Ok(size) if size == expected => Ok(()),
@@ -45,17 +45,12 @@ pub(crate) async fn check_size(site: &Site, name: &str, expected: u64, needed_by
 }
 
 /// Streams the objects under a prefix in name order, requesting `page` names at a time as they are consumed.
-pub(crate) fn list_all(site: &Site, prefix: String, page: usize) -> BoxStream<'_, Result<Listed, SiteError>> {
+pub fn list_all(site: &Site, prefix: String, page: usize) -> Listing<'_> {
     list_after(site, prefix, None, page)
 }
 
 /// Like [`list_all`], for the names that sort after `after`.
-pub(crate) fn list_after(
-    site: &Site,
-    prefix: String,
-    after: Option<String>,
-    page: usize,
-) -> BoxStream<'_, Result<Listed, SiteError>> {
+pub fn list_after(site: &Site, prefix: String, after: Option<String>, page: usize) -> Listing<'_> {
     let pages = stream::try_unfold(Some((prefix, after)), move |next| async move {
         let Some((prefix, after)) = next else { return Ok::<_, SiteError>(None) };
         let objects = site.list(&prefix, after.as_deref(), page).await?;
@@ -66,7 +61,7 @@ pub(crate) fn list_after(
 }
 
 /// Returns `range` of an object of `size` bytes, if it is contained in `tail`, the object's last bytes.
-pub(crate) fn slice_of_tail(tail: &Bytes, size: u64, range: &Range<u64>) -> Option<Bytes> {
+pub fn slice_of_tail(tail: &Bytes, size: u64, range: &Range<u64>) -> Option<Bytes> {
     let start = size.checked_sub(tail.len() as u64)?;
     let index = |offset: u64| usize::try_from(offset.checked_sub(start)?).ok();
     tail.get(index(range.start)?..index(range.end)?).map(|slice| tail.slice_ref(slice))

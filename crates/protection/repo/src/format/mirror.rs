@@ -70,10 +70,6 @@ impl DamageLog {
         self.0.lock().insert(name.to_owned(), Damage::new(name, error, has_intact_copy));
     }
 
-    fn contains(&self, name: &str) -> bool {
-        self.0.lock().contains_key(name)
-    }
-
     pub(crate) fn mark_repaired(&self, name: &str) {
         if let Some(damage) = self.0.lock().get_mut(name) {
             damage.is_repaired = true;
@@ -119,7 +115,7 @@ pub(crate) async fn read_either<T, F: Future<Output = Result<T>>>(
             Err(error) => error,
         };
         let second = read(mirror.clone()).await;
-        let is_new_damage = second.as_ref().map_or_else(RepoError::is_damage, |_| !log.contains(&primary));
+        let is_new_damage = second.as_ref().map_or_else(RepoError::is_damage, |_| !log.0.lock().contains_key(&primary));
         if is_second_read || !error.is_damage() || !is_new_damage {
             return log.choose(name, [Err(error), second]);
         }

@@ -17,6 +17,9 @@ pub(crate) const VERSION: u8 = 2;
 
 const KIND: Kind = Kind { magic: b"HFjourn", version: VERSION, purpose: "holdfast repository journal v1" };
 
+/// An entry, and the hash that its successor stores.
+pub(crate) type OpenedEntry = (JournalEntry, [u8; 32]);
+
 /// The decrypted contents of a journal entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JournalEntry {
@@ -44,12 +47,11 @@ impl JournalEntry {
     /// # Errors
     /// [`RepoError::Limit`] if it exceeds 64 MiB.
     pub fn seal(&self, interval: Interval, repository: RepositoryId, keys: &WriterKeys, seed: &Seed) -> Result<Bytes> {
-        let plain = encoding::encode(self);
-        KIND.seal(&Name::Journal(interval).to_string(), repository, keys, seed, &plain)
+        KIND.seal(&Name::Journal(interval).to_string(), repository, keys, seed, &encoding::encode(self))
     }
 
-    /// Decrypts an entry read from the site. Also returns the hash that its successor stores.
-    pub(crate) fn open(shared: &Shared, name: &str, bytes: &[u8]) -> Result<(Self, [u8; 32])> {
+    /// Decrypts an entry read from the site.
+    pub(crate) fn open(shared: &Shared, name: &str, bytes: &[u8]) -> Result<OpenedEntry> {
         let entry = Self::decode(name, &KIND.open(name, shared.id, &shared.keys, bytes)?)?;
         Ok((entry, *blake3::hash(bytes).as_bytes()))
     }

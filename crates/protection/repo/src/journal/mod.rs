@@ -10,7 +10,7 @@ mod replay;
 mod tail;
 
 pub use entry::JournalEntry;
-pub(crate) use entry::VERSION;
+pub(crate) use entry::{OpenedEntry, VERSION};
 pub(crate) use replay::{OVERLAY_EPOCH, Overlay};
 pub use tail::JournalCursor;
 
@@ -81,10 +81,8 @@ impl Journals {
         let uneven = uneven.filter_map(|(name, _)| retained(name)).collect();
         let mut journals =
             Self { shared, backups: manifest.backups.clone(), intervals, incomplete: Vec::new(), uneven };
-        journals.incomplete = journals.tails();
-        journals
-            .incomplete
-            .retain(|tail| !matches!(names.get(&Name::Journal(*tail).to_string()), Some([Some(_), Some(_)])));
+        let is_whole = |tail: Interval| matches!(names.get(&Name::Journal(tail).to_string()), Some([Some(_), Some(_)]));
+        journals.incomplete = journals.tails().into_iter().filter(|tail| !is_whole(*tail)).collect();
         journals
     }
 
@@ -199,11 +197,7 @@ impl Journals {
     }
 
     /// Reads an entry. The outer error is a site failure; the inner one describes why no copy is usable.
-    async fn entry(
-        &self,
-        interval: Interval,
-        verifier: Option<Verifier<'_>>,
-    ) -> Result<Result<(JournalEntry, [u8; 32]), String>> {
+    async fn entry(&self, interval: Interval, verifier: Option<Verifier<'_>>) -> Result<Result<OpenedEntry, String>> {
         let shared @ Shared { site, damage, .. } = &*self.shared;
         let name = &Name::Journal(interval).to_string();
         let read = |copy: String| async move { JournalEntry::open(shared, name, &mirror::get(site, &copy).await?) };

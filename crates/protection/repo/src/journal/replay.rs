@@ -22,6 +22,9 @@ use crate::{
 /// The epoch in the numbers of an overlay's objects. No backup has it, and its rows win over those of the anchor.
 pub(crate) const OVERLAY_EPOCH: Epoch = Epoch((1 << 39) - 1);
 
+/// The level of a journal's runs. Level 0 would promise that they can be rebuilt from the objects in name order.
+const LEVEL: u8 = 1;
+
 impl crate::ObjectNumber {
     /// Returns whether the number is that of a journal's object during a replay. No committed table lists such an object.
     pub fn is_replayed(self) -> bool {
@@ -93,8 +96,9 @@ impl Journals {
         let context = options.context(repository, &dir);
         // Row groups are cached by the name of their run.
         let writer = interval.journal.writer(NodeId(0), Incarnation(options.seed.u64()));
-        let merged = Box::pin(merge(context, &overlay.site, writer, OVERLAY_EPOCH, chain, earlier)).await;
-        overlay.runs = self.unless_gap(merged, chain, interval)?.runs;
+        let listed = object_list(OVERLAY_EPOCH, chain, earlier)?;
+        let merge = coalesce_list(context, &overlay.site, writer, LEVEL, listed, CoalesceOptions::default());
+        overlay.runs = self.unless_gap(Box::pin(merge).await, chain, interval)?.runs;
         Ok(overlay)
     }
 
@@ -110,9 +114,10 @@ impl Journals {
         interval: Interval,
     ) -> Result<(BackupInfo, Vec<RunReference>, Chain)> {
         let chain = Box::pin(self.read(interval)).await?;
-        let merged = Box::pin(merge(context, context.site, writer, writer.epoch, &chain, &[])).await;
-        let Coalesced { runs, totals, .. } = self.unless_gap(merged, &chain, interval)?;
         let epoch = writer.epoch;
+        let listed = object_list(epoch, &chain, &[])?;
+        let merge = coalesce_list(context, context.site, writer, LEVEL, listed, CoalesceOptions::default());
+        let Coalesced { runs, totals, .. } = self.unless_gap(Box::pin(merge).await, &chain, interval)?;
         let base = Some(interval.journal.anchor);
         Ok((BackupInfo { epoch, base, totals, held: false, ..self.describe(interval, &chain) }, runs, chain))
     }
@@ -143,18 +148,10 @@ impl Journals {
     }
 }
 
-/// Merges a chain into runs at `to`. Rows get the epoch of `writer`, and objects are numbered within `numbers`.
-async fn merge(
-    context: CoalesceContext<'_>,
-    to: &Site,
-    writer: Writer,
-    numbers: Epoch,
-    chain: &Chain,
-    earlier: &[ObjectSummary],
-) -> Result<Coalesced> {
+/// Returns the objects from which a chain is merged, numbered within the epoch `numbers`.
+fn object_list(numbers: Epoch, chain: &Chain, earlier: &[ObjectSummary]) -> Result<ObjectList> {
     let objects = earlier.iter().chain(chain.objects.iter().map(|(_, object)| object)).copied().collect();
     let mut listed = ObjectList::in_order(numbers, objects)?;
     listed.referenced = earlier.iter().map(|object| object.writer).collect();
-    // Not level 0, which promises that the runs can be rebuilt from the objects in name order.
-    coalesce_list(context, to, writer, 1, listed, CoalesceOptions::default()).await
+    Ok(listed)
 }

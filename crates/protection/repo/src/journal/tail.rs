@@ -94,7 +94,7 @@ impl Journals {
         let earlier = self.unless_gap(Box::pin(self.earlier_objects(chain)).await, chain, last)?;
         let overlay = Box::pin(self.overlay(repository, last, chain, &earlier, options)).await?;
         let info = BackupInfo { set, epoch: last.journal.anchor, ..self.describe(last, chain) };
-        Ok(Backup::of_overlay(Arc::clone(&self.shared), overlay, info))
+        Ok(Backup::of_overlay(&self.shared, overlay, info))
     }
 
     /// Returns the objects of earlier entries whose blocks the rows of `chain` use.

@@ -125,7 +125,7 @@ impl BlockReader {
     }
 
     async fn read_all(&self, blocks: Vec<BlockRow>, read: Arc<Read>) -> Result<ReadOutcome, Abort> {
-        Box::pin(self.read_from(self.source.clone(), read.remaining(&blocks), &read, false)).await?;
+        Box::pin(self.read_from(None, read.remaining(&blocks), &read)).await?;
         let mut lost = std::mem::take(&mut read.outcome.lock().lost);
         let lost_by_source = read.remaining(&blocks).len();
         let mut fallback_error = None;
@@ -179,36 +179,25 @@ impl BlockReader {
         if !lost.is_empty()
             && let Some((backup, copies)) = fallback.locate(self.source.keys(), lost).await?
         {
-            self.read_from(backup, copies, read, true).await?;
+            self.read_from(Some(&backup), copies, read).await?;
         }
         Ok(())
     }
 
-    /// Reads blocks from one repository, and then once more those that seemed damaged or missing. A store or a proxy can
-    /// answer wrongly once, and callers give up the files whose blocks are lost.
-    async fn read_from(
-        &self,
-        backup: Backup,
-        mut wanted: Vec<Wanted>,
-        read: &Arc<Read>,
-        is_fallback: bool,
-    ) -> Result<(), Abort> {
-        Box::pin(self.read_once(backup.clone(), wanted.clone(), read, is_fallback)).await?;
+    /// Reads blocks from the source or an `other` repository, and then once more those that seemed damaged or missing. A store
+    /// or a proxy can answer wrongly once, and callers give up the files whose blocks are lost.
+    async fn read_from(&self, other: Option<&Backup>, mut wanted: Vec<Wanted>, read: &Arc<Read>) -> Result<(), Abort> {
+        Box::pin(self.read_once(other, wanted.clone(), read)).await?;
         let damaged = read.take_damaged();
         wanted.retain(|(index, _)| damaged.contains(index));
         if !wanted.is_empty() {
-            backup.site().reconnect();
+            other.unwrap_or(&self.source).site().reconnect();
         }
-        Box::pin(self.read_once(backup, wanted, read, is_fallback)).await
+        Box::pin(self.read_once(other, wanted, read)).await
     }
 
-    async fn read_once(
-        &self,
-        backup: Backup,
-        wanted: Vec<Wanted>,
-        read: &Arc<Read>,
-        is_fallback: bool,
-    ) -> Result<(), Abort> {
+    async fn read_once(&self, other: Option<&Backup>, wanted: Vec<Wanted>, read: &Arc<Read>) -> Result<(), Abort> {
+        let backup = other.unwrap_or(&self.source);
         let (wanted, forged): (Vec<_>, Vec<_>) =
             wanted.into_iter().partition(|(_, row)| row.location.is_within_limits());
         let too_large = "a row references a block larger than the format allows";
@@ -224,7 +213,7 @@ impl BlockReader {
             match running.next().await {
                 Some(Ok(())) => {}
                 // A failed fallback does not end the read, which must not return while threads still consume its blocks.
-                Some(Err(error)) if is_fallback => {
+                Some(Err(error)) if other.is_some() => {
                     while let Some(result) = running.next().await {
                         if let Err(Abort::Consumer(error)) = result {
                             return Err(Abort::Consumer(error));
@@ -243,20 +232,20 @@ impl BlockReader {
         let _read = self.reads.acquire().await.expect("the semaphore is never closed");
         let _bytes = self.read_bytes.acquire_many(length).await.expect("the semaphore is never closed");
         let mut attempts = vec![range];
-        while let Some(Range { object, bytes, slots }) = attempts.pop() {
-            let start = bytes.start;
+        while let Some(range @ Range { object, .. }) = attempts.pop() {
+            let bytes = range.bytes.clone();
             let fetch = async { Ok::<_, RepoError>((backup.key(object).await?, backup.fetch(object, bytes).await?)) };
             match Box::pin(fetch).await {
                 Ok((key, fetched)) => {
                     let read = Arc::clone(&read);
                     let backup = backup.clone();
-                    blocking(move || read.decode(&backup, &key, start, &fetched, &slots)).await?;
+                    blocking(move || read.decode(&backup, &key, &range, &fetched)).await?;
                 }
-                Err(RepoError::Damaged { .. }) if slots.len() > 1 => {
+                Err(RepoError::Damaged { .. }) if range.slots.len() > 1 => {
                     let alone = |slot: Slot| Range { object, bytes: slot.bytes.clone(), slots: vec![slot] };
-                    attempts.extend(slots.into_iter().rev().map(alone));
+                    attempts.extend(range.slots.into_iter().rev().map(alone));
                 }
-                Err(error) => read.lose(error, slots.iter().flat_map(|slot| &slot.members))?,
+                Err(error) => read.lose(error, range.slots.iter().flat_map(|slot| &slot.members))?,
             }
         }
         Ok(())
@@ -264,21 +253,14 @@ impl BlockReader {
 }
 
 impl Read {
-    /// Consumes the blocks in the bytes that were fetched from offset `start`. Blocks the calling thread.
-    fn decode(
-        &self,
-        backup: &Backup,
-        key: &ObjectKey,
-        start: u64,
-        fetched: &[u8],
-        slots: &[Slot],
-    ) -> Result<(), Abort> {
+    /// Consumes the blocks in the bytes that were fetched for `range`. Blocks the calling thread.
+    fn decode(&self, backup: &Backup, key: &ObjectKey, range: &Range, fetched: &[u8]) -> Result<(), Abort> {
         let mut outcome = self.outcome.lock();
         outcome.requests += 1;
         outcome.bytes_fetched += fetched.len() as u64;
         drop(outcome);
-        let offset = |position: u64| usize::try_from(position - start).unwrap_or(usize::MAX);
-        for Slot { number, bytes, members } in slots {
+        let offset = |position: u64| usize::try_from(position - range.bytes.start).unwrap_or(usize::MAX);
+        for Slot { number, bytes, members } in &range.slots {
             let sealed = fetched.get(offset(bytes.start)..offset(bytes.end)).unwrap_or_default();
             let opened = match key.open(*number, sealed) {
                 Ok(opened) => opened,
@@ -289,10 +271,10 @@ impl Read {
             };
             // A block that many extents share is decoded once.
             let mut last: Option<(KeyedDigest, Block)> = None;
-            for member @ (index, BlockRow { digest, location }) in members {
+            for member @ (index, row @ BlockRow { digest, location }) in members {
                 let block = match last.take_if(|(known, _)| known == digest) {
                     Some((_, block)) => Ok(block),
-                    None => key.member(&opened, location, digest, backup.keys()).map(|plain| {
+                    None => key.member(&opened, row, backup.keys()).map(|plain| {
                         let stored = opened.stored(location).filter(|_| location.codec == MemberCodec::Frames);
                         Block { plain, stored }
                     }),
@@ -324,11 +306,8 @@ impl Read {
         let damaged: Vec<_> = self.outcome.lock().lost.extract_if(.., |(error, _)| error.is_damage()).collect();
         // A fallback may have supplied what an earlier one had lost.
         let pending = self.pending.lock();
-        damaged
-            .into_iter()
-            .flat_map(|(_, indices)| indices)
-            .filter(|index| pending.get(*index) == Some(&true))
-            .collect()
+        let indices = damaged.into_iter().flat_map(|(_, indices)| indices);
+        indices.filter(|index| pending.get(*index) == Some(&true)).collect()
     }
 
     fn remaining(&self, blocks: &[BlockRow]) -> Vec<Wanted> {

@@ -20,7 +20,7 @@ use crate::tables::rows::{
     EntryRecord, EntryRow, ExtentRow, InodeRow, KeyedDigest, Location, ObjectNumber, ObjectRow, Row, Table, Version,
 };
 use crate::tables::run::{RunCursor, RunReader, RunReference};
-use crate::{BackupInfo, Interval, RepoError, Result};
+use crate::{BackupInfo, BlockRow, Interval, RepoError, Result};
 
 /// Capacity of the object row and key cache. A restore reads objects mostly in order.
 const OBJECTS_MAX: usize = 4096;
@@ -29,7 +29,6 @@ const OBJECTS_MAX: usize = 4096;
 #[derive(Clone, derive_more::Debug)]
 #[debug("Backup({} of set {})", visibility.epoch, visibility.set)]
 pub struct Backup {
-    shared: Arc<Shared>,
     runs: Arc<RunSet>,
     info: Arc<BackupInfo>,
     visibility: Visibility,
@@ -37,7 +36,8 @@ pub struct Backup {
 
 /// A commit's runs, opened on first use.
 pub(crate) struct RunSet {
-    runs: Vec<RunReference>,
+    pub shared: Arc<Shared>,
+    pub references: Vec<RunReference>,
     /// Rebuilt runs, which are read from local disk.
     local: Option<Arc<LocalRuns>>,
     /// The runs of a replayed journal, which are local too.
@@ -47,6 +47,7 @@ pub(crate) struct RunSet {
 }
 
 type RunKey = crate::names::Name;
+type RunFilter<'a> = &'a (dyn Fn(&RunReference) -> bool + Sync);
 /// Locked while the run is being opened, so that concurrent lookups share one request.
 type ReaderSlot = Arc<futures::lock::Mutex<Option<Arc<RunReader>>>>;
 
@@ -57,12 +58,13 @@ struct CachedObject {
 }
 
 impl RunSet {
-    pub(crate) fn new(runs: Vec<RunReference>, local: Option<Arc<LocalRuns>>) -> Self {
-        Self { runs, local, overlay: None, readers: Mutex::default(), objects: Mutex::default() }
+    pub fn new(shared: &Arc<Shared>, references: Vec<RunReference>) -> Self {
+        let shared = Arc::clone(shared);
+        Self { shared, references, local: None, overlay: None, readers: Mutex::default(), objects: Mutex::default() }
     }
 
     /// Returns the reader for a run, opening it on first use.
-    pub(crate) async fn reader(&self, shared: &Shared, reference: &RunReference) -> Result<Arc<RunReader>> {
+    pub async fn reader(&self, reference: &RunReference) -> Result<Arc<RunReader>> {
         let slot = Arc::clone(self.readers.lock().entry(reference.name()).or_default());
         let mut slot = slot.lock().await;
         if let Some(reader) = &*slot {
@@ -71,48 +73,32 @@ impl RunSet {
         let local = self.local.as_ref().and_then(|local| local.site_of(reference));
         let overlay = self.overlay.as_deref().filter(|overlay| overlay.runs.contains(reference));
         let local = local.or(overlay.map(|overlay| &overlay.site));
-        let open = RunReader::open(local.unwrap_or(&shared.site), reference, &shared.keys, &shared.damage);
+        let open = RunReader::open(local.unwrap_or(&self.shared.site), reference, &self.shared);
         Ok(Arc::clone(slot.insert(Arc::new(Box::pin(open).await?))))
     }
 
-    pub(crate) fn references(&self) -> &[RunReference] {
-        &self.runs
-    }
-
-    /// Merges the rows of a table that match a key prefix.
-    pub(crate) async fn merge<R: Row>(&self, shared: &Shared, key: &[u64], access: Access) -> Result<RowMerge<R>> {
-        self.merge_filtered(shared, key, access, &|_| true).await
+    /// Merges all rows of a table.
+    pub async fn scan<R: Row>(&self) -> Result<RowMerge<R>> {
+        self.merge(&[], Access::Scan, &|_| true).await
     }
 
     /// Looks up an upload object's row.
-    pub(crate) async fn object(&self, shared: &Shared, number: ObjectNumber) -> Result<Option<ObjectRow>> {
-        self.merge(shared, &[number.0], Access::Lookup).await?.next().await
+    pub async fn object(&self, number: ObjectNumber) -> Result<Option<ObjectRow>> {
+        self.merge(&[number.0], Access::Lookup, &|_| true).await?.next().await
     }
 
-    /// Like [`Self::merge`], restricted to the runs that `may_contain` accepts.
-    pub(crate) async fn merge_filtered<R: Row>(
-        &self,
-        shared: &Shared,
-        key: &[u64],
-        access: Access,
-        may_contain: &(dyn Fn(&RunReference) -> bool + Sync),
-    ) -> Result<RowMerge<R>> {
-        let readers = self.open_runs(shared, R::TABLE, key, may_contain).await?;
-        let cache = (access == Access::Lookup).then_some(&shared.groups);
+    /// Merges the rows of a table that match a key prefix, from the runs that `filter` accepts.
+    pub async fn merge<R: Row>(&self, key: &[u64], access: Access, filter: RunFilter<'_>) -> Result<RowMerge<R>> {
+        let readers = self.open_runs(R::TABLE, key, filter).await?;
+        let cache = (access == Access::Lookup).then_some(&self.shared.groups);
         let sources =
             readers.into_iter().map(|reader| RowSource::Run(RunCursor::new(reader, key, cache.cloned()))).collect();
         RowMerge::new(sources).await
     }
 
-    async fn open_runs(
-        &self,
-        shared: &Shared,
-        table: Table,
-        key: &[u64],
-        may_contain: &(dyn Fn(&RunReference) -> bool + Sync),
-    ) -> Result<Vec<Arc<RunReader>>> {
-        let runs = self.runs.iter().filter(|run| run.table == table && run.may_contain(key) && may_contain(run));
-        try_all(runs.map(|run| self.reader(shared, run)).collect()).await
+    async fn open_runs(&self, table: Table, key: &[u64], filter: RunFilter<'_>) -> Result<Vec<Arc<RunReader>>> {
+        let runs = self.references.iter().filter(|run| run.table == table && run.may_contain(key) && filter(run));
+        try_all(runs.map(|run| self.reader(run)).collect()).await
     }
 }
 
@@ -143,26 +129,18 @@ impl Repository {
         let choice = overlay.as_ref().and_then(|overlay| overlay.choice.get().cloned());
         let replayed = overlay.iter().flat_map(|overlay| &overlay.runs);
         let runs = runs.iter().filter(|run| run.is_needed_by(set, epoch)).chain(replayed).copied().collect();
-        Ok(Backup {
-            shared: Arc::clone(&self.shared),
-            runs: Arc::new(RunSet { overlay, ..RunSet::new(runs, local) }),
-            info: Arc::new(info.clone()),
-            visibility: Visibility { set, epoch, voids: manifest.voids.as_slice().into(), choice },
-        })
+        let runs = RunSet { local, overlay, ..RunSet::new(&self.shared, runs) };
+        let visibility = Visibility { set, epoch, voids: manifest.voids.as_slice().into(), choice };
+        Ok(Backup { runs: Arc::new(runs), info: Arc::new(info.clone()), visibility })
     }
 }
 
 impl Backup {
     /// Returns a view of only the rows of an overlay.
-    pub(crate) fn of_overlay(shared: Arc<Shared>, overlay: Overlay, info: BackupInfo) -> Self {
+    pub(crate) fn of_overlay(shared: &Arc<Shared>, overlay: Overlay, info: BackupInfo) -> Self {
         let visibility = Visibility { set: info.set, epoch: info.epoch, voids: [].into(), choice: None };
-        let runs = RunSet::new(overlay.runs.clone(), None);
-        Self {
-            shared,
-            runs: Arc::new(RunSet { overlay: Some(Arc::new(overlay)), ..runs }),
-            info: Arc::new(info),
-            visibility,
-        }
+        let runs = RunSet::new(shared, overlay.runs.clone());
+        Self { runs: Arc::new(RunSet { overlay: Some(Arc::new(overlay)), ..runs }), info: Arc::new(info), visibility }
     }
 
     /// Returns the backup's summary.
@@ -177,12 +155,12 @@ impl Backup {
 
     /// Returns the site that it is read from.
     pub fn site(&self) -> &site::Site {
-        &self.shared.site
+        &self.runs.shared.site
     }
 
     /// Returns the writer keys of its repository.
     pub fn keys(&self) -> &crate::WriterKeys {
-        &self.shared.keys
+        &self.runs.shared.keys
     }
 
     /// Opens the runs of the tables that a restore reads, concurrently, instead of table by table on first use.
@@ -191,9 +169,9 @@ impl Backup {
     /// A site request failed. A damaged run fails only the reads that need it.
     #[runtime::boxed]
     pub async fn prefetch(&self) -> Result<()> {
-        let runs = self.runs.references().iter().filter(|run| run.table != Table::Blocks);
+        let runs = self.runs.references.iter().filter(|run| run.table != Table::Blocks);
         // Only very large tables have more runs than that, and a lookup needs few of those.
-        let open = |run| async move { unless_damaged(self.runs.reader(&self.shared, run).await) };
+        let open = |run| async move { unless_damaged(self.runs.reader(run).await) };
         try_all(runs.take(REQUESTS_MAX).map(open).collect()).await.map(drop)
     }
 
@@ -226,7 +204,7 @@ impl Backup {
     async fn add_changed<R: Version>(&self, earlier: Epoch, limit: usize, lins: &mut BTreeSet<Lin>) -> Result<()> {
         let Visibility { set, epoch, .. } = self.visibility;
         let is_later = |run: &RunReference| run.epochs.1 > earlier && earlier < epoch;
-        let mut rows = self.runs.merge_filtered::<R>(&self.shared, &[set.0], Access::Scan, &is_later).await?;
+        let mut rows = self.runs.merge::<R>(&[set.0], Access::Scan, &is_later).await?;
         while lins.len() <= limit
             && let Some(row) = rows.next().await?
         {
@@ -258,13 +236,13 @@ impl Backup {
     #[runtime::boxed]
     pub async fn directory_from(&self, directory: Lin, from: &[u8]) -> Result<RowStream<EntryRow>> {
         let key = [self.visibility.set.0, directory.0];
-        let readers = self.runs.open_runs(&self.shared, Table::Entries, &key, &|_| true).await?;
+        let readers = self.runs.open_runs(Table::Entries, &key, &|_| true).await?;
         let mut sources = Vec::new();
         for reader in readers {
-            let cursor = RunCursor::<EntryRow>::new(reader, &key, Some(Arc::clone(&self.shared.groups)));
+            let cursor = RunCursor::<EntryRow>::new(reader, &key, Some(Arc::clone(&self.runs.shared.groups)));
             sources.push(RowSource::Run(cursor.starting_at(from)));
         }
-        Ok(RowStream::new(RowMerge::new(sources).await?, self.visibility.clone()))
+        Ok(RowStream { merge: RowMerge::new(sources).await?, visibility: self.visibility.clone() })
     }
 
     /// Looks up a directory entry.
@@ -292,7 +270,7 @@ impl Backup {
 
     pub(crate) async fn rows<R: Version>(&self, key: &[u64], access: Access) -> Result<RowStream<R>> {
         let key: Vec<u64> = std::iter::once(self.visibility.set.0).chain(key.iter().copied()).collect();
-        Ok(RowStream::new(self.runs.merge(&self.shared, &key, access).await?, self.visibility.clone()))
+        Ok(RowStream { merge: self.runs.merge(&key, access, &|_| true).await?, visibility: self.visibility.clone() })
     }
 
     /// Looks up an upload object's row.
@@ -309,9 +287,9 @@ impl Backup {
             return Ok(cached.clone());
         }
         let unknown = || RepoError::UnknownObject { name: self.info.commit.clone(), number };
-        let row = self.runs.object(&self.shared, number).await?.ok_or_else(unknown)?;
-        let private = self.shared.private.as_ref();
-        let key = private.map(|private| ObjectKey::unwrap(&row, self.shared.id, private)).transpose()?;
+        let row = self.runs.object(number).await?.ok_or_else(unknown)?;
+        let Shared { private, id, .. } = &*self.runs.shared;
+        let key = private.as_ref().map(|private| ObjectKey::unwrap(&row, *id, private)).transpose()?;
         let cached = CachedObject { row: Arc::new(row), key: key.map(Arc::new) };
         let mut objects = self.runs.objects.lock();
         if objects.len() >= OBJECTS_MAX {
@@ -324,8 +302,7 @@ impl Backup {
     /// Reads a byte range of an upload object, covering one or more sealed slots.
     pub async fn fetch(&self, object: ObjectNumber, range: Range<u64>) -> Result<Bytes> {
         let row = self.object(object).await?;
-        let bytes = self.shared.site.get_range(&crate::names::Name::Object(row.writer).to_string(), range).await;
-        bytes.map_err(|error| RepoError::missing(error, &self.info.commit))
+        self.site().get_range(&row.name(), range).await.map_err(|error| RepoError::missing(error, &self.info.commit))
     }
 
     /// Fetches and decrypts the slot that holds a block.
@@ -334,10 +311,8 @@ impl Backup {
     /// [`RepoError::NeedsPrivateKey`], or as for [`Backup::fetch`].
     pub async fn slot(&self, location: &Location) -> Result<OpenedSlot> {
         if !location.is_within_limits() {
-            return Err(RepoError::damaged(
-                &self.info.commit,
-                "a row references a block larger than the format allows",
-            ));
+            let reason = "a row references a block larger than the format allows";
+            return Err(RepoError::damaged(&self.info.commit, reason));
         }
         let read = || async move {
             let sealed = self.fetch(location.object, location.slot_range()).await?;
@@ -352,7 +327,7 @@ impl Backup {
     /// [`RepoError::Damaged`] or [`RepoError::NeedsPrivateKey`].
     #[runtime::boxed]
     pub async fn member(&self, slot: &OpenedSlot, location: &Location, digest: &KeyedDigest) -> Result<Bytes> {
-        self.key(location.object).await?.member(slot, location, digest, &self.shared.keys)
+        self.key(location.object).await?.member(slot, &BlockRow { digest: *digest, location: *location }, self.keys())
     }
 
     /// Fetches, decrypts and verifies one block. A [`crate::BlockReader`] reads many with fewer requests.
@@ -363,7 +338,6 @@ impl Backup {
 
     pub(crate) async fn key(&self, object: ObjectNumber) -> Result<Arc<ObjectKey>> {
         let CachedObject { row, key } = self.cached(object).await?;
-        let name = || crate::names::Name::Object(row.writer).to_string();
-        key.ok_or_else(|| RepoError::NeedsPrivateKey { name: name() })
+        key.ok_or_else(|| RepoError::NeedsPrivateKey { name: row.name() })
     }
 }

@@ -17,9 +17,7 @@ impl Repository {
         let mut lines = vec!["-- Holdfast: these statements contain secret keys.".to_owned()];
         // DuckDB 2.0.0 fails with "Computed AES tag differs" when it pushes a filter into an encrypted row group,
         // regardless of the writer. Filtering afterwards returns the same rows.
-        lines.push(
-            "SET disabled_optimizers = 'filter_pushdown,join_filter_pushdown,statistics_propagation';".to_owned(),
-        );
+        lines.push("SET disabled_optimizers = 'filter_pushdown,join_filter_pushdown,statistics_propagation';".into());
         let Some(head) = self.head_state().map(|head| &head.manifest) else { return lines.join("\n") + "\n" };
         for run in &head.runs {
             let key = BASE64_STANDARD.encode(run.key(self.keys()).expose());
@@ -32,9 +30,7 @@ impl Repository {
             lines.push(format!("CREATE OR REPLACE VIEW {table} AS\n  {rows};"));
         }
         lines.push("CREATE OR REPLACE TABLE voids (epoch UBIGINT);".to_owned());
-        for epoch in &head.voids {
-            lines.push(format!("INSERT INTO voids VALUES ({epoch});"));
-        }
+        lines.extend(head.voids.iter().map(|epoch| format!("INSERT INTO voids VALUES ({epoch});")));
         let columns = "backup UBIGINT, backup_set UBIGINT, policy VARCHAR, time TIMESTAMP";
         lines.push(format!("CREATE OR REPLACE TABLE backups ({columns});"));
         for backup in self.backups() {

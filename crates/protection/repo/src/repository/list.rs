@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use types::Epoch;
+use futures::TryStreamExt;
+use site::Site;
+use types::{Epoch, ErrorKind, RepositoryId};
 
 use super::rebuild::LocalRuns;
 use super::{Opened, Repository, Shared};
@@ -14,7 +16,7 @@ use crate::journal::Overlay;
 use crate::mirror::{self, Sizes};
 use crate::names::{COMMITS_PREFIX, Name, Writer};
 use crate::requests::try_all;
-use crate::{BackupInfo, Commit, Head, Manifest, RepoError, Result};
+use crate::{BackupInfo, Commit, Head, Manifest, RepoError, Result, WriterKeys, requests};
 
 /// Commits fetched concurrently, so that skipping a stray or detecting a fork adds no round trip.
 const RECENT: usize = 4;
@@ -247,4 +249,42 @@ impl Repository {
     pub fn suspects(&self) -> &[LostBackup] {
         &self.state.suspects
     }
+}
+
+/// Names per listing request. The newest sort first, so one page nearly always suffices.
+const PAGE: usize = 16;
+
+/// Returns the name of the newest commit that authenticates. Anyone with write access to the site can add names, so the
+/// others are skipped.
+///
+/// # Errors
+/// [`RepoError::Fork`](crate::RepoError::Fork), or a site request failed.
+pub async fn newest_commit(site: &Site, repository: RepositoryId, keys: &WriterKeys) -> Result<Option<String>> {
+    let repository = Repository::with_keys(site, repository, keys);
+    let [primary, mirror] = mirror::names(COMMITS_PREFIX).map(|prefix| newest_under(&repository, prefix));
+    let (mut newest, mirrored) = futures::try_join!(primary, mirror)?;
+    newest.extend(mirrored);
+    newest.sort_unstable();
+    newest.dedup();
+    CommitName::check_no_fork(&newest)?;
+    Ok(newest.into_iter().next().map(|commit| commit.name))
+}
+
+/// Returns the authentic commits with the highest generation and number under one prefix.
+async fn newest_under(repository: &Repository<Opened>, prefix: String) -> Result<Vec<CommitName>> {
+    let mut newest: Vec<CommitName> = Vec::new();
+    let mut objects = requests::list_all(repository.site(), prefix, PAGE);
+    while let Some(object) = objects.try_next().await? {
+        let Some(commit) = CommitName::parse(&object.name) else { continue };
+        if newest.first().is_some_and(|found| !found.conflicts_with(&commit)) {
+            break;
+        }
+        match Commit::read(&repository.shared, &commit.name).await {
+            Ok(_) => newest.push(commit),
+            // The caller compares the result with the head that it knows, so skipping hides no loss.
+            Err(error) if error.is_damage() || error.kind() == ErrorKind::Denied => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(newest)
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use runtime::blocking;
+use runtime::{Seed, blocking};
 use site::Site;
 use types::{ClusterId, Generation, RepositoryId};
 use zeroize::Zeroizing;
@@ -14,7 +14,9 @@ use crate::error::unless_damaged;
 use crate::format::keys::KeyObject;
 use crate::mirror::{self, Copies, DamageLog};
 use crate::names::{BOOTSTRAP_NAME, COMMITS_PREFIX, KEYS_PREFIX, OWNER_PREFIX};
-use crate::{Bootstrap, OwnerObject, PrivateKey, ReaderKeys, RecoveryKit, RepoError, Result, WriterKeys};
+use crate::{
+    Bootstrap, NewKeys, OwnerObject, PassphraseCost, PrivateKey, ReaderKeys, RecoveryKit, RepoError, Result, WriterKeys,
+};
 
 /// State of a [`Repository`] whose keys have been verified but whose commits have not been read.
 #[derive(Clone, Copy, Debug)]
@@ -147,14 +149,10 @@ impl Headers {
         let mut rejection = None;
         let mut damage = None;
         for copies in &self.keys {
-            let object = match copies.contents().map(|bytes| KeyObject::decode(&copies.name, bytes)).reduce(Result::or)
-            {
-                Some(Ok(object)) => object,
-                None => continue,
-                Some(Err(error)) => {
-                    damage.get_or_insert(error);
-                    continue;
-                }
+            let decoded = copies.contents().map(|bytes| KeyObject::decode(&copies.name, bytes)).reduce(Result::or);
+            let Some(Ok(object)) = decoded else {
+                damage = damage.or(decoded.and_then(Result::err));
+                continue;
             };
             // A stray key object of another repository may well have the same passphrase.
             if bootstraps.is_empty() || bootstraps.contains(&Bootstrap::new(object.repository())) {
@@ -202,4 +200,34 @@ fn unlock_with(site: &Site, name: String, object: &KeyObject, unlock: Unlock) ->
         return Err(RepoError::WrongKey { name });
     }
     Ok(Repository::new(site, object.repository(), keys, private))
+}
+
+const FIRST_GENERATION: Generation = Generation(1);
+
+/// A site that has not been registered yet.
+#[derive(Debug)]
+pub struct NewSite {
+    /// The site's record, with default settings and no labels.
+    pub record: types::Site,
+    /// The repository's keys. Nodes receive only the writer's.
+    pub keys: ReaderKeys,
+    /// The names and contents of the repository's initial objects, in upload order.
+    pub objects: Vec<(String, Bytes)>,
+}
+
+impl NewSite {
+    /// Generates the repository's ID and keys. Blocks while it derives a key from the passphrase.
+    ///
+    /// # Errors
+    /// [`RepoError::ShortPassphrase`](crate::RepoError::ShortPassphrase).
+    pub fn generate(name: String, url: String, cluster: ClusterId, passphrase: &str, seed: &Seed) -> Result<Self> {
+        let repository = RepositoryId(seed.uuid());
+        let cost = PassphraseCost::for_new_passphrase();
+        let NewKeys { keys, object } = KeyObject::create(repository, passphrase, cost, seed)?;
+        let mut record = types::Site::proposed(name, url, repository, FIRST_GENERATION);
+        record.data_key_public = keys.writer.data_public;
+        record.keys_fingerprint = keys.writer.fingerprint();
+        let objects = NewRepository { repository, cluster, generation: FIRST_GENERATION, keys: object }.objects();
+        Ok(Self { record, keys, objects })
+    }
 }

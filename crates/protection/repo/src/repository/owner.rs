@@ -28,21 +28,16 @@ pub async fn check_owner(site: &Site, repository: RepositoryId, generation: Gene
 ///
 /// # Errors
 /// [`RepoError::TwoOwners`] if another cluster adopted the repository at the same time, or a site request failed.
-pub async fn adopt(
-    site: &Site,
-    repository: RepositoryId,
-    cluster: ClusterId,
-    newest: Generation,
-) -> Result<Generation> {
-    let owners = owners_after(site, repository, newest).await?;
+pub async fn adopt(site: &Site, id: RepositoryId, cluster: ClusterId, newest: Generation) -> Result<Generation> {
+    let owners = owners_after(site, id, newest).await?;
     let generation = match sole_owner(&owners) {
         Ok(Some(owner)) if owner.cluster == cluster => owner.generation,
         _ => owners.first().map_or(newest, |owner| owner.generation).next(),
     };
-    let owner = OwnerObject::new(repository, generation, cluster);
+    let owner = OwnerObject::new(id, generation, cluster);
     mirror::put(site, &owner.name().to_string(), owner.encode()).await?;
-    sole_owner(&owners_after(site, repository, newest).await?)?;
-    check_owner(site, repository, generation).await.map(|()| generation)
+    sole_owner(&owners_after(site, id, newest).await?)?;
+    check_owner(site, id, generation).await.map(|()| generation)
 }
 
 /// Returns the first of `owners`, unless it shares its generation.

@@ -10,8 +10,7 @@ use zeroize::Zeroizing;
 use super::verify::fetch_series;
 use super::{Opened, Repository};
 use crate::names::{KEYS_PREFIX, Name};
-use crate::{KeyObject, PassphraseCost, RepoError};
-use crate::{Result, mirror};
+use crate::{KeyObject, PassphraseCost, RepoError, Result, mirror};
 
 /// An intact key object of a repository.
 #[derive(Clone, Debug)]
@@ -57,7 +56,7 @@ impl Repository<Opened> {
             let object = copies.contents().find_map(|bytes| KeyObject::decode(&name, bytes).ok());
             match object {
                 Some(object)
-                    if (object.repository(), object.data_public_key()) == (self.id(), &self.keys().data_public) =>
+                    if object.repository() == self.id() && *object.data_public_key() == self.keys().data_public =>
                 {
                     keys.push(StoredKey { id: format!("{checksum:016x}"), object, name, number, cluster });
                 }

@@ -41,10 +41,8 @@ impl Preflight {
     pub async fn run(repository: Repository<Opened>, head: Option<Head>, set: SetId) -> Result<Self> {
         let shared = &repository.shared;
         let history = async {
-            match head {
-                Some(head) => Self::history(shared, head, set).await,
-                None => Ok(Self::new(Inventory::new(Arc::clone(shared), None))),
-            }
+            let Some(head) = head else { return Ok(Self::new(Inventory::new(Arc::clone(shared), None))) };
+            Self::history(shared, head, set).await
         };
         let ((), found) = futures::try_join!(Box::pin(Verifier::repairing(shared).headers()), Box::pin(history))?;
         Ok(Self { damage: repository.take_damage(), ..found })
@@ -59,7 +57,7 @@ impl Preflight {
         let head = Arc::new(head);
         let inventory = Inventory::new(Arc::clone(shared), Some(Arc::clone(&head)));
         // The next commit needs neither the head nor its manifests to be intact at the site.
-        let commit = async { unless_damaged(verifier.commit(head.commit.name().to_string()).await) };
+        let commit = Box::pin(async { unless_damaged(verifier.commit(head.commit.name().to_string()).await) });
         let verify = |manifest: ManifestReference| async move {
             unless_damaged(verifier.hashed(manifest.name().to_string(), manifest.hash).await)
         };
@@ -67,14 +65,9 @@ impl Preflight {
         let runs = sample(&head.manifest, set).into_iter().map(|runs| lost_runs(shared, runs)).collect();
         // Other commits may alternate with backups, so plain commit numbers would skip some turns for ever.
         let turn = head.commit.number + head.commit.number.isqrt();
-        let objects = inventory.sample_objects(turn);
-        let (_, _, (), runs, objects) = futures::try_join!(
-            Box::pin(commit),
-            try_all(manifests),
-            Box::pin(recent_commits(shared, &head)),
-            try_all(runs),
-            Box::pin(objects)
-        )?;
+        let objects = Box::pin(inventory.sample_objects(turn));
+        let recent = Box::pin(recent_commits(shared, &head));
+        let (_, _, (), runs, objects) = futures::try_join!(commit, try_all(manifests), recent, try_all(runs), objects)?;
         let lost_objects = objects.into_iter().collect();
         Ok(Self { lost_runs: runs.into_iter().flatten().collect(), lost_objects, ..Self::new(inventory) })
     }

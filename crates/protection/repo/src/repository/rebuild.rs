@@ -84,8 +84,7 @@ impl Repository {
     pub async fn rebuild(mut self, options: &RebuildOptions) -> Result<(Self, Vec<Rebuilt>)> {
         let Some(head) = self.state.head.clone() else { return Ok((self, Vec::new())) };
         let damaged = self.damaged_runs(&head).await?;
-        let files = options.files.clone();
-        let dir = options.dir.clone();
+        let RebuildOptions { files, dir, .. } = options.clone();
         if damaged.is_empty() {
             return Ok((self, Vec::new()));
         }
@@ -166,9 +165,9 @@ impl Repository {
 
     /// Returns a backup's objects according to its `objects` table.
     async fn objects_from_table(&self, runs: &[RunReference], epoch: Epoch) -> Result<Vec<ObjectSummary>> {
-        let runs = RunSet::new(runs.to_vec(), None);
+        let runs = RunSet::new(&self.shared, runs.to_vec());
         let is_wanted = |run: &RunReference| lists_objects(run, epoch);
-        let mut rows = runs.merge_filtered::<ObjectRow>(&self.shared, &[], Access::Scan, &is_wanted).await?;
+        let mut rows = runs.merge::<ObjectRow>(&[], Access::Scan, &is_wanted).await?;
         let mut objects = Vec::new();
         while let Some(row) = rows.next().await? {
             objects.extend((row.number.epoch() == epoch).then(|| summary(row.writer, row.size, row.hash)));
@@ -192,7 +191,7 @@ impl Repository {
         }
         for writer in Box::pin(Footers::default().references(context, &objects)).await? {
             let reader = ObjectReader::open(&self.shared.site, writer, self.shared.id).await?;
-            objects.push(summary(writer, reader.trailer().length, reader.check().await?));
+            objects.push(summary(writer, reader.trailer.length, reader.check().await?));
         }
         Ok(objects)
     }

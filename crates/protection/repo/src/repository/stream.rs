@@ -28,15 +28,11 @@ impl Visibility {
 
 /// The rows of one backup, in key order.
 pub struct RowStream<R: Row> {
-    merge: RowMerge<R>,
-    visibility: Visibility,
+    pub(super) merge: RowMerge<R>,
+    pub(super) visibility: Visibility,
 }
 
 impl<R: Version> RowStream<R> {
-    pub(super) fn new(merge: RowMerge<R>, visibility: Visibility) -> Self {
-        Self { merge, visibility }
-    }
-
     /// Returns the newest visible version of the next key, skipping deleted keys.
     pub async fn next(&mut self) -> Result<Option<R>> {
         while self.merge.peek().is_some() {
@@ -48,7 +44,7 @@ impl<R: Version> RowStream<R> {
     }
 
     /// Returns the next row of an inode in the table `inodes` or `extents`, and skips those of lower LINs.
-    async fn next_of(&mut self, lin: Lin) -> Result<Option<R>> {
+    pub async fn next_of(&mut self, lin: Lin) -> Result<Option<R>> {
         while let Some(next) = self.merge.peek().map(|row| Lin(row.key_numbers()[1])).filter(|next| *next <= lin) {
             if let Some(row) = self.resolve_key().await?.filter(|_| next == lin) {
                 return Ok(Some(row));

@@ -84,7 +84,7 @@ impl<'a> Verifier<'a> {
         self.verify(copies, |name, bytes| Commit::open_as_parent(self.shared, name, bytes)).await
     }
 
-    pub(crate) async fn journal_entry(self, name: String) -> Result<(JournalEntry, [u8; 32])> {
+    pub(crate) async fn journal_entry(self, name: String) -> Result<crate::journal::OpenedEntry> {
         let copies = Copies::fetch(&self.shared.site, name).await;
         self.verify(copies, |name, bytes| JournalEntry::open(self.shared, name, bytes)).await
     }

@@ -24,7 +24,6 @@ pub(crate) enum RowSource<R> {
 /// A footer's rows, with local object numbers translated to global ones.
 pub(crate) struct NumberedFooter<R> {
     pub(crate) cursor: FooterCursor<R>,
-    pub(crate) name: String,
     pub(crate) number: ObjectNumber,
     /// Global numbers for the footer's local numbers 1, 2, …
     pub(crate) references: Vec<ObjectNumber>,
@@ -37,7 +36,7 @@ impl<R: Row> Source for RowSource<R> {
     type Error = RepoError;
 
     fn compare(a: &R, b: &R) -> Ordering {
-        (a.key(), Row::from(a), a.seq()).cmp(&(b.key(), Row::from(b), b.seq()))
+        (a.key(), a.version()).cmp(&(b.key(), b.version()))
     }
 
     async fn next(&mut self) -> Result<Option<R>> {
@@ -59,21 +58,18 @@ impl<R: Row> NumberedFooter<R> {
         }
         if let Some(location) = row.location_mut() {
             let number = location.object;
-            location.object =
-                self.global(number).ok_or_else(|| RepoError::UnknownObject { name: self.name.clone(), number })?;
+            let unknown = || RepoError::UnknownObject { name: self.cursor.reader.name.clone(), number };
+            location.object = self.global(number).ok_or_else(unknown)?;
         }
         Ok(Some(row))
     }
 
     fn global(&self, number: ObjectNumber) -> Option<ObjectNumber> {
-        if number == ObjectNumber::OWN {
-            return Some(self.number);
+        match number {
+            ObjectNumber::OWN => Some(self.number),
+            _ if number.is_local() => self.references.get(usize::try_from(number.0.checked_sub(1)?).ok()?).copied(),
+            _ => Some(number),
         }
-        if !number.is_local() {
-            return Some(number);
-        }
-        let index = usize::try_from(number.0.checked_sub(1)?).ok()?;
-        self.references.get(index).copied()
     }
 }
 

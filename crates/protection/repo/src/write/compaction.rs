@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::repository::backup::{Access, RunSet};
+use crate::repository::backup::RunSet;
 use crate::tables::rows::{BlockRow, EntryRow, ExtentRow, InodeRow, ObjectRow, Row};
 use crate::tables::run::TableWriter;
-use crate::{CoalesceContext, Repository, Result, RunOptions, RunReference, Writer};
+use crate::{CoalesceContext, Result, RunOptions, RunReference, Writer};
 
 /// Sequences per table that compaction leaves. A lookup costs a request for each, and one for the newest backup's.
 const SEQUENCES_MAX: usize = 5;
@@ -46,7 +46,8 @@ async fn compact_table<R: Row>(
     while sequences.len() > SEQUENCES_MAX {
         let sizes: Vec<u64> = sequences.iter().map(|sequence| rows(sequence)).collect();
         let inputs: Vec<RunReference> = sequences.iter().take(inputs_count(&sizes)).flatten().copied().collect();
-        let error = match Box::pin(merge::<R>(context, writer, &inputs, options)).await {
+        let output = TableWriter::<R>::new(context, writer, options);
+        let error = match Box::pin(merge(RunSet::new(&context.shared(), inputs.clone()), output)).await {
             Ok(merged) => {
                 runs.retain(|run| !inputs.contains(run));
                 runs.extend(merged);
@@ -93,16 +94,8 @@ fn inputs_count(sizes: &[u64]) -> usize {
     sizes.iter().enumerate().take_while(is_input).count()
 }
 
-async fn merge<R: Row>(
-    context: &CoalesceContext<'_>,
-    writer: Writer,
-    inputs: &[RunReference],
-    options: RunOptions,
-) -> Result<Vec<RunReference>> {
-    let repository = Repository::with_keys(context.site, context.repository, context.keys);
-    let inputs = RunSet::new(inputs.to_vec(), None);
-    let mut rows = inputs.merge::<R>(&repository.shared, &[], Access::Scan).await?;
-    let mut output = TableWriter::new(context, writer, options);
+async fn merge<R: Row>(inputs: RunSet, mut output: TableWriter<'_, R>) -> Result<Vec<RunReference>> {
+    let mut rows = inputs.scan().await?;
     while let Some(row) = rows.next().await? {
         output.push(row).await?;
     }

@@ -82,12 +82,8 @@ impl Resumable {
         listed.footers = footers;
         let merged =
             Box::pin(coalesce_list(context, context.site, writer, 0, listed, CoalesceOptions::default())).await?;
-        match unlisted(context.site, &objects).await?.pop_first() {
-            Some(lost) => {
-                Err(RepoError::Missing { name: Name::Object(lost).to_string(), needed_by: "the new backup".into() })
-            }
-            None => Ok(merged),
-        }
+        let Some(lost) = unlisted(context.site, &objects).await?.pop_first() else { return Ok(merged) };
+        Err(RepoError::Missing { name: Name::Object(lost).to_string(), needed_by: "the new backup".into() })
     }
 }
 

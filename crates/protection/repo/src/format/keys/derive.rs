@@ -1,17 +1,9 @@
 //! Key and nonce derivation.
 
-use ring::hkdf::{HKDF_SHA256, KeyType, Salt};
+use ring::hkdf::{HKDF_SHA256, Salt};
 
 use super::Secret;
 use super::aead::NONCE_LENGTH;
-
-struct SecretLength;
-
-impl KeyType for SecretLength {
-    fn len(&self) -> usize {
-        32
-    }
-}
 
 /// Derives a key for one purpose and object name with HKDF-SHA256. The purpose is length-prefixed, so different inputs
 /// never produce the same `info`.
@@ -20,7 +12,7 @@ pub(crate) fn derive(key: &Secret, salt: &[u8; 16], purpose: &str, name: &str) -
     let length = u64::try_from(purpose.len()).expect("usize fits in u64").to_be_bytes();
     let info = [&length[..], purpose.as_bytes(), name.as_bytes()];
     let mut derived = [0; 32];
-    let expanded = pseudorandom.expand(&info, SecretLength).and_then(|okm| okm.fill(&mut derived));
+    let expanded = pseudorandom.expand(&info, HKDF_SHA256).and_then(|okm| okm.fill(&mut derived));
     expanded.expect("32 bytes is within the HKDF output limit");
     Secret::new(derived)
 }

@@ -84,16 +84,11 @@ const SECRETS: &[u8] = b"holdfast repository secrets v1";
 /// Wraps an object key. `context` binds it to the object's repository, name and salt.
 ///
 /// Rejects low-order public keys, such as all zeros, which would let anyone decrypt.
-pub(crate) fn wrap_object_key(
-    public: &[u8; 32],
-    context: &[u8],
-    key: &Secret,
-    seed: &Seed,
-) -> Result<WrappedKey, Rejected> {
+pub fn wrap_object_key(public: &[u8; 32], context: &[u8], key: &Secret, seed: &Seed) -> Result<WrappedKey, Rejected> {
     WrappedKey::from_bytes(&seal(public, OBJECT_KEY, context, key.expose(), seed)?).ok_or(Rejected)
 }
 
-pub(crate) fn unwrap_object_key(private: &PrivateKey, context: &[u8], key: &WrappedKey) -> Result<Secret, Rejected> {
+pub fn unwrap_object_key(private: &PrivateKey, context: &[u8], key: &WrappedKey) -> Result<Secret, Rejected> {
     open(private, OBJECT_KEY, context, &key.0)?.as_slice().try_into().map(Secret::new).map_err(|_| Rejected)
 }
 
@@ -116,15 +111,8 @@ impl SealedSecrets {
 
 fn seal(public: &[u8; 32], purpose: &[u8], context: &[u8], plain: &[u8], seed: &Seed) -> Result<Vec<u8>, Rejected> {
     let public = <X25519HkdfSha256 as Kem>::PublicKey::from_bytes(public).map_err(|_| Rejected)?;
-    let mut generator = SeedGenerator(seed);
-    let sealed = single_shot_seal_with_rng::<AesGcm256, HkdfSha256, X25519HkdfSha256>(
-        &OpModeS::Base,
-        &public,
-        purpose,
-        plain,
-        context,
-        &mut generator,
-    );
+    let encrypt = single_shot_seal_with_rng::<AesGcm256, HkdfSha256, X25519HkdfSha256>;
+    let sealed = encrypt(&OpModeS::Base, &public, purpose, plain, context, &mut SeedGenerator(seed));
     let (encapsulated, sealed) = sealed.map_err(|_| Rejected)?;
     Ok([&encapsulated.to_bytes()[..], &sealed].concat())
 }
@@ -133,14 +121,8 @@ fn open(private: &PrivateKey, purpose: &[u8], context: &[u8], sealed: &[u8]) -> 
     let (encapsulated, sealed) = sealed.split_at_checked(32).ok_or(Rejected)?;
     let private = <X25519HkdfSha256 as Kem>::PrivateKey::from_bytes(private.expose()).map_err(|_| Rejected)?;
     let encapsulated = <X25519HkdfSha256 as Kem>::EncappedKey::from_bytes(encapsulated).map_err(|_| Rejected)?;
-    let plain = single_shot_open::<AesGcm256, HkdfSha256, X25519HkdfSha256>(
-        &OpModeR::Base,
-        &private,
-        &encapsulated,
-        purpose,
-        sealed,
-        context,
-    );
+    let decrypt = single_shot_open::<AesGcm256, HkdfSha256, X25519HkdfSha256>;
+    let plain = decrypt(&OpModeR::Base, &private, &encapsulated, purpose, sealed, context);
     plain.map(Zeroizing::new).map_err(|_| Rejected)
 }
 

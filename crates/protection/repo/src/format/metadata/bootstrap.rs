@@ -49,11 +49,7 @@ impl Bootstrap {
 
     pub(crate) fn verify(self, bytes: &[u8]) -> Result<()> {
         let found = Self::decode(bytes)?.repository;
-        let expected = self.repository;
-        if found == expected {
-            Ok(())
-        } else {
-            Err(RepoError::Foreign { name: BOOTSTRAP_NAME.into(), found, expected })
-        }
+        let foreign = || RepoError::Foreign { name: BOOTSTRAP_NAME.into(), found, expected: self.repository };
+        if found == self.repository { Ok(()) } else { Err(foreign()) }
     }
 }

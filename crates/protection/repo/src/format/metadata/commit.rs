@@ -98,13 +98,9 @@ impl Commit {
     /// Like [`Self::open`], but also returns the reference for its child.
     pub(crate) fn open_as_parent(shared: &Shared, name: &str, bytes: &[u8]) -> Result<OpenedCommit> {
         let commit = Self::open(name, shared.id, &shared.keys, bytes)?;
-        let reference = commit.as_parent(bytes);
+        let hash = *blake3::hash(bytes).as_bytes();
+        let reference = ParentReference { number: commit.number, writer: commit.writer, hash };
         Ok((commit, reference))
-    }
-
-    /// Returns the reference that a child commit stores, given this commit's sealed bytes.
-    pub fn as_parent(&self, bytes: &[u8]) -> ParentReference {
-        ParentReference { number: self.number, writer: self.writer, hash: *blake3::hash(bytes).as_bytes() }
     }
 
     /// Compresses and encrypts the commit. The result is recorded in Raft, then uploaded as [`Commit::name`].
@@ -112,8 +108,7 @@ impl Commit {
     /// # Errors
     /// [`RepoError::Limit`] if it exceeds 64 MiB.
     pub fn seal(&self, keys: &WriterKeys, seed: &Seed) -> Result<Bytes> {
-        let plain = encoding::encode(self);
-        KIND.seal(&self.name().to_string(), self.repository, keys, seed, &plain)
+        KIND.seal(&self.name().to_string(), self.repository, keys, seed, &encoding::encode(self))
     }
 
     /// Decrypts and decodes a commit read from the site.

@@ -120,13 +120,13 @@ impl<'a> NewCommit<'a> {
     /// Starts the child of `parent`, or the first commit. `time` is cluster time.
     pub fn after(
         parent: Option<&'a Head>,
-        repository: RepositoryId,
+        id: RepositoryId,
         writer: Writer,
         kind: CommitKind,
         time: Timestamp,
     ) -> Self {
         let manifest = parent.map(|parent| parent.manifest.clone()).unwrap_or_default();
-        Self { manifest, parent, repository, writer, kind, time }
+        Self { manifest, parent, repository: id, writer, kind, time }
     }
 
     /// Returns the commit's time.
@@ -147,8 +147,7 @@ impl<'a> NewCommit<'a> {
     /// Like [`Self::add_backup`], but keeps the backup's epoch.
     pub fn add_numbered(&mut self, backup: BackupInfo) {
         let number = self.number();
-        let writer = self.writer;
-        let commit = Name::Commit { number, writer }.to_string();
+        let commit = Name::Commit { number, writer: self.writer }.to_string();
         self.manifest.last_backup = Some(number);
         self.manifest.backups.push(BackupInfo { commit, number, ..backup });
     }

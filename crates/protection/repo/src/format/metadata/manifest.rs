@@ -218,8 +218,7 @@ impl StoredManifest {
     /// Uploads both copies.
     pub(super) async fn put(&self, to: &Shared, writer: Writer, seed: &Seed) -> Result<ManifestReference> {
         let name = Name::Manifest(writer).to_string();
-        let plain = encoding::encode(self);
-        let bytes = KIND.seal(&name, to.id, &to.keys, seed, &plain)?;
+        let bytes = KIND.seal(&name, to.id, &to.keys, seed, &encoding::encode(self))?;
         let hash = *blake3::hash(&bytes).as_bytes();
         mirror::put(&to.site, &name, bytes).await?;
         Ok(ManifestReference { writer, hash })

@@ -49,14 +49,9 @@ impl OwnerObject {
     pub fn decode(name: &str, bytes: &[u8], repository: RepositoryId) -> Result<Self> {
         let owner: Self = json::decode(name, bytes, VERSION, "invalid owner object")?;
         if owner.repository != repository {
-            let name = name.to_owned();
-            let found = owner.repository;
-            return Err(RepoError::Foreign { name, found, expected: repository });
+            return Err(RepoError::Foreign { name: name.to_owned(), found: owner.repository, expected: repository });
         }
-        if owner.name().to_string() == name {
-            Ok(owner)
-        } else {
-            Err(RepoError::damaged(name, "contents do not match the object name"))
-        }
+        let matches_name = owner.name().to_string() == name;
+        if matches_name { Ok(owner) } else { Err(RepoError::damaged(name, "contents do not match the object name")) }
     }
 }

@@ -25,30 +25,19 @@ const NONCE: [u8; 12] = [0; 12];
 const LENGTH_MAX: usize = 64 << 20;
 
 /// Envelope parameters for one type of object.
-pub(crate) struct Kind {
-    pub(crate) magic: &'static [u8; 7],
-    pub(crate) version: u8,
-    pub(crate) purpose: &'static str,
+pub struct Kind {
+    pub magic: &'static [u8; 7],
+    pub version: u8,
+    pub purpose: &'static str,
 }
 
 impl Kind {
     /// Compresses and encrypts `plain` as the object `name`.
-    pub(crate) fn seal(
-        &self,
-        name: &str,
-        repository: RepositoryId,
-        keys: &WriterKeys,
-        seed: &Seed,
-        plain: &[u8],
-    ) -> Result<Bytes> {
+    pub fn seal(&self, name: &str, id: RepositoryId, keys: &WriterKeys, seed: &Seed, plain: &[u8]) -> Result<Bytes> {
         let length = u32::try_from(plain.len()).ok().filter(|_| plain.len() <= LENGTH_MAX);
-        let length = length.ok_or_else(|| RepoError::Limit { name: name.to_owned(), limit: "64 MiB" })?;
+        let length = length.ok_or_else(|| RepoError::limit(name, "64 MiB"))?;
         let salt: [u8; 16] = seed.bytes();
-        let mut header = vec![self.version];
-        header.extend_from_slice(self.magic);
-        header.extend_from_slice(repository.0.as_bytes());
-        header.extend_from_slice(&salt);
-        header.extend_from_slice(&length.to_be_bytes());
+        let mut header = [&[self.version][..], self.magic, id.0.as_bytes(), &salt, &length.to_be_bytes()].concat();
         let mut payload = zstd::bulk::compress(plain, 3).expect("in-memory zstd compression cannot fail");
         Sealer::new(&derive(&keys.metadata, &salt, self.purpose, name)).seal(NONCE, &header, &mut payload);
         header.extend_from_slice(&payload);
@@ -56,13 +45,7 @@ impl Kind {
     }
 
     /// Authenticates, decrypts and decompresses the object `name`.
-    pub(crate) fn open(
-        &self,
-        name: &str,
-        repository: RepositoryId,
-        keys: &WriterKeys,
-        bytes: &[u8],
-    ) -> Result<Vec<u8>> {
+    pub fn open(&self, name: &str, repository: RepositoryId, keys: &WriterKeys, bytes: &[u8]) -> Result<Vec<u8>> {
         let damaged = |reason| RepoError::damaged(name, reason);
         let (header, payload) = bytes.split_first_chunk::<HEADER_LENGTH>().ok_or_else(|| damaged("truncated"))?;
         let [version, rest @ ..] = header;
@@ -72,8 +55,7 @@ impl Kind {
         }
         if *version != self.version {
             let found = u32::from(*version);
-            let supported = u32::from(self.version);
-            return Err(RepoError::Version { name: name.to_owned(), found, supported });
+            return Err(RepoError::Version { name: name.to_owned(), found, supported: self.version.into() });
         }
         let (found, salt, length) = parse_header(rest).ok_or_else(|| damaged("truncated"))?;
         if found != repository {

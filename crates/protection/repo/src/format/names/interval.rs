@@ -50,20 +50,15 @@ impl Interval {
         let [generation, anchor, revision, number, seconds, nanoseconds] = *numbers.as_slice() else { return None };
         let nanoseconds = u32::try_from(nanoseconds).ok().filter(|nanoseconds| *nanoseconds < 1_000_000_000)?;
         let journal = JournalId { generation: Generation(generation), anchor: Epoch(anchor), revision };
-        (number > 0).then_some(Self {
-            journal,
-            number,
-            time: Timestamp { seconds: seconds.cast_signed(), nanoseconds },
-        })
+        let time = Timestamp { seconds: seconds.cast_signed(), nanoseconds };
+        (number > 0).then_some(Self { journal, number, time })
     }
 }
 
 impl fmt::Display for Interval {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { journal: JournalId { generation, anchor, revision }, number, time } = self;
-        let generation = generation.0;
-        let anchor = anchor.0;
-        let Timestamp { seconds, nanoseconds } = time;
+        let Self { journal, number, time: Timestamp { seconds, nanoseconds } } = self;
+        let JournalId { generation: Generation(generation), anchor: Epoch(anchor), revision } = journal;
         write!(f, "{generation:016x}-{anchor:016x}-{revision:016x}-{number:016x}-{seconds:016x}-{nanoseconds:016x}")
     }
 }

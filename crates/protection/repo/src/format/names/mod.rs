@@ -7,15 +7,13 @@
 
 mod interval;
 mod object_number;
-mod table;
 
 pub use interval::{Interval, JournalId};
 pub use object_number::ObjectNumber;
-pub use table::Table;
 
 use std::fmt;
-use std::str::FromStr;
 
+use derive_more::{Display, FromStr};
 use serde::{Deserialize, Serialize};
 use types::{ClusterId, Epoch, Fence, Generation, Incarnation, NodeId};
 use uuid::Uuid;
@@ -80,14 +78,12 @@ impl Writer {
 impl fmt::Display for Writer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { generation, epoch, fence, node, incarnation, sequence } = self;
-        let generation = generation.0;
-        let epoch = epoch.0;
-        let fence = fence.0;
-        write!(f, "{generation:016x}-{epoch:016x}-{fence:016x}-{:016x}-{:016x}-{sequence:016x}", node.0, incarnation.0)
+        write!(f, "{:016x}-{:016x}-{:016x}-", generation.0, epoch.0, fence.0)?;
+        write!(f, "{:016x}-{:016x}-{sequence:016x}", node.0, incarnation.0)
     }
 }
 
-impl FromStr for Writer {
+impl std::str::FromStr for Writer {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -118,11 +114,13 @@ fn uuid(text: &str) -> Option<Uuid> {
 }
 
 /// The name of a repository object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
 pub enum Name {
     /// `holdfast.json`
+    #[display("{BOOTSTRAP_NAME}")]
     Bootstrap,
     /// `keys/<inverted number>-<cluster id>-<checksum>`
+    #[display("{KEYS_PREFIX}{:016x}-{}-{checksum:016x}", !number, cluster.0.as_simple())]
     Keys {
         /// Incremented for each new key object.
         number: u64,
@@ -132,6 +130,7 @@ pub enum Name {
         checksum: u64,
     },
     /// `owner/<inverted generation>-<cluster id>`
+    #[display("{OWNER_PREFIX}{:016x}-{}", !generation.0, cluster.0.as_simple())]
     Owner {
         /// The generation.
         generation: Generation,
@@ -139,8 +138,10 @@ pub enum Name {
         cluster: ClusterId,
     },
     /// `objects/<writer>`
+    #[display("{OBJECTS_PREFIX}{_0}")]
     Object(Writer),
     /// `tables/<table>/<level>/<writer>`
+    #[display("{TABLES_PREFIX}{table}/{level:02x}/{writer}")]
     Run {
         /// The table.
         table: Table,
@@ -150,6 +151,7 @@ pub enum Name {
         writer: Writer,
     },
     /// `commits/<inverted generation>-<inverted number>-<writer>`
+    #[display("{COMMITS_PREFIX}{:016x}-{:016x}-{writer}", !writer.generation.0, !number)]
     Commit {
         /// The number of the commit.
         number: u64,
@@ -157,14 +159,19 @@ pub enum Name {
         writer: Writer,
     },
     /// `state/<writer>`
+    #[display("{STATE_PREFIX}{_0}")]
     State(Writer),
     /// `manifests/<writer>`
+    #[display("{MANIFESTS_PREFIX}{_0}")]
     Manifest(Writer),
     /// `journal/<generation>-<anchor>-<revision>-<number>-<seconds>-<nanoseconds>`
+    #[display("{JOURNAL_PREFIX}{_0}")]
     Journal(Interval),
     /// `checkpoints/<writer>`
+    #[display("{CHECKPOINTS_PREFIX}{_0}")]
     Checkpoint(Writer),
     /// `footers/<writer>`
+    #[display("{FOOTERS_PREFIX}{_0}")]
     Footer(Writer),
 }
 
@@ -173,13 +180,10 @@ impl Name {
     pub(crate) const fn writer(&self) -> Option<Writer> {
         match *self {
             Self::Bootstrap | Self::Keys { .. } | Self::Owner { .. } => None,
-            Self::Object(writer)
-            | Self::Run { writer, .. }
-            | Self::Commit { writer, .. }
-            | Self::State(writer)
-            | Self::Checkpoint(writer)
-            | Self::Footer(writer)
-            | Self::Manifest(writer) => Some(writer),
+            Self::Run { writer, .. } | Self::Commit { writer, .. } | Self::Manifest(writer) => Some(writer),
+            Self::Object(writer) | Self::State(writer) | Self::Checkpoint(writer) | Self::Footer(writer) => {
+                Some(writer)
+            }
             Self::Journal(interval) => Some(interval.journal.writer(NodeId(0), Incarnation(0))),
         }
     }
@@ -193,30 +197,6 @@ impl Name {
     }
 }
 
-impl fmt::Display for Name {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Bootstrap => f.write_str(BOOTSTRAP_NAME),
-            Self::Keys { number, cluster, checksum } => {
-                write!(f, "{KEYS_PREFIX}{:016x}-{}-{checksum:016x}", !number, cluster.0.as_simple())
-            }
-            Self::Owner { generation, cluster } => {
-                write!(f, "{OWNER_PREFIX}{:016x}-{}", !generation.0, cluster.0.as_simple())
-            }
-            Self::Object(writer) => write!(f, "{OBJECTS_PREFIX}{writer}"),
-            Self::Run { table, level, writer } => write!(f, "{TABLES_PREFIX}{table}/{level:02x}/{writer}"),
-            Self::Commit { number, writer } => {
-                write!(f, "{COMMITS_PREFIX}{:016x}-{:016x}-{writer}", !writer.generation.0, !number)
-            }
-            Self::State(writer) => write!(f, "{STATE_PREFIX}{writer}"),
-            Self::Manifest(writer) => write!(f, "{MANIFESTS_PREFIX}{writer}"),
-            Self::Journal(interval) => write!(f, "{JOURNAL_PREFIX}{interval}"),
-            Self::Checkpoint(writer) => write!(f, "{CHECKPOINTS_PREFIX}{writer}"),
-            Self::Footer(writer) => write!(f, "{FOOTERS_PREFIX}{writer}"),
-        }
-    }
-}
-
 /// The string is not a valid repository object name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{name:?} is not a repository object name")]
@@ -225,7 +205,7 @@ pub struct InvalidName {
     pub name: String,
 }
 
-impl FromStr for Name {
+impl std::str::FromStr for Name {
     type Err = InvalidName;
 
     fn from_str(text: &str) -> Result<Self, InvalidName> {
@@ -278,6 +258,28 @@ fn parse_commit(text: &str) -> Option<Name> {
     let (counter, writer) = rest.split_once('-')?;
     let writer: Writer = writer.parse().ok()?;
     (!number(generation)? == writer.generation.0).then_some(Name::Commit { number: !number(counter)?, writer })
+}
+
+/// The tables of a repository. Their names, in lower case, are part of object names and exported views.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display, FromStr)]
+#[display(rename_all = "lowercase")]
+#[from_str(rename_all = "lowercase")]
+pub enum Table {
+    /// LIN → attributes.
+    Inodes,
+    /// Directory and name → LIN.
+    Entries,
+    /// LIN and offset → block range.
+    Extents,
+    /// Digest → block location.
+    Blocks,
+    /// Number → upload object.
+    Objects,
+}
+
+impl Table {
+    /// All tables, in the order used by footers and commits.
+    pub const ALL: [Self; 5] = [Self::Inodes, Self::Entries, Self::Extents, Self::Blocks, Self::Objects];
 }
 
 #[cfg(test)]

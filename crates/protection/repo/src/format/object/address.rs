@@ -10,7 +10,6 @@ use types::{Digest, RepositoryId, encoding};
 
 use super::key::open_slot;
 use super::{CopiedSlot, OpenedSlot, SlotKey};
-use crate::names::Name;
 use crate::requests::confirming_damage;
 use crate::tables::rows::{Location, MemberCodec, ObjectRow};
 use crate::{PrivateKey, RepoError, Result, WriterKeys};
@@ -39,7 +38,7 @@ impl BlockAddress {
     /// Downloads the slot that holds the block.
     pub async fn fetch_slot(&self, site: &Site) -> Result<SealedSlot> {
         if !self.location.is_within_limits() {
-            return Err(RepoError::damaged(self.name(), "slot is larger than the format allows"));
+            return Err(RepoError::damaged(self.object.name(), "slot is larger than the format allows"));
         }
         let bytes = self.fetch(site, self.location.slot_range()).await?;
         Ok(SealedSlot { key: self.key_in(&bytes), address: self.clone(), bytes })
@@ -67,22 +66,18 @@ impl BlockAddress {
     }
 
     async fn fetch(&self, site: &Site, range: Range<u64>) -> Result<Bytes> {
-        site.get_range(&self.name(), range).await.map_err(|error| RepoError::missing(error, "a block"))
+        site.get_range(&self.object.name(), range).await.map_err(|error| RepoError::missing(error, "a block"))
     }
 
     /// Verifies the block in its slot, and returns it in the block store's encoding. Blocks.
     pub fn extract(&self, slot: &OpenedSlot, digest: &Digest, keys: &WriterKeys) -> Result<Bytes> {
-        let damaged = |reason: &'static str| RepoError::damaged(self.name(), reason);
+        let damaged = |reason: &'static str| RepoError::damaged(self.object.name(), reason);
         let plain = slot.member(&self.location, &keys.keyed(digest), keys).map_err(damaged)?;
         let stored = match self.location.codec {
             MemberCodec::Frames => slot.stored(&self.location),
             MemberCodec::Plain => block::encode(&plain).ok().map(|encoded| encoded.stored),
         };
         stored.ok_or_else(|| damaged("block is larger than the format allows"))
-    }
-
-    fn name(&self) -> String {
-        Name::Object(self.object.writer).to_string()
     }
 }
 

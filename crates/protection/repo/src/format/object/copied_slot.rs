@@ -14,6 +14,7 @@ use types::encoding;
 use super::SlotKey;
 use super::parts::Parts;
 use super::slot::{OpenedSlot, SlotCodec};
+use crate::Decoded;
 use crate::format::keys::{Sealer, Secret, TAG_LENGTH, WrappedKey};
 use crate::names::Writer;
 use crate::tables::rows::{Location, ObjectRow, SLOT_LENGTH_MAX};
@@ -26,7 +27,7 @@ const COPIED_CODE: u8 = 2;
 pub(crate) struct CopiedSlot {
     /// The object that first held the slot. It need not exist any more.
     writer: Writer,
-    salt: [u8; 16],
+    pub salt: [u8; 16],
     wrapped_key: WrappedKey,
     codec: u8,
     opened_length: u32,
@@ -46,17 +47,11 @@ impl CopiedSlot {
         Some(SlotKey { holder: holder.salt, writer, salt, wrapped })
     }
 
-    /// Returns the salt of the object that first held the slot.
-    pub(crate) const fn salt(&self) -> [u8; 16] {
-        self.salt
-    }
-
     /// Returns the copy of a slot of `object` that contains `members`, or `None` if the slot is malformed or lacks
     /// one. The slot may be a copied slot itself. A compressed slot is kept whole.
     pub(crate) fn of(object: &ObjectRow, sealed: &Bytes, members: &[Location]) -> Option<Self> {
-        let whole = Self::decode(sealed)
-            .filter(|_| object.number.is_repacked())
-            .or_else(|| Self::of_whole_slot(object, sealed))?;
+        let copied = Self::decode(sealed).filter(|_| object.number.is_repacked());
+        let whole = copied.or_else(|| Self::of_whole_slot(object, sealed))?;
         if SlotCodec::from_code(whole.codec)? == SlotCodec::Zstd {
             return Some(whole);
         }
@@ -78,9 +73,7 @@ impl CopiedSlot {
         let opened_length = fields.u32()?;
         let nonce = *fields.array()?;
         let ciphertext = sealed.slice_ref(fields.0.get(..fields.0.len().checked_sub(TAG_LENGTH)?)?);
-        let writer = object.writer;
-        let salt = object.salt;
-        let wrapped_key = object.wrapped_key.clone();
+        let ObjectRow { writer, salt, wrapped_key, .. } = object.clone();
         Some(Self { writer, salt, wrapped_key, codec, opened_length, nonce, parts: vec![(0, ciphertext)] })
     }
 
@@ -99,7 +92,7 @@ impl CopiedSlot {
     }
 
     /// Decrypts the parts. The rest of the opened slot is meaningless.
-    pub(crate) fn open(&self, key: &Secret) -> Result<OpenedSlot, &'static str> {
+    pub(crate) fn open(&self, key: &Secret) -> Decoded<OpenedSlot> {
         let codec = SlotCodec::from_code(self.codec).ok_or("unknown slot codec")?;
         let mut payload = Vec::new();
         for (offset, bytes) in &self.parts {
@@ -111,9 +104,9 @@ impl CopiedSlot {
             payload.extend_from_slice(bytes);
         }
         Sealer::new(key).apply_keystream(self.nonce, &mut payload);
-        if codec == SlotCodec::Plain {
-            return Ok(OpenedSlot::of_plain(payload));
+        match codec {
+            SlotCodec::Plain => Ok(OpenedSlot { bytes: payload.into() }),
+            SlotCodec::Zstd => OpenedSlot::decode(codec, payload, self.opened_length),
         }
-        OpenedSlot::decode(codec, payload, self.opened_length)
     }
 }

@@ -4,14 +4,15 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use types::{RepositoryId, XATTR_NAME_LENGTH_MAX, XATTR_VALUE_LENGTH_MAX, XATTRS_MAX, encoding};
 
-use super::directory::{Directory, PagePlace};
 use super::reader::ObjectReader;
 use crate::format::keys::{Sealer, WriterKeys, derive};
+use crate::names::Writer;
 use crate::requests::slice_of_tail;
 use crate::tables::rows::Row;
-use crate::{RepoError, Result, Table};
+use crate::{Decoded, RepoError, Result, Table};
 
 /// A page is closed once its plaintext reaches this many bytes.
 const PAGE_LENGTH: usize = 64 << 10;
@@ -24,17 +25,17 @@ const PAGE_LENGTH_MAX: usize = XATTRS_LENGTH_MAX + 2 * PAGE_LENGTH;
 const PAGE_ROWS_MAX: usize = PAGE_LENGTH;
 const ZSTD_LEVEL: i32 = 3;
 /// Nonce index of the directory. Pages count from 0.
-pub(crate) const DIRECTORY_NONCE: u32 = u32::MAX;
+pub const DIRECTORY_NONCE: u32 = u32::MAX;
 
 /// Encrypts and decrypts one object's footer. The key is derived from the metadata key, the object name and a random
 /// salt, so nonces need only be unique within the footer.
-pub(crate) struct FooterKey {
+pub struct FooterKey {
     sealer: Sealer,
     repository: RepositoryId,
 }
 
 impl FooterKey {
-    pub(crate) fn new(keys: &WriterKeys, repository: RepositoryId, salt: &[u8; 16], name: &str) -> Self {
+    pub fn new(keys: &WriterKeys, repository: RepositoryId, salt: &[u8; 16], name: &str) -> Self {
         let key = derive(&keys.metadata, salt, "holdfast repository object footer v1", name);
         Self { sealer: Sealer::new(&key), repository }
     }
@@ -44,13 +45,13 @@ impl FooterKey {
         [0, 0, 0, 0, 0, 0, 0, 0, a, b, c, d]
     }
 
-    pub(crate) fn seal(&self, index: u32, plain: &[u8]) -> Vec<u8> {
+    pub fn seal(&self, index: u32, plain: &[u8]) -> Vec<u8> {
         let mut bytes = zstd::bulk::compress(plain, ZSTD_LEVEL).expect("in-memory zstd compression cannot fail");
         self.sealer.seal(Self::nonce(index), self.repository.0.as_bytes(), &mut bytes);
         bytes
     }
 
-    fn open(&self, index: u32, sealed: &[u8], length_max: usize) -> Result<Vec<u8>, &'static str> {
+    fn open(&self, index: u32, sealed: &[u8], length_max: usize) -> Decoded<Vec<u8>> {
         let mut bytes = sealed.to_vec();
         let opened = self.sealer.open(Self::nonce(index), self.repository.0.as_bytes(), &mut bytes);
         opened.map_err(|_| "footer authentication failed (modified data or wrong metadata key)")?;
@@ -61,25 +62,20 @@ impl FooterKey {
     }
 
     /// Seals the directory, prefixed with its plaintext length in the clear. The error names the exceeded limit.
-    pub(crate) fn seal_directory(&self, directory: &Directory) -> Result<Vec<u8>, &'static str> {
+    pub fn seal_directory(&self, directory: &Directory) -> Result<Vec<u8>, &'static str> {
         let plain = encoding::encode(directory);
         let length = plain_length(&plain)?.to_be_bytes();
         Ok([&length[..], &self.seal(DIRECTORY_NONCE, &plain)].concat())
     }
 
-    pub(crate) fn open_directory(&self, sealed: &[u8]) -> Result<Directory, &'static str> {
+    pub fn open_directory(&self, sealed: &[u8]) -> Decoded<Directory> {
         let (length, sealed) = sealed.split_first_chunk().ok_or("footer directory is truncated")?;
         let length = usize::try_from(u32::from_be_bytes(*length)).map_err(|_| "footer directory is too large")?;
         let plain = self.open(DIRECTORY_NONCE, sealed, length)?;
         encoding::decode(&plain).map_err(|_| "footer directory is malformed")
     }
 
-    pub(crate) fn open_page<R: DeserializeOwned>(
-        &self,
-        index: u32,
-        page: &PagePlace,
-        sealed: &[u8],
-    ) -> Result<Vec<R>, &'static str> {
+    pub fn open_page<R: DeserializeOwned>(&self, index: u32, page: &PagePlace, sealed: &[u8]) -> Decoded<Vec<R>> {
         let length = usize::try_from(page.plain_length).map_err(|_| "footer page is too large")?;
         let count = usize::try_from(page.rows).ok().filter(|count| *count <= PAGE_ROWS_MAX);
         let count = count.ok_or("footer page has more rows than the format allows")?;
@@ -102,15 +98,15 @@ fn plain_length(plain: &[u8]) -> Result<u32, &'static str> {
 }
 
 /// Appends sealed pages of rows to an object.
-pub(crate) struct PageWriter<'a> {
-    pub(crate) key: &'a FooterKey,
-    pub(crate) body: &'a mut Vec<u8>,
-    pub(crate) pages: Vec<PagePlace>,
+pub struct PageWriter<'a> {
+    pub key: &'a FooterKey,
+    pub body: &'a mut Vec<u8>,
+    pub pages: Vec<PagePlace>,
 }
 
 impl PageWriter<'_> {
     /// Writes one table's sorted rows as pages. The error names the exceeded limit.
-    pub(crate) fn table<R: Row>(&mut self, rows: &[R]) -> Result<(), &'static str> {
+    pub fn table<R: Row>(&mut self, rows: &[R]) -> Result<(), &'static str> {
         let mut plain = Vec::new();
         let mut count = 0;
         for row in rows {
@@ -128,21 +124,16 @@ impl PageWriter<'_> {
         let plain_length = plain_length(plain)?;
         let index = u32::try_from(self.pages.len()).expect("an object has fewer than 2^32 pages");
         let sealed = self.key.seal(index, plain);
-        self.pages.push(PagePlace {
-            table,
-            offset: self.body.len() as u64,
-            sealed_length: u32::try_from(sealed.len()).expect("a sealed page is smaller than 4 GiB"),
-            plain_length,
-            rows,
-        });
+        let sealed_length = u32::try_from(sealed.len()).expect("a sealed page is smaller than 4 GiB");
+        self.pages.push(PagePlace { table, offset: self.body.len() as u64, sealed_length, plain_length, rows });
         self.body.extend_from_slice(&sealed);
         Ok(())
     }
 }
 
 /// Iterates over one table's rows in an object's footer, in key order.
-pub(crate) struct FooterCursor<R> {
-    reader: ObjectReader,
+pub struct FooterCursor<R> {
+    pub reader: ObjectReader,
     key: FooterKey,
     pages: VecDeque<(u32, PagePlace)>,
     /// Read-ahead buffer of sealed pages, starting at object offset `buffer_offset`.
@@ -154,20 +145,14 @@ pub(crate) struct FooterCursor<R> {
 
 impl<R: Row> FooterCursor<R> {
     /// Creates a cursor. Each read fetches as many pages as fit in `read_ahead` bytes, and at least one.
-    pub(crate) fn new(reader: ObjectReader, keys: &WriterKeys, directory: &Directory, read_ahead: u64) -> Self {
+    pub fn new(reader: ObjectReader, keys: &WriterKeys, directory: &Directory, read_ahead: u64) -> Self {
         let pages = (0..).zip(&directory.pages).filter(|(_, page)| page.table == R::TABLE);
-        Self {
-            key: reader.footer_key(keys),
-            pages: pages.map(|(index, page)| (index, *page)).collect(),
-            reader,
-            buffer: Bytes::new(),
-            buffer_offset: 0,
-            read_ahead,
-            rows: Vec::new().into_iter(),
-        }
+        let pages = pages.map(|(index, page)| (index, *page)).collect();
+        let key = reader.footer_key(keys);
+        Self { reader, key, pages, buffer: Bytes::new(), buffer_offset: 0, read_ahead, rows: Vec::new().into_iter() }
     }
 
-    pub(crate) async fn next(&mut self) -> Result<Option<R>> {
+    pub async fn next(&mut self) -> Result<Option<R>> {
         loop {
             if let Some(row) = self.rows.next() {
                 return Ok(Some(row));
@@ -184,7 +169,7 @@ impl<R: Row> FooterCursor<R> {
 
     async fn rows_of(&mut self, index: u32, page: &PagePlace) -> Result<Vec<R>> {
         let sealed = self.sealed(page).await?;
-        self.key.open_page(index, page, &sealed).map_err(|reason| RepoError::damaged(self.reader.name(), reason))
+        self.key.open_page(index, page, &sealed).map_err(|reason| RepoError::damaged(&self.reader.name, reason))
     }
 
     async fn sealed(&mut self, page: &PagePlace) -> Result<Bytes> {
@@ -196,11 +181,52 @@ impl<R: Row> FooterCursor<R> {
             self.buffer = self.reader.read(page.offset..end).await?;
             self.buffer_offset = page.offset;
         }
-        self.buffered(page).ok_or_else(|| RepoError::damaged(self.reader.name(), "footer page is out of bounds"))
+        self.buffered(page).ok_or_else(|| RepoError::damaged(&self.reader.name, "footer page is out of bounds"))
     }
 
     fn buffered(&self, page: &PagePlace) -> Option<Bytes> {
         let range = page.offset..page.offset.checked_add(page.sealed_length.into())?;
         slice_of_tail(&self.buffer, self.buffer_offset + self.buffer.len() as u64, &range)
     }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Directory {
+    /// Indexed by slot number.
+    pub slots: Vec<SlotPlace>,
+    /// Ordered by table (as in [`Table::ALL`]), then by key.
+    pub pages: Vec<PagePlace>,
+    /// Other objects that rows reference by the local numbers 1, 2, …
+    pub references: Vec<Writer>,
+}
+
+impl Directory {
+    /// Hides the rows that describe files, and the references that only they use.
+    pub fn keep_only_blocks(&mut self) {
+        // A page's position is its nonce, so the others must stay in place. No cursor reads `objects` from a footer.
+        for page in self.pages.iter_mut().filter(|page| page.table != Table::Blocks) {
+            page.table = Table::Objects;
+        }
+        self.references.clear();
+    }
+}
+
+/// Byte range of a sealed slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlotPlace {
+    pub offset: u64,
+    pub length: u32,
+}
+
+/// Location and size of a page of rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PagePlace {
+    pub table: Table,
+    /// Offset in the object.
+    pub offset: u64,
+    /// Length of the sealed page.
+    pub sealed_length: u32,
+    /// Length after decryption and decompression.
+    pub plain_length: u32,
+    pub rows: u32,
 }

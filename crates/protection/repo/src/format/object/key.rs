@@ -5,14 +5,12 @@ use types::RepositoryId;
 use super::slot::{OpenedSlot, SlotContext};
 use super::{CopiedSlot, SlotKey};
 use crate::format::keys::{PrivateKey, Secret};
-use crate::names::Name;
-use crate::tables::rows::{Location, ObjectRow};
-use crate::{KeyedDigest, RepoError, Result, WriterKeys};
+use crate::tables::rows::{BlockRow, ObjectRow};
+use crate::{RepoError, Result, WriterKeys};
 
 /// The unwrapped key of one upload object, which decrypts its slots.
 #[derive(Debug)]
 pub struct ObjectKey {
-    name: String,
     row: ObjectRow,
     repository: RepositoryId,
     key: Secret,
@@ -23,46 +21,33 @@ pub struct ObjectKey {
 impl ObjectKey {
     /// Unwraps an object's key.
     pub fn unwrap(row: &ObjectRow, repository: RepositoryId, private: &PrivateKey) -> Result<Self> {
-        let name = Name::Object(row.writer).to_string();
         let key = SlotKey::of(row).unwrap(repository, private)?;
-        Ok(Self { name, row: row.clone(), repository, key, private: private.clone() })
+        Ok(Self { row: row.clone(), repository, key, private: private.clone() })
     }
 
     /// Decrypts a sealed slot.
     pub fn open(&self, slot: u32, sealed: &[u8]) -> Result<OpenedSlot> {
         let copied = CopiedSlot::key_in(&self.row, sealed).map(|key| key.unwrap(self.repository, &self.private));
-        let copied =
-            copied.transpose().map_err(|_| RepoError::damaged(&self.name, "cannot unwrap a copied slot's key"))?;
+        let damaged = |_| RepoError::damaged(self.row.name(), "cannot unwrap a copied slot's key");
+        let copied = copied.transpose().map_err(damaged)?;
         open_slot(&self.row, self.repository, copied.as_ref().unwrap_or(&self.key), slot, sealed)
     }
 
     /// Extracts a block from an opened slot and verifies its digest.
-    pub fn member(
-        &self,
-        slot: &OpenedSlot,
-        location: &Location,
-        digest: &KeyedDigest,
-        keys: &WriterKeys,
-    ) -> Result<bytes::Bytes> {
-        slot.member(location, digest, keys).map_err(|reason| RepoError::damaged(&self.name, reason))
+    pub fn member(&self, slot: &OpenedSlot, block: &BlockRow, keys: &WriterKeys) -> Result<bytes::Bytes> {
+        slot.member(&block.location, &block.digest, keys).map_err(|reason| RepoError::damaged(self.row.name(), reason))
     }
 }
 
 /// Decrypts a slot of `object`. A copied slot has no tag and no binding to its position, so it is accepted only in an object
 /// that a prune wrote (docs/protocols/protection-repository.md#position-binding).
-pub(super) fn open_slot(
-    object: &ObjectRow,
-    repository: RepositoryId,
-    key: &Secret,
-    slot: u32,
-    sealed: &[u8],
-) -> Result<OpenedSlot> {
+pub fn open_slot(object: &ObjectRow, id: RepositoryId, key: &Secret, slot: u32, sealed: &[u8]) -> Result<OpenedSlot> {
     let opened = match CopiedSlot::decode(sealed) {
         Some(copied) if object.number.is_repacked() => copied.open(key),
         Some(_) => Err("copied slot in an object that no prune wrote"),
-        None => SlotContext { repository, salt: object.salt }.open(key, slot, sealed),
+        None => SlotContext { repository: id, salt: object.salt }.open(key, slot, sealed),
     };
-    opened.map_err(|reason| RepoError::damaged(Name::Object(object.writer).to_string(), reason))
+    opened.map_err(|reason| RepoError::damaged(object.name(), reason))
 }
 
 /// Returns the associated data that binds a wrapped key to its object.

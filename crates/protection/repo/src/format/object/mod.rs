@@ -10,7 +10,6 @@
 
 pub(crate) mod address;
 mod copied_slot;
-pub(crate) mod directory;
 pub(crate) mod footer;
 mod key;
 mod parts;
@@ -23,7 +22,7 @@ mod writer;
 
 pub use address::{BlockAddress, SealedSlot};
 pub use key::ObjectKey;
-pub use reader::ObjectReader;
+pub(crate) use reader::ObjectReader;
 pub use slot::OpenedSlot;
 pub use slot_key::SlotKey;
 pub use stored_block::{BlockIdentity, StoredBlock};
@@ -31,8 +30,7 @@ pub use trailer::{STRIPE_LENGTH, Trailer};
 pub use writer::{ObjectOptions, ObjectSummary, ObjectWriter, SealedObject};
 
 pub(crate) use copied_slot::CopiedSlot;
-pub(crate) use directory::Directory;
-pub(crate) use footer::FooterCursor;
+pub(crate) use footer::{Directory, FooterCursor};
 
 /// Upload object format version.
 pub const OBJECT_VERSION: u8 = 1;

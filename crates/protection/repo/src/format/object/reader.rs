@@ -6,8 +6,7 @@ use bytes::Bytes;
 use site::Site;
 use types::RepositoryId;
 
-use super::directory::Directory;
-use super::footer::FooterKey;
+use super::footer::{Directory, FooterKey};
 use super::trailer::{STRIPE_LENGTH, Trailer};
 use crate::names::{Name, Writer};
 use crate::requests::{confirming_damage, slice_of_tail};
@@ -22,8 +21,8 @@ const STRIPES_PER_READ: usize = 8;
 pub struct ObjectReader {
     site: Site,
     writer: Writer,
-    name: String,
-    trailer: Trailer,
+    pub name: String,
+    pub trailer: Trailer,
     /// The last bytes of the object, fetched together with the trailer.
     tail: Bytes,
     /// The offset in bytes from which the object is read from the copy of its footer, if any.
@@ -51,18 +50,12 @@ impl ObjectReader {
     }
 
     /// Opens an object of known size with one request, which also fetches `read_ahead` bytes of the footer.
-    pub(crate) async fn open_sized(
-        site: &Site,
-        writer: Writer,
-        repository: RepositoryId,
-        size: u64,
-        read_ahead: u64,
-    ) -> Result<Self> {
-        Box::pin(confirming_damage(site, || Self::open_once(site, writer, repository, size, read_ahead, None))).await
+    pub async fn open_sized(site: &Site, writer: Writer, id: RepositoryId, size: u64, read_ahead: u64) -> Result<Self> {
+        Box::pin(confirming_damage(site, || Self::open_once(site, writer, id, size, read_ahead, None))).await
     }
 
     /// Like [`Self::open_sized`], without a second read. `copy` is the offset of the footer, to read it from its copy.
-    pub(crate) async fn open_once(
+    pub async fn open_once(
         site: &Site,
         writer: Writer,
         repository: RepositoryId,
@@ -83,26 +76,10 @@ impl ObjectReader {
         Ok(Self { site: site.clone(), writer, name, trailer, tail, copy })
     }
 
-    /// Returns the object's name.
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// Returns the trailer.
-    pub const fn trailer(&self) -> &Trailer {
-        &self.trailer
-    }
-
     /// Returns the object's row in the `objects` table.
     pub fn row(&self, number: ObjectNumber, hash: [u8; 32]) -> ObjectRow {
-        ObjectRow {
-            number,
-            writer: self.writer,
-            size: self.trailer.length,
-            hash,
-            salt: self.trailer.salt,
-            wrapped_key: self.trailer.wrapped_key.clone(),
-        }
+        let Trailer { length: size, salt, ref wrapped_key, .. } = self.trailer;
+        ObjectRow { number, writer: self.writer, size, hash, salt, wrapped_key: wrapped_key.clone() }
     }
 
     /// Verifies the CRC of every stripe and returns the object's BLAKE3. Needs no key.
@@ -120,12 +97,12 @@ impl ObjectReader {
     }
 
     /// Like [`Self::check`], but also verifies the object's BLAKE3.
-    pub(crate) async fn check_hash(&self, expected: [u8; 32]) -> Result<()> {
+    pub async fn check_hash(&self, expected: [u8; 32]) -> Result<()> {
         if self.check().await? == expected { Ok(()) } else { Err(RepoError::damaged(&self.name, "hash mismatch")) }
     }
 
     /// Reads a range and verifies the CRCs of the stripes that it touches. Also returns the number of bytes fetched.
-    pub(crate) async fn read_checked(&self, range: Range<u64>) -> Result<(Bytes, u64)> {
+    pub async fn read_checked(&self, range: Range<u64>) -> Result<(Bytes, u64)> {
         let stripe = STRIPE_LENGTH as u64;
         let start = range.start - range.start % stripe;
         let end = range.end.div_ceil(stripe).saturating_mul(stripe).min(self.trailer.body_length()).max(start);
@@ -142,7 +119,7 @@ impl ObjectReader {
     }
 
     /// Reads the directory of the footer.
-    pub(crate) async fn directory(&self, keys: &WriterKeys) -> Result<Directory> {
+    pub async fn directory(&self, keys: &WriterKeys) -> Result<Directory> {
         let start = self.trailer.directory_offset;
         let open = |sealed: Bytes| {
             self.footer_key(keys).open_directory(&sealed).map_err(|reason| RepoError::damaged(&self.name, reason))
@@ -155,7 +132,7 @@ impl ObjectReader {
     }
 
     /// Reads a range and returns what `verify` makes of it. If that is damage, reads it again.
-    pub(crate) async fn read_verified<T>(&self, range: Range<u64>, verify: impl Fn(Bytes) -> Result<T>) -> Result<T> {
+    pub async fn read_verified<T>(&self, range: Range<u64>, verify: impl Fn(Bytes) -> Result<T>) -> Result<T> {
         match self.read(range.clone()).await.and_then(&verify) {
             Err(error) if error.is_damage() => {}
             result => return result,
@@ -178,7 +155,7 @@ impl ObjectReader {
     }
 
     /// Returns the footer and the trailer as they are stored, and keeps them for later reads.
-    pub(crate) async fn load_footer(&mut self) -> Result<Bytes> {
+    pub async fn load_footer(&mut self) -> Result<Bytes> {
         self.tail = self.read(self.trailer.footer_offset..self.trailer.length).await?;
         Ok(self.tail.clone())
     }

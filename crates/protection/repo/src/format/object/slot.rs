@@ -8,6 +8,7 @@ use types::{BLOCK_LENGTH_MAX, RepositoryId};
 
 use super::OBJECT_VERSION;
 use super::parts::Parts;
+use crate::Decoded;
 use crate::format::keys::{Sealer, Secret, TAG_LENGTH, WriterKeys, slot_nonce};
 use crate::tables::rows::{KeyedDigest, Location, MemberCodec, SLOT_LENGTH_MAX};
 
@@ -52,14 +53,7 @@ impl SlotContext {
         context
     }
 
-    pub(super) fn seal(
-        &self,
-        key: &Secret,
-        slot: u32,
-        codec: SlotCodec,
-        mut payload: Vec<u8>,
-        opened_length: u32,
-    ) -> Vec<u8> {
+    pub fn seal(&self, key: &Secret, slot: u32, codec: SlotCodec, mut payload: Vec<u8>, opened_length: u32) -> Vec<u8> {
         let nonce = slot_nonce(key, slot, blake3::hash(&payload).as_bytes());
         let context = self.associated_data(slot, codec, payload.len(), opened_length);
         Sealer::new(key).seal(nonce, &context, &mut payload);
@@ -67,7 +61,7 @@ impl SlotContext {
     }
 
     /// Decrypts and decompresses a slot. The error describes the damage.
-    pub(super) fn open(&self, key: &Secret, slot: u32, sealed: &[u8]) -> Result<OpenedSlot, &'static str> {
+    pub fn open(&self, key: &Secret, slot: u32, sealed: &[u8]) -> Decoded<OpenedSlot> {
         let mut parts = Parts(sealed);
         let codec = parts.u8().and_then(SlotCodec::from_code).ok_or("unknown slot codec")?;
         let opened_length = parts.u32().ok_or("slot is truncated")?;
@@ -84,7 +78,7 @@ impl SlotContext {
 /// A decrypted slot, holding one or more members.
 #[derive(Clone, Debug)]
 pub struct OpenedSlot {
-    bytes: Bytes,
+    pub(super) bytes: Bytes,
 }
 
 impl OpenedSlot {
@@ -93,28 +87,19 @@ impl OpenedSlot {
         self.bytes.len()
     }
 
-    pub(super) fn of_plain(payload: Vec<u8>) -> Self {
-        Self { bytes: payload.into() }
-    }
-
     /// Decompresses a decrypted payload.
-    pub(super) fn decode(codec: SlotCodec, payload: Vec<u8>, opened_length: u32) -> Result<Self, &'static str> {
+    pub(super) fn decode(codec: SlotCodec, payload: Vec<u8>, opened_length: u32) -> Decoded<Self> {
         let length = usize::try_from(opened_length).ok().filter(|length| *length <= SLOT_LENGTH_MAX);
         let length = length.ok_or("slot is larger than the format allows")?;
         let bytes = match codec {
             SlotCodec::Plain => payload,
             SlotCodec::Zstd => zstd::bulk::decompress(&payload, length).map_err(|_| "slot decompression failed")?,
         };
-        if bytes.len() == length { Ok(Self::of_plain(bytes)) } else { Err("slot length mismatch") }
+        if bytes.len() == length { Ok(Self { bytes: bytes.into() }) } else { Err("slot length mismatch") }
     }
 
     /// Returns a member's plaintext after verifying its digest. The error describes the damage.
-    pub(crate) fn member(
-        &self,
-        location: &Location,
-        digest: &KeyedDigest,
-        keys: &WriterKeys,
-    ) -> Result<Bytes, &'static str> {
+    pub(crate) fn member(&self, location: &Location, digest: &KeyedDigest, keys: &WriterKeys) -> Decoded<Bytes> {
         let stored = self.stored(location).ok_or("block extends beyond its slot")?;
         if location.plain_length > BLOCK_LENGTH_MAX {
             return Err("block is larger than the format allows");

@@ -45,14 +45,8 @@ impl SlotKey {
     }
 
     /// Unwraps the key with `private`, and wraps it to `public`.
-    pub fn rewrap(
-        &self,
-        repository: RepositoryId,
-        private: &PrivateKey,
-        public: &[u8; 32],
-        seed: &Seed,
-    ) -> Result<Self> {
-        self.wrap(repository, &self.unwrap(repository, private)?, public, seed)
+    pub fn rewrap(&self, id: RepositoryId, private: &PrivateKey, public: &[u8; 32], seed: &Seed) -> Result<Self> {
+        self.wrap(id, &self.unwrap(id, private)?, public, seed)
     }
 
     pub(super) fn wrap(&self, repository: RepositoryId, key: &Secret, public: &[u8; 32], seed: &Seed) -> Result<Self> {

@@ -92,19 +92,15 @@ impl Trailer {
         }
         if *version != OBJECT_VERSION {
             let found = u32::from(*version);
-            let supported = u32::from(OBJECT_VERSION);
-            return Err(RepoError::Version { name: name.to_owned(), found, supported });
+            return Err(RepoError::Version { name: name.to_owned(), found, supported: OBJECT_VERSION.into() });
         }
         let (checked, crc) = checked.split_last_chunk().ok_or_else(|| damaged("trailer is truncated"))?;
         if crc32fast::hash(checked) != u32::from_be_bytes(*crc) {
             return Err(damaged("trailer CRC mismatch"));
         }
         let trailer = Self::parse_checked(checked).ok_or_else(|| damaged("trailer is malformed"))?;
-        if trailer.is_consistent(object_size) {
-            Ok(trailer)
-        } else {
-            Err(damaged("trailer does not match the object size"))
-        }
+        let is_consistent = trailer.is_consistent(object_size);
+        if is_consistent { Ok(trailer) } else { Err(damaged("trailer does not match the object size")) }
     }
 
     fn parse_checked(checked: &[u8]) -> Option<Self> {

@@ -7,8 +7,7 @@ use runtime::Seed;
 use serde::{Deserialize, Serialize};
 use types::{Digest, ObjectReport, RepositoryId};
 
-use super::directory::{Directory, SlotPlace};
-use super::footer::{FooterKey, PageWriter};
+use super::footer::{Directory, FooterKey, PageWriter, SlotPlace};
 use super::key::key_context;
 use super::slot::{SlotCodec, SlotContext};
 use super::stored_block::{BlockIdentity, StoredBlock};
@@ -152,7 +151,7 @@ impl ObjectWriter {
     /// [`RepoError::WrongKey`] if the repository's public key is invalid.
     pub fn new(
         writer: Writer,
-        repository: RepositoryId,
+        id: RepositoryId,
         keys: &WriterKeys,
         seed: &Seed,
         options: ObjectOptions,
@@ -160,7 +159,7 @@ impl ObjectWriter {
         let name = Name::Object(writer).to_string();
         let key = Secret::random(seed);
         let salt = seed.bytes();
-        let context = key_context(repository, &salt, &name);
+        let context = key_context(id, &salt, &name);
         let wrapped = wrap_object_key(&keys.data_public, &context, &key, seed);
         let wrapped_key = wrapped.map_err(|_| RepoError::WrongKey { name: name.clone() })?;
         let mut body = Vec::with_capacity(options.capacity.saturating_add(options.capacity / 8));
@@ -169,7 +168,7 @@ impl ObjectWriter {
         Ok(Self {
             writer,
             name,
-            repository,
+            repository: id,
             keys: keys.clone(),
             key,
             wrapped_key,
@@ -250,14 +249,10 @@ impl ObjectWriter {
     }
 
     /// Adds a slot copied from another object. Returns the new location of each of its members.
-    pub(crate) fn add_copied_slot(
-        &mut self,
-        copied: &CopiedSlot,
-        members: &[(Location, KeyedDigest)],
-    ) -> Vec<Location> {
+    pub(crate) fn add_copied_slot(&mut self, copied: &CopiedSlot, members: &[BlockRow]) -> Vec<Location> {
         let number = self.reserve();
         self.place(number, &copied.encode());
-        let record = |(old, digest): &(Location, KeyedDigest)| {
+        let record = |BlockRow { location: old, digest }: &BlockRow| {
             let copied = Some((number, old.offset));
             let member = MemberKey { digest: *digest, plain_length: old.plain_length, copied, codec: old.codec };
             self.record_member(member, number, old.offset, old.stored_length)
@@ -265,8 +260,7 @@ impl ObjectWriter {
         members.iter().map(record).collect()
     }
 
-    fn member_key(&self, identity: BlockIdentity, codec: MemberCodec) -> MemberKey {
-        let BlockIdentity { digest, plain_length } = identity;
+    fn member_key(&self, BlockIdentity { digest, plain_length }: BlockIdentity, codec: MemberCodec) -> MemberKey {
         MemberKey { digest: self.keys.keyed(&digest), plain_length, copied: None, codec }
     }
 
@@ -315,7 +309,7 @@ impl ObjectWriter {
         let footer_key = FooterKey::new(&self.keys, self.repository, &self.salt, &self.name);
         let directory = self.write_rows(&footer_key)?;
         let directory_offset = self.body.len();
-        let sealed = footer_key.seal_directory(&directory).map_err(|limit| self.limit(limit))?;
+        let sealed = footer_key.seal_directory(&directory).map_err(|limit| RepoError::limit(&self.name, limit))?;
         self.body.extend_from_slice(&sealed);
         let trailer = Trailer {
             wrapped_key: self.wrapped_key.clone(),
@@ -328,31 +322,11 @@ impl ObjectWriter {
             stripes: self.body.chunks(STRIPE_LENGTH).map(crc32fast::hash).collect(),
         };
         self.body.extend_from_slice(&trailer.encode());
-        Ok(self.sealed(&trailer, footer_offset))
-    }
-
-    fn sealed(self, trailer: &Trailer, footer_offset: usize) -> SealedObject {
-        let hash = *blake3::hash(&self.body).as_bytes();
-        let row = ObjectRow {
-            number: ObjectNumber::OWN,
-            writer: self.writer,
-            size: trailer.length,
-            hash,
-            salt: self.salt,
-            wrapped_key: self.wrapped_key,
-        };
-        SealedObject {
-            writer: self.writer,
-            name: self.name,
-            bytes: self.body.into(),
-            hash,
-            bytes_plain: self.bytes_plain,
-            footer_offset,
-            row,
-            repository: self.repository,
-            key: self.key,
-            slots: self.slots,
-        }
+        let Self { writer, name, body, salt, wrapped_key, bytes_plain, repository, key, slots, .. } = self;
+        let hash = *blake3::hash(&body).as_bytes();
+        let row = ObjectRow { number: ObjectNumber::OWN, writer, size: trailer.length, hash, salt, wrapped_key };
+        let bytes = body.into();
+        Ok(SealedObject { writer, name, bytes, hash, bytes_plain, footer_offset, row, repository, key, slots })
     }
 
     fn write_rows(&mut self, key: &FooterKey) -> Result<Directory> {
@@ -360,8 +334,7 @@ impl ObjectWriter {
         let located = |location: &mut Location| *location = resolve(&self.slots, *location);
         extents.iter_mut().filter_map(|row| row.extent.as_mut()).for_each(|extent| located(&mut extent.location));
         let members = self.members.drain();
-        let mut blocks: Vec<BlockRow> =
-            members.map(|(member, location)| BlockRow { digest: member.digest, location }).collect();
+        let mut blocks: Vec<_> = members.map(|(key, location)| BlockRow { digest: key.digest, location }).collect();
         blocks.iter_mut().for_each(|row| located(&mut row.location));
         let mut pages = PageWriter { key, body: &mut self.body, pages: Vec::new() };
         let limit = |limit| RepoError::Limit { name: self.name.clone(), limit };
@@ -369,17 +342,16 @@ impl ObjectWriter {
         pages.table(sorted(&mut entries, &self.name)?).map_err(limit)?;
         pages.table(sorted(&mut extents, &self.name)?).map_err(limit)?;
         pages.table(sorted(&mut blocks, &self.name)?).map_err(limit)?;
-        let pages = pages.pages;
-        Ok(Directory { slots: self.slots.clone(), pages, references: std::mem::take(&mut self.references) })
+        Ok(Directory {
+            slots: self.slots.clone(),
+            pages: pages.pages,
+            references: std::mem::take(&mut self.references),
+        })
     }
 
     fn slot_length(&self, length: usize) -> Result<u32> {
         let valid = u32::try_from(length).ok().filter(|_| length <= SLOT_LENGTH_MAX);
-        valid.ok_or_else(|| self.limit("at most 8 MiB per slot"))
-    }
-
-    fn limit(&self, limit: &'static str) -> RepoError {
-        RepoError::Limit { name: self.name.clone(), limit }
+        valid.ok_or_else(|| RepoError::limit(&self.name, "at most 8 MiB per slot"))
     }
 
     /// Reserves a slot number.
@@ -413,10 +385,7 @@ impl ObjectWriter {
         if used > 0 && used + member.len() > length_max {
             self.seal_bundle(codec);
         }
-        let number = match self.bundle_of(codec).slot {
-            Some(number) => number,
-            None => self.reserve(),
-        };
+        let number = self.bundle_of(codec).slot.unwrap_or_else(|| self.reserve());
         let bundle = self.bundle_of(codec);
         if bundle.slot.replace(number).is_none() {
             bundle.bytes.reserve(length_max);
@@ -445,16 +414,9 @@ impl ObjectWriter {
 
     /// Records a member's location. The slot's byte range is filled in after the slot is sealed.
     fn record_member(&mut self, member: MemberKey, slot: u32, offset: u32, stored_length: u32) -> Location {
-        let location = Location {
-            object: ObjectNumber::OWN,
-            slot,
-            slot_offset: 0,
-            slot_length: 0,
-            offset,
-            stored_length,
-            plain_length: member.plain_length,
-            codec: member.codec,
-        };
+        let MemberKey { plain_length, codec, .. } = member;
+        let object = ObjectNumber::OWN;
+        let location = Location { object, slot, offset, stored_length, plain_length, codec, ..Location::default() };
         self.members.insert(member, location);
         self.rows.length += ROW_LENGTH;
         self.bytes_plain += u64::from(member.plain_length);
@@ -472,8 +434,7 @@ fn resolve(slots: &[SlotPlace], location: Location) -> Location {
 fn sorted<'a, R: Row>(rows: &'a mut [R], name: &str) -> Result<&'a [R]> {
     rows.sort_by_cached_key(Row::key);
     let has_duplicate = rows.windows(2).any(|pair| matches!(pair, [a, b] if a.key() == b.key()));
-    let limit = "one row per key in an object";
-    if has_duplicate { Err(RepoError::Limit { name: name.to_owned(), limit }) } else { Ok(rows) }
+    if has_duplicate { Err(RepoError::limit(name, "one row per key in an object")) } else { Ok(rows) }
 }
 
 impl SealedObject {

@@ -7,31 +7,21 @@
 //! factorization algorithm", 1980).
 
 use serde::{Deserialize, Serialize};
-use types::{FileKind, Lin};
+use types::Lin;
 
-use super::Workspace;
-use super::entries::Link;
 use super::findings::Findings;
 use super::inconsistency::Inconsistency;
 use crate::Result;
-use crate::sort::{Sortable, Sorted, Sorter};
+use crate::sort::{Sortable, Sorted, Sorter, Workspace};
 use crate::tables::history::{InodeKey, Span};
 use crate::tables::rows::Table;
 
 /// An edge from a directory to its parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct ParentEdge {
-    inode_key: InodeKey,
-    parent: Lin,
-    span: Span,
-}
-
-impl ParentEdge {
-    /// Returns the edge for `link`, if it names a directory.
-    pub(super) fn from_link(link: &Link) -> Option<Self> {
-        let Link { inode_key, parent, kind, span, .. } = *link;
-        (kind == FileKind::Directory).then_some(Self { inode_key, parent, span })
-    }
+    pub inode_key: InodeKey,
+    pub parent: Lin,
+    pub span: Span,
 }
 
 /// A walk from `start` towards the root, in the first backup of `span`.
@@ -51,9 +41,8 @@ pub(super) async fn find(edges: &Sorted<ParentEdge>, space: &Workspace, findings
     let mut walks = space.sorter();
     let mut rows = edges.read().await?;
     while let Some(ParentEdge { inode_key: (set, start), parent, span }) = rows.next().await? {
-        let walk = Walk { at: (set, parent), start, span, checkpoint: start };
-        if !walk.is_at_root() {
-            walks.push(walk).await?;
+        if parent != Lin::ROOT {
+            walks.push(Walk { at: (set, parent), start, span, checkpoint: start }).await?;
         }
     }
     drop(rows);
@@ -65,12 +54,6 @@ pub(super) async fn find(edges: &Sorted<ParentEdge>, space: &Workspace, findings
         walks = pass.run(&walks.finish(), edges).await?;
     }
     Ok(())
-}
-
-impl Walk {
-    fn is_at_root(&self) -> bool {
-        self.at.1 == Lin::ROOT
-    }
 }
 
 /// Advances all walks by one step.
@@ -106,7 +89,7 @@ impl Pass<'_> {
         let walk = Walk { at: (set, edge.parent), checkpoint, ..walk };
         if edge.parent == checkpoint {
             self.findings.inode(set, walk.span, Table::Entries, walk.start, Inconsistency::Cycle);
-        } else if !walk.is_at_root() {
+        } else if edge.parent != Lin::ROOT {
             self.next.push(walk).await?;
         }
         Ok(())

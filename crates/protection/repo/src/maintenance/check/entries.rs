@@ -5,12 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use types::{FileKind, Lin, Name};
 
-use super::Workspace;
 use super::cycles::ParentEdge;
 use crate::Result;
-use crate::sort::{Sortable, Sorted};
-use crate::tables::history::{InodeKey, Span};
-use crate::tables::history::{Versions, Visible};
+use crate::sort::{Sortable, Sorted, Workspace};
+use crate::tables::history::{InodeKey, Span, Versions, Visible};
 use crate::tables::rows::EntryRow;
 
 /// A directory entry, ordered by target inode.
@@ -47,10 +45,6 @@ impl Sortable for Link {
 impl Sortable for CountChange {}
 
 impl Counts {
-    fn of(kind: FileKind) -> Self {
-        Self { names: 1, directories: i64::from(kind == FileKind::Directory) }
-    }
-
     const fn plus(self, other: Self) -> Self {
         Self { names: self.names + other.names, directories: self.directories + other.directories }
     }
@@ -63,9 +57,9 @@ pub(super) struct CountDeltas(BTreeMap<u32, Counts>);
 impl CountDeltas {
     /// Counts an entry in every backup of `span`.
     pub(super) fn add_entry(&mut self, kind: FileKind, span: Span) {
-        let Counts { names, directories } = Counts::of(kind);
-        self.add(span.start, Counts { names, directories });
-        self.add(span.end, Counts { names: -names, directories: -directories });
+        let directories = i64::from(kind == FileKind::Directory);
+        self.add(span.start, Counts { names: 1, directories });
+        self.add(span.end, Counts { names: -1, directories: -directories });
     }
 
     /// Adds `counts` to every backup from index `from` on.
@@ -111,8 +105,8 @@ impl Entries {
                 let Some(entry) = entry else { continue };
                 deltas.add_entry(entry.kind, span);
                 let link = Link { inode_key: (set, entry.lin), parent, name, kind: entry.kind, span };
-                if let Some(edge) = ParentEdge::from_link(&link) {
-                    edges.push(edge).await?;
+                if entry.kind == FileKind::Directory {
+                    edges.push(ParentEdge { inode_key: link.inode_key, parent, span }).await?;
                 }
                 links.push(link).await?;
             }

@@ -50,9 +50,8 @@ impl Findings {
 
     /// Records an inconsistency in a directory entry.
     pub(super) fn entry(&mut self, set: SetId, span: Span, link: &Link, inconsistency: Inconsistency) {
-        let lin = link.parent;
         let name = Some(link.name.clone());
-        self.add(Record { set, span, table: Table::Entries, lin, name, inconsistency });
+        self.add(Record { set, span, table: Table::Entries, lin: link.parent, name, inconsistency });
     }
 
     fn add(&mut self, record: Record) {
@@ -86,13 +85,8 @@ impl Record {
 }
 
 impl PathWalk {
-    fn new(record: &Record) -> Self {
-        Self {
-            set: record.set,
-            backup: record.span.start,
-            at: record.lin,
-            names: record.name.iter().cloned().collect(),
-        }
+    fn new(Record { set, span, lin, name, .. }: &Record) -> Self {
+        Self { set: *set, backup: span.start, at: *lin, names: Vec::from_iter(name.clone()) }
     }
 
     fn root<'a>(&self, timeline: &Timeline<'a>) -> Option<&'a [u8]> {

@@ -79,15 +79,11 @@ pub(super) enum Inconsistency {
     LocationMismatch { offset: u64 },
 }
 
-const fn kind_name(kind: &FileKind) -> &'static str {
+fn kind_name(kind: &FileKind) -> String {
     match kind {
-        FileKind::Directory => "directory",
-        FileKind::File => "file",
-        FileKind::Symlink => "symbolic link",
-        FileKind::Pipe => "pipe",
-        FileKind::Socket => "socket",
-        FileKind::CharDevice => "character device",
-        FileKind::BlockDevice => "block device",
+        FileKind::File => "file".to_owned(),
+        FileKind::Pipe => "pipe".to_owned(),
+        _ => kind.to_string(),
     }
 }
 

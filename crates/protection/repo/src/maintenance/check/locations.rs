@@ -28,9 +28,8 @@ impl Sortable for BlockReference {}
 
 impl BlockReference {
     pub(super) fn new(inode_key: InodeKey, offset: u64, extent: &ExtentRecord, span: Span) -> Self {
-        let location = extent.location;
-        let key = BlockRow { digest: extent.digest, location }.key();
-        Self { key, location, inode_key, offset, span }
+        let ExtentRecord { digest, location, .. } = *extent;
+        Self { key: BlockRow { digest, location }.key(), location, inode_key, offset, span }
     }
 }
 
@@ -47,11 +46,7 @@ pub(super) struct BlockJoin<'a> {
 
 impl BlockJoin<'_> {
     /// Merge-joins the rows with the references. Both are sorted by digest.
-    pub(super) async fn join(
-        mut self,
-        mut references: SortedReader<BlockReference>,
-        findings: &mut Findings,
-    ) -> Result<()> {
+    pub async fn join(mut self, mut references: SortedReader<BlockReference>, findings: &mut Findings) -> Result<()> {
         while let Some(reference) = references.next().await? {
             while self.rows.peek().is_some_and(|row| row.key() < reference.key) {
                 self.advance().await?;

@@ -11,7 +11,7 @@ use crate::repository::verify::Verifier;
 use crate::requests::try_all;
 use crate::{Commit, ManifestReference, ParentReference, Result, mirror};
 
-impl<'a> Check<'a> {
+impl Check<'_> {
     /// Verifies everything but the runs.
     pub(super) async fn metadata(&mut self) -> Result<()> {
         let repository = self.repository;
@@ -23,8 +23,7 @@ impl<'a> Check<'a> {
             .chain(states.map(|state| (Name::State(state.writer), state.hash)));
         let verify =
             |(name, hash): (Name, _)| async move { unless_damaged(verifier.hashed(name.to_string(), hash).await) };
-        let verifications: Vec<_> = objects.map(verify).collect();
-        try_all(verifications).await?;
+        try_all(objects.map(verify).collect()).await?;
         self.report_damage();
         Ok(())
     }
@@ -61,7 +60,7 @@ impl<'a> Check<'a> {
     }
 
     /// Verifies the runs. Those with no intact copy are excluded, so that each is reported once and not for every row.
-    pub(super) async fn runs(&mut self) -> Result<Runs<'a>> {
+    pub(super) async fn runs(&mut self) -> Result<Runs> {
         let repository = self.repository;
         let shared = &repository.shared;
         let sizes = mirror::list(&shared.site, TABLES_PREFIX).await?;
@@ -69,13 +68,13 @@ impl<'a> Check<'a> {
         for run in &repository.manifest().runs {
             self.report.runs += 1;
             let name = run.name().to_string();
-            let mut verified = runs.open(run).await;
+            let mut verified = runs.set.reader(run).await.map(drop);
             if verified.is_ok() && (self.depth >= CheckDepth::Bytes || sizes.get(&name) != Some(&[Some(run.size); 2])) {
                 self.report.bytes += 2 * run.size;
                 verified = Verifier::read_only(shared).hashed(name, run.hash).await;
             }
             if unless_damaged(verified)?.is_none() {
-                runs.exclude(*run);
+                runs.damaged.push(*run);
             }
         }
         self.report_damage();

@@ -11,10 +11,8 @@
 //!
 //! If a run turns out to be unreadable, the join restarts without it and covers the backups that do not need it.
 
-mod blocks;
 mod cycles;
 mod entries;
-mod extents;
 mod findings;
 mod inconsistency;
 mod journals;
@@ -32,7 +30,6 @@ pub use report::{CheckDepth, CheckReport, Finding};
 pub use uncommitted::Uncommitted;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use futures::TryStreamExt;
 use runtime::Files;
@@ -42,7 +39,7 @@ use crate::format::object::ObjectReader;
 use crate::mirror::{Copies, DamageLog};
 use crate::names::{BOOTSTRAP_NAME, Name};
 use crate::repository::Repository;
-use crate::sort::{Sortable, Sorter, SpillDir};
+use crate::sort::{SpillDir, Workspace};
 use crate::{Bootstrap, RepoError, Result, requests};
 
 /// Options for [`Repository::check`].
@@ -129,16 +126,4 @@ struct Check<'a> {
     repository: &'a Repository,
     depth: CheckDepth,
     report: CheckReport,
-}
-
-/// Creates the sorters of one check.
-struct Workspace {
-    dir: Arc<SpillDir>,
-    memory: usize,
-}
-
-impl Workspace {
-    fn sorter<T: Sortable>(&self) -> Sorter<T> {
-        Sorter::new(&self.dir, self.memory)
-    }
 }

@@ -65,7 +65,7 @@ impl Objects {
         let Some((_, slots_end)) = found.ok().and_then(|index| self.known.get(index)) else {
             return if self.lost.contains(location.object.epoch()) { Bounds::Inside } else { Bounds::NoObject };
         };
-        let end = location.slot_offset.saturating_add(u64::from(location.slot_length));
+        let end = location.slot_range().end;
         if location.slot_offset >= SLOTS_START && end <= *slots_end { Bounds::Inside } else { Bounds::Outside }
     }
 

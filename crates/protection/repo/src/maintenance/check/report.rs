@@ -57,11 +57,8 @@ impl Finding {
 impl fmt::Display for RowFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { first, last, table, lin, name, path, inconsistency, .. } = self;
-        if first == last {
-            write!(f, "backup {first}, ")?;
-        } else {
-            write!(f, "backups {first} to {last}, ")?;
-        }
+        let backups = if first == last { format!("backup {first}") } else { format!("backups {first} to {last}") };
+        write!(f, "{backups}, ")?;
         match (path, name) {
             (Some(path), _) => write!(f, "{table}, {}", path.escape_ascii())?,
             (None, Some(name)) => write!(f, "{table}, {} in inode {lin}", name.as_bytes().escape_ascii())?,
@@ -117,11 +114,8 @@ impl CheckReport {
     /// Parses a listed name, and records it if it is foreign.
     pub(super) fn classify(&mut self, listed: &str) -> Option<Name> {
         let name = Name::of_copy(listed);
-        if name.is_none()
-            && !listed.starts_with("probe/")
-            && !listed.starts_with(crate::names::MOVED_PREFIX)
-            && self.foreign.len() < Self::FINDINGS_MAX
-        {
+        let is_auxiliary = listed.starts_with("probe/") || listed.starts_with(crate::names::MOVED_PREFIX);
+        if name.is_none() && !is_auxiliary && self.foreign.len() < Self::FINDINGS_MAX {
             self.foreign.push(listed.to_owned());
         }
         name

@@ -12,39 +12,29 @@ use crate::tables::rows::{Row, Table};
 use crate::tables::run::RunReference;
 use crate::{BackupInfo, RepoError, Result};
 
-pub(super) struct Runs<'a> {
-    repository: &'a Repository,
-    set: RunSet,
-    damaged: Vec<RunReference>,
+pub(super) struct Runs {
+    pub(super) set: RunSet,
+    /// The runs that are excluded from all merges.
+    pub(super) damaged: Vec<RunReference>,
 }
 
-impl<'a> Runs<'a> {
-    pub(super) fn new(repository: &'a Repository) -> Self {
-        Self { repository, set: RunSet::new(repository.manifest().runs.clone(), None), damaged: Vec::new() }
-    }
-
-    pub(super) async fn open(&self, reference: &RunReference) -> Result<()> {
-        self.set.reader(&self.repository.shared, reference).await.map(drop)
-    }
-
-    /// Excludes a run from all merges.
-    pub(super) fn exclude(&mut self, reference: RunReference) {
-        self.damaged.push(reference);
+impl Runs {
+    pub(super) fn new(repository: &Repository) -> Self {
+        Self { set: RunSet::new(&repository.shared, repository.manifest().runs.clone()), damaged: Vec::new() }
     }
 
     /// Excludes the run that `error` names. Returns `false` if there is none or it was already excluded.
     pub(super) fn exclude_for(&mut self, error: &RepoError) -> bool {
         let Some((name, _)) = error.finding() else { return false };
         let named = |run: &&RunReference| run.name().to_string() == name;
-        let found = self.set.references().iter().find(named).filter(|run| !self.damaged.contains(run)).copied();
+        let found = self.set.references.iter().find(named).filter(|run| !self.damaged.contains(run)).copied();
         self.damaged.extend(found);
         found.is_some()
     }
 
     /// Merges a table's rows from all runs that are not excluded.
     pub(super) async fn merge<R: Row>(&self) -> Result<RowMerge<R>> {
-        let is_intact = |run: &RunReference| !self.damaged.contains(run);
-        self.set.merge_filtered(&self.repository.shared, &[], Access::Scan, &is_intact).await
+        self.set.merge(&[], Access::Scan, &|run| !self.damaged.contains(run)).await
     }
 
     /// Returns whether all runs that may contain a backup's inodes, entries or extents are readable.
@@ -56,10 +46,8 @@ impl<'a> Runs<'a> {
     }
 
     /// Returns the epochs that have a damaged level 0 run.
-    pub(super) fn damaged_epochs(&self) -> impl Iterator<Item = Epoch> {
-        let epochs: BTreeSet<Epoch> =
-            self.damaged.iter().filter(|run| run.level == 0).map(|run| run.writer.epoch).collect();
-        epochs.into_iter()
+    pub(super) fn damaged_epochs(&self) -> BTreeSet<Epoch> {
+        self.damaged.iter().filter(|run| run.level == 0).map(|run| run.writer.epoch).collect()
     }
 
     /// Returns the epochs for which some rows of `table` are unreadable.

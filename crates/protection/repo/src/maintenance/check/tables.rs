@@ -1,32 +1,30 @@
 //! Drives the object checks and table joins.
 
-use super::Workspace;
-use super::cycles;
+use std::collections::BTreeMap;
+
 use super::entries::Entries;
 use super::findings::Findings;
 use super::locations::BlockJoin;
 use super::objects::Objects;
 use super::runs::Runs;
-use crate::tables::history::Timeline;
-
 use super::tree::TreeJoin;
-use super::{Check, CheckDepth};
-use crate::RepoError;
-use crate::format::object::ObjectReader;
+use super::{Check, CheckDepth, cycles};
+use crate::format::object::{FooterCursor, ObjectKey, ObjectReader};
 use crate::names::Name;
 use crate::requests::check_size;
-use crate::tables::history::Versions;
-use crate::tables::rows::{ObjectRow, Table};
-use crate::{BackupInfo, Result};
+use crate::sort::Workspace;
+use crate::tables::history::{Timeline, Versions};
+use crate::tables::rows::{BlockRow, ObjectRow, Table};
+use crate::{RepoError, Result};
 
 impl Check<'_> {
     /// Checks all objects, then joins the rows of every backup whose runs are intact.
-    pub(super) async fn tables(&mut self, runs: &Runs<'_>, space: &Workspace) -> Result<()> {
+    pub(super) async fn tables(&mut self, runs: &Runs, space: &Workspace) -> Result<()> {
         let repository = self.repository;
         let objects = self.objects(runs).await?;
-        self.report.rebuildable = runs.damaged_epochs().filter(|epoch| objects.is_complete(*epoch)).collect();
-        let (intact, broken): (Vec<_>, Vec<_>) =
-            repository.backups().iter().partition::<Vec<&BackupInfo>, _>(|backup| runs.is_complete(backup));
+        self.report.rebuildable =
+            runs.damaged_epochs().into_iter().filter(|epoch| objects.is_complete(*epoch)).collect();
+        let (intact, broken): (Vec<_>, Vec<_>) = repository.backups().iter().partition(|info| runs.is_complete(info));
         for backup in broken {
             self.report.finding(&backup.commit, "rows not checked: a required run is unreadable");
         }
@@ -48,7 +46,7 @@ impl Check<'_> {
             findings: &mut findings,
         };
         let (references, rows) = tree.join().await?;
-        self.report.rows += entries.rows() + rows;
+        self.report.rows += entries.rows + rows;
 
         let rows = runs.merge().await?;
         let lost = runs.lost(Table::Blocks);
@@ -62,15 +60,14 @@ impl Check<'_> {
     }
 
     /// Checks every upload object in the `objects` table.
-    async fn objects(&mut self, runs: &Runs<'_>) -> Result<Objects> {
+    async fn objects(&mut self, runs: &Runs) -> Result<Objects> {
         let mut objects = Objects::new(runs.lost(Table::Objects));
         let mut rows = runs.merge::<ObjectRow>().await?;
         while let Some(row) = rows.next().await? {
             self.report.rows += 1;
             self.report.objects += 1;
             let checked = self.object(&row).await;
-            let slots_end = self.report.record_error(Name::Object(row.writer), checked)?;
-            match slots_end {
+            match self.report.record_error(Name::Object(row.writer), checked)? {
                 Some(end) => objects.add(row.number, end),
                 None => objects.add_damaged(row.number, row.size),
             }
@@ -84,10 +81,10 @@ impl Check<'_> {
         let reader = ObjectReader::open(&shared.site, row.writer, shared.id).await;
         let reader = self.check_if_archived(reader, row.size).await?;
         if reader.row(row.number, row.hash) != *row {
-            return Err(RepoError::damaged(reader.name(), "trailer does not match the objects table"));
+            return Err(RepoError::damaged(&reader.name, "trailer does not match the objects table"));
         }
         self.contents(&reader, row).await?;
-        Ok(reader.trailer().footer_offset)
+        Ok(reader.trailer.footer_offset)
     }
 
     /// Returns the result of opening an object, unless that is archived and does not have `size` bytes.
@@ -106,6 +103,28 @@ impl Check<'_> {
         }
         if self.depth == CheckDepth::Blocks {
             self.blocks(reader, row).await?;
+        }
+        Ok(())
+    }
+
+    /// Decrypts every slot listed in the object's footer and verifies each block's digest.
+    async fn blocks(&mut self, reader: &ObjectReader, row: &ObjectRow) -> Result<()> {
+        let shared = &self.repository.shared;
+        let Some(private) = &shared.private else { return Ok(()) };
+        let key = ObjectKey::unwrap(&reader.row(row.number, row.hash), shared.id, private)?;
+        let directory = reader.directory(&shared.keys).await?;
+        let mut rows = FooterCursor::<BlockRow>::new(reader.clone(), &shared.keys, &directory, 1 << 20);
+        let mut slots: BTreeMap<u32, Vec<BlockRow>> = BTreeMap::new();
+        while let Some(block) = rows.next().await? {
+            slots.entry(block.location.slot).or_default().push(block);
+        }
+        for (slot, blocks) in slots {
+            let Some(range) = blocks.first().map(|block| block.location.slot_range()) else { continue };
+            let opened = reader.read_verified(range, |sealed| key.open(slot, &sealed)).await?;
+            for block in blocks {
+                key.member(&opened, &block, &shared.keys)?;
+                self.report.blocks += 1;
+            }
         }
         Ok(())
     }

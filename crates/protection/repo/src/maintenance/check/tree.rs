@@ -3,21 +3,20 @@
 //! All inputs are sorted by set and LIN. Only one inode's state is in memory at a time: a summary of each version, and
 //! the backups at which its link and entry counts change.
 
+use std::collections::BTreeMap;
 use std::iter::Peekable;
 
 use types::FileKind;
 
 use super::entries::{CountChange, CountDeltas, Counts, Link};
-use super::extents::ExtentEnds;
 use super::findings::Findings;
 use super::inconsistency::Inconsistency;
 use super::locations::BlockReference;
 use super::objects::Objects;
 use crate::Result;
 use crate::sort::{SortedReader, Sorter};
-use crate::tables::history::{InodeKey, Span};
-use crate::tables::history::{Versions, Visible};
-use crate::tables::rows::{ExtentRow, InodeRecord, InodeRow, Table};
+use crate::tables::history::{InodeKey, Span, Versions, Visible};
+use crate::tables::rows::{ExtentRecord, ExtentRow, InodeRecord, InodeRow, Table};
 
 /// The checked attributes of one inode version.
 #[derive(Clone, Copy, Debug)]
@@ -52,12 +51,8 @@ pub(super) struct TreeJoin<'a, R: Iterator> {
 impl History {
     fn add(&mut self, Visible { row, span }: Visible<InodeRow>) {
         self.known_from.get_or_insert(span.start);
-        let Some(inode) = row.inode else { return };
-        let kind = inode.kind;
-        let nlink = inode.nlink;
-        let size = inode.size;
-        let target_length = inode.target.len() as u64;
-        self.versions.push(InodeVersion { span, kind, nlink, size, target_length });
+        let Some(InodeRecord { kind, nlink, size, target, .. }) = row.inode else { return };
+        self.versions.push(InodeVersion { span, kind, nlink, size, target_length: target.len() as u64 });
     }
 
     /// Returns the versions that overlap `span`, each with the overlapping part.
@@ -82,7 +77,7 @@ impl<'a, R: Iterator<Item = (InodeKey, Span)>> TreeJoin<'a, R> {
         while let Some(inode_key) = self.next_inode() {
             self.check_inode(inode_key).await?;
         }
-        Ok((self.references, self.inodes.rows() + self.extents.rows()))
+        Ok((self.references, self.inodes.rows + self.extents.rows))
     }
 
     fn next_inode(&mut self) -> Option<InodeKey> {
@@ -111,8 +106,7 @@ impl<'a, R: Iterator<Item = (InodeKey, Span)>> TreeJoin<'a, R> {
         while let Some(change) = self.changes.next_if(|change| change.directory == inode_key).await? {
             children.add(change.from, change.counts);
         }
-        let root = self.roots.next_if(|(root, _)| *root == inode_key).map(|(_, span)| span);
-        self.check_counts(inode_key, &history, (&links_to, &children), root);
+        self.check_counts(inode_key, &history, &links_to, &children);
         Ok(())
     }
 
@@ -161,9 +155,10 @@ impl<'a, R: Iterator<Item = (InodeKey, Span)>> TreeJoin<'a, R> {
         &mut self,
         (set, lin): InodeKey,
         history: &History,
-        (links_to, children): (&CountDeltas, &CountDeltas),
-        root: Option<Span>,
+        links_to: &CountDeltas,
+        children: &CountDeltas,
     ) {
+        let root = self.roots.next_if(|(root, _)| *root == (set, lin)).map(|(_, span)| span);
         let spans = history.versions.iter().map(|version| version.span).chain(root);
         let mut boundaries: Vec<u32> = spans.flat_map(|span| [span.start, span.end]).collect();
         boundaries.extend(links_to.indexes().chain(children.indexes()));
@@ -199,22 +194,16 @@ fn check_version(version: Option<&InodeVersion>, names: i64, children: Counts, i
         return no_root.into_iter().chain(no_directory).collect();
     };
     let mut inconsistencies = Vec::new();
-    let mut expect = |is_valid: bool, inconsistency| {
-        if !is_valid {
-            inconsistencies.push(inconsistency)
-        }
-    };
+    let mut expect = |is_valid: bool, inconsistency| inconsistencies.extend((!is_valid).then_some(inconsistency));
     expect(names > 0 || is_root, Inconsistency::Orphaned);
     let links = match version.kind {
         FileKind::Directory => {
             expect(names <= 1, Inconsistency::DirectoryHardLinks { links: names });
             let actual = children.names;
             let is_counted = version.nlink != InodeRecord::UNCOUNTED;
-            expect(
-                u64::try_from(actual)
-                    .is_ok_and(|actual| actual == version.size || (actual < version.size && !is_counted)),
-                Inconsistency::EntryCount { recorded: version.size, actual },
-            );
+            let matches = |actual| actual == version.size || (actual < version.size && !is_counted);
+            let is_valid = u64::try_from(actual).is_ok_and(matches);
+            expect(is_valid, Inconsistency::EntryCount { recorded: version.size, actual });
             if is_counted { 2 + children.directories } else { InodeRecord::UNCOUNTED.into() }
         }
         _ => {
@@ -225,9 +214,38 @@ fn check_version(version: Option<&InodeVersion>, names: i64, children: Counts, i
     };
     expect(i64::from(version.nlink) == links, Inconsistency::LinkCount { recorded: version.nlink, actual: links });
     if version.kind == FileKind::Symlink {
-        let recorded = version.size;
-        let actual = version.target_length;
+        let InodeVersion { size: recorded, target_length: actual, .. } = *version;
         expect(recorded == actual, Inconsistency::TargetLength { recorded, actual });
     }
     inconsistencies
+}
+
+/// Maps a backup index to the end of the previous extent, for the backups from that index on. Extents arrive in offset
+/// order and each one collapses its span to one entry, so the map grows only with the file's versions.
+#[derive(Default)]
+struct ExtentEnds(BTreeMap<u32, u64>);
+
+impl ExtentEnds {
+    /// Adds the next extent for a span in which the inode is unchanged. Returns its inconsistencies.
+    fn add(&mut self, span: Span, version: &InodeVersion, offset: u64, extent: &ExtentRecord) -> Vec<Inconsistency> {
+        if version.kind != FileKind::File {
+            return vec![Inconsistency::NotFile { offset }];
+        }
+        let end = offset.saturating_add(u64::from(extent.length));
+        let overlap = (self.advance(span, end) > offset).then_some(Inconsistency::Overlap { offset });
+        let beyond = (end > version.size).then_some(Inconsistency::BeyondFile { offset });
+        overlap.into_iter().chain(beyond).collect()
+    }
+
+    /// Sets the end offset for a span. Returns the largest previous value in it.
+    fn advance(&mut self, span: Span, end: u64) -> u64 {
+        let before = |ends: &Self, index| ends.0.range(..=index).next_back().map_or(0, |(_, end)| *end);
+        let first = before(self, span.start);
+        let after = before(self, span.end);
+        let inside: Vec<u32> = self.0.range(span.start..span.end).map(|(index, _)| *index).collect();
+        let inside = inside.into_iter().filter_map(|index| self.0.remove(&index)).max();
+        self.0.insert(span.start, end);
+        self.0.insert(span.end, after);
+        first.max(inside.unwrap_or(0))
+    }
 }

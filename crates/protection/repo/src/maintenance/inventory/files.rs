@@ -68,11 +68,8 @@ impl Inventory {
         let mut extents = self.versions::<ExtentRow>(&timeline, set).await?;
         while let Some(file) = extents.peek().map(|row| (row.set, row.lin)) {
             // Deleting a file leaves no tombstones for its extents.
-            let mut lifetime = Vec::new();
+            let lifetime = inodes.lifetime(file).await?;
             let mut damaged = None::<Span>;
-            while let Some(Visible { row, span }) = inodes.next_if(|row| (row.set, row.lin) <= file).await? {
-                lifetime.extend(((row.set, row.lin) == file && row.inode.is_some()).then_some(span));
-            }
             while let Some(Visible { row, span }) = extents.next_if(|row| (row.set, row.lin) == file).await? {
                 let object = row.extent.map(|extent| extent.location.object).filter(|object| lost.contains(object));
                 for (object, span) in lifetime.iter().filter_map(|alive| object.zip(alive.intersect(span))) {
@@ -121,8 +118,7 @@ impl Inventory {
         let backups = self.backups();
         let is_needed = |run: &RunReference| backups.iter().any(|backup| run.is_needed_by(backup.set, backup.epoch));
         let key = Vec::from_iter(set.map(|set| set.0));
-        Versions::new(Box::pin(self.runs.merge_filtered(&self.shared, &key, Access::Scan, &is_needed)).await?, timeline)
-            .await
+        Versions::new(Box::pin(self.runs.merge(&key, Access::Scan, &is_needed)).await?, timeline).await
     }
 }
 

@@ -66,9 +66,8 @@ impl Inventory {
 fn items(head: &Head, sizes: &Sizes) -> Vec<Item> {
     // A sweep may be deleting older commits, and the mirror of a newer one may be in flight.
     let chain = head.manifest.pruned.unwrap_or(0)..=head.commit.number;
-    let commits = sizes
-        .iter()
-        .filter(|(name, _)| matches!(name.parse(), Ok(Name::Commit { number, .. }) if chain.contains(&number)));
+    let is_in_chain = |name: &str| matches!(name.parse(), Ok(Name::Commit { number, .. }) if chain.contains(&number));
+    let commits = sizes.iter().filter(|(name, _)| is_in_chain(name));
     let commits = commits.map(|(name, [size, _])| Item { name: name.clone(), size: size.unwrap_or(0), hash: None });
     let runs = head.manifest.runs.iter().map(|run| (run.name(), run.size, run.hash));
     let states = head.manifest.backups.iter().filter_map(|backup| backup.state);

@@ -20,7 +20,6 @@ use site::Site;
 use types::RepositoryId;
 
 use crate::error::unless_damaged;
-use crate::names::Name;
 use crate::repository::Shared;
 use crate::repository::backup::{Access, RunSet};
 use crate::requests::try_all;
@@ -51,11 +50,9 @@ impl<R: Row> TableScan<R> {
 impl Inventory {
     /// Reads the commit `head` with a node's keys.
     pub async fn open(site: &Site, id: RepositoryId, keys: &WriterKeys, head: Option<&str>) -> Result<Self> {
-        let head = match head {
-            Some(name) => Some(Head::read(&Repository::with_keys(site, id, keys), name).await?),
-            None => None,
-        };
-        Ok(Self::at(Repository::with_keys(site, id, keys), head))
+        let Some(name) = head else { return Ok(Self::at(Repository::with_keys(site, id, keys), None)) };
+        let head = Head::read(&Repository::with_keys(site, id, keys), name).await?;
+        Ok(Self::at(Repository::with_keys(site, id, keys), Some(head)))
     }
 
     /// Returns the inventory of a commit that has been read already.
@@ -69,7 +66,7 @@ impl Inventory {
     }
 
     pub(crate) fn new(shared: Arc<Shared>, head: Option<Arc<Head>>) -> Self {
-        let runs = RunSet::new(head.iter().flat_map(|head| &head.manifest.runs).copied().collect(), None);
+        let runs = RunSet::new(&shared, head.iter().flat_map(|head| &head.manifest.runs).copied().collect());
         Self { shared, head, runs }
     }
 
@@ -90,7 +87,7 @@ impl Inventory {
 
     /// Returns the runs of all tables.
     pub fn runs(&self) -> &[RunReference] {
-        self.runs.references()
+        &self.runs.references
     }
 
     /// Scans a table. A run without an intact copy is recorded as damage and skipped, so that it hides no other rows.
@@ -101,12 +98,10 @@ impl Inventory {
 
     /// Scans some runs of a table.
     pub async fn scan_runs<R: Row>(&self, runs: Vec<RunReference>) -> Result<TableScan<R>> {
-        let open = |run: RunReference| async move {
-            unless_damaged(self.runs.reader(&self.shared, &run).await).map(|reader| reader.map(|_| run))
-        };
+        let open = |run| async move { unless_damaged(self.runs.reader(&run).await.map(|_| run)) };
         let intact = try_all(runs.into_iter().map(open).collect()).await?;
         let is_intact = |run: &RunReference| intact.contains(&Some(*run));
-        Box::pin(self.runs.merge_filtered(&self.shared, &[], Access::Scan, &is_intact)).await.map(TableScan)
+        Box::pin(self.runs.merge(&[], Access::Scan, &is_intact)).await.map(TableScan)
     }
 
     /// Returns all copies of some blocks, oldest first. Reads only the row groups of the `blocks` table that may list one.
@@ -116,7 +111,7 @@ impl Inventory {
             if run.table != Table::Blocks || digests.is_empty() {
                 continue;
             }
-            let Some(reader) = unless_damaged(self.runs.reader(&self.shared, run).await)? else { continue };
+            let Some(reader) = unless_damaged(self.runs.reader(run).await)? else { continue };
             let groups: Vec<usize> = (0..reader.groups()).filter(|group| reader.may_list(*group, digests)).collect();
             let stretches: Vec<Vec<usize>> = groups.chunk_by(|one, next| one + 1 == *next).map(<[_]>::to_vec).collect();
             for stretch in stretches {
@@ -137,7 +132,7 @@ impl Inventory {
 
     /// Returns the address of a block, or `None` if its object is not in the table.
     pub async fn address(&self, location: Location) -> Result<Option<BlockAddress>> {
-        let object = Box::pin(self.runs.object(&self.shared, location.object)).await?;
+        let object = Box::pin(self.runs.object(location.object)).await?;
         Ok(object.map(|object| BlockAddress { location, object }))
     }
 
@@ -157,7 +152,7 @@ impl Inventory {
     async fn read_copy(&self, BlockRow { digest, location }: &BlockRow) -> Result<Option<Bytes>> {
         let Shared { site, id, keys, private, .. } = &*self.shared;
         let Some(address) = self.address(*location).await? else { return Ok(None) };
-        let name = Name::Object(address.object.writer).to_string();
+        let name = address.object.name();
         let private = private.as_ref().ok_or_else(|| RepoError::NeedsPrivateKey { name: name.clone() })?;
         let sealed = address.fetch_slot(site).await?;
         let id = *id;

@@ -8,7 +8,6 @@ use site::LIST_LIMIT_MAX;
 use super::Inventory;
 use crate::error::unless_damaged;
 use crate::mirror::Damage;
-use crate::names::Name;
 use crate::requests::{REQUESTS_MAX, check_size, try_all};
 use crate::{ObjectNumber, ObjectReader, ObjectRow, Presence, Result, Table};
 
@@ -82,8 +81,7 @@ impl Inventory {
             let within = positions.start.saturating_sub(first)..positions.end.saturating_sub(first).min(run.rows);
             first += run.rows;
             if !within.is_empty() {
-                let read =
-                    async move { self.runs.reader(&self.shared, &run).await?.rows_at::<ObjectRow>(within).await };
+                let read = async move { self.runs.reader(&run).await?.rows_at::<ObjectRow>(within).await };
                 reads.push(async move { unless_damaged(Box::pin(read).await) });
             }
         }
@@ -102,7 +100,7 @@ impl Inventory {
 
     /// Returns whether an object is in the table and exists with its recorded size.
     pub async fn has_object(&self, number: ObjectNumber) -> Result<bool> {
-        let Some(Some(row)) = unless_damaged(self.runs.object(&self.shared, number).await)? else { return Ok(false) };
+        let Some(Some(row)) = unless_damaged(self.runs.object(number).await)? else { return Ok(false) };
         Ok(self.lost_among(vec![row]).await?.is_empty())
     }
 
@@ -117,8 +115,7 @@ impl Inventory {
 
     async fn lost_among(&self, rows: Vec<ObjectRow>) -> Result<Vec<(ObjectNumber, Damage)>> {
         let confirm = |row: ObjectRow| async move {
-            let name = Name::Object(row.writer).to_string();
-            let result = check_size(&self.shared.site, &name, row.size, "the objects table").await;
+            let result = check_size(&self.shared.site, &row.name(), row.size, "the objects table").await;
             damage(&row, result).map(|damage| Some((row.number, damage?)))
         };
         Ok(try_all(rows.into_iter().map(confirm).collect()).await?.into_iter().flatten().collect())
@@ -128,7 +125,7 @@ impl Inventory {
 /// Separates the damage of an object from a failure to reach it.
 fn damage(row: &ObjectRow, result: Result<()>) -> Result<Option<Damage>> {
     match result {
-        Err(error) if error.is_damage() => Ok(Some(Damage::new(&Name::Object(row.writer).to_string(), &error, false))),
+        Err(error) if error.is_damage() => Ok(Some(Damage::new(&row.name(), &error, false))),
         result => result.map(|()| None),
     }
 }

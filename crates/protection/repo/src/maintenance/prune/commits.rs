@@ -4,6 +4,7 @@
 //! to say what the older ones need.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use site::Site;
@@ -17,7 +18,9 @@ use crate::requests::{REQUESTS_MAX, list_all};
 use crate::{Commit, CommitKind, Head, Manifest, ParentReference, Repository, Result, mirror};
 
 /// The authentic commits, newest first.
-pub(super) struct Commits {
+pub(super) struct Commits<'a> {
+    pub(super) shared: &'a Arc<Shared>,
+    options: SweepOptions,
     dated: Vec<Dated>,
     /// A commit with two copies that neither authenticates nor is the parent of one that does. The keys in use may not
     /// be the repository's, and then nothing that seems unreferenced is.
@@ -52,9 +55,9 @@ async fn uploads(site: &Site, prefix: &str) -> Result<BTreeMap<String, Upload>> 
     Ok(uploads)
 }
 
-impl Commits {
-    pub(super) async fn read(shared: &Shared) -> Result<Self> {
-        let Shared { site, id, keys, .. } = shared;
+impl<'a> Commits<'a> {
+    pub async fn read(shared: &'a Arc<Shared>, options: SweepOptions) -> Result<Self> {
+        let Shared { site, id, keys, .. } = &**shared;
         let names = uploads(site, COMMITS_PREFIX).await?;
         let manifests = uploads(site, MANIFESTS_PREFIX).await?;
         // This has a damage log of its own: a commit that an interrupted sweep left with one copy is not damage.
@@ -84,24 +87,24 @@ impl Commits {
         for parent in dated.iter().filter_map(|dated| dated.commit.parent.as_ref()) {
             unreadable.remove(&parent.name().to_string());
         }
-        Ok(Self { dated, foreign: unreadable.pop_first() })
+        Ok(Self { shared, options, dated, foreign: unreadable.pop_first() })
     }
 
     /// Returns the newest prune commit whose grace period is over, unless an earlier sweep has deleted it. It is in the
     /// chain that was the newest when the grace period began.
-    pub(super) async fn due_prune(&self, shared: &Shared, head: &Head, options: SweepOptions) -> Result<Option<Head>> {
-        let mut next = if options.grace.is_zero() {
+    pub async fn due_prune(&self, head: &Head) -> Result<Option<Head>> {
+        let mut next = if self.options.grace.is_zero() {
             head.last_prune()
         } else {
-            self.dated.iter().find(|dated| options.has_grace_passed(dated.stored)).and_then(Dated::last_prune)
+            self.dated.iter().find(|dated| self.options.has_grace_passed(dated.stored)).and_then(Dated::last_prune)
         };
         // Parents are older, so one pass finds them all.
         for dated in &self.dated {
             if next != Some(&dated.reference) {
                 continue;
             }
-            if options.has_grace_passed(dated.commit.time) {
-                return dated.head(shared).await;
+            if self.options.has_grace_passed(dated.commit.time) {
+                return dated.head(self.shared).await;
             }
             next = dated.commit.previous_prune.as_ref();
         }
@@ -111,13 +114,7 @@ impl Commits {
     /// Passes to `keep` each commit that was the head within the grace period, and each that lists something which
     /// `head` has dropped before the end of its soft-delete period. The commit that superseded it comes with it, because
     /// later sweeps need its date.
-    pub(super) async fn visit_protected(
-        &self,
-        shared: &Shared,
-        head: &Head,
-        options: SweepOptions,
-        mut keep: impl FnMut(&Head, Option<Name>) + Send,
-    ) -> Result<()> {
+    pub async fn visit_protected(&self, head: &Head, mut keep: impl FnMut(&Head, Option<Name>) + Send) -> Result<()> {
         // The caller's clock may be ahead, but the store's has at least reached its last upload.
         let store_time = self.dated.iter().map(|dated| dated.stored).max().unwrap_or_default();
         let remaining = Remaining::of(&head.manifest);
@@ -125,11 +122,11 @@ impl Commits {
         let successors = std::iter::once(None).chain(self.dated.iter().map(Some));
         for (dated, successor) in self.dated.iter().zip(successors) {
             let superseded = successor.map_or(store_time, |successor| successor.stored.max(dated.stored));
-            let is_in_grace = successor.is_none() || !options.has_grace_passed(superseded);
+            let is_in_grace = successor.is_none() || !self.options.has_grace_passed(superseded);
             let may_be_protected = is_in_grace || superseded.plus(dated.commit.soft_delete) > store_time;
             if may_be_protected && dated.reference != head.reference {
                 let successor = successor.map(|successor| successor.commit.name());
-                reads.push(async move { (dated.head(shared).await, is_in_grace, superseded, successor) }.boxed());
+                reads.push(async move { (dated.head(self.shared).await, is_in_grace, superseded, successor) }.boxed());
             }
         }
         let mut reads = stream::iter(reads).buffered(REQUESTS_MAX);

@@ -10,10 +10,10 @@ use super::{Input, PruneOptions, PruneReport, Roots};
 use crate::error::unless_damaged;
 use crate::repository::backup::Access;
 use crate::sort::{Sortable, Sorted, SortedReader, Sorter};
-use crate::tables::history::{Span, Visible};
+use crate::tables::history::Visible;
 use crate::tables::merge::RowMerge;
 use crate::tables::rows::{ExtentRow, InodeRow, KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow, Table};
-use crate::{Presence, RepoError, Result, RunReference, Writer};
+use crate::{ExtentRecord, Presence, RepoError, Result, RunReference, Writer};
 
 /// Bytes of footer that count as live for each live block and object. Without them, an object of tiny files would be
 /// repacked by every prune.
@@ -81,13 +81,8 @@ pub(super) async fn mark(input: &Input<'_>, roots: Roots) -> Result<Marked> {
         *live.entry(location.object).or_insert(OBJECT_OVERHEAD) += live_bytes(&location, &blocks);
     }
     let object_runs = object_runs(input, &live).await?;
-    let mut marked = Marked {
-        references,
-        selected: BTreeMap::new(),
-        unused: BTreeMap::new(),
-        object_runs,
-        report: PruneReport::default(),
-    };
+    let report = PruneReport::default();
+    let mut marked = Marked { references, selected: BTreeMap::new(), unused: BTreeMap::new(), object_runs, report };
 
     let mut used = Vec::new();
     let mut objects = marked.objects(input).await?;
@@ -118,20 +113,15 @@ pub(super) async fn mark(input: &Input<'_>, roots: Roots) -> Result<Marked> {
 async fn references(input: &Input<'_>) -> Result<Sorter<Reference>> {
     let mut inodes = input.versions::<InodeRow>().await?;
     let mut extents = input.versions::<ExtentRow>().await?;
-    let mut references = input.sorter();
+    let mut references = input.space.sorter();
     while let Some(file) = extents.peek().map(|row| (row.set, row.lin)) {
-        let mut lifetime: Vec<Span> = Vec::new();
-        while let Some(Visible { row, span }) = inodes.next_if(|row| (row.set, row.lin) <= file).await? {
-            lifetime.extend(((row.set, row.lin) == file && row.inode.is_some()).then_some(span));
-        }
+        let lifetime = inodes.lifetime(file).await?;
         while let Some(Visible { row, span }) = extents.next_if(|row| (row.set, row.lin) == file).await? {
             let last = lifetime.iter().rev().find_map(|alive| alive.intersect(span));
-            let Some((record, last)) = row.extent.zip(last) else { continue };
+            let Some((ExtentRecord { location, digest, .. }, last)) = row.extent.zip(last) else { continue };
             let is_superseded = input.timeline.backup(row.set, last.end).is_some();
             let extent = Some((row.set, row.lin, row.offset, row.from));
-            references
-                .push(Reference { location: record.location, digest: record.digest, is_superseded, extent })
-                .await?;
+            references.push(Reference { location, digest, is_superseded, extent }).await?;
         }
     }
     Ok(references)
@@ -145,10 +135,8 @@ pub(super) async fn next_slot(references: &mut SortedReader<Reference>) -> Resul
     while let Some(Reference { location, digest, is_superseded, extent }) = references.next_if(is_in_slot).await? {
         let extent = extent.map(|(_, lin, offset, _)| (lin, offset));
         match blocks.last_mut().filter(|block| (block.location, block.digest) == (location, digest)) {
-            Some(block) => {
-                let has_room = block.extents.len() < REFERENCES_MAX;
-                block.extents.extend(extent.filter(|_| has_room));
-            }
+            Some(block) if block.extents.len() < REFERENCES_MAX => block.extents.extend(extent),
+            Some(_) => {}
             None => blocks.push(LiveBlock { location, digest, is_superseded, extents: Vec::from_iter(extent) }),
         }
     }
@@ -174,10 +162,10 @@ fn live_bytes(slot: &Location, blocks: &[LiveBlock]) -> u64 {
 
 async fn object_runs(input: &Input<'_>, live: &BTreeMap<ObjectNumber, u64>) -> Result<Vec<RunReference>> {
     let mut runs = Vec::new();
-    for run in input.runs.references().iter().filter(|run| run.table == Table::Objects) {
+    for run in input.runs.references.iter().filter(|run| run.table == Table::Objects) {
         let ([first, ..], [last, ..]) = run.keys;
         let is_needed = live.range(ObjectNumber(first)..).next().is_some_and(|(number, _)| number.0 <= last);
-        if is_needed || unless_damaged(input.runs.reader(&input.repository.shared, run).await)?.is_some() {
+        if is_needed || unless_damaged(input.runs.reader(run).await)?.is_some() {
             runs.push(*run);
         }
     }
@@ -187,8 +175,7 @@ async fn object_runs(input: &Input<'_>, live: &BTreeMap<ObjectNumber, u64>) -> R
 impl Marked {
     /// Scans the table `objects`.
     pub(super) async fn objects(&self, input: &Input<'_>) -> Result<RowMerge<ObjectRow>> {
-        let is_included = |run: &RunReference| self.object_runs.contains(run);
-        input.runs.merge_filtered(&input.repository.shared, &[], Access::Scan, &is_included).await
+        input.runs.merge(&[], Access::Scan, &|run| self.object_runs.contains(run)).await
     }
 
     /// Selects the damaged objects, the emptiest others until little enough space is unused, and the small ones. Archived

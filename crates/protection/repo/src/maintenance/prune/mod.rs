@@ -22,16 +22,14 @@ pub use roots::Roots;
 pub use sweep::{SweepOptions, SweepReport};
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use self::mark::Marked;
-use crate::repository::backup::{Access, RunSet};
-use crate::sort::{Sortable, Sorter, SpillDir};
+use crate::repository::backup::RunSet;
+use crate::sort::{SpillDir, Workspace};
 use crate::tables::history::{Timeline, Versions};
 use crate::tables::rows::Version;
 use crate::{
-    CoalesceContext, Manifest, ObjectNumber, ObjectOptions, Opened, Repository, Result, RunOptions, RunReference,
-    SlotKey, Table, Writer,
+    CoalesceContext, Manifest, ObjectNumber, ObjectOptions, Result, RunOptions, RunReference, SlotKey, Table, Writer,
 };
 
 /// Options for [`Prune`].
@@ -150,10 +148,9 @@ struct Input<'a> {
     context: CoalesceContext<'a>,
     options: PruneOptions,
     manifest: &'a Manifest,
-    repository: Repository<Opened>,
     runs: RunSet,
     timeline: Timeline<'a>,
-    dir: Arc<SpillDir>,
+    space: Workspace,
 }
 
 impl<'a> Prune<'a> {
@@ -171,11 +168,10 @@ impl<'a> Prune<'a> {
             Table::Objects => true,
             _ => manifest.backups.iter().any(|backup| run.is_needed_by(backup.set, backup.epoch)),
         });
-        let runs = RunSet::new(runs.copied().collect(), None);
-        let repository = Repository::with_keys(context.site, context.repository, context.keys);
+        let runs = RunSet::new(&context.shared(), runs.copied().collect());
         let timeline = Timeline::new(manifest.backups.iter(), &manifest.voids);
-        let dir = SpillDir::cleared(context.files, context.dir).await?;
-        let input = Input { context, options, manifest, repository, runs, timeline, dir };
+        let space = Workspace { dir: SpillDir::cleared(context.files, context.dir).await?, memory: options.memory };
+        let input = Input { context, options, manifest, runs, timeline, space };
         let marked = Box::pin(mark::mark(&input, roots)).await?;
         Ok(Self { input, marked })
     }
@@ -198,20 +194,15 @@ impl<'a> Prune<'a> {
     /// Writes the new tables, in which blocks move to the earlier replacements and to the `added` ones.
     ///
     /// Runs are numbered from `writer.sequence`. `writer.epoch` must be the last that the site has assigned.
-    pub async fn apply(self, writer: Writer, mut added: Vec<Replacement>) -> Result<Rewritten> {
-        let Self { mut input, marked } = self;
-        added.append(&mut input.options.replacements);
-        Box::pin(rewrite::rewrite(&input, marked, added, writer)).await
+    pub async fn apply(mut self, writer: Writer, mut added: Vec<Replacement>) -> Result<Rewritten> {
+        added.append(&mut self.input.options.replacements);
+        Box::pin(rewrite::rewrite(self, added, writer)).await
     }
 }
 
 impl Input<'_> {
     /// Scans the versions of a table that are visible in a retained backup.
     async fn versions<R: Version>(&self) -> Result<Versions<'_, R>> {
-        Versions::new(self.runs.merge(&self.repository.shared, &[], Access::Scan).await?, &self.timeline).await
-    }
-
-    fn sorter<T: Sortable>(&self) -> Sorter<T> {
-        Sorter::new(&self.dir, self.options.memory)
+        Versions::new(self.runs.scan().await?, &self.timeline).await
     }
 }

@@ -21,7 +21,7 @@ use crate::format::object::CopiedSlot;
 use crate::requests::try_all;
 use crate::sort::SortedReader;
 use crate::tables::rows::{BUNDLED_LENGTH_MAX, KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow};
-use crate::{ObjectReader, ObjectWriter, Result, SlotKey, StoredBlock, Writer, WriterKeys};
+use crate::{BlockRow, ObjectReader, ObjectWriter, Result, SlotKey, StoredBlock, Writer, WriterKeys};
 
 /// The most objects in a batch, which bounds the size of its record.
 const SOURCES_MAX: usize = 1000;
@@ -113,11 +113,12 @@ struct Verified {
     bytes: Bytes,
     codec: MemberCodec,
     digest: types::Digest,
+    plain_length: u32,
 }
 
 impl Verified {
-    fn add_to(&self, object: &mut ObjectWriter, plain_length: u32) -> Result<Location> {
-        let stored = StoredBlock::new(self.digest, plain_length, &self.bytes);
+    fn add_to(&self, object: &mut ObjectWriter) -> Result<Location> {
+        let stored = StoredBlock::new(self.digest, self.plain_length, &self.bytes);
         match self.codec {
             MemberCodec::Plain => object.add_plain(self.digest, &self.bytes),
             MemberCodec::Frames => object.add_block(&stored, self.bytes.len() <= BUNDLED_LENGTH_MAX),
@@ -128,11 +129,11 @@ impl Verified {
 /// The live blocks of one slot, as far as they could be read.
 #[derive(Default)]
 struct SlotContents {
-    /// The blocks that the cluster has, each with its uncompressed length.
-    local: Vec<(Verified, u32)>,
+    /// The blocks that the cluster has.
+    local: Vec<Verified>,
     /// The ciphertext of `copied_members`.
     copied: Option<CopiedSlot>,
-    copied_members: Vec<(Location, KeyedDigest)>,
+    copied_members: Vec<BlockRow>,
     /// The second recipient's key of `copied`.
     key: Option<SlotKey>,
     bytes_downloaded: u64,
@@ -158,7 +159,7 @@ impl Batches<'_> {
                 slots.extend(next_slot(&mut self.references).await?);
             }
             let Some(&live) = marked.selected.get(&number) else { continue };
-            let Some(row) = Box::pin(input.runs.object(&input.repository.shared, number)).await? else { continue };
+            let Some(row) = Box::pin(input.runs.object(number)).await? else { continue };
             let is_shared = input.options.second.as_ref().is_some_and(|second| second.keys.contains_key(&row.salt));
             let batch = self.open.entry(is_shared).or_default();
             let is_full =
@@ -191,11 +192,12 @@ impl Prune<'_> {
         let sources: Vec<OpenSource<'_>> = opened.into_iter().flatten().collect();
         let mut reads = Vec::new();
         for open in &sources {
-            reads.extend(open.source.slots.iter().map(|(slot, blocks)| open.read(input, local, slot, blocks).boxed()));
+            reads.extend(open.source.slots.iter().map(|(slot, blocks)| open.read(local, slot, blocks).boxed()));
         }
         let mut reads = stream::iter(reads).buffered(READS_MAX);
+        let object = ObjectWriter::new(writer, context.repository, context.keys, context.seed, options.objects)?;
         let mut output = Output {
-            object: ObjectWriter::new(writer, context.repository, context.keys, context.seed, options.objects)?,
+            object,
             is_empty: true,
             keys: BTreeMap::new(),
             keyless_slots: BTreeSet::new(),
@@ -211,57 +213,46 @@ impl Prune<'_> {
 
 /// A source, with a reader unless it is unreadable.
 struct OpenSource<'a> {
+    input: &'a Input<'a>,
     source: &'a Source,
     reader: Option<ObjectReader>,
 }
 
 impl Source {
     /// Returns `None` for an archived object that needs no healing. Listings do not show all archive tiers.
-    async fn open(&self, input: &Input<'_>) -> Result<Option<OpenSource<'_>>> {
+    async fn open<'a>(&'a self, input: &'a Input<'a>) -> Result<Option<OpenSource<'a>>> {
         let ObjectRow { number, writer, size, .. } = self.row;
         match ObjectReader::open_sized(input.context.site, writer, input.context.repository, size, 0).await {
             Err(error) if error.archived_object().is_some() && !input.options.damaged.contains(&number) => Ok(None),
-            reader => Ok(Some(OpenSource { source: self, reader: unless_unreadable(reader)? })),
+            reader => Ok(Some(OpenSource { input, source: self, reader: unless_unreadable(reader)? })),
         }
     }
 }
 
 impl OpenSource<'_> {
-    async fn read(
-        &self,
-        input: &Input<'_>,
-        local: &dyn LocalBlocks,
-        slot: &Location,
-        blocks: &[LiveBlock],
-    ) -> Result<SlotContents> {
-        let found = try_all(blocks.iter().map(|block| read_local(local, input.context.keys, block)).collect()).await?;
+    async fn read(&self, local: &dyn LocalBlocks, slot: &Location, blocks: &[LiveBlock]) -> Result<SlotContents> {
+        let keys = self.input.context.keys;
+        let found = try_all(blocks.iter().map(|block| read_local(local, keys, block)).collect()).await?;
         // Members that are compressed together can only be copied together.
         let copies_all = slot.codec == MemberCodec::Plain && found.iter().any(Option::is_none);
         let to_copy = blocks.iter().zip(&found).filter(|(_, found)| copies_all || found.is_none());
-        let to_copy: Vec<_> = to_copy.map(|(block, _)| (block.location, block.digest)).collect();
-        let mut contents = self.copy(input, slot, to_copy).await?.unwrap_or_default();
+        let to_copy = to_copy.map(|(block, _)| BlockRow { digest: block.digest, location: block.location }).collect();
+        let mut contents = self.copy(slot, to_copy).await?.unwrap_or_default();
         if !(contents.copied.is_some() && copies_all) {
-            for (block, found) in blocks.iter().zip(found) {
-                contents.local.extend(found.map(|found| (found, block.location.plain_length)));
-            }
+            contents.local.extend(found.into_iter().flatten());
         }
         Ok(contents)
     }
 
     /// Downloads members of a slot without decrypting them. Returns `None` if there are none, or the slot cannot be read.
-    async fn copy(
-        &self,
-        input: &Input<'_>,
-        slot: &Location,
-        copied_members: Vec<(Location, KeyedDigest)>,
-    ) -> Result<Option<SlotContents>> {
+    async fn copy(&self, slot: &Location, copied_members: Vec<BlockRow>) -> Result<Option<SlotContents>> {
         let Some(reader) = self.reader.as_ref().filter(|_| !copied_members.is_empty()) else { return Ok(None) };
         let read = unless_unreadable(reader.read_checked(slot.slot_range()).await)?;
         let Some((sealed, bytes_downloaded)) = read else { return Ok(None) };
-        let locations: Vec<_> = copied_members.iter().map(|(location, _)| *location).collect();
+        let locations: Vec<_> = copied_members.iter().map(|member| member.location).collect();
         let Some(copied) = CopiedSlot::of(&self.source.row, &sealed, &locations) else { return Ok(None) };
-        let held = input.options.second.as_ref().and_then(|second| second.keys.get(&self.source.row.salt));
-        let key = held.into_iter().flatten().find(|key| key.salt == copied.salt()).cloned();
+        let held = self.input.options.second.as_ref().and_then(|second| second.keys.get(&self.source.row.salt));
+        let key = held.into_iter().flatten().find(|key| key.salt == copied.salt).cloned();
         Ok(Some(SlotContents { local: Vec::new(), copied: Some(copied), copied_members, key, bytes_downloaded }))
     }
 }
@@ -277,8 +268,8 @@ impl Output {
                 None => self.keyless_slots.extend(moved.first().map(|location| location.slot)),
             }
         }
-        for (block, plain_length) in contents.local {
-            block.add_to(&mut self.object, plain_length)?;
+        for block in contents.local {
+            block.add_to(&mut self.object)?;
         }
         Ok(self)
     }
@@ -323,15 +314,15 @@ async fn read_local(local: &dyn LocalBlocks, keys: &WriterKeys, block: &LiveBloc
 /// Computes the digest from the content, because the one in the cluster is only a client's claim.
 ///
 /// A block that a backup has compressed again is repacked in that form too. As it is stored, it could be several times larger.
-fn verify(block: LocalBlock, old: &Location) -> Option<Verified> {
+fn verify(block: LocalBlock, &Location { plain_length, codec, .. }: &Location) -> Option<Verified> {
     let plain = match &block {
         LocalBlock::Inline(plain) => plain.clone(),
         LocalBlock::Stored(stored) => block::decode_range(stored, 0, block::plain_length(stored).ok()?).ok()?,
     };
     let digest = block::digest(&plain);
-    (plain.len() == old.plain_length as usize).then(|| match block {
-        LocalBlock::Stored(bytes) if old.codec == MemberCodec::Frames => Verified { bytes, codec: old.codec, digest },
-        _ => Verified { bytes: plain, codec: MemberCodec::Plain, digest },
+    (plain.len() == plain_length as usize).then(|| match block {
+        LocalBlock::Stored(bytes) if codec == MemberCodec::Frames => Verified { bytes, codec, digest, plain_length },
+        _ => Verified { bytes: plain, codec: MemberCodec::Plain, digest, plain_length },
     })
 }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 
-use super::mark::{ExtentVersion, Marked, Reference};
-use super::{Amount, Input, PruneReport, Replacement, Rewritten};
+use super::mark::{ExtentVersion, Marked};
+use super::{Amount, Input, Prune, PruneReport, Replacement, Rewritten};
 use crate::format::object::FooterCursor;
 use crate::sort::{Sortable, Sorted};
 use crate::tables::history::Visible;
@@ -48,13 +48,9 @@ struct VersionWriter<'a, R: Row> {
     present: Option<R::Key>,
 }
 
-pub(super) async fn rewrite(
-    input: &Input<'_>,
-    marked: Marked,
-    mut replacements: Vec<Replacement>,
-    writer: Writer,
-) -> Result<Rewritten> {
-    let Input { manifest, options, .. } = input;
+pub(super) async fn rewrite(prune: Prune<'_>, mut replacements: Vec<Replacement>, writer: Writer) -> Result<Rewritten> {
+    let input @ Input { manifest, options, .. } = &prune.input;
+    let marked = prune.marked;
     number(&mut replacements, manifest.last_repacked, writer)?;
     let live = Box::pin(relocate(input, &marked, &replacements)).await?;
     replacements.retain(|replacement| live.objects.contains(&replacement.object.number));
@@ -88,8 +84,8 @@ pub(super) async fn rewrite(
         objects.finish().await?,
         Box::pin(copy::<InodeRow>(input, writer)).await?,
         Box::pin(copy::<EntryRow>(input, writer)).await?,
-        Box::pin(extents(input, &live.extents, writer)).await?,
-        Box::pin(blocks(input, &live.blocks, writer)).await?,
+        Box::pin(extents(input, &live, writer)).await?,
+        Box::pin(blocks(input, &live, writer)).await?,
     ];
     Ok(Rewritten { runs: tables.concat(), ..result })
 }
@@ -98,7 +94,7 @@ pub(super) async fn rewrite(
 fn number(replacements: &mut [Replacement], mut last: ObjectNumber, writer: Writer) -> Result<()> {
     replacements.sort_by_key(|replacement| replacement.sources.first().copied());
     for replacement in replacements {
-        let limit = || RepoError::Limit { name: writer.to_string(), limit: "at most 2^23 objects repacked per backup" };
+        let limit = || RepoError::limit(writer, "at most 2^23 objects repacked per backup");
         last = last.next_repacked(writer.epoch).ok_or_else(limit)?;
         replacement.object.number = last;
     }
@@ -138,8 +134,8 @@ async fn relocate(input: &Input<'_>, marked: &Marked, replacements: &[Replacemen
     let mut replacements = replacements.iter().peekable();
     // The blocks of the replacements that the join has reached, for each source that it has not passed.
     let mut moved = BTreeMap::<ObjectNumber, Arc<BTreeMap<KeyedDigest, Location>>>::new();
-    let mut extents = input.sorter();
-    let mut blocks = input.sorter();
+    let mut extents = input.space.sorter();
+    let mut blocks = input.space.sorter();
     let mut objects = BTreeSet::new();
     let mut left = BTreeSet::new();
     while let Some(old) = references.peek().map(|reference| (reference.location, reference.digest)) {
@@ -154,10 +150,8 @@ async fn relocate(input: &Input<'_>, marked: &Marked, replacements: &[Replacemen
         let location = new.unwrap_or(old.0);
         objects.insert(location.object);
         blocks.push((old.1, location)).await?;
-        while let Some(Reference { extent, .. }) =
-            references.next_if(|next| (next.location, next.digest) == old).await?
-        {
-            let Some(extent) = extent else { continue };
+        while let Some(reference) = references.next_if(|next| (next.location, next.digest) == old).await? {
+            let Some(extent) = reference.extent else { continue };
             extents.push(Placement { extent, location }).await?;
         }
     }
@@ -173,10 +167,10 @@ async fn copy<R: Version>(input: &Input<'_>, writer: Writer) -> Result<Vec<RunRe
     output.table.finish().await
 }
 
-async fn extents(input: &Input<'_>, live: &Sorted<Placement>, writer: Writer) -> Result<Vec<RunReference>> {
+async fn extents(input: &Input<'_>, live: &Live, writer: Writer) -> Result<Vec<RunReference>> {
     let mut versions = input.versions::<ExtentRow>().await?;
     let mut output = VersionWriter::new(input, writer);
-    let mut placements = live.read().await?;
+    let mut placements = live.extents.read().await?;
     while let Some(Visible { mut row, .. }) = versions.next_if(|_| true).await? {
         if let Some(record) = row.extent {
             let extent = (row.set, row.lin, row.offset, row.from);
@@ -189,12 +183,8 @@ async fn extents(input: &Input<'_>, live: &Sorted<Placement>, writer: Writer) ->
     output.table.finish().await
 }
 
-async fn blocks(
-    input: &Input<'_>,
-    live: &Sorted<(KeyedDigest, Location)>,
-    writer: Writer,
-) -> Result<Vec<RunReference>> {
-    let mut blocks = live.read().await?;
+async fn blocks(input: &Input<'_>, live: &Live, writer: Writer) -> Result<Vec<RunReference>> {
+    let mut blocks = live.blocks.read().await?;
     let mut output = TableWriter::new(&input.context, writer, input.options.runs);
     while let Some((digest, location)) = blocks.next().await? {
         // Repacking stores equal blocks from different objects once.

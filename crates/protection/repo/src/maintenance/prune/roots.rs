@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Input;
 use super::mark::Reference;
 use crate::error::unless_damaged;
-use crate::repository::backup::{Access, RunSet};
+use crate::repository::backup::RunSet;
 use crate::sort::{Sortable, Sorted, Sorter, SpillDir};
 use crate::tables::rows::{BlockRow, KeyedDigest, Location, Table};
 use crate::{CoalesceContext, RepoError, Result};
@@ -47,9 +47,8 @@ impl Roots {
             return Ok(());
         }
         let sorted: Sorted<Root> = self.0.finish();
-        let shared = &input.repository.shared;
         let (runs, damage) = intact_block_runs(input).await?;
-        let mut rows = runs.merge::<BlockRow>(shared, &[], Access::Scan).await?;
+        let mut rows = runs.scan::<BlockRow>().await?;
         let mut roots = sorted.read().await?;
         let mut row = rows.next().await?;
         while let Some(digest) = roots.peek().map(|root| root.digest) {
@@ -62,7 +61,7 @@ impl Roots {
             while let Some(Root { known, .. }) = roots.next_if(|root| root.digest == digest).await? {
                 let Some(known) = known.filter(|_| damage.is_some()) else { continue };
                 is_needed = true;
-                copies.extend(input.runs.object(shared, known.object).await?.map(|_| known));
+                copies.extend(input.runs.object(known.object).await?.map(|_| known));
             }
             if let Some(name) = damage.as_ref().filter(|_| is_needed && copies.is_empty()) {
                 return Err(RepoError::damaged(name, "has no intact copy, and may list tiered blocks"));
@@ -81,17 +80,14 @@ impl Roots {
 
 /// Returns the readable runs of `blocks`, and the name of one that is not, if any.
 async fn intact_block_runs(input: &Input<'_>) -> Result<(RunSet, Option<String>)> {
-    let all = RunSet::new(input.manifest.runs.clone(), None);
+    let all = RunSet::new(&input.runs.shared, input.manifest.runs.clone());
     let mut intact = Vec::new();
     let mut damage = None;
-    for run in &input.manifest.runs {
-        if run.table != Table::Blocks {
-            continue;
-        }
-        match unless_damaged(all.reader(&input.repository.shared, run).await)? {
+    for run in input.manifest.runs.iter().filter(|run| run.table == Table::Blocks) {
+        match unless_damaged(all.reader(run).await)? {
             Some(_) => intact.push(*run),
             None => damage = Some(run.name().to_string()),
         }
     }
-    Ok((RunSet::new(intact, None), damage))
+    Ok((RunSet::new(&input.runs.shared, intact), damage))
 }

@@ -9,6 +9,7 @@
 //! Only [`Repository::sweep_without_commit`], for a full site, needs the lock.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
@@ -20,7 +21,7 @@ use super::commits::Commits;
 use crate::error::unless_damaged;
 use crate::names::{MIRROR_PREFIX, Name};
 use crate::repository::Shared;
-use crate::repository::backup::{Access, RunSet};
+use crate::repository::backup::RunSet;
 use crate::requests::{REQUESTS_MAX, list_all};
 use crate::{Head, ManifestReference, ObjectRow, Opened, Repository, Result, RunReference, Table, Writer};
 
@@ -71,30 +72,21 @@ enum Outcome {
 }
 
 impl Garbage {
-    async fn of(shared: &Shared, head: &Head) -> Result<Self> {
-        Ok(Self {
-            before: head.commit.writer,
-            except: referenced(shared, head).await?,
-            anchors: head.manifest.anchors(),
-        })
+    async fn of(shared: &Arc<Shared>, head: &Head) -> Result<Self> {
+        let except = referenced(shared, head).await?;
+        Ok(Self { before: head.commit.writer, except, anchors: head.manifest.anchors() })
     }
 
     /// Returns what the due prune commit has released, and no commit that is still protected references.
-    async fn due(shared: &Shared, commits: &Commits, head: &Head, options: SweepOptions) -> Result<Option<Self>> {
-        let Some(prune) = commits.due_prune(shared, head, options).await? else { return Ok(None) };
-        let mut garbage = Self::of(shared, &prune).await?;
-        garbage.except_protected(shared, commits, head, options).await?;
+    async fn due(commits: &Commits<'_>, head: &Head) -> Result<Option<Self>> {
+        let Some(prune) = commits.due_prune(head).await? else { return Ok(None) };
+        let mut garbage = Self::of(commits.shared, &prune).await?;
+        garbage.except_protected(commits, head).await?;
         Ok(Some(garbage))
     }
 
     /// Excepts what the protected commits reference.
-    async fn except_protected(
-        &mut self,
-        shared: &Shared,
-        commits: &Commits,
-        head: &Head,
-        options: SweepOptions,
-    ) -> Result<()> {
+    async fn except_protected(&mut self, commits: &Commits<'_>, head: &Head) -> Result<()> {
         // Most commits share most of their runs, so each is read once.
         let mut runs = BTreeMap::new();
         let keep = |older: &Head, successor: Option<Name>| {
@@ -104,10 +96,10 @@ impl Garbage {
             let objects = older.manifest.runs.iter().filter(|run| run.table == Table::Objects);
             runs.extend(objects.map(|run| ((run.name(), run.hash), *run)));
         };
-        commits.visit_protected(shared, head, options, keep).await?;
+        commits.visit_protected(head, keep).await?;
         for run in runs.into_values() {
             // An interrupted sweep with a shorter grace period may have deleted it.
-            unless_damaged(add_objects(shared, vec![run], &mut self.except).await)?;
+            unless_damaged(add_objects(RunSet::new(commits.shared, vec![run]), &mut self.except).await)?;
         }
         Ok(())
     }
@@ -121,10 +113,8 @@ impl Garbage {
 impl Repository {
     /// Returns the objects that the head references, and the head itself. Readers also need the bootstrap and the keys.
     pub async fn referenced(&self) -> Result<BTreeSet<Name>> {
-        match self.head_state() {
-            Some(head) => referenced(&self.shared, head).await,
-            None => Ok(BTreeSet::new()),
-        }
+        let Some(head) = self.head_state() else { return Ok(BTreeSet::new()) };
+        referenced(&self.shared, head).await
     }
 
     /// Deletes what prune commits older than the grace period have released, unless any commit within that period
@@ -135,11 +125,10 @@ impl Repository {
     pub async fn sweep(&self, options: SweepOptions) -> Result<SweepReport> {
         let mut report = SweepReport::default();
         let Some(head) = self.head_state() else { return Ok(report) };
-        let shared = &*self.shared;
         let site = self.site();
-        let unreferenced = &Garbage::of(shared, head).await?;
-        let commits = &Box::pin(Commits::read(shared)).await?;
-        let due = &Box::pin(Garbage::due(shared, commits, head, options)).await?;
+        let unreferenced = &Garbage::of(&self.shared, head).await?;
+        let commits = &Box::pin(Commits::read(&self.shared, options)).await?;
+        let due = &Box::pin(Garbage::due(commits, head)).await?;
         let visit = |object: site::Listed| async move {
             let Some(name) = Name::of_copy(&object.name).filter(|name| unreferenced.contains(name)) else {
                 return Ok::<_, SiteError>(None);
@@ -186,7 +175,7 @@ impl Repository<Opened> {
         unused: &BTreeSet<Writer>,
         options: SweepOptions,
     ) -> Result<Amount> {
-        let commits = Box::pin(Commits::read(&self.shared)).await?;
+        let commits = Box::pin(Commits::read(&self.shared, options)).await?;
         if commits.foreign.is_some() {
             return Ok(Amount::default());
         }
@@ -199,7 +188,7 @@ impl Repository<Opened> {
         // The same goes for what was repacked while a backup was unfinished, which no prune commit has released yet.
         let mut garbage = Garbage { before: writer, except: BTreeSet::new(), anchors: BTreeSet::new() };
         if let Some(head) = heads.first() {
-            Box::pin(garbage.except_protected(&self.shared, &commits, head, options)).await?;
+            Box::pin(garbage.except_protected(&commits, head)).await?;
         }
         let is_own = |other: Writer| (other.generation, other.fence) == (writer.generation, writer.fence);
         let is_deletable = |name: Name| match name {
@@ -223,9 +212,9 @@ impl Repository<Opened> {
     }
 }
 
-async fn referenced(shared: &Shared, head: &Head) -> Result<BTreeSet<Name>> {
+async fn referenced(shared: &Arc<Shared>, head: &Head) -> Result<BTreeSet<Name>> {
     let mut names = metadata(head);
-    add_objects(shared, head.manifest.runs.clone(), &mut names).await?;
+    add_objects(RunSet::new(shared, head.manifest.runs.clone()), &mut names).await?;
     Ok(names)
 }
 
@@ -239,9 +228,8 @@ fn metadata(head: &Head) -> BTreeSet<Name> {
 }
 
 /// Adds the upload objects that `runs` list.
-async fn add_objects(shared: &Shared, runs: Vec<RunReference>, names: &mut BTreeSet<Name>) -> Result<()> {
-    let runs = RunSet::new(runs, None);
-    let mut objects = runs.merge::<ObjectRow>(shared, &[], Access::Scan).await?;
+async fn add_objects(runs: RunSet, names: &mut BTreeSet<Name>) -> Result<()> {
+    let mut objects = runs.scan::<ObjectRow>().await?;
     while let Some(object) = objects.next().await? {
         names.insert(Name::Object(object.writer));
     }

@@ -24,12 +24,8 @@ impl Row for BlockRow {
         (self.digest, self.location.object, self.location.slot, self.location.offset)
     }
 
-    fn from(&self) -> Epoch {
-        self.location.object.epoch()
-    }
-
-    fn seq(&self) -> ObjectNumber {
-        self.location.object
+    fn version(&self) -> (Epoch, ObjectNumber) {
+        (self.location.object.epoch(), self.location.object)
     }
 
     fn key_numbers(&self) -> [u64; 3] {

@@ -21,10 +21,6 @@ pub enum Column {
 }
 
 impl Column {
-    pub(crate) fn bools(values: impl Iterator<Item = bool>) -> Self {
-        Self::Bool(values.collect())
-    }
-
     /// Stores unsigned values bit for bit; the schema marks the column as unsigned.
     pub(crate) fn u32s(values: impl Iterator<Item = u32>) -> Self {
         Self::Int32(values.map(u32::cast_signed).collect())
@@ -107,8 +103,7 @@ pub trait ColumnRow: Sized {
     #[doc(hidden)]
     fn from_columns(columns: &[Column], rows: usize) -> Option<Vec<Self>> {
         let mut budget = GROUP_LENGTH_MAX;
-        (0..rows)
-            .map(|row| Self::from_fields(&mut Fields { columns: columns.iter(), row, budget: &mut budget }))
-            .collect()
+        let read = |row| Self::from_fields(&mut Fields { columns: columns.iter(), row, budget: &mut budget });
+        (0..rows).map(read).collect()
     }
 }

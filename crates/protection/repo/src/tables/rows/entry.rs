@@ -40,12 +40,8 @@ impl Row for EntryRow {
         (self.set, self.parent, self.name.clone())
     }
 
-    fn from(&self) -> Epoch {
-        self.from
-    }
-
-    fn seq(&self) -> ObjectNumber {
-        self.seq
+    fn version(&self) -> (Epoch, ObjectNumber) {
+        (self.from, self.seq)
     }
 
     fn key_numbers(&self) -> [u64; 3] {

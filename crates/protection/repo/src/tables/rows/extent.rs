@@ -23,7 +23,7 @@ pub struct ExtentRow {
 }
 
 /// Maps a range of a file to a range of a block.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExtentRecord {
     /// The length of the range, in bytes.
     pub length: u32,
@@ -44,12 +44,8 @@ impl Row for ExtentRow {
         (self.set, self.lin, self.offset)
     }
 
-    fn from(&self) -> Epoch {
-        self.from
-    }
-
-    fn seq(&self) -> ObjectNumber {
-        self.seq
+    fn version(&self) -> (Epoch, ObjectNumber) {
+        (self.from, self.seq)
     }
 
     fn key_numbers(&self) -> [u64; 3] {

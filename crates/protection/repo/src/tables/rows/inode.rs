@@ -82,12 +82,8 @@ impl Row for InodeRow {
         (self.set, self.lin)
     }
 
-    fn from(&self) -> Epoch {
-        self.from
-    }
-
-    fn seq(&self) -> ObjectNumber {
-        self.seq
+    fn version(&self) -> (Epoch, ObjectNumber) {
+        (self.from, self.seq)
     }
 
     fn key_numbers(&self) -> [u64; 3] {

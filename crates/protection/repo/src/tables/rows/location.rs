@@ -15,27 +15,18 @@ const SEALED_LENGTH_MAX: usize = SLOT_LENGTH_MAX + SLOT_LENGTH_MAX / 128 + 64;
 pub(crate) const BUNDLED_LENGTH_MAX: usize = 128 << 10;
 
 /// Encoding of a slot member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum MemberCodec {
     /// Raw bytes.
+    #[default]
     Plain = 0,
     /// The block store's encoding: frames and frame table (`block/FORMAT.md`).
     Frames = 1,
 }
 
-impl MemberCodec {
-    pub(crate) const fn from_code(code: u8) -> Option<Self> {
-        match code {
-            0 => Some(Self::Plain),
-            1 => Some(Self::Frames),
-            _ => None,
-        }
-    }
-}
-
 /// The location of a block: an object, a sealed slot in it, and a member of the opened slot. Together with the object's
 /// row it suffices to read the block in one request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Location {
     /// The object.
     pub object: ObjectNumber,

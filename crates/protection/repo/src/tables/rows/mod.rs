@@ -45,11 +45,13 @@ pub trait Row:
     /// Returns the key.
     fn key(&self) -> Self::Key;
 
-    /// Returns the first backup that contains the row.
-    fn from(&self) -> Epoch;
+    /// Returns `from`, and `seq`: the object whose footer supplied the row. Between rows of equal key, the larger pair wins.
+    fn version(&self) -> (Epoch, ObjectNumber);
 
-    /// Returns the object whose footer supplied the row. Between rows of equal key and epoch, the larger number wins.
-    fn seq(&self) -> ObjectNumber;
+    /// Returns the first backup that contains the row.
+    fn from(&self) -> Epoch {
+        self.version().0
+    }
 
     /// Returns the key's leading integer columns, padded with zeros.
     #[doc(hidden)]

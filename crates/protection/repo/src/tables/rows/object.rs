@@ -5,7 +5,7 @@ use types::Epoch;
 
 use super::{ObjectNumber, Row, Table};
 use crate::format::keys::WrappedKey;
-use crate::names::Writer;
+use crate::names::{Name, Writer};
 
 /// An upload object. Salt and wrapped key duplicate its trailer, which saves a request when reading a block.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +24,13 @@ pub struct ObjectRow {
     pub wrapped_key: WrappedKey,
 }
 
+impl ObjectRow {
+    /// Returns the object's name at the site.
+    pub fn name(&self) -> String {
+        Name::Object(self.writer).to_string()
+    }
+}
+
 impl Row for ObjectRow {
     type Key = ObjectNumber;
 
@@ -33,12 +40,8 @@ impl Row for ObjectRow {
         self.number
     }
 
-    fn from(&self) -> Epoch {
-        self.number.epoch()
-    }
-
-    fn seq(&self) -> ObjectNumber {
-        self.number
+    fn version(&self) -> (Epoch, ObjectNumber) {
+        (self.number.epoch(), self.number)
     }
 
     fn key_numbers(&self) -> [u64; 3] {

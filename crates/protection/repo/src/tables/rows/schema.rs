@@ -39,25 +39,19 @@ const fn kind_code(kind: FileKind) -> u32 {
     }
 }
 
-const fn kind_of(code: u32) -> Option<FileKind> {
-    match code {
-        1 => Some(FileKind::Pipe),
-        2 => Some(FileKind::CharDevice),
-        4 => Some(FileKind::Directory),
-        6 => Some(FileKind::BlockDevice),
-        8 => Some(FileKind::File),
-        10 => Some(FileKind::Symlink),
-        12 => Some(FileKind::Socket),
-        _ => None,
-    }
+fn kind_of(code: u32) -> Option<FileKind> {
+    use FileKind::{BlockDevice, CharDevice, Directory, File, Pipe, Socket, Symlink};
+
+    [File, Directory, Symlink, Pipe, Socket, CharDevice, BlockDevice].into_iter().find(|kind| kind_code(*kind) == code)
 }
 
-fn version_columns<R: Version>(rows: &[R]) -> (Column, Column, Column) {
-    (
-        Column::u64s(rows.iter().map(|row| Row::from(row).0)),
-        Column::bools(rows.iter().map(Version::is_removal)),
-        Column::u64s(rows.iter().map(|row| row.seq().0)),
-    )
+/// Returns the columns of a versioned table up to its values: the set, the rest of the key, and the version.
+fn leading_columns<R: Version>(rows: &[R], key: impl IntoIterator<Item = Column>) -> impl Iterator<Item = Column> {
+    let set = Column::u64s(rows.iter().map(|row| row.set().0));
+    let from = Column::u64s(rows.iter().map(|row| Row::from(row).0));
+    let removed = Column::Bool(rows.iter().map(Version::is_removal).collect());
+    let seq = Column::u64s(rows.iter().map(Row::version).map(|(_, seq)| seq.0));
+    std::iter::once(set).chain(key).chain([from, removed, seq])
 }
 
 /// Reads `from`, whether the row is a tombstone, and `seq`.
@@ -89,16 +83,10 @@ impl ColumnRow for InodeRow {
     }";
 
     fn to_columns(rows: &[Self]) -> Vec<Column> {
-        let inode = |row: &Self| row.inode.clone().unwrap_or_else(absent_inode);
-        let inodes: Vec<InodeRecord> = rows.iter().map(inode).collect();
+        let inodes: Vec<_> = rows.iter().map(|row| row.inode.clone().unwrap_or_else(absent_inode)).collect();
         let inodes = || inodes.iter();
-        let versions = version_columns(rows);
-        vec![
-            Column::u64s(rows.iter().map(|row| row.set.0)),
-            Column::u64s(rows.iter().map(|row| row.lin.0)),
-            versions.0,
-            versions.1,
-            versions.2,
+        let lin = Column::u64s(rows.iter().map(|row| row.lin.0));
+        let values = [
             Column::u32s(inodes().map(|inode| kind_code(inode.kind))),
             Column::u32s(inodes().map(|inode| inode.mode)),
             Column::u32s(inodes().map(|inode| inode.uid)),
@@ -113,7 +101,8 @@ impl ColumnRow for InodeRow {
             Column::u32s(inodes().map(|inode| inode.ctime.nanoseconds)),
             Column::bytes(inodes().map(|inode| inode.target.clone())),
             Column::bytes(inodes().map(|inode| encode_xattrs(&inode.xattrs))),
-        ]
+        ];
+        leading_columns(rows, [lin]).chain(values).collect()
     }
 
     fn from_fields(fields: &mut Fields<'_>) -> Option<Self> {
@@ -200,17 +189,11 @@ impl ColumnRow for EntryRow {
     fn to_columns(rows: &[Self]) -> Vec<Column> {
         let absent = EntryRecord { lin: Lin(0), kind: FileKind::File };
         let entries = || rows.iter().map(|row| row.entry.unwrap_or(absent));
-        let versions = version_columns(rows);
-        vec![
-            Column::u64s(rows.iter().map(|row| row.set.0)),
-            Column::u64s(rows.iter().map(|row| row.parent.0)),
-            Column::bytes(rows.iter().map(|row| row.name.to_bytes())),
-            versions.0,
-            versions.1,
-            versions.2,
-            Column::u64s(entries().map(|entry| entry.lin.0)),
-            Column::u32s(entries().map(|entry| kind_code(entry.kind))),
-        ]
+        let parent = Column::u64s(rows.iter().map(|row| row.parent.0));
+        let name = Column::bytes(rows.iter().map(|row| row.name.to_bytes()));
+        let lin = Column::u64s(entries().map(|entry| entry.lin.0));
+        let kind = Column::u32s(entries().map(|entry| kind_code(entry.kind)));
+        leading_columns(rows, [parent, name]).chain([lin, kind]).collect()
     }
 
     fn from_fields(fields: &mut Fields<'_>) -> Option<Self> {
@@ -245,23 +228,14 @@ impl ColumnRow for ExtentRow {
     }";
 
     fn to_columns(rows: &[Self]) -> Vec<Column> {
-        let absent =
-            ExtentRecord { length: 0, digest: KeyedDigest::default(), block_offset: 0, location: NULL_LOCATION };
-        let extents = || rows.iter().map(|row| row.extent.unwrap_or(absent));
-        let versions = version_columns(rows);
-        let mut columns = vec![
-            Column::u64s(rows.iter().map(|row| row.set.0)),
-            Column::u64s(rows.iter().map(|row| row.lin.0)),
-            Column::u64s(rows.iter().map(|row| row.offset)),
-            versions.0,
-            versions.1,
-            versions.2,
-            Column::u32s(extents().map(|extent| extent.length)),
-            Column::fixed(extents().map(|extent| extent.digest.0)),
-            Column::u32s(extents().map(|extent| extent.block_offset)),
-        ];
-        columns.extend(location_columns(|| extents().map(|extent| extent.location)));
-        columns
+        let extents = || rows.iter().map(|row| row.extent.unwrap_or_default());
+        let lin = Column::u64s(rows.iter().map(|row| row.lin.0));
+        let offset = Column::u64s(rows.iter().map(|row| row.offset));
+        let length = Column::u32s(extents().map(|extent| extent.length));
+        let digest = Column::fixed(extents().map(|extent| extent.digest.0));
+        let block_offset = Column::u32s(extents().map(|extent| extent.block_offset));
+        let location = location_columns(|| extents().map(|extent| extent.location));
+        leading_columns(rows, [lin, offset]).chain([length, digest, block_offset]).chain(location).collect()
     }
 
     fn from_fields(fields: &mut Fields<'_>) -> Option<Self> {
@@ -278,17 +252,6 @@ impl ColumnRow for ExtentRow {
         Some(Self { set, lin, offset, from, seq, extent: (!is_removed).then_some(extent) })
     }
 }
-
-const NULL_LOCATION: Location = Location {
-    object: ObjectNumber::OWN,
-    slot: 0,
-    slot_offset: 0,
-    slot_length: 0,
-    offset: 0,
-    stored_length: 0,
-    plain_length: 0,
-    codec: MemberCodec::Plain,
-};
 
 fn location_columns<I: Iterator<Item = Location>>(locations: impl Fn() -> I) -> [Column; 8] {
     [
@@ -312,7 +275,11 @@ fn location(fields: &mut Fields<'_>) -> Option<Location> {
         offset: fields.u32()?,
         stored_length: fields.u32()?,
         plain_length: fields.u32()?,
-        codec: u8::try_from(fields.u32()?).ok().and_then(MemberCodec::from_code)?,
+        codec: match fields.u32()? {
+            0 => MemberCodec::Plain,
+            1 => MemberCodec::Frames,
+            _ => return None,
+        },
     })
 }
 
@@ -353,7 +320,7 @@ impl ColumnRow for ObjectRow {
     fn to_columns(rows: &[Self]) -> Vec<Column> {
         vec![
             Column::u64s(rows.iter().map(|row| row.number.0)),
-            Column::bytes(rows.iter().map(|row| names::Name::Object(row.writer).to_string().into())),
+            Column::bytes(rows.iter().map(|row| row.name().into())),
             Column::u64s(rows.iter().map(|row| row.size)),
             Column::fixed(rows.iter().map(|row| row.hash)),
             Column::fixed(rows.iter().map(|row| row.salt)),

@@ -91,8 +91,7 @@ impl<R: Row> RunCursor<R> {
     pub(crate) fn new(reader: Arc<RunReader>, key: &[u64], cache: Option<Arc<GroupCache>>) -> Self {
         let groups: Vec<usize> = (0..reader.groups()).filter(|group| reader.may_contain(*group, key)).collect();
         let groups = groups.into_iter();
-        let rows = Arc::new(Vec::new());
-        Self { reader, cache, key: key.to_vec(), first_name: Vec::new(), groups, rows, remaining: 0..0 }
+        Self { reader, cache, key: key.to_vec(), first_name: Vec::new(), groups, rows: Arc::default(), remaining: 0..0 }
     }
 
     /// Skips the entries of a directory that sort before `name`, without reading their row groups.
@@ -113,7 +112,7 @@ impl<R: Row> RunCursor<R> {
     }
 
     async fn group(&self, group: usize) -> Result<Arc<Vec<R>>> {
-        let id = (self.reader.name(), group);
+        let id = (self.reader.reference.name(), group);
         if let Some(rows) = self.cache.as_ref().and_then(|cache| cache.get(id)) {
             return Ok(rows);
         }

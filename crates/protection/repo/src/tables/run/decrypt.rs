@@ -5,10 +5,11 @@
 //! <https://parquet.apache.org/docs/file-format/data-pages/encryption/>.
 
 use super::thrift::{NUMBER_NEXT, take_varint};
+use crate::Decoded;
 use crate::format::keys::{NONCE_LENGTH, Sealer, Secret, TAG_LENGTH};
 
 /// Length of the footer length and magic that end a file.
-pub(crate) const END_LENGTH: usize = 8;
+pub const END_LENGTH: usize = 8;
 const MAGIC: &[u8; 4] = b"PARE";
 
 const FOOTER: u8 = 0;
@@ -18,13 +19,13 @@ const DATA_PAGE_HEADER: u8 = 4;
 const DICTIONARY_PAGE_HEADER: u8 = 5;
 
 /// Parses the footer length from the last bytes of a file.
-pub(crate) fn footer_length(tail: &[u8]) -> Option<usize> {
+pub fn footer_length(tail: &[u8]) -> Option<usize> {
     let (length, magic) = tail.last_chunk::<END_LENGTH>()?.split_first_chunk::<4>()?;
     (magic == MAGIC).then(|| u32::from_le_bytes(*length)).and_then(|length| usize::try_from(length).ok())
 }
 
 /// Decrypts the modules of one file.
-pub(crate) struct Modules {
+pub struct Modules {
     sealer: Sealer,
     /// The file's unique ID (`aad_file_unique`).
     file: Vec<u8>,
@@ -32,7 +33,7 @@ pub(crate) struct Modules {
 
 impl Modules {
     /// Decrypts a footer, given without its length and magic. Returns the file's decryptor and Thrift metadata.
-    pub(crate) fn open_footer(key: &Secret, footer: &[u8]) -> Result<(Self, Vec<u8>), &'static str> {
+    pub fn open_footer(key: &Secret, footer: &[u8]) -> Decoded<(Self, Vec<u8>)> {
         let (file, sealed) = crypto_metadata(footer).ok_or("malformed encryption header")?;
         let modules = Self { sealer: Sealer::new(key), file: file.to_vec() };
         let (metadata, rest) = modules.open(sealed, &[FOOTER])?;
@@ -40,13 +41,7 @@ impl Modules {
     }
 
     /// Decrypts a column chunk into the equivalent unencrypted chunk.
-    pub(crate) fn open_chunk(
-        &self,
-        group: usize,
-        column: usize,
-        has_dictionary: bool,
-        mut chunk: &[u8],
-    ) -> Result<Vec<u8>, &'static str> {
+    pub fn open_chunk(&self, group: usize, column: usize, has_dictionary: bool, mut chunk: &[u8]) -> Decoded<Vec<u8>> {
         let [group, column] = [group, column].map(ordinal);
         let ordinals = [group?, column?].concat();
         let mut plain = Vec::with_capacity(chunk.len());
@@ -67,9 +62,10 @@ impl Modules {
         &self,
         plain: &mut Vec<u8>,
         chunk: &'a [u8],
-        [header_kind, data_kind]: [u8; 2],
+        kinds: [u8; 2],
         ordinals: &[u8],
-    ) -> Result<&'a [u8], &'static str> {
+    ) -> Decoded<&'a [u8]> {
+        let [header_kind, data_kind] = kinds;
         let (header, rest) = self.open(chunk, &[&[header_kind], ordinals].concat())?;
         let (data, rest) = self.open(rest, &[&[data_kind], ordinals].concat())?;
         let header = with_data_length(&header, data.len()).ok_or("malformed page header")?;
@@ -79,7 +75,7 @@ impl Modules {
     }
 
     /// Decrypts the module at the start of `bytes`. Returns its plaintext and the remaining input.
-    fn open<'a>(&self, bytes: &'a [u8], module: &[u8]) -> Result<(Vec<u8>, &'a [u8]), &'static str> {
+    fn open<'a>(&self, bytes: &'a [u8], module: &[u8]) -> Decoded<(Vec<u8>, &'a [u8])> {
         let truncated = "truncated Parquet module";
         let (length, rest) = bytes.split_first_chunk().ok_or(truncated)?;
         let length = usize::try_from(u32::from_le_bytes(*length)).map_err(|_| truncated)?;
@@ -95,14 +91,13 @@ impl Modules {
     }
 }
 
-fn ordinal(number: usize) -> Result<[u8; 2], &'static str> {
-    i16::try_from(number)
-        .map(i16::to_le_bytes)
-        .map_err(|_| "too many row groups, columns or pages for Parquet encryption")
+fn ordinal(number: usize) -> Decoded<[u8; 2]> {
+    let number = i16::try_from(number).map_err(|_| "too many row groups, columns or pages for Parquet encryption")?;
+    Ok(number.to_le_bytes())
 }
 
 /// Parses a Thrift compact `FileCryptoMetaData`. Returns the file's unique ID and the remaining input.
-pub(crate) fn crypto_metadata(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+pub fn crypto_metadata(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     const STRUCT_1: u8 = 0x1c;
     const BINARY_2_AFTER_0: u8 = 0x28;
     const BINARY_NEXT: u8 = 0x18;
@@ -125,7 +120,7 @@ fn binary(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Rewrites `compressed_page_size` in a Thrift compact `PageHeader`, which in an encrypted file is the size of the
 /// encrypted module. It is the third of three required `i32` fields.
-pub(crate) fn with_data_length(header: &[u8], length: usize) -> Option<Vec<u8>> {
+pub fn with_data_length(header: &[u8], length: usize) -> Option<Vec<u8>> {
     let (_, rest) = take_varint(header.strip_prefix(&[NUMBER_NEXT])?)?;
     let (_, rest) = take_varint(rest.strip_prefix(&[NUMBER_NEXT])?)?;
     let rest = rest.strip_prefix(&[NUMBER_NEXT])?;

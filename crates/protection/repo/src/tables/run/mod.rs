@@ -14,13 +14,11 @@ pub(crate) mod decrypt;
 mod pages;
 pub(crate) mod reader;
 mod reference;
-mod table;
 pub(crate) mod thrift;
 pub(crate) mod writer;
 
 pub(crate) use cursor::{GroupCache, RunCursor};
 pub(crate) use reader::RunReader;
 pub use reference::RunReference;
-pub use table::TableWriter;
-pub use writer::RunOptions;
 pub(crate) use writer::{FinishedRun, RunWriter};
+pub use writer::{RunOptions, TableWriter};

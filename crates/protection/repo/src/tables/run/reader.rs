@@ -26,12 +26,11 @@ use super::decrypt::{END_LENGTH, Modules, footer_length};
 use super::pages::BoundedPages;
 use super::thrift::{skip_metadata, take_page};
 use crate::error::verify_hash;
-use crate::format::keys::WriterKeys;
 use crate::mirror::{self, DamageLog};
-use crate::names::Name;
+use crate::repository::Shared;
 use crate::requests::slice_of_tail;
 use crate::tables::rows::{Column, GROUP_LENGTH_MAX, KeyedDigest, Row, Table, schema_of};
-use crate::{RepoError, Result};
+use crate::{Decoded, RepoError, Result};
 
 /// Runs up to this many bytes are read in one request, which is faster than a second round trip.
 const SINGLE_READ_LENGTH_MAX: u64 = 2 << 20;
@@ -50,7 +49,7 @@ pub(crate) const TOO_LARGE: &str = "row group is larger than the format allows";
 /// An open run: its Parquet metadata and decryptor.
 pub(crate) struct RunReader {
     site: Site,
-    reference: RunReference,
+    pub(super) reference: RunReference,
     name: String,
     metadata: ParquetMetaData,
     /// The bounds of each row group's leading columns, which every lookup scans.
@@ -77,24 +76,13 @@ impl AnyRows {
 
 impl RunReader {
     /// Opens a run, usually with one request. This and every later read falls back to the mirror copy.
-    pub(crate) async fn open(
-        site: &Site,
-        reference: &RunReference,
-        keys: &WriterKeys,
-        log: &DamageLog,
-    ) -> Result<Self> {
-        let open = |copy| Self::open_copy(site, copy, reference, keys, log);
-        mirror::read_either(site, &reference.name().to_string(), log, open).await
+    pub(crate) async fn open(site: &Site, reference: &RunReference, shared: &Shared) -> Result<Self> {
+        let open = |copy| Self::open_copy(site, copy, reference, shared);
+        mirror::read_either(site, &reference.name().to_string(), &shared.damage, open).await
     }
 
     #[runtime::boxed]
-    async fn open_copy(
-        site: &Site,
-        copy: String,
-        reference: &RunReference,
-        keys: &WriterKeys,
-        log: &DamageLog,
-    ) -> Result<Self> {
+    async fn open_copy(site: &Site, copy: String, reference: &RunReference, shared: &Shared) -> Result<Self> {
         let name = reference.name().to_string();
         let size = reference.size;
         let missing = |error| RepoError::missing(error, "a commit");
@@ -114,23 +102,18 @@ impl RunReader {
             tail = site.get_range(&copy, size - needed..size).await.map_err(missing)?;
         }
         let footer = tail.len().checked_sub(length + END_LENGTH).and_then(|start| tail.get(start..start + length));
-        let opened = Modules::open_footer(&reference.key(keys), footer.unwrap_or_default());
+        let opened = Modules::open_footer(&reference.key(&shared.keys), footer.unwrap_or_default());
         let (modules, metadata) = opened.map_err(|reason| RepoError::damaged(&name, reason))?;
         let metadata = decode_metadata(reference.table, &metadata);
         let metadata = metadata.map_err(|_| RepoError::damaged(&name, "malformed Parquet metadata"))?;
         if u64::try_from(metadata.file_metadata().num_rows()) != Ok(reference.rows) {
             return Err(RepoError::damaged(name, "row count does not match the commit"));
         }
-        let site = site.clone();
         let window = Mutex::default();
-        let log = log.clone();
+        let log = shared.damage.clone();
         let leading = |group: &RowGroupMetaData| [0, 1, 2].map(|column| group.columns().get(column).and_then(bounds));
         let bounds = metadata.row_groups().iter().map(leading).collect();
-        Ok(Self { site, reference: *reference, name, metadata, bounds, modules, contents, window, log })
-    }
-
-    pub(crate) const fn name(&self) -> Name {
-        self.reference.name()
+        Ok(Self { site: site.clone(), reference: *reference, name, metadata, bounds, modules, contents, window, log })
     }
 
     /// Returns the number of row groups.
@@ -189,18 +172,12 @@ impl RunReader {
     }
 
     async fn rows(self: Arc<Self>, group: usize, last: usize, convert: Convert) -> Result<AnyRows> {
-        let read = |copy| Arc::clone(&self).rows_of_copy(copy, group, last, convert);
+        let read = |copy| Arc::clone(&self).read_copy(copy, group, last, convert);
         mirror::read_either(&self.site, &self.name, &self.log, read).await
     }
 
     #[runtime::boxed]
-    async fn rows_of_copy(
-        self: Arc<Self>,
-        copy: String,
-        group: usize,
-        last: usize,
-        convert: Convert,
-    ) -> Result<AnyRows> {
+    async fn read_copy(self: Arc<Self>, copy: String, group: usize, last: usize, convert: Convert) -> Result<AnyRows> {
         let damaged = |reason| RepoError::damaged(&self.name, reason);
         let metadata = self.metadata.row_groups().get(group).ok_or_else(|| damaged("row group is missing"))?;
         let range = range_of(metadata).ok_or_else(|| damaged("row group is out of bounds"))?;
@@ -226,7 +203,7 @@ impl RunReader {
         Ok(bytes)
     }
 
-    fn decode(&self, group: usize, start: u64, bytes: &Bytes, convert: Convert) -> Result<AnyRows, &'static str> {
+    fn decode(&self, group: usize, start: u64, bytes: &Bytes, convert: Convert) -> Decoded<AnyRows> {
         let metadata = self.metadata.row_groups().get(group).ok_or("row group is missing")?;
         decode_group(metadata, convert, |index, chunk| {
             let sealed = chunk_range(chunk).and_then(|range| slice_of_tail(bytes, start + bytes.len() as u64, &range));
@@ -241,8 +218,8 @@ impl RunReader {
 pub(crate) fn decode_group<T>(
     metadata: &RowGroupMetaData,
     convert: Convert<T>,
-    open_chunk: impl Fn(usize, &ColumnChunkMetaData) -> Result<Bytes, &'static str>,
-) -> Result<T, &'static str> {
+    open_chunk: impl Fn(usize, &ColumnChunkMetaData) -> Decoded<Bytes>,
+) -> Decoded<T> {
     let rows = usize::try_from(metadata.num_rows()).ok().filter(|rows| *rows <= GROUP_ROWS_MAX);
     let rows = rows.ok_or(TOO_LARGE)?;
     let mut columns = Vec::new();
@@ -283,10 +260,8 @@ fn catch_panic<T>(decode: impl FnOnce() -> Result<T, ParquetError>) -> Result<T,
 
 /// Returns the minimum and maximum of a `u64` column, if it has statistics.
 pub(crate) fn bounds(chunk: &ColumnChunkMetaData) -> Option<(u64, u64)> {
-    match chunk.statistics()? {
-        Statistics::Int64(numbers) => Some((numbers.min_opt()?.cast_unsigned(), numbers.max_opt()?.cast_unsigned())),
-        _ => None,
-    }
+    let Statistics::Int64(numbers) = chunk.statistics()? else { return None };
+    Some((numbers.min_opt()?.cast_unsigned(), numbers.max_opt()?.cast_unsigned()))
 }
 
 /// Returns a chunk's byte range in the file. `ColumnChunkMetaData::byte_range` would panic on negative values.
@@ -297,8 +272,7 @@ pub(crate) fn chunk_range(chunk: &ColumnChunkMetaData) -> Option<Range<u64>> {
 }
 
 pub(crate) fn range_of(group: &RowGroupMetaData) -> Option<Range<u64>> {
-    let ranges: Option<Vec<Range<u64>>> = group.columns().iter().map(chunk_range).collect();
-    let ranges = ranges?;
+    let ranges: Vec<_> = group.columns().iter().map(chunk_range).collect::<Option<_>>()?;
     Some(ranges.iter().map(|range| range.start).min()?..ranges.iter().map(|range| range.end).max()?)
 }
 
@@ -306,13 +280,8 @@ pub(crate) fn range_of(group: &RowGroupMetaData) -> Option<Range<u64>> {
 fn read_column(chunk: &ColumnChunkMetaData, plain: Bytes, rows: usize) -> Result<Column, ParquetError> {
     let length = i64::try_from(plain.len()).map_err(|_| ParquetError::General("column chunk is too large".into()))?;
     let has_dictionary = chunk.dictionary_page_offset().is_some();
-    let adjusted = chunk
-        .clone()
-        .into_builder()
-        .set_total_compressed_size(length)
-        .set_data_page_offset(0)
-        .set_dictionary_page_offset(has_dictionary.then_some(0))
-        .build()?;
+    let builder = chunk.clone().into_builder().set_total_compressed_size(length).set_data_page_offset(0);
+    let adjusted = builder.set_dictionary_page_offset(has_dictionary.then_some(0)).build()?;
     let pages = BoundedPages { pages: SerializedPageReader::new(Arc::new(plain), &adjusted, rows, None)?, rows };
     match get_column_reader(chunk.column_descr_ptr(), Box::new(pages)) {
         ColumnReader::BoolColumnReader(reader) => values(reader, rows).map(Column::Bool),

@@ -1,4 +1,4 @@
-//! Writing a run.
+//! Writing and uploading runs.
 
 use std::sync::Arc;
 
@@ -11,13 +11,14 @@ use parquet::file::properties::{EnabledStatistics, WriterProperties, WriterPrope
 use parquet::file::writer::{SerializedColumnWriter, SerializedFileWriter};
 use parquet::schema::parser::parse_message_type;
 use runtime::{Seed, blocking};
+use site::Site;
 use types::Epoch;
 
 use super::RunReference;
 use crate::format::keys::WriterKeys;
 use crate::names::{Name, Writer};
 use crate::tables::rows::{Column, GROUP_LENGTH_MAX, Row, Table, schema_of};
-use crate::{RepoError, Result};
+use crate::{CoalesceContext, RepoError, Result, mirror};
 
 /// A row group is flushed at this many bytes regardless of its row count, because extended attributes can be large.
 const GROUP_LENGTH: usize = GROUP_LENGTH_MAX / 4;
@@ -26,6 +27,8 @@ const ROW_LENGTH_MAX: usize = GROUP_LENGTH_MAX / 2;
 
 /// Columns with few repeated values. A dictionary would hold all of them, and add an index of 13 bits to each.
 const UNIQUE_COLUMNS: [&str; 7] = ["lin", "name", "digest", "member_offset", "atime_ns", "mtime_ns", "ctime_ns"];
+
+type ParquetWriter = SerializedFileWriter<Vec<u8>>;
 
 /// Size limits for runs.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +51,13 @@ pub(crate) struct FinishedRun {
     pub(crate) bytes: Bytes,
 }
 
+impl FinishedRun {
+    pub(crate) async fn upload(self, site: &Site) -> Result<RunReference> {
+        Box::pin(mirror::put(site, &self.reference.name().to_string(), self.bytes)).await?;
+        Ok(self.reference)
+    }
+}
+
 /// Writes one table's sorted rows as one or more runs. Holds one encoded run and one row group (at most 64 MiB plus one
 /// row) in memory.
 ///
@@ -67,7 +77,7 @@ pub(crate) struct RunWriter<'a, R> {
 
 /// A run that is being written.
 struct OpenFile {
-    parquet: SerializedFileWriter<Vec<u8>>,
+    parquet: ParquetWriter,
     reference: RunReference,
 }
 
@@ -79,11 +89,11 @@ impl<'a, R: Row> RunWriter<'a, R> {
 
     /// Adds a row, which must sort after the previous one by key, `from` and `seq`. Returns a run when one is full.
     pub(crate) async fn push(&mut self, row: R) -> Result<Option<FinishedRun>> {
-        if self.rows.last().is_some_and(|last| order(last) >= order(&row)) {
-            return Err(RepoError::Limit { name: R::TABLE.to_string(), limit: "rows must be sorted and unique" });
+        if self.rows.last().is_some_and(|last| (last.key(), last.version()) >= (row.key(), row.version())) {
+            return Err(RepoError::limit(R::TABLE, "rows must be sorted and unique"));
         }
         if row.memory_size() > ROW_LENGTH_MAX {
-            return Err(RepoError::Limit { name: R::TABLE.to_string(), limit: "at most 128 MiB per row" });
+            return Err(RepoError::limit(R::TABLE, "at most 128 MiB per row"));
         }
         self.length += row.memory_size();
         self.rows.push(row);
@@ -107,10 +117,7 @@ impl<'a, R: Row> RunWriter<'a, R> {
     async fn flush(&mut self) -> Result<()> {
         let rows = std::mem::take(&mut self.rows);
         self.length = 0;
-        let mut file = match self.file.take() {
-            Some(file) => file,
-            None => self.open()?,
-        };
+        let mut file = self.file.take().map_or_else(|| self.open(), Ok)?;
         let name = file.reference.name();
         let written = blocking(move || {
             write_group(&mut file.parquet, R::to_columns(&rows))?;
@@ -123,8 +130,7 @@ impl<'a, R: Row> RunWriter<'a, R> {
 
     fn open(&self) -> Result<OpenFile> {
         let table = R::TABLE;
-        let level = self.level;
-        let writer = self.writer;
+        let Self { level, writer, .. } = *self;
         let salt = self.seed.bytes();
         let keys = ([u64::MAX; 3], [0; 3]);
         let epochs = (Epoch(u64::MAX), Epoch(0));
@@ -156,19 +162,11 @@ fn count<R: Row>(run: &mut RunReference, row: &R) {
     run.epochs = (run.epochs.0.min(epoch), run.epochs.1.max(epoch));
 }
 
-fn order<R: Row>(row: &R) -> impl Ord + use<R> {
-    (row.key(), Row::from(row), row.seq())
-}
-
 fn encoding_error(name: Name) -> RepoError {
-    RepoError::Limit { name: name.to_string(), limit: "Parquet encoding failed" }
+    RepoError::limit(name, "Parquet encoding failed")
 }
 
-pub(crate) fn open_parquet(
-    table: Table,
-    key: Vec<u8>,
-    salt: [u8; 16],
-) -> Result<SerializedFileWriter<Vec<u8>>, ParquetError> {
+pub(crate) fn open_parquet(table: Table, key: Vec<u8>, salt: [u8; 16]) -> Result<ParquetWriter, ParquetError> {
     let schema = Arc::new(parse_message_type(schema_of(table))?);
     // Storing the salt lets a holder of the metadata key derive the file key without the commit.
     let encryption = FileEncryptionProperties::builder(key).with_footer_key_metadata(salt.to_vec()).build()?;
@@ -189,10 +187,7 @@ pub(crate) fn open_parquet(
     SerializedFileWriter::new(Vec::new(), schema, Arc::new(properties))
 }
 
-pub(crate) fn write_group(
-    parquet: &mut SerializedFileWriter<Vec<u8>>,
-    columns: Vec<Column>,
-) -> Result<(), ParquetError> {
+pub(crate) fn write_group(parquet: &mut ParquetWriter, columns: Vec<Column>) -> Result<(), ParquetError> {
     let mut group = parquet.next_row_group()?;
     for column in columns {
         let missing = || ParquetError::General("more columns than the schema defines".into());
@@ -200,8 +195,7 @@ pub(crate) fn write_group(
         write_column(&mut writer, &column)?;
         writer.close()?;
     }
-    group.close()?;
-    Ok(())
+    group.close().map(drop)
 }
 
 fn write_column(writer: &mut SerializedColumnWriter<'_>, column: &Column) -> Result<usize, ParquetError> {
@@ -211,5 +205,39 @@ fn write_column(writer: &mut SerializedColumnWriter<'_>, column: &Column) -> Res
         Column::Int64(values) => writer.typed::<Int64Type>().write_batch(values, None, None),
         Column::Bytes(values) => writer.typed::<ByteArrayType>().write_batch(values, None, None),
         Column::Fixed(values) => writer.typed::<FixedLenByteArrayType>().write_batch(values, None, None),
+    }
+}
+
+/// The level of runs that hold rows of several backups.
+const MERGED_LEVEL: u8 = 1;
+
+/// Uploads sorted rows as runs with consecutive key ranges.
+pub struct TableWriter<'a, R> {
+    site: &'a Site,
+    writer: RunWriter<'a, R>,
+    runs: Vec<RunReference>,
+}
+
+impl<'a, R: Row> TableWriter<'a, R> {
+    /// Creates a writer whose runs are numbered from `writer.sequence`.
+    pub fn new(context: &CoalesceContext<'a>, writer: Writer, options: RunOptions) -> Self {
+        let writer = RunWriter::new(writer, MERGED_LEVEL, context.keys, context.seed, options);
+        Self { site: context.site, writer, runs: Vec::new() }
+    }
+
+    /// Adds a row, which must not sort before the previous one.
+    pub async fn push(&mut self, row: R) -> Result<()> {
+        if let Some(run) = self.writer.push(row).await? {
+            self.runs.push(run.upload(self.site).await?);
+        }
+        Ok(())
+    }
+
+    /// Uploads the last run, and returns all.
+    pub async fn finish(mut self) -> Result<Vec<RunReference>> {
+        if let Some(run) = self.writer.finish().await? {
+            self.runs.push(run.upload(self.site).await?);
+        }
+        Ok(self.runs)
     }
 }

@@ -1,10 +1,8 @@
 //! Lookups in sorted records that need not fit in memory.
 
-use std::sync::Arc;
-
 use runtime::FileError;
 
-use super::{Sortable, Sorted, SpillDir, SpillFile};
+use super::{Sortable, Sorted, SpillFile, Workspace};
 
 /// Records per page. Memory holds one key per page, and a lookup reads one page.
 const PAGE_RECORDS: usize = 128;
@@ -20,14 +18,10 @@ pub struct Index<T> {
 }
 
 impl<T: Sortable> Index<T> {
-    /// Indexes `records`, keeping about `memory_max` bytes of them in memory. `key` must ascend in their order.
-    pub async fn build(
-        records: &Sorted<T>,
-        key: fn(&T) -> u64,
-        dir: &Arc<SpillDir>,
-        memory_max: usize,
-    ) -> Result<Self, FileError> {
-        let mut index = Self { key, first_keys: Vec::new(), in_memory: Vec::new(), spilled: SpillFile::new(dir) };
+    /// Indexes `records`, keeping about `space.memory` bytes of them in memory. `key` must ascend in their order.
+    pub async fn build(records: &Sorted<T>, key: fn(&T) -> u64, space: &Workspace) -> Result<Self, FileError> {
+        let spilled = SpillFile::new(&space.dir);
+        let mut index = Self { key, first_keys: Vec::new(), in_memory: Vec::new(), spilled };
         let mut records = records.read().await?;
         let mut memory_used = 0;
         while let Some(first) = records.next().await? {
@@ -40,7 +34,7 @@ impl<T: Sortable> Index<T> {
                 page.push(record);
             }
             memory_used += page.iter().map(Sortable::memory_size).sum::<usize>();
-            if memory_used <= memory_max {
+            if memory_used <= space.memory {
                 index.in_memory.push(page);
                 continue;
             }
@@ -64,9 +58,7 @@ impl<T: Sortable> Index<T> {
         let mut found = Vec::new();
         let Some(mut records) = self.spilled.readers(run..run + 1, u64::MAX).next() else { return Ok(found) };
         while let Some(record) = records.next().await?.filter(|record| (self.key)(record) <= key) {
-            if (self.key)(&record) == key {
-                found.push(record);
-            }
+            found.extend(((self.key)(&record) == key).then_some(record));
         }
         Ok(found)
     }
@@ -77,7 +69,7 @@ mod tests {
     use runtime::Files;
 
     use super::*;
-    use crate::sort::Sorter;
+    use crate::sort::{Sorter, SpillDir};
 
     #[tokio::test]
     async fn finds_every_record_in_memory_or_on_disk() {
@@ -90,7 +82,7 @@ mod tests {
             sorter.push(record.clone()).await.unwrap();
         }
         records.sort();
-        let index = Index::build(&sorter.finish(), |(key, _)| *key, &dir, 10_000).await.unwrap();
+        let index = Index::build(&sorter.finish(), |(key, _)| *key, &Workspace { dir, memory: 10_000 }).await.unwrap();
         assert!(!index.in_memory.is_empty() && index.spilled.run_count() > 1);
         for key in 0..302 {
             let expected: Vec<_> = records.iter().filter(|record| record.0 == key).cloned().collect();

@@ -37,6 +37,22 @@ impl Sortable for RelativePath {
     }
 }
 
+/// Creates the sorters of one operation.
+#[derive(Clone, Debug)]
+pub struct Workspace {
+    /// Where they spill to.
+    pub dir: Arc<SpillDir>,
+    /// The memory limit of each, in bytes.
+    pub memory: usize,
+}
+
+impl Workspace {
+    /// Returns an empty sorter.
+    pub fn sorter<T: Sortable>(&self) -> Sorter<T> {
+        Sorter::new(&self.dir, self.memory)
+    }
+}
+
 /// Sorts any number of records in bounded memory.
 #[derive(Debug)]
 pub struct Sorter<T> {

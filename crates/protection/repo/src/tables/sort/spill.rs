@@ -107,11 +107,7 @@ impl SpillFile {
     }
 
     /// Returns a reader for each of the given runs. They share about `read_ahead` bytes of buffer.
-    pub(crate) fn readers<T: DeserializeOwned>(
-        &self,
-        runs: Range<usize>,
-        read_ahead: u64,
-    ) -> impl Iterator<Item = SpillReader<T>> {
+    pub(crate) fn readers<T>(&self, runs: Range<usize>, read_ahead: u64) -> impl Iterator<Item = SpillReader<T>> {
         let read_ahead = (read_ahead / runs.len().max(1) as u64).clamp(READ_AHEAD_MIN, READ_AHEAD_MAX);
         let runs = self.runs.get(runs).unwrap_or_default().iter();
         runs.filter_map(move |run| Some(SpillReader::new(self.file.clone()?, run.clone(), read_ahead)))
@@ -147,11 +143,13 @@ struct RunBytes {
     buffer: Bytes,
 }
 
-impl<T: DeserializeOwned> SpillReader<T> {
+impl<T> SpillReader<T> {
     pub(crate) fn new(file: File, range: Range<u64>, read_ahead: u64) -> Self {
         Self(RunBytes { file, unread: range, read_ahead, buffer: Bytes::new() }, PhantomData)
     }
+}
 
+impl<T: DeserializeOwned> SpillReader<T> {
     pub(crate) async fn next(&mut self) -> Result<Option<T>, FileError> {
         let Self(bytes, _) = self;
         if bytes.buffer.is_empty() && bytes.unread.is_empty() {

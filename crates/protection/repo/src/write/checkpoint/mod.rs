@@ -144,9 +144,6 @@ pub(super) async fn rows<R: Row>(reader: &ObjectReader, keys: &WriterKeys, direc
 
 /// Returns `None` if a footer is missing, damaged or archived.
 pub(super) fn if_readable<T>(result: Result<T>) -> Result<Option<T>> {
-    if result.as_ref().is_err_and(|error| error.archived_object().is_some()) {
-        Ok(None)
-    } else {
-        unless_damaged(result)
-    }
+    let is_archived = result.as_ref().is_err_and(|error| error.archived_object().is_some());
+    if is_archived { Ok(None) } else { unless_damaged(result) }
 }

@@ -142,9 +142,8 @@ async fn is_whole(all: &Backup, row: &InodeRow) -> Result<bool> {
         match versions.iter().rfind(|version| version.from == row.from || Some(version.from) <= all.info().base) {
             // An extent of the base may be outdated.
             Some(version) if version.from != row.from && !version.is_removal() => return Ok(false),
-            version => {
-                covered += version.and_then(|version| version.extent).map_or(0, |extent| u64::from(extent.length))
-            }
+            Some(version) => covered += version.extent.map_or(0, |extent| u64::from(extent.length)),
+            None => {}
         }
     }
     Ok(covered > 0 && covered == inode.size)

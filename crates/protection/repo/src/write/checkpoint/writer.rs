@@ -9,7 +9,7 @@ use super::{Checkpoint, Footers, KIND, READ_AHEAD, if_readable, read_last, rows}
 use crate::names::{Name, Writer};
 use crate::requests::try_all;
 use crate::write::coalesce::summaries;
-use crate::{CoalesceContext, ExtentRow, InodeRow, ObjectSummary, Repository, Result, Resumable, mirror};
+use crate::{CoalesceContext, ExtentRow, InodeRow, ObjectSummary, Result, Resumable, mirror};
 
 /// Whole footers that are read at a time. Each may take several MiB.
 const READS_MAX: usize = 8;
@@ -31,10 +31,9 @@ impl CheckpointWriter {
         own: &[ObjectReport],
         resumable: Resumable,
     ) -> Result<Self> {
-        let repository = Repository::with_keys(context.site, context.repository, context.keys);
         let mut resumed = resumable.0;
         let oldest = resumed.iter().map(|object| object.writer).fold(writer, Writer::min);
-        let mut earlier = Box::pin(read_last(&repository.shared, Some(oldest), |_| true)).await?;
+        let mut earlier = Box::pin(read_last(&context.shared(), Some(oldest), |_| true)).await?;
         let last = earlier.remove(&writer.epoch).unwrap_or_default();
         let listed: BTreeSet<_> =
             earlier.into_values().flat_map(|other| other.objects).map(|object| object.hash).collect();

@@ -15,6 +15,7 @@ mod spool;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 
 use futures::future::try_join;
 use runtime::{Files, Seed};
@@ -25,12 +26,13 @@ use self::spool::Spool;
 use super::checkpoint::{Checkpoint, Footers};
 use crate::format::object::{Directory, FooterCursor, ObjectReader};
 use crate::names::{Name, Writer};
+use crate::repository::{Repository, Shared};
 use crate::requests::try_all;
 use crate::sort::SpillDir;
 use crate::tables::merge::{NumberedFooter, RowMerge, RowSource};
 use crate::tables::rows::{BlockRow, EntryRow, ExtentRow, InodeRow, ObjectNumber, ObjectRow, Row, Table};
 use crate::tables::run::{FinishedRun, RunOptions, RunReference, RunWriter};
-use crate::{CommitTotals, ObjectSummary, RepoError, Result, WriterKeys, mirror};
+use crate::{CommitTotals, ObjectSummary, RepoError, Result, WriterKeys};
 
 /// Bytes fetched along with an object's trailer; enough for the footer of a few thousand files.
 const FOOTER_READ_AHEAD: u64 = 512 << 10;
@@ -56,6 +58,13 @@ pub struct CoalesceContext<'a> {
     pub files: &'a Files,
     /// Scratch directory, used if the objects cannot all be open together. Its contents are deleted.
     pub dir: &'a Path,
+}
+
+impl CoalesceContext<'_> {
+    /// Opens the repository for reading, with caches and a damage log of its own.
+    pub(crate) fn shared(&self) -> Arc<Shared> {
+        Repository::with_keys(self.site, self.repository, self.keys).shared
+    }
 }
 
 /// Memory limits for [`coalesce`].
@@ -182,8 +191,7 @@ pub(crate) async fn coalesce_list(
     totals.objects = listed.objects.len() as u64;
     let mut spool = Spool::new(SpillDir::cleared(context.files, context.dir).await?);
     for batch in listed.objects.chunks(options.inputs_max.max(FAN_IN_MIN)) {
-        let read_ahead = FOOTER_READ_AHEAD.min(options.read_ahead / 4 / batch.len() as u64);
-        let mut opened = open(&context, &listed, batch, read_ahead).await?;
+        let mut opened = epoch.open(&listed, batch).await?;
         while !opened.is_empty() {
             let fan_in = options.fan_in(opened.iter().map(OpenObject::largest_page)).min(opened.len());
             let rest = opened.split_off(fan_in);
@@ -216,8 +224,7 @@ impl ObjectList {
     pub(crate) fn in_order(epoch: Epoch, objects: Vec<ObjectSummary>) -> Result<Self> {
         let mut numbers = BTreeMap::new();
         for (ordinal, object) in objects.iter().enumerate() {
-            let limit =
-                || RepoError::Limit { name: object.name().to_string(), limit: "at most 2^23 objects per backup" };
+            let limit = || RepoError::limit(object.name(), "at most 2^23 objects per backup");
             numbers.insert(object.writer, ObjectNumber::new(epoch, ordinal).ok_or_else(limit)?);
         }
         Ok(Self { objects, numbers, ..Self::default() })
@@ -228,27 +235,6 @@ impl ObjectList {
         let unknown = || RepoError::Missing { name: name(object), needed_by: name(needed_by) };
         self.numbers.get(&object).copied().ok_or_else(unknown)
     }
-}
-
-/// Opens a batch of objects concurrently, preserving their order.
-async fn open(
-    context: &CoalesceContext<'_>,
-    listed: &ObjectList,
-    part: &[ObjectSummary],
-    read_ahead: u64,
-) -> Result<Vec<OpenObject>> {
-    let opened = part.iter().map(|&object| async move {
-        let ObjectSummary { writer, hash, .. } = object;
-        let (reader, mut directory) = listed.footers.open(*context, object, read_ahead).await?;
-        if Some(writer.epoch) < listed.resumed_before || listed.referenced.contains(&writer) {
-            directory.keep_only_blocks();
-        }
-        let references = directory.references.iter().map(|object| listed.number_of(*object, writer));
-        let references = references.collect::<Result<_, _>>()?;
-        let row = reader.row(listed.number_of(writer, writer)?, hash);
-        Ok(OpenObject { reader, directory, row, references })
-    });
-    try_all(opened.collect()).await
 }
 
 /// Returns the next `rows_max` rows, or fewer if they are large or the last.
@@ -271,17 +257,30 @@ impl OpenObject {
     }
 
     fn footer<R: Row>(&self, keys: &WriterKeys, read_ahead: u64, from: Option<Epoch>) -> RowSource<R> {
-        RowSource::Footer(Box::new(NumberedFooter {
-            cursor: FooterCursor::new(self.reader.clone(), keys, &self.directory, read_ahead),
-            name: self.reader.name().to_owned(),
-            number: self.row.number,
-            references: self.references.clone(),
-            from,
-        }))
+        let cursor = FooterCursor::new(self.reader.clone(), keys, &self.directory, read_ahead);
+        let references = self.references.clone();
+        RowSource::Footer(Box::new(NumberedFooter { cursor, number: self.row.number, references, from }))
     }
 }
 
 impl EpochMerge<'_> {
+    /// Opens a batch of objects concurrently, preserving their order.
+    async fn open(&self, listed: &ObjectList, batch: &[ObjectSummary]) -> Result<Vec<OpenObject>> {
+        let read_ahead = FOOTER_READ_AHEAD.min(self.options.read_ahead / 4 / batch.len() as u64);
+        let opened = batch.iter().map(|&object| async move {
+            let ObjectSummary { writer, hash, .. } = object;
+            let (reader, mut directory) = listed.footers.open(self.context, object, read_ahead).await?;
+            if Some(writer.epoch) < listed.resumed_before || listed.referenced.contains(&writer) {
+                directory.keep_only_blocks();
+            }
+            let references = directory.references.iter().map(|object| listed.number_of(*object, writer));
+            let references = references.collect::<Result<_, _>>()?;
+            let row = reader.row(listed.number_of(writer, writer)?, hash);
+            Ok(OpenObject { reader, directory, row, references })
+        });
+        try_all(opened.collect()).await
+    }
+
     fn record_fan_in(&mut self, inputs: usize) {
         self.coalesced.open_max = self.coalesced.open_max.max(inputs);
     }
@@ -317,9 +316,7 @@ impl EpochMerge<'_> {
 
     async fn write_table<R: Row>(&mut self, sources: Vec<RowSource<R>>) -> Result<()> {
         let mut merge = RowMerge::new(sources).await?;
-        let keys = self.context.keys;
-        let seed = self.context.seed;
-        let mut runs = RunWriter::new(self.writer, self.level, keys, seed, self.options.runs);
+        let mut runs = RunWriter::new(self.writer, self.level, self.context.keys, self.context.seed, self.options.runs);
         let rows_max = self.options.runs.rows_per_group;
         let mut rows = next_rows(&mut merge, rows_max).await?;
         while !rows.is_empty() {
@@ -342,8 +339,7 @@ impl EpochMerge<'_> {
     }
 
     async fn put(&mut self, run: FinishedRun) -> Result<()> {
-        let table = run.reference.table;
-        let index = Table::ALL.iter().position(|known| *known == table);
+        let index = Table::ALL.iter().position(|table| *table == run.reference.table);
         if let Some(rows) = index.and_then(|index| self.coalesced.totals.rows.get_mut(index)) {
             *rows += run.reference.rows;
         }
@@ -357,10 +353,6 @@ impl EpochMerge<'_> {
     }
 
     async fn flush(&mut self) -> Result<()> {
-        let site = self.to;
-        let put =
-            |run: FinishedRun| async move { mirror::put(site, &run.reference.name().to_string(), run.bytes).await };
-        try_all(self.pending.drain(..).map(put).collect()).await?;
-        Ok(())
+        try_all(self.pending.drain(..).map(|run| run.upload(self.to)).collect()).await.map(drop)
     }
 }

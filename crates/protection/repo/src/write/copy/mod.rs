@@ -175,10 +175,8 @@ impl Upload<'_> {
             self.flush().await?;
         }
         let BackupCopier { context, objects, .. } = self.copier;
-        match self.open.take() {
-            Some(object) => Ok(object),
-            None => ObjectWriter::new(self.writer, context.repository, context.keys, context.seed, objects),
-        }
+        let start = || ObjectWriter::new(self.writer, context.repository, context.keys, context.seed, objects);
+        self.open.take().map_or_else(start, Ok)
     }
 
     async fn flush(&mut self) -> Result<()> {

@@ -7,8 +7,7 @@ use uuid::Uuid;
 
 use crate::format::keys::WriterKeys;
 use crate::format::object::Trailer;
-use crate::format::object::directory::{Directory, PagePlace, SlotPlace};
-use crate::format::object::footer::{DIRECTORY_NONCE, FooterKey};
+use crate::format::object::footer::{DIRECTORY_NONCE, Directory, FooterKey, PagePlace, SlotPlace};
 use crate::{BlockRow, EntryRow, ExtentRow, InodeRow, ObjectRow, Table};
 
 const NAME: &str = "objects/decoded";
