@@ -98,6 +98,9 @@ pub struct Inode {
     pub xattrs: Vec<(Bytes, Bytes)>,
 }
 
+/// How a path differs from the snapshot, if it does.
+type Mismatch = Option<&'static str>;
+
 /// Restores paths of one backup, without writing them.
 pub struct Checker<S> {
     /// The backup.
@@ -109,8 +112,8 @@ pub struct Checker<S> {
 }
 
 impl<S: Snapshot> Checker<S> {
-    /// Restores an item, and describes how it differs from the snapshot, if it does.
-    pub async fn check(&self, item: &Item) -> Result<Option<&'static str>, S::Error> {
+    /// Restores an item, and compares it with the snapshot.
+    pub async fn check(&self, item: &Item) -> Result<Mismatch, S::Error> {
         let Some(entry) = self.backup.lookup(item.path.components().collect()).await? else {
             return Ok(Some("it is listed but cannot be looked up"));
         };
@@ -141,12 +144,7 @@ impl<S: Snapshot> Checker<S> {
         }
     }
 
-    async fn check_content(
-        &self,
-        item: &Item,
-        lin: Lin,
-        original: Option<Lin>,
-    ) -> Result<Option<&'static str>, S::Error> {
+    async fn check_content(&self, item: &Item, lin: Lin, original: Option<Lin>) -> Result<Mismatch, S::Error> {
         let reader = FileReader::open(&self.backup, lin, item.inode.size, &self.cache)?;
         for start in item.range.clone().step_by(CHUNK as usize) {
             let length = u32::try_from(item.range.end - start).map_or(CHUNK, |rest| rest.min(CHUNK));

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use repo::sort::{SpillDir, Workspace};
 use repo::{Fallback, ReadOptions, WriterKeys};
 use rustix::process::{Resource, getrlimit};
 
@@ -46,6 +47,10 @@ impl RestoreOptions {
             // Another quarter: a connection, a file and two directories each.
             reads: ReadOptions { reads_max: descriptor_share(16, 32), ..ReadOptions::default() },
         }
+    }
+
+    pub(crate) fn workspace(&self, files: &runtime::Files) -> Workspace {
+        Workspace { dir: SpillDir::new(files, &self.spool), memory: self.names_in_memory }
     }
 }
 

@@ -186,8 +186,8 @@ impl Report {
 /// Live progress counters of a restore.
 #[derive(Debug, Default)]
 pub struct Progress {
-    files: AtomicU64,
-    bytes: AtomicU64,
+    pub(crate) files: AtomicU64,
+    pub(crate) bytes: AtomicU64,
 }
 
 impl Progress {
@@ -199,13 +199,5 @@ impl Progress {
     /// Returns the bytes of file data written or reused.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn add_file(&self) {
-        self.files.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(crate) fn add_bytes(&self, bytes: u64) {
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 }

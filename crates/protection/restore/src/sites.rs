@@ -173,8 +173,7 @@ async fn replay_newest(
     until: Option<Timestamp>,
 ) -> Result<Option<(Timestamp, Duration)>, RepoError> {
     let Some(interval) = journals.newest(backup, until)? else { return Ok(None) };
-    let options = Spool::for_replay();
-    let (_, chain) = Box::pin(journals.replay(repository, interval, &options)).await?;
+    let (_, chain) = Box::pin(journals.replay(repository, interval, &Spool::for_replay())).await?;
     Ok(Some((interval.time, chain.last.period)))
 }
 

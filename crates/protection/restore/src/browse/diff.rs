@@ -58,9 +58,8 @@ impl Diff {
     /// Compares what two plans select. `None` stands for a backup that lacks the selected path.
     pub async fn new(old: Option<&Plan>, new: Option<&Plan>) -> Result<Option<Self>> {
         let Some(either) = old.or(new) else { return Ok(None) };
-        let sorter = || Sorter::new(&either.spill, either.options.names_in_memory);
-        let old = Box::pin(list(old, sorter())).await?;
-        let new = Box::pin(list(new, sorter())).await?;
+        let old = Box::pin(list(old, either.space.sorter())).await?;
+        let new = Box::pin(list(new, either.space.sorter())).await?;
         Ok(Some(Self { old: old.read().await?, new: new.read().await?, _listings: vec![old, new] }))
     }
 

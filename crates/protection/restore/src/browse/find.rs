@@ -5,10 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 
 use policy::exclude::{ExcludeError, Excludes};
-use repo::sort::{Sorted, SortedReader, Sorter, SpillDir};
+use repo::sort::{Sorted, SortedReader, Sorter, Workspace};
 use repo::{Backup, BackupInfo, InodeRecord, Repository, Row};
 use runtime::Files;
 use serde::{Deserialize, Serialize};
@@ -91,13 +90,12 @@ impl Matches {
         backups.sort_by_key(|backup| backup.epoch);
         let mut sets: BTreeMap<_, Vec<_>> = BTreeMap::new();
         backups.into_iter().for_each(|backup| sets.entry(backup.set).or_default().push(backup));
-        let spill = SpillDir::new(files, &options.spool);
-        let memory_max = options.names_in_memory;
-        let mut found = Sorter::new(&spill, memory_max);
+        let space = options.workspace(files);
+        let mut found = space.sorter();
         for backups in sets.values() {
             let Some(newest) = backups.last() else { continue };
             let search = Search { newest: repository.at(newest.set, newest.epoch)?, backups, pattern };
-            Box::pin(search.run(&mut found, &spill, memory_max)).await?;
+            Box::pin(search.run(&mut found, &space)).await?;
         }
         let found = found.finish();
         Ok(Self { sets, reader: found.read().await?, _found: found })
@@ -105,11 +103,8 @@ impl Matches {
 
     /// Returns the next version.
     pub async fn next(&mut self) -> Result<Option<FileVersion<'_>>> {
-        let Some(Keyed { key: (path, set, start), value: Span { mut end, lin, inode }, .. }) =
-            self.reader.next().await?
-        else {
-            return Ok(None);
-        };
+        let Some(first) = self.reader.next().await? else { return Ok(None) };
+        let Keyed { key: (path, set, start), value: Span { mut end, lin, inode }, .. } = first;
         // A full backup writes unchanged rows again.
         let is_same =
             |next: &Span| next.lin == lin && InodeRecord { atime: inode.atime, ..next.inode.clone() } == inode;
@@ -132,9 +127,9 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    async fn run(&self, found: &mut Sorter<Found>, spill: &Arc<SpillDir>, memory_max: usize) -> Result<()> {
-        let mut directories = Sorter::new(spill, memory_max);
-        let mut candidates = Sorter::new(spill, memory_max);
+    async fn run(&self, found: &mut Sorter<Found>, space: &Workspace) -> Result<()> {
+        let mut directories = space.sorter();
+        let mut candidates = space.sorter();
         let mut entries = self.newest.entries().await?;
         while let Some(versions) = entries.next_versions().await? {
             for (Range { start, end }, row) in self.spans(versions) {
@@ -149,7 +144,7 @@ impl Search<'_> {
                 }
             }
         }
-        let mut directories = Directories::new(Lin::ROOT, &directories.finish(), spill, memory_max).await?;
+        let mut directories = Directories::new(Lin::ROOT, &directories.finish(), space).await?;
         let candidates = candidates.finish();
         let mut candidates = candidates.read().await?;
         while let Some(link) = candidates.next().await? {

@@ -17,6 +17,7 @@ use repo::{Backup, ExtentRecord, KeyedDigest, Location, ObjectNumber, OpenedSlot
 use runtime::{OnError, Tasks, blocking_future};
 use types::Lin;
 
+use crate::plan::Extent;
 use crate::{RestoreError, Result};
 
 const BLOCK_CACHE_BYTES: u64 = 128 << 20;
@@ -110,9 +111,6 @@ impl BlockCache {
 fn damaged(backup: &Backup, reason: &'static str) -> RepoError {
     RepoError::Damaged { name: format!("backup {}", backup.info().epoch), reason }
 }
-
-/// An extent with its offset in the file.
-type Extent = (u64, ExtentRecord);
 
 const fn end_of((offset, extent): &Extent) -> u64 {
     offset.saturating_add(extent.length as u64)

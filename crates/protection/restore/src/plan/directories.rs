@@ -4,10 +4,8 @@
 //! the caller keeps; a restore has only the position 0.
 
 use std::collections::HashMap;
-use std::ops::Range;
-use std::sync::Arc;
 
-use repo::sort::{Index, Sortable, Sorted, SpillDir};
+use repo::sort::{Index, Sortable, Sorted, Workspace};
 use runtime::FileError;
 use serde::{Deserialize, Serialize};
 use types::{Lin, Name};
@@ -29,12 +27,6 @@ pub struct Link {
     pub end: usize,
 }
 
-impl Link {
-    pub const fn backups(&self) -> Range<usize> {
-        self.start..self.end
-    }
-}
-
 impl Sortable for Link {
     fn memory_size(&self) -> usize {
         size_of::<Self>() + self.name.as_bytes().len()
@@ -48,16 +40,6 @@ pub enum PathError {
     Detached,
     /// The ancestors form a cycle.
     Cycle,
-}
-
-impl PathError {
-    /// Returns the failure reason for entries under the directory.
-    pub const fn reason(self) -> &'static str {
-        match self {
-            Self::Detached => "parent directory is missing",
-            Self::Cycle => "directory cycle",
-        }
-    }
 }
 
 /// The path of a directory in a backup.
@@ -79,21 +61,16 @@ pub struct Directories {
 }
 
 impl Directories {
-    /// Indexes the entries of directories. Index and cache each take up to `memory_max` bytes.
-    pub async fn new(
-        top: Lin,
-        links: &Sorted<Link>,
-        dir: &Arc<SpillDir>,
-        memory_max: usize,
-    ) -> Result<Self, FileError> {
-        let links = Index::build(links, |link| link.lin.0, dir, memory_max).await?;
-        Ok(Self { top, links, cache: HashMap::new(), memory_used: 0, memory_max })
+    /// Indexes the entries of directories. Index and cache each take up to `space.memory` bytes.
+    pub async fn new(top: Lin, links: &Sorted<Link>, space: &Workspace) -> Result<Self, FileError> {
+        let links = Index::build(links, |link| link.lin.0, space).await?;
+        Ok(Self { top, links, cache: HashMap::new(), memory_used: 0, memory_max: space.memory })
     }
 
     /// Returns the entry of a directory below the top.
     pub async fn link(&self, lin: Lin, backup: usize) -> Result<Option<Link>, FileError> {
         let links = self.links.get(lin.0).await?;
-        Ok(links.into_iter().find(|link| lin != self.top && link.backups().contains(&backup)))
+        Ok(links.into_iter().find(|link| lin != self.top && (link.start..link.end).contains(&backup)))
     }
 
     /// Returns a directory's path relative to the top.

@@ -5,20 +5,17 @@
 //! they were created and packed. A window's metadata fits in memory, and it reads each object range once.
 
 mod directories;
-mod inodes;
 mod paths;
 mod summary;
 mod window;
 
 pub(crate) use directories::{Directories, Link};
-pub(crate) use inodes::{Inodes, Selected};
+pub(crate) use paths::{Inodes, Selected};
 pub use summary::Summary;
 pub(crate) use summary::load_objects;
-pub(crate) use window::{Part, PlannedFile, Window, Windows, metadata};
+pub(crate) use window::{Extent, Part, PlannedFile, Window, Windows, metadata};
 
-use std::sync::Arc;
-
-use repo::sort::SpillDir;
+use repo::sort::Workspace;
 use repo::{Backup, FileRows, Repository};
 use runtime::Files;
 use types::{Epoch, SetId};
@@ -45,7 +42,7 @@ pub struct Plan {
     pub(crate) options: RestoreOptions,
     pub(crate) selection: ResolvedSelection,
     pub(crate) paths: Paths,
-    pub(crate) spill: Arc<SpillDir>,
+    pub(crate) space: Workspace,
 }
 
 impl Plan {
@@ -58,18 +55,14 @@ impl Plan {
         let selection = selection.resolve(&backup).await?;
         let roots = backup.info().roots.iter().filter_map(|root| RelativePath::parse(&root.path).ok());
         let matcher = options.filter.compile(&roots.chain([selection.base.clone()]).collect::<Vec<_>>())?;
-        let spill = SpillDir::new(files, &options.spool);
-        let paths = Box::pin(Paths::list(&backup, &selection, &matcher, &spill, options.names_in_memory)).await?;
-        Ok(Self { backup, options, selection, paths, spill })
+        let space = options.workspace(files);
+        let paths = Box::pin(Paths::list(&backup, &selection, &matcher, &space)).await?;
+        Ok(Self { backup, options, selection, paths, space })
     }
 
     pub(crate) async fn inodes(&self) -> Result<Inodes> {
         let rows =
             if self.selection.is_full { FileRows::scan(&self.backup).await? } else { FileRows::lookup(&self.backup) };
         Ok(Inodes { items: self.paths.by_inode.read().await?, rows })
-    }
-
-    pub(crate) async fn windows(&self) -> Result<Windows<'_>> {
-        Ok(Windows::new(self.inodes().await?, self.backup.info(), &self.options))
     }
 }

@@ -1,13 +1,12 @@
-//! Lists the selected paths of a backup, in bounded memory.
+//! Lists the selected paths of a backup in bounded memory, and joins them with their inodes.
 //!
 //! The `entries` table is ordered by parent. One pass over it spills the entries and indexes the directories among
 //! them; a second pass over the spill gives each entry its path and applies the filter.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use repo::sort::{Sortable, Sorted, Sorter, SpillDir};
-use repo::{Backup, EntryRecord, EntryRow};
+use repo::sort::{Sortable, Sorted, SortedReader, Sorter, Workspace};
+use repo::{Backup, EntryRecord, EntryRow, FileRows, InodeRecord};
 use serde::{Deserialize, Serialize};
 use types::{FileKind, Lin, Name};
 
@@ -51,24 +50,24 @@ pub struct Paths {
 }
 
 impl Paths {
-    /// Lists the paths. Each of the sorts involved takes up to `memory_max` bytes.
+    /// Lists the paths.
     pub async fn list(
         backup: &Backup,
         selection: &ResolvedSelection,
         matcher: &Matcher,
-        dir: &Arc<SpillDir>,
-        memory_max: usize,
+        space: &Workspace,
     ) -> Result<Self> {
-        let mut collector = Collector::new(dir, memory_max);
+        let empty = || Collector { entries: space.sorter(), directories: space.sorter() };
+        let mut collector = empty();
         let is_walked = !selection.is_full && collector.walk(backup, selection.directory).await?;
         if !is_walked {
-            collector = Collector::new(dir, memory_max);
+            collector = empty();
             collector.scan(backup).await?;
         }
         let top = selection.directory.unwrap_or(Lin::ROOT);
-        let directories = Directories::new(top, &collector.directories.finish(), dir, memory_max).await?;
-        let by_inode = Sorter::new(dir, memory_max);
-        let by_path = Sorter::new(dir, memory_max);
+        let directories = Directories::new(top, &collector.directories.finish(), space).await?;
+        let by_inode = space.sorter();
+        let by_path = space.sorter();
         let mut resolver = Resolver { selection, matcher, directories, by_inode, by_path, last_parent: None };
         resolver.add_top().await?;
         let entries = collector.entries.finish();
@@ -88,10 +87,6 @@ struct Collector {
 }
 
 impl Collector {
-    fn new(dir: &Arc<SpillDir>, memory_max: usize) -> Self {
-        Self { entries: Sorter::new(dir, memory_max), directories: Sorter::new(dir, memory_max) }
-    }
-
     /// Adds every entry in the backup.
     async fn scan(&mut self, backup: &Backup) -> Result<()> {
         let mut entries = backup.entries().await?;
@@ -160,9 +155,8 @@ impl Resolver<'_> {
             Ok(directory) => directory,
             Err(_) if !self.selection.is_full => return Ok(()),
             Err(error) => {
-                return self
-                    .push(Item { lin, role: Role::Unreachable(error), path: RelativePath::root().join(name) })
-                    .await;
+                let path = RelativePath::root().join(name);
+                return self.push(Item { lin, role: Role::Unreachable(error), path }).await;
             }
         };
         let path = directory.join(name);
@@ -192,5 +186,43 @@ impl Resolver<'_> {
             self.by_path.push(item.path.clone()).await?;
         }
         Ok(self.by_inode.push(item).await?)
+    }
+}
+
+/// An inode with its selected paths.
+pub struct Selected {
+    pub lin: Lin,
+    /// At least one path.
+    pub paths: Vec<RelativePath>,
+    /// The error says how the tables are inconsistent.
+    pub inode: Result<InodeRecord, &'static str>,
+}
+
+/// Iterates over the selected inodes in LIN order.
+pub struct Inodes {
+    pub(super) items: SortedReader<Item>,
+    /// Supplies the extents of the current inode, too.
+    pub rows: FileRows,
+}
+
+impl Inodes {
+    pub async fn next(&mut self) -> Result<Option<Selected>> {
+        let Some(Item { lin, role, path }) = self.items.next().await? else { return Ok(None) };
+        let mut paths = vec![path];
+        while let Some(item) = self.items.next_if(|item| (item.lin, item.role) == (lin, role)).await? {
+            if paths.last() != Some(&item.path) {
+                paths.push(item.path);
+            }
+        }
+        let inode = match role {
+            Role::Unreachable(PathError::Detached) => Err("parent directory is missing"),
+            Role::Unreachable(PathError::Cycle) => Err("directory cycle"),
+            _ => match self.rows.inode(lin).await? {
+                None => Err("inode is missing"),
+                Some(inode) if (inode.kind == FileKind::Directory) == (role == Role::Directory) => Ok(inode),
+                Some(_) => Err("only one of entry and inode is a directory"),
+            },
+        };
+        Ok(Some(Selected { lin, paths, inode }))
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use repo::{Backup, BlockRow, ObjectNumber, ReadOptions, RepoError};
 
-use super::{Part, Plan};
+use super::{Part, Plan, Windows};
 use crate::archive::Objects;
 use crate::target::Partial;
 use crate::{Counts, Found, LocalTarget, RelativePath, Result};
@@ -50,7 +50,7 @@ pub(crate) async fn load_objects(backup: &Backup, objects: BTreeSet<ObjectNumber
     let mut found = Objects::new();
     for object in objects {
         match backup.object(object).await {
-            Ok(row) => _ = found.insert(repo::names::Name::Object(row.writer).to_string(), row.size),
+            Ok(row) => _ = found.insert(row.name(), row.size),
             // Damage fails only the files that need the object, once they read it.
             Err(error) if error.is_damage() => {}
             Err(error) => return Err(error),
@@ -68,7 +68,7 @@ impl Plan {
     /// Like [`Self::summary`], but leaves out the content that `target` already has. Blocks while it reads those files.
     pub async fn summary_over(&self, target: Option<&LocalTarget>) -> Result<Summary> {
         let mut summary = Summary::default();
-        let mut windows = self.windows().await?;
+        let mut windows = Windows::of(self).await?;
         while let Some(mut window) = windows.next().await? {
             summary.unreadable.append(&mut window.unreadable);
             summary.restored.directories += window.directories.len() as u64;

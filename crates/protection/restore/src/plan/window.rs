@@ -5,11 +5,14 @@ use std::sync::Arc;
 use repo::{BackupInfo, ExtentRecord, InodeRecord};
 use types::{FileKind, Lin};
 
-use super::{Inodes, Selected};
+use super::{Inodes, Plan, Selected};
 use crate::{Metadata, RelativePath, RestoreOptions, Result};
 
 /// Approximate memory for the paths, attributes and extents of one window, in bytes.
 const WINDOW_MEMORY_MAX: usize = 16 << 20;
+
+/// An extent with its offset in the file.
+pub type Extent = (u64, ExtentRecord);
 
 /// A regular file to restore.
 #[derive(Clone, Debug)]
@@ -26,8 +29,8 @@ pub struct PlannedFile {
 #[derive(Clone, Debug)]
 pub struct Part {
     pub file: Arc<PlannedFile>,
-    /// Extents with their offsets in the file, in order.
-    pub extents: Vec<(u64, ExtentRecord)>,
+    /// In order.
+    pub extents: Vec<Extent>,
     /// Whether this is the file's first part.
     pub is_first: bool,
     /// Whether this is the file's last part.
@@ -69,12 +72,12 @@ pub struct Windows<'a> {
     backup: &'a BackupInfo,
     options: &'a RestoreOptions,
     /// The file that continues into the next window, and its next extent.
-    open: Option<(Arc<PlannedFile>, (u64, ExtentRecord))>,
+    open: Option<(Arc<PlannedFile>, Extent)>,
 }
 
 impl<'a> Windows<'a> {
-    pub(super) const fn new(inodes: Inodes, backup: &'a BackupInfo, options: &'a RestoreOptions) -> Self {
-        Self { inodes, backup, options, open: None }
+    pub async fn of(plan: &'a Plan) -> Result<Self> {
+        Ok(Self { inodes: plan.inodes().await?, backup: plan.backup.info(), options: &plan.options, open: None })
     }
 
     /// Returns the next window.
@@ -96,8 +99,7 @@ impl<'a> Windows<'a> {
                 Err(reason) => window.failures.extend(paths.into_iter().map(|path| (path, reason))),
             }
         }
-        let is_empty = window.len() == 0;
-        Ok((!is_empty).then_some(window))
+        Ok((window.len() > 0).then_some(window))
     }
 
     async fn add(&mut self, window: &mut Window, lin: Lin, paths: Vec<RelativePath>, inode: InodeRecord) -> Result<()> {
@@ -122,14 +124,8 @@ impl<'a> Windows<'a> {
     }
 
     /// Adds as many of a file's extents as fit in the window.
-    async fn add_file(
-        &mut self,
-        window: &mut Window,
-        file: Arc<PlannedFile>,
-        first: Option<(u64, ExtentRecord)>,
-    ) -> Result<()> {
+    async fn add_file(&mut self, window: &mut Window, file: Arc<PlannedFile>, mut next: Option<Extent>) -> Result<()> {
         let mut part = Part { file, extents: Vec::new(), is_first: false, is_last: true };
-        let mut next = first;
         while let Some((offset, extent)) = next {
             if window.is_full(self.options) && !part.extents.is_empty() {
                 part.is_last = false;

@@ -35,7 +35,7 @@ impl Restore {
         };
         let outcome = Box::pin(self.reader.read(blocks, write)).await?;
         let (pieces, sinks) = &*window;
-        let mut report = self.report();
+        let mut report = self.report.lock();
         report.requests += outcome.requests;
         report.bytes_fetched += outcome.bytes_fetched;
         report.extents_recovered += outcome.recovered;

@@ -17,14 +17,14 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use futures::{FutureExt as _, TryStreamExt, stream};
-use parking_lot::{Mutex, MutexGuard};
-use repo::sort::{Sortable, Sorted, Sorter};
+use parking_lot::Mutex;
+use repo::sort::{Sortable, Sorted};
 use repo::{Backup, BlockReader, InodeRecord, WriterKeys};
 use types::FileKind;
 
 use self::open_file::OpenWindow;
 use crate::keyed::Keyed;
-use crate::plan::{Plan, load_objects, metadata};
+use crate::plan::{Plan, Windows, load_objects, metadata};
 use crate::{LocalTarget, PathFailure, Progress, RelativePath, Report, RestoreError, Result, TargetError, Warnings};
 
 /// Windows in flight, so that later ones fetch while an earlier one waits for its last range.
@@ -62,15 +62,14 @@ pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> R
         progress,
         report: Mutex::default(),
     });
-    for_each(&restore, &plan.paths.directories, Restore::create_directory).await?;
+    restore.for_each(&plan.paths.directories, Restore::create_directory).await?;
     let (running, ended) = oneshot::channel();
     let files = Box::pin(restore_files(&restore, plan)).inspect(move |_| drop(running));
     let (directories, ()) = futures::try_join!(files, write_back(&restore, ended))?;
-    for_each(&restore, &directories, Restore::finish_directory).await?;
+    restore.for_each(&directories, Restore::finish_directory).await?;
     let syncing = Arc::clone(&restore);
     runtime::blocking(move || syncing.target.sync()).await?;
-    let report = restore.report().clone();
-    Ok(report)
+    Ok(restore.report.lock().clone())
 }
 
 /// Keeps the disk busy while files are restored. Linux would otherwise leave gigabytes to the final sync. A sync is never
@@ -78,7 +77,7 @@ pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> R
 async fn write_back(restore: &Arc<Restore>, mut ended: oneshot::Receiver<()>) -> Result<()> {
     let mut synced = 0;
     while runtime::Clock::real().timeout(WRITEBACK_INTERVAL, &mut ended).await.is_err() {
-        let written = restore.report().restored.bytes;
+        let written = restore.report.lock().restored.bytes;
         if written >= synced + WRITEBACK_BYTES {
             synced = written;
             let restore = Arc::clone(restore);
@@ -88,32 +87,10 @@ async fn write_back(restore: &Arc<Restore>, mut ended: oneshot::Receiver<()>) ->
     Ok(())
 }
 
-/// Calls `action` for each distinct record, in order and on a blocking thread.
-async fn for_each<T: Sortable>(
-    restore: &Arc<Restore>,
-    records: &Sorted<T>,
-    action: fn(&Restore, T) -> Result<()>,
-) -> Result<()> {
-    let mut records = records.read().await?;
-    while records.peek().is_some() {
-        let restore = Arc::clone(restore);
-        let mut batch = Vec::new();
-        let mut memory = 0;
-        while let Some(record) = records.next_if(|_| memory < BATCH_MEMORY).await? {
-            if records.peek() != Some(&record) {
-                memory += record.memory_size();
-                batch.push(record);
-            }
-        }
-        runtime::blocking(move || batch.into_iter().try_for_each(|record| action(&restore, record))).await?;
-    }
-    Ok(())
-}
-
 /// Restores all non-directories and returns the directories.
 async fn restore_files(restore: &Arc<Restore>, plan: &Plan) -> Result<Sorted<Directory>> {
-    let mut directories = Sorter::new(&plan.spill, plan.options.names_in_memory);
-    let start = (plan.windows().await?, &mut directories, None);
+    let mut directories = plan.space.sorter();
+    let start = (Windows::of(plan).await?, &mut directories, None);
     let opened = stream::try_unfold(start, |(mut windows, directories, carried)| async move {
         let Some(mut window) = windows.next().await? else { return Ok::<_, RestoreError>(None) };
         for (path, inode) in std::mem::take(&mut window.directories) {
@@ -148,12 +125,30 @@ async fn restore_files(restore: &Arc<Restore>, plan: &Plan) -> Result<Sorted<Dir
 }
 
 impl Restore {
-    fn report(&self) -> MutexGuard<'_, Report> {
-        self.report.lock()
+    /// Calls `action` for each distinct record, in order and on a blocking thread.
+    async fn for_each<T: Sortable>(
+        self: &Arc<Self>,
+        all: &Sorted<T>,
+        action: fn(&Self, T) -> Result<()>,
+    ) -> Result<()> {
+        let mut records = all.read().await?;
+        while records.peek().is_some() {
+            let restore = Arc::clone(self);
+            let mut batch = Vec::new();
+            let mut memory = 0;
+            while let Some(record) = records.next_if(|_| memory < BATCH_MEMORY).await? {
+                if records.peek() != Some(&record) {
+                    memory += record.memory_size();
+                    batch.push(record);
+                }
+            }
+            runtime::blocking(move || batch.into_iter().try_for_each(|record| action(&restore, record))).await?;
+        }
+        Ok(())
     }
 
     fn record_inode(&self, kind: FileKind, warnings: Warnings) {
-        let mut report = self.report();
+        let mut report = self.report.lock();
         report.restored.add_inode(kind);
         report.warnings.add(warnings);
     }
@@ -161,34 +156,12 @@ impl Restore {
     /// Records the failure of one path, or aborts if the disk is full.
     fn record_failure(&self, path: &RelativePath, error: TargetError) -> Result<()> {
         let error = open_file::abort_if_full(error)?;
-        self.report().fail(path, PathFailure::target(path, &error));
+        self.report.lock().fail(path, PathFailure::target(path, &error));
         Ok(())
     }
 
     fn create_directory(&self, path: RelativePath) -> Result<()> {
-        self.create_with_ancestors(&path).or_else(|error| self.record_failure(&path, error))
-    }
-
-    /// Creates a directory and any missing ancestors.
-    fn create_with_ancestors(&self, path: &RelativePath) -> Result<(), TargetError> {
-        self.with_ancestors(path, || self.target.create_directory(path))
-    }
-
-    /// Calls `create`, retrying after creating any missing ancestors.
-    fn with_ancestors<T>(
-        &self,
-        path: &RelativePath,
-        mut create: impl FnMut() -> Result<T, TargetError>,
-    ) -> Result<T, TargetError> {
-        match create() {
-            Err(TargetError::Entry { source: rustix::io::Errno::NOENT, .. }) => {
-                if let Some((parent, _)) = path.split() {
-                    self.create_with_ancestors(&parent)?;
-                }
-                create()
-            }
-            other => other,
-        }
+        self.target.create_with_ancestors(&path).or_else(|error| self.record_failure(&path, error))
     }
 
     fn finish_directory(&self, Keyed { key: Reverse(path), value: inode, .. }: Directory) -> Result<()> {

@@ -1,18 +1,22 @@
 //! Opening a window's files before their data arrives, and finishing them afterwards.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use repo::InodeRecord;
 use types::{ErrorKind, FileKind};
 
 use super::Restore;
-use crate::plan::{Part, PlannedFile, Window, metadata};
+use crate::plan::{Extent, Part, PlannedFile, Window, metadata};
 use crate::report::PathFailure;
 use crate::target::Partial;
 use crate::{Found, LocalFile, LocalTarget, NewFile, RelativePath, Result, TargetError, Warnings};
 
+/// What has become of one file.
+type Outcome = Result<Warnings, PathFailure>;
+
 /// A file that is being restored.
-pub(super) struct OpenFile {
+pub struct OpenFile {
     plan: Arc<PlannedFile>,
     /// The existing file at the path, whose content may be reusable.
     old: Option<LocalFile>,
@@ -30,19 +34,19 @@ pub(super) struct OpenFile {
 
 /// A window that is ready for its data.
 #[derive(Default)]
-pub(super) struct OpenWindow {
+pub struct OpenWindow {
     /// The extents to fetch.
-    pub(super) parts: Vec<Part>,
+    pub parts: Vec<Part>,
     /// Where the data of each part goes.
-    pub(super) sinks: Vec<Sink>,
+    pub sinks: Vec<Sink>,
     /// The files to finish once this window and all earlier ones are filled.
-    pub(super) files: Vec<OpenFile>,
+    pub files: Vec<OpenFile>,
     /// The large file that continues in the next window.
-    pub(super) continued: Option<Continued>,
+    pub continued: Option<Continued>,
 }
 
 /// A partial file, and the offset up to which it is complete once a window and all earlier ones are filled.
-pub(super) struct Continued {
+pub struct Continued {
     partial: Box<Partial>,
     sink: Sink,
     end: u64,
@@ -55,7 +59,7 @@ impl Continued {
     }
 
     /// Saves the progress for a later restore.
-    pub(super) fn record(self) -> Result<()> {
+    pub fn record(self) -> Result<()> {
         if let (None, Some(file)) = (self.sink.failure.get(), &self.sink.handle)
             && let Err(error) = self.partial.record(file, self.end)
         {
@@ -66,7 +70,7 @@ impl Continued {
 }
 
 /// The destination of a part's data.
-pub(super) struct Sink {
+pub struct Sink {
     plan: Arc<PlannedFile>,
     /// `None` for a [single](Part::is_single) part, whose file is created only when its data arrives.
     handle: Option<Arc<LocalFile>>,
@@ -74,22 +78,15 @@ pub(super) struct Sink {
 }
 
 impl Sink {
-    pub(super) fn fail(&self, failure: PathFailure) {
+    pub fn fail(&self, failure: PathFailure) {
         self.failure.get_or_init(|| failure);
     }
 }
 
 impl OpenFile {
     fn unopened(plan: &Arc<PlannedFile>) -> Self {
-        Self {
-            plan: Arc::clone(plan),
-            old: None,
-            new: None,
-            partial: None,
-            is_resumed: false,
-            position: 0,
-            failure: Arc::default(),
-        }
+        let plan = Arc::clone(plan);
+        Self { plan, old: None, new: None, partial: None, is_resumed: false, position: 0, failure: Arc::default() }
     }
 
     fn sink(&self) -> Sink {
@@ -122,16 +119,12 @@ impl OpenFile {
 impl Restore {
     /// Restores everything that needs no data and prepares the rest. `carried` is the file that continues from the
     /// previous window; the one that continues into the next is returned.
-    pub(super) fn open_window(
-        &self,
-        window: Window,
-        mut carried: Option<OpenFile>,
-    ) -> Result<(OpenWindow, Option<OpenFile>)> {
+    pub fn open_window(&self, window: Window, mut carried: Option<OpenFile>) -> Result<(OpenWindow, Option<OpenFile>)> {
         for path in &window.unreadable {
-            self.report().fail(path, PathFailure::Unreadable);
+            self.report.lock().fail(path, PathFailure::Unreadable);
         }
         for (path, reason) in &window.failures {
-            self.report().fail(path, PathFailure::tables(reason));
+            self.report.lock().fail(path, PathFailure::tables(reason));
         }
         for (paths, inode) in window.others {
             self.create_and_link(&paths, inode)?;
@@ -171,11 +164,11 @@ impl Restore {
     }
 
     /// Writes one extent. For a single part this creates and finishes the file too.
-    pub(super) fn write_extent(&self, sink: &Sink, bytes: &[u8], offset: u64) -> Result<()> {
+    pub fn write_extent(&self, sink: &Sink, bytes: &[u8], offset: u64) -> Result<()> {
         let (None, Some(path)) = (sink.failure.get(), sink.plan.paths.first()) else { return Ok(()) };
         let written = match &sink.handle {
             Some(handle) => handle.write_at(bytes, offset).map(|()| None),
-            None => self.with_ancestors(path, || self.target.new_file(path)).and_then(|new| {
+            None => self.target.with_ancestors(path, || self.target.new_file(path)).and_then(|new| {
                 if offset + (bytes.len() as u64) < sink.plan.size {
                     new.set_length(sink.plan.size)?;
                 }
@@ -184,8 +177,8 @@ impl Restore {
         };
         match written {
             Ok(new) => {
-                self.progress.add_bytes(bytes.len() as u64);
-                self.report().restored.bytes += bytes.len() as u64;
+                self.progress.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+                self.report.lock().restored.bytes += bytes.len() as u64;
                 if new.is_some() {
                     self.finish_file(OpenFile { new, ..OpenFile::unopened(&sink.plan) })?;
                 }
@@ -205,29 +198,24 @@ impl Restore {
             FileKind::Symlink => self.target.create_symlink(first, &target, &metadata),
             _ => self.target.create_special(first, device, &metadata),
         };
-        self.link_others(paths, metadata.kind, outcome(paths, self.with_ancestors(first, create))?)
+        self.link_others(paths, metadata.kind, outcome(paths, self.target.with_ancestors(first, create))?)
     }
 
     /// Counts a file that was created at the first of `paths`, and hard-links the others to it. If it could not be
     /// created, reports the failure for all of them.
-    fn link_others(
-        &self,
-        paths: &[RelativePath],
-        kind: FileKind,
-        created: Result<Warnings, PathFailure>,
-    ) -> Result<()> {
+    fn link_others(&self, paths: &[RelativePath], kind: FileKind, created: Outcome) -> Result<()> {
         let Some((first, others)) = paths.split_first() else { return Ok(()) };
-        self.progress.add_file();
+        self.progress.files.fetch_add(1, Ordering::Relaxed);
         match created {
             Ok(warnings) => self.record_inode(kind, warnings),
             Err(failure) => {
-                paths.iter().for_each(|path| self.report().fail(path, failure.clone()));
+                paths.iter().for_each(|path| self.report.lock().fail(path, failure.clone()));
                 return Ok(());
             }
         }
         for path in others {
-            match self.with_ancestors(path, || self.target.link(first, path)) {
-                Ok(()) => self.report().restored.hard_links += 1,
+            match self.target.with_ancestors(path, || self.target.link(first, path)) {
+                Ok(()) => self.report.lock().restored.hard_links += 1,
                 Err(error) => self.record_failure(path, error)?,
             }
         }
@@ -237,7 +225,7 @@ impl Restore {
     fn open_file(&self, plan: &Arc<PlannedFile>, is_deferred: bool) -> Result<OpenFile> {
         let mut file = OpenFile::unopened(plan);
         let path = file.plan.paths.first().cloned().unwrap_or_default();
-        if let Err(error) = self.with_ancestors(&path, || self.begin(&mut file, is_deferred)) {
+        if let Err(error) = self.target.with_ancestors(&path, || self.begin(&mut file, is_deferred)) {
             file.fail(failure_of(&plan.paths, error)?);
         }
         Ok(file)
@@ -271,10 +259,8 @@ impl Restore {
         if file.has_failed() {
             return Ok(());
         }
-        let end = |offset: u64, length: u32| offset.checked_add(u64::from(length));
-        let fits = |(offset, extent): &(u64, repo::ExtentRecord)| {
-            end(*offset, extent.length).is_some_and(|end| end <= file.plan.size)
-        };
+        let end = |(offset, extent): &Extent| offset.checked_add(extent.length.into());
+        let fits = |extent| end(extent).is_some_and(|end| end <= file.plan.size);
         if !part.extents.iter().all(fits) {
             file.fail(PathFailure::tables("an extent ends past the end of the file"));
             return Ok(());
@@ -285,8 +271,7 @@ impl Restore {
         }
         self.resume(file, part)?;
         let Some(old) = file.old.take() else { return Ok(()) };
-        let to_fetch = self.compare(file, part, &old)?;
-        part.extents = to_fetch;
+        part.extents = self.compare(file, part, &old)?;
         // Release the descriptor once the old file is fully compared, unless the file is being kept.
         file.old = (!part.is_last || file.new.is_none()).then_some(old);
         Ok(())
@@ -308,18 +293,13 @@ impl Restore {
     }
 
     fn count_kept(&self, length: u32) {
-        self.report().bytes_kept += u64::from(length);
-        self.progress.add_bytes(u64::from(length));
+        self.report.lock().bytes_kept += u64::from(length);
+        self.progress.bytes.fetch_add(length.into(), Ordering::Relaxed);
     }
 
     /// Compares the existing file with a part, starting a replacement at the first difference. Returns the extents to
     /// fetch.
-    fn compare(
-        &self,
-        file: &mut OpenFile,
-        part: &mut Part,
-        old: &LocalFile,
-    ) -> Result<Vec<(u64, repo::ExtentRecord)>, TargetError> {
+    fn compare(&self, file: &mut OpenFile, part: &mut Part, old: &LocalFile) -> Result<Vec<Extent>, TargetError> {
         let mut to_fetch = Vec::with_capacity(part.extents.len());
         for (offset, extent) in part.extents.drain(..) {
             if file.new.is_none() && !old.is_zero(file.position..offset)? {
@@ -344,7 +324,7 @@ impl Restore {
     }
 
     /// Applies a complete file's metadata and links it into place, or reports its failure.
-    pub(super) fn finish_file(&self, file: OpenFile) -> Result<()> {
+    pub fn finish_file(&self, file: OpenFile) -> Result<()> {
         let OpenFile { plan, old, new, partial, failure, .. } = file;
         let is_kept = new.is_none();
         let finished = match (failure.get().cloned(), new, old) {
@@ -364,14 +344,14 @@ impl Restore {
             (None, None, None) => return Ok(()),
         };
         if is_kept && finished.is_ok() {
-            self.report().files_kept += 1;
+            self.report.lock().files_kept += 1;
         }
         self.link_others(&plan.paths, FileKind::File, finished)
     }
 }
 
 /// Separates the failure of one file (inner error) from one that aborts the restore (outer error).
-fn outcome<T>(paths: &[RelativePath], result: Result<T, TargetError>) -> Result<Result<T, PathFailure>> {
+fn outcome(paths: &[RelativePath], result: Result<Warnings, TargetError>) -> Result<Outcome> {
     result.map(Ok).or_else(|error| failure_of(paths, error).map(Err))
 }
 
@@ -380,6 +360,6 @@ fn failure_of(paths: &[RelativePath], error: TargetError) -> Result<PathFailure>
 }
 
 /// Aborts the restore if the disk is full. Any other error affects only one file.
-pub(super) fn abort_if_full(error: TargetError) -> Result<TargetError> {
+pub fn abort_if_full(error: TargetError) -> Result<TargetError> {
     if error.kind() == ErrorKind::NoSpace { Err(error.into()) } else { Ok(error) }
 }

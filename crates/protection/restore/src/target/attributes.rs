@@ -17,7 +17,7 @@ const ACL_NAMESPACE: &[u8] = b"system.";
 
 /// An inode other than a symbolic link.
 #[derive(Clone, Copy)]
-pub(super) enum Inode<'a> {
+pub enum Inode<'a> {
     /// An open file or directory.
     Open(BorrowedFd<'a>),
     /// A special file, which must not be opened: that could block or activate a device.
@@ -26,7 +26,7 @@ pub(super) enum Inode<'a> {
 
 /// Makes an inode's metadata exactly the saved one. The owner comes first, because changing it clears set-id bits and
 /// capabilities; the times come last.
-pub(super) fn set_metadata(inode: Inode<'_>, path: &RelativePath, metadata: &Metadata) -> Result<Warnings> {
+pub fn set_metadata(inode: Inode<'_>, path: &RelativePath, metadata: &Metadata) -> Result<Warnings> {
     let fail = |action| move |source| TargetError::Entry { path: path.clone(), action, source };
     let mut warnings = Warnings::default();
     let mut mode = metadata.mode;
@@ -127,7 +127,7 @@ fn permitted(result: io::Result<()>) -> io::Result<bool> {
 
 /// Returns `Ok(false)` if an extended attribute is forbidden, unsupported or too large. `ENOSPC` need not mean a full
 /// disk: ext4 allows 4 KiB of attributes per file, while Holdfast allows 64 MiB.
-pub(super) fn supported(result: io::Result<()>) -> io::Result<bool> {
+pub fn supported(result: io::Result<()>) -> io::Result<bool> {
     match result {
         Err(
             Errno::OPNOTSUPP | Errno::ACCESS | Errno::NOSPC | Errno::DQUOT | Errno::TOOBIG | Errno::RANGE | Errno::FBIG,
@@ -138,10 +138,7 @@ pub(super) fn supported(result: io::Result<()>) -> io::Result<bool> {
 
 /// Sets owner and group, and returns whether both were set. An ID of `u32::MAX` counts as a failure: chown(2) reads it
 /// as "unchanged", which would leave a set-ID file owned by the restoring user.
-pub(super) fn set_owner(
-    metadata: &Metadata,
-    set: impl Fn(Option<Uid>, Option<Gid>) -> io::Result<()>,
-) -> io::Result<bool> {
+pub fn set_owner(metadata: &Metadata, set: impl Fn(Option<Uid>, Option<Gid>) -> io::Result<()>) -> io::Result<bool> {
     if metadata.uid == u32::MAX || metadata.gid == u32::MAX {
         return Ok(false);
     }
@@ -154,10 +151,7 @@ pub(super) fn set_owner(
     permitted(set(None, gid)).map(|_| false)
 }
 
-pub(super) fn times(metadata: &Metadata) -> Timestamps {
+pub fn times(metadata: &Metadata) -> Timestamps {
+    let timespec = |time: Timestamp| Timespec { tv_sec: time.seconds, tv_nsec: i64::from(time.nanoseconds) };
     Timestamps { last_access: timespec(metadata.atime), last_modification: timespec(metadata.mtime) }
-}
-
-fn timespec(time: Timestamp) -> Timespec {
-    Timespec { tv_sec: time.seconds, tv_nsec: i64::from(time.nanoseconds) }
 }

@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use runtime::Seed;
 use rustix::fs::{self, AtFlags, CWD, FileType, Mode, OFlags, Stat, XattrFlags};
 use rustix::io::{self, Errno};
+use types::{Device, FileKind};
 
 use super::attributes::{Inode, set_metadata, set_owner, supported, times};
 use super::file::{LocalFile, NewFile, Temporary};
@@ -146,9 +147,8 @@ impl LocalTarget {
         let parent = self.directory(&parent)?;
         let name = OsStr::from_bytes(name);
         match mkdir_writable(parent.as_fd(), name) {
-            Ok(()) => return Ok(()),
             Err(Errno::EXIST) => {}
-            Err(source) => return Err(fail(source)),
+            created => return created.map_err(fail),
         }
         match stat_at(parent.as_fd(), name).map_err(fail)? {
             Some(stat) if FileType::from_raw_mode(stat.st_mode).is_dir() => {
@@ -175,6 +175,22 @@ impl LocalTarget {
         }
     }
 
+    /// Creates a directory and any missing ancestors.
+    pub(crate) fn create_with_ancestors(&self, path: &RelativePath) -> Result<()> {
+        self.with_ancestors(path, || self.create_directory(path))
+    }
+
+    /// Calls `create`, retrying after creating any missing ancestors.
+    pub(crate) fn with_ancestors<T>(&self, path: &RelativePath, mut create: impl FnMut() -> Result<T>) -> Result<T> {
+        match create() {
+            Err(TargetError::Entry { source: Errno::NOENT, .. }) => {
+                path.split().map_or(Ok(()), |(parent, _)| self.create_with_ancestors(&parent))?;
+                create()
+            }
+            other => other,
+        }
+    }
+
     /// Opens the existing file at `path` for reading. `names` lists all hard links of the file being restored.
     pub fn find_file(&self, path: &RelativePath, names: &[RelativePath]) -> Result<Found> {
         let (parent, name) = self.parent_and_name(path)?;
@@ -187,11 +203,8 @@ impl LocalTarget {
         let file = LocalFile { handle: handle.into(), path: path.clone() };
         let user = rustix::process::geteuid();
         let may_change = user.is_root() || user.as_raw() == existing.st_uid;
-        Ok(if may_change && self.has_no_other_names(&existing, names)? {
-            Found::Own(file)
-        } else {
-            Found::Foreign(file)
-        })
+        let is_own = may_change && self.has_no_other_names(&existing, names)?;
+        Ok(if is_own { Found::Own(file) } else { Found::Foreign(file) })
     }
 
     /// Creates an empty file that [`Self::finish_file`] will move to `path`.
@@ -245,8 +258,20 @@ impl LocalTarget {
         self.create_atomically(path, create, |parent, name| finish_symlink(parent, name, path, metadata))
     }
 
+    /// Creates a pipe, socket or device with its metadata, replacing any existing entry.
+    ///
+    /// # Errors
+    /// Fails if a non-empty directory occupies the path, or without the privilege to create devices. The existing entry
+    /// is then unchanged.
+    pub fn create_special(&self, path: &RelativePath, device: Device, metadata: &Metadata) -> Result<Warnings> {
+        let number = fs::makedev(device.major, device.minor);
+        let kind = file_type(metadata.kind);
+        let create = |parent: &OwnedFd, name: &OsStr| fs::mknodat(parent, name, kind, FILE_MODE, number);
+        self.create_atomically(path, create, |parent, name| finish_special(parent, name, path, metadata))
+    }
+
     /// Creates and finishes an entry under a temporary name, then renames it to `path`.
-    pub(super) fn create_atomically(
+    fn create_atomically(
         &self,
         path: &RelativePath,
         create: impl FnOnce(&OwnedFd, &OsStr) -> io::Result<()>,
@@ -273,9 +298,7 @@ impl LocalTarget {
         let (parent, name) = self.parent_and_name(path)?;
         let first_inode = stat_at(first_parent.as_fd(), first_name).map_err(fail)?;
         let existing = stat_at(parent.as_fd(), name).map_err(fail)?;
-        if let (Some(first_inode), Some(existing)) = (first_inode, existing)
-            && is_same_inode(&first_inode, &existing)
-        {
+        if first_inode.zip(existing).is_some_and(|(first, existing)| is_same_inode(&first, &existing)) {
             return Ok(());
         }
         let link = |name: &OsStr| fs::linkat(&first_parent, first_name, &parent, name, AtFlags::empty());
@@ -303,18 +326,14 @@ impl LocalTarget {
         let fail = |source| TargetError::Entry { path: path.clone(), action: "open", source };
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::RDONLY;
         let handle = match path.split() {
-            None => fs::openat(&self.root, ".", flags, Mode::empty()).map_err(fail)?,
-            Some((parent, name)) => {
-                fs::openat(self.directory(&parent)?, OsStr::from_bytes(name), flags, Mode::empty()).map_err(fail)?
-            }
+            None => fs::openat(&self.root, ".", flags, Mode::empty()),
+            Some((parent, name)) => fs::openat(self.directory(&parent)?, OsStr::from_bytes(name), flags, Mode::empty()),
         };
-        set_metadata(Inode::Open(handle.as_fd()), path, metadata)
+        set_metadata(Inode::Open(handle.map_err(fail)?.as_fd()), path, metadata)
     }
 
     pub(super) fn parent_and_name<'a>(&self, path: &'a RelativePath) -> Result<(Arc<OwnedFd>, &'a OsStr)> {
-        let Some((parent, name)) = path.split() else {
-            return Err(TargetError::DirectoryInTheWay { path: path.clone() });
-        };
+        let (parent, name) = path.split().ok_or_else(|| TargetError::DirectoryInTheWay { path: path.clone() })?;
         Ok((self.directory(&parent)?, OsStr::from_bytes(name)))
     }
 
@@ -381,18 +400,13 @@ fn finish_symlink(parent: &OwnedFd, name: &OsStr, path: &RelativePath, metadata:
     let fail = |action| move |source| TargetError::Entry { path: path.clone(), action, source };
     let mut warnings = Warnings::default();
     let set = |uid, gid| fs::chownat(parent, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW);
-    if !set_owner(metadata, set).map_err(fail("set owner of"))? {
-        warnings.owners += 1;
-    }
+    warnings.owners += u64::from(!set_owner(metadata, set).map_err(fail("set owner of"))?);
     // `lsetxattr` has no `*at` variant, so reach the parent through `/proc/self/fd`. The final component is not
     // followed.
-    let mut proc_path = PathBuf::from(format!("{PROC_SELF_FD}/{}", parent.as_raw_fd()));
-    proc_path.push(name);
+    let proc_path = PathBuf::from(format!("{PROC_SELF_FD}/{}", parent.as_raw_fd())).join(name);
     for (key, value) in &metadata.xattrs {
         let set = fs::lsetxattr(&proc_path, &key[..], value, XattrFlags::empty());
-        if !supported(set).map_err(fail("set extended attribute of"))? {
-            warnings.xattrs += 1;
-        }
+        warnings.xattrs += u64::from(!supported(set).map_err(fail("set extended attribute of"))?);
     }
     fs::utimensat(parent, name, &times(metadata), AtFlags::SYMLINK_NOFOLLOW).map_err(fail("set times of"))?;
     Ok(warnings)
@@ -421,12 +435,32 @@ fn is_empty(directory: &OwnedFd) -> io::Result<bool> {
 
 fn stat_at(parent: BorrowedFd<'_>, name: &OsStr) -> io::Result<Option<Stat>> {
     match fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
-        Ok(stat) => Ok(Some(stat)),
         Err(Errno::NOENT) => Ok(None),
-        Err(source) => Err(source),
+        found => found.map(Some),
     }
 }
 
 const fn is_same_inode(one: &Stat, other: &Stat) -> bool {
     one.st_ino == other.st_ino && one.st_dev == other.st_dev
+}
+
+const fn file_type(kind: FileKind) -> FileType {
+    match kind {
+        FileKind::File => FileType::RegularFile,
+        FileKind::Directory => FileType::Directory,
+        FileKind::Symlink => FileType::Symlink,
+        FileKind::Pipe => FileType::Fifo,
+        FileKind::Socket => FileType::Socket,
+        FileKind::CharDevice => FileType::CharacterDevice,
+        FileKind::BlockDevice => FileType::BlockDevice,
+    }
+}
+
+/// Applies metadata through an `O_PATH` descriptor. A real open could block on a pipe or activate a device.
+fn finish_special(parent: &OwnedFd, name: &OsStr, path: &RelativePath, metadata: &Metadata) -> Result<Warnings> {
+    let fail = |action| move |source| TargetError::Entry { path: path.clone(), action, source };
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let handle = fs::openat(parent, name, flags, Mode::empty()).map_err(fail("open"))?;
+    let proc_path = PathBuf::from(format!("{PROC_SELF_FD}/{}", handle.as_raw_fd()));
+    set_metadata(Inode::At(&proc_path), path, metadata)
 }

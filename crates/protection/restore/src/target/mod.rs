@@ -5,7 +5,6 @@ mod error;
 mod file;
 mod local;
 mod partial;
-mod special;
 #[cfg(test)]
 mod tests;
 
