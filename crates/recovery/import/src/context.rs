@@ -15,39 +15,36 @@ use placement::Topology;
 use runtime::{Clock, Files, Seed};
 use types::{
     Change, ClusterId, Constraint, ErrorKind, Extent, Import, ImportStep, Lin, NodeId, Operation, OperationError,
-    Outcome, ReplicaSet, SnapshotId, WritePriority,
+    Outcome, ReplicaSet, RepositoryId, SessionId, Site, SnapshotId, WritePriority,
 };
 
 use crate::job::{Job, Recovery, Scope};
 use crate::{ImportError, Result};
 
+type Reply<'a, T> = BoxFuture<'a, Result<T, ClusterError>>;
+
 /// The services of a node that involve other nodes or its disks.
 pub trait Host: Send + Sync + 'static {
     /// See [`cluster::data::BlockWriter::store`].
-    fn store(&self, put: Put, priority: WritePriority) -> BoxFuture<'_, Result<ReplicaSet, ClusterError>>;
+    fn store(&self, put: Put, priority: WritePriority) -> Reply<'_, ReplicaSet>;
 
     /// Reads the whole block of an extent, in its stored encoding.
-    fn read_block(&self, extent: Extent) -> BoxFuture<'_, Result<Bytes, ClusterError>>;
+    fn read_block(&self, extent: Extent) -> Reply<'_, Bytes>;
 
     /// Returns the pools, and the space on the volumes.
-    fn topology(&self) -> BoxFuture<'_, Result<Topology, ClusterError>>;
+    fn topology(&self) -> Reply<'_, Topology>;
 
     /// Fails if the disk of the replicated state is too full for it to grow.
     fn check_growth(&self) -> Result<(), ClusterError>;
 
     /// Waits until mounts have sent the changes that they have buffered.
-    fn flush_holders(&self) -> BoxFuture<'_, Result<(), ClusterError>>;
+    fn flush_holders(&self) -> Reply<'_, ()>;
 
     /// Recalls all leases while none can be granted, and waits until their holders have stopped using them.
-    fn recall_leases(&self) -> BoxFuture<'_, Result<(), ClusterError>>;
+    fn recall_leases(&self) -> Reply<'_, ()>;
 
     /// Sets a directory's placement rule, if the nodes can meet it or it is best effort.
-    fn set_rule(
-        &self,
-        directory: Lin,
-        constraint: Constraint,
-        best_effort: bool,
-    ) -> BoxFuture<'_, Result<(), ClusterError>>;
+    fn set_rule(&self, directory: Lin, constraint: Constraint, best_effort: bool) -> Reply<'_, ()>;
 
     /// Returns the blocks that a lost cluster has left on the volumes, unless the host has no volumes.
     fn previous_blocks(&self) -> Option<&PreviousBlocks>;
@@ -56,7 +53,7 @@ pub trait Host: Send + Sync + 'static {
     fn is_online(&self, node: NodeId) -> bool;
 
     /// Stores a secret on this node and all reachable ones.
-    fn distribute(&self, name: SharedSecret, bytes: Vec<u8>) -> BoxFuture<'_, Result<(), ClusterError>>;
+    fn distribute(&self, name: SharedSecret, bytes: Vec<u8>) -> Reply<'_, ()>;
 
     /// Fetches a secret into the keystore, if any online node has it.
     fn request(&self, name: SharedSecret) -> BoxFuture<'_, ()>;
@@ -93,6 +90,11 @@ impl ImportContext {
         Ok(self.state.latest().await?)
     }
 
+    /// Returns the cluster's site that has a repository.
+    pub(crate) async fn site_of(&self, repository: RepositoryId) -> Result<Option<Site>> {
+        Ok(self.state.read(|view| view.sites()).await?.into_iter().find(|site| site.repository == repository))
+    }
+
     pub(crate) fn jobs(&self) -> Jobs {
         Jobs { node: self.node, state: Arc::clone(&self.state), clock: self.clock.clone() }
     }
@@ -103,11 +105,7 @@ impl ImportContext {
     }
 
     /// Changes a job on this node's own behalf.
-    pub(crate) async fn update<T: Send>(
-        &self,
-        id: u64,
-        change: impl Fn(&mut Job) -> T + Send + Sync,
-    ) -> Result<(Job, T)> {
+    pub(crate) async fn update<T: Send>(&self, id: u64, change: impl Fn(&mut Job) -> T + Sync) -> Result<(Job, T)> {
         self.update_by(By::NODE, id, change).await
     }
 
@@ -116,7 +114,7 @@ impl ImportContext {
         &self,
         by: By,
         id: u64,
-        change: impl Fn(&mut Job) -> T + Send + Sync,
+        change: impl Fn(&mut Job) -> T + Sync,
     ) -> Result<(Job, T)> {
         let jobs = self.jobs();
         let now = jobs.now();
@@ -138,12 +136,26 @@ impl ImportContext {
         }
     }
 
+    /// Proposes an operation, and ignores an error of the kind that is `harmless`.
+    pub(crate) async fn propose_ignoring(&self, harmless: ErrorKind, operation: Operation) -> Result<()> {
+        match self.state.propose(operation).await {
+            Err(error) if error.kind() != harmless => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) async fn open_session(&self, label: String) -> Result<SessionId> {
+        match self.state.propose(Operation::OpenSession { label }).await? {
+            Outcome::Session(id) => Ok(id),
+            other => Err(ClusterError::unexpected("OpenSession", &other).into()),
+        }
+    }
+
     /// Returns the snapshot of that name, and takes it unless an earlier attempt has.
     pub(crate) async fn ensure_snapshot(&self, name: String) -> Result<SnapshotId> {
-        match self.state.propose(Operation::Change(Change::CreateSnapshot { name: name.clone() })).await {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error.into()),
-            _ => Ok(self.state.read(move |view| view.snapshot_by_name(&name)).await?.id),
-        }
+        let create = Change::CreateSnapshot { name: name.clone() };
+        self.propose_ignoring(ErrorKind::AlreadyExists, Operation::Change(create)).await?;
+        Ok(self.state.read(move |view| view.snapshot_by_name(&name)).await?.id)
     }
 
     /// Returns a number of LINs to skip. It is random, because two standbys of one primary start from the same number.
@@ -166,11 +178,6 @@ impl ImportContext {
 
 /// Returns the operation that applies a step for as long as the job runs.
 pub fn import(job: &Job, step: ImportStep) -> Operation {
-    Operation::Import(Box::new(Import {
-        lock: job.step_lock(),
-        step,
-        tiered: Vec::new(),
-        overwrite: false,
-        coded: Vec::new(),
-    }))
+    let lock = job.step_lock();
+    Operation::Import(Box::new(Import { lock, step, tiered: Vec::new(), overwrite: false, coded: Vec::new() }))
 }

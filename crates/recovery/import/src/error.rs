@@ -48,6 +48,10 @@ impl ImportError {
         Self::Rejected { kind, message: message.into() }
     }
 
+    pub(crate) fn conflict(message: impl Into<String>) -> Self {
+        Self::rejected(ErrorKind::Conflict, message)
+    }
+
     pub(crate) fn is_damage(&self) -> bool {
         matches!(self, Self::Repository(error) if error.is_damage())
     }
@@ -80,7 +84,7 @@ impl ImportError {
 
 impl From<roles::Refusal> for ImportError {
     fn from(refusal: roles::Refusal) -> Self {
-        Self::rejected(ErrorKind::Conflict, refusal.to_string())
+        Self::conflict(refusal.to_string())
     }
 }
 

@@ -172,9 +172,7 @@ impl Growth {
                         let path = live.directory_path(lin)?.unwrap_or_default();
                         String::from_utf8_lossy(&path).replace(char::is_control, "?")
                     }
-                    Account::User(_) | Account::Group(_) => {
-                        cluster::accounts::read_directory(live)?.account_name(account)
-                    }
+                    _ => cluster::accounts::read_directory(live)?.account_name(account),
                 };
                 let message = format!(
                     "the {job} would bring {owner} to {needed} {unit}, but its quota is {limit}, so nothing was \

@@ -11,7 +11,7 @@ use std::path::Path;
 use backup::Configuration;
 use repo::{BackupInfo, Chain, Interval, JournalEntry, Journals, RebuildOptions, RepoError, Repository, RunReference};
 use restore::sites::age_warning;
-use types::{Epoch, Lin, Policy, SiteId};
+use types::{Epoch, Lin, Policy, SiteId, Target};
 
 use crate::ImportContext;
 use crate::job::{Job, PathFailure, Source};
@@ -93,12 +93,8 @@ impl Extension<'_> {
         let anchor = self.journals.anchor(interval.journal).cloned().unwrap_or_default();
         let saved_site = self.configuration.sites.iter().find(|site| site.repository == repository.id());
         let saved_site = saved_site.map(|site| site.id).unwrap_or_default();
-        let is_base = |policy: &Policy| {
-            policy
-                .target(saved_site)
-                .is_some_and(|target| target.set == anchor.set && target.base == Some(anchor.epoch))
-        };
-        let saved = self.configuration.policies.iter().position(is_base);
+        let is_base = |target: &Target| target.set == anchor.set && target.base == Some(anchor.epoch);
+        let saved = self.configuration.policies.iter().position(|own| own.target(saved_site).is_some_and(is_base));
         let (source, Chain { last, .. }) = match saved.filter(|_| self.may_promote()) {
             Some(index) => {
                 let context = options.context(repository, &options.dir);

@@ -45,8 +45,7 @@ mod standby;
 mod tests;
 
 pub use cleanup::Cleanup;
-pub use configure::FirstId;
-pub use configure::WithdrawnTokens;
+pub use configure::{FirstId, WithdrawnTokens};
 pub use context::{Host, ImportContext};
 pub use error::ImportError;
 use error::Result;

@@ -3,8 +3,6 @@
 //! Its first stage plans against the live files, checks the quotas, and takes the snapshot that undoes the restore. The copy stage
 //! plans against that snapshot, so that all nodes agree. A crash in the first stage may leave an unused snapshot behind.
 
-use std::path::PathBuf;
-
 use cluster::ClusterError;
 use control::optional;
 use repo::{InodeRecord, RepoError, Repository};
@@ -14,25 +12,27 @@ use crate::in_place::{Findings, undo_snapshot_name};
 use crate::job::{Job, Mode, PathRestore, Scope, Undo};
 use crate::plan::Plan;
 use crate::runner::no_source;
-use crate::{ImportContext, ImportError, Result, copy, parents};
+use crate::{ImportContext, ImportError, Restorer, Result, copy, parents};
 
 /// Records what differs. Unless that is nothing or this is a dry run, takes the snapshot and creates the missing parents.
-pub async fn compare(context: &ImportContext, scratch: PathBuf, job: &mut Job, repository: &Repository) -> Result<()> {
+pub async fn compare(restorer: &Restorer, job: &mut Job, repository: &Repository) -> Result<()> {
+    let context = &restorer.context;
     let Scope::Path(PathRestore { path, names, mode, .. }) = job.scope.clone() else { return Ok(()) };
     let source = job.sources.first().ok_or_else(no_source)?;
     let backup = repository.at(source.set, source.epoch)?;
-    let plan = Plan::build(context, scratch, job, 0, repository).await?;
+    let plan = Plan::build(restorer, job, 0, repository).await?;
     let mut estimate = None;
     if mode == Mode::DryRun {
-        let summary = Box::pin(copy::remaining(context, job, &backup, &plan)).await?;
+        let transfer = copy::Transfer { context, job, backup: &backup, fallbacks: &[] };
+        let summary = Box::pin(transfer.remaining(&plan)).await?;
         let archived = summary.archived(backup.site()).await.map_err(RepoError::from)?;
         estimate = Some(summary.estimate(backup.site(), &archived, job.download.limit).await);
     }
-    let Plan { changes: findings, warnings, .. } = plan;
-    warnings.into_iter().for_each(|warning| job.warn(warning));
+    let Plan { changes, warnings, .. } = plan;
+    job.warn_all(warnings);
     let Scope::Path(restore) = &mut job.scope else { return Ok(()) };
     restore.estimate = estimate;
-    let Some(Findings { mut differences, growth, .. }) = findings else { return Ok(()) };
+    let Some(Findings { mut differences, growth, .. }) = changes else { return Ok(()) };
     let view = context.view().await?;
     match runtime::blocking(move || growth.check(&view, "restore")).await.map_err(wire::Failure::from) {
         Err(failure) if failure.kind == ErrorKind::OverQuota => {
@@ -71,14 +71,9 @@ pub async fn update_directory(
     let removals = stale.map(|(name, _)| Change::RemoveXattr { lin, name: name.clone() });
     let missing = saved.xattrs.iter().filter(|xattr| !current.contains(xattr)).cloned();
     let additions = missing.map(|(name, value)| Change::SetXattr { lin, name, value, mode: XattrMode::Any });
-    let changes = AttributeChanges {
-        mode: Some(saved.mode),
-        uid: Some(saved.uid),
-        gid: Some(saved.gid),
-        atime: Some(saved.atime),
-        mtime: Some(saved.mtime),
-        ..AttributeChanges::default()
-    };
+    let [mode, uid, gid] = [saved.mode, saved.uid, saved.gid].map(Some);
+    let [atime, mtime] = [saved.atime, saved.mtime].map(Some);
+    let changes = AttributeChanges { mode, uid, gid, atime, mtime, ..AttributeChanges::default() };
     let all: Vec<_> = removals.chain(additions).chain([Change::SetAttributes { lin, changes }]).collect();
     for change in all {
         match context.state.propose(Operation::Change(change)).await {

@@ -80,10 +80,9 @@ async fn create_directory(context: &ImportContext, mut create: Create) -> Result
 }
 
 fn not_directory(path: &[u8], kind: FileKind) -> ImportError {
-    let problem = if kind == FileKind::Symlink {
-        "is a symbolic link, which a restore does not follow"
-    } else {
-        "is not a directory"
+    let problem = match kind {
+        FileKind::Symlink => "is a symbolic link, which a restore does not follow",
+        _ => "is not a directory",
     };
     let message = format!("{} {problem}: choose another destination", String::from_utf8_lossy(path));
     ImportError::rejected(ErrorKind::InvalidRequest, message)

@@ -4,7 +4,6 @@
 //! generation's first commit then fixes the head, in case the old cluster still had one in flight.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use backup::Configuration;
 use backup::sites::DivergentBackups;
@@ -17,7 +16,7 @@ use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, S
 use crate::grant::Grant;
 use crate::job::{Job, SPARE_LINS, Source};
 use crate::journal::{self, Promoted};
-use crate::{ImportContext, ImportError, Result, configure, repeat, space};
+use crate::{ImportContext, ImportError, Restorer, Result, configure, repeat, space};
 
 /// What to do about a recovery into a cluster that is not empty.
 pub const RECOVERY_ADVICE: &str = "recover into a new cluster, or use `holdfast restore --to-cluster`";
@@ -30,13 +29,9 @@ const JOURNAL_LINS: u64 = 1 << 30;
 
 /// Checks that the accounts and the data fit, adopts the repository if the job asks for it, chooses the backups and reserves their LINs.
 /// Returns the commit of the adoption.
-pub async fn run(
-    context: &ImportContext,
-    scratch: &Path,
-    job: &mut Job,
-    grant: &Grant,
-    mut repository: Repository,
-) -> Result<Option<CommitTicket>> {
+pub async fn run(restorer: &Restorer, job: &mut Job, grant: &Grant) -> Result<Option<CommitTicket>> {
+    let Restorer { context, scratch } = restorer;
+    let mut repository = grant.open(job, context).await?;
     // The request checked this too, but only since then are clients unable to write.
     let view = context.view().await?;
     runtime::blocking(move || check_empty(&view, RECOVERY_ADVICE)).await?;
@@ -56,10 +51,7 @@ pub async fn run(
     }
     let mut configuration = read_configuration(&repository, &job.sources).await?;
     // The adoption of a journal saves this configuration as the newest, which must not undo a withdrawal.
-    configure::apply_withdrawals(&repository, &mut configuration)
-        .await?
-        .into_iter()
-        .for_each(|warning| job.warn(warning));
+    job.warn_all(configure::apply_withdrawals(&repository, &mut configuration).await?);
     leave_out_divergent(job, &configuration);
     Box::pin(inherit_omissions(job, &repository)).await?;
     configuration.omissions.clone_from(&job.omissions);
@@ -82,7 +74,7 @@ pub async fn run(
     if !job.site.is_read_only() {
         adoption = Some(Box::pin(prepare_adoption(context, job, &repository, promoted, &configuration)).await?);
     }
-    restore::sites::unfinished_warnings(&repository, None).await.into_iter().for_each(|warning| job.warn(warning));
+    job.warn_all(restore::sites::unfinished_warnings(&repository, None).await);
     for suspect in repository.suspects() {
         job.warn(format!("{} does not authenticate: backup {} may be lost", suspect.commit, suspect.epoch));
     }
@@ -126,11 +118,8 @@ pub async fn promote(context: &ImportContext, job: &mut Job, repository: &Reposi
     job.site.state = site_state(repository, &configuration);
     check_location(job, &configuration, has_kit);
     if let Some(problem) = standby.damage.map(|damage| damage.reason).or(standby.obstacle) {
-        let newest = Box::pin(repository.journals())
-            .await?
-            .tails()
-            .into_iter()
-            .rfind(|tail| tail.journal.anchor == backup.epoch);
+        let tails = Box::pin(repository.journals()).await?.tails();
+        let newest = tails.into_iter().rfind(|tail| tail.journal.anchor == backup.epoch);
         let interval = newest.map(|interval| interval.time);
         let omission =
             Omission { site: job.site.url.clone(), policy: backup.policy.clone(), backup: backup.epoch, interval };
@@ -195,10 +184,8 @@ fn check_location(job: &mut Job, configuration: &Configuration, has_kit: bool) {
     ));
     if !has_kit {
         job.site.state.kit_exported = false;
-        job.warn(format!(
-            "no backup starts until you export a new kit: `holdfast repo kit {} --output FILE`",
-            saved.name
-        ));
+        let name = &saved.name;
+        job.warn(format!("no backup starts until you export a new kit: `holdfast repo kit {name} --output FILE`"));
     }
 }
 
@@ -210,11 +197,8 @@ fn leave_out_divergent(job: &mut Job, configuration: &Configuration) {
     let Some((_, divergent)) = records.find(|(name, _)| *name == repository) else { return };
     let dropped = Vec::from_iter(job.sources.extract_if(.., |source| divergent.epochs.contains(&source.epoch)));
     for Source { policy, epoch, .. } in dropped {
-        let omission = Omission { site: job.site.url.clone(), policy, backup: epoch, interval: None };
-        job.omit(
-            omission,
-            "the cluster was reverted to before this backup, so it cannot be merged with the later ones",
-        );
+        let reason = "the cluster was reverted to before this backup, so it cannot be merged with the later ones";
+        job.omit(Omission { site: job.site.url.clone(), policy, backup: epoch, interval: None }, reason);
     }
 }
 
@@ -254,20 +238,16 @@ fn describe_sources(job: &mut Job, configuration: &Configuration) {
             }
         }
     }
-    warnings.into_iter().for_each(|warning| job.warn(warning));
+    job.warn_all(warnings);
 }
 
 /// Returns unused names for what the adoption writes.
 pub fn writer(context: &ImportContext, site: &types::Site) -> Writer {
-    Writer {
-        generation: site.generation,
-        epoch: site.state.epoch,
-        fence: site.state.fence,
-        node: context.node,
-        // No process has this incarnation, and each attempt draws its own sequence number.
-        incarnation: Incarnation(0),
-        sequence: context.seed.u64() / 2,
-    }
+    let SiteState { epoch, fence, .. } = site.state;
+    // No process has this incarnation, and each attempt draws its own sequence number.
+    let incarnation = Incarnation(0);
+    let sequence = context.seed.u64() / 2;
+    Writer { generation: site.generation, epoch, fence, node: context.node, incarnation, sequence }
 }
 
 /// Builds the commit that adopts the repository, and makes it the head of the job's site.
@@ -318,8 +298,7 @@ pub fn check_empty(view: &View, advice: &str) -> Result<()> {
     if found.is_empty() {
         return Ok(());
     }
-    let message = format!("the cluster is not empty (it has {}): {advice}", found.join(", "));
-    Err(ImportError::rejected(ErrorKind::Conflict, message))
+    Err(ImportError::conflict(format!("the cluster is not empty (it has {}): {advice}", found.join(", "))))
 }
 
 /// Returns the newest backup of each policy up to the time `until`, newest first. An older backup never silently

@@ -71,6 +71,5 @@ fn next_files(view: &View, range: Range<u64>) -> Result<(Vec<Lin>, u64), Cluster
 
 fn tiering_sets(view: &View) -> Result<Vec<SetDefinition>, ClusterError> {
     let specs = view.policies()?.into_iter().map(|policy| policy.spec);
-    let tiering = specs.filter(types::PolicySpec::tiers);
-    Ok(tiering.map(|spec| spec.definition).collect())
+    Ok(specs.filter(types::PolicySpec::tiers).map(|spec| spec.definition).collect())
 }

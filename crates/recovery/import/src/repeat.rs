@@ -9,7 +9,7 @@ use control::{StateError, optional};
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::encoding::Feature;
-use types::{Change, ErrorKind, Lin, NAME_LENGTH_MAX, Name, Operation, SnapshotId, SnapshotState};
+use types::{Change, Lin, NAME_LENGTH_MAX, Name, Operation, SnapshotId, SnapshotState};
 use wire::JobName;
 
 use crate::job::{Job, Recovery, Report, Scope, Source, Stage};
@@ -71,7 +71,7 @@ pub fn last_attempt(jobs: &[Listed<Job>]) -> Option<&Job> {
 /// `wanted` asks for other files, or a snapshot has been deleted.
 pub async fn repetition(context: &ImportContext, last: &Job, wanted: Job) -> Result<Job> {
     let name = JobName::restore(last.id);
-    let conflict = |message: String| Err(ImportError::rejected(ErrorKind::Conflict, message));
+    let conflict = |message: String| Err(ImportError::conflict(message));
     let choice =
         |job: &Job| (job.site.repository, job.scope.adopts(), job.scope.until(), job.scope.has_new_authority());
     if choice(&wanted) != choice(last) {
@@ -133,7 +133,7 @@ pub async fn avoid_taken_names(context: &ImportContext, job: &Job, mut items: Ve
         Ok::<_, namespace::Failure>((items, warnings))
     };
     let (items, warnings) = context.state.read(rename).await?;
-    context.update(job.id, |job| warnings.iter().for_each(|warning| job.warn(warning.clone()))).await?;
+    context.update(job.id, |job| job.warn_all(&warnings)).await?;
     Ok(items)
 }
 

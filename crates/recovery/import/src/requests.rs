@@ -55,10 +55,8 @@ impl ImportContext {
         // Opened as a rehearsal, which cannot write.
         let rehearsal = Job::new(Scope::Cluster(Recovery::default()), site.clone());
         let repository = grant.open(&rehearsal, self).await?;
-        let only_reads = matches!(
-            request.scope,
-            Some(Requested::Path(_) | Requested::Cluster(v1::RecoverCluster { adopt: false, .. }))
-        );
+        let is_rehearsal = matches!(request.scope, Some(Requested::Cluster(v1::RecoverCluster { adopt: false, .. })));
+        let only_reads = is_rehearsal || matches!(request.scope, Some(Requested::Path(_)));
         if !(only_reads && request.old_location) {
             repository.check_not_moved().await?;
         }
@@ -112,7 +110,7 @@ impl ImportContext {
         if running.site.id != SiteId(0) && running.site.url != requested.site.url {
             let name = JobName::restore(running.id);
             let message = format!("job {name} has already added the site at {}", running.site.url);
-            return Err(ImportError::rejected(ErrorKind::Conflict, message));
+            return Err(ImportError::conflict(message));
         }
         let relocate = |job: &mut Job| {
             job.apply(&Event::Follow)?;
@@ -159,16 +157,15 @@ impl ImportContext {
     async fn create(&self, principal: Principal, mut job: Job, jobs: &[shared::Listed<Job>]) -> Result<Job> {
         let view = self.view().await?;
         let recovered = jobs.iter().find(|old| old.value.scope.is_recovery() && old.value.stage == Stage::Finished);
-        if let Some(old) = recovered.filter(|_| {
-            job.scope.is_recovery() && job.standby().is_none() && !job.is_repetition() && view.usage().inodes > 1
-        }) {
+        let is_new_recovery = job.scope.is_recovery() && job.standby().is_none() && !job.is_repetition();
+        if let Some(old) = recovered.filter(|_| is_new_recovery && view.usage().inodes > 1) {
             let name = JobName::restore(old.value.id);
             let message = format!(
                 "the cluster is not empty, because job {name} has already recovered it: see `holdfast job wait {name}`, \
                  fetch any files that it left out with `{REFETCH_COMMAND}`, and add any other sites with \
                  `holdfast site adopt`"
             );
-            return Err(ImportError::rejected(ErrorKind::Conflict, message));
+            return Err(ImportError::conflict(message));
         }
         job.id = jobs.first().map_or(1, |newest| newest.value.id + 1);
         let checked = job.clone();
@@ -178,12 +175,8 @@ impl ImportContext {
         Ok(job)
     }
 
-    async fn path_job(
-        &self,
-        v1::RestorePath { backup, interval, path, destination, overwrite, dry_run, restore_permissions }: v1::RestorePath,
-        site: Site,
-        repository: &Repository,
-    ) -> Result<Job> {
+    async fn path_job(&self, request: v1::RestorePath, site: Site, repository: &Repository) -> Result<Job> {
+        let v1::RestorePath { backup, interval, path, destination, overwrite, dry_run, restore_permissions } = request;
         let not_found = |message| ImportError::rejected(ErrorKind::NotFound, message);
         let info = repository.backups().iter().find(|info| info.epoch == Epoch(backup));
         let info = info.ok_or_else(|| not_found(format!("the repository has no backup {backup}")))?;
@@ -228,12 +221,8 @@ impl ImportContext {
         let commit = repository.head().map(|head| head.number);
         let time = source.time.unwrap_or(info.snapshot_time);
         let age = restore::sites::age_warning(repository, info, time, control::wall_time(&self.clock)).await;
-        Ok(Job {
-            sources: vec![source],
-            commit,
-            warnings: repository.omissions(info).await?.iter().map(Omission::warning).chain(age).collect(),
-            ..Job::new(scope, site)
-        })
+        let warnings = repository.omissions(info).await?.iter().map(Omission::warning).chain(age).collect();
+        Ok(Job { sources: vec![source], commit, warnings, ..Job::new(scope, site) })
     }
 }
 
@@ -293,28 +282,25 @@ fn destination_names(destination: &[u8]) -> Result<Vec<Name>> {
 fn check_exclusion(job: &Job, running: &[&Job]) -> Result<()> {
     let running: Vec<_> = running.iter().copied().filter(|job| job.is_importing()).collect();
     let has_recovery = running.iter().chain([&job]).any(|job| job.scope.is_recovery());
-    match running.last() {
+    let message = match running.last() {
         Some(Job { scope: Scope::Standby(standby), site, .. }) if standby.role != Role::Copying => {
-            let message = format!(
-                "this cluster is a standby, and follows policy {:?} at {}: promote it first",
-                standby.policy, site.url
-            );
-            Err(ImportError::rejected(ErrorKind::Conflict, message))
+            let policy = &standby.policy;
+            format!("this cluster is a standby, and follows policy {policy:?} at {}: promote it first", site.url)
         }
         Some(Job { id, .. }) if has_recovery || running.len() >= RUNNING_MAX => {
             let name = JobName::restore(*id);
-            let message = format!("job {name} is running: wait for it, or run `holdfast job cancel {name}`");
-            Err(ImportError::rejected(ErrorKind::Conflict, message))
+            format!("job {name} is running: wait for it, or run `holdfast job cancel {name}`")
         }
-        _ => Ok(()),
-    }
+        _ => return Ok(()),
+    };
+    Err(ImportError::conflict(message))
 }
 
 /// Fails if the job would overwrite something without being asked to. Otherwise returns the action and resource for the audit log.
 fn check_destination(view: &View, job: &Job) -> Result<(Action, String)> {
     match &job.scope {
         Scope::Standby(_) => Ok((Action::FollowRepository, job.site.url.clone())),
-        _ if view.role()?.is_some() => Err(ImportError::rejected(ErrorKind::Conflict, UseKind::NotPrimary.to_string())),
+        _ if view.role()?.is_some() => Err(ImportError::conflict(UseKind::NotPrimary.to_string())),
         Scope::Cluster(_) => {
             if !job.is_repetition() {
                 prepare::check_empty(view, prepare::RECOVERY_ADVICE)?;

@@ -7,13 +7,14 @@ use std::time::Duration;
 use backup::sites::SiteHead;
 use control::job::{self, JobError, JobKind, Progress, shared};
 use futures::future::{join_all, try_join_all};
-use repo::{Backup, Fallback, RepoError, Repository};
+use repo::{RepoError, Repository};
 use restore::archive::{self, RENEW_AFTER, RENEW_POLL};
 use roles::Role;
 use runtime::{Shutdown, blocking};
-use types::{Action, CommitTicket, ErrorKind, path_components};
+use types::{Action, CommitTicket, ErrorKind};
 use wire::{ErrorCode, Failure, JobName, v1};
 
+use crate::copy::Transfer;
 use crate::grant::Grant;
 use crate::job::{Cause, Job, Mode, PathRestore, Queue, Report, Scope, Stage, Worker};
 use crate::plan::Plan;
@@ -34,9 +35,9 @@ const THAW_LEASE: Duration = Duration::from_hours(1);
 
 /// What the restore jobs of one node use.
 pub struct Restorer {
-    context: ImportContext,
+    pub(crate) context: ImportContext,
     /// Holds the plans.
-    scratch: PathBuf,
+    pub(crate) scratch: PathBuf,
 }
 
 impl Restorer {
@@ -75,14 +76,8 @@ impl JobKind for Job {
         report.failed > 0
     }
 
-    async fn run(&self, Restorer { context, scratch }: &Restorer, _: &Progress) -> Result<v1::RestoreJob, JobError> {
-        let runner = Runner {
-            context: context.clone(),
-            scratch: scratch.clone(),
-            id: self.id,
-            plan: None,
-            failed: Shutdown::new(),
-        };
+    async fn run(&self, restorer: &Restorer, _: &Progress) -> Result<v1::RestoreJob, JobError> {
+        let runner = Runner { restorer, context: &restorer.context, id: self.id, plan: None, failed: Shutdown::new() };
         let job = Box::pin(runner.run()).await;
         let Stage::Failed(Cause { reason, is_over_quota }) = job.stage else { return Ok(job.into()) };
         let kind = if is_over_quota { ErrorKind::OverQuota } else { ErrorKind::Internal };
@@ -91,9 +86,9 @@ impl JobKind for Job {
 }
 
 /// This node's part in one job.
-struct Runner {
-    context: ImportContext,
-    scratch: PathBuf,
+struct Runner<'a> {
+    restorer: &'a Restorer,
+    context: &'a ImportContext,
     id: u64,
     /// The plan for a source, which is kept across retries.
     plan: Option<(usize, Arc<Plan>)>,
@@ -101,7 +96,7 @@ struct Runner {
     failed: Shutdown,
 }
 
-impl Runner {
+impl Runner<'_> {
     /// Returns the job once no work is left.
     async fn run(mut self) -> Job {
         loop {
@@ -114,19 +109,17 @@ impl Runner {
                     continue;
                 }
             };
-            let context = self.context.clone();
+            let context = self.context;
             let result = tokio::select! {
                 biased;
                 result = Box::pin(self.run_stage(&job)) => result,
-                () = overruled(&context, &job), if job.never_fails() => Ok(()),
+                () = overruled(context, &job), if job.never_fails() => Ok(()),
             };
-            match result {
-                Ok(()) | Err(ImportError::Superseded) => {}
-                Err(error) => {
-                    if !self.report(&job, &error).await {
-                        self.context.clock.sleep(RETRY_DELAY).await;
-                    }
-                }
+            if let Err(error) = result
+                && !matches!(error, ImportError::Superseded)
+                && !self.report(&job, &error).await
+            {
+                self.context.clock.sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -136,7 +129,7 @@ impl Runner {
         tracing::warn!(job = self.id, %error, "restore failed on this node");
         let node = self.context.node;
         let is_permanent = error.is_permanent() && !seen.never_fails();
-        let advice = Box::pin(space::advice(&self.context, seen, error)).await.unwrap_or_default();
+        let advice = Box::pin(space::advice(self.context, seen, error)).await.unwrap_or_default();
         let way_out = match seen.role() {
             Some(role @ Role::Promoting(_)) => {
                 format!("; repeat `holdfast cluster promote` with other credentials or --force, {}", role.advice())
@@ -145,11 +138,10 @@ impl Runner {
             _ => String::new(),
         };
         let reason = format!("{error}{advice}{way_out}");
-        let is_damage = error.is_damage();
         let record = |job: &mut Job| match job.stage == seen.stage {
             true if is_permanent => {
                 let is_over_quota = matches!(error, ImportError::Rejected { kind: ErrorKind::OverQuota, .. });
-                job.fail(Cause { reason: reason.clone(), is_over_quota }, is_damage);
+                job.fail(Cause { reason: reason.clone(), is_over_quota }, error.is_damage());
             }
             true => {
                 job.queue.release(node);
@@ -166,7 +158,7 @@ impl Runner {
     async fn run_stage(&mut self, job: &Job) -> Result<()> {
         match job.stage {
             Stage::Copy(index) => {
-                let repository = self.grant(job).await?.open(job, &self.context).await?;
+                let repository = self.grant(job).await?.open(job, self.context).await?;
                 let result = Box::pin(self.copy(job, index, &repository)).await;
                 if result.as_ref().is_err_and(ImportError::is_damage) {
                     self.check_not_pruned(job, repository.manifest().pruned).await?;
@@ -180,14 +172,14 @@ impl Runner {
             }
             _ if self.claim(job, self.worker(0)).await?.is_none() => Ok(()),
             // Only a command ends a test.
-            Stage::Test => standby::withdrawals::during(&self.context, job, std::future::pending()).await,
-            Stage::Revert | Stage::EndTest => Box::pin(standby::revert(&self.context, &self.scratch, self.id)).await,
+            Stage::Test => standby::withdrawals::during(self.context, job, std::future::pending()).await,
+            Stage::Revert | Stage::EndTest => Box::pin(standby::revert(self.restorer, self.id)).await,
             Stage::Follow => {
                 self.plan = None;
                 // The wait for the claim may have taken days.
                 let job = self.context.job(self.id).await?;
                 let grant = self.grant(&job).await?;
-                Box::pin(standby::follower::run(&self.context, self.scratch.clone(), self.worker(0), grant, &job)).await
+                Box::pin(standby::follower::run(self.restorer, self.worker(0), grant, &job)).await
             }
             _ => {
                 let mut next = job.clone();
@@ -200,7 +192,7 @@ impl Runner {
 
     /// Runs a stage that has a single unit. Returns the commit of an adoption, if it has prepared one.
     async fn run_alone(&self, job: &mut Job) -> Result<Option<CommitTicket>> {
-        let context = &self.context;
+        let context = self.context;
         match job.stage {
             Stage::Snapshot(_) if job.is_repetition() => {}
             Stage::Prepare | Stage::Configure if job.is_repetition() => repeat::take_snapshot(context, job).await?,
@@ -220,16 +212,15 @@ impl Runner {
     }
 
     async fn run_with_repository(&self, job: &mut Job) -> Result<Option<CommitTicket>> {
-        let context = &self.context;
+        let context = self.context;
         let grant = self.grant(job).await?;
+        if job.stage == Stage::Prepare && job.standby().is_none() {
+            return Box::pin(prepare::run(self.restorer, job, &grant)).await.map_err(prepare::end_if_misconfigured);
+        }
         let repository = grant.open(job, context).await?;
         match job.stage.clone() {
-            Stage::Prepare if job.standby().is_some() => Box::pin(prepare::follow(context, job, &repository)).await?,
+            Stage::Prepare => Box::pin(prepare::follow(context, job, &repository)).await?,
             Stage::Promote => return Box::pin(prepare::promote(context, job, &repository)).await.map(Some),
-            Stage::Prepare => {
-                let prepared = Box::pin(prepare::run(context, &self.scratch, job, &grant, repository)).await;
-                return prepared.map_err(prepare::end_if_misconfigured);
-            }
             Stage::Adopt(adoption) => {
                 if let Some(ticket) = &adoption {
                     let uploaded = prepare::upload_adoption(job, ticket, &repository).await;
@@ -241,7 +232,7 @@ impl Runner {
             }
             Stage::Compare => {
                 let repository = self.with_journal(job, 0, &repository).await?;
-                Box::pin(overwrite::compare(context, self.scratch.clone(), job, &repository)).await?;
+                Box::pin(overwrite::compare(self.restorer, job, &repository)).await?;
             }
             Stage::Configure => {
                 Box::pin(configure::run(context, job, &grant, &repository)).await?;
@@ -254,7 +245,7 @@ impl Runner {
 
     async fn recall(&self, worker: Worker, job: &Job) -> Result<()> {
         while let Some(unit) = self.claim(job, worker).await? {
-            let report = Box::pin(recall::files(&self.context, job.recall_range(unit))).await?;
+            let report = Box::pin(recall::files(self.context, job.recall_range(unit))).await?;
             self.update(job, |job| job.complete(worker, unit, &report)).await?;
         }
         Ok(())
@@ -262,7 +253,7 @@ impl Runner {
 
     /// A node that has missed the credentials of a promotion leaves the job to the others.
     async fn grant(&self, job: &Job) -> Result<Grant> {
-        let grant = Grant::load(&self.context, self.id).await?;
+        let grant = Grant::load(self.context, self.id).await?;
         let wanted = job.role().and_then(Role::promotion).map(|promotion| promotion.grant);
         if wanted.is_none_or(|wanted| wanted == grant.fingerprint()) { Ok(grant) } else { Err(ImportError::NoGrant) }
     }
@@ -273,7 +264,7 @@ impl Runner {
             return Ok(repository.clone());
         };
         let journals = repository.journals().await?;
-        let options = journal::options(&self.context, &self.scratch);
+        let options = journal::options(self.context, &self.restorer.scratch);
         let replayed = Box::pin(journals.replay(repository, interval, &options)).await;
         let is_archived = replayed.as_ref().is_err_and(|error| error.archived_object().is_some());
         // The copies have expired since the job began. The next attempt can read them.
@@ -292,10 +283,10 @@ impl Runner {
             |plan: &Plan| job.queue.plan == Some(plan.summary) && plan.pruned == repository.manifest().pruned;
         let plan = match self.plan.take().filter(|(planned, plan)| *planned == index && is_current(plan)) {
             Some((_, plan)) => plan,
-            None => Arc::new(Plan::build(&self.context, self.scratch.clone(), job, index, repository).await?),
+            None => Arc::new(Plan::build(self.restorer, job, index, repository).await?),
         };
         self.plan = Some((index, Arc::clone(&plan)));
-        Box::pin(space::check_restore(&self.context, job, &plan)).await?;
+        Box::pin(space::check_restore(self.context, job, &plan)).await?;
         if job.queue.is_done() {
             if let Some(tier) = job.download.thaw {
                 let objects = job.archived.iter().map(|name| (name.clone(), 0)).collect();
@@ -307,17 +298,15 @@ impl Runner {
         if job.stage == Stage::Copy(index) {
             let fallbacks = self.grant(&job).await?.fallbacks(&self.context.clock);
             self.failed = Shutdown::new();
-            let workers: Vec<_> = (0..WORKERS)
-                .map(|index| {
-                    self.stop_on_error(self.work(self.worker(index), &job, &plan, committed, &backup, &fallbacks))
-                })
-                .collect();
-            Box::pin(self.thaw_if_due(&job, &backup, &plan)).await?;
+            let transfer = Transfer { context: self.context, job: &job, backup: &backup, fallbacks: &fallbacks };
+            let work = |index| self.work(self.worker(index), transfer, &plan, committed);
+            let workers: Vec<_> = (0..WORKERS).map(|index| self.stop_on_error(work(index))).collect();
+            Box::pin(self.thaw_if_due(transfer, &plan)).await?;
             let keep_thawed = async {
                 loop {
                     self.context.clock.sleep(RENEW_POLL).await;
                     // If the failure lasts until the copies expire, the next pass reports it.
-                    let _ = Box::pin(self.thaw_if_due(&job, &backup, &plan)).await;
+                    let _ = Box::pin(self.thaw_if_due(transfer, &plan)).await;
                 }
             };
             tokio::select! {
@@ -330,7 +319,7 @@ impl Runner {
     }
 
     /// Asks for the archived objects that the stage still needs, unless some node has done so within a day.
-    async fn thaw_if_due(&self, job: &Job, backup: &Backup, plan: &Plan) -> Result<()> {
+    async fn thaw_if_due(&self, transfer @ Transfer { job, backup, .. }: Transfer<'_>, plan: &Plan) -> Result<()> {
         let now = control::wall_time(&self.context.clock);
         let claim = |job: &mut Job| {
             let tier = job.download.thaw.filter(|_| job.download.thaw_due <= Some(now))?;
@@ -338,7 +327,7 @@ impl Runner {
             Some(tier)
         };
         let Some(tier) = self.update(job, claim).await?.flatten() else { return Ok(()) };
-        let objects = copy::remaining(&self.context, job, backup, plan).await?.objects;
+        let objects = transfer.remaining(plan).await?.objects;
         let renewed = archive::renew(backup.site(), objects, tier).await;
         let due = renewed.is_ok().then(|| now.plus(RENEW_AFTER));
         self.update(job, |job| job.download.thaw_due = due).await?;
@@ -358,7 +347,7 @@ impl Runner {
             if job.stage == seen.stage && (job.queue.plan != Some(plan.summary) || is_repeated(job)) {
                 job.queue = Queue::new(plan.summary);
                 job.lin_offset.get_or_insert(offset);
-                plan.warnings.iter().for_each(|warning| job.warn(warning.clone()));
+                job.warn_all(&plan.warnings);
             }
         };
         Ok(self.context.update(self.id, publish).await?.0)
@@ -368,15 +357,8 @@ impl Runner {
         work.await.inspect_err(|_| self.failed.cancel())
     }
 
-    async fn work(
-        &self,
-        worker: Worker,
-        job: &Job,
-        plan: &Plan,
-        repository: &Repository,
-        backup: &Backup,
-        fallbacks: &[Fallback],
-    ) -> Result<()> {
+    async fn work(&self, worker: Worker, transfer: Transfer<'_>, plan: &Plan, repository: &Repository) -> Result<()> {
+        let job = transfer.job;
         while let Some(claimed) = self.failed.unless_cancelled(Box::pin(self.claim(job, worker))).await {
             let Some(unit) = claimed? else { break };
             if unit == 0 {
@@ -384,10 +366,9 @@ impl Runner {
             }
             let mut items = plan.read(unit).await?;
             if job.is_repetition() {
-                items = Box::pin(repeat::avoid_taken_names(&self.context, job, items)).await?;
+                items = Box::pin(repeat::avoid_taken_names(self.context, job, items)).await?;
             }
-            let copied = Box::pin(copy::run(&self.context, job, backup, fallbacks, unit, items, &self.failed)).await?;
-            let Some(report) = copied else { break };
+            let Some(report) = Box::pin(copy::run(transfer, unit, items, &self.failed)).await? else { break };
             if report.damaged > 0 {
                 self.check_not_pruned(job, plan.pruned).await?;
             }
@@ -396,7 +377,7 @@ impl Runner {
             }
             // All directories exist now, and no file is copied until this unit is complete.
             if unit + 1 == plan.summary.serial_units {
-                Box::pin(configure::add_placement_early(&self.context, job, repository)).await?;
+                Box::pin(configure::add_placement_early(self.context, job, repository)).await?;
             }
             Box::pin(self.complete(job, worker, unit, &report)).await?;
         }
@@ -417,7 +398,7 @@ impl Runner {
         if self.update(job, complete_unless_last).await? == Some(true) {
             let messages = self.reattach(job).await?;
             let complete = |job: &mut Job| {
-                messages.iter().for_each(|message| job.warn(message.clone()));
+                job.warn_all(&messages);
                 job.complete(worker, unit, report);
             };
             self.update(job, complete).await?;
@@ -445,7 +426,7 @@ impl Runner {
 
     /// Rules out that objects are missing only because a prune has replaced them.
     async fn check_not_pruned(&self, job: &Job, pruned: Option<u64>) -> Result<()> {
-        let repository = self.grant(job).await?.open(job, &self.context).await?;
+        let repository = self.grant(job).await?.open(job, self.context).await?;
         if repository.manifest().pruned == pruned { Ok(()) } else { Err(ImportError::Pruned) }
     }
 
@@ -489,10 +470,10 @@ async fn overruled(context: &ImportContext, seen: &Job) {
 
 /// Returns `None` unless the job restores a path to its own place.
 fn restored_tree(job: &Job) -> Option<RestoredTree> {
-    let Scope::Path(PathRestore { path, destination, .. }) = &job.scope else { return None };
+    let path = &job.scope.path()?.path;
     let (offset, plan) = job.lin_offset.zip(job.queue.plan)?;
     let provenance = Provenance::Created(offset + 1..=offset + plan.counts.inodes());
-    path_components(path).eq(path_components(destination)).then(|| RestoredTree { path: path.to_vec(), provenance })
+    job.scope.is_to_own_path().then(|| RestoredTree { path: path.to_vec(), provenance })
 }
 
 pub fn no_source() -> ImportError {

@@ -85,9 +85,8 @@ impl RestoredTree {
         let mut removed = view.records::<RemovedDirectory>()?;
         removed.sort_by_key(|record| Reverse(record.modified));
         for record in removed {
-            if let Some(successor) =
-                self.successor(view, record.name.parse().unwrap_or_default(), &record.value.path)?
-            {
+            let lin = record.name.parse().unwrap_or_default();
+            if let Some(successor) = self.successor(view, lin, &record.value.path)? {
                 return successor.inherit(view, &record).map(Some);
             }
         }
@@ -232,9 +231,7 @@ impl Successor {
 pub fn orphaned_exports(view: &View) -> Result<Vec<Stored<Export>>, Failure> {
     let mut orphaned = Vec::new();
     for export in view.records::<Export>()? {
-        if is_removed(view, export.value.root)? {
-            orphaned.push(export);
-        }
+        orphaned.extend(is_removed(view, export.value.root)?.then_some(export));
     }
     Ok(orphaned)
 }

@@ -83,7 +83,7 @@ pub async fn check_restore(context: &ImportContext, job: &Job, plan: &Plan) -> R
 pub async fn check_recovery(
     context: &ImportContext,
     job: &Job,
-    repository: &Repository,
+    from: &Repository,
     saved: &Configuration,
 ) -> Result<()> {
     let previous = context.host.previous_blocks();
@@ -96,13 +96,9 @@ pub async fn check_recovery(
     if released.is_some() && job.scope.is_instant() {
         return Err(cannot_reuse_instantly(previous_bytes));
     }
-    let mut reuse = Reuse {
-        previous: released,
-        pending: Vec::new(),
-        bytes: 0,
-        clones: job.standby().map(|_| BlockIndex::default()),
-    };
-    let demand = match Box::pin(measure(recovered_backups(job, repository, saved)?, &mut reuse)).await {
+    let clones = job.standby().map(|_| BlockIndex::default());
+    let mut reuse = Reuse { previous: released, pending: Vec::new(), bytes: 0, clones };
+    let demand = match Box::pin(measure(recovered_backups(job, from, saved)?, &mut reuse)).await {
         // The copy stage reports the damage, and recovers the other policies.
         Err(error) if error.is_damage() => return Ok(()),
         measured => measured?,
@@ -292,12 +288,10 @@ impl<'a> Files<'a> {
             }
             let is_large = extent.length >= ErasurePolicy::BLOCK_LENGTH_MIN;
             let total = if is_large { &mut demand.large } else { &mut demand.small };
-            let bytes = stored_bytes(&file, &extent);
-            *total = total.saturating_add(bytes);
+            *total = total.saturating_add(stored_bytes(&file, &extent));
             // A part of a block is stored under another digest, so the block stays until the end.
             if reuse.previous.is_some() && extent.length == extent.location.plain_length {
-                let digest = self.backup.keys().unkeyed(&extent.digest);
-                reuse.add(digest).await?;
+                reuse.add(self.backup.keys().unkeyed(&extent.digest)).await?;
             }
         }
         Ok(())

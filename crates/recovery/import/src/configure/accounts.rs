@@ -10,11 +10,9 @@ use types::{
     Condition, Issuance, LocalGroup, LocalUser, Login, Record, RecordUpdate, SignInPolicy, SmbDomain, Stored, User,
 };
 
-use super::Configurer;
 use super::records::{UNTRUSTED, saved_records};
+use super::{Configurer, Secrets};
 use crate::Result;
-
-type Secrets = BTreeMap<SharedSecret, String>;
 
 impl Configurer<'_> {
     /// Adds the groups, and the records that have a secret. The users with a role must have been restored. Returns

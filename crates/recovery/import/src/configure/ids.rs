@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use backup::{Configuration, NEXT_UID};
 use serde::{Deserialize, Serialize};
-use types::{Condition, ErrorKind, FormerId, LocalGroup, LocalUser, Record, RecordUpdate};
+use types::{Condition, FormerId, LocalGroup, LocalUser, Record, RecordUpdate};
 
 use super::Configurer;
 use super::records::saved_records;
@@ -64,7 +64,7 @@ fn check_id(kind: &str, name: &str, id: u32, saved: &BTreeMap<u32, String>) -> R
         "this cluster's {kind} {name:?} with the ID {id} conflicts with the backup's {kind} {saved_name:?} with the ID \
          {saved_id}: run `holdfast {kind} delete {name}` and repeat the command; create accounts after the recovery"
     );
-    Err(ImportError::rejected(ErrorKind::Conflict, message))
+    Err(ImportError::conflict(message))
 }
 
 impl Configurer<'_> {
@@ -73,9 +73,7 @@ impl Configurer<'_> {
         let mut update = FirstId::after(saved, self.job);
         // This cluster was empty, so the accounts that it has deleted own nothing.
         let formers = self.context.state.read(|view| view.records::<FormerId>()).await?;
-        for former in &formers {
-            update = update.delete::<FormerId>(&former.name, Condition::Any);
-        }
+        update = formers.iter().fold(update, |update, former| update.delete::<FormerId>(&former.name, Condition::Any));
         self.context.state.propose(update).await?;
         Ok(())
     }

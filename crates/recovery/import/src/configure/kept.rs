@@ -89,10 +89,8 @@ pub async fn delete(context: &ImportContext, name: &str) -> Result<()> {
 }
 
 async fn delete_before(context: &ImportContext, name: &str, version: u64) -> Result<()> {
-    for part in parts(context, name).await? {
-        if part.value.version < version {
-            context.state.propose(RecordUpdate::default().delete::<Part>(&part.name, Condition::Any)).await?;
-        }
+    for part in parts(context, name).await?.into_iter().filter(|part| part.value.version < version) {
+        context.state.propose(RecordUpdate::default().delete::<Part>(&part.name, Condition::Any)).await?;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use backup::{Configuration, SHARE_LINK};
+use backup::{Configuration, SHARE_LINK, SavedRecord};
 use namespace::{Failure, View};
 use serde_json::{Value, json};
 use types::{ClusterId, Condition, RecordUpdate, RecordWrite, Stored, User};
@@ -104,10 +104,8 @@ impl Withdrawn {
 }
 
 fn documents(of: &Configuration) -> Documents {
-    let records = of.records.iter();
-    records
-        .filter_map(|record| Some(((record.kind.clone(), record.name.clone()), record.json().parse().ok()?)))
-        .collect()
+    let parse = |record: &SavedRecord| Some(((record.kind.clone(), record.name.clone()), record.json().parse().ok()?));
+    of.records.iter().filter_map(parse).collect()
 }
 
 /// Like [`documents`], without the share links whose creators have lost their rights.

@@ -12,10 +12,10 @@ use types::{
     Stored, User,
 };
 
-use super::links;
 use super::records::{needs_access_lists, overwrite, saved_records, write_records};
 use super::rewind::quota_changes;
 use super::withdrawals::{blocklist, own_admins};
+use super::{links, saved_secrets};
 use crate::grant::Grant;
 use crate::job::Job;
 use crate::settings::recovered_lists;
@@ -36,10 +36,7 @@ pub async fn mirror(context: &ImportContext, job: &Job, saved: &Configuration, g
     };
     let (records, local) = runtime::blocking(read).await?;
     let is_trusted = !job.scope.has_new_authority();
-    let secrets = grant
-        .filter(|_| is_trusted)
-        .map(|grant| saved.secrets(job.site.repository, &grant.private))
-        .unwrap_or_default();
+    let secrets = saved_secrets(saved, job, grant.filter(|_| is_trusted));
     for id in Vec::from_iter(saved_records::<LocalUser>(saved).filter_map(|(_, user)| user.secret)) {
         let is_known = local.accounts.iter().any(|account| account.value.secret == Some(id));
         if let Some(hash) = secrets.get(&SharedSecret::Smb(id)).filter(|_| !is_known) {
@@ -100,13 +97,8 @@ impl Local {
     fn read(view: &View) -> Result<Self, StoreError> {
         let has_access_lists = view.has_feature(Feature::AccessLists)?;
         let blocklist = view.record::<Blocklist>(Blocklist::NAME)?.map(|stored| stored.value).unwrap_or_default();
-        Ok(Self {
-            has_access_lists,
-            blocklist,
-            exports: view.records()?,
-            accounts: view.records()?,
-            users: view.records()?,
-        })
+        let exports = view.records()?;
+        Ok(Self { has_access_lists, blocklist, exports, accounts: view.records()?, users: view.records()? })
     }
 
     /// Returns the documents of a kind by name. A share keeps the SMB address that it has in this cluster. Until it has one, it

@@ -16,6 +16,8 @@ pub mod rewind;
 mod users;
 mod withdrawals;
 
+use std::collections::BTreeMap;
+
 use backup::sites::{PendingPromotion, ReadKey};
 use backup::{Configuration, SavedQuota};
 use cluster::ClusterError;
@@ -50,6 +52,13 @@ const DEFAULT_SITE_NAME: &str = "recovered";
 /// Quotas set concurrently.
 const QUOTAS_PER_BATCH: usize = 256;
 
+type Secrets = BTreeMap<SharedSecret, String>;
+
+/// Decrypts the secrets of a configuration. There are none without a grant.
+fn saved_secrets(saved: &Configuration, job: &Job, grant: Option<&Grant>) -> Secrets {
+    grant.map(|grant| saved.secrets(job.site.repository, &grant.private)).unwrap_or_default()
+}
+
 /// Takes the snapshot that follows a restored backup.
 pub async fn snapshot(context: &ImportContext, source: &mut Source) -> Result<()> {
     let name = format!("backup-{}-{}-recovered", source.policy, source.epoch);
@@ -66,8 +75,7 @@ pub async fn attach_early(context: &ImportContext, job: &mut Job, grant: &Grant)
     let repository = &grant.open(job, context).await?;
     let saved = read_configuration(repository, &job.sources).await?;
     let old_site = saved.sites.iter().find(|site| site.repository == repository.id());
-    let configurer = Configurer { context, job };
-    let site = configurer.attach_site(old_site, grant, repository).await?;
+    let site = Configurer { context, job }.attach_site(old_site, grant, repository).await?;
     // The record comes first, because nodes delete a key that has none.
     let update = RecordUpdate::default().put(&site.repository.to_string(), &ReadKey, Condition::Any);
     context.state.propose(update.audited(Action::GrantReadKey, site.name.clone())).await?;
@@ -77,8 +85,7 @@ pub async fn attach_early(context: &ImportContext, job: &mut Job, grant: &Grant)
 
 async fn send_read_key(context: &ImportContext, job: &Job, grant: &Grant) -> Result<()> {
     let key = grant.private.expose().to_vec();
-    context.host.distribute(SharedSecret::ReadKey(job.site.repository), key).await?;
-    Ok(())
+    Ok(context.host.distribute(SharedSecret::ReadKey(job.site.repository), key).await?)
 }
 
 /// Restores the pool settings, and the placement rules of the directories that exist, so that files are written in their final
@@ -89,15 +96,13 @@ pub async fn add_placement_early(context: &ImportContext, job: &Job, repository:
     }
     let saved = read_configuration(repository, &job.sources).await?;
     // Warnings are left to `run`, because a later source may bring a directory that is missing now.
-    let job = &mut job.clone();
-    let mut configurer = Configurer { context, job };
-    Box::pin(configurer.add_placement(&saved)).await
+    Box::pin(Configurer { context, job: &mut job.clone() }.add_placement(&saved)).await
 }
 
 /// Restores the saved configuration.
 pub async fn run(context: &ImportContext, job: &mut Job, grant: &Grant, repository: &Repository) -> Result<()> {
     let mut saved = read_configuration(repository, &job.sources).await?;
-    apply_withdrawals(repository, &mut saved).await?.into_iter().for_each(|warning| job.warn(warning));
+    job.warn_all(apply_withdrawals(repository, &mut saved).await?);
     if job.scope.is_instant() {
         // A node that lagged has rejected it the first time, and must have it before clients come.
         send_read_key(context, job, grant).await?;
@@ -130,8 +135,7 @@ pub async fn detach(context: &ImportContext, job: &mut Job) -> Result<()> {
     let Some(mut saved) = kept::of_primary(context, job).await? else {
         job.warn(
             "the primary's certificates, schedules, sites and policies cannot be read: adopt the sites in `holdfast site \
-             list`, and create what is missing"
-                .to_owned(),
+             list`, and create what is missing",
         );
         let mut own = context.state.read(|view| Configuration::current(&view)).await?;
         context.state.propose(FirstId::after(&own, job)).await?;
@@ -200,7 +204,7 @@ impl Configurer<'_> {
             Box::pin(mirror(self.context, self.job, saved, grant)).await?;
             Box::pin(self.retire_outdated(saved)).await?;
         }
-        let secrets = grant.map(|grant| saved.secrets(self.job.site.repository, &grant.private)).unwrap_or_default();
+        let secrets = saved_secrets(saved, self.job, grant);
         Box::pin(self.add_placement(saved)).await?;
         Box::pin(self.add_blocks(saved)).await?;
         Box::pin(self.add_users(saved, &secrets, newest, grant)).await?;
@@ -249,7 +253,7 @@ impl Configurer<'_> {
         let ImportContext { state, host, seed, .. } = self.context;
         let id = repository.id();
         let keys = repository.keys();
-        if let Some(site) = state.read(|view| view.sites()).await?.into_iter().find(|site| site.repository == id) {
+        if let Some(site) = self.context.site_of(id).await? {
             return Ok(site);
         }
         let mut site = self.job.site.clone();
@@ -272,17 +276,13 @@ impl Configurer<'_> {
 
     /// Adds a saved site to await adoption with its own kit, unless the cluster has it. Returns its ID here.
     async fn attach_unadopted(&mut self, old: &Site) -> Result<Option<SiteId>> {
-        let (state, repository) = (&self.context.state, old.repository);
-        let find = move |view: namespace::View| {
-            view.sites().map(|sites| sites.into_iter().find(|site| site.repository == repository))
-        };
-        if state.read(find).await?.is_none() {
+        if self.context.site_of(old.repository).await?.is_none() {
             let counters = SiteState { epoch: old.state.epoch, fence: old.state.fence, ..SiteState::default() };
             let site = Site { generation: Generation::READ_ONLY, credentials: None, state: counters, ..old.clone() };
             let attach = import(self.job, ImportStep::AttachSite(Box::new(site)));
             self.add(format!("site {:?}", old.name), attach).await?;
         }
-        Ok(state.read(find).await?.map(|site| site.id))
+        Ok(self.context.site_of(old.repository).await?.map(|site| site.id))
     }
 
     /// Creates a saved policy, and those of its sites that are missing.
@@ -298,8 +298,7 @@ impl Configurer<'_> {
 
     /// Lets a policy continue its set, if a snapshot holds exactly its last backup.
     async fn set_base(&mut self, name: &str, saved: &Target, site: &Site, repository: &Repository) -> Result<()> {
-        let state = &self.context.state;
-        let policies = state.read(|view| view.policies()).await?;
+        let policies = self.context.state.read(|view| view.policies()).await?;
         let Some(created) = policies.into_iter().find(|created| created.spec.name == name) else { return Ok(()) };
         let is_base = |source: &&Source| {
             source.is_exact && source.interval.is_none() && saved.base == Some(source.epoch) && saved.set == source.set
@@ -329,9 +328,8 @@ impl Configurer<'_> {
         let reset = RecordUpdate::default().put(AccessesReset::NAME, &AccessesReset(now), Condition::Any);
         self.context.state.propose(reset).await?;
         for quotas in saved.quotas.chunks(QUOTAS_PER_BATCH) {
-            let state = &self.context.state;
             let set = |&SavedQuota { account, limits, .. }: &SavedQuota| {
-                state.propose(Operation::Quota(QuotaOperation::Set { account, limits }))
+                self.context.state.propose(Operation::Quota(QuotaOperation::Set { account, limits }))
             };
             let results = futures::future::join_all(quotas.iter().map(set).collect::<Vec<_>>()).await;
             for (quota, result) in quotas.iter().zip(results) {
@@ -339,9 +337,8 @@ impl Configurer<'_> {
                 self.check(format!("the quota of {owner}"), result)?;
             }
         }
-        if saved.quotas_left_out > 0 {
-            self.job
-                .warn(format!("{} quotas were not restored: the backup had no space for them", saved.quotas_left_out));
+        if let count @ 1.. = saved.quotas_left_out {
+            self.job.warn(format!("{count} quotas were not restored: the backup had no space for them"));
         }
         Ok(())
     }
@@ -358,8 +355,7 @@ impl Configurer<'_> {
     }
 
     async fn add(&mut self, what: String, operation: Operation) -> Result<()> {
-        let result = self.context.state.propose(operation).await;
-        self.check(what, result)
+        self.check(what, self.context.state.propose(operation).await)
     }
 
     /// Turns a rejection into a warning, so that one setting cannot fail the recovery.

@@ -19,11 +19,8 @@ impl Configurer<'_> {
                 self.set_erasure(pool, nodes).await?;
             }
         }
-        if saved.pools.iter().any(|saved| saved.pool.erasure.is_some()) {
-            self.add_coded_groups().await
-        } else {
-            Ok(())
-        }
+        let is_coded = saved.pools.iter().any(|saved| saved.pool.erasure.is_some());
+        if is_coded { self.add_coded_groups().await } else { Ok(()) }
     }
 
     /// Without this, blocks would be replicated until the balancer has added the groups.

@@ -1,17 +1,18 @@
 //! Restores the records that need no conversion, and the secrets of notifications.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use backup::{BILLING_SETTINGS, Configuration, NOTIFICATION, SHARE_FIGURES, SHARE_LINK, SavedRecord};
 use control::secrets::{NotificationSecret, SharedSecret};
 use control::{By, optional};
+use futures::future::join_all;
 use types::encoding::Feature;
 use types::{
     AccessLists, Condition, DomainAccount, Export, FloatingAddress, LocalGroup, LocalUser, Login, Record, RecordUpdate,
     RecordWrite, SmbDomain, User,
 };
 
-use super::{Configurer, FirstId};
+use super::{Configurer, FirstId, Secrets};
 use crate::settings::recovered_lists;
 use crate::{ImportContext, Result};
 
@@ -42,9 +43,8 @@ pub async fn write_records(context: &ImportContext, writes: &[RecordWrite], guar
 /// Returns whether the saved exports have restrictions that only a cluster with [`Feature::AccessLists`] enforces. Another
 /// cluster must not serve them.
 pub fn needs_access_lists(saved: &Configuration) -> bool {
-    saved.records.iter().any(|record| record.kind == AccessLists::KIND)
-        || saved_records::<Export>(saved)
-            .any(|(_, export)| export.no_snapshots || export.homes || export.recycle_bin.is_some())
+    let is_restricted = |(_, export): (_, Export)| export.no_snapshots || export.homes || export.recycle_bin.is_some();
+    saved.records.iter().any(|record| record.kind == AccessLists::KIND) || saved_records(saved).any(is_restricted)
 }
 
 impl Configurer<'_> {
@@ -76,11 +76,7 @@ impl Configurer<'_> {
     }
 
     /// Adds the records that the new cluster does not have yet.
-    pub(super) async fn add_records(
-        &mut self,
-        saved: &Configuration,
-        secrets: &BTreeMap<SharedSecret, String>,
-    ) -> Result<()> {
+    pub(super) async fn add_records(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<()> {
         for export in Vec::from_iter(saved_records(saved).map(|(_, export)| export)) {
             self.check_export(export).await?;
         }
@@ -110,10 +106,8 @@ impl Configurer<'_> {
         let (settings, others): (Vec<_>, Vec<_>) =
             saved.records.iter().filter(is_wanted).partition(|record| record.kind == BILLING_SETTINGS);
         for batch in Vec::from_iter(others.chunks(RECORDS_PER_BATCH).chain([settings.as_slice()])) {
-            let state = &self.context.state;
-            let proposals: Vec<_> = batch.iter().map(|record| state.propose(creation(record))).collect();
-            for (SavedRecord { kind, name, .. }, result) in batch.iter().zip(futures::future::join_all(proposals).await)
-            {
+            let proposals: Vec<_> = batch.iter().map(|record| self.context.state.propose(creation(record))).collect();
+            for (SavedRecord { kind, name, .. }, result) in batch.iter().zip(join_all(proposals).await) {
                 self.check(format!("{kind} {name:?}"), result)?;
             }
         }
@@ -129,7 +123,7 @@ impl Configurer<'_> {
     async fn distribute_notification_secrets<'a>(
         &mut self,
         saved: &'a Configuration,
-        secrets: &BTreeMap<SharedSecret, String>,
+        secrets: &Secrets,
     ) -> Result<BTreeSet<&'a str>> {
         let mut names = BTreeSet::new();
         for (name, NotificationSecret { id }) in Vec::from_iter(saved_records(saved)) {

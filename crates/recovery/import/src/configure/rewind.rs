@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use backup::{Configuration, NEXT_UID, NOTIFICATION};
+use backup::{Configuration, NEXT_UID, NOTIFICATION, SavedPool};
 use namespace::View;
 use serde_json::Value;
 use types::{
@@ -131,22 +131,17 @@ pub fn differences<K: Ord + Clone, V: PartialEq>(
 ) -> Vec<(K, Option<V>)> {
     let mut changes =
         Vec::from_iter(present.keys().filter(|key| !wanted.contains_key(*key)).map(|key| (key.clone(), None)));
-    changes.extend(
-        wanted
-            .into_iter()
-            .filter(|(key, value)| present.get(key) != Some(value))
-            .map(|(key, value)| (key, Some(value))),
-    );
+    let lacking = wanted.into_iter().filter(|(key, value)| present.get(key) != Some(value));
+    changes.extend(lacking.map(|(key, value)| (key, Some(value))));
     changes
 }
 
 fn rules(of: &Configuration) -> BTreeMap<Lin, Rule> {
-    let directories = of.pools.iter().flat_map(|saved| saved.directories.iter().map(move |lin| (*lin, saved)));
-    directories
-        .map(|(lin, saved)| {
-            (lin, Rule { constraint: saved.pool.constraint.clone(), best_effort: saved.best_effort.contains(&lin) })
-        })
-        .collect()
+    let rules = of.pools.iter().flat_map(|SavedPool { pool, directories, best_effort }| {
+        let rule = move |lin| Rule { constraint: pool.constraint.clone(), best_effort: best_effort.contains(lin) };
+        directories.iter().map(move |lin| (*lin, rule(lin)))
+    });
+    rules.collect()
 }
 
 /// Keeps what has happened to the keys from before the test. A revocation is final, and a renewal has replaced a certificate.
@@ -167,11 +162,8 @@ fn keep_revocations(before: &mut Configuration, now: &Configuration) {
 /// Returns a warning for each earlier user whom the test has blocked. A promotion keeps those blocks, because the primary may
 /// have been lost before it could record them.
 fn settle_blocks(before: &mut Configuration, now: &Configuration, is_promoted: bool) -> Vec<String> {
-    let knows = |of: &Configuration, name: &str| {
-        of.records
-            .iter()
-            .any(|record| record.name == name && [User::KIND, LocalUser::KIND].contains(&record.kind.as_str()))
-    };
+    let is_user = |kind: &str| [User::KIND, LocalUser::KIND].contains(&kind);
+    let knows = |of: &Configuration, name: &str| of.records.iter().any(|own| own.name == name && is_user(&own.kind));
     let mut list = blocklist(before);
     let mut added = blocklist(now).users;
     added.retain(|user| (knows(before, &user.name) || !knows(now, &user.name)) && list.add(user.clone()));

@@ -11,10 +11,10 @@ use control::{By, StateError};
 use namespace::View;
 use types::{Blocklist, ClusterId, Condition, Issuance, Login, RecordUpdate, Stored, User};
 
-use super::Configurer;
 use super::credentials::{UserCredentials, UserRecords, read_user};
 use super::records::saved_records;
 use super::withdrawals::blocklist;
+use super::{Configurer, Secrets, saved_secrets};
 use crate::Result;
 use crate::grant::Grant;
 
@@ -41,7 +41,7 @@ impl Configurer<'_> {
     pub(super) async fn add_users(
         &mut self,
         saved: &Configuration,
-        secrets: &BTreeMap<SharedSecret, String>,
+        secrets: &Secrets,
         newest: Option<Configuration>,
         grant: Option<&Grant>,
     ) -> Result<()> {
@@ -53,7 +53,7 @@ impl Configurer<'_> {
             }
         }
         let Some(lost) = saved.cluster else {
-            self.job.warn("users were not restored: the backup is of a release that did not save them".to_owned());
+            self.job.warn("users were not restored: the backup is of a release that did not save them");
             return Ok(());
         };
         let later = newest.as_ref().map(users).unwrap_or_default();
@@ -76,15 +76,11 @@ impl Configurer<'_> {
         }
         if !secrets.contains_key(&SharedSecret::Server(lost)) {
             self.job.warn(
-                "the backup lacks the certificate authority: give the users new certificates with `holdfast user renew`"
-                    .to_owned(),
+                "the backup lacks the certificate authority: give the users new certificates with `holdfast user renew`",
             );
         }
         // Clients no longer trust a root that a rotation has retired since.
-        let later_secrets = newest
-            .zip(grant)
-            .map(|(newest, grant)| newest.secrets(self.job.site.repository, &grant.private))
-            .unwrap_or_default();
+        let later_secrets = newest.map(|newest| saved_secrets(&newest, self.job, grant)).unwrap_or_default();
         for (&name, pem) in secrets {
             let SharedSecret::Server(cluster) = name else { continue };
             let pem = later_secrets.get(&name).unwrap_or(pem);
@@ -94,10 +90,8 @@ impl Configurer<'_> {
                 continue;
             }
             self.context.host.distribute(name, pem.clone().into_bytes()).await?;
-            self.context
-                .state
-                .propose(RecordUpdate::default().put(&cluster.to_string(), &FormerCluster, Condition::Any))
-                .await?;
+            let update = RecordUpdate::default().put(&cluster.to_string(), &FormerCluster, Condition::Any);
+            self.context.state.propose(update).await?;
         }
         Ok(())
     }

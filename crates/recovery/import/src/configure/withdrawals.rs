@@ -10,9 +10,8 @@ use backup::{Configuration, SHARE_FIGURES, SHARE_LINK};
 use namespace::{StoreError, View};
 use repo::Repository;
 use types::{
-    AUTHENTICATED_GID, AccessList, AccessLists, BlockedUser, Blocklist, ClusterId, Credentials, DomainMember, Export,
-    Grant, LocalUser, Login, Network, Record, RepositoryId, SignInPolicy, Timestamp, Trustee, USERS_GID, User,
-    UserRole,
+    AUTHENTICATED_GID, AccessList, AccessLists, BlockedUser, Blocklist, Credentials, DomainMember, Export, Grant,
+    LocalUser, Login, Network, Record, RepositoryId, SignInPolicy, Timestamp, Trustee, USERS_GID, User, UserRole,
 };
 
 use super::links::SavedLink;
@@ -57,22 +56,20 @@ pub fn policies_at(saved: &Configuration, repository: RepositoryId) -> Vec<Strin
 #[runtime::boxed]
 pub async fn newest_configuration(repository: &Repository) -> Result<(Configuration, Vec<String>)> {
     let newest = latest_configuration(repository).await?;
-    let mut warnings = Vec::new();
+    let mut damaged = None;
+    let warning = |writer| format!("state/{writer} is damaged: repeat any withdrawal of access since the last backup");
     let mut interim = repository.interim_states().await?;
     interim.retain(|writer| writer.sequence > newest.revision.0);
     for writer in interim {
         match repository.read_state_of(writer).await.map(|json| serde_json::from_slice::<Configuration>(&json)) {
             // A cluster that has only adopted the site knows nothing of the accounts in its backups.
             Ok(Ok(other)) if other.cluster != newest.cluster && policies_at(&other, repository.id()).is_empty() => {}
-            Ok(Ok(configuration)) => return Ok((configuration, warnings)),
+            Ok(Ok(configuration)) => return Ok((configuration, Vec::from_iter(damaged.map(warning)))),
             Err(error) if !error.is_damage() => return Err(error.into()),
-            _ => {
-                warnings =
-                    vec![format!("state/{writer} is damaged: repeat any withdrawal of access since the last backup")]
-            }
+            _ => damaged = Some(writer),
         }
     }
-    Ok((newest, warnings))
+    Ok((newest, Vec::from_iter(damaged.map(warning))))
 }
 
 /// Returns a bound on the LINs that `saved` refers to. [`apply_withdrawals`] adds the access lists of directories that are newer
@@ -85,7 +82,7 @@ pub fn highest_lin(saved: &Configuration) -> u64 {
 /// Replaces the warnings about earlier withdrawals, which a standby would otherwise collect for ever.
 pub fn report_withdrawals(job: &mut Job, warnings: &[String]) {
     job.warnings.retain(|warning| !warning.starts_with(PREFIX));
-    warnings.iter().for_each(|warning| job.warn(warning.clone()));
+    job.warn_all(warnings);
 }
 
 /// For a new authority, turns NFS off in `saved`, because its clients need neither a certificate nor a password. Warns about that,
@@ -93,8 +90,7 @@ pub fn report_withdrawals(job: &mut Job, warnings: &[String]) {
 pub fn shut_out_intruder(job: &mut Job, saved: &mut Configuration) {
     job.warn(
         "revoke the old cluster's credentials for each bucket, or an intruder can take the site back and make this cluster \
-         read-only; if this cluster has the same ones, replace them with `holdfast site update SITE --credentials-file FILE`"
-            .to_owned(),
+         read-only; if this cluster has the same ones, replace them with `holdfast site update SITE --credentials-file FILE`",
     );
     let mut names = Vec::new();
     for (name, export) in by_name::<Export>(saved).into_iter().filter(|(_, export)| export.nfs) {
@@ -284,10 +280,8 @@ impl Narrowing<'_> {
             let is_revoked = later.get(id).map_or(is_complete, |later| later.revoked.is_some());
             link.revoked.is_none() && (is_revoked || (link.has_export(&exports) && !link.has_export(&later_exports)))
         });
-        let kinds = [SHARE_LINK, SHARE_FIGURES];
-        self.saved
-            .records
-            .retain(|record| !(kinds.contains(&record.kind.as_str()) && ended.contains_key(&record.name)));
+        let is_of_link = |kind: &str| [SHARE_LINK, SHARE_FIGURES].contains(&kind);
+        self.saved.records.retain(|record| !(is_of_link(&record.kind) && ended.contains_key(&record.name)));
         for id in ended.keys() {
             self.note(LINK, id);
         }
@@ -301,12 +295,8 @@ impl Narrowing<'_> {
                 self.replace(RESTRICTED, &name, &export, &restricted);
             } else {
                 let everyone = Vec::from_iter(["0.0.0.0/0", "::/0"].iter().filter_map(|text| text.parse().ok()));
-                self.replace(
-                    CLOSED,
-                    &name,
-                    &export,
-                    &Export { blocked: union(&export.blocked, &everyone), ..export.clone() },
-                );
+                let closed = Export { blocked: union(&export.blocked, &everyone), ..export.clone() };
+                self.replace(CLOSED, &name, &export, &closed);
             }
         }
     }
@@ -362,11 +352,8 @@ fn inside(networks: &[Network], bounds: &[Network]) -> Vec<Network> {
     let covers = |outer: &Network, inner: &Network| {
         outer.contains(inner.address()) && outer.prefix_length() <= inner.prefix_length()
     };
-    networks
-        .iter()
-        .copied()
-        .filter(|inner| bounds.is_empty() || bounds.iter().any(|outer| covers(outer, inner)))
-        .collect()
+    let is_admitted = |inner: &Network| bounds.is_empty() || bounds.iter().any(|outer| covers(outer, inner));
+    networks.iter().copied().filter(is_admitted).collect()
 }
 
 fn union(one: &[Network], other: &[Network]) -> Vec<Network> {
@@ -393,29 +380,27 @@ pub async fn spare_own_admins(context: &ImportContext, saved: &mut Configuration
 
 /// Returns the admins to whom this cluster has given a key or a password that `saved` does not know.
 pub async fn own_admins(context: &ImportContext, saved: &Configuration) -> Result<Vec<String>> {
-    let (cluster, users, logins) = (context.cluster, by_name::<User>(saved), by_name::<Login>(saved));
-    Ok(context.state.read(move |view| read_own_admins(&view, cluster, &users, &logins)).await?)
-}
-
-fn read_own_admins(
-    view: &View,
-    cluster: ClusterId,
-    saved_users: &BTreeMap<String, User>,
-    saved_logins: &BTreeMap<String, Login>,
-) -> Result<Vec<String>, StoreError> {
-    let mut names = Vec::new();
-    for user in view.records::<User>()?.into_iter().map(|stored| stored.value) {
-        let saved_keys = saved_users.get(&user.name).map(|saved| saved.keys.as_slice()).unwrap_or_default();
-        let has_key = user.keys.iter().any(|key| saved_keys.iter().all(|saved| saved.fingerprint != key.fingerprint));
-        let saved_secret = saved_logins.get(&user.name).map(|login| login.secret);
-        let has_password =
-            view.record::<Login>(&user.name)?.is_some_and(|login| Some(login.value.secret) != saved_secret);
-        let is_native = user.inherited.is_empty() || user.inherited.iter().any(|issuance| issuance.cluster == cluster);
-        if user.role == UserRole::Admin && !user.revoked && is_native && (has_key || has_password) {
-            names.push(user.name);
+    let cluster = context.cluster;
+    let saved_users = by_name::<User>(saved);
+    let saved_logins = by_name::<Login>(saved);
+    let read = move |view: View| {
+        let mut names = Vec::new();
+        for user in view.records::<User>()?.into_iter().map(|stored| stored.value) {
+            let saved_keys = saved_users.get(&user.name).map(|saved| saved.keys.as_slice()).unwrap_or_default();
+            let has_key =
+                user.keys.iter().any(|key| saved_keys.iter().all(|saved| saved.fingerprint != key.fingerprint));
+            let saved_secret = saved_logins.get(&user.name).map(|login| login.secret);
+            let has_password =
+                view.record::<Login>(&user.name)?.is_some_and(|login| Some(login.value.secret) != saved_secret);
+            let is_native =
+                user.inherited.is_empty() || user.inherited.iter().any(|issuance| issuance.cluster == cluster);
+            if user.role == UserRole::Admin && !user.revoked && is_native && (has_key || has_password) {
+                names.push(user.name);
+            }
         }
-    }
-    Ok(names)
+        Ok::<_, StoreError>(names)
+    };
+    Ok(context.state.read(read).await?)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use block::Encoded;
 use bytes::Bytes;
-use repo::{Block, BlockReader, BlockRow, ExtentRecord, ReadOptions, RepoError};
+use repo::{Block, BlockReader, BlockRow, ExtentRecord, ReadOptions, ReadOutcome, RepoError};
 
 use crate::job::{PathFailure, Report};
 
@@ -25,11 +25,11 @@ pub enum Payload {
     Block(Encoded),
 }
 
-/// Returns the data of each extent in order, or why it cannot be read, and a report of the requests.
-pub async fn fetch(
-    reader: &BlockReader,
-    wanted: Vec<Wanted>,
-) -> Result<(Vec<Result<Payload, PathFailure>>, Report), RepoError> {
+/// The data of each extent in order, or why it cannot be read.
+pub type Payloads = Vec<Result<Payload, PathFailure>>;
+
+/// Downloads extents. Also returns a report of the requests.
+pub async fn fetch(reader: &BlockReader, wanted: Vec<Wanted>) -> Result<(Payloads, Report), RepoError> {
     let blocks = wanted.iter().map(|wanted| BlockRow::from(&wanted.extent)).collect();
     let convert = move |index: usize, block: &Block| payload(wanted.get(index)?, block);
     let (payloads, outcome) = Box::pin(reader.collect(blocks, convert)).await?;
@@ -42,14 +42,8 @@ pub async fn fetch(
             fetched.get_mut(index).into_iter().for_each(|lost| *lost = Err(PathFailure::from(&error)));
         }
     }
-    let costs = Report {
-        requests: outcome.requests,
-        bytes_fetched: outcome.bytes_fetched,
-        extents_recovered: outcome.recovered,
-        archived_objects,
-        ..Report::default()
-    };
-    Ok((fetched, costs))
+    let ReadOutcome { requests, bytes_fetched, recovered: extents_recovered, .. } = outcome;
+    Ok((fetched, Report { requests, bytes_fetched, extents_recovered, archived_objects, ..Report::default() }))
 }
 
 /// Keeps a whole block in the encoding that it has. A part of one becomes a block of its own, so that the rest takes no

@@ -25,7 +25,6 @@ use types::{
 };
 
 use self::fetch::{Payload, Wanted, read_options};
-pub use self::postponed::remaining;
 use self::session::{NewBlock, Publisher};
 use crate::job::{Job, PathFailure, Report, Scope};
 use crate::plan::{Data, Item, UNIT_BYTES, UNIT_ROWS};
@@ -38,19 +37,23 @@ pub const XATTRS_PER_STEP: usize = 16;
 /// Parts of a large file in flight.
 pub const PARTS_IN_FLIGHT: usize = 2;
 
-/// Some extents of an item, by file offset.
-type Part<'a> = (&'a Item, &'a [(u64, ExtentRecord)]);
+/// An extent with its offset in the file.
+type Extent = (u64, ExtentRecord);
+/// Some extents of an item.
+type Part<'a> = (&'a Item, &'a [Extent]);
+
+/// What a job copies from.
+#[derive(Clone, Copy)]
+pub struct Transfer<'a> {
+    pub context: &'a ImportContext,
+    pub job: &'a Job,
+    pub backup: &'a Backup,
+    pub fallbacks: &'a [Fallback],
+}
 
 /// Restores the items of a unit. Running it again does no harm. Returns `None` if `stop` has interrupted it.
-pub async fn run(
-    context: &ImportContext,
-    job: &Job,
-    backup: &Backup,
-    fallbacks: &[Fallback],
-    unit: u64,
-    items: Vec<Item>,
-    stop: &Shutdown,
-) -> Result<Option<Report>> {
+pub async fn run(transfer: Transfer<'_>, unit: u64, items: Vec<Item>, stop: &Shutdown) -> Result<Option<Report>> {
+    let Transfer { context, job, backup, fallbacks } = transfer;
     let reader = BlockReader::new(backup.clone(), fallbacks.to_vec(), read_options());
     let session = Publisher::open(context, job).await?;
     let copier = Copier { context, job, backup, reader, costs: Mutex::default(), unit, session };
@@ -66,7 +69,7 @@ pub async fn run(
         copier.session.abandon_blocks().await;
     }
     let Some(failures) = result.transpose()? else { return Ok(None) };
-    copier.report(&items, failures).await.map(Some)
+    copier.report(transfer, &items, failures).await.map(Some)
 }
 
 struct Copier<'a> {
@@ -236,11 +239,11 @@ impl Copier<'_> {
     }
 
     /// Counts the results. If the destination itself was rejected, the job fails.
-    async fn report(&self, items: &[Item], failures: Vec<Option<PathFailure>>) -> Result<Report> {
+    async fn report(&self, from: Transfer<'_>, items: &[Item], failures: Vec<Option<PathFailure>>) -> Result<Report> {
         let is_archived = |(_, failure): &(&Item, &Option<PathFailure>)| **failure == Some(PathFailure::Archived);
         let archived: Vec<_> = items.iter().zip(&failures).filter(is_archived).map(|(item, _)| item).collect();
         let mut needed = restore::Summary::default();
-        postponed::add_downloads(&mut needed, self.context, self.job, self.backup, archived).await?;
+        from.add_downloads(&mut needed, archived).await?;
         let offline = restore::archive::offline(self.backup.site(), needed.objects).await.map_err(RepoError::from)?;
         // The costs name those that are needed only because a block in the cluster was unreadable.
         let mut report = self.costs.lock().clone();
@@ -272,10 +275,7 @@ impl Copier<'_> {
     async fn touch(&self, lin: Lin) -> Result<()> {
         let mtime = Some(self.context.view().await?.state_time());
         let touch = Change::SetAttributes { lin, changes: AttributeChanges { mtime, ..AttributeChanges::default() } };
-        match self.context.state.propose(Operation::Change(touch)).await {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
-            _ => Ok(()),
-        }
+        self.context.propose_ignoring(ErrorKind::NotFound, Operation::Change(touch)).await
     }
 
     async fn path(&self, item: &Item) -> Result<String> {
@@ -290,16 +290,13 @@ impl Copier<'_> {
 async fn find(context: &ImportContext, job: &Job, items: &[Item]) -> Result<Vec<Found>> {
     let lins: Vec<_> = items.iter().map(|item| job.lin(item.lin)).collect();
     let find = |view: &View, lin| {
-        Ok(match optional(view.attributes(lin))? {
+        optional(view.attributes(lin)).map(|inode| match inode {
             // The root directory always exists, but lacks its attributes.
             Some(inode) if inode.nlink > 0 && lin != Lin::ROOT => Found::Complete,
             inode => Found::Prefix(inode.map_or(0, |inode| inode.size)),
         })
     };
-    let find_all = move |view: View| -> Result<Vec<_>, namespace::Failure> {
-        lins.into_iter().map(|lin| find(&view, lin)).collect()
-    };
-    Ok(context.state.read(find_all).await?)
+    Ok(context.state.read(move |view| Result::from_iter(lins.into_iter().map(|lin| find(&view, lin)))).await?)
 }
 
 /// Returns the inode of a row, with the extended attributes that fit into one step.
@@ -354,11 +351,7 @@ fn normalize(content: Content) -> Content {
 }
 
 /// Reads the next part of a large file, skipping the extents before `start`.
-async fn next_part(
-    rows: &mut RowStream<ExtentRow>,
-    start: u64,
-    scope: &Scope,
-) -> Result<Option<Vec<(u64, ExtentRecord)>>> {
+async fn next_part(rows: &mut RowStream<ExtentRow>, start: u64, scope: &Scope) -> Result<Option<Vec<Extent>>> {
     let mut extents = Vec::new();
     let mut bytes = 0;
     while bytes < UNIT_BYTES

@@ -11,9 +11,9 @@ use futures::{StreamExt as _, stream};
 use repo::Block;
 use types::{Content, Digest, ImportStep, NewExtent, NewInode, NodeId, OperationError};
 
-use super::fetch::{Payload, Wanted, fetch, payload};
+use super::fetch::{Payload, Payloads, Wanted, fetch, payload};
 use super::{Copier, Part, versions};
-use crate::job::{Job, PathFailure, Report};
+use crate::job::{Job, Report};
 use crate::{ImportContext, Result};
 
 /// Blocks of up to 4 MiB that are read at once.
@@ -21,14 +21,12 @@ pub const READS_IN_FLIGHT: usize = 4;
 
 /// The extents that use one block, each with its position among all wanted extents.
 pub type Uses = Vec<(usize, Wanted)>;
+/// The data that needs no download, by the position of its extent.
+pub type Reused = BTreeMap<usize, Payload>;
 
 impl Copier<'_> {
     /// Like [`fetch`], but downloads only what the cluster lacks. `wanted` has the extents of `parts` that are not deferred.
-    pub(super) async fn reuse_or_fetch(
-        &self,
-        parts: &[Part<'_>],
-        wanted: Vec<Wanted>,
-    ) -> Result<(Vec<Result<Payload, PathFailure>>, Report)> {
+    pub(super) async fn reuse_or_fetch(&self, parts: &[Part<'_>], wanted: Vec<Wanted>) -> Result<(Payloads, Report)> {
         let mut reused = if self.job.scope.is_recovery() {
             self.reuse(&wanted).await?
         } else {
@@ -44,11 +42,9 @@ impl Copier<'_> {
         Ok((all.collect(), costs))
     }
 
-    /// Returns the data that previous volumes have, by position in `wanted`.
-    async fn reuse(&self, wanted: &[Wanted]) -> Result<BTreeMap<usize, Payload>> {
-        let Some(previous) = self.context.host.previous_blocks() else {
-            return Ok(BTreeMap::new());
-        };
+    /// Returns the data that previous volumes have.
+    async fn reuse(&self, wanted: &[Wanted]) -> Result<Reused> {
+        let Some(previous) = self.context.host.previous_blocks() else { return Ok(Reused::new()) };
         let mut blocks = BTreeMap::<Digest, Uses>::new();
         for (index, wanted) in wanted.iter().enumerate() {
             blocks.entry(self.backup.keys().unkeyed(&wanted.extent.digest)).or_default().push((index, *wanted));
@@ -71,10 +67,8 @@ async fn read(previous: &PreviousBlocks, digest: Digest, holders: Vec<NodeId>, u
 
 /// Returns the data of the extents that use a block, each with its position.
 pub async fn payloads(block: Block, uses: Uses) -> Vec<(usize, Payload)> {
-    let convert = move || -> Vec<(usize, Payload)> {
-        uses.into_iter().filter_map(|(index, wanted)| Some((index, payload(&wanted, &block)?))).collect()
-    };
-    runtime::blocking(convert).await
+    let convert = move |(index, wanted)| Some((index, payload(&wanted, &block)?));
+    runtime::blocking(move || uses.into_iter().filter_map(convert).collect()).await
 }
 
 /// Returns for each inode the digests of the blocks whose previous copies its steps make unnecessary. A rehearsal
@@ -97,11 +91,7 @@ fn extents(step: &ImportStep) -> &[NewExtent] {
 /// Deletes the previous copies of the [`digests`] of those inodes whose steps were accepted.
 pub async fn release(context: &ImportContext, digests: Vec<Vec<Digest>>, rejections: &[Option<OperationError>]) {
     let Some(previous) = context.host.previous_blocks() else { return };
-    let mut published = Vec::new();
-    for (digests, rejection) in digests.into_iter().zip(rejections) {
-        if rejection.is_none() {
-            published.extend(digests);
-        }
-    }
+    let accepted = digests.into_iter().zip(rejections).filter(|(_, rejection)| rejection.is_none());
+    let published: Vec<_> = accepted.flat_map(|(digests, _)| digests).collect();
     previous.remove(&published).await;
 }

@@ -14,8 +14,7 @@ use parking_lot::Mutex;
 use placement::PlacementKey;
 use types::{
     BlockId, CloudCopy, Content, ErasurePolicy, ErrorKind, Extent, Import, ImportStep, NewExtent, NewInode,
-    NewReplicas, Operation, OperationError, Outcome, PgId, PgVersion, PlacementGroup, ReplicaSet, SessionId,
-    StandbyStep,
+    NewReplicas, Operation, OperationError, PgId, PgVersion, PlacementGroup, ReplicaSet, SessionId, StandbyStep,
 };
 use wire::{ErrorCode, Failure};
 
@@ -59,6 +58,9 @@ struct Request {
     blocks: Vec<(usize, NewBlock)>,
 }
 
+/// The extents of a [`Request`] that has been stored, with the same positions.
+type Placed = Vec<(usize, NewExtent)>;
+
 /// A session. Blocks that it has not published, and files that it has not named, are deleted when it ends
 /// (docs/protocols/storage-data.md#orphans).
 pub struct Publisher<'a> {
@@ -75,18 +77,10 @@ pub struct Publisher<'a> {
 
 impl<'a> Publisher<'a> {
     pub async fn open(context: &'a ImportContext, job: &'a Job) -> Result<Self> {
-        match context.state.propose(Operation::OpenSession { label: format!("restore job {}", job.id) }).await? {
-            Outcome::Session(id) => Ok(Self {
-                context,
-                job,
-                id,
-                next_block: AtomicU64::new(0),
-                next_coded: AtomicU64::new(FIRST_CODED_SEQUENCE),
-                tiered: Mutex::default(),
-                coded: Mutex::default(),
-            }),
-            other => Err(ClusterError::unexpected("OpenSession", &other).into()),
-        }
+        let id = context.open_session(format!("restore job {}", job.id)).await?;
+        let next_block = AtomicU64::new(0);
+        let next_coded = AtomicU64::new(FIRST_CODED_SEQUENCE);
+        Ok(Self { context, job, id, next_block, next_coded, tiered: Mutex::default(), coded: Mutex::default() })
     }
 
     /// Renews the lease, which a download over a slow link would outlast. If that fails, so does the next step.
@@ -151,32 +145,24 @@ impl<'a> Publisher<'a> {
     }
 
     /// Falls back from shards to replicas, which need only a quorum, unless the shards lack space.
-    async fn put_anywhere(
-        &self,
-        targets: &Targets,
-        request: &Request,
-    ) -> Result<Vec<(usize, NewExtent)>, ClusterError> {
+    async fn put_anywhere(&self, targets: &Targets, request: &Request) -> Result<Placed, ClusterError> {
         let Some(key) = request.blocks.first().map(|(_, block)| block.key) else { return Ok(Vec::new()) };
         if request.is_coded {
             let groups = (0..GROUPS_TRIED).filter_map(|attempt| targets.choose_coded(key, attempt)).collect();
-            match self.put_in_any(groups, &request.blocks).await {
+            match self.put_in_any(groups, request).await {
                 Err(error) if error.kind() != ErrorKind::NoSpace => tracing::debug!(%error, "cannot store shards"),
                 result => return result,
             }
         }
         let groups = (0..GROUPS_TRIED).filter_map(|attempt| targets.choose(key, attempt)).collect();
-        self.put_in_any(groups, &request.blocks).await
+        self.put_in_any(groups, request).await
     }
 
-    async fn put_in_any(
-        &self,
-        groups: Vec<&PlacementGroup>,
-        blocks: &[(usize, NewBlock)],
-    ) -> Result<Vec<(usize, NewExtent)>, ClusterError> {
+    async fn put_in_any(&self, groups: Vec<&PlacementGroup>, request: &Request) -> Result<Placed, ClusterError> {
         let mut result =
             Err(Failure::new(ErrorKind::Unavailable, ErrorCode::NoPlacement, "no placement group is writable").into());
         for group in groups {
-            result = self.put_in(group, blocks).await;
+            result = self.put_in(group, &request.blocks).await;
             if result.is_ok() {
                 break;
             }
@@ -186,11 +172,7 @@ impl<'a> Publisher<'a> {
 
     /// Each attempt uses new block IDs, so that an ID never refers to two placements
     /// (docs/protocols/storage-data.md#group-versions).
-    async fn put_in(
-        &self,
-        group: &PlacementGroup,
-        blocks: &[(usize, NewBlock)],
-    ) -> Result<Vec<(usize, NewExtent)>, ClusterError> {
+    async fn put_in(&self, group: &PlacementGroup, blocks: &[(usize, NewBlock)]) -> Result<Placed, ClusterError> {
         let ids = self.allocate(group, blocks.len() as u64);
         let mut stored = Vec::new();
         for (&id, (_, NewBlock { encoded, .. })) in ids.iter().zip(blocks) {
@@ -250,11 +232,7 @@ impl<'a> Publisher<'a> {
         Ok(rejections)
     }
 
-    async fn propose(
-        &self,
-        batch: Vec<(usize, Import)>,
-        rejections: &mut [Option<OperationError>],
-    ) -> Result<(), ClusterError> {
+    async fn propose(&self, batch: Vec<(usize, Import)>, rejections: &mut [Option<OperationError>]) -> Result<()> {
         let (indices, mut operations): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|(index, import)| (index, Operation::Import(Box::new(import)))).unzip();
         // Renews the lease. It comes last, so that its failure explains those of the steps.

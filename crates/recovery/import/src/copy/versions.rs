@@ -14,7 +14,7 @@ use types::{BlockLocation, SnapshotState};
 
 use super::Part;
 use super::fetch::{Payload, Wanted};
-use super::reuse::{READS_IN_FLIGHT, Uses, payloads};
+use super::reuse::{READS_IN_FLIGHT, Reused, Uses, payloads};
 use crate::plan::Versions;
 use crate::standby::local::{is_same, piece_at};
 use crate::{ImportContext, Result};
@@ -41,11 +41,7 @@ pub async fn find(context: &ImportContext, backup: &Backup, parts: &[Part<'_>]) 
 }
 
 /// Reads the pieces that [`find`] has returned for `wanted`. It leaves out those that fail, which are then downloaded.
-pub async fn read(
-    context: &ImportContext,
-    found: BTreeMap<usize, Piece>,
-    wanted: &[Wanted],
-) -> BTreeMap<usize, Payload> {
+pub async fn read(context: &ImportContext, found: BTreeMap<usize, Piece>, wanted: &[Wanted]) -> Reused {
     let mut blocks = BTreeMap::<_, (Piece, Uses)>::new();
     for (position, piece) in found {
         let Some(wanted) = wanted.get(position) else { continue };

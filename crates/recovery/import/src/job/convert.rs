@@ -20,7 +20,7 @@ const LAG_SECONDS_MAX: u64 = 300;
 /// Returns the alerts about the role of the cluster. `now` is the wall clock time.
 pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError> {
     let alert = match view.role()? {
-        None => None,
+        None => return Ok(Vec::new()),
         Some(ClusterRole::Standby { .. }) => {
             let jobs = control::job::open_values::<Job>(view, JobName::RESTORE)?;
             let summary = |job: &Job| Some(format!("This cluster is a standby, {}.", following(job.standby()?, now)));
@@ -32,10 +32,10 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError>
             return Ok(lagging.chain(outdated).chain(standby).collect());
         }
         Some(ClusterRole::Testing { .. }) => {
-            Some(AlertCode::StandbyTesting.alert("", "This standby is under test, and has stopped following."))
+            AlertCode::StandbyTesting.alert("", "This standby is under test, and has stopped following.")
         }
-        Some(ClusterRole::Demoting) => Some(AlertCode::ClusterDemoted.alert("", "The cluster is being demoted.")),
-        Some(ClusterRole::Demoted) => Some(AlertCode::ClusterDemoted.alert("", "The cluster has been demoted.")),
+        Some(ClusterRole::Demoting) => AlertCode::ClusterDemoted.alert("", "The cluster is being demoted."),
+        Some(ClusterRole::Demoted) => AlertCode::ClusterDemoted.alert("", "The cluster has been demoted."),
         Some(ClusterRole::Superseded { site, owner }) => {
             let summary = format!("Another cluster has been promoted, and has taken over site {site}.");
             let alert = AlertCode::ClusterSuperseded.alert("", summary);
@@ -44,18 +44,17 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError>
                  `holdfast cluster promote --force` makes this one writable again. {}",
                 alert.remedy
             );
-            Some(v1::Alert { remedy, ..alert })
+            v1::Alert { remedy, ..alert }
         }
     };
-    Ok(Vec::from_iter(alert))
+    Ok(vec![alert])
 }
 
 fn lag_alert(job: &Job, now: Timestamp) -> Option<v1::Alert> {
     let standby = job.standby().filter(|_| job.stage == Stage::Follow)?;
     // After a test or a move, the standby may never get to read the repository.
-    let caught_up = standby
-        .caught_up
-        .or_else(|| standby.served_time().filter(|_| job.problem.is_some() || standby.damage.is_some()));
+    let is_stuck = job.problem.is_some() || standby.damage.is_some();
+    let caught_up = standby.caught_up.or(standby.served_time().filter(|_| is_stuck));
     let overdue = caught_up.filter(|time| now.seconds_after(*time) > LAG_SECONDS_MAX);
     let summary = match (&standby.obstacle, overdue.map(policy::schedule::utc)) {
         (Some(obstacle), None) => format!("The standby is behind: {obstacle}."),
@@ -76,9 +75,8 @@ fn following(standby: &Standby, now: Timestamp) -> String {
 /// Adds the progress and the details of a restore to a job from [`control::job`], and leaves other kinds as they are. `now` is
 /// the wall clock time.
 pub fn describe(view: &View, listed: &mut v1::Job, now: Timestamp) -> Result<(), StoreError> {
-    let Some(name) = listed.name.parse().ok().filter(|name: &JobName| name.kind == JobName::RESTORE) else {
-        return Ok(());
-    };
+    let name = listed.name.parse().ok().filter(|name: &JobName| name.kind == JobName::RESTORE);
+    let Some(name) = name else { return Ok(()) };
     let Some(job) = shared::value::<Job>(view, name.number)? else { return Ok(()) };
     let mut details = v1::RestoreJob { started: listed.start_time, finished: listed.end_time, ..job.clone().into() };
     if job.recalls() {
@@ -209,16 +207,13 @@ impl From<Job> for v1::RestoreJob {
             warnings: job.warnings,
             bytes_by_node: job.bytes_by_node,
             generation: job.site.generation.0,
-            started: None,
-            finished: None,
             unreadable: report.unreadable,
             archived_objects: job.archived.into_iter().collect(),
-            tiered_bytes: 0,
             configuration_time: job.configuration_time.map(Into::into),
-            incomplete: false,
             changes,
             estimate: job.scope.path().and_then(|restore| restore.estimate).map(estimate),
             standby,
+            ..Self::default()
         }
     }
 }
@@ -256,8 +251,7 @@ impl Scope {
     }
 }
 
-const fn counts(
-    Counts { directories, files, symlinks, special_files, hard_links, bytes }: Counts,
-) -> v1::RestoreCounts {
+const fn counts(counts: Counts) -> v1::RestoreCounts {
+    let Counts { directories, files, symlinks, special_files, hard_links, bytes } = counts;
     v1::RestoreCounts { directories, files, symlinks, special_files, hard_links, bytes }
 }

@@ -81,10 +81,7 @@ impl SharedJob for Job {
         for lock in BTreeSet::from([self.lock(), self.step_lock()]) {
             held = held.put(&lock, &ImportLock, Condition::Any);
         }
-        match self.role_record() {
-            Some(role) => held.put(ClusterRole::NAME, &role, Condition::Any),
-            None => held,
-        }
+        if let Some(role) = self.role_record() { held.put(ClusterRole::NAME, &role, Condition::Any) } else { held }
     }
 
     /// A recovery that has begun leaves the cluster without some of its files or its configuration. If a repetition is
@@ -224,11 +221,8 @@ impl Job {
 
     /// Returns how far the job may fill the volumes. No client writes during a recovery, unless it is instant or repeated.
     pub const fn priority(&self) -> WritePriority {
-        if self.scope.is_recovery() && !self.scope.is_instant() && !self.is_repetition() {
-            WritePriority::Repair
-        } else {
-            WritePriority::Background
-        }
+        let is_alone = self.scope.is_recovery() && !self.scope.is_instant() && !self.is_repetition();
+        if is_alone { WritePriority::Repair } else { WritePriority::Background }
     }
 
     /// Translates a LIN of the plan into one of the cluster.
@@ -264,12 +258,8 @@ impl Job {
 
     /// Returns the name of the lock that the job's imports need. Each attempt of a standby has its own.
     pub fn step_lock(&self) -> String {
-        match self.standby() {
-            Some(Standby { attempt: attempt @ 1.., .. }) => {
-                format!("{}{}-{attempt}", ImportLock::STANDBY_PREFIX, self.id)
-            }
-            _ => self.lock(),
-        }
+        let Some(Standby { attempt: attempt @ 1.., .. }) = self.standby() else { return self.lock() };
+        format!("{}{}-{attempt}", ImportLock::STANDBY_PREFIX, self.id)
     }
 
     /// Returns the record that tells the namespace what the clients of a standby read.
@@ -331,7 +321,12 @@ impl Job {
         }
     }
 
-    pub fn warn(&mut self, warning: String) {
+    pub fn warn_all(&mut self, warnings: impl IntoIterator<Item: Into<String>>) {
+        warnings.into_iter().for_each(|warning| self.warn(warning));
+    }
+
+    pub fn warn(&mut self, warning: impl Into<String>) {
+        let warning = warning.into();
         if self.warnings.len() < WARNINGS_MAX && !self.warnings.contains(&warning) {
             self.warnings.push(warning);
         }

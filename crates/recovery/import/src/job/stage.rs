@@ -123,10 +123,8 @@ impl Job {
         // The next backup must not build on one whose site has lost some of its data.
         let is_exact = self.queue.plan.is_some_and(|plan| plan.is_exact) && failed == 0 && extents_recovered == 0;
         if extents_recovered > 0 {
-            self.warn(format!(
-                "extents that came from other sites, because {} lacks them: {extents_recovered}",
-                self.site.url
-            ));
+            let url = &self.site.url;
+            self.warn(format!("extents that came from other sites, because {url} lacks them: {extents_recovered}"));
         }
         if let Stage::Copy(index) = self.stage
             && let Some(source) = self.sources.get_mut(index)

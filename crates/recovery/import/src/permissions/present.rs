@@ -48,7 +48,8 @@ impl Present {
     /// `last` is the newest view that has the inode.
     fn decide_against(&self, saved: Inode, last: Option<&View>, replaced: Option<Lin>) -> Result<Decision, Failure> {
         let lin = saved.file.lin;
-        let namesake = replaced.filter(|other| *other != lin).map(|other| find(&self.live, other)).transpose()?;
+        let namesake = replaced.filter(|other| *other != lin);
+        let namesake = namesake.map(|other| optional(Inode::read(&self.live, other))).transpose()?;
         let latest = last.map(|view| Inode::read_final(view, lin)).transpose()?;
         let mut decision = self.check.decide(saved, latest.as_ref(), namesake.flatten().as_ref());
         if replaced != Some(lin) && (self.is_elsewhere || exists(&self.live, lin)?) {
@@ -117,10 +118,6 @@ impl Present {
 
 fn exists(view: &View, lin: Lin) -> Result<bool, Failure> {
     Ok(optional(view.attributes(lin))?.is_some_and(|file| file.nlink > 0))
-}
-
-fn find(view: &View, lin: Lin) -> Result<Option<Inode>, Failure> {
-    optional(Inode::read(view, lin))
 }
 
 /// Returns the directory of an inode that has one name.

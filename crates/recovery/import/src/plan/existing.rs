@@ -4,12 +4,12 @@
 //! have links outside the path. All functions block. Memory grows with the hard-linked files.
 
 use backup::{Item, Pieces};
-use cluster::ClusterError;
 use namespace::{StoredContent, View};
 use repo::{InodeRecord, KeyedDigest, WriterKeys};
 use serde::{Deserialize, Serialize};
 use types::{Account, Attributes, FileKind, Lin, Name};
 
+use crate::Result;
 use crate::in_place::{Difference, Findings, lookup, quotas_in};
 
 /// A path in the cluster.
@@ -49,18 +49,14 @@ impl ContentHash {
 
 /// The files in the cluster, and how the restore changes them.
 pub struct Existing {
-    view: View,
-    keys: WriterKeys,
+    pub view: View,
+    pub keys: WriterKeys,
     pub findings: Findings,
 }
 
 impl Existing {
-    pub fn new(view: View, keys: WriterKeys) -> Self {
-        Self { view, keys, findings: Findings::default() }
-    }
-
     /// Finds the destination, without following symbolic links.
-    pub fn destination(&mut self, names: &[Name]) -> Result<Place, ClusterError> {
+    pub fn destination(&mut self, names: &[Name]) -> Result<Place> {
         let mut place = Place { path: String::new(), inode: Some(Lin::ROOT), quotas: Vec::new() };
         for name in names {
             place = self.entry(&self.enter(place)?, name)?;
@@ -69,19 +65,19 @@ impl Existing {
         Ok(place)
     }
 
-    pub fn enter(&self, place: Place) -> Result<Parent, ClusterError> {
+    pub fn enter(&self, place: Place) -> Result<Parent> {
         let inode = self.directory_at(&place)?.map(|directory| directory.lin);
         Ok(Parent(Place { inode, quotas: quotas_in(&self.view, inode, &place.quotas)?, ..place }))
     }
 
-    pub fn entry(&self, Parent(parent): &Parent, name: &Name) -> Result<Place, ClusterError> {
+    pub fn entry(&self, Parent(parent): &Parent, name: &Name) -> Result<Place> {
         let inode = parent.inode.map(|lin| lookup(&self.view, lin, name)).transpose()?.flatten();
         let path = format!("{}/{}", parent.path, String::from_utf8_lossy(name.as_bytes()));
         Ok(Place { path, inode, quotas: parent.quotas.clone() })
     }
 
     /// Returns the directory at `place` and whether it needs the metadata of `saved`, or `None` if one must be created.
-    pub fn keep_directory(&mut self, place: &Place, saved: &InodeRecord) -> Result<Option<(Lin, bool)>, ClusterError> {
+    pub fn keep_directory(&mut self, place: &Place, saved: &InodeRecord) -> Result<Option<(Lin, bool)>> {
         let Some(found) = self.directory_at(place)? else {
             self.replace(std::slice::from_ref(place), saved)?;
             return Ok(None);
@@ -94,12 +90,7 @@ impl Existing {
     }
 
     /// Returns whether all `places` are names of one file that equals `saved`. `content` is `None` if the backup lacks it.
-    pub fn keep_file(
-        &mut self,
-        places: &[Place],
-        saved: &InodeRecord,
-        content: Option<&ContentHash>,
-    ) -> Result<bool, ClusterError> {
+    pub fn keep_file(&mut self, places: &[Place], saved: &InodeRecord, content: Option<&ContentHash>) -> Result<bool> {
         let first = places.first().and_then(|place| place.inode);
         if let Some((lin, content)) = first.filter(|_| places.iter().all(|place| place.inode == first)).zip(content) {
             let found = self.view.attributes(lin)?;
@@ -115,7 +106,7 @@ impl Existing {
     }
 
     /// Records that a new inode gets these names.
-    fn replace(&mut self, places: &[Place], saved: &InodeRecord) -> Result<(), ClusterError> {
+    fn replace(&mut self, places: &[Place], saved: &InodeRecord) -> Result<()> {
         for place in places {
             let found = place.inode.map(|lin| self.view.attributes(lin)).transpose()?;
             let difference = if found.is_some() { Difference::Modified } else { Difference::Added };
@@ -129,22 +120,17 @@ impl Existing {
         Ok(())
     }
 
-    fn directory_at(&self, place: &Place) -> Result<Option<Attributes>, ClusterError> {
+    fn directory_at(&self, place: &Place) -> Result<Option<Attributes>> {
         let found = place.inode.map(|lin| self.view.attributes(lin)).transpose()?;
         Ok(found.filter(|found| found.kind == FileKind::Directory))
     }
 
-    fn has_same_metadata(&self, found: &Attributes, saved: &InodeRecord) -> Result<bool, ClusterError> {
+    fn has_same_metadata(&self, found: &Attributes, saved: &InodeRecord) -> Result<bool> {
         Ok(found.is_like(&saved.attributes(found.lin))
             && ((found.xattrs == 0 && saved.xattrs.is_empty()) || self.view.xattrs(found.lin)? == saved.xattrs))
     }
 
-    fn has_same_content(
-        &self,
-        found: &Attributes,
-        saved: &InodeRecord,
-        content: &ContentHash,
-    ) -> Result<bool, ClusterError> {
+    fn has_same_content(&self, found: &Attributes, saved: &InodeRecord, content: &ContentHash) -> Result<bool> {
         let mut pieces = match self.view.content(found.lin)? {
             StoredContent::Target(target) => return Ok(target == saved.target),
             StoredContent::Device(device) => return Ok(Some(device) == saved.device()),

@@ -64,16 +64,9 @@ impl Item {
 
     /// Returns an item without data.
     pub fn new(lin: Lin, links: Vec<(Lin, Name)>, inode: InodeRecord) -> Self {
-        Self {
-            position: Default::default(),
-            lin,
-            links,
-            inode,
-            data: Data::Listed(Vec::new()),
-            bytes: 0,
-            stored_bytes: 0,
-            versions: Versions::default(),
-        }
+        let position = Default::default();
+        let data = Data::Listed(Vec::new());
+        Self { position, lin, links, inode, data, bytes: 0, stored_bytes: 0, versions: Versions::default() }
     }
 
     pub fn counts(&self) -> Counts {
@@ -84,10 +77,7 @@ impl Item {
     }
 
     pub fn extents(&self) -> &[(u64, ExtentRecord)] {
-        match &self.data {
-            Data::Listed(extents) => extents,
-            Data::Large(_) | Data::Unreadable | Data::Outdated => &[],
-        }
+        if let Data::Listed(extents) = &self.data { extents } else { &[] }
     }
 
     /// Returns the approximate memory footprint in bytes, including heap allocations.

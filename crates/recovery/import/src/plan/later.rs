@@ -14,7 +14,7 @@ use types::{AccessLists, FileKind, Lin, Name, Timestamp};
 use crate::configure::{apply_withdrawals, saved_directory, saved_records};
 use crate::job::{Job, PathRestore, Recovery, Scope};
 use crate::permissions::{Decision, Inode, Notes, PermissionCheck, Present};
-use crate::prepare::{choose_sources, read_configuration};
+use crate::prepare::latest_configuration;
 use crate::{ImportError, Result};
 
 /// The later versions of a backup's inodes.
@@ -76,7 +76,7 @@ impl Later {
     }
 
     async fn open_backups(&mut self, repository: &Repository, backup: &BackupInfo, at: Timestamp) -> Result<()> {
-        let mut saved = read_configuration(repository, &choose_sources(repository, None)?).await?;
+        let mut saved = latest_configuration(repository).await?;
         apply_withdrawals(repository, &mut saved).await?;
         self.check.accounts = Arc::new(saved_directory(&saved));
         self.check.lists = Arc::new(saved_records::<AccessLists>(&saved).next().unwrap_or_default().1);

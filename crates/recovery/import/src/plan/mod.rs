@@ -13,7 +13,6 @@ mod walk;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::PathBuf;
 
 use control::CancelOnDrop;
 use repo::Repository;
@@ -31,7 +30,7 @@ use self::walk::Walk;
 use crate::in_place::Findings;
 use crate::job::{Job, PlanSummary, Scope};
 use crate::runner::no_source;
-use crate::{ImportContext, ImportError, Result};
+use crate::{ImportError, Restorer, Result};
 
 /// A unit is closed at this many bytes of data and metadata. A larger file is written in parts of this size.
 pub const UNIT_BYTES: u64 = 16 << 20;
@@ -54,14 +53,9 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Plans the job's source number `index`, with temporary files in `dir`.
-    pub async fn build(
-        context: &ImportContext,
-        dir: PathBuf,
-        job: &Job,
-        index: usize,
-        repository: &Repository,
-    ) -> Result<Self> {
+    /// Plans the job's source number `index`.
+    pub async fn build(restorer: &Restorer, job: &Job, index: usize, repository: &Repository) -> Result<Self> {
+        let context = &restorer.context;
         let (source, restored) = job.sources.get(..=index).and_then(<[_]>::split_last).ok_or_else(no_source)?;
         let backup = repository.at(source.set, source.epoch)?;
         let mut coverage = Vec::new();
@@ -73,38 +67,34 @@ impl Plan {
         let undo = job.scope.path().and_then(|restore| restore.undo.as_ref()).map(|undo| undo.snapshot);
         let view = context.view().await?;
         let shares_clones = job.standby().is_some() && view.has_feature(Feature::StandbyFiles)?;
-        let scope = job.scope.clone();
+        let dir = restorer.scratch.clone();
         let files = context.files.clone();
         let name = context.seed.uuid().to_string();
         let spare_lins = job.spare_lins(index);
-        let (job, listed) = (job.clone(), repository.clone());
+        let job = job.clone();
+        let listed = repository.clone();
         let anchor_lin = source.anchor_lin;
         let stop = CancelOnDrop::default();
         let stopped = stop.0.clone();
         // Mostly CPU-bound, with blocking reads of the state in between.
         let planned = blocking_future(move || async move {
             let deleted = |error: namespace::Failure| ImportError::rejected(error.kind(), error.to_string());
-            let snapshot = snapshot.map(|id| view.at(id)).transpose().map_err(deleted)?;
-            let attempts =
-                attempts.into_iter().map(|id| view.at(id)).collect::<Result<Vec<_>, _>>().map_err(deleted)?;
-            let overwritten = undo.map(|id| view.at(id)).transpose().map_err(deleted)?.unwrap_or(view);
+            let at = |id| view.at(id).map_err(deleted);
+            let snapshot = snapshot.map(at).transpose()?;
+            let attempts = attempts.into_iter().map(at).collect::<Result<_>>()?;
+            let overwritten = undo.map(at).transpose()?.unwrap_or(view);
             let later = Box::pin(Later::open(&job, &overwritten, &listed, backup.info())).await?;
-            let existing = Some(overwritten).filter(|_| scope.overwrites());
-            let existing = existing.map(|view| Existing::new(view, backup.keys().clone()));
+            let compare = |view| Existing { view, keys: backup.keys().clone(), findings: Findings::default() };
+            let existing = Some(overwritten).filter(|_| job.scope.overwrites()).map(compare);
             files.create_dirs(&dir)?;
             let file = files.create(&dir.join(format!("{name}.units")))?;
             files.remove(file.path())?;
-            let newer = snapshot.map(|view| Newer {
-                view,
-                attempts,
-                coverage,
-                spare_lins,
-                anchor_lin,
-                recreated: BTreeMap::new(),
-            });
-            let units = UnitWriter::new(file, scope.clone());
-            let mut walk =
-                Walk::new(backup, scope, newer, existing, later, SpillDir::new(&files, &dir.join(name)), units);
+            let recreated = BTreeMap::new();
+            let newer = snapshot.map(|view| Newer { view, attempts, coverage, spare_lins, anchor_lin, recreated });
+            let mut walk = Walk::new(backup, SpillDir::new(&files, &dir.join(name)), UnitWriter::new(file, job.scope));
+            walk.newer = newer;
+            walk.existing = existing;
+            walk.later = later;
             walk.blocks = shares_clones.then(Default::default);
             let cancelled = || Err(ImportError::rejected(ErrorKind::Unavailable, "planning was cancelled"));
             stopped.unless_cancelled(Box::pin(walk.run())).await.unwrap_or_else(cancelled)
@@ -138,15 +128,9 @@ struct UnitWriter {
 
 impl UnitWriter {
     fn new(file: File, scope: Scope) -> Self {
-        let plan = Plan {
-            summary: PlanSummary::default(),
-            pruned: None,
-            changes: None,
-            warnings: Vec::new(),
-            stored_bytes: 0,
-            file,
-            units: Vec::new(),
-        };
+        let summary = PlanSummary::default();
+        let units = Vec::new();
+        let plan = Plan { summary, pruned: None, changes: None, warnings: Vec::new(), stored_bytes: 0, file, units };
         Self { plan, scope, hasher: blake3::Hasher::new(), items: Vec::new(), bytes: 0, rows: 0 }
     }
 
@@ -160,8 +144,7 @@ impl UnitWriter {
         self.hasher.update(&item.lin.0.to_be_bytes());
         let data = item.extents().iter().map(|(_, extent)| self.scope.download_length(extent));
         // Release 0.3.0, whose items have no versions, must arrive at the same units.
-        let bytes = (item.memory_size() - size_of::<Versions>()) as u64 + data.sum::<u64>();
-        self.bytes += bytes;
+        self.bytes += (item.memory_size() - size_of::<Versions>()) as u64 + data.sum::<u64>();
         self.rows += item.extents().len().max(1);
         self.items.push(item);
         if is_large || self.bytes >= UNIT_BYTES || self.rows >= UNIT_ROWS { self.close_unit() } else { Ok(()) }

@@ -28,7 +28,7 @@ const SORT_BYTES: usize = 24 << 20;
 const PATH_LENGTH_MAX: usize = 1024;
 
 /// A name of an inode in the backup.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Link {
     source: Lin,
     /// The directory in the plan and the name; `None` for the root directory.
@@ -47,11 +47,8 @@ impl Sortable for Link {
     fn memory_size(&self) -> usize {
         let origin = self.origin.as_ref().map_or(0, |origin| 2 * origin.path.len() + size_of_val(&*origin.moved));
         let place = self.place.as_deref().map_or(0, Place::memory_size);
-        size_of::<Self>()
-            + origin
-            + place
-            + self.path.len()
-            + self.entry.as_ref().map_or(0, |(_, name)| name.as_bytes().len())
+        let name = self.entry.as_ref().map_or(0, |(_, name)| name.as_bytes().len());
+        size_of::<Self>() + origin + place + self.path.len() + name
     }
 }
 
@@ -65,10 +62,9 @@ enum Target {
 /// The state of a walk. It blocks between its reads of the repository.
 pub struct Walk {
     backup: Backup,
-    scope: Scope,
-    newer: Option<Newer>,
-    existing: Option<Existing>,
-    later: Option<Later>,
+    pub newer: Option<Newer>,
+    pub existing: Option<Existing>,
+    pub later: Option<Later>,
     spill: Arc<SpillDir>,
     units: UnitWriter,
     /// The names of non-directories.
@@ -83,23 +79,13 @@ pub struct Walk {
 }
 
 impl Walk {
-    pub(super) fn new(
-        backup: Backup,
-        scope: Scope,
-        newer: Option<Newer>,
-        existing: Option<Existing>,
-        later: Option<Later>,
-        spill: Arc<SpillDir>,
-        units: UnitWriter,
-    ) -> Self {
-        let files = Sorter::new(&spill, SORT_BYTES);
+    pub(super) fn new(backup: Backup, spill: Arc<SpillDir>, units: UnitWriter) -> Self {
         Self {
             backup,
-            scope,
-            newer,
-            existing,
-            later,
-            files,
+            newer: None,
+            existing: None,
+            later: None,
+            files: Sorter::new(&spill, SORT_BYTES),
             spill,
             units,
             count: 0,
@@ -118,15 +104,8 @@ impl Walk {
         }
         // Users can nest directories to any depth, by moving them.
         let mut depth = 0_u64;
-        loop {
+        while !level.is_empty() {
             depth += 1;
-            if level.is_empty() {
-                self.units.end_directories()?;
-                self.plan_files().await?;
-                let changes = self.existing.map(|existing| existing.findings);
-                let warnings = self.later.as_ref().map(Later::warnings).unwrap_or_default();
-                return Ok(Plan { changes, warnings, ..self.units.finish(self.is_exact)? });
-            }
             let directories = std::mem::replace(&mut level, Sorter::new(&self.spill, SORT_BYTES)).finish();
             let mut reader = directories.read().await?;
             while let Some(mut link) = reader.next().await? {
@@ -142,14 +121,16 @@ impl Walk {
                 self.plan_directory(link, &mut level).await?;
             }
         }
+        self.units.end_directories()?;
+        self.plan_files().await?;
+        let changes = self.existing.map(|existing| existing.findings);
+        let warnings = self.later.as_ref().map(Later::warnings).unwrap_or_default();
+        Ok(Plan { changes, warnings, ..self.units.finish(self.is_exact)? })
     }
 
     async fn top(&mut self) -> Result<(Link, FileKind)> {
-        let Scope::Path(PathRestore { path, names, .. }) = &self.scope else {
-            return Ok((
-                Link { source: Lin::ROOT, entry: None, ancestor: None, origin: None, place: None, path: String::new() },
-                FileKind::Directory,
-            ));
+        let Scope::Path(PathRestore { path, names, .. }) = &self.units.scope else {
+            return Ok((Link { source: Lin::ROOT, ..Link::default() }, FileKind::Directory));
         };
         let entry = self.backup.lookup(components(path)).await?.ok_or_else(|| self.damaged("the path has vanished"))?;
         if names.is_empty() && entry.kind != FileKind::Directory {
@@ -217,10 +198,8 @@ impl Walk {
     /// Plans a new directory, or the update of one that is overwritten. Returns its LIN in the plan.
     async fn add_directory(&mut self, link: &Link) -> Result<Lin> {
         let mut item = self.item(link.entry.iter().cloned().collect(), self.inode(link.source).await?, true)?;
-        let kept = match self.existing.as_mut().zip(link.place.as_deref()) {
-            Some((existing, place)) => existing.keep_directory(place, &item.inode)?,
-            None => None,
-        };
+        let existing = self.existing.as_mut().zip(link.place.as_deref());
+        let kept = existing.map_or(Ok(None), |(existing, place)| existing.keep_directory(place, &item.inode))?;
         let lin = kept.map_or_else(|| self.new_lin(link.source, &item.inode), |(lin, _)| Ok(Item::of_existing(lin)))?;
         if kept.is_none_or(|(_, differs)| differs) {
             self.narrow(&mut item, link.source, &link.path, link.place.as_deref()).await?;
@@ -318,7 +297,7 @@ impl Walk {
         let links = std::mem::replace(&mut self.files, Sorter::new(&self.spill, SORT_BYTES)).finish();
         let mut reader = links.read().await?;
         let mut items = Sorter::new(&self.spill, SORT_BYTES);
-        let mut rows = match self.scope {
+        let mut rows = match self.units.scope {
             Scope::Cluster(_) | Scope::Standby(_) => FileRows::scan(&self.backup).await?,
             Scope::Path(_) => FileRows::lookup(&self.backup),
         };
@@ -339,9 +318,8 @@ impl Walk {
                 && let Some(restored) = newer.restored_version(source)?
             {
                 let named = item.links.first().map(|(parent, name)| newer.entry(*parent, name)).transpose()?.flatten();
-                if restored < item.inode.ctime
-                    || (named.is_none() && newer.may_have_reused(source, item.inode.ctime)?)
-                {
+                let ctime = item.inode.ctime;
+                if restored < ctime || (named.is_none() && newer.may_have_reused(source, ctime)?) {
                     self.units.push(Item { lin: source, data: Data::Outdated, ..item })?;
                 }
                 continue;
@@ -359,8 +337,8 @@ impl Walk {
             self.narrow(&mut item, source, &path, places.first()).await?;
             item.lin = self.new_lin(source, &item.inode)?;
             let replaced = places.first().and_then(|place| place.inode);
-            item.versions = Versions { original: self.scope.is_to_own_path().then_some(source), replaced };
-            if self.scope.is_instant() {
+            item.versions = Versions { original: self.units.scope.is_to_own_path().then_some(source), replaced };
+            if self.units.scope.is_instant() {
                 self.units.push(item)?;
             } else {
                 let heap = item.memory_size() - size_of::<Item>();
@@ -391,16 +369,11 @@ impl Walk {
             self.is_exact = false;
             return newer.spare_lin();
         }
-        Ok(if self.scope.is_recovery() { source } else { Lin(self.count) })
+        Ok(if self.units.scope.is_recovery() { source } else { Lin(self.count) })
     }
 
     /// In an overwrite, returns the hash of the data, unless the backup lacks that.
-    async fn add_data(
-        &mut self,
-        item: &mut Item,
-        source: Lin,
-        rows: &mut FileRows,
-    ) -> Result<Option<ContentHash>, RepoError> {
+    async fn add_data(&mut self, item: &mut Item, source: Lin, rows: &mut FileRows) -> Result<Option<ContentHash>> {
         if self.backup.info().unreadable.contains(&source) {
             item.data = Data::Unreadable;
             return Ok(None);
@@ -422,7 +395,7 @@ impl Walk {
             }
             item.bytes = item.bytes.saturating_add(extent.length.into());
             item.stored_bytes = item.stored_bytes.saturating_add(stored_bytes(&item.inode, &extent));
-            downloaded = self.scope.download_length(&extent).saturating_add(downloaded);
+            downloaded = self.units.scope.download_length(&extent).saturating_add(downloaded);
             match &mut item.data {
                 Data::Listed(extents) if extents.len() < UNIT_ROWS && downloaded <= UNIT_BYTES => {
                     extents.push((offset, extent));

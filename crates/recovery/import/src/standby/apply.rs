@@ -12,7 +12,7 @@ use control::optional;
 use namespace::{StoredContent, View};
 use parking_lot::Mutex;
 use repo::sort::{Sortable, Sorted, SortedReader, SpillDir};
-use repo::{Backup, BlockReader, ExtentRecord, InodeRecord, WriterKeys};
+use repo::{Backup, BlockReader, InodeRecord, WriterKeys};
 use restore::Keyed;
 use runtime::FileError;
 use types::{
@@ -42,9 +42,8 @@ pub async fn run(
     source: &Backup,
     difference: &Difference,
     index: Option<Arc<Mutex<BlockIndex>>>,
-    spill: &Arc<SpillDir>,
 ) -> Result<u64> {
-    let applier = Applier { index, ..Applier::open(context, job, spill).await? };
+    let applier = Applier { index, ..Applier::open(context, job, &difference.spill).await? };
     let result = Box::pin(applier.apply(difference, source)).await;
     applier.session.close().await;
     result
@@ -94,6 +93,8 @@ struct Write {
     inline: Option<Bytes>,
     extents: Vec<NewExtent>,
 }
+
+type Writes = BTreeMap<Lin, Write>;
 
 impl<'a> Applier<'a> {
     async fn open(context: &'a ImportContext, job: &'a Job, spill: &'a Arc<SpillDir>) -> Result<Self> {
@@ -381,7 +382,7 @@ fn update(view: &View, local: &namespace::File, record: &InodeRecord) -> Result<
             "the primary has gone back in time, and has given inode {lin} to another file: run `holdfast cluster follow` on a \
              new cluster; `holdfast cluster promote --no-adopt` makes this one writable with its files and history"
         );
-        return Err(ImportError::rejected(ErrorKind::Conflict, message));
+        return Err(ImportError::conflict(message));
     }
     let mut steps = Vec::new();
     if local.attributes.nlink == 0 || !has_attributes(&local.attributes, record) {
@@ -398,12 +399,8 @@ fn update(view: &View, local: &namespace::File, record: &InodeRecord) -> Result<
 }
 
 /// Returns the extents to drop from each file, and those to download. Performs blocking I/O.
-fn compare_extents(
-    view: &View,
-    page: &[ExtentChange],
-    keys: &WriterKeys,
-) -> Result<(BTreeMap<Lin, Write>, Vec<Missing>)> {
-    let mut writes = BTreeMap::<Lin, Write>::new();
+fn compare_extents(view: &View, page: &[ExtentChange], keys: &WriterKeys) -> Result<(Writes, Vec<Missing>)> {
+    let mut writes = Writes::new();
     let mut missing = Vec::new();
     for &Keyed { key: (lin, offset), value, .. } in page {
         // The extents of a deleted file have no tombstones.
@@ -415,7 +412,8 @@ fn compare_extents(
             (Some(piece), Some(extent)) if is_same(&piece, &extent, keys) => {}
             (_, Some(extent)) => {
                 let parent = view.links_of(&file)?.first().map(|(parent, _)| *parent);
-                let wanted = Wanted { extent, is_inline: is_entire_small_file(&extent, file.size) };
+                let is_inline = u64::from(extent.length) == file.size && extent.length as usize <= INLINE_LENGTH_MAX;
+                let wanted = Wanted { extent, is_inline };
                 missing.push(Missing { lin, offset, key: placement(lin, parent, file.size, offset), wanted });
             }
         }
@@ -467,10 +465,6 @@ fn clone_step(snapshot: Option<SnapshotId>, from: Position, to: Position, length
     let (from_offset, to_offset, length) = (from.offset, to.offset, length.into());
     let clone = CloneRange { from: from.lin, snapshot, from_offset, to: to.lin, to_offset, length, mtime: None };
     ImportStep::Standby(StandbyStep::CloneExtent(clone))
-}
-
-fn is_entire_small_file(extent: &ExtentRecord, size: u64) -> bool {
-    u64::from(extent.length) == size && extent.length as usize <= INLINE_LENGTH_MAX
 }
 
 fn inconsistent(lin: Lin, what: &str) -> ImportError {

@@ -53,18 +53,15 @@ impl ImportContext {
         if !request.no_adopt {
             let written = self.clock.timeout(PROBE_TIMEOUT, Box::pin(self.try_credentials(job, request))).await;
             let url = &job.site.url;
-            checks.push(check(
-                "credentials",
-                Outcome::Failed,
-                match written {
-                    Ok(Ok(())) => Ok(format!("they can write to {url}")),
-                    Ok(Err(ImportError::Open(error))) if error.kind() == ErrorKind::Denied => {
-                        Err(format!("{error}: give credentials that may write with --credentials-file"))
-                    }
-                    Ok(Err(error)) => Err(error.to_string()),
-                    Err(_) => Err(format!("{url} does not answer")),
-                },
-            ));
+            let result = match written {
+                Ok(Ok(())) => Ok(format!("they can write to {url}")),
+                Ok(Err(ImportError::Open(error))) if error.kind() == ErrorKind::Denied => {
+                    Err(format!("{error}: give credentials that may write with --credentials-file"))
+                }
+                Ok(Err(error)) => Err(error.to_string()),
+                Err(_) => Err(format!("{url} does not answer")),
+            };
+            checks.push(check("credentials", Outcome::Failed, result));
         }
         let others = Box::pin(sites::fence_others(self, job, &request.other_sites, true)).await?;
         checks.extend(others.is_empty().then(|| check("other sites", Outcome::Ok, Ok("none is known".to_owned()))));
@@ -109,17 +106,14 @@ impl ImportContext {
             let space = topology.effective_space(pool);
             let is_low = space.free_bytes <= space.capacity_bytes / FREE_DIVISOR;
             let [free, capacity] = [space.free_bytes, space.capacity_bytes].map(rounded_bytes);
-            found.extend(
-                (is_low || pool.id == PoolId::DEFAULT)
-                    .then(|| format!("pool {} has {free} of {capacity} free", pool.name())),
-            );
+            if is_low || pool.id == PoolId::DEFAULT {
+                found.push(format!("pool {} has {free} of {capacity} free", pool.name()));
+            }
             is_enough &= !is_low;
         }
         let found = found.join("; ");
-        Ok(check(
-            "space",
-            Outcome::Warning,
-            if is_enough { Ok(found) } else { Err(format!("{found}: add nodes or disks, or delete snapshots")) },
-        ))
+        let result =
+            if is_enough { Ok(found) } else { Err(format!("{found}: add nodes or disks, or delete snapshots")) };
+        Ok(check("space", Outcome::Warning, result))
     }
 }

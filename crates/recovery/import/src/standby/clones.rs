@@ -39,10 +39,8 @@ pub const fn is_shareable(extent: &ExtentRecord) -> bool {
 
 /// Returns whether `view` has the block of `extent` at a position. Performs blocking I/O.
 pub fn has_block(view: &View, at: Position, extent: &ExtentRecord, keys: &WriterKeys) -> Result<bool, Failure> {
-    let Some(Piece::Block(found)) = piece_at(view, at.lin, at.offset)?.filter(|piece| is_same(piece, extent, keys))
-    else {
-        return Ok(false);
-    };
+    let piece = piece_at(view, at.lin, at.offset)?.filter(|piece| is_same(piece, extent, keys));
+    let Some(Piece::Block(found)) = piece else { return Ok(false) };
     Ok(!matches!(view.block_location(found.block)?, Some(BlockLocation::Lost)))
 }
 
@@ -62,12 +60,8 @@ impl BlockIndex {
 
     /// Returns the positions that may have the block which a file needs at `offset`.
     pub fn candidates(&self, digest: &KeyedDigest, offset: u64) -> Vec<Position> {
-        self.positions
-            .get(digest)
-            .copied()
-            .into_iter()
-            .chain(self.last_source.map(|lin| Position { lin, offset }))
-            .collect()
+        let continued = self.last_source.map(|lin| Position { lin, offset });
+        self.positions.get(digest).copied().into_iter().chain(continued).collect()
     }
 
     /// Adds the blocks of all files, if that is still needed. Performs blocking I/O.

@@ -56,6 +56,8 @@ pub struct Difference {
     pub inodes: Sorted<InodeChange>,
     pub extents: Sorted<ExtentChange>,
     pub lag: Lag,
+    /// Where they have spilled to, and further sorts of the step may.
+    pub spill: Arc<SpillDir>,
 }
 
 /// A snapshot that equals an earlier backup of the same set.
@@ -264,7 +266,9 @@ impl Builder {
             }
             inodes.push(inode).await?;
         }
-        Ok(Difference { entries: self.entries.finish(), inodes: inodes.finish(), extents: self.extents.finish(), lag })
+        let entries = self.entries.finish();
+        let extents = self.extents.finish();
+        Ok(Difference { entries, inodes: inodes.finish(), extents, lag, spill: Arc::clone(spill) })
     }
 }
 
@@ -275,28 +279,7 @@ struct Comparison<'a> {
     builder: Builder,
 }
 
-/// The extents of a backup, with the next one read ahead.
-struct Extents {
-    rows: RowStream<ExtentRow>,
-    next: Option<ExtentRow>,
-}
-
-impl Extents {
-    async fn new(mut rows: RowStream<ExtentRow>) -> Result<Self> {
-        Ok(Self { next: rows.next().await?, rows })
-    }
-
-    /// Returns the next extent of a file, and skips those of lower LINs.
-    async fn next_of(&mut self, lin: Lin) -> Result<Option<ExtentRow>> {
-        while self.next.as_ref().is_some_and(|row| row.lin <= lin) {
-            let row = std::mem::replace(&mut self.next, self.rows.next().await?);
-            if let Some(row) = row.filter(|row| row.lin == lin) {
-                return Ok(Some(row));
-            }
-        }
-        Ok(None)
-    }
-}
+type Extents = RowStream<ExtentRow>;
 
 impl Comparison<'_> {
     /// Compares some inodes, with their extents or entries.
@@ -310,8 +293,7 @@ impl Comparison<'_> {
                     self.entries(self.backup.directory(lin).await?, local).await?;
                 }
                 if let Some(record) = record {
-                    let mut extents = Extents::new(self.backup.extents_of(lin).await?).await?;
-                    self.inode(&view, lin, record, &mut extents).await?;
+                    self.inode(&view, lin, record, &mut self.backup.extents_of(lin).await?).await?;
                 }
             }
         }
@@ -320,7 +302,7 @@ impl Comparison<'_> {
 
     async fn all_inodes(&mut self) -> Result<()> {
         let mut inodes = self.backup.inodes().await?;
-        let mut extents = Extents::new(self.backup.extents().await?).await?;
+        let mut extents = self.backup.extents().await?;
         loop {
             let mut page = Vec::new();
             let mut bytes = 0;
@@ -348,10 +330,8 @@ impl Comparison<'_> {
             let pieces = content.map(|content| Pieces::of_content(view, Item::whole(lin), content));
             self.extents(lin, pieces.unwrap_or_else(|| Pieces::none(view, lin)), extents).await?;
         }
-        let is_equal = match local {
-            Some(local) => {
-                has_attributes(&local.attributes, &record) && xattrs(view, &local.attributes)? == record.xattrs
-            }
+        let is_equal = match local.map(|local| local.attributes) {
+            Some(local) => has_attributes(&local, &record) && xattrs(view, &local)? == record.xattrs,
             None => false,
         };
         if !is_equal || self.builder.lag.files.contains(&lin) {
@@ -382,10 +362,8 @@ impl Comparison<'_> {
         if row.extent.is_some_and(|extent| is_same(piece, &extent, self.backup.keys())) {
             return Ok(true);
         }
-        match self.earlier.filter(|earlier| row.from <= earlier.base.epoch) {
-            Some(earlier) => Ok(piece_at(&earlier.view, row.lin, row.offset)?.as_ref() == Some(piece)),
-            None => Ok(false),
-        }
+        let Some(earlier) = self.earlier.filter(|earlier| row.from <= earlier.base.epoch) else { return Ok(false) };
+        Ok(piece_at(&earlier.view, row.lin, row.offset)?.as_ref() == Some(piece))
     }
 
     async fn entries(&mut self, mut saved: RowStream<EntryRow>, mut local: LocalEntries<'_>) -> Result<()> {

@@ -1,6 +1,6 @@
 //! Polls the repository, and takes the steps that lead to its newest recovery point.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use super::{Base, Damage, Head, OUTDATED, Point, Served, Standby, Step, apply, s
 use crate::grant::Grant;
 use crate::job::{Job, Report, Source, Stage, Worker};
 use crate::prepare::read_configuration;
-use crate::{ImportContext, ImportError, Result, configure, journal};
+use crate::{ImportContext, ImportError, Restorer, Result, configure, journal};
 
 /// The pause after a listing of the journal that had nothing new. Each costs two requests.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -41,7 +41,7 @@ const IDLE_REPORT_SECONDS: u64 = 10;
 /// The node that follows the repository.
 pub struct Follower<'a> {
     context: &'a ImportContext,
-    scratch: PathBuf,
+    scratch: &'a Path,
     worker: Worker,
     grant: Grant,
     /// The record as this node last wrote or read it.
@@ -77,7 +77,7 @@ struct Applied {
 }
 
 /// Follows until the job is promoted or ends, or another node has taken over.
-pub async fn run(context: &ImportContext, scratch: PathBuf, worker: Worker, grant: Grant, job: &Job) -> Result<()> {
+pub async fn run(Restorer { context, scratch }: &Restorer, worker: Worker, grant: Grant, job: &Job) -> Result<()> {
     let repository = grant.open(job, context).await?;
     let standby = job.standby().cloned().unwrap_or_default();
     let commits_listed = context.clock.now();
@@ -88,13 +88,12 @@ pub async fn run(context: &ImportContext, scratch: PathBuf, worker: Worker, gran
         state.peek(|view| super::role(&view)).is_ok_and(|role| role.settled() == Role::Following)
     }));
     let is_forced = standby.role.promotion().is_some_and(|promotion| promotion.is_forced);
-    let job = job.clone();
     let mut follower = Follower {
         context,
         scratch,
         worker,
         grant,
-        job,
+        job: job.clone(),
         standby,
         repository,
         commits_listed,
@@ -230,9 +229,8 @@ impl Follower<'_> {
             job.standby().cloned()
         };
         let (job, standby) = self.context.update(self.job.id, update).await?;
-        self.standby = standby
-            .filter(|standby| standby.role.promotion() == known.role.promotion())
-            .ok_or(ImportError::Superseded)?;
+        let standby = standby.filter(|standby| standby.role.promotion() == known.role.promotion());
+        self.standby = standby.ok_or(ImportError::Superseded)?;
         self.job = job;
         Ok(())
     }
@@ -276,10 +274,9 @@ impl Follower<'_> {
         let mut applied = Applied::default();
         if !is_copied {
             let backup = self.repository.at(info.set, info.epoch)?;
-            let spill = self.spill();
-            let comparison = Box::pin(self.compare(&backup, &spill));
+            let comparison = Box::pin(self.compare(&backup, self.spill()));
             let difference = withdrawals::during(self.context, &self.job, comparison).await?;
-            applied = self.apply(&backup, &difference, configuration.revision, &spill).await?;
+            applied = self.apply(&backup, &difference, configuration.revision).await?;
         }
         Box::pin(self.mirror(&mut configuration)).await?;
         let snapshot = snapshots::take(self.context, &self.job).await?;
@@ -299,16 +296,15 @@ impl Follower<'_> {
             job.report = Report { restored, bytes_fetched: bytes_fetched + applied.bytes_fetched, ..Report::default() };
             job.sources = vec![source.clone()];
             standby.policies = configuration.policies.iter().map(|policy| policy.spec.name.clone()).collect();
-            warnings.iter().for_each(|warning| job.warn(warning.clone()));
+            job.warn_all(&warnings);
         })
         .await
     }
 
-    async fn compare(&self, backup: &Backup, spill: &Arc<SpillDir>) -> Result<Difference> {
+    async fn compare(&self, backup: &Backup, spill: Arc<SpillDir>) -> Result<Difference> {
         let view = self.context.view().await?;
         let base = self.standby.base.filter(|base| base.set == backup.info().set && base.epoch <= backup.info().epoch);
-        let is_retained = |base: &Base| self.repository.at(base.set, base.epoch).is_ok();
-        let is_retained = base.as_ref().is_some_and(is_retained);
+        let is_retained = base.is_some_and(|base| self.repository.at(base.set, base.epoch).is_ok());
         // The first copy may have left files out, but the extents that it has written equal those of its backup.
         let is_first = |copied: &&Source| self.standby.attempt == 1 && copied.epoch == backup.info().epoch;
         let copied = self.job.sources.iter().find(is_first).map(|&Source { set, epoch, .. }| Earlier {
@@ -318,7 +314,6 @@ impl Follower<'_> {
         });
         let lag = self.lag(backup, LaggingFiles::new()).await?;
         let backup = backup.clone();
-        let spill = Arc::clone(spill);
         let stop = CancelOnDrop::default();
         let stopped = stop.0.clone();
         // Mostly CPU-bound, with blocking reads of the state in between.
@@ -348,13 +343,13 @@ impl Follower<'_> {
             return Ok(());
         }
         let journals = self.repository.journals().await?;
-        let options = journal::options(self.context, &self.scratch);
+        let options = journal::options(self.context, self.scratch);
         let (replayed, _) = Box::pin(journals.replay(&self.repository, last, &options)).await?;
         let backup = replayed.at(rows.info().set, last.journal.anchor)?;
         let (all, view, dir) = (backup.clone(), self.context.view().await?, Arc::clone(spill));
         let compare = move || async move { Box::pin(Difference::of_files(&all, &view, &lins, &dir)).await };
         let difference = blocking_future(compare).await?;
-        self.apply(&backup, &difference, Revision(0), spill).await.map(drop)
+        self.apply(&backup, &difference, Revision(0)).await.map(drop)
     }
 
     async fn follow_journal(&mut self, journals: &Journals, last: Interval, listed: Timestamp) -> Result<()> {
@@ -385,7 +380,7 @@ impl Follower<'_> {
         if !self.may_lag(chain.last.unreadable.len())? {
             return Box::pin(self.rest(Some("the journal".to_owned()), listed)).await;
         }
-        let options = journal::options(self.context, &self.scratch);
+        let options = journal::options(self.context, self.scratch);
         let rows = Box::pin(journals.changes(&self.repository, set, cursor.interval, &chain, &options)).await?;
         let spill = self.spill();
         let lag = self.lag(&rows, self.standby.lagging.clone()).await?;
@@ -393,7 +388,7 @@ impl Follower<'_> {
         let difference =
             blocking_future(move || async move { Box::pin(Difference::of_journal(&changes, lag, &dir)).await }).await?;
         self.begin(Some(cursor.interval)).await?;
-        let Applied { bytes_fetched, lagging } = self.apply(&rows, &difference, chain.last.revision, &spill).await?;
+        let Applied { bytes_fetched, lagging } = self.apply(&rows, &difference, chain.last.revision).await?;
         Box::pin(self.catch_up(&rows, last, &spill)).await?;
         self.last_step = self.context.clock.now();
         let point = Point { set, cursor };
@@ -415,18 +410,12 @@ impl Follower<'_> {
     }
 
     /// `revision` is at least every LIN of the target.
-    async fn apply(
-        &self,
-        source: &Backup,
-        difference: &Difference,
-        revision: Revision,
-        spill: &Arc<SpillDir>,
-    ) -> Result<Applied> {
+    async fn apply(&self, source: &Backup, difference: &Difference, revision: Revision) -> Result<Applied> {
         if let Some(missing) = revision.0.checked_sub(self.context.view().await?.revision().0) {
             self.context.reserve_lins(&self.job, missing).await?;
         }
         let index = self.has_feature(Feature::StandbyFiles)?.then(|| Arc::clone(&self.index));
-        let step = Box::pin(apply::run(self.context, &self.job, source, difference, index, spill));
+        let step = Box::pin(apply::run(self.context, &self.job, source, difference, index));
         let bytes_fetched = withdrawals::during(self.context, &self.job, step).await?;
         let (lag, lins, before) =
             (difference.lag.clone(), source.info().unreadable.clone(), self.standby.lagging.clone());
@@ -460,9 +449,8 @@ impl Follower<'_> {
         let is_promoted = self.standby.role.promotion().is_some();
         // Without a known obstacle, an earlier time means that the primary's clock was set back.
         let is_blocked = self.standby.damage.is_some() || partial.is_some();
-        if let Some(head) =
-            self.standby.head.point().filter(|head| !(self.standby.is_settled || is_blocked && self.is_behind(*head)))
-        {
+        let may_publish = |head: &Point| !(self.standby.is_settled || is_blocked && self.is_behind(*head));
+        if let Some(head) = self.standby.head.point().filter(may_publish) {
             Box::pin(self.publish(head, |_, _| {})).await?;
         }
         let obstacle = partial
@@ -489,19 +477,15 @@ impl Follower<'_> {
             }
         })
         .await?;
-        if self.job.stage != Stage::Follow {
-            return Ok(());
-        }
-        self.pause().await
+        if self.job.stage == Stage::Follow { self.pause().await } else { Ok(()) }
     }
 
     async fn pause(&mut self) -> Result<()> {
         let now = self.context.clock.now();
         let end = now + ((now - self.last_news) / BACKOFF_DIVISOR).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX);
-        let id = self.job.id;
         while self.context.clock.now() < end {
             self.context.clock.sleep(PROMOTION_POLL).await;
-            let job = self.context.state.peek(|view| shared::value::<Job>(&view, id))?;
+            let job = self.context.state.peek(|view| shared::value::<Job>(&view, self.job.id))?;
             if job.is_none_or(|job| !job.has_same_units(&self.job)) {
                 break;
             }

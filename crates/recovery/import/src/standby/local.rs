@@ -29,11 +29,7 @@ impl<'a> LocalEntries<'a> {
     /// There are none unless the inode is a directory.
     pub fn of(view: &'a View, lin: Lin) -> Result<Self, Failure> {
         let directory = optional(view.attributes(lin))?.filter(|inode| inode.kind == FileKind::Directory);
-        Ok(Self {
-            examined: None,
-            directories: directory.map(|_| (lin, None)).into_iter().collect(),
-            ..Self::all(view)
-        })
+        Ok(Self { examined: None, directories: VecDeque::from_iter(directory.map(|_| (lin, None))), ..Self::all(view) })
     }
 
     /// Returns whether a directory remains to be listed.

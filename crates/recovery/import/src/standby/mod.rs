@@ -23,8 +23,6 @@ pub mod snapshots;
 mod unsent;
 pub mod withdrawals;
 
-use std::path::Path;
-
 use backup::sites::PendingPromotion;
 use namespace::{StoreError, View};
 use repo::sort::SpillDir;
@@ -37,7 +35,7 @@ pub use self::requests::{admit, step_down};
 pub use self::unsent::unsent_settings;
 use crate::configure::rewind;
 use crate::job::{Job, Scope, Stage, running};
-use crate::{ImportContext, ImportError, Result};
+use crate::{ImportError, Restorer, Result};
 
 /// The warning of a standby whose format level is too low for its primary's exports. It also raises an alert.
 pub const OUTDATED: &str = "no exports are served, because the primary's access lists need format level 3";
@@ -57,7 +55,7 @@ pub fn role(view: &View) -> Result<Role, StoreError> {
 }
 
 /// Runs [`Stage::Revert`] or [`Stage::EndTest`], which make the head equal to what clients read. A [test](rehearsal) starts and ends so.
-pub async fn revert(context: &ImportContext, scratch: &Path, id: u64) -> Result<()> {
+pub async fn revert(Restorer { context, scratch }: &Restorer, id: u64) -> Result<()> {
     let salt = context.seed.u64();
     let now = policy::schedule::utc(Timestamp { nanoseconds: 0, ..context.jobs().now() });
     let begin = |job: &mut Job| {
@@ -85,10 +83,8 @@ pub async fn revert(context: &ImportContext, scratch: &Path, id: u64) -> Result<
         if standby.role == Role::StartingTest { Some(Box::pin(rehearsal::start(context, &job)).await?) } else { None };
     let finish = |latest: &mut Job| {
         let is_current = latest.has_same_units(&job);
-        let Some(current) = latest.standby_mut().filter(|current| is_current && current.attempt == standby.attempt)
-        else {
-            return;
-        };
+        let current = latest.standby_mut().filter(|current| is_current && current.attempt == standby.attempt);
+        let Some(current) = current else { return };
         // That rejects the delayed steps of this attempt.
         current.attempt += 1;
         let point = current.head.point().filter(|point| Some(point.cursor.time()) == current.served_time());
@@ -98,7 +94,7 @@ pub async fn revert(context: &ImportContext, scratch: &Path, id: u64) -> Result<
             current.caught_up = None;
             latest.warnings.retain(|warning| !warning.starts_with(rewind::PREFIX));
         }
-        warnings.iter().for_each(|warning| latest.warn(warning.clone()));
+        latest.warn_all(&warnings);
         latest.advance();
     };
     context.update(id, finish).await.map(drop)
@@ -235,22 +231,18 @@ impl Standby {
 
     /// Returns why the standby cannot reach the newest recovery point.
     pub fn problem(&self) -> Option<String> {
-        let damage = self.damage.as_ref().map(|Damage { reason, .. }| {
-            format!(
-                "{reason}: the standby continues with the primary's next backup, or tries again if you repeat \
-                 `holdfast cluster follow --kit FILE`"
-            )
-        });
-        damage.or_else(|| self.obstacle.clone())
+        let Some(Damage { reason, .. }) = &self.damage else { return self.obstacle.clone() };
+        Some(format!(
+            "{reason}: the standby continues with the primary's next backup, or tries again if you repeat \
+             `holdfast cluster follow --kit FILE`"
+        ))
     }
 
     /// Returns the newest backup of the policy.
     pub fn newest_backup<'a>(&self, repository: &'a Repository) -> Result<&'a BackupInfo> {
         repository.backups().iter().find(|backup| backup.policy == self.policy).ok_or_else(|| {
-            ImportError::rejected(
-                ErrorKind::NotFound,
-                format!("the repository has no backup of policy {:?}", self.policy),
-            )
+            let message = format!("the repository has no backup of policy {:?}", self.policy);
+            ImportError::rejected(ErrorKind::NotFound, message)
         })
     }
 

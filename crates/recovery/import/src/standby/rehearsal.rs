@@ -3,16 +3,16 @@
 //! Neither contacts a site. Both run under the lock of one attempt while clients cannot write, and can be repeated from any point.
 
 use backup::Configuration;
-use cluster::ClusterError;
 use control::StateError;
 use namespace::{SessionState, View};
 use roles::Role;
 use types::{
-    Change, ClusterRole, Condition, EndedTest, ErrorKind, ImportLock, ImportStep, Operation, Outcome, Principal,
-    RecordUpdate, Revision, SnapshotState, StandbyStep,
+    Change, ClusterRole, Condition, EndedTest, ErrorKind, ImportLock, ImportStep, Operation, Principal, RecordUpdate,
+    Revision, SnapshotState, StandbyStep,
 };
 use wire::JobName;
 
+use crate::configure::rewind::PREFIX;
 use crate::configure::{FirstId, kept, rewind};
 use crate::context::import;
 use crate::job::Job;
@@ -68,17 +68,11 @@ async fn restore_settings(context: &ImportContext, job: &Job, since: Revision) -
         return Ok(Vec::new());
     }
     let Some(before) = kept::load(context, kept::BEFORE_TEST).await? else {
-        return Ok(vec![format!(
-            "{}its settings remain, because the copy of the earlier ones is damaged",
-            rewind::PREFIX
-        )]);
+        return Ok(vec![format!("{PREFIX}its settings remain, because the copy of the earlier ones is damaged")]);
     };
     let is_promoted = job.role().is_some_and(|role| role.settled() != Role::Following);
     // An earlier attempt that has made a plan has opened its session before, so closing those fences it.
-    let session = match context.state.propose(Operation::OpenSession { label: SESSION_LABEL.to_owned() }).await? {
-        Outcome::Session(session) => session,
-        other => return Err(ClusterError::unexpected("OpenSession", &other).into()),
-    };
+    let session = context.open_session(SESSION_LABEL.to_owned()).await?;
     close_sessions(context, job, move |other| other.id != session && other.label == SESSION_LABEL).await?;
     let plan = read(context, job, move |view| rewind::Plan::new(view, before, since, is_promoted)).await?;
     let warnings = plan.apply(context, job, session).await?;
@@ -132,13 +126,11 @@ async fn replace_snapshots(context: &ImportContext, job: &Job, since: Revision) 
     let mut warnings = Vec::new();
     for snapshot in snapshots {
         match context.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot: snapshot.id })).await {
-            Err(StateError::Rejected(error)) => warnings.push(format!("{}a snapshot remains: {error}", rewind::PREFIX)),
+            Err(StateError::Rejected(error)) => warnings.push(format!("{PREFIX}a snapshot remains: {error}")),
             result => drop(result?),
         }
     }
     let Some(name) = kept else { return Ok(warnings) };
-    match context.state.propose(import(job, ImportStep::Standby(StandbyStep::Snapshot { name }))).await {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error.into()),
-        _ => Ok(warnings),
-    }
+    let keep = import(job, ImportStep::Standby(StandbyStep::Snapshot { name }));
+    context.propose_ignoring(ErrorKind::AlreadyExists, keep).await.map(|()| warnings)
 }

@@ -13,7 +13,8 @@ use types::{
     Action, ClusterRole, Condition, ErrorKind, Generation, ImportLock, Operation, Principal, RecordUpdate,
     Registration, Site, Stored, Timestamp, path_components,
 };
-use wire::{JobName, v1};
+use wire::JobName;
+use wire::v1::{PromoteRequest, PromoteResponse};
 
 use super::{Served, Standby, Step, role};
 use crate::configure::{UserCredentials, WithdrawnTokens, kept};
@@ -26,11 +27,7 @@ use crate::{ImportContext, ImportError, Result};
 const SITE_TIMEOUT: Duration = Duration::from_mins(2);
 
 fn site_is_silent() -> ImportError {
-    conflict("the site does not answer")
-}
-
-fn conflict(message: impl Into<String>) -> ImportError {
-    ImportError::rejected(ErrorKind::Conflict, message)
+    ImportError::conflict("the site does not answer")
 }
 
 /// Returns the state with which the cluster starts to follow a policy, which may be left empty if there is only one.
@@ -73,7 +70,8 @@ pub async fn admit(
     if standby.unsent.is_some() {
         let consequence = "a former primary stops accepting its certificates and console passwords when it follows";
         if matches!(principal, Principal::Admin(_)) {
-            return Err(conflict(format!("{consequence}, including yours: run the command on a node with --socket")));
+            let message = format!("{consequence}, including yours: run the command on a node with --socket");
+            return Err(ImportError::conflict(message));
         }
         wire::warning::add(&format!(
             "{consequence}: to reach it without --socket, run `holdfast user renew NAME --output NEW_DIR` with --socket"
@@ -98,27 +96,27 @@ fn check_former_primary(
 ) -> Result<()> {
     let name = &site.name;
     if owner <= site.generation {
-        return Err(conflict(format!(
+        return Err(ImportError::conflict(format!(
             "this cluster is the primary of site {name:?}: run `holdfast cluster promote` on the standby first, and \
              `holdfast site adopt {name} --kit FILE` there if that has not adopted the site"
         )));
     }
     // Only a promotion skips LINs.
     if promotion <= Some(site.generation) {
-        return Err(conflict(format!(
+        return Err(ImportError::conflict(format!(
             "site {name:?} belongs to a cluster that was not a standby, so its inode numbers may collide with this \
              cluster's: use a new cluster"
         )));
     }
     if !covers_all {
-        return Err(conflict(
+        return Err(ImportError::conflict(
             "the policy does not back up /, so following it would remove this cluster's other files: use a new cluster",
         ));
     }
     // The new primary may adopt any of the sites, and its prunes do not spare this cluster's blocks.
     let tiered = view.tiered_usage()?;
     if let Some(Site { name, .. }) = view.sites()?.iter().find(|site| tiered.contains_key(&site.id)) {
-        return Err(conflict(format!(
+        return Err(ImportError::conflict(format!(
             "this cluster has files that are tiered to site {name:?}, where they may expire: bring them back with \
              `holdfast fs recall /`, or use a new cluster"
         )));
@@ -143,8 +141,7 @@ pub async fn step_down(context: &ImportContext, job: &mut Job) -> Result<()> {
         let own = state.read(|view| backup::Configuration::current(&view)).await?;
         kept::save(context, kept::BEFORE_RETURN, &own).await?;
     }
-    let repository = job.site.repository;
-    if let Some(site) = state.read(|view| view.sites()).await?.into_iter().find(|site| site.repository == repository) {
+    if let Some(site) = context.site_of(job.site.repository).await? {
         for policy in state.read(|view| view.policies()).await? {
             if policy.spec.sites.contains(&site.id) {
                 state.propose(Operation::Register(Registration::DeletePolicy { policy: policy.id })).await?;
@@ -169,11 +166,11 @@ impl ImportContext {
     ///
     /// # Errors
     /// The cluster is the primary, its credentials cannot write, or it cannot reach the newest recovery point. Nothing has changed then.
-    pub async fn promote(&self, principal: Principal, request: v1::PromoteRequest) -> Result<v1::PromoteResponse> {
+    pub async fn promote(&self, principal: Principal, request: PromoteRequest) -> Result<PromoteResponse> {
         let job = self.standby_job().await?;
         check_new_authority(job.as_ref(), &request)?;
         let Some(job) = job else {
-            return Box::pin(self.resume(principal, &request)).await.map(|()| v1::PromoteResponse::default());
+            return Box::pin(self.resume(principal, &request)).await.map(|()| PromoteResponse::default());
         };
         job.clone().apply(&event(&request, [0; 32]))?;
         if request.test {
@@ -184,13 +181,12 @@ impl ImportContext {
             return Box::pin(self.detach(principal, job, &request)).await;
         }
         let new_authority = request.new_authority;
-        Box::pin(self.promote_with_site(principal, job, request))
-            .await
-            .map_err(|error| advise_no_adopt(error, new_authority))
+        let promoted = Box::pin(self.promote_with_site(principal, job, request)).await;
+        promoted.map_err(|error| advise_no_adopt(error, new_authority))
     }
 
     /// Returns the grant of a standby's job, with the credentials of the request if it has any.
-    pub(super) async fn promotion_grant(&self, job: &Job, request: &v1::PromoteRequest) -> Result<Grant> {
+    pub(super) async fn promotion_grant(&self, job: &Job, request: &PromoteRequest) -> Result<Grant> {
         let mut grant = Grant::load(self, job.id).await?;
         if let Some(credentials) = request.credentials.clone().map(site::Credentials::from) {
             let proxy_login = credentials.proxy_login.or(grant.credentials.proxy_login);
@@ -203,8 +199,8 @@ impl ImportContext {
         &self,
         principal: Principal,
         mut job: Job,
-        request: v1::PromoteRequest,
-    ) -> Result<v1::PromoteResponse> {
+        request: PromoteRequest,
+    ) -> Result<PromoteResponse> {
         let standby = job.standby().cloned().unwrap_or_default();
         let served = standby.served_time().unwrap_or_default();
         let grant = self.promotion_grant(&job, &request).await?;
@@ -230,23 +226,11 @@ impl ImportContext {
             Box::pin(self.take_over(principal, &request, &mut job, &grant, &repository)).await?;
             Box::pin(super::sites::fence_others(self, &job, &request.other_sites, false)).await?;
         }
-        Ok(v1::PromoteResponse {
-            job: JobName::restore(job.id).to_string(),
-            url: job.site.url,
-            served_time: Some(served.into()),
-            newest_time: Some(newest.into()),
-            checks: Vec::new(),
-        })
+        Ok(response(job, served, newest))
     }
 
     /// Makes a standby writable with the files that its clients read, for good or for a test, and does not contact the site.
-    async fn detach(
-        &self,
-        principal: Principal,
-        job: Job,
-        request: &v1::PromoteRequest,
-    ) -> Result<v1::PromoteResponse> {
-        let name = JobName::restore(job.id);
+    async fn detach(&self, principal: Principal, job: Job, request: &PromoteRequest) -> Result<PromoteResponse> {
         let purpose = if request.test { "for a test, " } else { "" };
         let by = By::user(principal, Action::PromoteCluster, format!("{purpose}without adopting {}", job.site.url));
         let detach = |job: &mut Job| {
@@ -261,14 +245,8 @@ impl ImportContext {
             }
             self.update_by(by, job.id, detach).await?.1?;
         }
-        let time = Some(job.standby().and_then(Standby::served_time).unwrap_or(self.view().await?.state_time()).into());
-        Ok(v1::PromoteResponse {
-            job: name.to_string(),
-            url: job.site.url,
-            served_time: time,
-            newest_time: time,
-            checks: Vec::new(),
-        })
+        let time = job.standby().and_then(Standby::served_time).unwrap_or(self.view().await?.state_time());
+        Ok(response(job, time, time))
     }
 
     /// Makes a standby end its test, if it has one, and follow again. Returns the name of its job.
@@ -278,7 +256,7 @@ impl ImportContext {
     pub async fn end_test(&self, principal: Principal) -> Result<JobName> {
         let advice =
             "this cluster is not a standby, so it has no test to end: to follow a repository, give its kit with --kit";
-        let job = self.standby_job().await?.ok_or_else(|| conflict(advice))?;
+        let job = self.standby_job().await?.ok_or_else(|| ImportError::conflict(advice))?;
         let by = By::user(principal, Action::FollowRepository, job.site.url);
         self.update_by(by, job.id, |job| job.apply(&Event::Follow)).await?.1?;
         Ok(JobName::restore(job.id))
@@ -297,7 +275,7 @@ impl ImportContext {
     async fn take_over(
         &self,
         principal: Principal,
-        request: &v1::PromoteRequest,
+        request: &PromoteRequest,
         job: &mut Job,
         grant: &Grant,
         repository: &Repository,
@@ -335,7 +313,7 @@ impl ImportContext {
     }
 
     /// Makes a demoted cluster writable, if it still owns its repositories.
-    async fn resume(&self, principal: Principal, request: &v1::PromoteRequest) -> Result<()> {
+    async fn resume(&self, principal: Principal, request: &PromoteRequest) -> Result<()> {
         let read = |view: View| {
             Ok::<_, StoreError>((role(&view)?, view.record::<ClusterRole>(ClusterRole::NAME)?, view.sites()?))
         };
@@ -399,9 +377,9 @@ impl ImportContext {
             let update = match (next, &record) {
                 (None, _) => RecordUpdate::default(),
                 (Some(next), Some(_)) => next.assume(Condition::Present, Condition::as_read(record.as_ref())),
-                _ if locks > 0 => return Err(conflict("a restore is running: see `holdfast job list`")),
+                _ if locks > 0 => return Err(ImportError::conflict("a restore is running: see `holdfast job list`")),
                 _ if policies == 0 => {
-                    return Err(conflict(
+                    return Err(ImportError::conflict(
                         "the cluster has no backup policy, or only paused ones, so no standby would get its last \
                          changes: see `holdfast policy list`",
                     ));
@@ -416,9 +394,15 @@ impl ImportContext {
     }
 }
 
+fn response(job: Job, served: Timestamp, newest: Timestamp) -> PromoteResponse {
+    let name = JobName::restore(job.id).to_string();
+    let [served_time, newest_time] = [served, newest].map(|time| Some(time.into()));
+    PromoteResponse { job: name, url: job.site.url, served_time, newest_time, checks: Vec::new() }
+}
+
 /// Returns the event that a request causes. `grant` is the fingerprint of its credentials, once they are known.
-pub(super) const fn event(request: &v1::PromoteRequest, grant: [u8; 32]) -> Event {
-    let v1::PromoteRequest { force: is_forced, new_authority, .. } = *request;
+pub(super) const fn event(request: &PromoteRequest, grant: [u8; 32]) -> Event {
+    let PromoteRequest { force: is_forced, new_authority, .. } = *request;
     match request.no_adopt {
         _ if request.test => Event::Test,
         true => Event::Detach { new_authority },
@@ -427,11 +411,11 @@ pub(super) const fn event(request: &v1::PromoteRequest, grant: [u8; 32]) -> Even
 }
 
 /// Fails if a request has `--new-authority`, but the cluster may accept the primary's certificates already.
-fn check_new_authority(job: Option<&Job>, request: &v1::PromoteRequest) -> Result<()> {
+fn check_new_authority(job: Option<&Job>, request: &PromoteRequest) -> Result<()> {
     if !request.new_authority || job.is_some_and(|job| job.stage != Stage::Configure || job.scope.has_new_authority()) {
         return Ok(());
     }
-    Err(conflict(
+    Err(ImportError::conflict(
         "--new-authority applies only to a standby that has not begun to restore the primary's users: promote without it, \
          and then reject certificates with `holdfast user revoke` and `holdfast cluster rotate-ca`",
     ))
@@ -449,7 +433,7 @@ fn advise_no_adopt(error: ImportError, new_authority: bool) -> ImportError {
 /// `failure` is the error of its last attempt, if that failed.
 async fn newest_point(standby: &Standby, failure: Option<String>, repository: &Repository) -> Result<Timestamp> {
     let refuse = |problem: String| {
-        conflict(format!(
+        ImportError::conflict(format!(
             "the standby cannot reach the newest recovery point: {problem}; fix that, or pass --force to give up the later changes"
         ))
     };

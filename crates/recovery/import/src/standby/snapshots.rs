@@ -42,10 +42,8 @@ pub async fn extend_history(context: &ImportContext, job: &Job) -> Result<()> {
     if snapshots.iter().any(|snapshot| snapshot.name == name) {
         return Ok(());
     }
-    match context.state.propose(import(job, ImportStep::Standby(StandbyStep::Snapshot { name }))).await {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error.into()),
-        _ => {}
-    }
+    let take = import(job, ImportStep::Standby(StandbyStep::Snapshot { name }));
+    context.propose_ignoring(ErrorKind::AlreadyExists, take).await?;
     let live = snapshots.iter().filter(|snapshot| snapshot.state == SnapshotState::Live);
     let history = live.filter_map(|snapshot| Some((snapshot.id, snapshot.name.strip_prefix(HISTORY_PREFIX)?)));
     delete(context, expired(&history.filter(|(_, hour)| is_hour(hour)).collect())).await

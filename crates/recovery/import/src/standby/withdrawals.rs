@@ -88,15 +88,11 @@ impl ImportContext {
     }
 
     /// Connects to one of the cluster's sites, with its stored credentials unless others are given.
-    pub(super) async fn connect(
-        &self,
-        record: &Site,
-        credentials: Option<Credentials>,
-    ) -> Result<site::Site, RepoError> {
+    pub(super) async fn connect(&self, record: &Site, given: Option<Credentials>) -> Result<site::Site, RepoError> {
         let keystore = self.keystore.clone();
         let copy = record.clone();
         let credentials =
-            runtime::blocking(move || credentials.map_or_else(|| site_credentials(&keystore, &copy), Ok)).await?;
+            runtime::blocking(move || given.map_or_else(|| site_credentials(&keystore, &copy), Ok)).await?;
         Ok(connect(&record.url, Config { settings: (*record.settings).clone(), credentials }, &self.clock).await?)
     }
 }
