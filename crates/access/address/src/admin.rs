@@ -13,10 +13,10 @@ use types::encoding::Feature;
 use types::{Action, Condition, ErrorKind, Export, FloatingAddress, Node, Principal, RecordUpdate, Stored};
 use wire::{AlertCode, ErrorCode, Failure, peer, v1};
 
-use crate::POLL_INTERVAL;
-use crate::holder::network_error;
+use crate::holder::list_interfaces;
 use crate::host::{Connections, Obstacle, Table};
-use crate::kernel::{Interfaces, Machine};
+use crate::kernel::Machine;
+use crate::{POLL_INTERVAL, Result};
 
 /// Every node reports on every address with each renewal.
 const ADDRESSES_MAX: usize = 64;
@@ -38,9 +38,8 @@ pub struct Addresses {
 
 impl Addresses {
     /// Parses an address. This node's own subnets supply the prefix length and the interface, if they are left out.
-    pub async fn parse(&self, text: &str, interface: &str) -> Result<FloatingAddress, ClusterError> {
-        let interfaces =
-            blocking(Interfaces::list).await.map_err(|error| network_error("list the interfaces", &error))?;
+    pub async fn parse(&self, text: &str, interface: &str) -> Result<FloatingAddress> {
+        let interfaces = list_interfaces().await?;
         let completed = text.parse().ok().and_then(|ip| interfaces.with_prefix(ip));
         let text = completed.map_or_else(|| text.to_owned(), |address| address.to_string());
         let address = FloatingAddress::new(&text, interface).map_err(|error| refusal(error.to_string()))?;
@@ -50,11 +49,7 @@ impl Addresses {
 
     /// Returns an address as it would be created, possibly in place of another. Fails if it exists, if a node or another machine
     /// has it, or if no node can host it.
-    pub async fn validate(
-        &self,
-        address: &FloatingAddress,
-        replaced: Option<IpAddr>,
-    ) -> Result<v1::Address, ClusterError> {
+    pub async fn validate(&self, address: &FloatingAddress, replaced: Option<IpAddr>) -> Result<v1::Address> {
         let read = |view: View| Ok::<_, ClusterError>((view.records::<FloatingAddress>()?, view.nodes()?));
         let (mut existing, nodes) = self.state.read(read).await?;
         existing.retain(|stored| Some(stored.value.ip) != replaced);
@@ -80,18 +75,12 @@ impl Addresses {
         if hosts.iter().all(|host| !host.obstacle.is_empty()) {
             return Err(refusal(format!("no node can host {address}: {}", obstacles(&hosts))));
         }
-        Ok(v1::Address {
-            address: address.to_string(),
-            interface: address.interface.clone(),
-            node: String::new(),
-            connections: 0,
-            shares: Vec::new(),
-            hosts,
-        })
+        let interface = address.interface.clone();
+        Ok(v1::Address { address: address.to_string(), interface, hosts, ..Default::default() })
     }
 
     /// Creates an address, and waits briefly until a node has it. Fails as [`Self::validate`] does.
-    pub async fn create(&self, principal: Principal, address: FloatingAddress) -> Result<v1::Address, ClusterError> {
+    pub async fn create(&self, principal: Principal, address: FloatingAddress) -> Result<v1::Address> {
         match self.validate(&address, None).await {
             // The state machine tells a retry of this request from a duplicate.
             Err(ClusterError::Rpc(failure)) if failure.kind == ErrorKind::AlreadyExists => {}
@@ -111,7 +100,7 @@ impl Addresses {
         ip: IpAddr,
         new: Option<FloatingAddress>,
         takes_shares: bool,
-    ) -> Result<v1::Address, ClusterError> {
+    ) -> Result<v1::Address> {
         let name = ip.to_string();
         let read = move |view: View| {
             cluster::format_level::require(&view, Feature::OwnAddress, "changing a floating address")?;
@@ -124,11 +113,10 @@ impl Addresses {
         if new != old {
             self.validate(&new, Some(ip)).await?;
         }
+        let new_name = new.ip.to_string();
         let mut update = match new.ip == ip {
             true => RecordUpdate::default().put(&name, &new, Condition::Present),
-            false => {
-                move_shares(removal(&name), &exports, ip, new.ip).put(&new.ip.to_string(), &new, Condition::Absent)
-            }
+            false => move_shares(removal(&name), &exports, ip, new.ip).put(&new_name, &new, Condition::Absent),
         };
         let mut summary = format!("{old} to {}", describe(&new));
         if takes_shares {
@@ -139,14 +127,14 @@ impl Addresses {
         self.show_once_served(new).await
     }
 
-    async fn show_once_served(&self, address: FloatingAddress) -> Result<v1::Address, ClusterError> {
+    async fn show_once_served(&self, address: FloatingAddress) -> Result<v1::Address> {
         self.wait_until(|table| table.serving(&address).is_some()).await?;
         self.state.read_local(move |view| message(&view, &Table::read(&view)?, &address)).await
     }
 
     /// Lists all addresses.
-    pub async fn list(&self) -> Result<Vec<v1::Address>, ClusterError> {
-        let read = |view: View| -> Result<Vec<_>, ClusterError> {
+    pub async fn list(&self) -> Result<Vec<v1::Address>> {
+        let read = |view: View| -> Result<Vec<_>> {
             let table = Table::read(&view)?;
             table.addresses.iter().map(|stored| message(&view, &table, &stored.value)).collect()
         };
@@ -155,7 +143,7 @@ impl Addresses {
 
     /// Deletes an address, and waits briefly until no node has it. Its SMB shares move to a node's own addresses, or below
     /// format level 3 prevent it.
-    pub async fn delete(&self, principal: Principal, ip: IpAddr) -> Result<(), ClusterError> {
+    pub async fn delete(&self, principal: Principal, ip: IpAddr) -> Result<()> {
         let read =
             |view: View| Ok::<_, ClusterError>((view.records::<Export>()?, view.has_feature(Feature::OwnAddress)?));
         let (exports, has_own_address) = self.state.read(read).await?;
@@ -171,21 +159,18 @@ impl Addresses {
         let update = move_shares(removal(&name), &exports, ip, Export::OWN_ADDRESS);
         self.state.propose_for(principal, update.audited(Action::DeleteAddress, name).into()).await?;
         if !shares.is_empty() {
-            wire::warning::add(&format!(
-                "these SMB shares have moved to a node's own addresses: {}",
-                shares.join(", ")
-            ));
+            let shares = shares.join(", ");
+            wire::warning::add(&format!("these SMB shares have moved to a node's own addresses: {shares}"));
         }
         self.wait_until(|table| !table.is_held(ip)).await
     }
 
     /// Tells whether this node could host a new address, and probes for another machine that has it.
-    pub async fn check(&self, address: FloatingAddress) -> Result<peer::CheckAddressResponse, ClusterError> {
+    pub async fn check(&self, address: FloatingAddress) -> Result<peer::CheckAddressResponse> {
         let table = Table::read_local(&self.state).await?;
         let floating: BTreeSet<_> = table.host(self.state.node).held.iter().map(|held| held.address.ip).collect();
         let (machine, clock) = (self.machine.clone(), self.clock.clone());
-        let interfaces =
-            blocking(Interfaces::list).await.map_err(|error| network_error("list the interfaces", &error))?;
+        let interfaces = list_interfaces().await?;
         let examine = move || {
             let obstacle = machine.obstacle(&interfaces, &address, &floating);
             let free =
@@ -219,7 +204,7 @@ impl Addresses {
     }
 
     /// Returns when the condition holds, or after a timeout.
-    async fn wait_until(&self, condition: impl Fn(&Table) -> bool) -> Result<(), ClusterError> {
+    async fn wait_until(&self, condition: impl Fn(&Table) -> bool) -> Result<()> {
         let deadline = self.clock.now() + EFFECT_TIMEOUT;
         while !condition(&Table::read_local(&self.state).await?) && self.clock.now() < deadline {
             self.clock.sleep(POLL_INTERVAL).await;
@@ -255,7 +240,7 @@ fn refusal(message: String) -> ClusterError {
     Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message).into()
 }
 
-fn message(view: &View, table: &Table, address: &FloatingAddress) -> Result<v1::Address, ClusterError> {
+fn message(view: &View, table: &Table, address: &FloatingAddress) -> Result<v1::Address> {
     let states = NodeStates::read(view)?;
     let nodes = view.nodes()?;
     let host = |node: &Node| {
@@ -288,7 +273,7 @@ fn obstacles(hosts: &[v1::AddressHost]) -> String {
 }
 
 /// Returns an alert for each address that no node has, or whose node is off its network.
-pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
+pub fn alerts(view: &View) -> Result<Vec<v1::Alert>> {
     let table = Table::read(view)?;
     let alert = |address: &FloatingAddress| {
         let obstacles = obstacles(&message(view, &table, address)?.hosts);

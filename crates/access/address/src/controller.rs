@@ -14,7 +14,7 @@ use types::{Condition, Export, FloatingAddress, NodeId, RecordUpdate, Revision, 
 
 use crate::host::{self, Connections, Holding, Host, Table};
 use crate::plan::{Candidate, Lease, SmbAddresses, Step, next_step};
-use crate::{IDLE_INTERVAL, POLL_INTERVAL, TAKEOVER};
+use crate::{IDLE_INTERVAL, POLL_INTERVAL, Result, TAKEOVER};
 
 /// A node that has not renewed for this long gets no further addresses.
 const LATE: Duration = Duration::from_millis(2500);
@@ -85,7 +85,7 @@ impl Controller {
         self.leading = raft.is_leader().then(|| continued.unwrap_or((raft.term, now)));
     }
 
-    async fn execute(&self, table: &Table, step: Step) -> Result<(), ClusterError> {
+    async fn execute(&self, table: &Table, step: Step) -> Result<()> {
         match step {
             Step::Expire(node) => {
                 let host = Host { held: Vec::new(), ..table.host(node) };
@@ -113,12 +113,12 @@ impl Controller {
 }
 
 /// Returns the mode of each registered node.
-fn modes(view: &View) -> Result<BTreeMap<NodeId, Mode>, ClusterError> {
+fn modes(view: &View) -> Result<BTreeMap<NodeId, Mode>> {
     let states = NodeStates::read(view)?;
     Ok(view.nodes()?.iter().map(|node| (node.id, states.of(node.id).mode)).collect())
 }
 
-fn smb_addresses(view: &View) -> Result<SmbAddresses, ClusterError> {
+fn smb_addresses(view: &View) -> Result<SmbAddresses> {
     let mut smb = SmbAddresses::default();
     for ip in view.records::<Export>()?.into_iter().filter_map(|stored| stored.value.smb_address) {
         if smb.all.insert(ip) && !Connections::read(view, ip)?.0.is_empty() {
@@ -131,7 +131,7 @@ fn smb_addresses(view: &View) -> Result<SmbAddresses, ClusterError> {
 impl Task for Controller {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let table = Table::read_local(&self.state).await?;
         let now = clock.now();
         self.observe(&table, now);

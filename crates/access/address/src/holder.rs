@@ -18,7 +18,7 @@ use wire::{ErrorCode, Failure};
 
 use crate::host::{self, Connections, Holding, Host, Obstacle, Table};
 use crate::kernel::{self, Interfaces, Machine};
-use crate::{IDLE_INTERVAL, LEASE, POLL_INTERVAL, RENEWAL_INTERVAL};
+use crate::{IDLE_INTERVAL, LEASE, POLL_INTERVAL, RENEWAL_INTERVAL, Result};
 
 /// An address is announced with this many renewals, in case a frame is lost.
 const ANNOUNCEMENTS: u32 = 4;
@@ -45,6 +45,7 @@ pub struct Holder {
     renewed: Option<Instant>,
 }
 
+#[derive(Default)]
 struct Added {
     /// The interface that has it.
     interface: String,
@@ -105,10 +106,8 @@ impl Holder {
         let mut reports = Vec::new();
         for stored in &table.addresses {
             let failure = self.failures.get(&stored.value).map(|(_, obstacle)| obstacle.clone());
-            reports.push((
-                stored.value.clone(),
-                if *self.is_serving.borrow() { failure } else { Some(Obstacle::Stopped) },
-            ));
+            let known = if *self.is_serving.borrow() { failure } else { Some(Obstacle::Stopped) };
+            reports.push((stored.value.clone(), known));
         }
         let machine = self.machine.clone();
         let interfaces = Arc::clone(interfaces);
@@ -135,7 +134,7 @@ impl Holder {
         host: &mut Host,
         interfaces: &Arc<Interfaces>,
         clock: &Clock,
-    ) -> Result<(), ClusterError> {
+    ) -> Result<()> {
         let before = table.host(self.state.node);
         let floating = self.floating(&before);
         let new = host.reports.iter_mut().filter(|(address, obstacle)| {
@@ -174,7 +173,7 @@ impl Holder {
         self.possibly_present(host).iter().map(|address| address.ip).collect()
     }
 
-    async fn remove(&mut self, address: FloatingAddress, interfaces: &Arc<Interfaces>) -> Result<(), ClusterError> {
+    async fn remove(&mut self, address: FloatingAddress, interfaces: &Arc<Interfaces>) -> Result<()> {
         let interfaces = Arc::clone(interfaces);
         let removed = address.clone();
         let result = blocking(move || interfaces.remove(&removed)).await;
@@ -211,13 +210,8 @@ impl Holder {
                 tracing::info!(%address, "taking a floating address");
                 let recorded = self.state.read_local(move |view| Connections::read(&view, ip)).await;
                 let recorded = recorded.map_err(io::Error::other)?;
-                entry.insert(Added {
-                    interface: String::new(),
-                    announcements: ANNOUNCEMENTS,
-                    inherited: recorded.clone(),
-                    recorded,
-                    recalled: None,
-                })
+                let inherited = recorded.clone();
+                entry.insert(Added { announcements: ANNOUNCEMENTS, inherited, recorded, ..Added::default() })
             }
         };
         added.interface.clone_from(&located.interface);
@@ -258,7 +252,7 @@ impl Holder {
 impl Task for Holder {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let node = self.state.node;
         let table = Table::read_local(&self.state).await?;
         let before = table.host(node);
@@ -267,9 +261,7 @@ impl Task for Holder {
             return Ok(IDLE_INTERVAL);
         }
         self.failures.retain(|_, (at, _)| clock.now() < *at + FAILURE_PAUSE);
-        let interfaces =
-            blocking(Interfaces::list).await.map_err(|error| network_error("list the interfaces", &error))?;
-        let interfaces = Arc::new(interfaces);
+        let interfaces = Arc::new(list_interfaces().await?);
         let mut host = self.examine(&table, &before, &interfaces).await;
         Box::pin(self.probe(&table, &mut host, &interfaces, clock)).await?;
         host.held.retain(|holding| !holding.is_recalled || self.delays_recall(&holding.address, clock.now()));
@@ -335,7 +327,11 @@ fn keeps(table: &Table, node: NodeId, host: &Host, address: &FloatingAddress) ->
     host.can_host(address) || (is_offline && !has_substitute)
 }
 
-pub fn network_error(action: &str, error: &io::Error) -> Failure {
+pub async fn list_interfaces() -> Result<Interfaces, Failure> {
+    blocking(Interfaces::list).await.map_err(|error| network_error("list the interfaces", &error))
+}
+
+fn network_error(action: &str, error: &io::Error) -> Failure {
     Failure::new(ErrorKind::Internal, ErrorCode::Network, format!("cannot {action}: {error}"))
 }
 

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use cluster::ClusterError;
+use cluster::{ClusterError, ReplicatedState};
 use gateway::AddressConnection;
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
 use types::{Condition, Export, FloatingAddress, NodeId, Record, RecordUpdate, Stored};
+
+use crate::Result;
 
 /// A node's addresses and lease. The node and the leader both write it, always conditionally.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,7 +118,7 @@ impl Table {
         Ok(Self { addresses: view.records()?, hosts: view.records()?.into_iter().filter_map(with_id).collect() })
     }
 
-    pub async fn read_local(state: &cluster::ReplicatedState) -> Result<Self, ClusterError> {
+    pub async fn read_local(state: &ReplicatedState) -> Result<Self> {
         state.read_local(|view| Self::read(&view)).await
     }
 
@@ -159,12 +161,7 @@ pub fn is_recalled(view: &View, node: NodeId, ip: IpAddr) -> Result<bool, StoreE
 
 /// Commits an update that frees addresses of `node`, and fences its gateway in the same operation. The node's leases on those
 /// addresses must have ended, or must have lapsed if the update applies. It still holds those in `kept`, and its own.
-pub async fn free(
-    state: &cluster::ReplicatedState,
-    node: NodeId,
-    kept: &[Holding],
-    update: RecordUpdate,
-) -> Result<(), ClusterError> {
+pub async fn free(state: &ReplicatedState, node: NodeId, kept: &[Holding], update: RecordUpdate) -> Result<()> {
     let kept: Vec<_> = kept.iter().map(|holding| holding.address.ip).chain([Export::OWN_ADDRESS]).collect();
     let sessions = state.read(move |view| gateway::sessions_of(&view, node, &kept)).await?;
     state.propose(types::Operation::FenceSessions { sessions, update }).await.map(drop)

@@ -13,7 +13,7 @@ use nix::sys::socket::{LinkAddr, MsgFlags};
 use runtime::Clock;
 use rustix::io::Errno;
 use rustix::net::sockopt::Timeout;
-use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, eth};
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, eth, socket_with};
 use tokio::sync::watch;
 use types::FloatingAddress;
 
@@ -262,7 +262,7 @@ impl Machine {
         if let Some(socket) = self.packets.get() {
             return Ok(socket);
         }
-        let socket = rustix::net::socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+        let socket = socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
         Ok(self.packets.get_or_init(|| socket))
     }
 }
@@ -271,8 +271,7 @@ impl Machine {
 /// the first routable one on an interface with a link. IPv4 comes first. Blocks.
 pub fn primary_address() -> Option<IpAddr> {
     let routed = || {
-        let socket =
-            rustix::net::socket_with(AddressFamily::INET, SocketType::DGRAM, SocketFlags::CLOEXEC, None).ok()?;
+        let socket = socket_with(AddressFamily::INET, SocketType::DGRAM, SocketFlags::CLOEXEC, None).ok()?;
         // This sends nothing, and only selects a route. The address is reserved for documentation by RFC 5737.
         rustix::net::connect(&socket, &SocketAddr::from(([203, 0, 113, 1], 9))).ok()?;
         Some(SocketAddr::try_from(rustix::net::getsockname(&socket).ok()?).ok()?.ip())
@@ -288,8 +287,7 @@ pub fn primary_address() -> Option<IpAddr> {
 /// Probes for an address, and returns the hardware address of the first machine that claims it.
 fn find_claimant(link: &LinkAddr, ip: IpAddr, clock: &Clock) -> io::Result<Option<String>> {
     let protocol = if ip.is_ipv4() { eth::ARP } else { eth::IPV6 };
-    let socket =
-        rustix::net::socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, Some(protocol))?;
+    let socket = socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, Some(protocol))?;
     nix::sys::socket::bind(socket.as_raw_fd(), link)?;
     rustix::net::sockopt::set_socket_timeout(&socket, Timeout::Recv, Some(PROBE_WAIT / 5))?;
     // Longer than the headers that matter.
@@ -321,7 +319,7 @@ pub fn reset_connections(ip: IpAddr, connections: &Connections) -> io::Result<()
     }
     let family = if ip.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let protocol = Some(rustix::net::ipproto::TCP);
-    let socket = rustix::net::socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
+    let socket = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
     rustix::net::bind(&socket, &SocketAddr::new(ip, 0))?;
     // Segments count against the buffer while their client's hardware address is being resolved.
     rustix::net::sockopt::set_socket_send_buffer_size_force(&socket, RESET_BUFFER_BYTES)
@@ -352,7 +350,7 @@ fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
 
 /// Sends a request to rtnetlink, which has answered by the time that the send returns.
 fn request(kind: u16, flags: u16, body: &[u8]) -> Result<(), Errno> {
-    let socket = rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+    let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
     let length = ((NLMSG_HEADER_BYTES + body.len()) as u32).to_ne_bytes();
     let flags = (flags | NLM_F_REQUEST_ACK).to_ne_bytes();
     let message = [length.as_slice(), &kind.to_ne_bytes(), &flags, &[0; 8], body].concat();

@@ -24,6 +24,9 @@ pub use holder::{Holder, released};
 pub use host::{can_host, clients, is_recalled, serving_node};
 pub use kernel::{Kernel, Machine, primary_address};
 
+/// A result whose error is a [`cluster::ClusterError`], unless it names another.
+type Result<T, E = cluster::ClusterError> = std::result::Result<T, E>;
+
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Counted from the sending of a renewal. The fraction covers its commit, since the kernel takes whole seconds.
 const LEASE: Duration = Duration::from_millis(4200);
