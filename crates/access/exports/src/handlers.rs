@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use cluster::ClusterError;
 use cluster::leases::{Holders, Updated};
 use icu_normalizer::ComposingNormalizerBorrowed;
 use namespace::View;
@@ -20,7 +19,7 @@ use wire::v1::exports_server::Exports;
 use wire::{EXPORT_HEADER, ErrorCode, Failure, InvalidMessage, Page, RpcResult, invalid_setting, v1};
 
 use crate::acl::{self, Acls, Walk};
-use crate::{ExportContext, homes, lists};
+use crate::{ExportContext, Result, homes, lists};
 
 /// The longest path of an export, in bytes: `MNTPATHLEN` in RFC 1813, section 5.1.4, the limit of an NFS mount request.
 const PATH_LENGTH_MAX: usize = 1024;
@@ -102,7 +101,7 @@ impl Exports for ExportsService {
         let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
         let context = self.0.context()?;
         let state = context.state.clone();
-        let read = move |view: View| -> Result<_, ClusterError> {
+        let read = move |view: View| -> Result<_> {
             let directory = state.directory(&view)?;
             let mut exports = view.records::<Export>()?;
             let next_page_token = page.select(&mut exports, |export| export.name.clone());
@@ -190,7 +189,7 @@ struct Creation {
 }
 
 impl Creation {
-    async fn prepare(context: &ExportContext, export: Export, allow: Vec<v1::AclEntry>) -> Result<Self, ClusterError> {
+    async fn prepare(context: &ExportContext, export: Export, allow: Vec<v1::AclEntry>) -> Result<Self> {
         let holders = match export.root {
             NO_ROOT => Holders::OnPaths(vec![export.path.clone().into_bytes()]),
             root => Holders::Below(root),
@@ -199,7 +198,7 @@ impl Creation {
         acl::read(context, move |view, directory| Self::read(view, &directory, &export, &allow)).await
     }
 
-    fn read(view: &View, directory: &Directory, new: &Export, allow: &[v1::AclEntry]) -> Result<Self, ClusterError> {
+    fn read(view: &View, directory: &Directory, new: &Export, allow: &[v1::AclEntry]) -> Result<Self> {
         let allow = lists::parse(view, directory, allow)?;
         let walk = (new.root == NO_ROOT).then(|| Walk::read(view, new.path.as_bytes())).transpose()?;
         if view.attributes(walk.as_ref().map_or(new.root, Walk::last))?.kind != FileKind::Directory {
@@ -211,15 +210,11 @@ impl Creation {
         if !allow.is_empty() && existing.is_some() {
             lists::require(view, "an access list for an existing directory")?;
         }
-        Ok(Self {
-            allow,
-            walk,
-            has_lists: lists::are_enabled(view)?,
-            is_name_in_use: view.record::<Export>(&new.name)?.is_some(),
-        })
+        let has_lists = lists::are_enabled(view)?;
+        Ok(Self { allow, walk, has_lists, is_name_in_use: view.record::<Export>(&new.name)?.is_some() })
     }
 
-    fn check_name_is_free(&self, export: &Export) -> Result<(), ClusterError> {
+    fn check_name_is_free(&self, export: &Export) -> Result<()> {
         if !self.is_name_in_use {
             return Ok(());
         }
@@ -228,12 +223,7 @@ impl Creation {
     }
 
     /// Creates the export's directory if it is missing, gives it the requested access list, and sets `export.root`.
-    async fn prepare_root(
-        self,
-        context: &ExportContext,
-        principal: Principal,
-        export: &mut Export,
-    ) -> Result<(), ClusterError> {
+    async fn prepare_root(self, context: &ExportContext, principal: Principal, export: &mut Export) -> Result<()> {
         // Change nothing if the name is taken. The proposal that follows is then rejected or, if this request is a
         // retry, returns its first result.
         if self.is_name_in_use {
@@ -270,7 +260,7 @@ struct Update {
 }
 
 impl Update {
-    fn read(view: &View, directory: &Directory, request: v1::UpdateExportRequest) -> Result<Self, ClusterError> {
+    fn read(view: &View, directory: &Directory, request: v1::UpdateExportRequest) -> Result<Self> {
         let update = request.export.unwrap_or_default();
         let stored = existing::<Export>(view, &update.name)?;
         let current = message(view, directory, stored.clone())?;
@@ -298,7 +288,7 @@ impl Update {
 
 /// Checks the settings that `new` has and `old` lacks, above all that no node of the previous release would ignore them. `root`
 /// is the export's directory, if it exists.
-fn check_change(view: &View, old: &Export, new: &Export, root: Option<Lin>) -> Result<(), ClusterError> {
+fn check_change(view: &View, old: &Export, new: &Export, root: Option<Lin>) -> Result<()> {
     let require = |action| cluster::format_level::require(view, Feature::ShareOptions, action);
     if new.no_snapshots {
         lists::require(view, "hiding snapshots")?;
@@ -321,7 +311,7 @@ fn warn_of_idle_settings(export: &Export) {
 }
 
 /// Returns a warning if the access list of an export's directory will go on binding the clients of an export above it.
-fn remaining_list(view: &View, name: &str) -> Result<Option<String>, ClusterError> {
+fn remaining_list(view: &View, name: &str) -> Result<Option<String>> {
     let Some(export) = view.record::<Export>(name)?.map(|stored| stored.value) else { return Ok(None) };
     let remains = view.access_lists()?.of(export.root).is_some_and(|list| list.is_enforced);
     Ok(remains.then(|| format!("{} keeps its access list: to change it, export the directory again", export.path)))
@@ -340,7 +330,7 @@ fn new_export(request: &v1::Export, id: u64) -> Result<Export, Failure> {
 ///
 /// # Errors
 /// `Denied` if the client may not enter the export.
-fn pinned_credentials(view: &View, export: &str, subject: &Subject) -> Result<String, ClusterError> {
+fn pinned_credentials(view: &View, export: &str, subject: &Subject) -> Result<String> {
     let Acls { file, access, .. } = Acls::read(view, subject.root)?;
     let who = &subject.credentials;
     let is_listed = view.access_lists()?.limit(subject.root, subject).contains(Permissions::EXECUTE);
@@ -358,7 +348,7 @@ async fn show(context: &ExportContext, name: String, acl_job: Option<u64>) -> Rp
     Ok(Response::new(v1::Export { acl_job, ..context.state.read(read).await? }))
 }
 
-fn message(view: &View, directory: &Directory, export: Stored<Export>) -> Result<v1::Export, ClusterError> {
+fn message(view: &View, directory: &Directory, export: Stored<Export>) -> Result<v1::Export> {
     let smb = smb::ShareStatus::read(view, &export.value)?;
     let root = export.value.root;
     let current_path = match view.directory_path(root) {
@@ -415,7 +405,7 @@ fn parse_settings(message: &v1::Export) -> Result<Export, Failure> {
     Ok(export)
 }
 
-fn check_path_is_free(view: &View, new: &Export) -> Result<(), ClusterError> {
+fn check_path_is_free(view: &View, new: &Export) -> Result<()> {
     let exports = view.records::<Export>()?;
     let Some(other) = exports.iter().find(|other| other.value.path == new.path && other.name != new.name) else {
         return Ok(());
@@ -424,7 +414,7 @@ fn check_path_is_free(view: &View, new: &Export) -> Result<(), ClusterError> {
     Err(Failure::new(ErrorKind::AlreadyExists, ErrorCode::PathExported, text).into())
 }
 
-fn check_root(view: &View, export: &str, root: Lin) -> Result<(), ClusterError> {
+fn check_root(view: &View, export: &str, root: Lin) -> Result<()> {
     match view.attributes(root) {
         Ok(directory) if directory.nlink > 0 => Ok(()),
         Err(failed @ namespace::Failure::Store(_)) => Err(failed.into()),

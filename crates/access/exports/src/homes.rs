@@ -1,14 +1,15 @@
 //! The checks of an export with homes. The SMB servers create them (docs/protocols/access.md#homes-and-recycle-bins).
 
-use cluster::ClusterError;
 use namespace::View;
 use types::{Directory, Export, Lin, shell_word};
+
+use crate::Result;
 
 /// The most homes that are examined; as many as a domain may have accounts.
 pub const HOMES_MAX: usize = 20_000;
 
 /// Returns why no home can be created in a directory, if that is so.
-pub fn unfit_parent(view: &View, root: Lin) -> Result<Option<String>, ClusterError> {
+pub fn unfit_parent(view: &View, root: Lin) -> Result<Option<String>> {
     let directory = view.attributes(root)?;
     let path = client::printable(&view.directory_path(root)?.unwrap_or_default());
     let remedy = match directory.uid {
@@ -20,7 +21,7 @@ pub fn unfit_parent(view: &View, root: Lin) -> Result<Option<String>, ClusterErr
 }
 
 /// Returns what keeps a user from getting a home in an export, if anything does.
-pub fn obstacle(view: &View, accounts: &Directory, export: &Export) -> Result<Option<String>, ClusterError> {
+pub fn obstacle(view: &View, accounts: &Directory, export: &Export) -> Result<Option<String>> {
     if !export.homes || control::optional(view.attributes(export.root))?.is_none() {
         return Ok(None);
     }

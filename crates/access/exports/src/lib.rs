@@ -6,22 +6,48 @@
 //! | module | responsibility |
 //! | --- | --- |
 //! | `handlers`, `permissions` | the `Exports` and the `Permissions` service |
-//! | `context` | the handles that they use |
 //! | `lists` | setting access lists, deriving them from ACLs, and describing them to mounts |
 //! | `acl` | reading, explaining and editing ACLs, and the job that edits a whole tree |
 //! | `homes`, `recycle` | the checks of an export with homes; the task that empties recycle bins |
 
 mod acl;
-mod context;
 mod handlers;
 mod homes;
 mod lists;
 mod permissions;
 mod recycle;
 
+use std::sync::Arc;
+
+use cluster::ReplicatedState;
+use control::job::Jobs;
+use runtime::Seed;
+use service::FileContext;
+use types::ClusterId;
+
 pub use self::acl::EditTree;
-pub use self::context::ExportContext;
 pub use self::handlers::ExportsService;
 pub use self::lists::{check_convertible, convert_acls};
 pub use self::permissions::PermissionsService;
 pub use self::recycle::BinEmptier;
+
+/// A result whose error is a [`cluster::ClusterError`], unless it names another.
+type Result<T, E = cluster::ClusterError> = std::result::Result<T, E>;
+
+/// What a node needs to manage exports and ACLs. A node creates one when it becomes a member of a cluster.
+pub struct ExportContext {
+    /// The ID of the cluster, which a mount receives when it attaches to an export.
+    pub cluster: ClusterId,
+    /// The replicated state, which has the files and the records of the exports.
+    pub state: ReplicatedState,
+    /// The source of the IDs of exports.
+    pub seed: Seed,
+    /// The `host:port` that this node advertises.
+    pub address: String,
+    /// The handles of the file services, for admitting a client to an export and for checking metadata space.
+    pub files: Arc<FileContext>,
+    /// Starts the jobs that change the ACLs of a tree.
+    pub jobs: Jobs,
+    /// The SMB servers, which must apply a change of a share before its request returns.
+    pub smb: smb::Smb,
+}

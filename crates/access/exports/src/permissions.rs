@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster::ClusterError;
 use namespace::View;
 use service::{Provider, principal};
 use tonic::{Request, Response};
@@ -13,7 +12,7 @@ use wire::v1::permissions_server::Permissions;
 use wire::{RpcResult, invalid_setting, v1};
 
 use crate::acl::{self, Acls, Audience, Edit, EditTree, NewOwner, Walk, report};
-use crate::{ExportContext, lists};
+use crate::{ExportContext, Result, lists};
 
 /// The most restricted files that warnings name.
 const NAMED_MAX: usize = 10;
@@ -85,7 +84,7 @@ struct Plan {
 }
 
 impl Plan {
-    fn read(view: &View, directory: &Directory, request: &v1::SetAclRequest) -> Result<Self, ClusterError> {
+    fn read(view: &View, directory: &Directory, request: &v1::SetAclRequest) -> Result<Self> {
         let edit = parse_edit(view, directory, request)?;
         let walk = Walk::existing(view, &request.path)?;
         let root = walk.last();
@@ -100,7 +99,7 @@ impl Plan {
         let acl = edit.apply(current.grants(), current.is_executable());
         let after = acl.grants(acl.mode());
         if !request.force {
-            edit.removed().iter().try_for_each(|trustee| check_removal(&current, &after, *trustee, directory))?;
+            edit.remove.iter().try_for_each(|trustee| check_removal(&current, &after, *trustee, directory))?;
         }
         let tree = (request.recursive && current.is_directory()).then(|| EditTree {
             root,
@@ -136,7 +135,7 @@ impl Plan {
     }
 }
 
-fn parse_edit(view: &View, directory: &Directory, request: &v1::SetAclRequest) -> Result<Edit, ClusterError> {
+fn parse_edit(view: &View, directory: &Directory, request: &v1::SetAclRequest) -> Result<Edit> {
     let mut edit = Edit::parse(directory, &request.set, &request.remove)?;
     if request.owner.is_some() || request.owning_group.is_some() {
         if !edit.is_empty() || !request.only.is_empty() {
@@ -165,7 +164,7 @@ fn parse_edit(view: &View, directory: &Directory, request: &v1::SetAclRequest) -
 }
 
 /// Refuses to remove an entry that admits a user or group if the entries `after` the edit admit them too.
-fn check_removal(file: &Acls, after: &[Grant], trustee: Trustee, directory: &Directory) -> Result<(), ClusterError> {
+fn check_removal(file: &Acls, after: &[Grant], trustee: Trustee, directory: &Directory) -> Result<()> {
     let admits = |grants: &[Grant]| file.granted(grants, trustee, directory) != types::Permissions::NONE;
     if !trustee.is_named() || !admits(&file.grants()) || !admits(after) {
         return Ok(());
@@ -187,7 +186,7 @@ fn warn_about_restricted(preview: &v1::PreviewAclResponse) {
     }
 }
 
-async fn show(context: &ExportContext, path: Bytes) -> Result<v1::FileAcl, ClusterError> {
+async fn show(context: &ExportContext, path: Bytes) -> Result<v1::FileAcl> {
     acl::read(context, move |view, directory| {
         Ok(report::describe(&directory, &Acls::read(view, Walk::existing(view, &path)?.last())?))
     })

@@ -1,7 +1,6 @@
 //! Turns an edit of a file's permissions into changes of its ACLs and mode.
 
 use bytes::Bytes;
-use cluster::ClusterError;
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{
@@ -10,6 +9,8 @@ use types::{
 };
 use vfs::WINDOWS_ACL;
 use wire::{invalid_setting, v1};
+
+use crate::Result;
 
 const STICKY: u32 = 0o1000;
 const SET_ID: u32 = 0o6000;
@@ -24,7 +25,8 @@ const ENTRIES_MAX: usize = 500;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Edit {
     set: Vec<Setting>,
-    remove: Vec<Trustee>,
+    /// The trustees whose entries the edit removes.
+    pub remove: Vec<Trustee>,
     /// Whether all other entries are removed after all, except the owner's.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub is_exclusive: bool,
@@ -49,7 +51,7 @@ struct Setting {
 }
 
 impl Setting {
-    fn parse(directory: &Directory, v1::AclEntry { who, level }: &v1::AclEntry) -> Result<Self, ClusterError> {
+    fn parse(directory: &Directory, v1::AclEntry { who, level }: &v1::AclEntry) -> Result<Self> {
         let trustee = directory.trustee(who)?;
         let named = LEVELS.iter().find(|(name, _)| *name == level.as_str()).map(|(_, permissions)| *permissions);
         let permissions = named.or_else(|| level.parse().ok()).ok_or_else(|| {
@@ -63,7 +65,7 @@ impl Setting {
 impl Edit {
     /// Parses the entries to set and to remove, and resolves their user and group names. Of several entries for one
     /// user or group, the last counts.
-    pub fn parse(directory: &Directory, set: &[v1::AclEntry], remove: &[String]) -> Result<Self, ClusterError> {
+    pub fn parse(directory: &Directory, set: &[v1::AclEntry], remove: &[String]) -> Result<Self> {
         if set.len() + remove.len() > ENTRIES_MAX {
             return Err(invalid_setting(format!("name at most {ENTRIES_MAX} users and groups: use a group")).into());
         }
@@ -94,19 +96,9 @@ impl Edit {
         self.set.iter().map(|setting| setting.grant).collect()
     }
 
-    /// Returns the trustees whose entries the edit removes.
-    pub fn removed(&self) -> &[Trustee] {
-        &self.remove
-    }
-
     /// Makes the edit set one more entry.
     pub(super) fn grant(&mut self, grant: Grant) {
         self.set.push(Setting { grant, is_exact: false });
-    }
-
-    /// Makes the edit remove one more entry.
-    pub(super) fn revoke(&mut self, trustee: Trustee) {
-        self.remove.push(trustee);
     }
 
     /// Describes the edit for the audit log.
@@ -147,10 +139,8 @@ fn limited(permissions: Permissions, is_executable: bool) -> Permissions {
 /// matches, and otherwise as letters such as `r-x`.
 pub fn entry(directory: &Directory, Grant { trustee, permissions }: Grant, is_executable: bool) -> v1::AclEntry {
     let level = LEVELS.iter().find(|(_, level)| limited(*level, is_executable) == permissions);
-    v1::AclEntry {
-        who: directory.describe(trustee),
-        level: level.map_or_else(|| permissions.to_string(), |(name, _)| (*name).to_owned()),
-    }
+    let level = level.map_or_else(|| permissions.to_string(), |(name, _)| (*name).to_owned());
+    v1::AclEntry { who: directory.describe(trustee), level }
 }
 
 /// A file with its ACLs, in which the alias of an access list has been expanded.

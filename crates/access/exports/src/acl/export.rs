@@ -11,14 +11,14 @@ use wire::v1;
 
 use super::edit::entry;
 use super::{Acls, Edit, EditTree, Walk, change_file, propose, read};
-use crate::ExportContext;
+use crate::{ExportContext, Result};
 
 const SET_GID: u32 = 0o2000;
 const OWNER: Grant = Grant { trustee: Trustee::Owner, permissions: Permissions::ALL };
 const NOBODY_ELSE: Grant = Grant { trustee: Trustee::Everyone, permissions: Permissions::NONE };
 
 /// Returns the ACL entries of an export's root directory, without the default ones that [`root_acl`] adds.
-pub fn allowed(view: &View, directory: &Directory, root: Lin) -> Result<Vec<v1::AclEntry>, ClusterError> {
+pub fn allowed(view: &View, directory: &Directory, root: Lin) -> Result<Vec<v1::AclEntry>> {
     let acls = match Acls::read(view, root) {
         Err(namespace::Failure::Rejected(_)) => return Ok(Vec::new()),
         found => found?,
@@ -44,7 +44,7 @@ fn owning_group(allow: &[Grant], gid: u32) -> Grant {
 
 /// Creates the missing directories of an export's path, and returns the last one, which becomes its root. Only that one
 /// is created as `root` describes it.
-pub async fn create_root(context: &ExportContext, walk: Walk, root: NewInode) -> Result<Lin, ClusterError> {
+pub async fn create_root(context: &ExportContext, walk: Walk, root: NewInode) -> Result<Lin> {
     let mut parent = walk.last();
     let Some((name, above)) = walk.missing().split_last() else { return Ok(parent) };
     for name in above {
@@ -77,7 +77,7 @@ pub fn root_inode(allow: &[Grant], alias: Option<u32>) -> NewInode {
     }
 }
 
-async fn create(context: &ExportContext, parent: Lin, name: &Name, inode: NewInode) -> Result<Lin, ClusterError> {
+async fn create(context: &ExportContext, parent: Lin, name: &Name, inode: NewInode) -> Result<Lin> {
     let change = Change::Create(Create::new(parent, name.clone(), inode));
     match propose(context, vec![change]).await?.pop().transpose()?.unwrap_or(Outcome::Done) {
         Outcome::Inode(created) => Ok(created.lin),
@@ -106,7 +106,7 @@ pub async fn withdraw(
     principal: Principal,
     root: Lin,
     allow: &[Grant],
-) -> Result<Option<u64>, ClusterError> {
+) -> Result<Option<u64>> {
     let (current, path, directory) = read(context, move |view, directory| {
         view.check_leases(Accessor::default(), [root])?;
         Ok((Acls::read(view, root)?, view.directory_path(root)?, directory))

@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-use cluster::ClusterError;
 use control::job::{self, JobError, JobKind, Progress};
 use namespace::{Accessor, View};
 use serde::{Deserialize, Serialize};
@@ -14,7 +13,7 @@ use types::{Action, Change, Directory, ErrorKind, Export, FileKind, Lin, Name, P
 use wire::{ErrorCode, Failure, JobName, v1};
 
 use super::{Acls, Audience, Edit, commit, read};
-use crate::{ExportContext, recycle};
+use crate::{ExportContext, Result, recycle};
 
 /// The most directory entries that are read and changed in one batch. It is small because each file may have an ACL of
 /// 64 KiB.
@@ -67,7 +66,7 @@ struct Page {
 
 impl EditTree {
     /// Fails while a node of release 0.3.0 might run the job, which would open restricted directories.
-    pub fn check_nodes(view: &View) -> Result<(), ClusterError> {
+    pub fn check_nodes(view: &View) -> Result<()> {
         let nodes = cluster::format_level::nodes_without(view, Feature::AccessLists)?;
         if nodes.is_empty() {
             return Ok(());
@@ -81,7 +80,7 @@ impl EditTree {
     }
 
     /// Starts the job and returns its number, unless it would have nothing to do.
-    pub async fn start(mut self, context: &ExportContext, principal: Principal) -> Result<Option<u64>, ClusterError> {
+    pub async fn start(mut self, context: &ExportContext, principal: Principal) -> Result<Option<u64>> {
         let root = self.root;
         let now = context.jobs.now();
         let (first_entry, jobs) =
@@ -107,7 +106,7 @@ impl EditTree {
     }
 
     /// Reports what the job would do. It examines the tree level by level, and only the top of a large one.
-    pub async fn preview(&self, context: &ExportContext) -> Result<v1::PreviewAclResponse, ClusterError> {
+    pub async fn preview(&self, context: &ExportContext) -> Result<v1::PreviewAclResponse> {
         let job = Arc::new(self.clone());
         let mut preview = v1::PreviewAclResponse::default();
         let mut pending = VecDeque::from([self.top()]);
@@ -126,14 +125,14 @@ impl EditTree {
     }
 
     /// The page of a directory that has been removed is empty.
-    async fn read_page(self: Arc<Self>, context: &ExportContext, cursor: Cursor) -> Result<Page, ClusterError> {
+    async fn read_page(self: Arc<Self>, context: &ExportContext, cursor: Cursor) -> Result<Page> {
         match read(context, move |view, accounts| self.page(view, &accounts, &cursor)).await {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Page::default()),
             page => page,
         }
     }
 
-    fn page(&self, view: &View, accounts: &Directory, cursor: &Cursor) -> Result<Page, ClusterError> {
+    fn page(&self, view: &View, accounts: &Directory, cursor: &Cursor) -> Result<Page> {
         let Cursor { directory, after, .. } = cursor;
         let mut page = Page::default();
         // Skip a directory that has been removed, or moved out of the tree, since it was listed.
@@ -160,12 +159,8 @@ impl EditTree {
             let changes = if is_restricted { file.narrowed(&self.edit, accounts) } else { file.edited(&self.edit) };
             if is_restricted && !cursor.is_restricted && self.grants_anything() {
                 let parent = view.directory_path(*directory)?.unwrap_or_default();
-                let parent = parent.strip_suffix(b"/").unwrap_or(&parent[..]);
-                page.restricted.push(format!(
-                    "{}/{}",
-                    client::printable(parent),
-                    client::printable(entry.name.as_bytes())
-                ));
+                let parent = client::printable(parent.strip_suffix(b"/").unwrap_or(&parent[..]));
+                page.restricted.push(format!("{parent}/{}", client::printable(entry.name.as_bytes())));
             }
             if entry.kind == FileKind::Directory {
                 page.next.push(Cursor { directory: entry.lin, after: None, is_restricted });
@@ -181,7 +176,7 @@ impl EditTree {
 
     /// Edits the whole tree. A file whose change is rejected does not stop the walk, because the edit may be
     /// withdrawing someone's access; the first such file is reported at the end.
-    async fn walk(&self, context: &ExportContext) -> Result<(), ClusterError> {
+    async fn walk(&self, context: &ExportContext) -> Result<()> {
         let job = Arc::new(self.clone());
         let mut pending = vec![self.top()];
         let mut failed = 0;
@@ -231,7 +226,7 @@ impl JobKind for EditTree {
 
 /// Returns whether a directory holds homes or recycle bins. A change of their owner would give one person everybody's files, and
 /// lock the others out.
-pub fn is_personal(view: &View, directory: Lin) -> Result<bool, ClusterError> {
+pub fn is_personal(view: &View, directory: Lin) -> Result<bool> {
     let has_homes = view.records::<Export>()?.iter().any(|export| export.value.homes && export.value.root == directory);
     Ok(has_homes || recycle::marked(view, directory)?.is_some_and(|bins| bins.uid == 0))
 }

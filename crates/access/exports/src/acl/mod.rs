@@ -13,7 +13,6 @@ mod restricted;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use cluster::ClusterError;
 use namespace::View;
 use types::{
     Action, Author, Change, Directory, ErrorKind, Operation, OperationError, Origin, Outcome, Principal, RecordUpdate,
@@ -24,14 +23,17 @@ pub use self::edit::{Acls, Edit, NewOwner, entry};
 pub use self::job::{EditTree, is_personal};
 pub use self::path::Walk;
 pub use self::restricted::Audience;
-use crate::ExportContext;
+use crate::{ExportContext, Result};
+
+/// The result of each of several operations.
+type Outcomes = Vec<Result<Outcome, OperationError>>;
 
 /// Runs `read` on a linearizable view and its users and groups. If it reports that a client holds a lease, and so may
 /// have buffered changes, that lease is recalled and `read` runs again.
 pub async fn read<T: Send + 'static>(
     context: &ExportContext,
-    read: impl Fn(&View, Arc<Directory>) -> Result<T, ClusterError> + Clone + Send + Sync + 'static,
-) -> Result<T, ClusterError> {
+    read: impl Fn(&View, Arc<Directory>) -> Result<T> + Clone + Send + Sync + 'static,
+) -> Result<T> {
     let state = context.state.clone();
     let read = move |view: View| read(&view, state.directory(&view)?);
     Box::pin(context.state.recalling(|| context.state.read(read.clone()))).await
@@ -43,7 +45,7 @@ pub async fn change_file(
     principal: Principal,
     summary: String,
     changes: Vec<Change>,
-) -> Result<(), ClusterError> {
+) -> Result<()> {
     context.state.propose_for(principal, RecordUpdate::default().audited(Action::SetAcl, summary).into()).await?;
     commit(context, vec![changes]).await?.pop().map_or(Ok(()), |rejection| Err(rejection.error.into()))
 }
@@ -58,7 +60,7 @@ struct Rejection {
 /// Commits a list of changes for each of several files, and returns the rejections. A file's changes are committed in
 /// order, and end at the first rejection, because a new ACL mask must not apply to the old entries. Files and
 /// attributes that have been removed meanwhile are ignored.
-async fn commit(context: &ExportContext, files: Vec<Vec<Change>>) -> Result<Vec<Rejection>, ClusterError> {
+async fn commit(context: &ExportContext, files: Vec<Vec<Change>>) -> Result<Vec<Rejection>> {
     let mut files: Vec<_> = files.into_iter().map(VecDeque::from).collect();
     let mut rejections = Vec::new();
     loop {
@@ -80,19 +82,12 @@ async fn commit(context: &ExportContext, files: Vec<Vec<Change>>) -> Result<Vec<
 
 /// Proposes changes with this node as their author. They name an origin, because the file audit begins with the first
 /// change that has one: without it, creating a new cluster's first export would leave a gap in that audit.
-async fn propose(
-    context: &ExportContext,
-    changes: Vec<Change>,
-) -> Result<Vec<Result<Outcome, OperationError>>, ClusterError> {
+async fn propose(context: &ExportContext, changes: Vec<Change>) -> Result<Outcomes> {
     propose_from(context, Origin::INTERNAL, changes.into_iter().map(Operation::Change).collect()).await
 }
 
 /// Proposes operations with this node as their author, which the file audit attributes to `origin`.
-pub async fn propose_from(
-    context: &ExportContext,
-    origin: Origin,
-    operations: Vec<Operation>,
-) -> Result<Vec<Result<Outcome, OperationError>>, ClusterError> {
+pub async fn propose_from(context: &ExportContext, origin: Origin, operations: Vec<Operation>) -> Result<Outcomes> {
     let node = context.state.node;
     let author = Author { principal: Principal::Node(node), node, request_id: None, origin: Some(origin) };
     let request = |operation| Request { key: None, author: Some(author.clone()), operation };

@@ -1,10 +1,11 @@
 //! Resolves the path in an admin's request. Symbolic links are refused, because any user could have made one to
 //! redirect a change of permissions.
 
-use cluster::ClusterError;
 use namespace::{Accessor, View};
 use types::{ErrorKind, FileKind, Lin, Name};
 use wire::{ErrorCode, Failure, invalid_setting};
+
+use crate::Result;
 
 /// The longest path, in bytes: Linux's `PATH_MAX`.
 const LENGTH_MAX: usize = 4096;
@@ -19,7 +20,7 @@ pub struct Walk {
 impl Walk {
     /// Resolves as much of `path` as exists. Fails with `Leased` if a mount may have buffered changes to a directory on
     /// the way; the caller must then recall the lease and try again.
-    pub fn read(view: &View, path: &[u8]) -> Result<Self, ClusterError> {
+    pub fn read(view: &View, path: &[u8]) -> Result<Self> {
         if !path.starts_with(b"/") || path.len() > LENGTH_MAX {
             return Err(invalid_setting(format!("the path must be absolute, and at most {LENGTH_MAX} bytes")).into());
         }
@@ -45,7 +46,7 @@ impl Walk {
     }
 
     /// Like [`Self::read`], for a path that must exist.
-    pub fn existing(view: &View, path: &[u8]) -> Result<Self, ClusterError> {
+    pub fn existing(view: &View, path: &[u8]) -> Result<Self> {
         let walk = Self::read(view, path)?;
         if walk.missing().is_empty() {
             return Ok(walk);

@@ -1,7 +1,6 @@
 //! Describes a file's ACL, and explains what it lets a user do.
 
 use bytes::Bytes;
-use cluster::ClusterError;
 use namespace::View;
 use types::{ADMINISTRATORS_GID, Acl, Credentials, Directory, Export, Grant, Lin, Permissions, SmbDomain, Subject};
 use vfs::{FileAcls, WINDOWS_ACL};
@@ -9,6 +8,7 @@ use wire::v1;
 
 use super::edit::entry;
 use super::{Acls, Walk};
+use crate::Result;
 
 const WRITE_SEARCH: Permissions = Permissions::of_bits(3);
 
@@ -50,12 +50,7 @@ struct Inquiry<'a> {
 /// Reports whether `user` may read, edit, create, rename, delete and change the permissions at `path`, and why. The
 /// user is assumed to come through the innermost export that contains the file, or from `/` if none does. A refusal names the
 /// other exports that allow the action.
-pub fn check_access(
-    view: &View,
-    directory: &Directory,
-    path: &[u8],
-    user: &str,
-) -> Result<v1::AccessReport, ClusterError> {
+pub fn check_access(view: &View, directory: &Directory, path: &[u8], user: &str) -> Result<v1::AccessReport> {
     let uid = directory.require_uid(user)?;
     let who = directory.credentials(uid).unwrap_or_else(|| Credentials::new(uid, Credentials::NOBODY.gid));
     let walk = Walk::existing(view, path)?;
@@ -94,7 +89,7 @@ fn verdicts_through(
     walk: &Walk,
     export: Option<Export>,
     who: Credentials,
-) -> Result<Vec<v1::AccessVerdict>, ClusterError> {
+) -> Result<Vec<v1::AccessVerdict>> {
     let top = export.as_ref().and_then(|export| depth_of(walk, export)).unwrap_or(0);
     let step = |depth, lin| Acls::read(view, lin).map(|acls| Step { path: walk.path(depth), acls });
     let depth = walk.lins.len() - 1;
@@ -110,14 +105,14 @@ fn verdicts_through(
 }
 
 /// Returns why the nodes refuse a UID before they look at any file, if they do.
-fn refusal_of_account(view: &View, directory: &Directory, uid: u32) -> Result<Option<&'static str>, ClusterError> {
+fn refusal_of_account(view: &View, directory: &Directory, uid: u32) -> Result<Option<&'static str>> {
     if directory.retired_uids().contains(&uid) {
         return Ok(Some("the account has been deleted or disabled"));
     }
     Ok(cluster::accounts::blocklist(view)?.find(Some(uid), None).map(|_| "the user is blocked"))
 }
 
-fn windows_acl_grants_control(view: &View, acls: &Acls, who: &Credentials) -> Result<bool, ClusterError> {
+fn windows_acl_grants_control(view: &View, acls: &Acls, who: &Credentials) -> Result<bool> {
     let Acls { file, access, default, .. } = acls;
     let file = FileAcls {
         is_directory: acls.is_directory(),
@@ -133,7 +128,7 @@ fn windows_acl_grants_control(view: &View, acls: &Acls, who: &Credentials) -> Re
 }
 
 impl Inquiry<'_> {
-    fn verdicts(&self) -> Result<Vec<v1::AccessVerdict>, ClusterError> {
+    fn verdicts(&self) -> Result<Vec<v1::AccessVerdict>> {
         let is_directory = self.file.acls.is_directory();
         let container = self.above.last().filter(|_| !is_directory).unwrap_or(&self.file);
         let edit = if is_directory { WRITE_SEARCH } else { Permissions::WRITE };
@@ -152,7 +147,7 @@ impl Inquiry<'_> {
 
     /// Returns the denial that applies whatever the file's own permissions are: an access list, a directory above it that the
     /// user cannot enter or, for a change, a read-only export.
-    fn obstacle(&self, wanted: Permissions) -> Result<Option<v1::AccessVerdict>, ClusterError> {
+    fn obstacle(&self, wanted: Permissions) -> Result<Option<v1::AccessVerdict>> {
         let lists = self.view.access_lists()?;
         for step in self.above.iter().chain([&self.file]) {
             match lists.limit(step.acls.file.lin, &self.subject) {
@@ -170,7 +165,7 @@ impl Inquiry<'_> {
         Ok(export.map(|export| ruling(&self.file, false, &format!("export {:?} is read-only", export.name))))
     }
 
-    fn judge(&self, step: &Step, wanted: Permissions, reason: &str) -> Result<v1::AccessVerdict, ClusterError> {
+    fn judge(&self, step: &Step, wanted: Permissions, reason: &str) -> Result<v1::AccessVerdict> {
         let is_read_only = self.subject.read_only && wanted.contains(Permissions::WRITE);
         let allowed = !is_read_only && self.view.permits(&self.subject, step.acls.file.lin, wanted)?;
         let obstacle = if allowed { None } else { self.obstacle(wanted)? };
@@ -179,13 +174,11 @@ impl Inquiry<'_> {
 
     fn by_entry(&self, step: &Step, wanted: Permissions, allowed: bool, reason: &str) -> v1::AccessVerdict {
         let grant = self.subject.credentials.deciding_grant(&step.acls.file, step.acls.access.as_ref(), wanted);
-        v1::AccessVerdict {
-            entry: Some(entry(self.directory, grant, step.acls.is_executable())),
-            ..ruling(step, allowed, reason)
-        }
+        let entry = Some(entry(self.directory, grant, step.acls.is_executable()));
+        v1::AccessVerdict { entry, ..ruling(step, allowed, reason) }
     }
 
-    fn removal(&self) -> Result<v1::AccessVerdict, ClusterError> {
+    fn removal(&self) -> Result<v1::AccessVerdict> {
         let Some(parent) = self.above.last() else { return Ok(ruling(&self.file, false, "it is the top directory")) };
         let verdict = self.judge(parent, WRITE_SEARCH, "needs write permission on the directory")?;
         if verdict.allowed && self.subject.credentials.check_sticky(&parent.acls.file, &self.file.acls.file).is_err() {

@@ -47,7 +47,7 @@ impl Acls {
         for &Grant { trustee, permissions } in grants.iter().filter(|grant| edit.removes(grant.trustee)) {
             // Without its entry, the trustee might get more through a group or as everyone.
             if permissions != Permissions::NONE && permissions.contains(self.granted(&remaining, trustee, accounts)) {
-                narrowed.revoke(trustee);
+                narrowed.remove.push(trustee);
             } else {
                 narrowed.grant(Grant { trustee, permissions: Permissions::NONE });
             }

@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
-use cluster::ClusterError;
 use namespace::View;
 use types::{AccessList, Directory, Export, FileKind, Grant, Lin, Name, Permissions, Trustee, shell_word};
 use wire::invalid_setting;
 
+use crate::Result;
 use crate::acl::{Acls, entry};
 
 /// The most directory entries that one change of a list searches for hard links.
@@ -26,7 +26,7 @@ fn limit(list: &AccessList, accounts: &Directory, trustee: Trustee) -> Permissio
 
 /// Names the new entries of a directory's list that its ACL refuses, and the removed ones that another entry makes up for.
 /// Also names what the change does to nested exports, and the hard links that escape it.
-pub fn on_change(view: &View, accounts: &Directory, root: Lin, before: &[Grant]) -> Result<Vec<String>, ClusterError> {
+pub fn on_change(view: &View, accounts: &Directory, root: Lin, before: &[Grant]) -> Result<Vec<String>> {
     let lists = view.access_lists()?;
     let mut warnings = Vec::new();
     let (Some(list), Some(acls)) = (lists.of(root), control::optional(Acls::read(view, root))?) else {
@@ -58,7 +58,7 @@ pub fn on_change(view: &View, accounts: &Directory, root: Lin, before: &[Grant])
 }
 
 /// Refuses to remove an entry if the remaining ones would give its user or group more than it has.
-pub fn check_removals(view: &View, accounts: &Directory, export: &Export, allow: &[Grant]) -> Result<(), ClusterError> {
+pub fn check_removals(view: &View, accounts: &Directory, export: &Export, allow: &[Grant]) -> Result<()> {
     let lists = view.access_lists()?;
     let Some(old) = lists.of(export.root) else { return Ok(()) };
     let kept = Vec::from_iter(allow.iter().copied().filter(|grant| old.entries.contains(grant)));
@@ -78,12 +78,7 @@ pub fn check_removals(view: &View, accounts: &Directory, export: &Export, allow:
 }
 
 /// Names the entries of nested lists that have lost their effect, because the files there follow the changed list.
-fn nested_refusals(
-    view: &View,
-    accounts: &Directory,
-    list: &AccessList,
-    before: &[Grant],
-) -> Result<Vec<String>, ClusterError> {
+fn nested_refusals(view: &View, accounts: &Directory, list: &AccessList, before: &[Grant]) -> Result<Vec<String>> {
     let former = AccessList { entries: before.to_vec(), ..list.clone() };
     let mut warnings = Vec::new();
     for nested in view.access_lists()?.enforced().filter(|nested| nested.directory != list.directory) {
@@ -111,7 +106,7 @@ fn widening(path: &str, entry: &str) -> String {
 }
 
 /// Names the files that also have a name outside `root`. It searches level by level, and only the top of a large tree.
-pub fn crossing_links(view: &View, root: Lin) -> Result<Vec<String>, ClusterError> {
+pub fn crossing_links(view: &View, root: Lin) -> Result<Vec<String>> {
     let mut warnings = Vec::new();
     let mut pending = VecDeque::from([root]);
     let mut searched = 0;
@@ -143,19 +138,14 @@ pub fn crossing_links(view: &View, root: Lin) -> Result<Vec<String>, ClusterErro
     Ok(warnings)
 }
 
-fn path_of(view: &View, directory: Lin, name: &Name) -> Result<String, ClusterError> {
+fn path_of(view: &View, directory: Lin, name: &Name) -> Result<String> {
     let above = client::printable(&view.directory_path(directory)?.unwrap_or_default());
     Ok(format!("{}/{}", above.trim_end_matches('/'), client::printable(name.as_bytes())))
 }
 
 /// Names the users to whom new ACL entries give more than the innermost list on `path` allows. A group is named only if the
 /// path ends at the list's directory, because the members of a folder's group are usually listed through another.
-pub fn unlisted(
-    view: &View,
-    accounts: &Directory,
-    path: &[Lin],
-    grants: &[Grant],
-) -> Result<Vec<String>, ClusterError> {
+pub fn unlisted(view: &View, accounts: &Directory, path: &[Lin], grants: &[Grant]) -> Result<Vec<String>> {
     let lists = view.access_lists()?;
     let Some(list) = path.iter().rev().find_map(|lin| lists.of(*lin)) else { return Ok(Vec::new()) };
     let is_top = path.last() == Some(&list.directory);

@@ -5,15 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use cluster::ClusterError;
 use namespace::View;
 use types::encoding::Feature;
 use types::{AUTHENTICATED_GID, AccessList, AccessLists, ErrorKind, Export, Grant, Permissions, Trustee};
 use wire::{ErrorCode, Failure, JobName};
 
 use super::{GRACE, are_enabled, new_list, store, writer};
-use crate::ExportContext;
 use crate::acl::{self, Acls};
+use crate::{ExportContext, Result};
 
 /// Lists, with `write`, whoever may search a directory. The ACLs go on restricting them. Copying the directory's levels
 /// instead would make a `/home` of mode 755 read-only.
@@ -47,8 +46,8 @@ pub fn derive(root: &Acls) -> Vec<Grant> {
 ///
 /// # Errors
 /// `Conflict` if it does while a job is changing ACLs.
-pub async fn check_convertible(context: &ExportContext, level: u32) -> Result<bool, ClusterError> {
-    let read = move |view: View| -> Result<bool, ClusterError> {
+pub async fn check_convertible(context: &ExportContext, level: u32) -> Result<bool> {
+    let read = move |view: View| -> Result<bool> {
         let is_introduced = level >= Feature::AccessLists.level() && !are_enabled(&view)?;
         if is_introduced && control::job::is_open(&view, JobName::ACL)? {
             let message = "cannot raise the format level while a job changes permissions: see `holdfast job list`, and wait for it";
@@ -64,7 +63,7 @@ pub async fn check_convertible(context: &ExportContext, level: u32) -> Result<bo
 /// # Errors
 /// Raft failed, or the lists would be too long.
 #[runtime::boxed]
-pub async fn convert_acls(context: &ExportContext) -> Result<(), ClusterError> {
+pub async fn convert_acls(context: &ExportContext) -> Result<()> {
     for list in acl::read(context, |view, _| missing_lists(view)).await? {
         store(context, control::By::NODE, list, Some(context.jobs.now().plus(GRACE))).await?;
     }
@@ -75,7 +74,7 @@ pub async fn convert_acls(context: &ExportContext) -> Result<(), ClusterError> {
     Ok(())
 }
 
-fn missing_lists(view: &View) -> Result<Vec<AccessList>, ClusterError> {
+fn missing_lists(view: &View) -> Result<Vec<AccessList>> {
     let mut missing = Vec::new();
     // A standby gets the lists of its primary.
     if view.role()?.is_some() {

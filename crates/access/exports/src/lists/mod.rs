@@ -10,7 +10,6 @@ mod resolve;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster::ClusterError;
 use cluster::leases::Updated;
 use control::By;
 use namespace::View;
@@ -24,8 +23,8 @@ use wire::{invalid_setting, v1};
 pub use self::advice::{check_removals, crossing_links, unlisted};
 pub use self::convert::{check_convertible, convert_acls};
 pub use self::resolve::resolve;
-use crate::ExportContext;
 use crate::acl::{self, Acls, Edit, entry};
+use crate::{ExportContext, Result};
 
 /// The most lists and entries of a cluster, counted together. It keeps their record below 1 MiB for paths of usual lengths.
 const SIZE_MAX: usize = 8192;
@@ -39,17 +38,17 @@ const fn writer(trustee: Trustee) -> Grant {
 }
 
 /// Returns whether the cluster's format level has access lists.
-pub fn are_enabled(view: &View) -> Result<bool, ClusterError> {
+pub fn are_enabled(view: &View) -> Result<bool> {
     Ok(view.has_feature(Feature::AccessLists)?)
 }
 
 /// Fails unless the cluster's format level has access lists, which `action` needs.
-pub fn require(view: &View, action: &str) -> Result<(), ClusterError> {
+pub fn require(view: &View, action: &str) -> Result<()> {
     Ok(cluster::format_level::require(view, Feature::AccessLists, action)?)
 }
 
 /// Parses the entries of a list, and resolves their names.
-pub fn parse(view: &View, accounts: &Directory, entries: &[v1::AclEntry]) -> Result<Vec<Grant>, ClusterError> {
+pub fn parse(view: &View, accounts: &Directory, entries: &[v1::AclEntry]) -> Result<Vec<Grant>> {
     let grants = Edit::parse(accounts, entries, &[])?.grants();
     let is_valid = |grant: &Grant| {
         (grant.trustee.is_named() || grant.trustee == Trustee::Everyone)
@@ -63,7 +62,7 @@ pub fn parse(view: &View, accounts: &Directory, entries: &[v1::AclEntry]) -> Res
 }
 
 /// Returns the `allow` of an export: its list or, without one, the list that would change nobody's access.
-pub fn allowed(view: &View, accounts: &Directory, root: Lin) -> Result<Vec<v1::AclEntry>, ClusterError> {
+pub fn allowed(view: &View, accounts: &Directory, root: Lin) -> Result<Vec<v1::AclEntry>> {
     if !are_enabled(view)? {
         return acl::export::allowed(view, accounts, root);
     }
@@ -71,7 +70,7 @@ pub fn allowed(view: &View, accounts: &Directory, root: Lin) -> Result<Vec<v1::A
 }
 
 /// Returns the entries of an enforced list to which the ACL of its directory gives less, each with what it gives.
-pub fn limited_by_acl(view: &View, accounts: &Directory, root: Lin) -> Result<Vec<v1::AclEntry>, ClusterError> {
+pub fn limited_by_acl(view: &View, accounts: &Directory, root: Lin) -> Result<Vec<v1::AclEntry>> {
     let lists = view.access_lists()?;
     let Some(list) = lists.of(root).filter(|list| list.is_enforced) else { return Ok(Vec::new()) };
     let Some(acls) = control::optional(Acls::read(view, root))? else { return Ok(Vec::new()) };
@@ -84,7 +83,7 @@ pub fn limited_by_acl(view: &View, accounts: &Directory, root: Lin) -> Result<Ve
     Ok(list.entries.iter().filter_map(limited).collect())
 }
 
-fn entries(view: &View, root: Lin) -> Result<Vec<Grant>, ClusterError> {
+fn entries(view: &View, root: Lin) -> Result<Vec<Grant>> {
     if let Some(list) = view.access_lists()?.of(root) {
         return Ok(list.entries.clone());
     }
@@ -107,12 +106,7 @@ fn new_list(export: &Export, entries: &[Grant]) -> AccessList {
 
 /// Replaces the list of a directory, and warns about entries that will not have the expected effect. When it returns, the
 /// holders of leases apply the list. The caller must wait for the SMB servers.
-pub async fn set(
-    context: &ExportContext,
-    principal: Principal,
-    export: &Export,
-    allow: &[Grant],
-) -> Result<(), ClusterError> {
+pub async fn set(context: &ExportContext, principal: Principal, export: &Export, allow: &[Grant]) -> Result<()> {
     let list = new_list(export, allow);
     let root = list.directory;
     let (mut before, accounts) = acl::read(context, move |view, accounts| Ok((entries(view, root)?, accounts))).await?;
@@ -141,7 +135,7 @@ pub async fn set(
 }
 
 /// Gives a new directory the default list, which is not enforced.
-pub async fn set_default(context: &ExportContext, export: &Export) -> Result<(), ClusterError> {
+pub async fn set_default(context: &ExportContext, export: &Export) -> Result<()> {
     store(context, By::NODE, AccessList { is_enforced: false, ..new_list(export, &DEFAULT) }, None).await
 }
 
@@ -158,7 +152,7 @@ struct Current {
 }
 
 impl Current {
-    fn read(view: &View, root: Lin) -> Result<Self, ClusterError> {
+    fn read(view: &View, root: Lin) -> Result<Self> {
         let stored = view.record::<AccessLists>(AccessLists::NAME)?;
         let condition = Condition::as_read(stored.as_ref());
         let mut lists = stored.map(|stored| stored.value).unwrap_or_default();
@@ -171,14 +165,9 @@ impl Current {
 }
 
 /// Commits a list. The one that it replaces stays valid for logged changes `until` then.
-async fn store(
-    context: &ExportContext,
-    by: By,
-    list: AccessList,
-    until: Option<Timestamp>,
-) -> Result<(), ClusterError> {
+async fn store(context: &ExportContext, by: By, list: AccessList, until: Option<Timestamp>) -> Result<()> {
     let root = list.directory;
-    let plan = |Current { mut lists, condition, unbound_alias }: Current| -> Result<(RecordUpdate, ()), ClusterError> {
+    let plan = |Current { mut lists, condition, unbound_alias }: Current| -> Result<(RecordUpdate, ())> {
         let own = lists.by_alias.iter().find(|(_, other)| other.directory == root).map(|(alias, _)| *alias);
         let mut alias = own.or(unbound_alias).unwrap_or_else(|| new_alias(context));
         while own.is_none() && lists.by_alias.contains_key(&alias) {
@@ -202,7 +191,7 @@ fn size(lists: &AccessLists) -> usize {
 }
 
 /// Drops the lists that have neither a directory nor an export. While there is room, they are kept for a restore.
-fn forget_unused(view: &View, lists: &mut AccessLists) -> Result<(), ClusterError> {
+fn forget_unused(view: &View, lists: &mut AccessLists) -> Result<()> {
     let exports = view.records::<Export>()?;
     for (alias, list) in std::mem::take(&mut lists.by_alias) {
         let is_exported = exports.iter().any(|export| export.value.root == list.directory);

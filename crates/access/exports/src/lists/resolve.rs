@@ -1,19 +1,16 @@
 //! Tells a mount what it needs to apply the access lists by itself.
 
-use cluster::ClusterError;
 use namespace::View;
 use service::admission::Admission;
 use types::{ADMINISTRATORS_GID, AccessList, Acl, Credentials, Lin, Permissions, Protocol, SnapshotId, Subject};
-use wire::v1;
+use wire::v1::{AccessListAlias, ResolveAccessRequest, ResolveAccessResponse};
+
+use crate::Result;
 
 /// Answers `Exports/ResolveAccess`.
-pub fn resolve(
-    view: &View,
-    admission: &Admission,
-    request: &v1::ResolveAccessRequest,
-) -> Result<v1::ResolveAccessResponse, ClusterError> {
+pub fn resolve(view: &View, admission: &Admission, request: &ResolveAccessRequest) -> Result<ResolveAccessResponse> {
     let lists = view.access_lists()?;
-    let mut response = v1::ResolveAccessResponse {
+    let mut response = ResolveAccessResponse {
         version: view.access_version()?,
         is_enforced: lists.enforced().next().is_some(),
         export_limit: Permissions::ALL.bits(),
@@ -21,7 +18,7 @@ pub fn resolve(
         ..Default::default()
     };
     if response.version > request.known_version {
-        let alias = |(gid, list): (&u32, &AccessList)| v1::AccessListAlias {
+        let alias = |(gid, list): (&u32, &AccessList)| AccessListAlias {
             gid: *gid,
             acl: Acl::from_grants(&list.entries).encode(),
         };
