@@ -50,14 +50,10 @@ impl Cache {
         options.shards(1).estimated_items_capacity((memory_bytes >> 20) as usize).weight_capacity(memory_bytes / 8);
         let options = options.build().expect("both capacities are set");
         let hasher = DefaultHashBuilder::default();
+        let records = quick_cache::sync::Cache::with_options(options, Length, hasher, DefaultLifecycle::default());
         Self {
             index: rocksdb::Cache::new_lru_cache((memory_bytes / 16) as usize),
-            records: Arc::new(quick_cache::sync::Cache::with_options(
-                options,
-                Length,
-                hasher,
-                DefaultLifecycle::default(),
-            )),
+            records: Arc::new(records),
             read_ahead_blocks: (memory_bytes / (32 << 20)) as usize,
         }
     }

@@ -24,14 +24,14 @@
 
 use types::BlockId;
 
-use crate::BlockStoreError;
 use crate::format::record::{RecordHeader, RecordKind};
 use crate::format::segment::{SEGMENT_HEADER_LENGTH, SegmentNumber};
 use crate::index::{Index, Row};
-use crate::read::{Reader, read_payload};
+use crate::read::{Reader, read_record};
 use crate::segments::{STEP_RECORDS, ScanItem, Segment};
 use crate::store::BlockStore;
 use crate::writer::NewRecord;
+use crate::{BlockStoreError, Result};
 
 /// Position within a compaction pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,12 +76,8 @@ impl BlockStore {
     ///
     /// # Errors
     /// The reserve is exhausted, the volume is not writable, or I/O failed.
-    pub async fn compact(
-        &self,
-        cursor: Option<CompactionCursor>,
-        bytes_max: u64,
-    ) -> Result<CompactionStep, BlockStoreError> {
-        let _exclusive = self.compactions().acquire_owned().await;
+    pub async fn compact(&self, cursor: Option<CompactionCursor>, bytes_max: u64) -> Result<CompactionStep> {
+        let _exclusive = self.inner.compactions.acquire().await;
         match cursor.map_or(Phase::Search { after: None }, |cursor| cursor.0) {
             Phase::Search { after } => self.search(after).await,
             Phase::Copy { segment, offset } => self.copy(segment, offset, bytes_max).await,
@@ -89,20 +85,14 @@ impl BlockStore {
         }
     }
 
-    async fn search(&self, after: Option<SegmentNumber>) -> Result<CompactionStep, BlockStoreError> {
+    async fn search(&self, after: Option<SegmentNumber>) -> Result<CompactionStep> {
         let found = self.read(move |reader| next_sparse(&reader.index, after)).await?;
-        Ok(found.map_or_else(CompactionStep::default, |segment| {
-            CompactionStep::next(Phase::Copy { segment, offset: SEGMENT_HEADER_LENGTH })
-        }))
+        let copy = found.map(|segment| Phase::Copy { segment, offset: SEGMENT_HEADER_LENGTH });
+        Ok(copy.map(CompactionStep::next).unwrap_or_default())
     }
 
-    async fn copy(
-        &self,
-        segment: SegmentNumber,
-        offset: u64,
-        bytes_max: u64,
-    ) -> Result<CompactionStep, BlockStoreError> {
-        let permit = self.in_flight().acquire(bytes_max).await;
+    async fn copy(&self, segment: SegmentNumber, offset: u64, bytes_max: u64) -> Result<CompactionStep> {
+        let permit = self.inner.in_flight.acquire(bytes_max).await;
         let read = self.read(move |reader| LiveRecords::read(reader, segment, offset, bytes_max)).await;
         let Some(live) = self.skip_unreadable(segment, read)? else {
             return Ok(CompactionStep::after_segment(segment));
@@ -123,7 +113,7 @@ impl BlockStore {
     }
 
     /// Retires a segment, unless it has live records that the scan missed.
-    async fn retire(&self, segment: SegmentNumber) -> Result<Phase, BlockStoreError> {
+    async fn retire(&self, segment: SegmentNumber) -> Result<Phase> {
         let is_retired = self.read(move |reader| reader.retire(segment)).await?;
         if is_retired {
             return Ok(Phase::Forget { segment, offset: SEGMENT_HEADER_LENGTH });
@@ -134,22 +124,21 @@ impl BlockStore {
 
     /// Handles live records that a scan cannot find because their headers are corrupt. Blocks are read through the
     /// index, which quarantines corrupt ones; tombstones are rewritten from the index.
-    async fn handle_unscanned(&self, segment: SegmentNumber) -> Result<(), BlockStoreError> {
-        let tombstones = self
-            .read(move |reader| {
-                for id in reader.index.blocks_past(segment, 0)? {
-                    if let Err(error) = reader.payload(id) {
-                        tracing::warn!(segment = segment.0, %error, "bad block; skipping segment");
-                    }
+    async fn handle_unscanned(&self, segment: SegmentNumber) -> Result<()> {
+        let read = self.read(move |reader| {
+            for id in reader.index.blocks_past(segment, 0)? {
+                if let Err(error) = reader.payload(id) {
+                    tracing::warn!(segment = segment.0, %error, "bad block; skipping segment");
                 }
-                reader.index.tombstones_in(segment)
-            })
-            .await?;
-        let permit = self.in_flight().acquire(0).await;
+            }
+            reader.index.tombstones_in(segment)
+        });
+        let tombstones = read.await?;
+        let permit = self.inner.in_flight.acquire(0).await;
         self.write(move |writer| writer.relocate(segment, Vec::new(), &tombstones, permit)).await
     }
 
-    async fn forget(&self, segment: SegmentNumber, offset: u64) -> Result<CompactionStep, BlockStoreError> {
+    async fn forget(&self, segment: SegmentNumber, offset: u64) -> Result<CompactionStep> {
         let read = self.read(move |reader| reader.segments.block_ids(segment, offset)).await;
         let Some((ids, next)) = self.skip_unreadable(segment, read)? else {
             return Ok(CompactionStep::after_segment(segment));
@@ -165,11 +154,7 @@ impl BlockStore {
     }
 
     /// Turns a file error into `None`, so that one unreadable or lost segment does not stop the pass.
-    fn skip_unreadable<T>(
-        &self,
-        segment: SegmentNumber,
-        read: Result<T, BlockStoreError>,
-    ) -> Result<Option<T>, BlockStoreError> {
+    fn skip_unreadable<T>(&self, segment: SegmentNumber, read: Result<T>) -> Result<Option<T>> {
         match read {
             Err(BlockStoreError::File(error)) => {
                 tracing::warn!(volume = %self.volume(), segment = segment.0, %error, "skipping unreadable segment");
@@ -191,7 +176,7 @@ impl CompactionStep {
 }
 
 impl LiveRecords {
-    fn read(reader: &Reader, number: SegmentNumber, from: u64, bytes_max: u64) -> Result<Self, BlockStoreError> {
+    fn read(reader: &Reader, number: SegmentNumber, from: u64, bytes_max: u64) -> Result<Self> {
         let segment = reader.segments.get(number)?;
         let mut live = Self::default();
         for found in segment.scan(from)?.take(STEP_RECORDS) {
@@ -210,13 +195,7 @@ impl LiveRecords {
     }
 
     /// Collects the record if it is live.
-    fn collect(
-        &mut self,
-        reader: &Reader,
-        segment: &Segment,
-        offset: u64,
-        header: &RecordHeader,
-    ) -> Result<(), BlockStoreError> {
+    fn collect(&mut self, reader: &Reader, segment: &Segment, offset: u64, header: &RecordHeader) -> Result<()> {
         let id = header.id;
         let number = segment.id.number;
         if header.kind == RecordKind::Tombstone {
@@ -225,7 +204,7 @@ impl LiveRecords {
         }
         let is_live = |row: &Row| row.is_live() && row.location() == (number, offset);
         let Some(row) = reader.index.row(id)?.filter(is_live) else { return Ok(()) };
-        match read_payload(segment, id, &row) {
+        match read_record(segment, id, &row, false) {
             Ok(payload) => {
                 self.bytes += row.record_length();
                 self.blocks.push((row, NewRecord { header: *header, payload }));
@@ -240,7 +219,7 @@ impl LiveRecords {
 
 impl Reader {
     /// Retires a closed segment if it has no live records. A closed segment never gains live records.
-    fn retire(&self, number: SegmentNumber) -> Result<bool, BlockStoreError> {
+    fn retire(&self, number: SegmentNumber) -> Result<bool> {
         if !self.index.segment_use(number)?.is_dead() {
             return Ok(false);
         }
@@ -251,7 +230,7 @@ impl Reader {
 }
 
 /// Returns the first closed segment after `after` that is less than half live.
-fn next_sparse(index: &Index, after: Option<SegmentNumber>) -> Result<Option<SegmentNumber>, BlockStoreError> {
+fn next_sparse(index: &Index, after: Option<SegmentNumber>) -> Result<Option<SegmentNumber>> {
     let Some(covered) = index.covered()? else { return Ok(None) };
     for found in index.segments_after(after) {
         let (number, used) = found?;

@@ -156,13 +156,17 @@ impl BlockStoreError {
         }
     }
 
+    /// Returns whether one block is damaged or unreadable.
+    pub(crate) const fn is_bad_block(&self) -> bool {
+        matches!(self, Self::Damaged { .. } | Self::Quarantined { .. } | Self::Unreadable { .. })
+    }
+
     /// Returns the error's category.
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::File(error) | Self::Lock(LockError::File(error)) if error.is_no_space() => ErrorKind::NoSpace,
-            Self::File(_) | Self::Lock(LockError::File(_)) | Self::Index { .. } | Self::Thread { .. } => {
-                ErrorKind::Internal
-            }
+            Self::File(_) | Self::Lock(LockError::File(_)) => ErrorKind::Internal,
+            Self::Index { .. } | Self::Thread { .. } => ErrorKind::Internal,
             Self::Lock(LockError::Held { .. }) | Self::DigestMismatch { .. } => ErrorKind::Conflict,
             Self::NoIdentity { .. } | Self::VolumeMismatch { .. } => ErrorKind::Conflict,
             Self::BadIdentity { .. } | Self::IndexRow { .. } => ErrorKind::Corrupt,

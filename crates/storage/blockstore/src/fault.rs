@@ -6,20 +6,18 @@ use parking_lot::Mutex;
 
 /// Records the first fault until it is cleared. Clones share state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FaultLatch {
-    reason: Arc<Mutex<Option<String>>>,
-}
+pub(crate) struct FaultLatch(Arc<Mutex<Option<String>>>);
 
 impl FaultLatch {
     pub(crate) fn reason(&self) -> Option<String> {
-        self.reason.lock().clone()
+        self.0.lock().clone()
     }
 
     pub(crate) fn set(&self, reason: &str) {
-        self.reason.lock().get_or_insert_with(|| reason.to_owned());
+        self.0.lock().get_or_insert_with(|| reason.to_owned());
     }
 
     pub(crate) fn clear(&self) {
-        *self.reason.lock() = None;
+        *self.0.lock() = None;
     }
 }

@@ -64,6 +64,9 @@ pub use scrub::{BadBlock, ScrubCursor, ScrubProgress, ScrubReport};
 pub use store::{BlockStore, NewBlock, StoredBlock, Usage};
 pub use unchecked::{BlockRanges, Selection};
 
+/// A result whose error is a [`BlockStoreError`], unless it names another.
+type Result<T, E = BlockStoreError> = std::result::Result<T, E>;
+
 /// Names and versions of the on-disk formats, for `--version`.
 pub const FORMATS: [(&str, u32); 8] = [
     ("volume", format::identity::VERSION as u32),

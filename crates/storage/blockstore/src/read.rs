@@ -19,7 +19,7 @@ use crate::format::record::{RECORD_HEADER_LENGTH, RecordHeader, RecordKind};
 use crate::index::{Index, Row, RowState};
 use crate::segments::{Segment, SegmentFiles, SuspectRecords};
 use crate::writer::Command;
-use crate::{BlockStoreError, Cache, Damage};
+use crate::{BlockStoreError, Cache, Damage, Result};
 
 /// Longer reads take too long to be polled.
 const POLLED_BYTES_MAX: u32 = 32 << 10;
@@ -39,18 +39,18 @@ pub(crate) struct Reader {
 
 impl Reader {
     /// Reads a block's stored bytes and verifies the record's CRC-32.
-    pub(crate) fn payload(&self, id: BlockId) -> Result<Option<(Row, Bytes)>, BlockStoreError> {
+    pub(crate) fn payload(&self, id: BlockId) -> Result<Option<(Row, Bytes)>> {
         // The page cache may still have a record that the disk cannot read.
         self.payload_by(id, |segment, row| read_record(segment, id, row, self.suspects.contains(row)))
     }
 
     /// Like [`Self::payload`], but never reads from the page cache, which would hide damage on the disk.
-    pub(crate) fn payload_on_disk(&self, id: BlockId) -> Result<Option<(Row, Bytes)>, BlockStoreError> {
+    pub(crate) fn payload_on_disk(&self, id: BlockId) -> Result<Option<(Row, Bytes)>> {
         self.payload_by(id, |segment, row| read_record(segment, id, row, true))
     }
 
     /// Like [`Self::payload`], through the cache of long records.
-    pub(crate) fn cached_payload(&self, id: BlockId) -> Result<Option<(Row, Bytes)>, BlockStoreError> {
+    pub(crate) fn cached_payload(&self, id: BlockId) -> Result<Option<(Row, Bytes)>> {
         if let Some(cached) = self.cached(id) {
             return Ok(Some(cached));
         }
@@ -59,7 +59,7 @@ impl Reader {
     }
 
     /// Reads a record without a seek if it follows the previous one, as when files are read in the order of their creation.
-    fn read_following(&self, segment: &Segment, id: BlockId, row: &Row) -> Result<Bytes, ReadFailure> {
+    fn read_following(&self, segment: &Segment, id: BlockId, row: &Row) -> ReadResult<Bytes> {
         let is_suspect = self.suspects.contains(row);
         if row.is_long() && !is_suspect {
             let mut page = std::mem::take(&mut *self.last_page.lock());
@@ -76,12 +76,12 @@ impl Reader {
 
     pub(crate) fn cached(&self, id: BlockId) -> Option<(Row, Bytes)> {
         let row = self.index.row(id).ok()?.filter(|row| row.is_live() && !self.suspects.contains(row))?;
-        Some((row, self.segments.cache.records.get(&Key::Payload(self.segments.volume(), id, row))?))
+        Some((row, self.segments.cache.records.get(&Key::Payload(self.segments.volume, id, row))?))
     }
 
     /// Caches a long record at its second read, so that a single pass over a file costs no memory.
     pub(crate) fn keep(&self, id: BlockId, row: Row, payload: &[u8]) {
-        let volume = self.segments.volume();
+        let volume = self.segments.volume;
         self.segments.cache.keep_head(volume, id, row, payload);
         if row.is_long() && self.index.recent_row(id).is_some() {
             self.segments.cache.records.insert(Key::Payload(volume, id, row), Bytes::copy_from_slice(payload));
@@ -93,8 +93,8 @@ impl Reader {
     fn payload_by(
         &self,
         id: BlockId,
-        read: impl Fn(&Segment, &Row) -> Result<Bytes, ReadFailure>,
-    ) -> Result<Option<(Row, Bytes)>, BlockStoreError> {
+        read: impl Fn(&Segment, &Row) -> ReadResult<Bytes>,
+    ) -> Result<Option<(Row, Bytes)>> {
         let found = self.read_with_retry(id, self.index.row(id)?, read)?;
         if let Some((row, _)) = &found {
             self.suspects.remove(row);
@@ -103,28 +103,26 @@ impl Reader {
     }
 
     /// Returns whether the block is live and readable. Rereads a suspect record.
-    pub(crate) fn contains(&self, id: BlockId) -> Result<bool, BlockStoreError> {
+    pub(crate) fn contains(&self, id: BlockId) -> Result<bool> {
         let Some(row) = self.index.row(id)?.filter(Row::is_live) else { return Ok(false) };
         if !self.suspects.contains(&row) {
             return Ok(true);
         }
         match self.payload(id) {
             Ok(found) => Ok(found.is_some()),
-            Err(BlockStoreError::Unreadable { .. } | BlockStoreError::Damaged { .. }) => Ok(false),
-            Err(BlockStoreError::Quarantined { .. }) => Ok(false),
+            Err(error) if error.is_bad_block() => Ok(false),
             Err(error) => Err(error),
         }
     }
 
     /// Returns whether the block is live and not suspect, without reading it.
-    pub(crate) fn is_available(&self, id: BlockId) -> Result<bool, BlockStoreError> {
+    pub(crate) fn is_available(&self, id: BlockId) -> Result<bool> {
         Ok(self.index.row(id)?.is_some_and(|row| row.is_live() && !self.suspects.contains(&row)))
     }
 
     /// Lists up to `limit` live, non-suspect blocks of a placement group after `after`.
-    pub(crate) fn ids(&self, pg: PgId, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
+    pub(crate) fn ids(&self, pg: PgId, mut after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>> {
         let mut ids = Vec::new();
-        let mut after = after;
         while ids.len() < limit {
             let page = self.index.ids(pg, after, limit - ids.len())?;
             let Some(last) = page.last() else { break };
@@ -138,15 +136,12 @@ impl Reader {
         Ok(ids)
     }
 
-    fn is_suspect(&self, id: BlockId) -> Result<bool, BlockStoreError> {
-        if self.suspects.is_empty() {
-            return Ok(false);
-        }
-        Ok(self.index.row(id)?.is_some_and(|row| self.suspects.contains(&row)))
+    fn is_suspect(&self, id: BlockId) -> Result<bool> {
+        Ok(!self.suspects.is_empty() && self.index.row(id)?.is_some_and(|row| self.suspects.contains(&row)))
     }
 
     /// Reads only the frames that cover `range`, and verifies their CRC-32s.
-    pub(crate) fn excerpt(&self, id: BlockId, range: BlockRange) -> Result<Option<(Row, Bytes)>, BlockStoreError> {
+    pub(crate) fn excerpt(&self, id: BlockId, range: BlockRange) -> Result<Option<(Row, Bytes)>> {
         self.read_with_retry(id, self.index.cached_row(id)?, |segment, row| {
             excerpt(&self.segments.cache, segment, id, row, range, |offset, length| {
                 Ok(segment.file.read_exact_at(offset, length)?)
@@ -170,8 +165,8 @@ impl Reader {
         &self,
         id: BlockId,
         mut current: Option<Row>,
-        read: impl Fn(&Segment, &Row) -> Result<T, ReadFailure>,
-    ) -> Result<Option<(Row, T)>, BlockStoreError> {
+        read: impl Fn(&Segment, &Row) -> ReadResult<T>,
+    ) -> Result<Option<(Row, T)>> {
         while let Some(row) = current {
             let result = self.read_row(id, &row, &read);
             self.completed_reads.fetch_add(1, Ordering::Relaxed);
@@ -191,12 +186,7 @@ impl Reader {
 
     /// Reads a record. A quarantined one is first verified in full and released if intact, since the earlier corruption
     /// may have happened in transit.
-    fn read_row<T>(
-        &self,
-        id: BlockId,
-        row: &Row,
-        read: impl Fn(&Segment, &Row) -> Result<T, ReadFailure>,
-    ) -> Result<T, ReadFailure> {
+    fn read_row<T>(&self, id: BlockId, row: &Row, read: impl Fn(&Segment, &Row) -> ReadResult<T>) -> ReadResult<T> {
         let segment = self.segments.get(row.segment)?;
         if !row.is_live() {
             verify(row, &read_record(&segment, id, row, true)?)?;
@@ -219,7 +209,7 @@ impl Reader {
     }
 
     /// Marks a block whose read timed out as suspect, and returns whether it is now marked.
-    pub(crate) fn mark_suspect(&self, id: BlockId) -> Result<bool, BlockStoreError> {
+    pub(crate) fn mark_suspect(&self, id: BlockId) -> Result<bool> {
         let Some(row) = self.index.row(id)? else { return Ok(false) };
         self.mark_record_suspect(id, &row);
         Ok(self.suspects.contains(&row))
@@ -246,11 +236,13 @@ impl Reader {
     }
 }
 
+type ReadResult<T> = Result<T, ReadFailure>;
+
 /// Why reading a record failed.
 #[derive(Debug, derive_more::From)]
 pub(crate) enum ReadFailure {
     /// Verification failed.
-    #[from]
+    #[from(Damage, BlockError)]
     Damage(Damage),
     /// An I/O error, which says nothing about the stored bytes.
     Io(FileError),
@@ -268,24 +260,13 @@ impl From<FileError> for ReadFailure {
     }
 }
 
-impl From<BlockError> for ReadFailure {
-    fn from(error: BlockError) -> Self {
-        Self::Damage(error.into())
-    }
-}
-
 /// Decompresses a block and verifies its checksums and its digest, which also detects software errors.
 pub(crate) fn verify(row: &Row, stored: &[u8]) -> Result<(), Damage> {
     Ok(block::decode(stored, &row.digest).map(drop)?)
 }
 
-/// Reads a record's payload and verifies its CRC-32.
-pub(crate) fn read_payload(segment: &Segment, id: BlockId, row: &Row) -> Result<Bytes, ReadFailure> {
-    read_record(segment, id, row, false)
-}
-
-/// Like [`read_payload`]. With `bypass_cache`, a short record is read from the disk too.
-fn read_record(segment: &Segment, id: BlockId, row: &Row, bypass_cache: bool) -> Result<Bytes, ReadFailure> {
+/// Reads a record's payload and verifies its CRC-32. With `bypass_cache`, a short record is read from the disk too.
+pub(crate) fn read_record(segment: &Segment, id: BlockId, row: &Row, bypass_cache: bool) -> ReadResult<Bytes> {
     let record = match RECORD_HEADER_LENGTH + row.payload_length as usize {
         length if !row.is_long() && !bypass_cache => segment.file.read_exact_at(row.offset, length)?.into(),
         length => segment.file.read_direct_at(row.offset, length)?,
@@ -293,7 +274,7 @@ fn read_record(segment: &Segment, id: BlockId, row: &Row, bypass_cache: bool) ->
     checked_payload(segment, id, row, &record)
 }
 
-fn checked_payload(segment: &Segment, id: BlockId, row: &Row, record: &Bytes) -> Result<Bytes, ReadFailure> {
+fn checked_payload(segment: &Segment, id: BlockId, row: &Row, record: &Bytes) -> ReadResult<Bytes> {
     let (header, payload) = parse_record(segment, id, row, record)?;
     let expected = header.payload_crc;
     let found = crc32fast::hash(&payload);
@@ -327,12 +308,7 @@ fn excerpt<E: From<ReadFailure>>(
 }
 
 /// Splits the start of a record into its header, which must match the row, and its payload.
-fn parse_record(
-    segment: &Segment,
-    id: BlockId,
-    row: &Row,
-    record: &Bytes,
-) -> Result<(RecordHeader, Bytes), ReadFailure> {
+fn parse_record(segment: &Segment, id: BlockId, row: &Row, record: &Bytes) -> ReadResult<(RecordHeader, Bytes)> {
     let header = RecordHeader::parse(record, segment.location(row.offset)).ok_or(Damage::Header)?;
     if header.id != id || header.kind != RecordKind::Block {
         return Err(Damage::OtherBlock { found: header.id }.into());

@@ -8,7 +8,7 @@
 
 use types::BlockId;
 
-use crate::BlockStoreError;
+use crate::Result;
 use crate::index::{ReconcileEvent, Reconciled};
 use crate::read::Reader;
 use crate::store::BlockStore;
@@ -16,17 +16,17 @@ use crate::writer::Writer;
 
 impl BlockStore {
     /// Returns whether the volume has been reconciled since the last possible loss.
-    pub async fn is_reconciled(&self) -> Result<bool, BlockStoreError> {
+    pub async fn is_reconciled(&self) -> Result<bool> {
         self.read(|reader| Ok(reader.index.reconciled()? == Reconciled::Yes)).await
     }
 
     /// Returns the Unix time of the last completed reconciliation in seconds, if known.
-    pub async fn reconciled_seconds(&self) -> Result<Option<i64>, BlockStoreError> {
+    pub async fn reconciled_seconds(&self) -> Result<Option<i64>> {
         self.read(|reader| reader.index.reconciled_seconds()).await
     }
 
     /// Returns those of `ids` that are absent, quarantined or suspect, in the given order.
-    pub async fn missing(&self, ids: Vec<BlockId>) -> Result<Vec<BlockId>, BlockStoreError> {
+    pub async fn missing(&self, ids: Vec<BlockId>) -> Result<Vec<BlockId>> {
         let find = |reader: &Reader, id| reader.is_available(id).map(|is_there| (!is_there).then_some(id)).transpose();
         self.read(move |reader| ids.into_iter().filter_map(|id| find(reader, id)).collect()).await
     }
@@ -36,7 +36,7 @@ impl BlockStore {
     ///
     /// # Errors
     /// The segments cannot be listed, the index failed, or the volume is closed.
-    pub async fn detect_lost_segments(&self) -> Result<(), BlockStoreError> {
+    pub async fn detect_lost_segments(&self) -> Result<()> {
         self.write(Writer::detect_lost_segments).await
     }
 
@@ -44,7 +44,7 @@ impl BlockStore {
     ///
     /// # Errors
     /// The index cannot be updated, or the volume is closed.
-    pub async fn record_reconciliation(&self, event: ReconcileEvent) -> Result<(), BlockStoreError> {
+    pub async fn record_reconciliation(&self, event: ReconcileEvent) -> Result<()> {
         self.write(move |writer| writer.index.record_reconciliation(event)).await
     }
 }

@@ -12,7 +12,7 @@ use crate::format::record::{RECORD_HEADER_LENGTH, RecordHeader};
 use crate::index::Row;
 use crate::read::Reader;
 use crate::segments::Segment;
-use crate::{BlockStoreError, StoredBlock};
+use crate::{Result, StoredBlock};
 
 /// A hard disk transfers this many bytes in about 50 ms: long beside a seek, and short enough for a client to wait.
 pub(crate) const SEQUENTIAL_BYTES: u64 = 8 << 20;
@@ -57,13 +57,12 @@ impl Reader {
         &self,
         ids: Vec<BlockId>,
         page: &mut LastPage,
-    ) -> Result<Vec<(BlockId, StoredBlock)>, BlockStoreError> {
+    ) -> Result<Vec<(BlockId, StoredBlock)>> {
         let mut rows = Vec::new();
         let mut bytes = 0;
         for id in ids {
-            if let Some(row) =
-                self.index.row(id)?.filter(|row| bytes < SEQUENTIAL_BYTES && !self.suspects.contains(row))
-            {
+            let row = self.index.row(id)?;
+            if let Some(row) = row.filter(|row| bytes < SEQUENTIAL_BYTES && !self.suspects.contains(row)) {
                 bytes += row.record_length();
                 rows.push((id, row));
             }

@@ -1,17 +1,18 @@
 //! [`BlockStore`], the handle of an open volume.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use runtime::{ByteBudget, Files, OnError, Seed, Tasks, blocking};
+use tokio::sync::mpsc::{Receiver, WeakSender};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use types::{BlockId, BlockPart, Digest, PgId, Revision, VolumeId, WritePriority};
 
 use crate::fault::FaultLatch;
-use crate::format::identity::{self, VolumeVersion, identify};
+use crate::format::identity::{self, identify};
 use crate::format::record::{RecordHeader, RecordKind};
 use crate::format::revision::RevisionFile;
 use crate::format::segment::SEGMENT_HEADER_LENGTH;
@@ -22,7 +23,7 @@ use crate::recovery::{Recovered, recover};
 use crate::segments::{SegmentFiles, SuspectRecords};
 use crate::volumes::Requester;
 use crate::writer::{Command, Log, NewRecord, Put, Reply, Writer};
-use crate::{BlockRanges, BlockStoreError, Context, Options, Recovery};
+use crate::{BlockRanges, BlockStoreError, Context, Options, Recovery, Result};
 
 /// The checksums of a put of up to this many bytes are computed without a change of thread.
 const BRIEF_BYTES_MAX: u64 = 128 << 10;
@@ -93,28 +94,28 @@ impl Usage {
 #[derive(Clone, derive_more::Debug)]
 #[debug("BlockStore {{ volume: {:?}, .. }}", inner.volume)]
 pub struct BlockStore {
-    inner: Arc<Inner>,
+    pub(crate) inner: Arc<Inner>,
 }
 
-struct Inner {
+pub(crate) struct Inner {
     volume: VolumeId,
     options: Options,
     files: Files,
     tasks: Tasks,
     reader: Reader,
-    writer: mpsc::Sender<Command>,
-    in_flight: ByteBudget,
+    /// The budget for bytes queued to the writer.
+    pub(crate) in_flight: ByteBudget,
     reads: Arc<Semaphore>,
     /// Serializes compaction steps.
-    compactions: Arc<Semaphore>,
+    pub(crate) compactions: Semaphore,
     /// Held by a removal until its holes are punched, and by recovery, after which new records may reuse truncated offsets.
     removals: Arc<Semaphore>,
     writer_steps: Arc<AtomicU64>,
-    unchecked: Arc<Mutex<BlockRanges>>,
-    metrics: VolumeMetrics,
+    pub(crate) unchecked: Arc<Mutex<BlockRanges>>,
+    pub(crate) metrics: VolumeMetrics,
     recovery: Recovery,
     was_closed: bool,
-    revision: Arc<RevisionFile>,
+    pub(crate) revision: Arc<RevisionFile>,
     fault: FaultLatch,
     /// Set once the identity file is gone. Never cleared: the open files may no longer be those in the directory.
     deleted: FaultLatch,
@@ -125,7 +126,7 @@ impl BlockStore {
     ///
     /// # Errors
     /// The directory contains another volume, is locked or cannot be read, or shutdown interrupted recovery.
-    pub async fn open(options: Options, context: Context) -> Result<Self, BlockStoreError> {
+    pub async fn open(options: Options, context: Context) -> Result<Self> {
         blocking(move || open(options, context)).await
     }
 
@@ -143,14 +144,14 @@ impl BlockStore {
     ///
     /// # Errors
     /// A write has failed or the index is corrupt, and the volume has not been reopened since, or it was deleted.
-    pub fn check_writable(&self) -> Result<(), BlockStoreError> {
+    pub fn check_writable(&self) -> Result<()> {
         self.check_not_deleted()?;
         self.inner.reader.index.check()?;
         let unwritable = |reason| BlockStoreError::Unwritable { volume: self.volume(), reason };
         self.inner.fault.reason().map_or(Ok(()), |reason| Err(unwritable(reason)))
     }
 
-    pub(crate) fn check_not_deleted(&self) -> Result<(), BlockStoreError> {
+    pub(crate) fn check_not_deleted(&self) -> Result<()> {
         let unwritable = |reason| BlockStoreError::Unwritable { volume: self.volume(), reason };
         self.inner.deleted.reason().map_or(Ok(()), |reason| Err(unwritable(reason)))
     }
@@ -162,7 +163,7 @@ impl BlockStore {
     ///
     /// # Errors
     /// The disk is still failing or has lost synced data. The volume stays read-only.
-    pub async fn reopen(&self) -> Result<(), BlockStoreError> {
+    pub async fn reopen(&self) -> Result<()> {
         self.check_not_deleted()?;
         let _no_holes = self.inner.removals.acquire().await;
         self.write(Writer::reopen).await
@@ -174,12 +175,12 @@ impl BlockStore {
     /// # Errors
     /// A block is invalid, its ID exists with another digest, it would replace a live block with other content, the volume
     /// is full, or I/O failed. Some blocks of a failed put may have been stored.
-    pub async fn put(&self, blocks: Vec<NewBlock>) -> Result<(), BlockStoreError> {
+    pub async fn put(&self, blocks: Vec<NewBlock>) -> Result<()> {
         self.put_with(blocks, WritePriority::Client).await
     }
 
     /// Like [`Self::put`], but leaves the reserve of `priority` free.
-    pub(crate) async fn put_with(&self, blocks: Vec<NewBlock>, priority: WritePriority) -> Result<(), BlockStoreError> {
+    pub(crate) async fn put_with(&self, blocks: Vec<NewBlock>, priority: WritePriority) -> Result<()> {
         self.check_not_deleted()?;
         let bytes = blocks.iter().map(|block| block.stored.len() as u64).sum();
         let permit = self.inner.in_flight.acquire(bytes).await;
@@ -188,25 +189,16 @@ impl BlockStore {
         self.submit(|reply| Command::Put(Put { records, priority, permit, reply })).await
     }
 
-    /// Fails if a put of `bytes` would not fit now.
-    pub(crate) async fn check_room(&self, bytes: u64, priority: WritePriority) -> Result<(), BlockStoreError> {
-        self.write(move |writer| writer.check_space(bytes, priority)).await
-    }
-
     /// Reads an encoded block, or only the frames that cover the requested range. Returns `None` if it does not exist.
     ///
     /// # Errors
     /// The range is outside the block, the block is damaged, or I/O failed.
-    pub async fn get(&self, part: impl Into<BlockPart>) -> Result<Option<StoredBlock>, BlockStoreError> {
+    pub async fn get(&self, part: impl Into<BlockPart>) -> Result<Option<StoredBlock>> {
         self.get_for(part.into(), Requester::Client).await
     }
 
     /// Like [`Self::get`]. Only clients use the cache of long records, because the others are checking the disk.
-    pub(crate) async fn get_for(
-        &self,
-        part: BlockPart,
-        requester: Requester,
-    ) -> Result<Option<StoredBlock>, BlockStoreError> {
+    pub(crate) async fn get_for(&self, part: BlockPart, requester: Requester) -> Result<Option<StoredBlock>> {
         let BlockPart { id, range } = part;
         let whole = if requester == Requester::Client { Reader::cached_payload } else { Reader::payload };
         let read = move |reader: &Reader| range.map_or_else(|| whole(reader, id), |range| reader.excerpt(id, range));
@@ -216,40 +208,34 @@ impl BlockStore {
             None => self.read(read).await?,
             polled => polled,
         };
-        self.metrics().get_bytes.inc_by(found.as_ref().map_or(0, |(_, stored)| stored.len() as u64));
+        self.inner.metrics.get_bytes.inc_by(found.as_ref().map_or(0, |(_, stored)| stored.len() as u64));
         Ok(found.map(|(row, stored)| StoredBlock { pg: row.pg, digest: row.digest, stored }))
     }
 
     /// Returns whether the block exists and is not quarantined. A suspect block is reread, and counts only if that
     /// succeeds.
-    pub async fn contains(&self, id: BlockId) -> Result<bool, BlockStoreError> {
+    pub async fn contains(&self, id: BlockId) -> Result<bool> {
         self.read(move |reader| reader.contains(id)).await
     }
 
     /// Returns those of `ids` that exist, including quarantined ones, in the given order.
-    pub async fn existing(&self, ids: Vec<BlockId>) -> Result<Vec<BlockId>, BlockStoreError> {
+    pub async fn existing(&self, ids: Vec<BlockId>) -> Result<Vec<BlockId>> {
         let find = |reader: &Reader, id| reader.index.row(id).map(|row| row.map(|_| id)).transpose();
         self.read(move |reader| ids.into_iter().filter_map(|id| find(reader, id)).collect()).await
     }
 
-    /// Returns the total length of the records of those of `ids` that exist.
-    pub(crate) async fn stored_bytes(&self, ids: Vec<BlockId>) -> Result<u64, BlockStoreError> {
-        let length = |reader: &Reader, id| reader.index.row(id).map(|row| row.map_or(0, |row| row.record_length()));
-        self.read(move |reader| ids.into_iter().map(|id| length(reader, id)).sum()).await
-    }
-
     /// Lists up to `limit` blocks of a placement group after `after`, in order, omitting quarantined and suspect ones.
-    pub async fn ids(&self, pg: PgId, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
+    pub async fn ids(&self, pg: PgId, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>> {
         self.read(move |reader| reader.ids(pg, after, limit)).await
     }
 
     /// Lists up to `limit` blocks after `after`, in order, including quarantined ones.
-    pub async fn all_ids(&self, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
+    pub async fn all_ids(&self, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>> {
         self.read(move |reader| reader.index.ids_within(&crate::unchecked::ALL, after, limit)).await
     }
 
     /// Lists up to `limit` quarantined blocks after `after`, in order.
-    pub async fn quarantined(&self, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
+    pub async fn quarantined(&self, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>> {
         self.read(move |reader| reader.index.quarantined(after, limit)).await
     }
 
@@ -260,7 +246,7 @@ impl BlockStore {
 
     /// Marks a block as suspect after a read timed out. It counts as missing until it is read completely or rewritten.
     /// Returns `false` if the block does not exist or the suspect set is full.
-    pub async fn mark_suspect(&self, id: BlockId) -> Result<bool, BlockStoreError> {
+    pub async fn mark_suspect(&self, id: BlockId) -> Result<bool> {
         self.read(move |reader| reader.mark_suspect(id)).await
     }
 
@@ -275,7 +261,7 @@ impl BlockStore {
     ///
     /// # Errors
     /// I/O failed. Some blocks may have been removed.
-    pub async fn remove(&self, ids: Vec<BlockId>) -> Result<(), BlockStoreError> {
+    pub async fn remove(&self, ids: Vec<BlockId>) -> Result<()> {
         let permit = Arc::clone(&self.inner.removals).acquire_owned().await;
         let (reply, response) = oneshot::channel();
         let store = self.clone();
@@ -289,7 +275,7 @@ impl BlockStore {
 
     /// Punches the holes outside the writer, so that puts do not wait for them. Compaction copies no dead record, and the number
     /// of a segment is never reused, so a late hole is harmless.
-    async fn remove_and_punch(self, ids: Vec<BlockId>) -> Result<(), BlockStoreError> {
+    async fn remove_and_punch(self, ids: Vec<BlockId>) -> Result<()> {
         let holes = Arc::new(Mutex::new(Vec::new()));
         let found = Arc::clone(&holes);
         let removed = self.write(move |writer| writer.remove(&ids, &mut found.lock())).await;
@@ -304,7 +290,7 @@ impl BlockStore {
     ///
     /// # Errors
     /// The index or the file system statistics cannot be read.
-    pub async fn usage(&self) -> Result<Usage, BlockStoreError> {
+    pub async fn usage(&self) -> Result<Usage> {
         let inner = Arc::clone(&self.inner);
         self.read(move |_| inner.usage()).await
     }
@@ -313,35 +299,27 @@ impl BlockStore {
     /// is slower and requires reconciliation.
     pub async fn close(&self) {
         // Sending fails only if the writer has already stopped.
-        let _ = self.inner.writer.send(Command::Close).await;
+        let _ = self.inner.reader.writer.send(Command::Close).await;
         self.inner.tasks.wait_idle().await;
-    }
-
-    pub(crate) fn compactions(&self) -> Arc<Semaphore> {
-        Arc::clone(&self.inner.compactions)
     }
 
     pub(crate) fn files_and_dir(&self) -> (Files, PathBuf) {
         (self.inner.files.clone(), self.inner.options.dir.clone())
     }
 
-    pub(crate) fn recorded_revision(&self) -> Revision {
-        self.inner.revision.recorded()
-    }
-
-    pub(crate) async fn record_revision(&self, revision: Revision) -> Result<(), BlockStoreError> {
+    pub(crate) async fn record_revision(&self, revision: Revision) -> Result<()> {
         let file = Arc::clone(&self.inner.revision);
         Ok(blocking(move || file.write(revision)).await?)
     }
 
-    pub(crate) fn is_superseded(&self) -> bool {
-        self.inner.revision.is_superseded()
-    }
-
-    pub(crate) async fn set_version(&self, version: VolumeVersion) -> Result<(), BlockStoreError> {
+    /// Runs `work` on a blocking thread, with the volume's directory and ID.
+    pub(crate) async fn in_dir<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Files, &Path, VolumeId) -> T + Send + 'static,
+    ) -> T {
         let (files, dir) = self.files_and_dir();
         let volume = self.volume();
-        Ok(blocking(move || identity::set_version(&files, &dir, volume, version)).await?)
+        blocking(move || work(&files, &dir, volume)).await
     }
 
     /// Returns a number that identifies the write in progress, if there is one.
@@ -349,40 +327,24 @@ impl BlockStore {
         Some(self.inner.writer_steps.load(Ordering::Relaxed)).filter(|steps| steps % 2 == 1)
     }
 
-    pub(crate) fn unchecked(&self) -> &Mutex<BlockRanges> {
-        &self.inner.unchecked
-    }
-
-    pub(crate) fn metrics(&self) -> &VolumeMetrics {
-        &self.inner.metrics
-    }
-
-    /// Returns the budget for bytes queued to the writer.
-    pub(crate) fn in_flight(&self) -> &ByteBudget {
-        &self.inner.in_flight
-    }
-
-    async fn submit(&self, command: impl FnOnce(Reply) -> Command) -> Result<(), BlockStoreError> {
+    async fn submit(&self, command: impl FnOnce(Reply) -> Command) -> Result<()> {
         let closed = || BlockStoreError::Closed { volume: self.inner.volume };
         let (reply, response) = oneshot::channel();
-        self.inner.writer.send(command(Reply(reply))).await.map_err(|_| closed())?;
+        self.inner.reader.writer.send(command(Reply(reply))).await.map_err(|_| closed())?;
         let result = response.await.map_err(|_| closed())?;
         runtime::host::wait_for_disk(Some(&self.inner.options.dir)).await;
         result
     }
 
     /// Runs `work` on the writer thread, after all earlier commands.
-    pub(crate) async fn write(
-        &self,
-        work: impl FnOnce(&mut Writer) -> Result<(), BlockStoreError> + Send + 'static,
-    ) -> Result<(), BlockStoreError> {
+    pub(crate) async fn write(&self, work: impl FnOnce(&mut Writer) -> Result<()> + Send + 'static) -> Result<()> {
         self.submit(|reply| Command::Run(Box::new(work), reply)).await
     }
 
     pub(crate) async fn read<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Reader) -> Result<T, BlockStoreError> + Send + 'static,
-    ) -> Result<T, BlockStoreError> {
+        work: impl FnOnce(&Reader) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         let reader = self.inner.reader.clone();
         let permit = Arc::clone(&self.inner.reads).acquire_owned().await;
         blocking(move || {
@@ -395,7 +357,7 @@ impl BlockStore {
 }
 
 impl Inner {
-    fn usage(&self) -> Result<Usage, BlockStoreError> {
+    fn usage(&self) -> Result<Usage> {
         if !identity::exists(&self.files, &self.options.dir)? {
             let dir = self.options.dir.display();
             self.deleted.set(&format!("{dir} was deleted or unmounted; replace it, or restore it and restart"));
@@ -425,7 +387,7 @@ impl Inner {
     }
 }
 
-fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreError> {
+fn open(options: Options, context: Context) -> Result<BlockStore> {
     let Context { files, tasks, seed, metrics, cache } = context;
     if options.expected.is_some() {
         // Check first, so that nothing is created under the mount point of an unmounted disk.
@@ -448,7 +410,7 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
     let unchecked = Arc::new(Mutex::new(BlockRanges::all()));
     let (writer, queue) = mpsc::channel(QUEUE_COMMANDS);
     let log = Log::new(Arc::clone(&segments), active, options.segment_bytes);
-    let fault = log.fault();
+    let fault = log.fault.clone();
     let metrics = metrics.of(volume);
     let revision = Arc::new(RevisionFile::open(&files, &options.dir, volume));
     let thread = Writer {
@@ -469,27 +431,17 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
     };
     let writer_steps = Arc::clone(&thread.steps);
     start(&tasks, thread, queue, writer.downgrade()).map_err(|source| BlockStoreError::Thread { volume, source })?;
-    let in_flight = ByteBudget::new(options.queue_bytes);
-    let reader = Reader {
-        index,
-        segments,
-        suspects,
-        completed_reads: Arc::default(),
-        last_page: Arc::default(),
-        writer: writer.clone(),
-    };
-    let reads = Arc::new(Semaphore::new(options.reads_max));
-    let compactions = Arc::new(Semaphore::new(1));
+    let reader =
+        Reader { index, segments, suspects, completed_reads: Arc::default(), last_page: Arc::default(), writer };
     let inner = Inner {
         volume,
+        in_flight: ByteBudget::new(options.queue_bytes),
+        reads: Arc::new(Semaphore::new(options.reads_max)),
         options,
         files,
         tasks,
         reader,
-        writer,
-        in_flight,
-        reads,
-        compactions,
+        compactions: Semaphore::new(1),
         removals: Arc::new(Semaphore::new(1)),
         writer_steps,
         unchecked,
@@ -503,8 +455,8 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
     Ok(BlockStore { inner: Arc::new(inner) })
 }
 
-fn identify_volume(files: &Files, options: &Options, seed: &Seed) -> Result<VolumeId, BlockStoreError> {
-    let has_segments = match SegmentFiles::list(files, &options.dir.join("segments")) {
+fn identify_volume(files: &Files, options: &Options, seed: &Seed) -> Result<VolumeId> {
+    let has_segments = match SegmentFiles::list(files, &options.dir) {
         Ok(segments) => !segments.is_empty(),
         Err(error) if error.is_not_found() => false,
         Err(error) => return Err(error.into()),
@@ -516,8 +468,8 @@ fn identify_volume(files: &Files, options: &Options, seed: &Seed) -> Result<Volu
 fn start(
     tasks: &Tasks,
     writer: Writer,
-    queue: mpsc::Receiver<Command>,
-    commands: mpsc::WeakSender<Command>,
+    queue: Receiver<Command>,
+    commands: WeakSender<Command>,
 ) -> std::io::Result<()> {
     let shutdown = tasks.shutdown();
     tasks.spawn_worker("writer", OnError::Log, writer, queue)?;
@@ -532,7 +484,7 @@ fn start(
 }
 
 /// Verifies a block's checksums before it is stored (stored bytes are checked whenever they move).
-fn validate(new: NewBlock) -> Result<NewRecord, BlockStoreError> {
+fn validate(new: NewBlock) -> Result<NewRecord> {
     let NewBlock { id, pg, digest, stored } = new;
     let plain_length = block::check(&stored).and_then(|()| block::plain_length(&stored));
     let plain_length = plain_length.map_err(|source| BlockStoreError::BadBlock { id, source })?;

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 
 use types::{BlockId, PgId, SessionId};
 
-use crate::BlockStoreError;
+use crate::Result;
 use crate::store::BlockStore;
 
 /// A range spans at most this many sequence numbers, which bounds the blocks that it includes needlessly.
@@ -82,23 +82,13 @@ impl Extend<BlockId> for BlockRanges {
 }
 
 impl BlockStore {
-    /// Returns the unchecked blocks, for which the caller is responsible from now on.
-    pub fn take_unchecked(&self) -> BlockRanges {
-        std::mem::take(&mut self.unchecked().lock())
-    }
-
     /// Lists up to `limit` of the selected blocks after `after`, in order.
-    pub async fn select(
-        &self,
-        selection: Selection,
-        after: Option<BlockId>,
-        limit: usize,
-    ) -> Result<Vec<BlockId>, BlockStoreError> {
+    pub async fn select(&self, selection: Selection, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>> {
         let ids = match selection {
             Selection::Range(range) => self.read(move |reader| reader.index.ids_within(&range, after, limit)).await?,
             Selection::Group(pg) => self.ids(pg, after, limit).await?,
         };
-        self.metrics().listed_blocks.inc_by(ids.len() as u64);
+        self.inner.metrics.listed_blocks.inc_by(ids.len() as u64);
         Ok(ids)
     }
 }

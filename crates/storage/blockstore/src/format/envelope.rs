@@ -5,7 +5,7 @@
 use types::VolumeId;
 use uuid::Uuid;
 
-use crate::format::fields::Fields;
+use crate::format::Fields;
 
 /// A type of metadata file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,9 +9,9 @@ use std::path::Path;
 use runtime::{FileError, Files, Seed};
 use types::VolumeId;
 
-use crate::BlockStoreError;
 use crate::error::FoundVolume;
 use crate::format::envelope::FileType;
+use crate::{BlockStoreError, Result};
 
 pub(crate) const VERSION: u8 = VolumeVersion::Current as u8;
 const VERSIONS: [VolumeVersion; 2] = [VolumeVersion::Compatible, VolumeVersion::Current];
@@ -38,16 +38,14 @@ impl VolumeVersion {
 }
 
 /// Durably changes the version of the file, if it is intact and belongs to this volume.
-pub(crate) fn set_version(
-    files: &Files,
-    dir: &Path,
-    volume: VolumeId,
-    version: VolumeVersion,
-) -> Result<(), FileError> {
+pub(crate) fn set_version(files: &Files, dir: &Path, volume: VolumeId, version: VolumeVersion) -> Result<()> {
     let path = dir.join(FILE_NAME);
     let found = files.read(&path)?;
     let wanted = version.encode(volume);
-    if found != wanted && parse(&found) == Ok(volume) { files.write_atomic(&path, &wanted, FILE_MODE) } else { Ok(()) }
+    if found != wanted && parse(&found) == Ok(volume) {
+        files.write_atomic(&path, &wanted, FILE_MODE)?;
+    }
+    Ok(())
 }
 
 pub(crate) fn exists(files: &Files, dir: &Path) -> Result<bool, FileError> {
@@ -66,7 +64,7 @@ pub(crate) fn identify(
     expected: Option<VolumeId>,
     has_segments: bool,
     seed: &Seed,
-) -> Result<VolumeId, BlockStoreError> {
+) -> Result<VolumeId> {
     let path = dir.join(FILE_NAME);
     let found = match files.exists(&path)?.then(|| read(files, &path)).transpose() {
         Err(error @ BlockStoreError::BadIdentity { .. }) => Some(restore(files, &path, expected)?.ok_or(error)?),
@@ -83,7 +81,7 @@ pub(crate) fn identify(
 }
 
 /// Rewrites a damaged file if it differs in one byte from that of the expected volume, which the node's identity names.
-fn restore(files: &Files, path: &Path, expected: Option<VolumeId>) -> Result<Option<VolumeId>, BlockStoreError> {
+fn restore(files: &Files, path: &Path, expected: Option<VolumeId>) -> Result<Option<VolumeId>> {
     let Some(expected) = expected else { return Ok(None) };
     let bytes = files.read(path)?;
     let is_close = |intact: &Vec<u8>| {
@@ -97,7 +95,7 @@ fn restore(files: &Files, path: &Path, expected: Option<VolumeId>) -> Result<Opt
     Ok(Some(expected))
 }
 
-fn write(files: &Files, path: &Path, volume: VolumeId) -> Result<VolumeId, BlockStoreError> {
+fn write(files: &Files, path: &Path, volume: VolumeId) -> Result<VolumeId> {
     files.write_atomic(path, &encode(volume), FILE_MODE)?;
     Ok(volume)
 }
@@ -106,7 +104,7 @@ pub(crate) fn encode(volume: VolumeId) -> Vec<u8> {
     VolumeVersion::Compatible.encode(volume)
 }
 
-fn read(files: &Files, path: &Path) -> Result<VolumeId, BlockStoreError> {
+fn read(files: &Files, path: &Path) -> Result<VolumeId> {
     let bytes = files.read_durable(path)?;
     parse(&bytes).map_err(|reason| BlockStoreError::BadIdentity { path: path.to_owned(), reason })
 }
@@ -124,7 +122,7 @@ mod tests {
     use super::*;
     use crate::format::envelope::tests::assert_detects_corruption;
 
-    fn identify_dir(dir: &Path, expected: Option<VolumeId>, has_segments: bool) -> Result<VolumeId, BlockStoreError> {
+    fn identify_dir(dir: &Path, expected: Option<VolumeId>, has_segments: bool) -> Result<VolumeId> {
         identify(&Files::real(), dir, expected, has_segments, &Seed::from_os())
     }
 

@@ -7,7 +7,7 @@
 use block::STORED_LENGTH_MAX;
 use types::{BlockId, Digest, PgId};
 
-use crate::format::fields::Fields;
+use crate::format::Fields;
 use crate::format::segment::SegmentId;
 
 pub(crate) const RECORD_HEADER_LENGTH: usize = 88;
@@ -91,8 +91,8 @@ impl RecordHeader {
     }
 
     fn from_fields(fields: &mut Fields<'_>) -> Option<Self> {
-        let kind = RecordKind::from_byte(fields.u8()?)?;
-        let _: [u8; 2] = fields.take()?;
+        let [kind, _, _] = fields.take()?;
+        let kind = [RecordKind::Block, RecordKind::Tombstone].into_iter().find(|known| *known as u8 == kind)?;
         Some(Self {
             kind,
             id: BlockId::from_bytes(fields.take()?),
@@ -109,16 +109,6 @@ impl RecordHeader {
 /// Returns the size on disk of a record with this payload, including header and padding.
 pub(crate) const fn record_length(payload_length: u32) -> u64 {
     (RECORD_HEADER_LENGTH as u64 + payload_length as u64).next_multiple_of(RECORD_ALIGNMENT)
-}
-
-impl RecordKind {
-    const fn from_byte(byte: u8) -> Option<Self> {
-        match byte {
-            1 => Some(Self::Block),
-            2 => Some(Self::Tombstone),
-            _ => None,
-        }
-    }
 }
 
 impl RecordLocation {

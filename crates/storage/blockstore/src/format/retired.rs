@@ -26,18 +26,16 @@ pub(crate) struct RetiredSegments {
 impl RetiredSegments {
     /// Reads the set. A missing, corrupt or unreadable file yields an empty set.
     pub(crate) fn read(files: &Files, path: &Path, volume: VolumeId) -> Result<Self, FileError> {
-        match files.read_durable(path) {
-            Ok(bytes) => Ok(Self::parse(&bytes, volume).unwrap_or_else(|| {
-                tracing::error!(path = %path.display(), "retired segment list is corrupt; ignoring it");
-                Self::default()
-            })),
-            Err(error) if error.is_not_found() => Ok(Self::default()),
+        match files.read_durable(path).map(|bytes| Self::parse(&bytes, volume)) {
+            Ok(Some(retired)) => return Ok(retired),
+            Ok(None) => tracing::error!(path = %path.display(), "retired segment list is corrupt; ignoring it"),
+            Err(error) if error.is_not_found() => {}
             Err(error) if error.is_eio() => {
-                tracing::error!(%error, "cannot read the retired segment list; ignoring it");
-                Ok(Self::default())
+                tracing::error!(%error, "cannot read the retired segment list; ignoring it")
             }
-            Err(error) => Err(error),
+            Err(error) => return Err(error),
         }
+        Ok(Self::default())
     }
 
     pub(crate) fn contains(&self, number: SegmentNumber) -> bool {

@@ -34,14 +34,9 @@ impl RevisionFile {
     /// Reads the file. Blocks.
     pub(crate) fn open(files: &Files, dir: &Path, volume: VolumeId) -> Self {
         let found = read(files, dir, volume).unwrap_or(0);
-        Self {
-            files: files.clone(),
-            dir: dir.to_owned(),
-            volume,
-            recorded: found.into(),
-            known: found.into(),
-            is_superseded: false.into(),
-        }
+        let files = files.clone();
+        let dir = dir.to_owned();
+        Self { files, dir, volume, recorded: found.into(), known: found.into(), is_superseded: false.into() }
     }
 
     pub(crate) fn recorded(&self) -> Revision {

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use types::VolumeId;
 use uuid::Uuid;
 
-use crate::format::fields::Fields;
+use crate::format::Fields;
 
 /// The first record starts at this offset.
 pub(crate) const SEGMENT_HEADER_LENGTH: u64 = HEADER_LENGTH as u64;

@@ -7,7 +7,7 @@ use rocksdb::WriteBatch;
 use types::BlockId;
 
 use super::{Index, LogPosition, Row, RowState, SegmentUse, keys, row};
-use crate::BlockStoreError;
+use crate::Result;
 use crate::format::segment::SegmentNumber;
 
 /// A write batch that reads its own writes. Other readers see nothing until it is committed.
@@ -17,7 +17,6 @@ pub(crate) struct Changes<'a> {
     dead_records: BTreeMap<(BlockId, SegmentNumber), DeadRecord>,
     tombstones: BTreeMap<BlockId, Option<SegmentNumber>>,
     uses: BTreeMap<SegmentNumber, SegmentUse>,
-    forgotten: Vec<SegmentNumber>,
     covered: Option<LogPosition>,
 }
 
@@ -41,22 +40,21 @@ impl<'a> Changes<'a> {
             dead_records: BTreeMap::new(),
             tombstones: BTreeMap::new(),
             uses: BTreeMap::new(),
-            forgotten: Vec::new(),
             covered: None,
         }
     }
 
     /// Returns a block's row, including pending changes.
-    pub(crate) fn row(&self, id: BlockId) -> Result<Option<Row>, BlockStoreError> {
+    pub(crate) fn row(&self, id: BlockId) -> Result<Option<Row>> {
         self.rows.get(&id).map_or_else(|| self.index.row(id), |change| Ok(change.after))
     }
 
     /// Returns the segment of a block's live tombstone, including pending changes.
-    pub(crate) fn tombstone(&self, id: BlockId) -> Result<Option<SegmentNumber>, BlockStoreError> {
+    pub(crate) fn tombstone(&self, id: BlockId) -> Result<Option<SegmentNumber>> {
         self.tombstones.get(&id).map_or_else(|| self.index.tombstone(id), |changed| Ok(*changed))
     }
 
-    pub(crate) fn set(&mut self, id: BlockId, row: Row) -> Result<(), BlockStoreError> {
+    pub(crate) fn set(&mut self, id: BlockId, row: Row) -> Result<()> {
         if self.replace(id, Some(row))?.is_none() {
             self.drop_tombstone(id)?;
         }
@@ -65,7 +63,7 @@ impl<'a> Changes<'a> {
 
     /// Removes a block. Its tombstone, written to segment `tombstone`, stays live while dead records of the block
     /// exist.
-    pub(crate) fn remove(&mut self, id: BlockId, tombstone: SegmentNumber) -> Result<(), BlockStoreError> {
+    pub(crate) fn remove(&mut self, id: BlockId, tombstone: SegmentNumber) -> Result<()> {
         self.replace(id, None)?;
         self.drop_tombstone(id)?;
         if self.has_dead_record(id)? {
@@ -76,36 +74,30 @@ impl<'a> Changes<'a> {
     }
 
     /// Drops a block's dead records in a retired segment, and its tombstone if those were the last.
-    pub(crate) fn drop_dead_record(&mut self, id: BlockId, number: SegmentNumber) -> Result<(), BlockStoreError> {
+    pub(crate) fn drop_dead_record(&mut self, id: BlockId, number: SegmentNumber) -> Result<()> {
         self.dead_records.insert((id, number), DeadRecord::Dropped);
         if self.has_dead_record(id)? { Ok(()) } else { self.drop_tombstone(id) }
     }
 
-    /// Drops a retired segment's usage counters.
-    pub(crate) fn forget(&mut self, number: SegmentNumber) {
-        self.forgotten.push(number);
-    }
-
     /// Advances the log position that the index covers.
-    pub(crate) fn cover(&mut self, covered: LogPosition) -> Result<(), BlockStoreError> {
+    pub(crate) fn cover(&mut self, covered: LogPosition) -> Result<()> {
         self.segment_use(covered.segment)?.length = covered.offset;
         self.covered = Some(covered);
         Ok(())
     }
 
     /// Records that a segment file was found truncated.
-    pub(crate) fn shorten(&mut self, number: SegmentNumber, length: u64) -> Result<(), BlockStoreError> {
+    pub(crate) fn shorten(&mut self, number: SegmentNumber, length: u64) -> Result<()> {
         self.segment_use(number)?.length = length;
         Ok(())
     }
 
     /// Returns the pending changes, leaving `self` empty.
     pub(crate) fn take(&mut self) -> Self {
-        let index = self.index;
-        std::mem::replace(self, Self::new(index))
+        std::mem::replace(self, Self::new(self.index))
     }
 
-    pub(crate) fn commit(self) -> Result<(), BlockStoreError> {
+    pub(crate) fn commit(self) -> Result<()> {
         let mut batch = WriteBatch::default();
         for (id, change) in &self.rows {
             change.before.iter().for_each(|row| remove(&mut batch, *id, row));
@@ -126,7 +118,6 @@ impl<'a> Changes<'a> {
         for (number, used) in &self.uses {
             batch.put(keys::segment(*number), used.to_bytes());
         }
-        self.forgotten.iter().for_each(|number| batch.delete(keys::segment(*number)));
         self.covered.iter().for_each(|covered| batch.put(keys::COVERED, covered.to_bytes()));
         let written = self.index.write(batch);
         self.index.invalidate(|cached| self.rows.keys().for_each(|id| _ = cached.remove(id)));
@@ -134,7 +125,7 @@ impl<'a> Changes<'a> {
     }
 
     /// Replaces a block's row and returns the previous one.
-    fn replace(&mut self, id: BlockId, after: Option<Row>) -> Result<Option<Row>, BlockStoreError> {
+    fn replace(&mut self, id: BlockId, after: Option<Row>) -> Result<Option<Row>> {
         let replaced = self.row(id)?;
         if let Some(row) = replaced {
             self.segment_use(row.segment)?.subtract(&row);
@@ -150,7 +141,7 @@ impl<'a> Changes<'a> {
         Ok(replaced)
     }
 
-    fn drop_tombstone(&mut self, id: BlockId) -> Result<(), BlockStoreError> {
+    fn drop_tombstone(&mut self, id: BlockId) -> Result<()> {
         if let Some(segment) = self.tombstone(id)? {
             let used = self.segment_use(segment)?;
             used.tombstones = used.tombstones.saturating_sub(1);
@@ -159,7 +150,7 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    fn has_dead_record(&self, id: BlockId) -> Result<bool, BlockStoreError> {
+    fn has_dead_record(&self, id: BlockId) -> Result<bool> {
         let changed = self.dead_records.range((id, SegmentNumber(0))..=(id, SegmentNumber(u64::MAX)));
         if changed.map(|(_, dead_record)| dead_record).any(|dead_record| *dead_record == DeadRecord::Added) {
             return Ok(true);
@@ -168,7 +159,7 @@ impl<'a> Changes<'a> {
         Ok(dead_records.into_iter().any(|number| !self.dead_records.contains_key(&(id, number))))
     }
 
-    fn segment_use(&mut self, number: SegmentNumber) -> Result<&mut SegmentUse, BlockStoreError> {
+    fn segment_use(&mut self, number: SegmentNumber) -> Result<&mut SegmentUse> {
         Ok(match self.uses.entry(number) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(self.index.segment_use(number)?),

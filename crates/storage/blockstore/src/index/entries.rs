@@ -3,7 +3,7 @@
 use std::vec::IntoIter;
 
 use super::{Index, KeyValue};
-use crate::BlockStoreError;
+use crate::Result;
 
 /// The index lock is released between pages, so that a long scan does not block [`Index::replace`].
 const PAGE_ENTRIES: usize = 1024;
@@ -19,12 +19,14 @@ pub(super) struct Entries<'a> {
     remaining: usize,
 }
 
-impl<'a> Entries<'a> {
-    pub(super) fn new(index: &'a Index, begin: Vec<u8>, prefix: &[u8], limit: usize) -> Self {
-        Self { index, prefix: prefix.to_vec(), page: Vec::new().into_iter(), next: Some(begin), remaining: limit }
+impl Index {
+    pub(super) fn entries(&self, begin: Vec<u8>, prefix: &[u8], limit: usize) -> Entries<'_> {
+        Entries { index: self, prefix: prefix.to_vec(), page: IntoIter::default(), next: Some(begin), remaining: limit }
     }
+}
 
-    fn load_page(&mut self, begin: &[u8]) -> Result<(), BlockStoreError> {
+impl Entries<'_> {
+    fn load_page(&mut self, begin: &[u8]) -> Result<()> {
         let wanted = self.remaining.min(PAGE_ENTRIES);
         let page = self.index.page(begin, rocksdb::PrefixRange(self.prefix.as_slice()), wanted)?;
         self.remaining -= page.len();
@@ -37,7 +39,7 @@ impl<'a> Entries<'a> {
 }
 
 impl Iterator for Entries<'_> {
-    type Item = Result<KeyValue, BlockStoreError>;
+    type Item = Result<KeyValue>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.page.as_slice().is_empty()

@@ -39,12 +39,12 @@ use types::{BlockId, PgId};
 
 pub(crate) use self::changes::Changes;
 pub(crate) use self::digests::{DigestEntry, DigestIndex};
-use self::entries::{Entries, successor};
+use self::entries::successor;
 pub use self::reconciliation::ReconcileEvent;
 pub(crate) use self::row::{LogPosition, Reconciled, Row, RowState, SegmentUse, VERSION as ROW_VERSION};
-use crate::BlockStoreError;
 use crate::fault::FaultLatch;
 use crate::format::segment::SegmentNumber;
+use crate::{BlockStoreError, Result};
 
 const OPEN_FILES_MAX: i32 = 128;
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
@@ -75,18 +75,14 @@ struct RecentRows {
 
 impl Index {
     /// Opens the index, creating an empty one if necessary.
-    pub(crate) fn open(path: &Path, cache: &Cache) -> Result<Self, BlockStoreError> {
+    pub(crate) fn open(path: &Path, cache: &Cache) -> Result<Self> {
         let db = DB::open(&options(cache), path).map_err(|source| index_error(path, "open", source))?;
-        Ok(Self {
-            db: RwLock::new(Some(db)),
-            path: path.to_owned(),
-            damage: FaultLatch::default(),
-            recent: Mutex::default(),
-        })
+        let db = RwLock::new(Some(db));
+        Ok(Self { db, path: path.to_owned(), damage: FaultLatch::default(), recent: Mutex::default() })
     }
 
     /// Deletes the index and returns an empty one.
-    pub(crate) fn reset(self, files: &Files, cache: &Cache) -> Result<Self, BlockStoreError> {
+    pub(crate) fn reset(self, files: &Files, cache: &Cache) -> Result<Self> {
         let path = self.path.clone();
         drop(self);
         files.remove_dir_all(&path)?;
@@ -95,17 +91,14 @@ impl Index {
 
     /// Fails if RocksDB has reported corruption since the index was opened. Tables are read lazily, so that can happen
     /// at any time.
-    pub(crate) fn check(&self) -> Result<(), BlockStoreError> {
+    pub(crate) fn check(&self) -> Result<()> {
         let damaged = |reason| BlockStoreError::IndexDamaged { path: self.path.clone(), reason };
         self.damage.reason().map_or(Ok(()), |reason| Err(damaged(reason)))
     }
 
     /// Closes the database and replaces it with the one that `open` returns, blocking all other access meanwhile. On
     /// failure the index stays closed until the next attempt.
-    pub(crate) fn replace<T>(
-        &self,
-        open: impl FnOnce() -> Result<(Self, T), BlockStoreError>,
-    ) -> Result<T, BlockStoreError> {
+    pub(crate) fn replace<T>(&self, open: impl FnOnce() -> Result<(Self, T)>) -> Result<T> {
         let mut db = self.db.write();
         *db = None;
         self.invalidate(HashMap::clear);
@@ -115,12 +108,12 @@ impl Index {
         Ok(found)
     }
 
-    pub(crate) fn row(&self, id: BlockId) -> Result<Option<Row>, BlockStoreError> {
+    pub(crate) fn row(&self, id: BlockId) -> Result<Option<Row>> {
         self.parsed(&keys::block(id), Row::parse)
     }
 
     /// Like [`Index::row`], for a block that is likely to be read again.
-    pub(crate) fn cached_row(&self, id: BlockId) -> Result<Option<Row>, BlockStoreError> {
+    pub(crate) fn cached_row(&self, id: BlockId) -> Result<Option<Row>> {
         let generation = {
             let recent = self.recent.lock();
             if let Some(row) = recent.rows.get(&id) {
@@ -152,30 +145,30 @@ impl Index {
     }
 
     /// Returns whether the index was written in a different format version.
-    pub(crate) fn has_other_version(&self) -> Result<bool, BlockStoreError> {
+    pub(crate) fn has_other_version(&self) -> Result<bool> {
         Ok(self.get(keys::COVERED)?.is_some_and(|bytes| !row::has_version(&bytes)))
     }
 
     /// Returns the log position up to which records are indexed.
-    pub(crate) fn covered(&self) -> Result<Option<LogPosition>, BlockStoreError> {
+    pub(crate) fn covered(&self) -> Result<Option<LogPosition>> {
         self.parsed(keys::COVERED, LogPosition::parse)
     }
 
-    pub(crate) fn reconciled(&self) -> Result<Reconciled, BlockStoreError> {
+    pub(crate) fn reconciled(&self) -> Result<Reconciled> {
         Ok(self.parsed(keys::RECONCILED, Reconciled::parse)?.unwrap_or(Reconciled::No))
     }
 
     /// Returns the Unix time of the last completed reconciliation, in seconds.
-    pub(crate) fn reconciled_seconds(&self) -> Result<Option<i64>, BlockStoreError> {
+    pub(crate) fn reconciled_seconds(&self) -> Result<Option<i64>> {
         self.parsed(keys::RECONCILED_AT, row::parse_timestamp)
     }
 
-    pub(crate) fn segment_use(&self, number: SegmentNumber) -> Result<SegmentUse, BlockStoreError> {
+    pub(crate) fn segment_use(&self, number: SegmentNumber) -> Result<SegmentUse> {
         Ok(self.parsed(&keys::segment(number), SegmentUse::parse)?.unwrap_or_default())
     }
 
     /// Returns the number of segments and their combined usage.
-    pub(crate) fn total_use(&self) -> Result<(u64, SegmentUse), BlockStoreError> {
+    pub(crate) fn total_use(&self) -> Result<(u64, SegmentUse)> {
         let mut total = (0, SegmentUse::default());
         for entry in self.segments_after(None) {
             total = (total.0 + 1, total.1.plus(entry?.1));
@@ -187,7 +180,7 @@ impl Index {
     pub(crate) fn segments_after(
         &self,
         after: Option<SegmentNumber>,
-    ) -> impl Iterator<Item = Result<(SegmentNumber, SegmentUse), BlockStoreError>> {
+    ) -> impl Iterator<Item = Result<(SegmentNumber, SegmentUse)>> {
         let begin = after.map_or_else(|| keys::SEGMENTS.to_vec(), |number| successor(&keys::segment(number)));
         self.entries(begin, keys::SEGMENTS, usize::MAX).map(|entry| {
             let (key, value) = entry?;
@@ -196,19 +189,19 @@ impl Index {
     }
 
     /// Returns the segment of a removed block's tombstone, if it still shadows dead records.
-    pub(crate) fn tombstone(&self, id: BlockId) -> Result<Option<SegmentNumber>, BlockStoreError> {
+    pub(crate) fn tombstone(&self, id: BlockId) -> Result<Option<SegmentNumber>> {
         self.parsed(&keys::tombstone(id), row::parse_tombstone)
     }
 
     /// Returns the segments that contain dead records of a block.
-    pub(crate) fn dead_records(&self, id: BlockId) -> Result<Vec<SegmentNumber>, BlockStoreError> {
+    pub(crate) fn dead_records(&self, id: BlockId) -> Result<Vec<SegmentNumber>> {
         let prefix = keys::dead_records(id);
         let entries = self.entries(prefix.clone(), &prefix, usize::MAX);
         entries.map(|entry| keys::segment_of(&entry?.0).ok_or_else(|| self.malformed_row())).collect()
     }
 
     /// Returns all live and quarantined blocks, in order.
-    pub(crate) fn blocks(&self) -> impl Iterator<Item = Result<(BlockId, Row), BlockStoreError>> {
+    pub(crate) fn blocks(&self) -> impl Iterator<Item = Result<(BlockId, Row)>> {
         self.entries(keys::BLOCKS.to_vec(), keys::BLOCKS, usize::MAX).map(|entry| {
             let (key, value) = entry?;
             keys::block_of(&key).zip(Row::parse(&value)).ok_or_else(|| self.malformed_row())
@@ -216,17 +209,17 @@ impl Index {
     }
 
     /// Returns the blocks whose records in a segment end past `offset`. Scans all blocks.
-    pub(crate) fn blocks_past(&self, number: SegmentNumber, offset: u64) -> Result<Vec<BlockId>, BlockStoreError> {
+    pub(crate) fn blocks_past(&self, number: SegmentNumber, offset: u64) -> Result<Vec<BlockId>> {
         self.ids_where(keys::BLOCKS, |value| Row::parse(value).map(|row| row.extends_past(number, offset)))
     }
 
     /// Returns the blocks whose tombstones are in a segment. Scans all tombstones.
-    pub(crate) fn tombstones_in(&self, number: SegmentNumber) -> Result<Vec<BlockId>, BlockStoreError> {
+    pub(crate) fn tombstones_in(&self, number: SegmentNumber) -> Result<Vec<BlockId>> {
         self.ids_where(keys::TOMBSTONES, |value| row::parse_tombstone(value).map(|segment| segment == number))
     }
 
     /// Lists the live blocks of a placement group after `after`, in order.
-    pub(crate) fn ids(&self, pg: PgId, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
+    pub(crate) fn ids(&self, pg: PgId, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>> {
         let begin = after.map_or_else(|| keys::group(pg).to_vec(), |id| successor(&keys::in_group(pg, id)));
         self.ids_in(begin, &keys::group(pg), limit)
     }
@@ -237,14 +230,14 @@ impl Index {
         range: &RangeInclusive<BlockId>,
         after: Option<BlockId>,
         limit: usize,
-    ) -> Result<Vec<BlockId>, BlockStoreError> {
+    ) -> Result<Vec<BlockId>> {
         let begin = after.map_or_else(|| keys::block(*range.start()), |id| successor(&keys::block(id)));
         let page = self.page(&begin, begin.clone()..successor(&keys::block(*range.end())), limit)?;
         page.iter().map(|(key, _)| keys::block_of(key).ok_or_else(|| self.malformed_row())).collect()
     }
 
     /// Lists quarantined blocks after `after`, in order.
-    pub(crate) fn quarantined(&self, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
+    pub(crate) fn quarantined(&self, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>> {
         let begin = after.map_or_else(|| keys::QUARANTINED.to_vec(), |id| successor(&keys::quarantined(id)));
         self.ids_in(begin, keys::QUARANTINED, limit)
     }
@@ -255,48 +248,51 @@ impl Index {
     }
 
     /// Drops the dead records that blocks `ids` have in a retired segment.
-    pub(crate) fn drop_dead_records(&self, number: SegmentNumber, ids: &[BlockId]) -> Result<(), BlockStoreError> {
+    pub(crate) fn drop_dead_records(&self, number: SegmentNumber, ids: &[BlockId]) -> Result<()> {
         let mut changes = self.changes();
         ids.iter().try_for_each(|id| changes.drop_dead_record(*id, number))?;
         changes.commit()
     }
 
     /// Drops a retired segment's usage counters.
-    pub(crate) fn forget_segment(&self, number: SegmentNumber) -> Result<(), BlockStoreError> {
-        let mut changes = self.changes();
-        changes.forget(number);
-        changes.commit()
+    pub(crate) fn forget_segment(&self, number: SegmentNumber) -> Result<()> {
+        self.set(&keys::segment(number), None)
     }
 
     /// Flushes the memtable and waits for completion.
-    pub(crate) fn flush(&self) -> Result<(), BlockStoreError> {
+    pub(crate) fn flush(&self) -> Result<()> {
         self.with_db("flush", DB::flush)
     }
 
     /// Starts a background flush.
-    pub(crate) fn begin_flush(&self) -> Result<(), BlockStoreError> {
+    pub(crate) fn begin_flush(&self) -> Result<()> {
         let mut options = rocksdb::FlushOptions::default();
         options.set_wait(false);
         self.with_db("flush", |db| db.flush_opt(&options))
     }
 
-    fn write(&self, batch: WriteBatch) -> Result<(), BlockStoreError> {
+    fn set(&self, key: &[u8], value: Option<Vec<u8>>) -> Result<()> {
+        let mut batch = WriteBatch::default();
+        match value {
+            Some(value) => batch.put(key, value),
+            None => batch.delete(key),
+        }
+        self.write(batch)
+    }
+
+    fn write(&self, batch: WriteBatch) -> Result<()> {
         self.with_db("write", |db| db.write_without_wal(batch))
     }
 
-    fn parsed<T>(&self, key: &[u8], parse: fn(&[u8]) -> Option<T>) -> Result<Option<T>, BlockStoreError> {
+    fn parsed<T>(&self, key: &[u8], parse: fn(&[u8]) -> Option<T>) -> Result<Option<T>> {
         self.get(key)?.map(|bytes| parse(&bytes).ok_or_else(|| self.malformed_row())).transpose()
     }
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, BlockStoreError> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         self.with_db("read", |db| db.get(key))
     }
 
-    fn with_db<T>(
-        &self,
-        operation: &'static str,
-        work: impl FnOnce(&DB) -> Result<T, rocksdb::Error>,
-    ) -> Result<T, BlockStoreError> {
+    fn with_db<T>(&self, operation: &'static str, work: impl FnOnce(&DB) -> Result<T, rocksdb::Error>) -> Result<T> {
         let db = self.db.read();
         let db = db.as_ref().ok_or_else(|| BlockStoreError::IndexClosed { path: self.path.clone() })?;
         let result = work(db).map_err(|source| index_error(&self.path, operation, source));
@@ -306,17 +302,12 @@ impl Index {
         result
     }
 
-    fn ids_in(&self, begin: Vec<u8>, prefix: &[u8], limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
-        self.entries(begin, prefix, limit)
-            .map(|entry| entry.and_then(|(key, _)| keys::block_of(&key).ok_or_else(|| self.malformed_row())))
-            .collect()
+    fn ids_in(&self, begin: Vec<u8>, prefix: &[u8], limit: usize) -> Result<Vec<BlockId>> {
+        let entries = self.entries(begin, prefix, limit);
+        entries.map(|entry| keys::block_of(&entry?.0).ok_or_else(|| self.malformed_row())).collect()
     }
 
-    fn ids_where(
-        &self,
-        prefix: &[u8],
-        is_wanted: impl Fn(&[u8]) -> Option<bool>,
-    ) -> Result<Vec<BlockId>, BlockStoreError> {
+    fn ids_where(&self, prefix: &[u8], is_wanted: impl Fn(&[u8]) -> Option<bool>) -> Result<Vec<BlockId>> {
         let mut ids = Vec::new();
         for entry in self.entries(prefix.to_vec(), prefix, usize::MAX) {
             let (key, value) = entry?;
@@ -327,11 +318,7 @@ impl Index {
         Ok(ids)
     }
 
-    fn entries(&self, begin: Vec<u8>, prefix: &[u8], limit: usize) -> Entries<'_> {
-        Entries::new(self, begin, prefix, limit)
-    }
-
-    fn page(&self, begin: &[u8], bounds: impl IterateBounds, limit: usize) -> Result<Vec<KeyValue>, BlockStoreError> {
+    fn page(&self, begin: &[u8], bounds: impl IterateBounds, limit: usize) -> Result<Vec<KeyValue>> {
         let mut options = ReadOptions::default();
         options.set_iterate_range(bounds);
         let from = IteratorMode::From(begin, rocksdb::Direction::Forward);

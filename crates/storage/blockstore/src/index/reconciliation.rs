@@ -1,7 +1,7 @@
 //! Transitions of the [`Reconciled`] marker.
 
 use super::{Index, Reconciled, keys, row};
-use crate::BlockStoreError;
+use crate::Result;
 
 /// What changes whether a volume is reconciled.
 #[derive(Clone, Copy, Debug)]
@@ -18,12 +18,10 @@ pub enum ReconcileEvent {
 
 impl Index {
     /// Durably records `event`. Completion is ignored if blocks may have been lost since the run started.
-    pub(crate) fn record_reconciliation(&self, event: ReconcileEvent) -> Result<(), BlockStoreError> {
+    pub(crate) fn record_reconciliation(&self, event: ReconcileEvent) -> Result<()> {
         match (event, self.reconciled()?) {
             (ReconcileEvent::Started, Reconciled::No | Reconciled::Yes)
-            | (ReconcileEvent::LossFound, Reconciled::Routine) => {
-                self.set_reconciled(Reconciled::Running)?;
-            }
+            | (ReconcileEvent::LossFound, Reconciled::Routine) => self.set_reconciled(Reconciled::Running)?,
             (ReconcileEvent::Started | ReconcileEvent::LossFound, _) | (_, Reconciled::No) => return Ok(()),
             (ReconcileEvent::Required, _) => self.set_reconciled(Reconciled::No)?,
             (ReconcileEvent::Completed(seconds), _) => {
@@ -36,7 +34,7 @@ impl Index {
     }
 
     /// Sets whether the volume has been closed while it was reconciled, and returns the former value. Needs a flush.
-    pub(crate) fn swap_closed(&self, is_closed: bool) -> Result<bool, BlockStoreError> {
+    pub(crate) fn swap_closed(&self, is_closed: bool) -> Result<bool> {
         let was_closed = self.get(keys::CLOSED)?.is_some();
         if was_closed != (is_closed && self.reconciled()? == Reconciled::Yes) {
             self.set(keys::CLOSED, (!was_closed).then(Vec::new))?;
@@ -44,16 +42,7 @@ impl Index {
         Ok(was_closed)
     }
 
-    pub(crate) fn set_reconciled(&self, reconciled: Reconciled) -> Result<(), BlockStoreError> {
+    pub(crate) fn set_reconciled(&self, reconciled: Reconciled) -> Result<()> {
         self.set(keys::RECONCILED, reconciled.to_bytes())
-    }
-
-    fn set(&self, key: &[u8], value: Option<Vec<u8>>) -> Result<(), BlockStoreError> {
-        let mut batch = rocksdb::WriteBatch::default();
-        match value {
-            Some(value) => batch.put(key, value),
-            None => batch.delete(key),
-        }
-        self.write(batch)
     }
 }

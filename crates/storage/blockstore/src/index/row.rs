@@ -3,7 +3,7 @@
 use types::{Digest, PgId, VolumeId};
 use uuid::Uuid;
 
-use crate::format::fields::Fields;
+use crate::format::Fields;
 use crate::format::record::{RECORD_HEADER_LENGTH, RecordHeader, record_length};
 use crate::format::segment::SegmentNumber;
 
@@ -174,11 +174,8 @@ impl SegmentUse {
     }
 
     pub(crate) fn to_bytes(self) -> Vec<u8> {
-        let mut bytes = vec![VERSION];
-        for number in [self.live_blocks, self.live_bytes, self.quarantined, self.tombstones, self.length] {
-            bytes.extend_from_slice(&number.to_le_bytes());
-        }
-        bytes
+        let numbers = [self.live_blocks, self.live_bytes, self.quarantined, self.tombstones, self.length];
+        [&[VERSION], numbers.map(u64::to_le_bytes).as_flattened()].concat()
     }
 
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
@@ -197,43 +194,33 @@ impl SegmentUse {
 impl Reconciled {
     /// Returns `None` for [`Self::No`], which is represented by an absent key.
     pub(crate) fn to_bytes(self) -> Option<Vec<u8>> {
-        let byte = match self {
-            Self::No => return None,
-            Self::Running => 1,
-            Self::Yes => 2,
-            Self::Routine => 3,
-        };
-        Some(vec![VERSION, byte])
+        match self {
+            Self::No => None,
+            Self::Running => Some(vec![VERSION, 1]),
+            Self::Yes => Some(vec![VERSION, 2]),
+            Self::Routine => Some(vec![VERSION, 3]),
+        }
     }
 
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
-        let mut fields = versioned(bytes)?;
-        let reconciled = match fields.u8()? {
-            1 => Self::Running,
-            2 => Self::Yes,
-            3 => Self::Routine,
-            _ => return None,
-        };
-        fields.0.is_empty().then_some(reconciled)
+        match bytes {
+            [VERSION, 1] => Some(Self::Running),
+            [VERSION, 2] => Some(Self::Yes),
+            [VERSION, 3] => Some(Self::Routine),
+            _ => None,
+        }
     }
 }
 
 impl LogPosition {
     pub(crate) fn to_bytes(self) -> Vec<u8> {
-        let mut bytes = vec![VERSION];
-        bytes.extend_from_slice(self.volume.0.as_bytes());
-        bytes.extend_from_slice(&self.segment.0.to_le_bytes());
-        bytes.extend_from_slice(&self.offset.to_le_bytes());
-        bytes
+        [&[VERSION][..], self.volume.0.as_bytes(), &self.segment.0.to_le_bytes(), &self.offset.to_le_bytes()].concat()
     }
 
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut fields = versioned(bytes)?;
-        let covered = Self {
-            volume: VolumeId(Uuid::from_bytes(fields.take()?)),
-            segment: SegmentNumber(fields.u64()?),
-            offset: fields.u64()?,
-        };
+        let volume = VolumeId(Uuid::from_bytes(fields.take()?));
+        let covered = Self { volume, segment: SegmentNumber(fields.u64()?), offset: fields.u64()? };
         fields.0.is_empty().then_some(covered)
     }
 }
@@ -248,9 +235,7 @@ pub(crate) fn tombstone_to_bytes(segment: SegmentNumber) -> Vec<u8> {
 }
 
 pub(crate) fn parse_tombstone(bytes: &[u8]) -> Option<SegmentNumber> {
-    let mut fields = versioned(bytes)?;
-    let segment = SegmentNumber(fields.u64()?);
-    fields.0.is_empty().then_some(segment)
+    versioned(bytes)?.0.try_into().ok().map(u64::from_le_bytes).map(SegmentNumber)
 }
 
 pub(crate) fn timestamp_to_bytes(seconds: i64) -> Vec<u8> {
@@ -258,14 +243,11 @@ pub(crate) fn timestamp_to_bytes(seconds: i64) -> Vec<u8> {
 }
 
 pub(crate) fn parse_timestamp(bytes: &[u8]) -> Option<i64> {
-    let mut fields = versioned(bytes)?;
-    let seconds = fields.i64()?;
-    fields.0.is_empty().then_some(seconds)
+    versioned(bytes)?.0.try_into().ok().map(i64::from_le_bytes)
 }
 
 fn versioned(bytes: &[u8]) -> Option<Fields<'_>> {
-    let mut fields = Fields(bytes);
-    (fields.u8()? == VERSION).then_some(fields)
+    bytes.strip_prefix(&[VERSION]).map(Fields)
 }
 
 #[cfg(test)]

@@ -4,10 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use runtime::FileError;
-
 use super::{BATCH_RECORDS, Recovery};
-use crate::BlockStoreError;
+use crate::Result;
 use crate::format::segment::{SegmentHeader, SegmentNumber};
 use crate::index::{Index, LogPosition, Reconciled, Row, RowState};
 use crate::segments::SegmentFiles;
@@ -18,7 +16,7 @@ pub(crate) fn detect_lost_segments(
     segments: &SegmentFiles,
     numbers: &[SegmentNumber],
     recovery: &mut Recovery,
-) -> Result<(), BlockStoreError> {
+) -> Result<()> {
     let mut lost = BTreeMap::new();
     for known in index.segments_after(None) {
         let (number, used) = known?;
@@ -47,12 +45,8 @@ pub(crate) fn detect_lost_segments(
 }
 
 /// Returns a segment's length, or zero if it is not among `numbers`.
-pub(crate) fn length_of(
-    segments: &SegmentFiles,
-    numbers: &[SegmentNumber],
-    number: SegmentNumber,
-) -> Result<u64, FileError> {
-    if numbers.binary_search(&number).is_ok() { segments.get(number)?.file.len() } else { Ok(0) }
+pub(crate) fn length_of(segments: &SegmentFiles, numbers: &[SegmentNumber], number: SegmentNumber) -> Result<u64> {
+    if numbers.binary_search(&number).is_ok() { Ok(segments.get(number)?.file.len()?) } else { Ok(0) }
 }
 
 /// Handles an index that covers more of a segment than exists, and returns the position that is actually covered.
@@ -64,7 +58,7 @@ pub(crate) fn detect_lost_tail(
     segments: &SegmentFiles,
     numbers: &mut Vec<SegmentNumber>,
     covered: LogPosition,
-) -> Result<LogPosition, BlockStoreError> {
+) -> Result<LogPosition> {
     let number = covered.segment;
     let length = length_of(segments, numbers, number)?;
     if length >= covered.offset {
@@ -82,7 +76,7 @@ pub(crate) fn detect_lost_tail(
 
 /// Quarantines the blocks that match `is_lost` in one index scan. Also requires reconciliation, because unindexed
 /// blocks may have been lost with them.
-fn quarantine(index: &Index, is_lost: impl Fn(&Row) -> bool) -> Result<(), BlockStoreError> {
+fn quarantine(index: &Index, is_lost: impl Fn(&Row) -> bool) -> Result<()> {
     index.set_reconciled(Reconciled::No)?;
     let mut blocks = index.blocks();
     loop {

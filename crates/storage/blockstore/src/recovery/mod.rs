@@ -26,7 +26,7 @@ use crate::format::record::{RecordHeader, RecordKind};
 use crate::format::segment::{SEGMENT_HEADER_LENGTH, SegmentHeader, SegmentNumber};
 use crate::index::{Changes, Index, LogPosition, Reconciled, Row};
 use crate::segments::{ActiveSegment, ScanItem, Segment, SegmentFiles};
-use crate::{BlockStoreError, Cache};
+use crate::{BlockStoreError, Cache, Result};
 
 /// Further damaged ranges are only counted in `damaged_bytes`.
 const DAMAGED_RANGES_MAX: usize = 1024;
@@ -69,49 +69,36 @@ pub(crate) struct Recovered {
 }
 
 /// Recovers a volume. Fails with [`BlockStoreError::Closed`] if `stop` is cancelled first.
-pub(crate) fn recover(
-    files: &Files,
-    dir: &Path,
-    volume: VolumeId,
-    cache: Cache,
-    stop: &Shutdown,
-) -> Result<Recovered, BlockStoreError> {
+pub(crate) fn recover(files: &Files, dir: &Path, volume: VolumeId, cache: Cache, stop: &Shutdown) -> Result<Recovered> {
     let segments = Arc::new(SegmentFiles::open(files.clone(), dir, volume, cache)?);
-    recover_or_rebuild(files, dir, &segments, stop)
+    recover_or_rebuild(&segments, stop)
 }
 
 /// Recovers with the existing index, falling back to a rebuild if it is corrupt.
-fn recover_or_rebuild(
-    files: &Files,
-    dir: &Path,
-    segments: &Arc<SegmentFiles>,
-    stop: &Shutdown,
-) -> Result<Recovered, BlockStoreError> {
-    match recover_index(files, dir, segments, stop) {
-        Err(damage @ BlockStoreError::IndexDamaged { .. }) => discard_index(files, dir, &damage)?,
+fn recover_or_rebuild(segments: &Arc<SegmentFiles>, stop: &Shutdown) -> Result<Recovered> {
+    match recover_index(segments, stop) {
+        Err(damage @ BlockStoreError::IndexDamaged { .. }) => discard_index(segments, &damage)?,
         result => return result,
     }
-    recover_index(files, dir, segments, stop)
+    recover_index(segments, stop)
 }
 
 /// Deletes the index, which must be closed.
-fn discard_index(files: &Files, dir: &Path, damage: &BlockStoreError) -> Result<(), FileError> {
+fn discard_index(segments: &SegmentFiles, damage: &BlockStoreError) -> Result<(), FileError> {
     tracing::error!(error = %damage, "deleting corrupt index");
-    files.remove_dir_all(&dir.join("index"))
+    segments.files.remove_dir_all(&segments.volume_dir.join("index"))
 }
 
-fn recover_index(
-    files: &Files,
-    dir: &Path,
-    segments: &Arc<SegmentFiles>,
-    stop: &Shutdown,
-) -> Result<Recovered, BlockStoreError> {
-    let found = SegmentFiles::list(files, &dir.join("segments"))?;
+fn recover_index(segments: &Arc<SegmentFiles>, stop: &Shutdown) -> Result<Recovered> {
+    let found = SegmentFiles::list(&segments.files, &segments.volume_dir)?;
     let (retired, mut numbers): (Vec<_>, Vec<_>) = found.into_iter().partition(|number| segments.is_retired(*number));
     remove_incomplete_segment(segments, &mut numbers)?;
     let mut recovery = Recovery::default();
-    let index = Index::open(&dir.join("index"), &segments.cache.index)?;
-    let (index, begin) = validate_index(index, files, segments, &retired)?;
+    let mut index = Index::open(&segments.volume_dir.join("index"), &segments.cache.index)?;
+    if !is_usable(&index, segments, &retired)? {
+        index = index.reset(&segments.files, &segments.cache.index)?;
+    }
+    let begin = index.covered()?;
     let was_closed = index.swap_closed(false)?;
     if !numbers.is_empty() {
         index.set_reconciled(match index.reconciled()? {
@@ -131,27 +118,21 @@ fn recover_index(
 ///
 /// The index covers only synced records, so replay resumes from its position. A failed index is reopened and a corrupt
 /// one rebuilt, but only once the disk accepts writes: until then the old index can still serve reads.
-pub(crate) fn resume(
-    files: &Files,
-    dir: &Path,
-    index: &Index,
-    segments: &Arc<SegmentFiles>,
-    stop: &Shutdown,
-) -> Result<ActiveSegment, BlockStoreError> {
+pub(crate) fn resume(index: &Index, segments: &Arc<SegmentFiles>, stop: &Shutdown) -> Result<ActiveSegment> {
     segments.close_all();
-    match index.check().and_then(|()| resume_log(files, dir, index, segments, stop)) {
+    match index.check().and_then(|()| resume_log(index, segments, stop)) {
         Err(
             error @ (BlockStoreError::Index { .. }
             | BlockStoreError::IndexClosed { .. }
             | BlockStoreError::IndexDamaged { .. }),
         ) => {
-            check_disk(files, dir, segments)?;
+            check_disk(segments)?;
             tracing::warn!(%error, "reopening index");
             index.replace(|| {
                 if let Err(damage) = index.check() {
-                    discard_index(files, dir, &damage)?;
+                    discard_index(segments, &damage)?;
                 }
-                let recovered = recover_or_rebuild(files, dir, segments, stop)?;
+                let recovered = recover_or_rebuild(segments, stop)?;
                 Ok((recovered.index, recovered.active))
             })
         }
@@ -160,39 +141,30 @@ pub(crate) fn resume(
 }
 
 /// Checks that the disk has space and accepts writes. Uses the lock file, whose content is irrelevant.
-fn check_disk(files: &Files, dir: &Path, segments: &SegmentFiles) -> Result<(), BlockStoreError> {
-    let free = files.free_space(dir)?.free;
-    let needed = INDEX_OPEN_BYTES;
-    if free < needed {
-        return Err(BlockStoreError::NoSpace { volume: segments.volume(), free, needed, reserve: 0 });
+fn check_disk(segments: &SegmentFiles) -> Result<()> {
+    let free = segments.files.free_space(&segments.volume_dir)?.free;
+    if free < INDEX_OPEN_BYTES {
+        return Err(BlockStoreError::NoSpace { volume: segments.volume, free, needed: INDEX_OPEN_BYTES, reserve: 0 });
     }
-    let file = files.open_update(&dir.join("lock"))?;
+    let file = segments.files.open_update(&segments.volume_dir.join("lock"))?;
     file.write_all_at(0, b"\n")?;
     Ok(file.sync_data()?)
 }
 
-fn resume_log(
-    files: &Files,
-    dir: &Path,
-    index: &Index,
-    segments: &Arc<SegmentFiles>,
-    stop: &Shutdown,
-) -> Result<ActiveSegment, BlockStoreError> {
-    let mut numbers = SegmentFiles::list(files, &dir.join("segments"))?;
+fn resume_log(index: &Index, segments: &Arc<SegmentFiles>, stop: &Shutdown) -> Result<ActiveSegment> {
+    let mut numbers = SegmentFiles::list(&segments.files, &segments.volume_dir)?;
     numbers.retain(|number| !segments.is_retired(*number));
     remove_incomplete_segment(segments, &mut numbers)?;
     let covered = index.covered()?;
     if let Some(covered) = covered {
-        let segment = segments.get(covered.segment)?;
-        let length = segment.file.len()?;
+        let length = segments.get(covered.segment)?.file.len()?;
         if length < covered.offset {
             let reason =
                 format!("segment {} has {length} bytes, expected at least {}", covered.segment.0, covered.offset);
             return Err(BlockStoreError::Unwritable { volume: covered.volume, reason });
         }
     }
-    let mut recovery = Recovery::default();
-    let active = Replay { index, segments, stop, recovery: &mut recovery }.run(&numbers, covered)?;
+    let active = Replay { index, segments, stop, recovery: &mut Recovery::default() }.run(&numbers, covered)?;
     index.flush()?;
     Ok(active)
 }
@@ -208,32 +180,19 @@ fn remove_incomplete_segment(segments: &SegmentFiles, numbers: &mut Vec<SegmentN
     Ok(())
 }
 
-/// Resets the index if it does not match the segments. Returns it with the position to replay from (`None` for the
-/// start). `retired` lists the retired segments whose files still exist.
-fn validate_index(
-    index: Index,
-    files: &Files,
-    segments: &SegmentFiles,
-    retired: &[SegmentNumber],
-) -> Result<(Index, Option<LogPosition>), BlockStoreError> {
+/// Returns whether the index matches the segments. `retired` lists the retired segments whose files still exist.
+fn is_usable(index: &Index, segments: &SegmentFiles, retired: &[SegmentNumber]) -> Result<bool> {
     if index.has_other_version()? {
-        return Ok((index.reset(files, &segments.cache.index)?, None));
+        return Ok(false);
     }
-    let Some(covered) = index.covered()? else { return Ok((index, None)) };
-    let is_stale = segments.is_retired(covered.segment) || references_deleted_segment(&index, segments, retired)?;
-    if covered.volume == segments.volume() && !is_stale {
-        return Ok((index, Some(covered)));
-    }
-    Ok((index.reset(files, &segments.cache.index)?, None))
+    let Some(covered) = index.covered()? else { return Ok(true) };
+    let is_stale = segments.is_retired(covered.segment) || references_deleted_segment(index, segments, retired)?;
+    Ok(covered.volume == segments.volume && !is_stale)
 }
 
 /// Returns whether the index predates a segment's deletion, as when an old copy was restored. Replay cannot fix it,
 /// because the records that superseded its rows may be gone.
-fn references_deleted_segment(
-    index: &Index,
-    segments: &SegmentFiles,
-    retired: &[SegmentNumber],
-) -> Result<bool, BlockStoreError> {
+fn references_deleted_segment(index: &Index, segments: &SegmentFiles, retired: &[SegmentNumber]) -> Result<bool> {
     for known in index.segments_after(None) {
         let (number, _) = known?;
         if segments.is_retired(number) && !retired.contains(&number) {
@@ -252,13 +211,13 @@ struct Replay<'a> {
 }
 
 impl Replay<'_> {
-    fn run(mut self, numbers: &[SegmentNumber], begin: Option<LogPosition>) -> Result<ActiveSegment, BlockStoreError> {
+    fn run(mut self, numbers: &[SegmentNumber], begin: Option<LogPosition>) -> Result<ActiveSegment> {
         let first = begin.map_or(SegmentNumber::FIRST, |covered| covered.segment);
         let mut active = None;
         for number in numbers.iter().copied().filter(|number| *number >= first) {
             let from = begin.filter(|covered| covered.segment == number).map(|covered| covered.offset);
-            let tail = if numbers.last() == Some(&number) { Tail::MayBeTorn } else { Tail::Synced };
-            active = Some(self.segment(number, from, tail)?);
+            let is_newest = numbers.last() == Some(&number);
+            active = Some(self.segment(number, from, is_newest)?);
         }
         active.map_or_else(|| Ok(ActiveSegment::new(self.create_first()?, SEGMENT_HEADER_LENGTH)), Ok)
     }
@@ -269,19 +228,15 @@ impl Replay<'_> {
     }
 
     /// Replays a segment from `from`, or from its header if none of it is indexed.
-    fn segment(
-        &mut self,
-        number: SegmentNumber,
-        from: Option<u64>,
-        tail: Tail,
-    ) -> Result<ActiveSegment, BlockStoreError> {
+    fn segment(&mut self, number: SegmentNumber, from: Option<u64>, is_newest: bool) -> Result<ActiveSegment> {
         let segment = self.segments.get(number)?;
         if from.is_none() {
             self.check_header(&segment)?;
         }
         let known_synced = from;
         let from = from.unwrap_or(SEGMENT_HEADER_LENGTH);
-        if tail == Tail::MayBeTorn {
+        // Only the newest segment can have a torn tail.
+        if is_newest {
             self.truncate_tail(&segment, from)?;
             segment.make_durable(known_synced)?;
             self.segments.sync()?;
@@ -292,7 +247,7 @@ impl Replay<'_> {
     }
 
     /// Validates the header, and the length that it records for the previous segment unless that is retired.
-    fn check_header(&mut self, segment: &Segment) -> Result<(), BlockStoreError> {
+    fn check_header(&mut self, segment: &Segment) -> Result<()> {
         let Some(header) = segment.read_header()?.filter(|header| header.id == segment.id) else {
             self.recovery.report(segment.id.number, 0..SEGMENT_HEADER_LENGTH);
             return Ok(());
@@ -322,14 +277,14 @@ impl Replay<'_> {
         Ok(())
     }
 
-    fn replay(&mut self, segment: &Segment, from: u64) -> Result<(), BlockStoreError> {
+    fn replay(&mut self, segment: &Segment, from: u64) -> Result<()> {
         let mut scan = segment.scan(from)?;
         let mut end = from;
         loop {
             let records = scan.by_ref().take(BATCH_RECORDS).take_while(|_| !self.stop.is_cancelled());
             let batch = records.collect::<Result<Vec<_>, _>>()?;
             if self.stop.is_cancelled() {
-                return Err(BlockStoreError::Closed { volume: self.segments.volume() });
+                return Err(BlockStoreError::Closed { volume: self.segments.volume });
             }
             end = batch.last().map_or(end, ScanItem::end);
             self.replay_batch(segment.id.number, end, &batch)?;
@@ -339,19 +294,19 @@ impl Replay<'_> {
         }
     }
 
-    fn replay_batch(&mut self, number: SegmentNumber, end: u64, batch: &[ScanItem]) -> Result<(), BlockStoreError> {
+    fn replay_batch(&mut self, number: SegmentNumber, end: u64, batch: &[ScanItem]) -> Result<()> {
         let mut changes = self.index.changes();
         let mut dead = Vec::new();
         for found in batch {
             match found {
                 ScanItem::Record { offset, header } => {
-                    dead.extend(replay_record(&mut changes, header, number, *offset)?);
+                    dead.extend(replay_record(&mut changes, header, Row::of(header, number, *offset))?);
                     self.recovery.replayed_records += 1;
                 }
                 ScanItem::Damage(range) => self.recovery.report(number, range.clone()),
             }
         }
-        changes.cover(LogPosition { volume: self.segments.volume(), segment: number, offset: end })?;
+        changes.cover(LogPosition { volume: self.segments.volume, segment: number, offset: end })?;
         changes.commit()?;
         // The crash may have preceded hole punching, which is idempotent.
         dead.iter().for_each(|row| self.segments.punch_hole(row));
@@ -359,26 +314,14 @@ impl Replay<'_> {
     }
 }
 
-/// Replays one record and returns the row that it supersedes.
-fn replay_record(
-    changes: &mut Changes<'_>,
-    header: &RecordHeader,
-    number: SegmentNumber,
-    offset: u64,
-) -> Result<Option<Row>, BlockStoreError> {
+/// Replays the record at `row` and returns the row that it supersedes.
+fn replay_record(changes: &mut Changes<'_>, header: &RecordHeader, row: Row) -> Result<Option<Row>> {
     let before = changes.row(header.id)?;
     match header.kind {
-        RecordKind::Block => changes.set(header.id, Row::of(header, number, offset))?,
-        RecordKind::Tombstone => changes.remove(header.id, number)?,
+        RecordKind::Block => changes.set(header.id, row)?,
+        RecordKind::Tombstone => changes.remove(header.id, row.segment)?,
     }
-    Ok(before.filter(|row| row.location() != (number, offset)))
-}
-
-/// Only the newest segment can have a torn tail.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Tail {
-    MayBeTorn,
-    Synced,
+    Ok(before.filter(|before| before.location() != row.location()))
 }
 
 impl Recovery {
@@ -392,7 +335,7 @@ impl Recovery {
 }
 
 /// Finishes deleting a retired segment after a crash.
-fn finish_retirement(index: &Index, segments: &SegmentFiles, number: SegmentNumber) -> Result<(), BlockStoreError> {
+fn finish_retirement(index: &Index, segments: &SegmentFiles, number: SegmentNumber) -> Result<()> {
     let mut offset = Some(SEGMENT_HEADER_LENGTH);
     while let Some(from) = offset {
         let (ids, next) = segments.block_ids(number, from)?;

@@ -11,11 +11,11 @@ use runtime::LastPage;
 use types::{BlockId, PgId};
 
 pub use self::progress::ScrubProgress;
-use crate::BlockStoreError;
 use crate::format::segment::{SEGMENT_HEADER_LENGTH, SegmentNumber};
 use crate::read::{Reader, verify};
 use crate::sequential::{SEQUENTIAL_BYTES, Window};
 use crate::store::BlockStore;
+use crate::{BlockStoreError, Result};
 
 /// The position at which a pass continues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,16 +59,16 @@ pub struct BadBlock {
 impl BlockStore {
     /// Verifies the next `limit` blocks or about 8 MiB, or all the rest of a damaged segment. Damaged blocks are quarantined and
     /// unreadable ones become suspect; both are reported. Quarantined blocks that turn out to be intact are released.
-    pub async fn scrub(&self, after: Option<ScrubCursor>, limit: usize) -> Result<ScrubReport, BlockStoreError> {
+    pub async fn scrub(&self, after: Option<ScrubCursor>, limit: usize) -> Result<ScrubReport> {
         let scrubbed = self.read(move |reader| reader.scrub(after, limit)).await?;
-        self.metrics().scrubbed_blocks.inc_by(scrubbed.blocks);
-        self.metrics().scrubbed_bytes.inc_by(scrubbed.bytes);
+        self.inner.metrics.scrubbed_blocks.inc_by(scrubbed.blocks);
+        self.inner.metrics.scrubbed_bytes.inc_by(scrubbed.bytes);
         Ok(scrubbed)
     }
 }
 
 impl Reader {
-    fn scrub(&self, after: Option<ScrubCursor>, limit: usize) -> Result<ScrubReport, BlockStoreError> {
+    fn scrub(&self, after: Option<ScrubCursor>, limit: usize) -> Result<ScrubReport> {
         let from = after.unwrap_or_default();
         let mut scrubbed = ScrubReport { blocks: 0, bytes: 0, bad: Vec::new(), next: None };
         let mut passed = 0;
@@ -103,7 +103,7 @@ impl Reader {
         range: Range<u64>,
         limit: usize,
         scrubbed: &mut ScrubReport,
-    ) -> Result<u64, BlockStoreError> {
+    ) -> Result<u64> {
         let mut offset = range.start;
         let window =
             self.segments.get(number).ok().and_then(|segment| Window::read(segment, range, &mut LastPage::default()));
@@ -125,7 +125,7 @@ impl Reader {
         Ok(offset)
     }
 
-    fn scrub_block(&self, id: BlockId, scrubbed: &mut ScrubReport) -> Result<(), BlockStoreError> {
+    fn scrub_block(&self, id: BlockId, scrubbed: &mut ScrubReport) -> Result<()> {
         let pg = self.index.row(id)?.map(|row| row.pg);
         match self.scrubbed_length(id) {
             Ok(None) => {}
@@ -133,21 +133,15 @@ impl Reader {
                 scrubbed.blocks += 1;
                 scrubbed.bytes += length;
             }
-            Err(
-                error @ (BlockStoreError::Damaged { .. }
-                | BlockStoreError::Quarantined { .. }
-                | BlockStoreError::Unreadable { .. }),
-            ) => scrubbed.bad.push(BadBlock { id, pg, error }),
+            Err(error) if error.is_bad_block() => scrubbed.bad.push(BadBlock { id, pg, error }),
             Err(error) => return Err(error),
         }
         Ok(())
     }
 
-    fn scrubbed_length(&self, id: BlockId) -> Result<Option<u64>, BlockStoreError> {
+    fn scrubbed_length(&self, id: BlockId) -> Result<Option<u64>> {
         let Some((row, stored)) = self.payload_on_disk(id)? else { return Ok(None) };
-        match verify(&row, &stored) {
-            Ok(()) => Ok(Some(stored.len() as u64)),
-            Err(damage) => Err(self.damaged(id, row, damage)),
-        }
+        verify(&row, &stored).map_err(|damage| self.damaged(id, row, damage))?;
+        Ok(Some(stored.len() as u64))
     }
 }

@@ -9,7 +9,7 @@ use runtime::Files;
 use types::VolumeId;
 
 use super::ScrubCursor;
-use crate::BlockStoreError;
+use crate::Result;
 use crate::format::envelope::{Envelope, FileType};
 use crate::store::BlockStore;
 
@@ -32,7 +32,7 @@ pub struct ScrubProgress {
 
 impl BlockStore {
     /// Loads the saved scrub progress. Returns `None` if it is missing or corrupt.
-    pub async fn scrub_progress(&self) -> Result<Option<ScrubProgress>, BlockStoreError> {
+    pub async fn scrub_progress(&self) -> Result<Option<ScrubProgress>> {
         let (files, path, volume) = self.progress_file();
         let read = self.read(move |_| match files.read(&path) {
             Ok(bytes) => {
@@ -51,7 +51,7 @@ impl BlockStore {
     }
 
     /// Durably saves the scrub progress.
-    pub async fn save_scrub_progress(&self, progress: ScrubProgress) -> Result<(), BlockStoreError> {
+    pub async fn save_scrub_progress(&self, progress: ScrubProgress) -> Result<()> {
         let (files, path, volume) = self.progress_file();
         // The directory of an unmounted disk may be that of its replacement, which must stay empty.
         if self.check_not_deleted().is_ok() {
@@ -68,7 +68,7 @@ impl BlockStore {
 
     fn update_completed_metric(&self, progress: Option<ScrubProgress>) {
         if let Some(seconds) = progress.and_then(|progress| progress.completed_seconds) {
-            self.metrics().scrub_completed.set(seconds);
+            self.inner.metrics.scrub_completed.set(seconds);
         }
     }
 }

@@ -23,10 +23,12 @@ use crate::format::record::RecordKind;
 use crate::format::retired::RetiredSegments;
 use crate::format::segment::{SegmentHeader, SegmentId, SegmentNumber};
 use crate::index::{Index, Row};
-use crate::{BlockStoreError, Cache};
+use crate::{Cache, Result};
 
 /// Leaves file descriptors for other volumes, RocksDB and sockets.
 const OPEN_MAX: usize = 256;
+/// The name of the retired segment list.
+const RETIRED_FILE: &str = "gone";
 const FILE_MODE: u32 = 0o600;
 /// Records scanned per compaction step.
 pub(crate) const STEP_RECORDS: usize = 4096;
@@ -34,11 +36,10 @@ pub(crate) const STEP_RECORDS: usize = 4096;
 #[derive(Debug)]
 pub(crate) struct SegmentFiles {
     pub(crate) cache: Cache,
-    files: Files,
+    pub(crate) files: Files,
+    pub(crate) volume_dir: PathBuf,
     dir: PathBuf,
-    /// Path of the retired segment list.
-    retired_path: PathBuf,
-    volume: VolumeId,
+    pub(crate) volume: VolumeId,
     retired: Mutex<RetiredSegments>,
     /// Serializes updates of that file.
     retiring: Mutex<()>,
@@ -54,14 +55,13 @@ struct OpenFiles {
 }
 
 impl SegmentFiles {
-    pub(crate) fn open(files: Files, dir: &Path, volume: VolumeId, cache: Cache) -> Result<Self, BlockStoreError> {
-        let retired_path = dir.join("gone");
+    pub(crate) fn open(files: Files, dir: &Path, volume: VolumeId, cache: Cache) -> Result<Self> {
         Ok(Self {
-            retired: Mutex::new(RetiredSegments::read(&files, &retired_path, volume)?),
+            retired: Mutex::new(RetiredSegments::read(&files, &dir.join(RETIRED_FILE), volume)?),
             cache,
             files,
             dir: dir.join("segments"),
-            retired_path,
+            volume_dir: dir.to_owned(),
             volume,
             retiring: Mutex::default(),
             open: Mutex::default(),
@@ -69,9 +69,9 @@ impl SegmentFiles {
         })
     }
 
-    /// Lists the segments in `dir`, in order.
-    pub(crate) fn list(files: &Files, dir: &Path) -> Result<Vec<SegmentNumber>, FileError> {
-        let entries = files.list(dir)?;
+    /// Lists the segments of a volume, in order.
+    pub(crate) fn list(files: &Files, volume_dir: &Path) -> Result<Vec<SegmentNumber>, FileError> {
+        let entries = files.list(&volume_dir.join("segments"))?;
         Ok(entries.iter().filter_map(|entry| SegmentNumber::from_file_name(&entry.name)).collect())
     }
 
@@ -116,7 +116,7 @@ impl SegmentFiles {
         let _exclusive = self.retiring.lock();
         let mut retired = self.retired.lock().clone();
         retired.insert(number);
-        self.files.write_atomic(&self.retired_path, &retired.to_bytes(self.volume), FILE_MODE)?;
+        self.files.write_atomic(&self.volume_dir.join(RETIRED_FILE), &retired.to_bytes(self.volume), FILE_MODE)?;
         *self.retired.lock() = retired;
         self.open.lock().remove(number);
         Ok(())
@@ -154,36 +154,29 @@ impl SegmentFiles {
         self.files.sync_dir(&self.dir)
     }
 
-    /// Punches out a dead record's payload. WriteFault is only logged, since compaction reclaims the space later.
+    /// Punches out a dead record's payload. A failure is only logged, since compaction reclaims the space later.
     pub(crate) fn punch_hole(&self, row: &Row) {
         if self.punch_unsupported.load(Ordering::Relaxed) || self.is_retired(row.segment) {
             return;
         }
-        let punched = self.get(row.segment).and_then(|segment| segment.punch_payload(row));
-        match punched {
+        match self.get(row.segment).and_then(|segment| segment.punch_payload(row)) {
             Err(error) if error.io_kind() == ErrorKind::Unsupported => {
                 self.punch_unsupported.store(true, Ordering::Relaxed);
                 tracing::warn!(volume = %self.volume, %error, "no hole punching; relying on compaction");
             }
-            Err(error) => {
-                tracing::warn!(volume = %self.volume, %error, "cannot punch out a dead record");
-            }
+            Err(error) => tracing::warn!(volume = %self.volume, %error, "cannot punch out a dead record"),
             Ok(()) => {}
         }
     }
 
     /// Deletes a retired segment, after flushing the index so that it cannot refer to the segment after a crash.
-    pub(crate) fn remove_retired(&self, index: &Index, number: SegmentNumber) -> Result<(), BlockStoreError> {
+    pub(crate) fn remove_retired(&self, index: &Index, number: SegmentNumber) -> Result<()> {
         index.flush()?;
         Ok(self.remove(number)?)
     }
 
     /// Returns the blocks among the next [`STEP_RECORDS`] records of a segment, and the offset to resume at.
-    pub(crate) fn block_ids(
-        &self,
-        number: SegmentNumber,
-        from: u64,
-    ) -> Result<(Vec<BlockId>, Option<u64>), BlockStoreError> {
+    pub(crate) fn block_ids(&self, number: SegmentNumber, from: u64) -> Result<(Vec<BlockId>, Option<u64>)> {
         let segment = self.get(number)?;
         let length = segment.file.len()?;
         let mut ids = Vec::new();
@@ -198,10 +191,6 @@ impl SegmentFiles {
             }
         }
         Ok((ids, Some(end).filter(|end| *end < length && *end > from)))
-    }
-
-    pub(crate) const fn volume(&self) -> VolumeId {
-        self.volume
     }
 
     pub(crate) const fn id(&self, number: SegmentNumber) -> SegmentId {

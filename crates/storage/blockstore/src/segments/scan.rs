@@ -20,7 +20,7 @@ pub(crate) struct Segment {
     pub(crate) file: File,
 }
 
-/// An item produced by a [`Scan`].
+/// An item produced by [`Segment::scan`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ScanItem {
     /// A record with a valid header. Its payload has not been verified.
@@ -29,17 +29,25 @@ pub(crate) enum ScanItem {
     Damage(Range<u64>),
 }
 
-/// An iterator over a segment's records. It stops after the first error.
-pub(crate) struct Scan<'a> {
-    segment: &'a Segment,
-    offset: u64,
-    end: u64,
-}
-
 impl Segment {
-    /// Scans from the record boundary `from` to the end of the file.
-    pub(crate) fn scan(&self, from: u64) -> Result<Scan<'_>, FileError> {
-        Ok(Scan { segment: self, offset: from, end: self.file.len()? })
+    /// Scans from the record boundary `from` to the end of the file. It stops after the first error.
+    pub(crate) fn scan(&self, from: u64) -> Result<impl Iterator<Item = Result<ScanItem, FileError>>, FileError> {
+        let end = self.file.len()?;
+        let mut offset = from;
+        Ok(std::iter::from_fn(move || {
+            let found = (offset < end).then(|| self.read_item(offset, end))?;
+            offset = found.as_ref().map_or(end, ScanItem::end);
+            Some(found)
+        }))
+    }
+
+    fn read_item(&self, offset: u64, end: u64) -> Result<ScanItem, FileError> {
+        let mut bytes = [0; RECORD_HEADER_LENGTH];
+        self.read(offset, &mut bytes)?;
+        match RecordHeader::parse(&bytes, self.location(offset)) {
+            Some(header) if header.record_length() <= end - offset => Ok(ScanItem::Record { offset, header }),
+            _ => Ok(ScanItem::Damage(offset..self.next_record(offset + RECORD_ALIGNMENT, end)?.unwrap_or(end))),
+        }
     }
 
     /// Returns the offset of the first incomplete record past the synced prefix, if any.
@@ -70,12 +78,10 @@ impl Segment {
     }
 
     fn rewrite(&self, range: Range<u64>) -> Result<(), FileError> {
-        let mut begin = range.start;
-        while begin < range.end {
+        for begin in range.clone().step_by(SEARCH_BYTES) {
             let length = (range.end - begin).min(SEARCH_BYTES as u64);
             let bytes = self.file.read_exact_at(begin, length as usize)?;
             self.file.write_all_at(begin, &bytes)?;
-            begin += length;
         }
         Ok(())
     }
@@ -86,8 +92,10 @@ impl Segment {
         let mut unsynced = Vec::new();
         for found in self.scan(known_synced)? {
             let found = found?;
-            if found.synced_before() > synced {
-                synced = found.synced_before();
+            if let ScanItem::Record { header, .. } = &found
+                && header.synced_before > synced
+            {
+                synced = header.synced_before;
                 unsynced.retain(|earlier: &ScanItem| earlier.begin() >= synced);
             }
             unsynced.push(found);
@@ -146,12 +154,6 @@ impl Segment {
         Ok(usize::try_from(offset - begin).expect("at most the buffer length was read"))
     }
 
-    fn record_header(&self, offset: u64) -> Result<Option<RecordHeader>, FileError> {
-        let mut bytes = [0; RECORD_HEADER_LENGTH];
-        self.read(offset, &mut bytes)?;
-        Ok(RecordHeader::parse(&bytes, self.location(offset)))
-    }
-
     fn next_record(&self, from: u64, end: u64) -> Result<Option<u64>, FileError> {
         let mut buffer = vec![0; SEARCH_BYTES + RECORD_HEADER_LENGTH];
         for offset in (from..end).step_by(SEARCH_BYTES) {
@@ -166,38 +168,12 @@ impl Segment {
 
     /// Returns the offset of the first valid header in `bytes`, which were read from `offset`.
     fn first_record(&self, offset: u64, bytes: &[u8]) -> Option<u64> {
-        let candidates = (0..bytes.len()).step_by(RECORD_ALIGNMENT as usize);
-        candidates
+        (0..bytes.len())
+            .step_by(RECORD_ALIGNMENT as usize)
             .filter_map(|skipped| Some((offset + skipped as u64, bytes.get(skipped..)?)))
             .filter(|(_, rest)| rest.starts_with(&RECORD_MAGIC))
             .find(|(offset, rest)| RecordHeader::parse(rest, self.location(*offset)).is_some())
             .map(|(offset, _)| offset)
-    }
-}
-
-impl Scan<'_> {
-    fn read_item(&self) -> Result<ScanItem, FileError> {
-        let Self { segment, offset, end } = *self;
-        match segment.record_header(offset)? {
-            Some(header) if header.record_length() <= end - offset => Ok(ScanItem::Record { offset, header }),
-            _ => {
-                let next = segment.next_record(offset + RECORD_ALIGNMENT, end)?;
-                Ok(ScanItem::Damage(offset..next.unwrap_or(end)))
-            }
-        }
-    }
-}
-
-impl Iterator for Scan<'_> {
-    type Item = Result<ScanItem, FileError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.offset >= self.end {
-            return None;
-        }
-        let found = self.read_item();
-        self.offset = found.as_ref().map_or(self.end, ScanItem::end);
-        Some(found)
     }
 }
 
@@ -213,13 +189,6 @@ impl ScanItem {
         match self {
             Self::Record { offset, header } => *offset + header.record_length(),
             Self::Damage(range) => range.end,
-        }
-    }
-
-    const fn synced_before(&self) -> u64 {
-        match self {
-            Self::Record { header, .. } => header.synced_before,
-            Self::Damage(_) => 0,
         }
     }
 }

@@ -10,7 +10,7 @@ use std::ops::Bound;
 use parking_lot::Mutex;
 use types::BlockId;
 
-use crate::BlockStoreError;
+use crate::Result;
 use crate::format::segment::SegmentNumber;
 use crate::index::{Index, Row};
 
@@ -42,7 +42,7 @@ impl SuspectRecords {
     }
 
     /// Clears the marks of records that a replay has replaced or removed.
-    pub(crate) fn remove_dead(&self, index: &Index) -> Result<(), BlockStoreError> {
+    pub(crate) fn remove_dead(&self, index: &Index) -> Result<()> {
         let blocks = self.0.lock().blocks.clone();
         for (id, location) in blocks {
             if index.row(id)?.is_none_or(|row| row.location() != location) {

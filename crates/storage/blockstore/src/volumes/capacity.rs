@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use types::{BlockId, VolumeId, WritePriority};
 
-use super::{Requester, STATUS_TIMEOUT, VolumeError, Volumes, WRITE_TIMEOUT};
+use super::{Requester, Result, STATUS_TIMEOUT, Volumes, WRITE_TIMEOUT};
 use crate::{NewBlock, Usage};
 
 /// The storage capacity of a node, in bytes.
@@ -36,7 +36,7 @@ impl Volumes {
         blocks: Vec<NewBlock>,
         priority: WritePriority,
         requester: Requester,
-    ) -> Result<(), VolumeError> {
+    ) -> Result<()> {
         let found = &self.volume(volume)?;
         let bytes = blocks.iter().map(|block| block.stored.len() as u64).sum();
         let request = found.load.admit_write(&self.opener.clock, requester, bytes).await;
@@ -46,9 +46,9 @@ impl Volumes {
     }
 
     /// Fails if a put of `bytes` would not fit now. Reserves nothing.
-    pub async fn check_room(&self, volume: VolumeId, bytes: u64, priority: WritePriority) -> Result<(), VolumeError> {
+    pub async fn check_room(&self, volume: VolumeId, bytes: u64, priority: WritePriority) -> Result<()> {
         let found = &self.volume(volume)?;
-        self.with_read_timeout(found, found.store()?.check_room(bytes, priority)).await
+        self.with_read_timeout(found, found.store()?.write(move |writer| writer.check_space(bytes, priority))).await
     }
 
     /// Returns those of `ids` that are on nearly full volumes, or `None` if no volume is nearly full.

@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use runtime::blocking;
 use types::{ClusterId, Revision, VolumeId};
 
-use super::open::abort;
-use super::{Opener, Volume, VolumeError, Volumes, WRITE_TIMEOUT, previous};
+use super::{Opener, Result, Volume, VolumeError, Volumes, WRITE_TIMEOUT, previous};
 use crate::format::owner;
 use crate::{BlockStore, BlockStoreError};
 
@@ -44,17 +43,19 @@ impl Opener {
     ///
     /// # Errors
     /// A directory is in use, is unusable, or holds blocks that `claim` does not accept.
-    pub async fn claim(&self, dirs: &[PathBuf], claim: Claim) -> Result<Claimed, VolumeError> {
+    pub async fn claim(&self, dirs: &[PathBuf], claim: Claim) -> Result<Claimed> {
         let mut claimed = Claimed { volumes: Volumes::empty(self.clone()), has_blocks: false, unlabelled: Vec::new() };
         for dir in dirs {
             if let Err(error) = Box::pin(self.claim_one(dir, claim, &mut claimed)).await {
-                return Err(abort(&claimed.volumes, error).await);
+                // So that the caller can retry.
+                claimed.volumes.close().await;
+                return Err(error);
             }
         }
         Ok(claimed)
     }
 
-    async fn claim_one(&self, dir: &Path, claim: Claim, claimed: &mut Claimed) -> Result<(), VolumeError> {
+    async fn claim_one(&self, dir: &Path, claim: Claim, claimed: &mut Claimed) -> Result<()> {
         let files = self.context.files.clone();
         let path = dir.to_owned();
         blocking(move || previous::resume_setting_aside(&files, &path)).await?;
@@ -63,7 +64,7 @@ impl Opener {
         // From here on, the caller closes it after an error.
         claimed.volumes.add(Volume::new(id, dir.to_owned(), Ok(store.clone())));
         let content = content(store.clone()).await?;
-        if content == Content::Nothing && store.recorded_revision().0 > 0 {
+        if content == Content::Nothing && store.inner.revision.recorded().0 > 0 {
             // The revision may be another cluster's, and no block depends on it.
             store.record_revision(Revision(0)).await?;
         }
@@ -89,7 +90,7 @@ impl Opener {
     ///
     /// # Errors
     /// A disk failed. All volumes are closed then.
-    pub async fn set_aside(&self, claimed: &mut Claimed, volume: VolumeId, claim: Claim) -> Result<(), VolumeError> {
+    pub async fn set_aside(&self, claimed: &mut Claimed, volume: VolumeId, claim: Claim) -> Result<()> {
         let all = claimed.volumes.dirs();
         for (id, _) in &all {
             claimed.volumes.detach(*id).await;
@@ -126,28 +127,15 @@ async fn content(store: BlockStore) -> Result<Content, BlockStoreError> {
     if store.usage().await?.blocks == 0 {
         return Ok(Content::Nothing);
     }
-    Ok(store.owner().await.map_or(Content::Unlabelled, Content::Of))
-}
-
-impl BlockStore {
-    async fn owner(&self) -> Option<ClusterId> {
-        let (files, dir) = self.files_and_dir();
-        let volume = self.volume();
-        blocking(move || owner::read(&files, &dir, volume)).await
-    }
-
-    async fn set_owner(&self, cluster: ClusterId) -> Result<(), BlockStoreError> {
-        let (files, dir) = self.files_and_dir();
-        let volume = self.volume();
-        Ok(blocking(move || owner::write(&files, &dir, volume, cluster)).await?)
-    }
+    Ok(store.in_dir(owner::read).await.map_or(Content::Unlabelled, Content::Of))
 }
 
 impl Volumes {
     /// Durably records on a volume that it belongs to `cluster`.
-    pub async fn set_owner(&self, volume: VolumeId, cluster: ClusterId) -> Result<(), VolumeError> {
+    pub async fn set_owner(&self, volume: VolumeId, cluster: ClusterId) -> Result<()> {
         let found = &self.volume(volume)?;
-        self.with_timeout(WRITE_TIMEOUT, found, found.store()?.set_owner(cluster)).await
+        let writing = found.store()?.in_dir(move |files, dir, id| Ok(owner::write(files, dir, id, cluster)?));
+        self.with_timeout(WRITE_TIMEOUT, found, writing).await
     }
 }
 

@@ -223,7 +223,7 @@ impl Volumes {
         let found = found.ok().filter(|found| !found.is_empty())?;
         let bytes = found.iter().map(|(_, block)| block.stored.len() as u64).sum();
         request.served_in_sequence(found.len() as u64, bytes);
-        store.metrics().get_bytes.inc_by(bytes);
+        store.inner.metrics.get_bytes.inc_by(bytes);
         Some(found)
     }
 }

@@ -39,11 +39,15 @@ pub use self::open::Opener;
 use self::previous::PreviousVolumes;
 pub use self::remove::Removal;
 use self::volume::Volume;
+use crate::format::identity;
 use crate::sequential::SEQUENTIAL_BYTES;
 use crate::{
     BlockRanges, BlockStoreError, CompactionCursor, CompactionStep, NewBlock, ScrubCursor, ScrubProgress, ScrubReport,
     Selection, StoredBlock, Usage, VolumeVersion,
 };
+
+/// A result whose error is a [`VolumeError`], unless it names another.
+type Result<T, E = VolumeError> = std::result::Result<T, E>;
 
 /// Timeout of a write to a volume.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -155,7 +159,7 @@ impl Volumes {
     }
 
     /// Writes blocks to a volume and returns once they are durable.
-    pub async fn put(&self, volume: VolumeId, blocks: Vec<NewBlock>) -> Result<(), VolumeError> {
+    pub async fn put(&self, volume: VolumeId, blocks: Vec<NewBlock>) -> Result<()> {
         self.put_for(volume, blocks, WritePriority::Client, Requester::Client).await
     }
 
@@ -164,7 +168,7 @@ impl Volumes {
     ///
     /// # Errors
     /// No volume returned the block and at least one failed.
-    pub async fn get(&self, part: impl Into<BlockPart>) -> Result<Option<StoredBlock>, VolumeError> {
+    pub async fn get(&self, part: impl Into<BlockPart>) -> Result<Option<StoredBlock>> {
         let part = part.into();
         if let Some(block) = self.take_announced(part).await {
             return Ok(Some(block));
@@ -187,7 +191,7 @@ impl Volumes {
     ///
     /// # Errors
     /// The volume has failed, or this read is the first to find the block corrupt.
-    pub async fn get_from_volume(&self, volume: VolumeId, id: BlockId) -> Result<Option<StoredBlock>, VolumeError> {
+    pub async fn get_from_volume(&self, volume: VolumeId, id: BlockId) -> Result<Option<StoredBlock>> {
         let found = &self.volume(volume)?;
         found.check_responsive()?;
         if self.remaining_on(found, &[id]).await?.is_empty() {
@@ -204,7 +208,7 @@ impl Volumes {
         }
     }
 
-    async fn get_from(&self, volume: &Volume, part: BlockPart) -> Result<Option<StoredBlock>, VolumeError> {
+    async fn get_from(&self, volume: &Volume, part: BlockPart) -> Result<Option<StoredBlock>> {
         volume.check_responsive()?;
         let request = volume.load.begin(&self.opener.clock, Requester::Client, 1);
         let completed = volume.store()?.completed_reads();
@@ -221,7 +225,7 @@ impl Volumes {
         volume: &Volume,
         part: BlockPart,
         requester: Requester,
-    ) -> Result<Option<StoredBlock>, VolumeError> {
+    ) -> Result<Option<StoredBlock>> {
         let store = volume.store()?;
         let completed = store.completed_reads();
         let result = self.with_read_timeout(volume, store.get_for(part, requester)).await;
@@ -250,12 +254,7 @@ impl Volumes {
     }
 
     /// Returns up to `limit` corrupt or unreadable blocks with IDs greater than `after`.
-    pub async fn bad_blocks(
-        &self,
-        volume: VolumeId,
-        after: Option<BlockId>,
-        limit: usize,
-    ) -> Result<BadBlocks, VolumeError> {
+    pub async fn bad_blocks(&self, volume: VolumeId, after: Option<BlockId>, limit: usize) -> Result<BadBlocks> {
         let found = &self.volume(volume)?;
         let store = found.store()?;
         let mut blocks = self.with_read_timeout(found, store.quarantined(after, limit)).await?;
@@ -273,19 +272,15 @@ impl Volumes {
     }
 
     /// Returns up to `limit` block IDs greater than `after` in order, including those of corrupt blocks.
-    pub async fn list(
-        &self,
-        volume: VolumeId,
-        after: Option<BlockId>,
-        limit: usize,
-    ) -> Result<Vec<BlockId>, VolumeError> {
+    pub async fn list(&self, volume: VolumeId, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>> {
         let found = &self.volume(volume)?;
         self.with_read_timeout(found, found.store()?.all_ids(after, limit)).await
     }
 
-    /// Returns the blocks that were written, or could not be removed, since the last call; at first, all blocks.
-    pub fn take_unchecked(&self, volume: VolumeId) -> Result<BlockRanges, VolumeError> {
-        Ok(self.volume(volume)?.store()?.take_unchecked())
+    /// Returns the blocks that were written, or could not be removed, since the last call; at first, all blocks. The
+    /// caller is responsible for them from now on.
+    pub fn take_unchecked(&self, volume: VolumeId) -> Result<BlockRanges> {
+        Ok(std::mem::take(&mut self.volume(volume)?.store()?.inner.unchecked.lock()))
     }
 
     /// Returns up to `limit` of the selected block IDs that are greater than `after`, in order.
@@ -295,12 +290,12 @@ impl Volumes {
         selection: Selection,
         after: Option<BlockId>,
         limit: usize,
-    ) -> Result<Vec<BlockId>, VolumeError> {
+    ) -> Result<Vec<BlockId>> {
         let found = &self.volume(volume)?;
         self.with_read_timeout(found, found.store()?.select(selection, after, limit)).await
     }
 
-    async fn remaining_on(&self, volume: &Volume, ids: &[BlockId]) -> Result<Vec<BlockId>, VolumeError> {
+    async fn remaining_on(&self, volume: &Volume, ids: &[BlockId]) -> Result<Vec<BlockId>> {
         self.with_read_timeout(volume, volume.store()?.existing(ids.to_vec())).await
     }
 
@@ -311,7 +306,7 @@ impl Volumes {
         volume: VolumeId,
         point: Option<CompactionCursor>,
         bytes_max: u64,
-    ) -> Result<CompactionStep, VolumeError> {
+    ) -> Result<CompactionStep> {
         let found = &self.volume(volume)?;
         found.check_writable()?;
         // The first step only consults the index.
@@ -326,7 +321,7 @@ impl Volumes {
     }
 
     /// Retries a volume that failed to open, or makes one writable again after a write error. Has no timeout.
-    pub async fn reopen(&self, volume: VolumeId) -> Result<(), VolumeError> {
+    pub async fn reopen(&self, volume: VolumeId) -> Result<()> {
         let found = &self.volume(volume)?;
         match found.store() {
             Ok(store) => Ok(store.reopen().await?),
@@ -335,18 +330,13 @@ impl Volumes {
     }
 
     /// Returns the space usage of a volume.
-    pub async fn usage(&self, volume: VolumeId) -> Result<Usage, VolumeError> {
+    pub async fn usage(&self, volume: VolumeId) -> Result<Usage> {
         let found = &self.volume(volume)?;
         self.usage_of(found, READ_TIMEOUT).await
     }
 
     /// Verifies the digests of about `limit` blocks that follow `after` on the disk. Yields to clients, and has no timeout.
-    pub async fn scrub(
-        &self,
-        volume: VolumeId,
-        after: Option<ScrubCursor>,
-        limit: usize,
-    ) -> Result<ScrubReport, VolumeError> {
+    pub async fn scrub(&self, volume: VolumeId, after: Option<ScrubCursor>, limit: usize) -> Result<ScrubReport> {
         let found = &self.volume(volume)?;
         let request = found.load.admit_read(&self.opener.clock, Requester::Background, SEQUENTIAL_BYTES).await;
         let report = found.store()?.scrub(after, limit).await?;
@@ -355,28 +345,28 @@ impl Volumes {
     }
 
     /// Returns the last saved scrub position.
-    pub async fn scrub_progress(&self, volume: VolumeId) -> Result<Option<ScrubProgress>, VolumeError> {
+    pub async fn scrub_progress(&self, volume: VolumeId) -> Result<Option<ScrubProgress>> {
         let found = &self.volume(volume)?;
         self.with_read_timeout(found, found.store()?.scrub_progress()).await
     }
 
     /// Saves the scrub position.
-    pub async fn save_scrub_progress(&self, volume: VolumeId, progress: ScrubProgress) -> Result<(), VolumeError> {
+    pub async fn save_scrub_progress(&self, volume: VolumeId, progress: ScrubProgress) -> Result<()> {
         let found = &self.volume(volume)?;
         self.with_read_timeout(found, found.store()?.save_scrub_progress(progress)).await
     }
 
     /// Returns the revision of the cluster's metadata that was last recorded on the volume, or 0 if none is readable.
     /// Performs no I/O.
-    pub fn recorded_revision(&self, volume: VolumeId) -> Result<Revision, VolumeError> {
-        Ok(self.volume(volume)?.store()?.recorded_revision())
+    pub fn recorded_revision(&self, volume: VolumeId) -> Result<Revision> {
+        Ok(self.volume(volume)?.store()?.inner.revision.recorded())
     }
 
     /// Durably records on a volume that the cluster's metadata has reached `revision`, unless it has that or a later one.
-    pub async fn record_revision(&self, volume: VolumeId, revision: Revision) -> Result<(), VolumeError> {
+    pub async fn record_revision(&self, volume: VolumeId, revision: Revision) -> Result<()> {
         let found = &self.volume(volume)?;
         let store = found.store()?;
-        if store.recorded_revision() >= revision {
+        if store.inner.revision.recorded() >= revision {
             return Ok(());
         }
         found.check_writable()?;
@@ -385,19 +375,20 @@ impl Volumes {
     }
 
     /// Durably decides which releases open a volume.
-    pub async fn set_version(&self, volume: VolumeId, version: VolumeVersion) -> Result<(), VolumeError> {
+    pub async fn set_version(&self, volume: VolumeId, version: VolumeVersion) -> Result<()> {
         let found = &self.volume(volume)?;
         found.check_responsive()?;
-        self.with_timeout(WRITE_TIMEOUT, found, found.store()?.set_version(version)).await
+        let writing = found.store()?.in_dir(move |files, dir, id| identity::set_version(files, dir, id, version));
+        self.with_timeout(WRITE_TIMEOUT, found, writing).await
     }
 
     /// Returns whether a write or [`Self::status`] has found a revision on a volume that this process has not recorded. That
     /// volume accepts no changes until the process restarts.
     pub fn is_superseded(&self) -> bool {
-        self.all().iter().any(|volume| volume.store().is_ok_and(crate::BlockStore::is_superseded))
+        self.all().iter().any(|volume| volume.store().is_ok_and(|store| store.inner.revision.is_superseded()))
     }
 
-    fn volume(&self, volume: VolumeId) -> Result<Arc<Volume>, VolumeError> {
+    fn volume(&self, volume: VolumeId) -> Result<Arc<Volume>> {
         self.volumes.read().iter().find(|found| found.id == volume).cloned().ok_or(VolumeError::NotFound { volume })
     }
 
@@ -432,24 +423,20 @@ impl Volumes {
         status
     }
 
-    async fn usage_of(&self, volume: &Volume, limit: Duration) -> Result<Usage, VolumeError> {
+    async fn usage_of(&self, volume: &Volume, limit: Duration) -> Result<Usage> {
         self.with_timeout(limit, volume, volume.store()?.usage()).await
     }
 
-    async fn with_read_timeout<T>(
-        &self,
-        volume: &Volume,
-        reading: impl Future<Output = Result<T, BlockStoreError>>,
-    ) -> Result<T, VolumeError> {
-        self.with_timeout(READ_TIMEOUT, volume, reading).await
+    async fn with_read_timeout<T>(&self, volume: &Volume, work: impl Future<Output = crate::Result<T>>) -> Result<T> {
+        self.with_timeout(READ_TIMEOUT, volume, work).await
     }
 
     async fn with_timeout<T>(
         &self,
         limit: Duration,
         volume: &Volume,
-        work: impl Future<Output = Result<T, BlockStoreError>>,
-    ) -> Result<T, VolumeError> {
+        work: impl Future<Output = crate::Result<T>>,
+    ) -> Result<T> {
         Ok(self.opener.clock.timeout(limit, work).await.map_err(|_| volume.timeout_error(limit))??)
     }
 

@@ -17,7 +17,7 @@ use futures::future::{BoxFuture, join_all};
 use runtime::Clock;
 use types::VolumeId;
 
-use super::{Claim, Volume, VolumeError, Volumes};
+use super::{Claim, Result, Volume, VolumeError, Volumes};
 use crate::error::FoundVolume;
 use crate::{BlockStore, BlockStoreError, Context, Options};
 
@@ -50,7 +50,7 @@ impl Opener {
     ///
     /// # Errors
     /// A directory is in use, is unusable, or already holds blocks, whose IDs could collide with new ones.
-    pub async fn create(&self, dirs: &[PathBuf]) -> Result<Volumes, VolumeError> {
+    pub async fn create(&self, dirs: &[PathBuf]) -> Result<Volumes> {
         Ok(self.claim(dirs, Claim::default()).await?.volumes)
     }
 
@@ -58,7 +58,7 @@ impl Opener {
     ///
     /// # Errors
     /// The number of directories is wrong, or a directory holds none of the expected volumes but another, or is in use.
-    pub async fn open(&self, dirs: &[PathBuf], expected: &[VolumeId]) -> Result<Volumes, VolumeError> {
+    pub async fn open(&self, dirs: &[PathBuf], expected: &[VolumeId]) -> Result<Volumes> {
         let configured = dirs.len();
         let joined = expected.len();
         if configured != joined {
@@ -87,14 +87,14 @@ impl Opener {
                 }
                 Err(pending) => {
                     tracing::warn!(volume = %id, %path, "volume is slow to open; starting without it");
-                    Volume::pending(id, dir.clone(), pending)
+                    Volume::unopened(id, dir.clone(), Some(pending))
                 }
             });
         }
-        match mismatch {
-            None => Ok(volumes),
-            Some(error) => Err(abort(&volumes, error).await),
-        }
+        let Some(error) = mismatch else { return Ok(volumes) };
+        // So that the caller can retry.
+        volumes.close().await;
+        Err(error.into())
     }
 
     /// Opens a volume, or returns the pending open on timeout.
@@ -105,8 +105,9 @@ impl Opener {
     }
 
     /// Waits for a pending open or retries a failed one. A wrong volume is now only reported as the failure reason.
-    pub(super) async fn retry(&self, volume: &Volume) -> Result<(), VolumeError> {
-        let opening = volume.take_opening().unwrap_or_else(|| self.open_store(&volume.dir, Some(volume.id)));
+    pub(super) async fn retry(&self, volume: &Volume) -> Result<()> {
+        let opening = volume.opening.lock().take();
+        let opening = opening.unwrap_or_else(|| self.open_store(&volume.dir, Some(volume.id)));
         volume.set_opened(opening.await.map_err(|error| error.to_string()));
         volume.store().map(|_| ())
     }
@@ -136,10 +137,4 @@ fn locate(expected: &[VolumeId], attempts: &[Attempt]) -> Vec<VolumeId> {
         }
     }
     located
-}
-
-/// Closes the volumes opened so far, so that the caller can retry.
-pub(super) async fn abort(volumes: &Volumes, error: impl Into<VolumeError>) -> VolumeError {
-    volumes.close().await;
-    error.into()
 }

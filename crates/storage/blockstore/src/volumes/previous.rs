@@ -15,7 +15,7 @@ use block::erasure::{HEADER, Shard};
 use runtime::{FileError, Files, blocking};
 use types::{BlockId, BlockPart, Digest, VolumeId};
 
-use super::{CLOSE_TIMEOUT, Opener, READ_TIMEOUT, VolumeError, Volumes, WRITE_TIMEOUT};
+use super::{CLOSE_TIMEOUT, Opener, READ_TIMEOUT, Result, Volumes, WRITE_TIMEOUT};
 use crate::format::identity;
 use crate::index::{DigestEntry, DigestIndex, Row};
 use crate::read::Reader;
@@ -137,13 +137,12 @@ impl Previous {
     /// Returns for each digest the bytes that [`Self::remove`] would free.
     async fn find(&self, digests: Vec<Digest>) -> Vec<u64> {
         let index = Arc::clone(&self.digests);
-        let find = move |reader: &Reader| -> Result<Vec<u64>, BlockStoreError> {
-            let length = |digest: Digest| -> Option<u64> {
-                let id = index.find(digest, 1).ok()?.pop()?;
-                Some(reader.index.row(id).ok()??.record_length())
-            };
-            Ok(digests.into_iter().map(|digest| length(digest).unwrap_or(0)).collect())
+        let length = move |reader: &Reader, digest| {
+            let id = index.find(digest, 1).ok()?.pop()?;
+            Some(reader.index.row(id).ok()??.record_length())
         };
+        let find =
+            move |reader: &Reader| Ok(digests.iter().map(|digest| length(reader, *digest).unwrap_or(0)).collect());
         self.store.read(find).await.unwrap_or_default()
     }
 
@@ -187,10 +186,7 @@ impl Volumes {
             let files = self.opener.context.files.clone();
             let parent = dir.join(DIRECTORY);
             let listing = self.opener.clock.timeout(WRITE_TIMEOUT, blocking(move || list(&files, &dir))).await;
-            let listing = match listing {
-                Ok(listed) => listed.map_err(|error| error.to_string()),
-                Err(_) => Err("timed out".to_owned()),
-            };
+            let listing = listing.map_or(Err("timed out".into()), |listed| listed.map_err(|error| error.to_string()));
             if let Err(reason) = &listing {
                 self.skip_previous(parent, reason);
             }
@@ -297,7 +293,7 @@ impl Volumes {
     ///
     /// # Errors
     /// A disk failed. The next start opens what is left.
-    pub async fn delete_previous(&self) -> Result<(), VolumeError> {
+    pub async fn delete_previous(&self) -> Result<()> {
         for previous in self.all_previous() {
             self.previous.write().open.retain(|other| !Arc::ptr_eq(other, &previous));
             previous.store.close().await;

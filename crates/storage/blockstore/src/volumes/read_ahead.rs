@@ -12,9 +12,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use types::{BlockId, BlockPart, VolumeId};
 
-use super::{Requester, Volume, VolumeError, Volumes};
+use super::{Requester, Result, Volume, Volumes};
+use crate::StoredBlock;
 use crate::read::Reader;
-use crate::{BlockStoreError, StoredBlock};
 
 /// How long a block waits for its request.
 const LIFETIME: Duration = Duration::from_secs(30);
@@ -65,7 +65,7 @@ impl Volumes {
 }
 
 impl Volume {
-    async fn read_announced(&self, clock: &Clock, mut senders: Senders) -> Result<(), VolumeError> {
+    async fn read_announced(&self, clock: &Clock, mut senders: Senders) -> Result<()> {
         self.check_responsive()?;
         let store = self.store()?;
         let mut page = Arc::clone(&self.read_ahead).lock_owned().await;
@@ -77,7 +77,7 @@ impl Volume {
             request.served();
         }
         for (id, block) in blocks {
-            store.metrics().get_bytes.inc_by(block.stored.len() as u64);
+            store.inner.metrics.get_bytes.inc_by(block.stored.len() as u64);
             let _maybe_expired = senders.remove(&id).map(|sender| sender.send(block));
         }
         Ok(())
@@ -86,11 +86,7 @@ impl Volume {
 
 impl Reader {
     /// Reads the blocks that the cache lacks in the order of the disk, up to the first request that yields none.
-    fn read_uncached(
-        &self,
-        ids: Vec<BlockId>,
-        page: &mut LastPage,
-    ) -> Result<BTreeMap<BlockId, StoredBlock>, BlockStoreError> {
+    fn read_uncached(&self, ids: Vec<BlockId>, page: &mut LastPage) -> crate::Result<BTreeMap<BlockId, StoredBlock>> {
         let mut rows = Vec::new();
         for id in ids.into_iter().filter(|id| self.cached(*id).is_none()) {
             rows.extend(self.index.row(id)?.map(|row| (id, row)));

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use types::{BlockId, VolumeId};
 
-use super::{Volume, VolumeError, Volumes};
+use super::{Result, Volume, VolumeError, Volumes};
+use crate::read::Reader;
 
 /// A large removal queues behind puts and writes a tombstone for each block.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -43,23 +44,25 @@ impl Volumes {
     }
 
     /// Removes blocks from one volume. Absent blocks count as removed.
-    pub async fn remove_from_volume(&self, volume: VolumeId, ids: &[BlockId]) -> Result<(), VolumeError> {
+    pub async fn remove_from_volume(&self, volume: VolumeId, ids: &[BlockId]) -> Result<()> {
         let found = &self.volume(volume)?;
         self.remove_from(found, ids).await
     }
 
     /// Returns the bytes that removing these blocks from a volume would free.
-    pub async fn stored_bytes(&self, volume: VolumeId, ids: Vec<BlockId>) -> Result<u64, VolumeError> {
+    pub async fn stored_bytes(&self, volume: VolumeId, ids: Vec<BlockId>) -> Result<u64> {
         let found = &self.volume(volume)?;
-        self.with_read_timeout(found, found.store()?.stored_bytes(ids)).await
+        let length = |reader: &Reader, id| reader.index.row(id).map(|row| row.map_or(0, |row| row.record_length()));
+        let summing = found.store()?.read(move |reader| ids.into_iter().map(|id| length(reader, id)).sum());
+        self.with_read_timeout(found, summing).await
     }
 
-    async fn remove_from(&self, volume: &Volume, ids: &[BlockId]) -> Result<(), VolumeError> {
+    async fn remove_from(&self, volume: &Volume, ids: &[BlockId]) -> Result<()> {
         let store = volume.store()?;
         let removed = match volume.check_responsive() {
             Ok(()) => self.with_timeout(REMOVE_TIMEOUT, volume, store.remove(ids.to_vec())).await,
             hung => hung,
         };
-        removed.inspect_err(|_| store.unchecked().lock().extend(ids.iter().copied()))
+        removed.inspect_err(|_| store.inner.unchecked.lock().extend(ids.iter().copied()))
     }
 }

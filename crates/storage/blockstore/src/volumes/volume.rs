@@ -10,7 +10,7 @@ use types::{BlockId, VolumeId};
 
 use super::load::Load;
 use super::open::PendingOpen;
-use super::{READ_TIMEOUT, VolumeError, WRITE_TIMEOUT};
+use super::{READ_TIMEOUT, Result, VolumeError, WRITE_TIMEOUT};
 use crate::BlockStore;
 
 pub(super) struct Volume {
@@ -21,7 +21,7 @@ pub(super) struct Volume {
     /// The error of the last attempt to open; `None` until the first attempt finishes.
     open_error: Mutex<Option<String>>,
     /// The first attempt, if startup did not wait for it.
-    opening: Mutex<Option<PendingOpen>>,
+    pub(super) opening: Mutex<Option<PendingOpen>>,
     hang: Mutex<Option<Hang>>,
     /// The last write that was seen in progress, and when it was first seen.
     write: Mutex<Option<(u64, Instant)>>,
@@ -45,20 +45,14 @@ impl Volume {
         volume
     }
 
-    pub(super) fn pending(id: VolumeId, dir: PathBuf, opening: PendingOpen) -> Self {
-        Self::unopened(id, dir, Some(opening))
-    }
-
-    fn unopened(id: VolumeId, dir: PathBuf, opening: Option<PendingOpen>) -> Self {
-        let open_error = Mutex::default();
-        let opening = Mutex::new(opening);
+    pub(super) fn unopened(id: VolumeId, dir: PathBuf, opening: Option<PendingOpen>) -> Self {
         Self {
             id,
             dir,
             load: Load::new(),
             store: OnceLock::new(),
-            open_error,
-            opening,
+            open_error: Mutex::default(),
+            opening: Mutex::new(opening),
             hang: Mutex::default(),
             write: Mutex::default(),
             read_ahead: Arc::default(),
@@ -73,27 +67,19 @@ impl Volume {
         }
     }
 
-    pub(super) fn take_opening(&self) -> Option<PendingOpen> {
-        self.opening.lock().take()
-    }
-
     /// Returns whether the first attempt to open is still running.
     pub(super) fn is_opening(&self) -> bool {
         self.store.get().is_none() && self.open_error.lock().is_none()
     }
 
-    pub(super) fn store(&self) -> Result<&BlockStore, VolumeError> {
-        self.store.get().ok_or_else(|| {
-            let volume = self.id;
-            let path = self.dir.clone();
-            match self.open_error.lock().clone() {
-                Some(reason) => VolumeError::NotOpen { volume, path, reason },
-                None => VolumeError::StillOpening { volume, path },
-            }
+    pub(super) fn store(&self) -> Result<&BlockStore> {
+        self.store.get().ok_or_else(|| match self.open_error.lock().clone() {
+            Some(reason) => VolumeError::NotOpen { volume: self.id, path: self.dir.clone(), reason },
+            None => VolumeError::StillOpening { volume: self.id, path: self.dir.clone() },
         })
     }
 
-    pub(super) fn check_writable(&self) -> Result<(), VolumeError> {
+    pub(super) fn check_writable(&self) -> Result<()> {
         Ok(self.store()?.check_writable()?)
     }
 
@@ -102,12 +88,12 @@ impl Volume {
     }
 
     /// Fails immediately if the disk is hung.
-    pub(super) fn check_responsive(&self) -> Result<(), VolumeError> {
+    pub(super) fn check_responsive(&self) -> Result<()> {
         self.hung_on().map_or(Ok(()), |_| Err(self.timeout_error(READ_TIMEOUT)))
     }
 
     /// Fails if a write has been in progress since a call that is longer ago than its timeout. Reads may still work.
-    pub(super) fn check_writes_complete(&self, now: Instant) -> Result<(), VolumeError> {
+    pub(super) fn check_writes_complete(&self, now: Instant) -> Result<()> {
         let Some(current) = self.store()?.current_write() else { return Ok(()) };
         let mut seen = self.write.lock();
         let since = seen.filter(|(write, _)| *write == current).map_or(now, |(_, since)| since);

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use runtime::{FileError, FileOperation};
 
-use crate::BlockStoreError;
 use crate::fault::FaultLatch;
 use crate::format::record::RecordHeader;
 use crate::format::segment::{SEGMENT_HEADER_LENGTH, SegmentHeader};
@@ -24,7 +23,7 @@ pub(crate) struct Log {
     segment_bytes: u64,
     failure: Option<WriteFault>,
     /// The fault, shared with other threads.
-    fault: FaultLatch,
+    pub(crate) fault: FaultLatch,
     syncs: u64,
 }
 
@@ -40,10 +39,6 @@ pub(crate) enum WriteFault {
 impl Log {
     pub(crate) fn new(segments: Arc<SegmentFiles>, active: ActiveSegment, segment_bytes: u64) -> Self {
         Self { segments, active, segment_bytes, failure: None, fault: FaultLatch::default(), syncs: 0 }
-    }
-
-    pub(crate) fn fault(&self) -> FaultLatch {
-        self.fault.clone()
     }
 
     pub(crate) const fn is_read_only(&self) -> bool {
@@ -76,7 +71,7 @@ impl Log {
         self.check()?;
         self.sync()?;
         let covered = changes.cover(self.covered()).and_then(|()| changes.commit());
-        covered.map_err(|error| self.fail_index(&error))
+        covered.map_err(|error| self.make_read_only(error.to_string()))
     }
 
     /// Closes the active segment, which must be fully committed, and starts the next.
@@ -88,7 +83,7 @@ impl Log {
         let segment = self.segments.create(header).map_err(|error| self.fail(&error, SEGMENT_HEADER_LENGTH))?;
         self.active = ActiveSegment::new(segment, SEGMENT_HEADER_LENGTH);
         if closed.0.is_multiple_of(SEGMENTS_PER_FLUSH) {
-            index.begin_flush().map_err(|error| self.fail_index(&error))?;
+            index.begin_flush().map_err(|error| self.make_read_only(error.to_string()))?;
         }
         Ok(())
     }
@@ -99,9 +94,7 @@ impl Log {
         let lost = self.active.number().0;
         // Any other failure has already made the log read-only.
         if let Err(WriteFault::NoSpace { .. }) = self.begin_segment(index).and_then(|()| self.commit(index.changes())) {
-            self.set_failure(WriteFault::ReadOnly {
-                reason: format!("segment {lost} is lost and there is no space for a new one"),
-            });
+            self.make_read_only(format!("segment {lost} is lost and there is no space for a new one"));
         }
     }
 
@@ -109,7 +102,10 @@ impl Log {
     pub(crate) fn make_durable(&mut self, changes: Changes<'_>) -> Result<(), WriteFault> {
         let result = self.commit(changes);
         if let Some(WriteFault::NoSpace { .. }) = self.failure {
-            self.recover_from_full();
+            self.failure = None;
+            if let Err(error) = self.active.roll_back() {
+                self.make_read_only(error.to_string());
+            }
         }
         result
     }
@@ -144,30 +140,15 @@ impl Log {
     }
 
     fn fail(&mut self, error: &FileError, needed: u64) -> WriteFault {
-        let failure = if error.is_no_space() && error.operation != FileOperation::Sync {
-            WriteFault::NoSpace { needed }
-        } else {
-            WriteFault::ReadOnly { reason: error.to_string() }
-        };
-        self.set_failure(failure)
-    }
-
-    fn fail_index(&mut self, error: &BlockStoreError) -> WriteFault {
-        self.set_failure(WriteFault::ReadOnly { reason: error.to_string() })
-    }
-
-    fn set_failure(&mut self, failure: WriteFault) -> WriteFault {
-        if let WriteFault::ReadOnly { reason } = &failure {
-            tracing::error!(%reason, "volume is now read-only");
-            self.fault.set(reason);
+        if error.is_no_space() && error.operation != FileOperation::Sync {
+            return self.failure.insert(WriteFault::NoSpace { needed }).clone();
         }
-        self.failure.insert(failure).clone()
+        self.make_read_only(error.to_string())
     }
 
-    fn recover_from_full(&mut self) {
-        self.failure = None;
-        if let Err(error) = self.active.roll_back() {
-            self.set_failure(WriteFault::ReadOnly { reason: error.to_string() });
-        }
+    fn make_read_only(&mut self, reason: String) -> WriteFault {
+        tracing::error!(%reason, "volume is now read-only");
+        self.fault.set(&reason);
+        self.failure.insert(WriteFault::ReadOnly { reason }).clone()
     }
 }

@@ -3,7 +3,6 @@
 //! It group-commits: queued puts are appended as one batch under a single sync, while the next batch accumulates.
 //! Callers are acknowledged after the sync and the index update.
 
-mod command;
 mod log;
 mod relocate;
 
@@ -12,12 +11,12 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
-use runtime::{Files, LockGuard, Shutdown, Worker};
-use tokio::sync::mpsc;
-use types::{BlockId, Digest, VolumeId, WritePriority};
+use runtime::{BytePermit, Files, LockGuard, Shutdown, Worker};
+use tokio::sync::{mpsc, oneshot};
+use types::{BlockId, VolumeId, WritePriority};
 
-pub(crate) use self::command::{Command, NewRecord, Put, Reply};
 pub(crate) use self::log::{Log, WriteFault};
 use crate::format::record::RecordHeader;
 use crate::format::revision::RevisionFile;
@@ -25,7 +24,58 @@ use crate::index::{Changes, Index, Row, RowState};
 use crate::metrics::VolumeMetrics;
 use crate::recovery::{Recovery, lost, resume};
 use crate::segments::{SegmentFiles, SuspectRecords};
-use crate::{BlockRanges, BlockStoreError, Options};
+use crate::{BlockRanges, BlockStoreError, Options, Result};
+
+/// A command for the writer thread.
+pub(crate) enum Command {
+    /// Store blocks. Consecutive puts share one sync.
+    Put(Put),
+    /// Run a function, after all earlier commands have finished.
+    Run(Work, Reply),
+    /// Quarantine a block, or release it from quarantine.
+    SetState { id: BlockId, row: Row, state: RowState },
+    /// Flush the index, and stop.
+    Close,
+}
+
+/// A function to run on the writer thread.
+pub(crate) type Work = Box<dyn FnOnce(&mut Writer) -> Result<()> + Send>;
+
+/// The blocks of one put.
+pub(crate) struct Put {
+    pub(crate) records: Vec<NewRecord>,
+    pub(crate) priority: WritePriority,
+    /// Accounts for the memory of `records`.
+    pub(crate) permit: BytePermit,
+    pub(crate) reply: Reply,
+}
+
+/// A validated block, ready to append.
+#[derive(Debug)]
+pub(crate) struct NewRecord {
+    pub(crate) header: RecordHeader,
+    pub(crate) payload: Bytes,
+}
+
+/// The response channel of a command.
+pub(crate) struct Reply(pub(crate) oneshot::Sender<Result<()>>);
+
+impl Put {
+    pub(crate) fn ids(&self) -> impl Iterator<Item = BlockId> {
+        self.records.iter().map(|record| record.header.id)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.records.iter().map(|record| record.header.record_length()).sum()
+    }
+}
+
+impl Reply {
+    pub(crate) fn send(self, result: Result<()>) {
+        // The caller may have been cancelled.
+        let _ = self.0.send(result);
+    }
+}
 
 pub(crate) struct Writer {
     pub(crate) volume: VolumeId,
@@ -99,7 +149,7 @@ impl Intake {
 
 impl Worker for Writer {
     type Command = Command;
-    type Output = Result<(), BlockStoreError>;
+    type Output = Result<()>;
 
     fn batch(&mut self, first: Command, queue: &mut mpsc::Receiver<Command>) -> ControlFlow<(), Option<Command>> {
         if self.revision.check_superseded() {
@@ -119,7 +169,7 @@ impl Worker for Writer {
     }
 
     /// Flushes the index and releases the writer's files, and only then stops the volume's other tasks.
-    fn finish(self) -> Result<(), BlockStoreError> {
+    fn finish(self) -> Result<()> {
         let is_clean = !self.log.is_read_only() && !self.revision.is_superseded();
         let flushed = self.index.swap_closed(is_clean).and_then(|_| self.index.flush());
         let stop = self.stop.clone();
@@ -157,12 +207,7 @@ impl Writer {
     }
 
     /// Appends the new blocks of a put. Appends nothing if the digest or space check fails.
-    fn append_put(
-        &mut self,
-        records: Vec<NewRecord>,
-        priority: WritePriority,
-        batch: &mut Batch<'_>,
-    ) -> Result<(), BlockStoreError> {
+    fn append_put(&mut self, records: Vec<NewRecord>, priority: WritePriority, batch: &mut Batch<'_>) -> Result<()> {
         let fresh = self.fresh(records, &batch.changes)?;
         self.check_space(fresh.iter().map(|record| record.header.record_length()).sum(), priority)?;
         for NewRecord { header, payload } in fresh {
@@ -181,7 +226,7 @@ impl Writer {
     /// another placement group, as when a client retries a partly replicated put on a different group.
     ///
     /// A record that would replace a live one is verified against its digest, since the CRCs prove nothing about its content.
-    fn fresh(&self, records: Vec<NewRecord>, changes: &Changes<'_>) -> Result<Vec<NewRecord>, BlockStoreError> {
+    fn fresh(&self, records: Vec<NewRecord>, changes: &Changes<'_>) -> Result<Vec<NewRecord>> {
         let mut seen = BTreeMap::new();
         let mut fresh = Vec::new();
         for record in records {
@@ -189,7 +234,9 @@ impl Writer {
             let given = record.header.digest;
             let row = changes.row(id)?;
             let known = seen.get(&id).copied().or(row.map(|row| row.digest));
-            check_digest(id, known, given)?;
+            if let Some(stored) = known.filter(|stored| *stored != given) {
+                return Err(BlockStoreError::DigestMismatch { id, stored, given });
+            }
             let is_current = |row: Row| row.is_live() && row.pg == record.header.pg && !self.suspects.contains(&row);
             if !row.is_some_and(is_current) && seen.insert(id, given).is_none() {
                 if row.is_some_and(|row| row.is_live()) {
@@ -203,7 +250,7 @@ impl Writer {
     }
 
     /// Writes tombstones for existing blocks. Once they are durable, adds to `holes` the records that the caller is to punch out.
-    pub(crate) fn remove(&mut self, ids: &[BlockId], holes: &mut Vec<Row>) -> Result<(), BlockStoreError> {
+    pub(crate) fn remove(&mut self, ids: &[BlockId], holes: &mut Vec<Row>) -> Result<()> {
         let index = Arc::clone(&self.index);
         let mut batch = Batch::new(&index);
         let appended = ids.iter().try_for_each(|id| self.append_tombstone(*id, &mut batch));
@@ -227,7 +274,7 @@ impl Writer {
         }
     }
 
-    fn append_tombstone(&mut self, id: BlockId, batch: &mut Batch<'_>) -> Result<(), BlockStoreError> {
+    fn append_tombstone(&mut self, id: BlockId, batch: &mut Batch<'_>) -> Result<()> {
         if let Some(row) = batch.changes.row(id)? {
             let tombstone = self.append(RecordHeader::tombstone(id), &[], batch)?;
             batch.changes.remove(id, tombstone.segment)?;
@@ -244,7 +291,7 @@ impl Writer {
     }
 
     /// Sets a block's state, unless its row has changed since it was read.
-    fn try_set_state(&self, id: BlockId, read: &Row, state: RowState) -> Result<(), BlockStoreError> {
+    fn try_set_state(&self, id: BlockId, read: &Row, state: RowState) -> Result<()> {
         let mut changes = self.index.changes();
         if changes.row(id)? == Some(*read) {
             changes.set(id, Row { state, ..*read })?;
@@ -256,7 +303,7 @@ impl Writer {
     }
 
     /// Appends a record, starting a new segment if the active one is full.
-    fn append(&mut self, header: RecordHeader, payload: &[u8], batch: &mut Batch<'_>) -> Result<Row, BlockStoreError> {
+    fn append(&mut self, header: RecordHeader, payload: &[u8], batch: &mut Batch<'_>) -> Result<Row> {
         let is_full = self.log.is_full(header.record_length());
         let ready = if is_full { self.begin_segment(batch) } else { Ok(()) };
         let appended = ready.and_then(|()| self.log.append(header, payload));
@@ -282,10 +329,10 @@ impl Writer {
     }
 
     /// Runs on the writer thread, so that segment usage cannot change during the check.
-    pub(crate) fn detect_lost_segments(&mut self) -> Result<(), BlockStoreError> {
+    pub(crate) fn detect_lost_segments(&mut self) -> Result<()> {
         // This takes long on a large disk, which is no stall.
         self.steps.fetch_add(1, Ordering::Relaxed);
-        let numbers = SegmentFiles::list(&self.files, &self.options.dir.join("segments"))?;
+        let numbers = SegmentFiles::list(&self.files, &self.options.dir)?;
         let end = self.log.covered();
         if !self.log.is_read_only() && lost::length_of(&self.segments, &numbers, end.segment)? < end.offset {
             self.log.abandon_lost_segment(&self.index);
@@ -294,11 +341,11 @@ impl Writer {
     }
 
     /// Runs recovery online. The index is kept unless it has failed.
-    pub(crate) fn reopen(&mut self) -> Result<(), BlockStoreError> {
+    pub(crate) fn reopen(&mut self) -> Result<()> {
         if !self.log.is_read_only() && self.index.check().is_ok() {
             return Ok(());
         }
-        let active = resume(&self.files, &self.options.dir, &self.index, &self.segments, &self.stop)?;
+        let active = resume(&self.index, &self.segments, &self.stop)?;
         self.log.resume(active);
         *self.unchecked.lock() = BlockRanges::all();
         self.metrics.reopened.inc();
@@ -306,7 +353,7 @@ impl Writer {
         self.suspects.remove_dead(&self.index)
     }
 
-    pub(crate) fn check_space(&self, needed: u64, priority: WritePriority) -> Result<(), BlockStoreError> {
+    pub(crate) fn check_space(&self, needed: u64, priority: WritePriority) -> Result<()> {
         if needed == 0 {
             return Ok(());
         }
@@ -317,7 +364,7 @@ impl Writer {
         self.check_free(needed, (reserve - overdraft).saturating_add(for_clients))
     }
 
-    fn reserve_for_clients(&self, priority: WritePriority) -> Result<u64, BlockStoreError> {
+    fn reserve_for_clients(&self, priority: WritePriority) -> Result<u64> {
         // Saves a system call in the common case.
         if priority == WritePriority::Client {
             return Ok(0);
@@ -326,14 +373,14 @@ impl Writer {
         Ok(priority.reserve_bytes(self.options.capacity_bytes.map_or(total, |limit| limit.min(total))))
     }
 
-    fn check_free(&self, needed: u64, reserve: u64) -> Result<(), BlockStoreError> {
+    fn check_free(&self, needed: u64, reserve: u64) -> Result<()> {
         let volume = self.volume;
         let free = self.files.free_space(&self.options.dir)?.free;
         let wanted = needed.saturating_add(reserve).saturating_add(self.log.unwritten());
         if free >= wanted { Ok(()) } else { Err(BlockStoreError::NoSpace { volume, free, needed, reserve }) }
     }
 
-    fn check_capacity(&self, needed: u64, reserve: u64, overdraft: u64) -> Result<(), BlockStoreError> {
+    fn check_capacity(&self, needed: u64, reserve: u64, overdraft: u64) -> Result<()> {
         let Some(capacity) = self.options.capacity_bytes else { return Ok(()) };
         let (_, used) = self.index.total_use()?;
         let free = capacity.saturating_add(overdraft).saturating_sub(used.live_bytes).saturating_sub(self.uncounted);
@@ -350,13 +397,6 @@ impl Writer {
             WriteFault::NoSpace { needed } => BlockStoreError::NoSpace { volume, free: 0, needed: *needed, reserve },
             WriteFault::ReadOnly { reason } => BlockStoreError::Unwritable { volume, reason: reason.clone() },
         }
-    }
-}
-
-fn check_digest(id: BlockId, known: Option<Digest>, given: Digest) -> Result<(), BlockStoreError> {
-    match known.filter(|stored| *stored != given) {
-        Some(stored) => Err(BlockStoreError::DigestMismatch { id, stored, given }),
-        None => Ok(()),
     }
 }
 

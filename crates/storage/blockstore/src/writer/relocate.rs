@@ -6,7 +6,7 @@ use runtime::BytePermit;
 use types::BlockId;
 
 use super::{Batch, NewRecord, Writer};
-use crate::BlockStoreError;
+use crate::Result;
 use crate::format::record::RecordHeader;
 use crate::format::segment::SegmentNumber;
 use crate::index::Row;
@@ -22,9 +22,11 @@ impl Writer {
         blocks: Vec<(Row, NewRecord)>,
         tombstones: &[BlockId],
         _permit: BytePermit,
-    ) -> Result<(), BlockStoreError> {
+    ) -> Result<()> {
         let lengths = blocks.iter().map(|(row, _)| row.record_length());
-        self.check_compaction_space(lengths.sum())?;
+        // Compaction frees more than it writes, so it may use half of the reserve. The other half is for removals and the
+        // rest of the node.
+        self.check_free(lengths.sum(), self.options.reserve_bytes / 2)?;
         let index = Arc::clone(&self.index);
         let mut batch = Batch::new(&index);
         let appended =
@@ -35,7 +37,7 @@ impl Writer {
     }
 
     /// Appends the blocks whose rows have not changed since they were read.
-    fn append_blocks(&mut self, blocks: Vec<(Row, NewRecord)>, batch: &mut Batch<'_>) -> Result<(), BlockStoreError> {
+    fn append_blocks(&mut self, blocks: Vec<(Row, NewRecord)>, batch: &mut Batch<'_>) -> Result<()> {
         for (read, NewRecord { header, payload }) in blocks {
             if batch.changes.row(header.id)? == Some(read) {
                 let row = self.append(header, &payload, batch)?;
@@ -48,12 +50,7 @@ impl Writer {
     }
 
     /// Appends the tombstones that are still live and still in segment `from`.
-    fn append_tombstones(
-        &mut self,
-        from: SegmentNumber,
-        ids: &[BlockId],
-        batch: &mut Batch<'_>,
-    ) -> Result<(), BlockStoreError> {
+    fn append_tombstones(&mut self, from: SegmentNumber, ids: &[BlockId], batch: &mut Batch<'_>) -> Result<()> {
         for id in ids {
             if batch.changes.tombstone(*id)? == Some(from) {
                 let tombstone = self.append(RecordHeader::tombstone(*id), &[], batch)?;
@@ -63,15 +60,9 @@ impl Writer {
         Ok(())
     }
 
-    pub(crate) fn forget(&self, segment: SegmentNumber) -> Result<(), BlockStoreError> {
+    pub(crate) fn forget(&self, segment: SegmentNumber) -> Result<()> {
         self.index.forget_segment(segment)?;
         self.metrics.segments_removed.inc();
         Ok(())
-    }
-
-    /// Compaction frees more than it writes, so it may use half of the reserve. The other half is for removals and the
-    /// rest of the node.
-    fn check_compaction_space(&self, needed: u64) -> Result<(), BlockStoreError> {
-        self.check_free(needed, self.options.reserve_bytes / 2)
     }
 }
