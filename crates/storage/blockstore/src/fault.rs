@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 pub(crate) struct FaultLatch(Arc<Mutex<Option<String>>>);
 
 impl FaultLatch {
-    pub(crate) fn reason(&self) -> Option<String> {
-        self.0.lock().clone()
+    pub(crate) fn check<E>(&self, error: impl FnOnce(String) -> E) -> Result<(), E> {
+        self.0.lock().clone().map(error).map_or(Ok(()), Err)
     }
 
     pub(crate) fn set(&self, reason: &str) {

@@ -39,18 +39,18 @@ pub(crate) struct Reader {
 
 impl Reader {
     /// Reads a block's stored bytes and verifies the record's CRC-32.
-    pub(crate) fn payload(&self, id: BlockId) -> Result<Option<(Row, Bytes)>> {
+    pub(crate) fn payload(&self, id: BlockId) -> Result<Found> {
         // The page cache may still have a record that the disk cannot read.
         self.payload_by(id, |segment, row| read_record(segment, id, row, self.suspects.contains(row)))
     }
 
     /// Like [`Self::payload`], but never reads from the page cache, which would hide damage on the disk.
-    pub(crate) fn payload_on_disk(&self, id: BlockId) -> Result<Option<(Row, Bytes)>> {
+    pub(crate) fn payload_on_disk(&self, id: BlockId) -> Result<Found> {
         self.payload_by(id, |segment, row| read_record(segment, id, row, true))
     }
 
     /// Like [`Self::payload`], through the cache of long records.
-    pub(crate) fn cached_payload(&self, id: BlockId) -> Result<Option<(Row, Bytes)>> {
+    pub(crate) fn cached_payload(&self, id: BlockId) -> Result<Found> {
         if let Some(cached) = self.cached(id) {
             return Ok(Some(cached));
         }
@@ -74,7 +74,7 @@ impl Reader {
         read_record(segment, id, row, is_suspect)
     }
 
-    pub(crate) fn cached(&self, id: BlockId) -> Option<(Row, Bytes)> {
+    pub(crate) fn cached(&self, id: BlockId) -> Found {
         let row = self.index.row(id).ok()?.filter(|row| row.is_live() && !self.suspects.contains(row))?;
         Some((row, self.segments.cache.records.get(&Key::Payload(self.segments.volume, id, row))?))
     }
@@ -90,11 +90,7 @@ impl Reader {
         }
     }
 
-    fn payload_by(
-        &self,
-        id: BlockId,
-        read: impl Fn(&Segment, &Row) -> ReadResult<Bytes>,
-    ) -> Result<Option<(Row, Bytes)>> {
+    fn payload_by(&self, id: BlockId, read: impl Fn(&Segment, &Row) -> ReadResult<Bytes>) -> Result<Found> {
         let found = self.read_with_retry(id, self.index.row(id)?, read)?;
         if let Some((row, _)) = &found {
             self.suspects.remove(row);
@@ -141,7 +137,7 @@ impl Reader {
     }
 
     /// Reads only the frames that cover `range`, and verifies their CRC-32s.
-    pub(crate) fn excerpt(&self, id: BlockId, range: BlockRange) -> Result<Option<(Row, Bytes)>> {
+    pub(crate) fn excerpt(&self, id: BlockId, range: BlockRange) -> Result<Found> {
         self.read_with_retry(id, self.index.cached_row(id)?, |segment, row| {
             excerpt(&self.segments.cache, segment, id, row, range, |offset, length| {
                 Ok(segment.file.read_exact_at(offset, length)?)
@@ -151,7 +147,7 @@ impl Reader {
 
     /// Like [`Self::excerpt`] for a short range of a recently read block, but never sleeps. Returns `None` if it would have to, and
     /// leaves every failure to that method.
-    pub(crate) fn poll_excerpt(&self, id: BlockId, range: BlockRange) -> Option<(Row, Bytes)> {
+    pub(crate) fn poll_excerpt(&self, id: BlockId, range: BlockRange) -> Found {
         let row = self.index.recent_row(id).filter(|row| row.is_live() && range.length <= POLLED_BYTES_MAX)?;
         let segment = self.segments.get_if_open(row.segment)?;
         let poll = |offset, length| segment.file.poll_exact_at(offset, length).ok_or(None);
@@ -236,6 +232,8 @@ impl Reader {
     }
 }
 
+/// The row of a block and what was read of it, if the block exists.
+type Found = Option<(Row, Bytes)>;
 type ReadResult<T> = Result<T, ReadFailure>;
 
 /// Why reading a record failed.

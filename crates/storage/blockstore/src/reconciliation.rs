@@ -6,11 +6,8 @@
 //! records that this was done. A rebuilt index has no marker, and losing a segment clears it. A loss during
 //! reconciliation invalidates that run. Opening the volume again requires a routine run, which does not make it suspect.
 
-use types::BlockId;
-
 use crate::Result;
 use crate::index::{ReconcileEvent, Reconciled};
-use crate::read::Reader;
 use crate::store::BlockStore;
 use crate::writer::Writer;
 
@@ -23,12 +20,6 @@ impl BlockStore {
     /// Returns the Unix time of the last completed reconciliation in seconds, if known.
     pub async fn reconciled_seconds(&self) -> Result<Option<i64>> {
         self.read(|reader| reader.index.reconciled_seconds()).await
-    }
-
-    /// Returns those of `ids` that are absent, quarantined or suspect, in the given order.
-    pub async fn missing(&self, ids: Vec<BlockId>) -> Result<Vec<BlockId>> {
-        let find = |reader: &Reader, id| reader.is_available(id).map(|is_there| (!is_there).then_some(id)).transpose();
-        self.read(move |reader| ids.into_iter().filter_map(|id| find(reader, id)).collect()).await
     }
 
     /// Checks for segment files deleted or truncated while the volume was open. Quarantines their blocks and requires

@@ -1,5 +1,6 @@
 //! [`BlockStore`], the handle of an open volume.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -147,13 +148,11 @@ impl BlockStore {
     pub fn check_writable(&self) -> Result<()> {
         self.check_not_deleted()?;
         self.inner.reader.index.check()?;
-        let unwritable = |reason| BlockStoreError::Unwritable { volume: self.volume(), reason };
-        self.inner.fault.reason().map_or(Ok(()), |reason| Err(unwritable(reason)))
+        self.inner.fault.check(|reason| BlockStoreError::Unwritable { volume: self.volume(), reason })
     }
 
     pub(crate) fn check_not_deleted(&self) -> Result<()> {
-        let unwritable = |reason| BlockStoreError::Unwritable { volume: self.volume(), reason };
-        self.inner.deleted.reason().map_or(Ok(()), |reason| Err(unwritable(reason)))
+        self.inner.deleted.check(|reason| BlockStoreError::Unwritable { volume: self.volume(), reason })
     }
 
     /// Makes the volume writable again after a failure, by running crash recovery online. Does nothing on a healthy
@@ -465,12 +464,7 @@ fn identify_volume(files: &Files, options: &Options, seed: &Seed) -> Result<Volu
 }
 
 /// Starts the writer thread, and a task that stops it at shutdown.
-fn start(
-    tasks: &Tasks,
-    writer: Writer,
-    queue: Receiver<Command>,
-    commands: WeakSender<Command>,
-) -> std::io::Result<()> {
+fn start(tasks: &Tasks, writer: Writer, queue: Receiver<Command>, commands: WeakSender<Command>) -> io::Result<()> {
     let shutdown = tasks.shutdown();
     tasks.spawn_worker("writer", OnError::Log, writer, queue)?;
     tasks.spawn("closer", OnError::Log, async move {

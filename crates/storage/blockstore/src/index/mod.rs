@@ -92,8 +92,7 @@ impl Index {
     /// Fails if RocksDB has reported corruption since the index was opened. Tables are read lazily, so that can happen
     /// at any time.
     pub(crate) fn check(&self) -> Result<()> {
-        let damaged = |reason| BlockStoreError::IndexDamaged { path: self.path.clone(), reason };
-        self.damage.reason().map_or(Ok(()), |reason| Err(damaged(reason)))
+        self.damage.check(|reason| BlockStoreError::IndexDamaged { path: self.path.clone(), reason })
     }
 
     /// Closes the database and replaces it with the one that `open` returns, blocking all other access meanwhile. On

@@ -4,6 +4,7 @@ use types::{BlockId, VolumeId};
 
 use super::{Result, Volumes, WRITE_TIMEOUT};
 use crate::ReconcileEvent;
+use crate::read::Reader;
 
 impl Volumes {
     /// Returns whether the volume has been reconciled since it last may have lost data.
@@ -29,9 +30,11 @@ impl Volumes {
         self.with_timeout(WRITE_TIMEOUT, found, found.store()?.record_reconciliation(event)).await
     }
 
-    /// Returns those of `blocks` that have no intact replica on the volume.
+    /// Returns those of `blocks` that are absent, quarantined or suspect on the volume, in the given order.
     pub async fn absent_from(&self, volume: VolumeId, blocks: Vec<BlockId>) -> Result<Vec<BlockId>> {
         let found = &self.volume(volume)?;
-        self.with_read_timeout(found, found.store()?.missing(blocks)).await
+        let find = |reader: &Reader, id| reader.is_available(id).map(|is_there| (!is_there).then_some(id)).transpose();
+        let search = move |reader: &Reader| blocks.into_iter().filter_map(|id| find(reader, id)).collect();
+        self.with_read_timeout(found, found.store()?.read(search)).await
     }
 }

@@ -161,7 +161,11 @@ impl Worker for Writer {
         match first {
             Command::Put(first) => next = self.put(first, queue),
             Command::Run(work, reply) => reply.send(work(self)),
-            Command::SetState { id, row, state } => self.set_state(id, &row, state),
+            Command::SetState { id, row, state } => {
+                if let Err(error) = self.set_state(id, &row, state) {
+                    tracing::error!(volume = %self.volume, block = %id, %error, ?state, "cannot update block state");
+                }
+            }
             Command::Close => return ControlFlow::Break(()),
         }
         self.steps.store(before + 2, Ordering::Relaxed);
@@ -284,14 +288,8 @@ impl Writer {
         Ok(())
     }
 
-    fn set_state(&self, id: BlockId, read: &Row, state: RowState) {
-        if let Err(error) = self.try_set_state(id, read, state) {
-            tracing::error!(volume = %self.volume, block = %id, %error, ?state, "cannot update block state");
-        }
-    }
-
     /// Sets a block's state, unless its row has changed since it was read.
-    fn try_set_state(&self, id: BlockId, read: &Row, state: RowState) -> Result<()> {
+    fn set_state(&self, id: BlockId, read: &Row, state: RowState) -> Result<()> {
         let mut changes = self.index.changes();
         if changes.row(id)? == Some(*read) {
             changes.set(id, Row { state, ..*read })?;
