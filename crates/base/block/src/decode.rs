@@ -5,7 +5,7 @@ use types::Digest;
 use zstd::bulk::Decompressor;
 
 use crate::table::Frame;
-use crate::{BlockError, FrameTable};
+use crate::{BlockError, FrameTable, Result};
 
 /// Returns the BLAKE3 digest of uncompressed data.
 pub fn digest(plain: &[u8]) -> Digest {
@@ -16,7 +16,7 @@ pub fn digest(plain: &[u8]) -> Digest {
 ///
 /// # Errors
 /// The head is corrupt or has an unknown version.
-pub fn plain_length(stored: &[u8]) -> Result<u32, BlockError> {
+pub fn plain_length(stored: &[u8]) -> Result<u32> {
     Ok(FrameTable::parse(stored)?.plain_length())
 }
 
@@ -24,7 +24,7 @@ pub fn plain_length(stored: &[u8]) -> Result<u32, BlockError> {
 ///
 /// # Errors
 /// The block is corrupt or has an unknown version.
-pub fn check(stored: &[u8]) -> Result<(), BlockError> {
+pub fn check(stored: &[u8]) -> Result<()> {
     let table = block_table(stored)?;
     table.frames(table.all_frames()).try_for_each(|frame| verified_frame(&frame, stored, 0).map(drop))
 }
@@ -33,7 +33,7 @@ pub fn check(stored: &[u8]) -> Result<(), BlockError> {
 ///
 /// # Errors
 /// The block is corrupt or its digest differs from `expected`.
-pub fn decode(stored: &[u8], expected: &Digest) -> Result<Bytes, BlockError> {
+pub fn decode(stored: &[u8], expected: &Digest) -> Result<Bytes> {
     let table = block_table(stored)?;
     let plain = read_frames(table.frames(table.all_frames()), stored, 0)?;
     let found = digest(&plain);
@@ -41,7 +41,7 @@ pub fn decode(stored: &[u8], expected: &Digest) -> Result<Bytes, BlockError> {
 }
 
 /// Like [`decode()`], but returns a slice of `stored` instead of a copy if no frame is compressed.
-pub fn decode_shared(stored: &Bytes, expected: &Digest) -> Result<Bytes, BlockError> {
+pub fn decode_shared(stored: &Bytes, expected: &Digest) -> Result<Bytes> {
     let table = block_table(stored)?;
     if table.is_raw() {
         let plain = stored.slice(table.head_length()..);
@@ -57,9 +57,8 @@ pub fn decode_shared(stored: &Bytes, expected: &Digest) -> Result<Bytes, BlockEr
 ///
 /// # Errors
 /// The range is out of bounds, or the head or a needed frame is corrupt.
-pub fn decode_range(stored: &[u8], offset: u32, length: u32) -> Result<Bytes, BlockError> {
-    let table = block_table(stored)?;
-    decode_frames(&table, offset, length, stored, 0)
+pub fn decode_range(stored: &[u8], offset: u32, length: u32) -> Result<Bytes> {
+    decode_frames(&block_table(stored)?, offset, length, stored, 0)
 }
 
 /// Decodes a byte range from an excerpt: the block's head followed by only the frames in [`FrameTable::stored_range`].
@@ -67,7 +66,7 @@ pub fn decode_range(stored: &[u8], offset: u32, length: u32) -> Result<Bytes, Bl
 ///
 /// # Errors
 /// The range is out of bounds, or the excerpt is corrupt or does not match the range.
-pub fn decode_excerpt(excerpt: &[u8], offset: u32, length: u32) -> Result<Bytes, BlockError> {
+pub fn decode_excerpt(excerpt: &[u8], offset: u32, length: u32) -> Result<Bytes> {
     let (table, omitted) = excerpt_table(excerpt, offset, length)?;
     decode_frames(&table, offset, length, excerpt, omitted)
 }
@@ -76,22 +75,21 @@ pub fn decode_excerpt(excerpt: &[u8], offset: u32, length: u32) -> Result<Bytes,
 ///
 /// # Errors
 /// The range is out of bounds, or the head is corrupt.
-pub fn excerpt(stored: &[u8], offset: u32, length: u32) -> Result<Bytes, BlockError> {
+pub fn excerpt(stored: &[u8], offset: u32, length: u32) -> Result<Bytes> {
     let table = block_table(stored)?;
     let parts = [0..table.head_length(), table.stored_range(offset, length)?];
     Ok(parts.map(|part| stored.get(part).unwrap_or_default()).concat().into())
 }
 
 /// Verifies the CRC-32s of an excerpt without decompressing it.
-pub fn check_excerpt(excerpt: &[u8], offset: u32, length: u32) -> Result<(), BlockError> {
+pub fn check_excerpt(excerpt: &[u8], offset: u32, length: u32) -> Result<()> {
     let (table, omitted) = excerpt_table(excerpt, offset, length)?;
-    table
-        .frames(table.frames_of(offset, length)?)
-        .try_for_each(|frame| verified_frame(&frame, excerpt, omitted).map(drop))
+    let mut frames = table.frames(table.frames_of(offset, length)?);
+    frames.try_for_each(|frame| verified_frame(&frame, excerpt, omitted).map(drop))
 }
 
 /// Checks the excerpt's length and returns its table and the number of bytes omitted after the head.
-fn excerpt_table(excerpt: &[u8], offset: u32, length: u32) -> Result<(FrameTable, usize), BlockError> {
+fn excerpt_table(excerpt: &[u8], offset: u32, length: u32) -> Result<(FrameTable, usize)> {
     let table = FrameTable::parse(excerpt)?;
     let head = table.head_length();
     let frames = table.stored_range(offset, length)?;
@@ -101,7 +99,7 @@ fn excerpt_table(excerpt: &[u8], offset: u32, length: u32) -> Result<(FrameTable
 }
 
 /// Parses the table and checks that the block has exactly the length it declares.
-fn block_table(stored: &[u8]) -> Result<FrameTable, BlockError> {
+fn block_table(stored: &[u8]) -> Result<FrameTable> {
     let table = FrameTable::parse(stored)?;
     let expected = table.stored_length();
     let found = stored.len();
@@ -109,13 +107,7 @@ fn block_table(stored: &[u8]) -> Result<FrameTable, BlockError> {
 }
 
 /// `omitted` is the number of stored bytes missing from `part` before the first needed frame.
-fn decode_frames(
-    table: &FrameTable,
-    offset: u32,
-    length: u32,
-    part: &[u8],
-    omitted: usize,
-) -> Result<Bytes, BlockError> {
+fn decode_frames(table: &FrameTable, offset: u32, length: u32, part: &[u8], omitted: usize) -> Result<Bytes> {
     let frames = table.frames(table.frames_of(offset, length)?);
     let skipped = frames.clone().next().map_or(0, |first| offset as usize - first.plain_offset);
     let wanted = skipped..skipped + length as usize;
@@ -123,11 +115,7 @@ fn decode_frames(
 }
 
 /// Verifies and decompresses consecutive frames into one buffer.
-fn read_frames(
-    frames: impl Iterator<Item = Frame> + Clone,
-    part: &[u8],
-    omitted: usize,
-) -> Result<Vec<u8>, BlockError> {
+fn read_frames(frames: impl Iterator<Item = Frame> + Clone, part: &[u8], omitted: usize) -> Result<Vec<u8>> {
     let mut plain = Vec::with_capacity(frames.clone().map(|frame| frame.plain_length).sum());
     let mut decompressor = None;
     for frame in frames {
@@ -142,7 +130,7 @@ fn read_frames(
 }
 
 /// Returns a frame's stored bytes after verifying their CRC-32.
-fn verified_frame<'a>(frame: &Frame, part: &'a [u8], omitted: usize) -> Result<&'a [u8], BlockError> {
+fn verified_frame<'a>(frame: &Frame, part: &'a [u8], omitted: usize) -> Result<&'a [u8]> {
     let range = frame.stored.start.saturating_sub(omitted)..frame.stored.end.saturating_sub(omitted);
     let stored = part.get(range.clone()).ok_or(BlockError::WrongLength { expected: range.end, found: part.len() })?;
     let expected = frame.crc;
@@ -156,7 +144,7 @@ fn decompress(
     frame: &Frame,
     stored: &[u8],
     plain: &mut Vec<u8>,
-) -> Result<(), BlockError> {
+) -> Result<()> {
     let unreadable =
         |source| BlockError::FrameUnreadable { frame: frame.index, plain_length: frame.plain_length, source };
     let decompressor = match decompressor {

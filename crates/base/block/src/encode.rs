@@ -7,7 +7,7 @@ use types::Digest;
 use zstd::bulk::Compressor;
 
 use crate::table::{FRAME_LENGTH, Layout, PLAIN_LENGTH_MAX, assemble};
-use crate::{BlockError, digest};
+use crate::{BlockError, Result, digest};
 
 /// Higher zstd levels would become the bottleneck and gain little on 64 KiB frames.
 const LEVEL: i32 = 1;
@@ -31,7 +31,7 @@ pub struct Encoded {
 ///
 /// # Errors
 /// [`BlockError::TooLong`] if the input exceeds [`types::BLOCK_LENGTH_MAX`].
-pub fn encode(plain: &[u8]) -> Result<Encoded, BlockError> {
+pub fn encode(plain: &[u8]) -> Result<Encoded> {
     let too_long = BlockError::TooLong { length: plain.len(), limit: PLAIN_LENGTH_MAX };
     let plain_length = u32::try_from(plain.len()).ok().filter(|_| plain.len() <= PLAIN_LENGTH_MAX).ok_or(too_long)?;
     let mut compressor = Compressor::new(LEVEL).ok();

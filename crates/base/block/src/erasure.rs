@@ -10,7 +10,7 @@ use bytes::Bytes;
 use types::{BlockRange, Digest, ErasureScheme};
 
 use crate::table::{HEAD_LENGTH_MAX, Layout, assemble};
-use crate::{BlockError, Encoded, FrameTable, STORED_LENGTH_MAX, check, decode_shared, digest};
+use crate::{BlockError, Encoded, FrameTable, Result, STORED_LENGTH_MAX, check, decode_shared, digest};
 
 /// Identifies the code: Leopard-RS over GF(2¹⁶), as in `reed-solomon-simd` 3.
 const CODEC: u8 = 1;
@@ -54,7 +54,7 @@ impl Stripe {
         (0..self.scheme.data).filter_map(part).collect()
     }
 
-    fn shard(&self, index: u8, piece: &[u8]) -> Result<Encoded, BlockError> {
+    fn shard(&self, index: u8, piece: &[u8]) -> Result<Encoded> {
         let ErasureScheme { data, parity } = self.scheme;
         let plain =
             [&[CODEC, data, parity, index][..], &self.stored_length.to_le_bytes(), &self.digest.0, piece].concat();
@@ -79,7 +79,7 @@ impl Shard {
     ///
     /// # Errors
     /// It is not the shard `index` of `scheme`, or its codec is unknown.
-    pub fn parse(plain: &Bytes, scheme: ErasureScheme, index: u8) -> Result<Self, BlockError> {
+    pub fn parse(plain: &Bytes, scheme: ErasureScheme, index: u8) -> Result<Self> {
         let header = plain.first_chunk::<HEADER_LENGTH>().ok_or(bad("the header is truncated"))?;
         let [codec, data, parity, found, l0, l1, l2, l3, digest @ ..] = *header;
         if codec != CODEC {
@@ -105,7 +105,7 @@ impl Shard {
     ///
     /// # Errors
     /// Same as [`Self::parse`], or its head is corrupt.
-    pub fn parse_stored(stored: &Bytes, scheme: ErasureScheme, index: u8) -> Result<Self, BlockError> {
+    pub fn parse_stored(stored: &Bytes, scheme: ErasureScheme, index: u8) -> Result<Self> {
         let table = FrameTable::parse(stored)?;
         if !table.is_raw() || table.stored_length() != stored.len() {
             return Err(bad("one is not stored as a shard"));
@@ -118,7 +118,7 @@ impl Shard {
 ///
 /// # Errors
 /// The block is corrupt, or the scheme is not supported.
-pub fn split(stored: &Bytes, digest: Digest, scheme: ErasureScheme) -> Result<Vec<Encoded>, BlockError> {
+pub fn split(stored: &Bytes, digest: Digest, scheme: ErasureScheme) -> Result<Vec<Encoded>> {
     if !scheme.is_valid() {
         return Err(bad("the scheme is not supported"));
     }
@@ -140,7 +140,7 @@ pub fn split(stored: &Bytes, digest: Digest, scheme: ErasureScheme) -> Result<Ve
 ///
 /// # Errors
 /// The shards are too few, corrupt, or not of one block.
-pub fn join(shards: &[Shard]) -> Result<(Bytes, Digest), BlockError> {
+pub fn join(shards: &[Shard]) -> Result<(Bytes, Digest)> {
     let stripe = shards.first().ok_or(bad("there are too few"))?.stripe;
     if shards.iter().any(|shard| shard.stripe != stripe || shard.piece.len() != stripe.piece_length()) {
         return Err(bad("they are not of the same block"));

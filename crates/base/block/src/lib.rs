@@ -29,5 +29,8 @@ pub use encode::{Encoded, encode};
 pub use error::BlockError;
 pub use table::{FRAME_LENGTH, FrameTable, STORED_LENGTH_MAX};
 
+/// A result whose error is a [`BlockError`], unless it names another.
+type Result<T, E = BlockError> = std::result::Result<T, E>;
+
 /// The names and versions of this crate's formats, as shown by `--version`.
 pub const FORMATS: [(&str, u32); 1] = [("stored block", table::Layout::Raw as u32)];

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use types::BLOCK_LENGTH_MAX;
 
-use crate::BlockError;
+use crate::{BlockError, Result};
 
 /// Uncompressed length of a frame that may be compressed, in bytes. The last frame of a block may be shorter.
 pub const FRAME_LENGTH: usize = 64 << 10;
@@ -84,7 +84,7 @@ impl FrameTable {
     ///
     /// # Errors
     /// The head is truncated, corrupt or has an unknown version.
-    pub fn parse(bytes: &[u8]) -> Result<Self, BlockError> {
+    pub fn parse(bytes: &[u8]) -> Result<Self> {
         let (layout, plain_length) = parse_header(bytes)?;
         let head_length = layout.head_length(plain_length);
         let rows = checked_rows(bytes.get(..head_length).ok_or_else(|| too_short(bytes, head_length))?)?;
@@ -121,7 +121,7 @@ impl FrameTable {
     ///
     /// # Errors
     /// The range is out of bounds.
-    pub fn stored_range(&self, offset: u32, length: u32) -> Result<Range<usize>, BlockError> {
+    pub fn stored_range(&self, offset: u32, length: u32) -> Result<Range<usize>> {
         let frames = self.frames_of(offset, length)?;
         Ok(self.start_of(frames.start)..self.start_of(frames.end))
     }
@@ -137,7 +137,7 @@ impl FrameTable {
     }
 
     /// Returns the indexes of the frames that overlap an uncompressed range.
-    pub(crate) fn frames_of(&self, offset: u32, length: u32) -> Result<Range<usize>, BlockError> {
+    pub(crate) fn frames_of(&self, offset: u32, length: u32) -> Result<Range<usize>> {
         let end = offset as usize + length as usize;
         if end > self.plain_length {
             return Err(BlockError::OutOfRange { offset, length, plain_length: self.plain_length() });
@@ -195,7 +195,7 @@ fn length_bytes(length: usize) -> [u8; 4] {
 }
 
 /// Returns the layout and the uncompressed length.
-fn parse_header(bytes: &[u8]) -> Result<(Layout, usize), BlockError> {
+fn parse_header(bytes: &[u8]) -> Result<(Layout, usize)> {
     let header = bytes.first_chunk::<HEADER_LENGTH>();
     let [version, length @ ..] = *header.ok_or_else(|| too_short(bytes, HEADER_LENGTH + CHECKSUM_LENGTH))?;
     let layout = [Layout::Compressible, Layout::Raw].into_iter().find(|layout| *layout as u8 == version);
@@ -208,7 +208,7 @@ fn parse_header(bytes: &[u8]) -> Result<(Layout, usize), BlockError> {
 }
 
 /// Verifies the head's checksum and returns the table rows.
-fn checked_rows(head: &[u8]) -> Result<&[u8], BlockError> {
+fn checked_rows(head: &[u8]) -> Result<&[u8]> {
     let too_short = || too_short(head, HEADER_LENGTH + CHECKSUM_LENGTH);
     let (covered, checksum) = head.split_last_chunk::<CHECKSUM_LENGTH>().ok_or_else(too_short)?;
     let expected = u32::from_le_bytes(*checksum);
@@ -219,7 +219,7 @@ fn checked_rows(head: &[u8]) -> Result<&[u8], BlockError> {
     covered.get(HEADER_LENGTH..).ok_or_else(too_short)
 }
 
-fn compressible_rows(rows: &[u8], head_length: usize, block_length: usize) -> Result<Vec<Row>, BlockError> {
+fn compressible_rows(rows: &[u8], head_length: usize, block_length: usize) -> Result<Vec<Row>> {
     let mut end = head_length;
     let parse = |(frame, &[l0, l1, l2, l3, crc @ ..]): (usize, &[u8; 8])| {
         let stored_length = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
