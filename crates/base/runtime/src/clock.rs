@@ -1,6 +1,5 @@
 //! Monotonic time for timeouts and wall-clock time for display.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -66,10 +65,8 @@ impl Clock {
 
     /// Creates a clock whose wall time begins at `start` and advances with tokio's clock.
     pub fn simulated(start: WallTime) -> Self {
-        let clock = Self::real();
-        let jumped_ns = Arc::default();
-        let suspended_ns = Arc::default();
-        Self { wall: Wall::Simulated { begin: clock.now(), start, jumped_ns, suspended_ns } }
+        let begin = Self::real().now();
+        Self { wall: Wall::Simulated { begin, start, jumped_ns: Arc::default(), suspended_ns: Arc::default() } }
     }
 
     /// Steps a simulated wall clock forward or back, as an operator or NTP might. No effect on the system clock.

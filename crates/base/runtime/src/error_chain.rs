@@ -5,13 +5,11 @@ use std::error::Error;
 /// Formats an error and its sources on one line, skipping any source whose message is already included.
 pub fn error_chain(error: &dyn Error) -> String {
     let mut line = error.to_string();
-    let mut next = error.source();
-    while let Some(cause) = next {
+    for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
         let text = cause.to_string();
         if !line.contains(&text) {
             line = format!("{line}: {text}");
         }
-        next = cause.source();
     }
     line
 }

@@ -38,7 +38,6 @@ pub enum TelemetryError {
         /// The filter.
         filter: String,
         /// The parse error.
-        #[source]
         source: ParseError,
     },
     /// A global subscriber is already installed.

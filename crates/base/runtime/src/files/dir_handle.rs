@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
 
-use super::error::ErrorContext;
+use super::Result;
 use super::hook::OptionalHook;
-use crate::{FileError, FileOperation};
+use crate::FileOperation;
 
 /// An open directory. Holding it prevents a normal unmount of its file system.
 ///
@@ -30,9 +30,8 @@ impl DirHandle {
 
     /// Returns whether the original path still resolves to this directory. It does not after a forced unmount, a
     /// rename, or a mount on top of it.
-    pub fn is_at_path(&self) -> Result<bool, FileError> {
-        let hook = self.hook.before(FileOperation::Inspect, &self.path);
-        hook.and_then(|()| self.compare()).at(&self.path, FileOperation::Inspect)
+    pub fn is_at_path(&self) -> Result<bool> {
+        self.hook.run(FileOperation::Inspect, &self.path, || self.compare())
     }
 
     fn compare(&self) -> io::Result<bool> {

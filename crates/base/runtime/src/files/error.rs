@@ -108,13 +108,9 @@ impl FileError {
     }
 }
 
-/// Adds the path and operation to an OS error.
-pub(crate) trait ErrorContext<T> {
-    fn at(self, path: &Path, operation: FileOperation) -> Result<T, FileError>;
-}
-
-impl<T, E: Into<io::Error>> ErrorContext<T> for Result<T, E> {
-    fn at(self, path: &Path, operation: FileOperation) -> Result<T, FileError> {
-        self.map_err(|source| FileError { path: path.to_owned(), operation, source: source.into() })
+impl FileOperation {
+    /// Adds the path and operation to an OS error.
+    pub(crate) fn error(self, path: &Path, source: io::Error) -> FileError {
+        FileError { path: path.to_owned(), operation: self, source }
     }
 }

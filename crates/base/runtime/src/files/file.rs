@@ -12,9 +12,9 @@ use rustix::buffer::spare_capacity;
 use rustix::fs::{Advice, FallocateFlags, Mode, OFlags, fadvise, fallocate};
 use rustix::io::{Errno, ReadWriteFlags};
 
-use super::error::ErrorContext;
+use super::Result;
 use super::hook::OptionalHook;
-use crate::{FileChange, FileError, FileOperation};
+use crate::{FileChange, FileOperation};
 
 /// An open file with positional I/O. Clones share the descriptor and can be used from several threads.
 ///
@@ -54,17 +54,17 @@ impl File {
     }
 
     /// Returns the file length in bytes.
-    pub fn len(&self) -> Result<u64, FileError> {
+    pub fn len(&self) -> Result<u64> {
         self.run(FileOperation::Inspect, |file| file.metadata().map(|metadata| metadata.len()))
     }
 
     /// Returns whether the file is empty.
-    pub fn is_empty(&self) -> Result<bool, FileError> {
+    pub fn is_empty(&self) -> Result<bool> {
         Ok(self.len()? == 0)
     }
 
     /// Reads into `buffer` from `offset` and returns the count, which is short only at end of file.
-    pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<usize, FileError> {
+    pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<usize> {
         self.open.hook.read(self.path(), offset, buffer.len());
         self.run(FileOperation::Read, |file| read_up_to(file, offset, buffer))
     }
@@ -72,8 +72,8 @@ impl File {
     /// Reads exactly `length` bytes from `offset`.
     ///
     /// # Errors
-    /// Returns the OS error with the path and operation. See also [`FileError::is_unexpected_eof`].
-    pub fn read_exact_at(&self, offset: u64, length: usize) -> Result<Vec<u8>, FileError> {
+    /// Returns the OS error with the path and operation. See also [`crate::FileError::is_unexpected_eof`].
+    pub fn read_exact_at(&self, offset: u64, length: usize) -> Result<Vec<u8>> {
         let mut buffer = vec![0; length];
         self.open.hook.read(self.path(), offset, length);
         self.run(FileOperation::Read, |file| file.read_exact_at(&mut buffer, offset))?;
@@ -107,13 +107,13 @@ impl File {
 
     /// Like [`File::read_exact_at`], but bypasses the page cache if the file system has direct I/O. That takes a third of the
     /// CPU time of a read that misses the cache.
-    pub fn read_direct_at(&self, offset: u64, length: usize) -> Result<Bytes, FileError> {
+    pub fn read_direct_at(&self, offset: u64, length: usize) -> Result<Bytes> {
         self.read_direct_after(&mut LastPage::default(), offset, length)
     }
 
     /// Like [`File::read_direct_at`], but takes the first page from `last` if that has its offset, and then replaces `last`. The
     /// caller must verify the bytes, because the page may be outdated or from another file.
-    pub fn read_direct_after(&self, last: &mut LastPage, offset: u64, length: usize) -> Result<Bytes, FileError> {
+    pub fn read_direct_after(&self, last: &mut LastPage, offset: u64, length: usize) -> Result<Bytes> {
         self.open.hook.read(self.path(), offset, length);
         let skipped = (offset % Self::PAGE_LENGTH as u64) as usize;
         let pages_length = (skipped + length).next_multiple_of(Self::PAGE_LENGTH);
@@ -144,15 +144,15 @@ impl File {
     }
 
     /// Drops the file's synced pages from the page cache, so that the next reads show what the disk has.
-    pub fn evict_cached(&self) -> Result<(), FileError> {
-        self.run(FileOperation::Read, |file| fadvise(file, 0, None, Advice::DontNeed))
+    pub fn evict_cached(&self) -> Result<()> {
+        self.run(FileOperation::Read, |file| Ok(fadvise(file, 0, None, Advice::DontNeed)?))
     }
 
     /// Writes all of `bytes` at `offset`. The data is not durable until synced.
     ///
     /// # Errors
     /// Returns the OS error with the path and operation. A prefix may have been written.
-    pub fn write_all_at(&self, offset: u64, bytes: &[u8]) -> Result<(), FileError> {
+    pub fn write_all_at(&self, offset: u64, bytes: &[u8]) -> Result<()> {
         let change = FileChange::Wrote { path: self.path(), offset, bytes };
         self.change(change, |file| file.write_all_at(bytes, offset))
     }
@@ -165,7 +165,7 @@ impl File {
     ///
     /// # Errors
     /// Returns the OS error with the path and operation. A prefix may have been written.
-    pub fn write_direct_at(&self, offset: u64, bytes: &[u8]) -> Result<(), FileError> {
+    pub fn write_direct_at(&self, offset: u64, bytes: &[u8]) -> Result<()> {
         let to_boundary = offset.next_multiple_of(Self::PAGE_LENGTH as u64) - offset;
         let (head, rest) = bytes.split_at(bytes.len().min(to_boundary as usize));
         let (pages, tail) = rest.split_at(rest.len() - rest.len() % Self::PAGE_LENGTH);
@@ -187,20 +187,20 @@ impl File {
     ///
     /// After a failure, writes since the last sync are in an unknown state, and a later successful sync does not cover
     /// them. Reopen and verify the file.
-    pub fn sync_data(&self) -> Result<(), FileError> {
+    pub fn sync_data(&self) -> Result<()> {
         self.change(FileChange::Synced(self.path()), std::fs::File::sync_data)
     }
 
     /// Truncates the file or extends it with a hole.
-    pub fn set_len(&self, length: u64) -> Result<(), FileError> {
+    pub fn set_len(&self, length: u64) -> Result<()> {
         self.change(FileChange::Resized { path: self.path(), length }, |file| file.set_len(length))
     }
 
     /// Deallocates a range, which then reads as zeros. The file length is unchanged.
-    pub fn punch_hole(&self, offset: u64, length: u64) -> Result<(), FileError> {
+    pub fn punch_hole(&self, offset: u64, length: u64) -> Result<()> {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         let change = FileChange::Punched { path: self.path(), offset, length };
-        self.change(change, |file| fallocate(file, flags, offset, length))
+        self.change(change, |file| Ok(fallocate(file, flags, offset, length)?))
     }
 
     fn direct(&self) -> Option<&std::fs::File> {
@@ -208,23 +208,12 @@ impl File {
     }
 
     /// Runs a write or sync and reports it to the hook.
-    fn change<E: Into<io::Error>>(
-        &self,
-        change: FileChange<'_>,
-        work: impl FnOnce(&std::fs::File) -> Result<(), E>,
-    ) -> Result<(), FileError> {
-        self.run(change.operation(), work)?;
-        self.open.hook.after(change);
-        Ok(())
+    fn change(&self, change: FileChange<'_>, work: impl FnOnce(&std::fs::File) -> io::Result<()>) -> Result<()> {
+        self.open.hook.change(change, || work(&self.open.inner))
     }
 
-    fn run<T, E: Into<io::Error>>(
-        &self,
-        operation: FileOperation,
-        work: impl FnOnce(&std::fs::File) -> Result<T, E>,
-    ) -> Result<T, FileError> {
-        self.open.hook.before(operation, self.path()).at(self.path(), operation)?;
-        work(&self.open.inner).at(self.path(), operation)
+    fn run<T>(&self, operation: FileOperation, work: impl FnOnce(&std::fs::File) -> io::Result<T>) -> Result<T> {
+        self.open.hook.run(operation, self.path(), || work(&self.open.inner))
     }
 }
 

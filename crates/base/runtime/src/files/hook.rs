@@ -1,10 +1,10 @@
 //! Fault injection and recording of file operations, for tests.
 
-use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::Result;
 use crate::{FileOperation, Space};
 
 /// Intercepts file operations, so that tests can count, fail or block them, or record them to simulate power loss.
@@ -100,12 +100,20 @@ impl<'a> FileChange<'a> {
     }
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone, derive_more::Debug, Default)]
+#[debug("{}", if _0.is_some() { "Some(hook)" } else { "None" })]
 pub(crate) struct OptionalHook(pub(crate) Option<Arc<dyn FileHook>>);
 
 impl OptionalHook {
-    pub(crate) fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
-        self.0.as_ref().map_or(Ok(()), |hook| hook.before(operation, path))
+    /// Runs an operation, unless the hook fails it.
+    pub(super) fn run<T>(&self, kind: FileOperation, path: &Path, work: impl FnOnce() -> io::Result<T>) -> Result<T> {
+        let allowed = self.0.as_ref().map_or(Ok(()), |hook| hook.before(kind, path));
+        allowed.and_then(|()| work()).map_err(|source| kind.error(path, source))
+    }
+
+    /// Runs a modification or sync and reports it to the hook.
+    pub(super) fn change<T>(&self, change: FileChange<'_>, work: impl FnOnce() -> io::Result<T>) -> Result<T> {
+        self.run(change.operation(), change.path(), work).inspect(|_| self.after(change))
     }
 
     pub(crate) fn after(&self, change: FileChange<'_>) {
@@ -122,11 +130,5 @@ impl OptionalHook {
 
     pub(crate) fn space(&self, path: &Path) -> Option<Space> {
         self.0.as_ref()?.space(path)
-    }
-}
-
-impl fmt::Debug for OptionalHook {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "Some(hook)" } else { "None" })
     }
 }

@@ -6,19 +6,19 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{FILE_MODE, FileError, Files};
+use super::{FILE_MODE, Files, Result};
 
 const MAGIC: &[u8] = b"HFCP";
 
 impl Files {
     /// Like [`Files::write_atomic`] with mode 0600, and then writes the copy.
-    pub fn write_mirrored(&self, path: &Path, bytes: &[u8]) -> Result<(), FileError> {
+    pub fn write_mirrored(&self, path: &Path, bytes: &[u8]) -> Result<()> {
         self.write_atomic(path, bytes, FILE_MODE)?;
         self.write_copy(path, bytes)
     }
 
     /// Removes a file and its copy, if they exist.
-    pub fn remove_mirrored(&self, path: &Path) -> Result<(), FileError> {
+    pub fn remove_mirrored(&self, path: &Path) -> Result<()> {
         self.remove_if_exists(&copy_path(path))?;
         self.remove_if_exists(path)
     }
@@ -27,7 +27,7 @@ impl Files {
     ///
     /// If they differ and the copy is intact, `is_damaged` gets the file's content and the copy's, and decides whether the
     /// file is restored. Otherwise the copy follows the file. An unreadable file counts as empty.
-    pub fn heal_mirrored(&self, path: &Path, is_damaged: impl FnOnce(&[u8], &[u8]) -> bool) -> Result<u64, FileError> {
+    pub fn heal_mirrored(&self, path: &Path, is_damaged: impl FnOnce(&[u8], &[u8]) -> bool) -> Result<u64> {
         if !self.exists(path)? {
             return self.remove_if_exists(&copy_path(path)).map(|()| 0);
         }
@@ -51,12 +51,12 @@ impl Files {
     }
 
     /// Like [`Files::read`], but takes synced data from the disk instead of the page cache.
-    pub fn read_from_disk(&self, path: &Path) -> Result<Vec<u8>, FileError> {
+    pub fn read_from_disk(&self, path: &Path) -> Result<Vec<u8>> {
         self.open_read(path)?.evict_cached()?;
         self.read(path)
     }
 
-    fn write_copy(&self, path: &Path, bytes: &[u8]) -> Result<(), FileError> {
+    fn write_copy(&self, path: &Path, bytes: &[u8]) -> Result<()> {
         let digest = blake3::hash(bytes);
         self.write_atomic(&copy_path(path), &[MAGIC, digest.as_bytes().as_slice(), bytes].concat(), FILE_MODE)
     }

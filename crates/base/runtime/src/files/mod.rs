@@ -10,26 +10,27 @@ mod dir_handle;
 mod error;
 mod file;
 mod hook;
-mod limit;
 mod mirror;
 
 use std::ffi::OsString;
-use std::fs::{FileType, OpenOptions};
+use std::fs::{DirBuilder, FileType, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::statvfs;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 pub use self::dir_handle::DirHandle;
-use self::error::ErrorContext;
 pub use self::error::{FileError, FileOperation, LockError};
 pub use self::file::{File, LastPage, read_up_to};
 use self::hook::OptionalHook;
 pub use self::hook::{FileChange, FileHook};
-pub use self::limit::raise_open_files_limit;
 use crate::host;
+
+/// A result whose error is a [`FileError`], unless it names another.
+type Result<T, E = FileError> = std::result::Result<T, E>;
 
 const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
@@ -87,7 +88,7 @@ impl Files {
 
     /// Creates a directory and any missing parents with mode 0700, and syncs their entries. Without that sync, a crash
     /// could lose the directory along with files already synced inside it.
-    pub fn create_dirs(&self, path: &Path) -> Result<(), FileError> {
+    pub fn create_dirs(&self, path: &Path) -> Result<()> {
         let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && dir.symlink_metadata().is_err();
         let mut missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
         match missing.last() {
@@ -100,16 +101,15 @@ impl Files {
 
     /// Each directory is synced before its child is created. After a killed process, only the deepest existing
     /// directory can therefore be unsynced.
-    fn create_dir(&self, dir: &Path) -> Result<(), FileError> {
-        self.change(FileChange::CreatedDirs(dir), || {
-            std::fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir)
-        })?;
+    fn create_dir(&self, dir: &Path) -> Result<()> {
+        self.hook
+            .change(FileChange::CreatedDirs(dir), || DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir))?;
         self.sync_entry(dir)
     }
 
     /// Syncs the directory's entry in its parent. An unreadable parent is skipped: this process cannot have created the
     /// entry.
-    fn sync_entry(&self, dir: &Path) -> Result<(), FileError> {
+    fn sync_entry(&self, dir: &Path) -> Result<()> {
         match self.sync_dir(parent_dir(dir)) {
             Err(error) if error.io_kind() == io::ErrorKind::PermissionDenied => Ok(()),
             done => done,
@@ -117,15 +117,15 @@ impl Files {
     }
 
     /// Reads an entire file.
-    pub fn read(&self, path: &Path) -> Result<Vec<u8>, FileError> {
-        self.run(FileOperation::Read, path, || std::fs::read(path))
+    pub fn read(&self, path: &Path) -> Result<Vec<u8>> {
+        self.hook.run(FileOperation::Read, path, || std::fs::read(path))
     }
 
     /// Reads a file written by [`Files::write_atomic`] and syncs its directory.
     ///
     /// The writer may have been killed between the rename and the directory sync. Without this sync, a power loss could
     /// restore the old contents after the caller has acted on the new ones.
-    pub fn read_durable(&self, path: &Path) -> Result<Vec<u8>, FileError> {
+    pub fn read_durable(&self, path: &Path) -> Result<Vec<u8>> {
         let bytes = self.read(path)?;
         self.sync_dir(parent_dir(path))?;
         Ok(bytes)
@@ -135,7 +135,7 @@ impl Files {
     ///
     /// # Errors
     /// Returns the OS error with the path and operation. The file then has either its old or its new contents.
-    pub fn write_atomic(&self, path: &Path, bytes: &[u8], mode: u32) -> Result<(), FileError> {
+    pub fn write_atomic(&self, path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
         // The name is deterministic, so the next write replaces a temporary file left by a crash.
         let temporary = path.with_added_extension("new");
         let written = self.write_new(&temporary, bytes, mode).and_then(|()| self.rename(&temporary, path));
@@ -147,82 +147,82 @@ impl Files {
         self.sync_dir(parent_dir(path))
     }
 
-    fn write_new(&self, path: &Path, bytes: &[u8], mode: u32) -> Result<(), FileError> {
+    fn write_new(&self, path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
         // A file left by a crash may have another mode.
         self.remove_if_exists(path)?;
         let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(mode);
-        let mut file = self.change(FileChange::Opened(path), || options.open(path))?;
-        self.change(FileChange::Wrote { path, offset: 0, bytes }, || file.write_all(bytes))?;
-        self.change(FileChange::Synced(path), || file.sync_all())
+        let mut file = self.hook.change(FileChange::Opened(path), || options.open(path))?;
+        self.hook.change(FileChange::Wrote { path, offset: 0, bytes }, || file.write_all(bytes))?;
+        self.hook.change(FileChange::Synced(path), || file.sync_all())
     }
 
     /// Opens an existing file for reading.
-    pub fn open_read(&self, path: &Path) -> Result<File, FileError> {
+    pub fn open_read(&self, path: &Path) -> Result<File> {
         self.open(path, OpenOptions::new().read(true))
     }
 
     /// Opens an existing file for reading and writing.
-    pub fn open_update(&self, path: &Path) -> Result<File, FileError> {
+    pub fn open_update(&self, path: &Path) -> Result<File> {
         self.open(path, OpenOptions::new().read(true).write(true))
     }
 
     /// Opens a file for reading and writing, creating it with mode 0600 if needed.
-    pub fn open_write(&self, path: &Path) -> Result<File, FileError> {
+    pub fn open_write(&self, path: &Path) -> Result<File> {
         self.open(path, OpenOptions::new().read(true).write(true).create(true).mode(FILE_MODE))
     }
 
     /// Creates a new file with mode 0600 and opens it for reading and writing.
-    pub fn create(&self, path: &Path) -> Result<File, FileError> {
+    pub fn create(&self, path: &Path) -> Result<File> {
         self.open(path, OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE))
     }
 
-    fn open(&self, path: &Path, options: &OpenOptions) -> Result<File, FileError> {
-        let inner = self.change(FileChange::Opened(path), || options.open(path))?;
+    fn open(&self, path: &Path, options: &OpenOptions) -> Result<File> {
+        let inner = self.hook.change(FileChange::Opened(path), || options.open(path))?;
         Ok(File::new(inner, path, self.hook.clone()))
     }
 
     /// Renames a file or directory, replacing any file at `to`.
-    pub fn rename(&self, from: &Path, to: &Path) -> Result<(), FileError> {
-        self.change(FileChange::Renamed { from, to }, || std::fs::rename(from, to))
+    pub fn rename(&self, from: &Path, to: &Path) -> Result<()> {
+        self.hook.change(FileChange::Renamed { from, to }, || std::fs::rename(from, to))
     }
 
     /// Removes a file.
-    pub fn remove(&self, path: &Path) -> Result<(), FileError> {
-        self.change(FileChange::Removed(path), || std::fs::remove_file(path))
+    pub fn remove(&self, path: &Path) -> Result<()> {
+        self.hook.change(FileChange::Removed(path), || std::fs::remove_file(path))
     }
 
     /// Removes a file if it exists.
-    pub fn remove_if_exists(&self, path: &Path) -> Result<(), FileError> {
+    pub fn remove_if_exists(&self, path: &Path) -> Result<()> {
         ignore_not_found(self.remove(path))
     }
 
     /// Removes a directory recursively if it exists.
-    pub fn remove_dir_all(&self, path: &Path) -> Result<(), FileError> {
-        ignore_not_found(self.change(FileChange::Removed(path), || std::fs::remove_dir_all(path)))
+    pub fn remove_dir_all(&self, path: &Path) -> Result<()> {
+        ignore_not_found(self.hook.change(FileChange::Removed(path), || std::fs::remove_dir_all(path)))
     }
 
     /// Lists a directory, sorted by name.
-    pub fn list(&self, path: &Path) -> Result<Vec<DirectoryEntry>, FileError> {
+    pub fn list(&self, path: &Path) -> Result<Vec<DirectoryEntry>> {
         let mut entries: Vec<DirectoryEntry> =
-            self.run(FileOperation::List, path, || std::fs::read_dir(path)?.map(entry).collect())?;
+            self.hook.run(FileOperation::List, path, || std::fs::read_dir(path)?.map(entry).collect())?;
         entries.sort_unstable_by(|left, right| left.name.cmp(&right.name));
         Ok(entries)
     }
 
     /// Makes a directory's entries durable.
-    pub fn sync_dir(&self, path: &Path) -> Result<(), FileError> {
-        self.change(FileChange::SyncedDir(path), || std::fs::File::open(path)?.sync_all())
+    pub fn sync_dir(&self, path: &Path) -> Result<()> {
+        self.hook.change(FileChange::SyncedDir(path), || std::fs::File::open(path)?.sync_all())
     }
 
     /// Opens a directory handle that can detect when the path is replaced or unmounted.
-    pub fn open_dir(&self, path: &Path) -> Result<DirHandle, FileError> {
-        self.run(FileOperation::Open, path, || DirHandle::open(path, self.hook.clone()))
+    pub fn open_dir(&self, path: &Path) -> Result<DirHandle> {
+        self.hook.run(FileOperation::Open, path, || DirHandle::open(path, self.hook.clone()))
     }
 
     /// Returns whether the path exists, without following symbolic links.
-    pub fn exists(&self, path: &Path) -> Result<bool, FileError> {
-        match self.run(FileOperation::Inspect, path, || path.symlink_metadata()) {
+    pub fn exists(&self, path: &Path) -> Result<bool> {
+        match self.hook.run(FileOperation::Inspect, path, || path.symlink_metadata()) {
             Ok(_) => Ok(true),
             Err(error) if error.is_not_found() => Ok(false),
             Err(error) => Err(error),
@@ -230,15 +230,15 @@ impl Files {
     }
 
     /// Returns the permission bits of a file or directory.
-    pub fn mode(&self, path: &Path) -> Result<u32, FileError> {
-        let metadata = self.run(FileOperation::Inspect, path, || path.symlink_metadata())?;
+    pub fn mode(&self, path: &Path) -> Result<u32> {
+        let metadata = self.hook.run(FileOperation::Inspect, path, || path.symlink_metadata())?;
         Ok(metadata.permissions().mode() & 0o7777)
     }
 
     /// Sets the permission bits of a file or directory.
-    pub fn set_mode(&self, path: &Path, mode: u32) -> Result<(), FileError> {
+    pub fn set_mode(&self, path: &Path, mode: u32) -> Result<()> {
         let permissions = std::fs::Permissions::from_mode(mode);
-        self.run(FileOperation::SetMode, path, || std::fs::set_permissions(path, permissions))
+        self.hook.run(FileOperation::SetMode, path, || std::fs::set_permissions(path, permissions))
     }
 
     /// Takes an exclusive `flock` without waiting, creating the file if needed.
@@ -248,37 +248,31 @@ impl Files {
     pub fn lock(&self, path: &Path) -> Result<LockGuard, LockError> {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(false).mode(FILE_MODE);
-        let file = self.run(FileOperation::Lock, path, || options.open(path))?;
+        let file = self.hook.run(FileOperation::Lock, path, || options.open(path))?;
         self.hook.after(FileChange::Opened(path));
         match file.try_lock() {
             Ok(()) => Ok(LockGuard { _file: file }),
-            Err(std::fs::TryLockError::WouldBlock) => Err(LockError::Held { path: path.to_owned() }),
-            Err(std::fs::TryLockError::Error(source)) => Ok(Err(source).at(path, FileOperation::Lock)?),
+            Err(TryLockError::WouldBlock) => Err(LockError::Held { path: path.to_owned() }),
+            Err(TryLockError::Error(source)) => Err(FileOperation::Lock.error(path, source).into()),
         }
     }
 
     /// Returns the free and total space of the file system that contains `path`.
-    pub fn free_space(&self, path: &Path) -> Result<Space, FileError> {
-        let found = self.run(FileOperation::FreeSpace, path, || Ok(statvfs(path)?))?;
+    pub fn free_space(&self, path: &Path) -> Result<Space> {
+        let found = self.hook.run(FileOperation::FreeSpace, path, || Ok(statvfs(path)?))?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
         Ok(self.hook.space(path).unwrap_or(Space { free: bytes(found.f_bavail), total: bytes(found.f_blocks) }))
     }
+}
 
-    /// Runs a modification or sync and reports it to the hook.
-    fn change<T>(&self, change: FileChange<'_>, work: impl FnOnce() -> io::Result<T>) -> Result<T, FileError> {
-        let done = self.run(change.operation(), change.path(), work)?;
-        self.hook.after(change);
-        Ok(done)
-    }
-
-    fn run<T>(
-        &self,
-        operation: FileOperation,
-        path: &Path,
-        work: impl FnOnce() -> io::Result<T>,
-    ) -> Result<T, FileError> {
-        self.hook.before(operation, path).and_then(|()| work()).at(path, operation)
-    }
+/// Raises the soft `RLIMIT_NOFILE` to the hard limit and returns the resulting limit.
+///
+/// Shells and systemd default to 1,024 for compatibility with `select`, and expect programs that do not use it to raise
+/// the limit themselves (`LimitNOFILE` in systemd.exec(5)).
+pub fn raise_open_files_limit() -> u64 {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    raised.map_or(current, |()| maximum).unwrap_or(u64::MAX)
 }
 
 fn entry(found: io::Result<std::fs::DirEntry>) -> io::Result<DirectoryEntry> {
@@ -286,11 +280,8 @@ fn entry(found: io::Result<std::fs::DirEntry>) -> io::Result<DirectoryEntry> {
     Ok(DirectoryEntry { name: found.file_name(), path: found.path(), kind: found.file_type()? })
 }
 
-fn ignore_not_found(result: Result<(), FileError>) -> Result<(), FileError> {
-    match result {
-        Err(error) if error.is_not_found() => Ok(()),
-        other => other,
-    }
+fn ignore_not_found(result: Result<()>) -> Result<()> {
+    result.or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
 }
 
 fn parent_dir(path: &Path) -> &Path {

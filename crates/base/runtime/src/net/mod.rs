@@ -167,9 +167,7 @@ impl SocketPath {
     #[expect(clippy::disallowed_methods, reason = "sockets are not data files")]
     pub fn remove(&self) -> Result<(), NetError> {
         let removed = match std::fs::symlink_metadata(&self.path) {
-            Ok(current) if (current.dev(), current.ino()) == (self.device, self.inode) => {
-                std::fs::remove_file(&self.path)
-            }
+            Ok(found) if (found.dev(), found.ino()) == (self.device, self.inode) => std::fs::remove_file(&self.path),
             Ok(_) => Ok(()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error),
@@ -214,7 +212,9 @@ fn bind_unix(path: &Path, mode: u32) -> io::Result<(UnixListener, SocketPath)> {
     if is_listening(path) {
         return Err(io::Error::new(io::ErrorKind::AddrInUse, "another process is listening on it"));
     }
-    let temporary = temporary_path(path);
+    // Adds only one byte; see `UNIX_PATH_MAX`.
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push("~");
     match std::fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -231,13 +231,6 @@ fn bind_simulated_unix(host: &dyn Host, path: &Path, mode: u32) -> io::Result<(U
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
     let metadata = std::fs::symlink_metadata(path)?;
     Ok((listener, SocketPath { path: path.to_owned(), device: metadata.dev(), inode: metadata.ino() }))
-}
-
-/// Adds only one byte; see [`UNIX_PATH_MAX`].
-fn temporary_path(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push("~");
-    name.into()
 }
 
 fn error(address: impl ToString, operation: &'static str, source: io::Error) -> NetError {

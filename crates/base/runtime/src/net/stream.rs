@@ -128,7 +128,7 @@ impl UnixStream {
 }
 
 macro_rules! impl_read {
-    ($name:ident) => {
+    ($($name:ident),+) => {$(
         impl AsyncRead for $name {
             fn poll_read(
                 self: Pin<&mut Self>,
@@ -138,11 +138,11 @@ macro_rules! impl_read {
                 with_socket!(&mut self.get_mut().0, socket => Pin::new(socket).poll_read(context, buffer))
             }
         }
-    };
+    )+};
 }
 
 macro_rules! impl_write {
-    ($name:ident) => {
+    ($($name:ident),+) => {$(
         impl AsyncWrite for $name {
             fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
                 with_socket!(&mut self.get_mut().0, socket => Pin::new(socket).poll_write(context, bytes))
@@ -168,12 +168,8 @@ macro_rules! impl_write {
                 with_socket!(&mut self.get_mut().0, socket => Pin::new(socket).poll_shutdown(context))
             }
         }
-    };
+    )+};
 }
 
-impl_read!(TcpStream);
-impl_read!(UnixStream);
-impl_read!(ReadHalf);
-impl_write!(TcpStream);
-impl_write!(UnixStream);
-impl_write!(WriteHalf);
+impl_read!(TcpStream, UnixStream, ReadHalf);
+impl_write!(TcpStream, UnixStream, WriteHalf);

@@ -14,11 +14,7 @@ use crate::host::{self, DelayPoint, Host};
 /// Runs blocking work (disk I/O, compression, hashing) on the blocking pool, in the caller's tracing span.
 ///
 /// A panic propagates to the caller. Dropping the future does not cancel work that has started.
-pub async fn blocking<T, F>(work: F) -> T
-where
-    T: Send + 'static,
-    F: FnOnce() -> T + Send + 'static,
-{
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match spawn_erased(Box::new(move || Box::new(work()))).await {
         Ok(value) => *value.downcast().expect("the work returns this type"),
         Err(error) => match error.try_into_panic() {
@@ -31,22 +27,16 @@ where
 
 /// Like [`blocking`], but runs the work on the calling thread if it `is_brief`: a round trip to the blocking pool takes longer than
 /// some tens of microseconds of computation.
-pub async fn blocking_unless<T, F>(is_brief: bool, work: F) -> T
-where
-    T: Send + 'static,
-    F: FnOnce() -> T + Send + 'static,
-{
+pub async fn blocking_unless<T: Send + 'static>(is_brief: bool, work: impl FnOnce() -> T + Send + 'static) -> T {
     if is_brief { work() } else { blocking(work).await }
 }
 
 /// Like [`blocking`], for a future that blocks or computes between its waits. The future is created where it runs, so it need not
 /// be `Send`.
 #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
-pub async fn blocking_future<T, F>(make: impl FnOnce() -> F + Send + 'static) -> T
-where
-    T: Send + 'static,
-    F: Future<Output = T> + 'static,
-{
+pub async fn blocking_future<F: Future<Output: Send> + 'static>(
+    make: impl FnOnce() -> F + Send + 'static,
+) -> F::Output {
     let Some(host) = host::current() else { return blocking(move || futures::executor::block_on(make())).await };
     let (sender, receiver) = oneshot::channel();
     let span = Span::current();

@@ -14,7 +14,6 @@ mod worker;
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -144,10 +143,7 @@ impl Tasks {
     }
 
     /// Spawns a task. Tasks are never aborted, so it must watch [`Tasks::shutdown`] itself.
-    pub fn spawn<F>(&self, name: &str, on_error: OnError, future: F)
-    where
-        F: Future<Output: TaskOutput> + Send + 'static,
-    {
+    pub fn spawn(&self, name: &str, on_error: OnError, future: impl Future<Output: TaskOutput> + Send + 'static) {
         self.spawn_boxed(name, on_error, Box::pin(future));
     }
 
@@ -214,13 +210,19 @@ impl Tasks {
     /// [`CloseTimeout`] names the tasks still running at the deadline; they are not aborted.
     pub async fn close(&self, deadline: Duration) -> Result<(), CloseTimeout> {
         self.group.shutdown.cancel();
-        let ended = tokio::time::timeout(deadline, self.group.wait_idle()).await;
+        let ended = tokio::time::timeout(deadline, self.wait_idle()).await;
         ended.map_err(|_| CloseTimeout { deadline, names: self.running() })
     }
 
     /// Waits until this group and its descendants have no running tasks, without cancelling them.
     pub async fn wait_idle(&self) {
-        self.group.wait_idle().await;
+        loop {
+            let idle = self.group.idle.notified();
+            if self.group.running.lock().is_empty() {
+                return;
+            }
+            idle.await;
+        }
     }
 }
 
@@ -229,26 +231,8 @@ impl Group {
         Self { path, shutdown, parent, process, running: Mutex::default(), idle: Notify::new() }
     }
 
-    async fn wait_idle(&self) {
-        loop {
-            let idle = self.idle.notified();
-            if self.running.lock().is_empty() {
-                return;
-            }
-            idle.await;
-        }
-    }
-
     fn with_ancestors(self: &Arc<Self>) -> impl Iterator<Item = &Arc<Self>> {
         std::iter::successors(Some(self), |group| group.parent.as_ref())
-    }
-}
-
-impl Process {
-    fn fail(&self, failure: TaskFailure) {
-        error!(task = %failure.task, reason = %failure.reason, "shutting down because a task failed");
-        let _ = self.failure.set(failure);
-        self.shutdown.cancel();
     }
 }
 
@@ -272,21 +256,18 @@ impl Registration {
     }
 
     fn finish<T: TaskOutput>(self, outcome: Result<T, Box<dyn Any + Send>>) {
-        match outcome {
-            Ok(outcome) => outcome.failure().into_iter().for_each(|reason| self.failed(reason)),
-            Err(panic) => self.group.process.fail(self.failure(format!("panic: {}", panic_message(panic.as_ref())))),
+        match (outcome.map(T::failure), self.on_error) {
+            (Ok(None), _) => {}
+            (Ok(Some(reason)), OnError::Log) => warn!(%reason, "task failed"),
+            (Ok(Some(reason)), OnError::Exit) => self.fail_process(reason),
+            (Err(panic), _) => self.fail_process(format!("panic: {}", panic_message(panic.as_ref()))),
         }
     }
 
-    fn failed(&self, reason: String) {
-        match self.on_error {
-            OnError::Exit => self.group.process.fail(self.failure(reason)),
-            OnError::Log => warn!(%reason, "task failed"),
-        }
-    }
-
-    fn failure(&self, reason: String) -> TaskFailure {
-        TaskFailure { task: self.name.to_string(), reason }
+    fn fail_process(&self, reason: String) {
+        error!(task = %self.name, %reason, "shutting down because a task failed");
+        let _ = self.group.process.failure.set(TaskFailure { task: self.name.to_string(), reason });
+        self.group.process.shutdown.cancel();
     }
 }
 

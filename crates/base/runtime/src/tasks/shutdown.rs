@@ -1,7 +1,5 @@
 //! Cooperative cancellation.
 
-use std::future::Future;
-
 use tokio_util::sync::CancellationToken;
 
 /// A shutdown signal. Clones share it; cancellation propagates to children but not to the parent.
