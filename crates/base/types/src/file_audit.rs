@@ -278,8 +278,7 @@ pub struct FileEventFilter {
 impl FileEventFilter {
     /// Returns whether the event meets every condition.
     pub fn matches(&self, event: &FileEvent) -> bool {
-        let concerns =
-            |path: &[u8]| event.place.is_within(path) || event.to.as_ref().is_some_and(|to| to.is_within(path));
+        let concerns = |path: &[u8]| event.places().any(|place| place.is_within(path));
         self.action
             .is_none_or(|action| action == event.action || (action == FileAction::Delete && event.is_recycling()))
             && self.since.is_none_or(|since| event.at >= since)

@@ -17,13 +17,12 @@ mod id;
 mod named;
 mod operation;
 mod record;
-mod size;
 mod text;
 mod time;
 
 pub use access::account::{
     ADMINISTRATORS_GID, AUTHENTICATED_GID, AccountHistory, AccountsVersion, BUILT_IN_GROUPS, DOMAIN_IDS, DomainAccount,
-    DomainMember, FormerId, LocalGroup, LocalUser, Login, SYSTEM_GID, SignInPolicy, USERS_GID,
+    DomainMember, FormerId, LocalGroup, LocalUser, Login, SYSTEM_GID, SignInPolicy, SmbDomain, USERS_GID,
 };
 pub use access::acl::{Acl, Grant, Trustee};
 pub use access::blocklist::{BlockedUser, Blocklist};
@@ -33,7 +32,6 @@ pub use access::export::{Export, FIRST_UNPRIVILEGED_PORT, NfsRefusal, Subject};
 pub use access::list::{AccessList, AccessLists, FormerAccessList};
 pub use access::network::{Network, ParseNetworkError};
 pub use access::permission::{ParsePermissionsError, Permissions};
-pub use access::smb::SmbDomain;
 pub use access::user::{Issuance, ParseRoleError, User, UserKey, UserRole};
 pub use audit::{
     Action, AuditEvent, AuditRecord, AuditTruncation, Auditor, Author, Observation, Occurrences, Principal,
@@ -104,6 +102,5 @@ pub use id::{
 };
 pub use operation::{Batch, JobOperation, NewNode, Operation, Outcome, Registration, Request, RequestKey};
 pub use record::{Condition, ConditionFault, Record, RecordUpdate, RecordWrite, Stored};
-pub use size::rounded_bytes;
-pub use text::{is_deceptive, plural, shell_word};
+pub use text::{is_deceptive, plural, rounded_bytes, shell_word};
 pub use time::Timestamp;

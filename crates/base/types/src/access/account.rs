@@ -1,4 +1,4 @@
-//! The records of accounts and groups. Their secrets are in the nodes' keystores.
+//! The records of accounts, groups and the domain. Their secrets are in the nodes' keystores.
 //!
 //! An account consists of a [`LocalUser`], which is its identity in the file system, and of the [`crate::User`] of the same
 //! name, which has its role and certificates. Either may exist alone.
@@ -75,6 +75,28 @@ pub struct LocalGroup {
 
 impl Record for LocalGroup {
     const KIND: &'static str = "group";
+}
+
+/// The cluster's membership of an Active Directory domain, whose accounts SMB clients log in with.
+/// There is at most one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SmbDomain {
+    /// The domain's DNS name, in upper case.
+    pub realm: String,
+    /// Its NetBIOS name.
+    pub workgroup: String,
+    /// Its security identifier.
+    pub sid: String,
+    /// The name of the cluster's computer account.
+    pub computer: String,
+    /// The domain controller to use, instead of those that DNS names.
+    pub server: Option<String>,
+    /// The random ID of the computer account's secrets.
+    pub secret: u64,
+}
+
+impl Record for SmbDomain {
+    const KIND: &'static str = "SMB domain";
 }
 
 /// The copy of a user or group of the domain. The name of its record is its UID or GID, in decimal.

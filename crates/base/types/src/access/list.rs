@@ -132,11 +132,8 @@ impl AccessList {
                 || self.entries.contains(entry)
         };
         let entries = trustees.into_iter().map(|trustee| Grant { trustee, permissions: common(trustee) });
-        Self {
-            entries: entries.filter(is_needed).collect(),
-            is_enforced: self.is_enforced || later.is_enforced,
-            ..self.clone()
-        }
+        let is_enforced = self.is_enforced || later.is_enforced;
+        Self { entries: entries.filter(is_needed).collect(), is_enforced, ..self.clone() }
     }
 
     /// Returns what the entries are certain to give to a user, or to the accounts in a group that have no entry of their own.

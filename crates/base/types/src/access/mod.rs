@@ -10,5 +10,4 @@ pub(crate) mod export;
 pub(crate) mod list;
 pub(crate) mod network;
 pub(crate) mod permission;
-pub(crate) mod smb;
 pub(crate) mod user;

@@ -178,14 +178,9 @@ impl Credentials {
     ///
     /// # Errors
     /// `EACCES` or `EPERM`.
-    pub fn check_entry_change(
-        &self,
-        directory: &Attributes,
-        acl: Option<&Acl>,
-        existing: Option<&Attributes>,
-    ) -> Result {
-        accessible(self.may(directory, acl, Permissions::WRITE | Permissions::EXECUTE), directory)?;
-        existing.map_or(Ok(()), |file| self.check_sticky(directory, file))
+    pub fn check_entry_change(&self, parent: &Attributes, acl: Option<&Acl>, existing: Option<&Attributes>) -> Result {
+        accessible(self.may(parent, acl, Permissions::WRITE | Permissions::EXECUTE), parent)?;
+        existing.map_or(Ok(()), |file| self.check_sticky(parent, file))
     }
 
     /// Returns whether the caller may hold a handle or a lock, which takes permission to read or to write.

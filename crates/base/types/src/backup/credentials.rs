@@ -52,10 +52,7 @@ impl SiteCredentials {
     /// Decodes the output of [`Self::encode`]. Empty input yields the default.
     /// Returns `None` for malformed input, without the parser's message, which may quote a secret.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        if bytes.is_empty() {
-            return Some(Self::default());
-        }
-        serde_json::from_slice(bytes).ok()
+        if bytes.is_empty() { Some(Self::default()) } else { serde_json::from_slice(bytes).ok() }
     }
 
     /// Fills what this update leaves unset from `current`.

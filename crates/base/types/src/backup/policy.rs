@@ -41,13 +41,8 @@ impl Policy {
 
     /// Returns the policy as one of its sites sees it.
     pub fn at(&self, site: SiteId) -> Option<PolicyTarget> {
-        Some(PolicyTarget {
-            id: self.id,
-            target: self.target(site)?.clone(),
-            spec: self.spec.clone(),
-            minimum: None,
-            protected_after: None,
-        })
+        let target = self.target(site)?.clone();
+        Some(PolicyTarget { id: self.id, target, spec: self.spec.clone(), minimum: None, protected_after: None })
     }
 
     /// Returns the target with the newest backup; among equals, the preferred one.

@@ -15,7 +15,7 @@ impl PoolId {
 }
 
 /// A set of placement groups with the same replica count and constraint.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pool {
     /// The pool ID; never reused.
     pub id: PoolId,
@@ -43,15 +43,7 @@ impl Pool {
 
     /// Returns a pool without a constraint.
     pub fn new(id: PoolId, replicas: u16) -> Self {
-        Self {
-            id,
-            replicas,
-            replicas_fixed: false,
-            constraint: Constraint::default(),
-            replicas_chosen: None,
-            erasure: None,
-            shards: None,
-        }
+        Self { id, replicas, ..Self::default() }
     }
 
     /// Returns the name shown to users.

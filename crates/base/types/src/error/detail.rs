@@ -263,17 +263,7 @@ impl UseKind {
             Self::Policy => format!("policy {user:?} {self}"),
             Self::RunningJob => format!("job {user} {self}"),
             Self::Commit => format!("the commit of job {user} {self}"),
-            Self::Pinned
-            | Self::Live
-            | Self::Truncations
-            | Self::Recovery
-            | Self::Tiered
-            | Self::Data
-            | Self::NotPrimary
-            | Self::Following
-            | Self::Served
-            | Self::Test
-            | Self::Locked => self.to_string(),
+            _ => self.to_string(),
         }
     }
 }

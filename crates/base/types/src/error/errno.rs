@@ -1,6 +1,6 @@
-//! The mapping from state machine errors to POSIX error numbers.
+//! POSIX error numbers.
 
-use crate::{NameError, OperationError, Quantity, RecordKind, UseKind};
+use crate::Quantity;
 
 /// A POSIX error number, as defined by Linux on x86-64 and ARM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -67,103 +67,21 @@ impl Errno {
     }
 }
 
-impl OperationError {
-    /// Returns the error number that a POSIX gateway should report to the application.
-    ///
-    /// `None` means that the application is not at fault. The gateway should recover as the message suggests, for
-    /// example by splitting a write or storing a block again, and report `EIO` if that fails.
-    pub const fn errno(&self) -> Option<Errno> {
-        Some(match self {
-            // Both are recoverable: retry the truncate shortly, or store the blocks again.
-            Self::InUse { by: UseKind::Truncations, .. }
-            | Self::NoRecord { what: RecordKind::PlacementGroup | RecordKind::Pool, .. } => return None,
-            Self::DirectoryLink { .. } | Self::NotPermitted { .. } => Errno::EPERM,
-            Self::AccessDenied { .. } => Errno::EACCES,
-            Self::ReadOnlyExport | Self::InUse { by: UseKind::NotPrimary, .. } => Errno::EROFS,
-            Self::NoEntry { .. } | Self::Unlinked { .. } | Self::NoRecord { .. } | Self::Name(NameError::Empty) => {
-                Errno::ENOENT
-            }
-            Self::NoInode { .. } => Errno::ESTALE,
-            Self::EntryExists { .. } | Self::XattrExists { .. } | Self::RecordExists { .. } => Errno::EEXIST,
-            Self::NotDirectory { .. } => Errno::ENOTDIR,
-            Self::IsDirectory { .. } => Errno::EISDIR,
-            Self::NotEmpty { .. } => Errno::ENOTEMPTY,
-            Self::WrongKind { .. }
-            | Self::WrongContent { .. }
-            | Self::Cycle { .. }
-            | Self::NotCloneable { .. }
-            | Self::Name(NameError::Reserved { .. }) => Errno::EINVAL,
-            Self::TooManyLinks { .. } => Errno::EMLINK,
-            Self::TooDeep { .. } | Self::Name(NameError::TooLong { .. }) => Errno::ENAMETOOLONG,
-            Self::OutOfRange { what, .. } => return what.errno(),
-            Self::NoXattr { .. } => Errno::ENODATA,
-            Self::InUse { .. } | Self::SnapshotPinned { .. } => Errno::EBUSY,
-            Self::OverQuota { .. } => Errno::EDQUOT,
-            // `mv` falls back to copying, and the copy has no quotas.
-            Self::CrossesQuota { .. } | Self::CrossesAccessList { .. } | Self::QuotaTooDeep { .. } => Errno::EXDEV,
-            Self::NoQuota { .. } => Errno::ESRCH,
-            Self::TooManyOpenHandles { .. } | Self::TooManyPins { .. } => Errno::ENFILE,
-            Self::Locked { .. } => Errno::EAGAIN,
-            Self::TooManyLocks { .. } | Self::TooManyLocksOfSession { .. } => Errno::ENOLCK,
-            Self::MalformedExtents { .. }
-            | Self::NoSession { .. }
-            | Self::OutsideWindow { .. }
-            | Self::SessionFull { .. }
-            | Self::TooManySessions { .. }
-            | Self::StaleBlock { .. }
-            | Self::StalePlacement { .. }
-            | Self::WrongPool { .. }
-            | Self::TooFewReplicas { .. }
-            | Self::NotInBlocks { .. }
-            | Self::TailFull { .. }
-            | Self::RangeChanged { .. }
-            | Self::Fenced { .. }
-            | Self::Leased(_)
-            | Self::Reserved { .. }
-            | Self::Deferred
-            | Self::LogFenced { .. }
-            | Self::LogGap { .. }
-            | Self::LinNotReserved { .. }
-            | Self::WrongPhase { .. }
-            | Self::WrongCommit { .. }
-            | Self::NoRecoveryKit { .. }
-            | Self::NoNode { .. }
-            | Self::NoReplica { .. }
-            | Self::HasReplica { .. }
-            | Self::LastActiveReplica { .. }
-            | Self::ConditionFailed { .. }
-            | Self::TimeNotAccepted { .. } => return None,
-        })
-    }
-}
-
 impl Quantity {
     /// Returns the error number for an argument that exceeds this limit.
-    const fn errno(self) -> Option<Errno> {
-        Some(match self {
-            Self::FileLength => Errno::EFBIG,
-            Self::TargetLength | Self::NameLength => Errno::ENAMETOOLONG,
-            Self::XattrNameLength => Errno::ERANGE,
-            Self::XattrValueLength => Errno::E2BIG,
-            Self::Xattrs | Self::Snapshots => Errno::ENOSPC,
-            Self::Nanoseconds | Self::LabelLength | Self::LockStart | Self::WholeLockStart => Errno::EINVAL,
-            Self::ContentEnd
-            | Self::Extents
-            | Self::ReplacedExtents
-            | Self::InlineLength
-            | Self::AppendedLength
-            | Self::BaseRevision
-            | Self::Roots
-            | Self::Replicas
-            | Self::PlacementGroups
-            | Self::Groups
-            | Self::ReplicasOfGroup
-            | Self::Blocks
-            | Self::Lin
-            | Self::ReservedLins
-            | Self::Leases
-            | Self::BlockNumber => return None,
-        })
+    pub(super) const fn errno(self) -> Option<Errno> {
+        match self {
+            Self::FileLength => Some(Errno::EFBIG),
+            Self::TargetLength | Self::NameLength => Some(Errno::ENAMETOOLONG),
+            Self::XattrNameLength => Some(Errno::ERANGE),
+            Self::XattrValueLength => Some(Errno::E2BIG),
+            Self::Xattrs | Self::Snapshots => Some(Errno::ENOSPC),
+            Self::Nanoseconds | Self::LabelLength | Self::LockStart | Self::WholeLockStart => Some(Errno::EINVAL),
+            Self::ContentEnd | Self::InlineLength | Self::AppendedLength => None,
+            Self::Extents | Self::ReplacedExtents | Self::Blocks | Self::BlockNumber => None,
+            Self::Replicas | Self::PlacementGroups | Self::Groups | Self::ReplicasOfGroup => None,
+            Self::BaseRevision | Self::Roots | Self::Lin | Self::ReservedLins | Self::Leases => None,
+        }
     }
 }
 

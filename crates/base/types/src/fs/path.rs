@@ -50,11 +50,7 @@ impl RelativePath {
         if self.0.is_empty() {
             return Self(name.to_bytes());
         }
-        let mut joined = BytesMut::with_capacity(self.0.len() + 1 + name.as_bytes().len());
-        joined.put_slice(&self.0);
-        joined.put_u8(b'/');
-        joined.put_slice(name.as_bytes());
-        Self(joined.freeze())
+        Self([self.as_bytes(), name.as_bytes()].join(&b'/').into())
     }
 
     /// Appends a path.
@@ -97,10 +93,7 @@ impl RelativePath {
     pub fn below(&self, from: &Self) -> Option<Self> {
         match from.as_bytes() {
             [] => (!self.0.is_empty()).then(|| self.clone()),
-            from => {
-                let rest = self.as_bytes().strip_prefix(from)?.strip_prefix(b"/")?;
-                Some(Self(self.0.slice_ref(rest)))
-            }
+            from => Some(Self(self.0.slice_ref(self.as_bytes().strip_prefix(from)?.strip_prefix(b"/")?))),
         }
     }
 
