@@ -1,5 +1,6 @@
 //! Peer addresses and connection setup.
 
+use std::error::Error as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -161,17 +162,10 @@ impl Endpoint {
         if is_untrusted(error) {
             return ConnectError::Untrusted { address: self.name() };
         }
-        ConnectError::Unreachable { address: self.name(), reason: root_cause(error) }
+        // Only the innermost error explains anything: tonic's own layers say "transport error".
+        let innermost = std::iter::successors(error.source(), |&cause| cause.source()).last().unwrap_or(error);
+        ConnectError::Unreachable { address: self.name(), reason: innermost.to_string() }
     }
-}
-
-/// Returns the innermost error message; tonic's own layers only say "transport error".
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut innermost = error;
-    while let Some(source) = innermost.source() {
-        innermost = source;
-    }
-    innermost.to_string()
 }
 
 async fn unix(path: PathBuf) -> Result<TokioIo<net::UnixStream>, NetError> {

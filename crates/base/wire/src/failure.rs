@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use thiserror::Error;
 use tonic::{Code, Status};
 use tonic_types::{ErrorInfo, StatusExt as _};
-use types::{Errno, ErrorKind, OperationError};
+use types::{Errno, ErrorKind, HeldLock, Lock, LockRange, OperationError};
 
 use crate::convert::Numbered;
 use crate::{ErrorCode, InvalidMessage, REQUEST_HEADER, RequestId, v1};
@@ -84,7 +84,6 @@ impl From<types::UnknownAccount> for Failure {
 impl From<&OperationError> for Failure {
     fn from(error: &OperationError) -> Self {
         let (code, fields) = details(error);
-        let fields = fields.into_iter().map(|(field, value)| (field.to_owned(), value)).collect();
         Self { kind: error.kind(), code, message: error.to_string(), fields, errno: error.errno() }
     }
 }
@@ -95,130 +94,83 @@ impl From<OperationError> for Failure {
     }
 }
 
-type Fields = Vec<(&'static str, String)>;
+/// Returns the structured details that are named after these variables.
+macro_rules! fields {
+    ($($field:ident $(.$method:ident())?),*) => {
+        BTreeMap::from([$((stringify!($field).to_owned(), $field$(.$method())?.to_string())),*])
+    };
+}
 
+/// The pattern of a variant of [`OperationError`] that binds the variables for `fields!`.
+macro_rules! variant {
+    ($variant:ident($($field:ident $(.$method:ident())?),*)) => {
+        OperationError::$variant { $($field,)* .. }
+    };
+}
+
+/// Each row has some fields, and the errors whose details they are. The code of such an error has the same name.
 macro_rules! details {
-    ($code:expr $(, $field:ident $(= $value:expr)?)*) => {
-        ($code, vec![$((stringify!($field), field_value!($field $(, $value)?))),*])
+    ($($fields:tt: $($variant:ident),+;)+) => {
+        /// Returns the stable code and structured details of a state machine error.
+        fn details(error: &OperationError) -> (ErrorCode, BTreeMap<String, String>) {
+            match error {
+                $($(variant!($variant $fields) => (ErrorCode::$variant, fields! $fields),)+)+
+                OperationError::Name(_) => (ErrorCode::BadName, fields!()),
+                OperationError::Reserved { .. } | OperationError::Leased(_) => (ErrorCode::Leased, fields!()),
+                OperationError::OutOfRange { what, value, limit } => (ErrorCode::Limit(*what), fields!(value, limit)),
+                OperationError::Locked { lin, held: HeldLock { session, lock } } => {
+                    let Lock { owner, mode, range: LockRange { start, end }, .. } = lock;
+                    (ErrorCode::Locked, fields!(lin, session, owner, start, end, mode))
+                }
+            }
+        }
     };
 }
 
-macro_rules! field_value {
-    ($field:ident) => {
-        $field.to_string()
-    };
-    ($field:ident, $value:expr) => {
-        $value.to_string()
-    };
-}
-
-/// Returns the stable code and structured details of a state machine error.
-fn details(error: &OperationError) -> (ErrorCode, Fields) {
-    match error {
-        OperationError::NoInode { lin } => details!(ErrorCode::NoInode, lin),
-        OperationError::NoEntry { parent, name } => details!(ErrorCode::NoEntry, parent, name),
-        OperationError::EntryExists { parent, name } => details!(ErrorCode::EntryExists, parent, name),
-        OperationError::NotDirectory { lin } => details!(ErrorCode::NotDirectory, lin),
-        OperationError::IsDirectory { lin } => details!(ErrorCode::IsDirectory, lin),
-        OperationError::NotEmpty { lin } => details!(ErrorCode::NotEmpty, lin),
-        OperationError::WrongKind { lin, .. } => details!(ErrorCode::WrongKind, lin),
-        OperationError::Cycle { lin } => details!(ErrorCode::Cycle, lin),
-        OperationError::TooManyLinks { lin } => details!(ErrorCode::TooManyLinks, lin),
-        OperationError::Name(_) => details!(ErrorCode::BadName),
-        OperationError::OutOfRange { what, value, limit } => details!(ErrorCode::Limit(*what), value, limit),
-        OperationError::NoXattr { lin, name } => details!(ErrorCode::NoXattr, lin, name),
-        OperationError::XattrExists { lin, name } => details!(ErrorCode::XattrExists, lin, name),
-        OperationError::MalformedExtents { offset, reason } => {
-            details!(ErrorCode::MalformedExtents, offset, reason = reason.name())
-        }
-        OperationError::NoSession { session } => details!(ErrorCode::NoSession, session),
-        OperationError::OutsideWindow { session, sequence } => details!(ErrorCode::OutsideWindow, session, sequence),
-        OperationError::StaleBlock { block } => details!(ErrorCode::StaleBlock, block),
-        OperationError::StalePlacement { pg, given, current } => {
-            details!(ErrorCode::StalePlacement, pg, given, current)
-        }
-        OperationError::WrongPool { lin, pg } => details!(ErrorCode::WrongPool, lin, pg),
-        OperationError::TooFewReplicas { block, acknowledged, needed } => {
-            details!(ErrorCode::TooFewReplicas, block, acknowledged, needed)
-        }
-        OperationError::NoRecord { what, name } => details!(ErrorCode::NoRecord, what = what.name(), name),
-        OperationError::RecordExists { what, name } => details!(ErrorCode::RecordExists, what = what.name(), name),
-        OperationError::InUse { what, name, by, user } => {
-            details!(ErrorCode::InUse, what = what.name(), name, by = by.name(), user)
-        }
-        OperationError::Fenced { job, given, current } => details!(ErrorCode::Fenced, job, given, current),
-        OperationError::WrongPhase { job, step, reason } => {
-            details!(ErrorCode::WrongPhase, job, step = step.name(), reason = reason.name())
-        }
-        OperationError::NoRecoveryKit { site } => details!(ErrorCode::NoRecoveryKit, site),
-        OperationError::NoNode { node } => details!(ErrorCode::NoNode, node),
-        OperationError::SessionFull { session, gaps } => details!(ErrorCode::SessionFull, session, gaps),
-        OperationError::TooDeep { lin, limit } => details!(ErrorCode::TooDeep, lin, limit),
-        OperationError::TimeNotAccepted { seconds } => details!(ErrorCode::TimeNotAccepted, seconds),
-        OperationError::NotCloneable { lin, reason } => details!(ErrorCode::NotCloneable, lin, reason = reason.name()),
-        OperationError::NotInBlocks { lin, offset } => details!(ErrorCode::NotInBlocks, lin, offset),
-        OperationError::OverQuota { account, resource, used, needed, limit } => {
-            details!(ErrorCode::OverQuota, account, resource, used, needed, limit)
-        }
-        OperationError::CrossesAccessList { lin } => details!(ErrorCode::CrossesAccessList, lin),
-        OperationError::CrossesQuota { lin } => details!(ErrorCode::CrossesQuota, lin),
-        OperationError::TooManyOpenHandles { session, limit } => {
-            details!(ErrorCode::TooManyOpenHandles, session, limit)
-        }
-        OperationError::TailFull { lin, from } => details!(ErrorCode::TailFull, lin, from),
-        OperationError::RangeChanged { lin, offset } => details!(ErrorCode::RangeChanged, lin, offset),
-        OperationError::Locked { lin, held } => {
-            let session = held.session;
-            let owner = held.lock.owner;
-            let mode = held.lock.mode;
-            let start = held.lock.range.start;
-            let end = held.lock.range.end;
-            details!(ErrorCode::Locked, lin, session, owner, start, end, mode)
-        }
-        OperationError::TooManyLocks { lin, limit } => details!(ErrorCode::TooManyLocks, lin, limit),
-        OperationError::SnapshotPinned { name, session, label } => {
-            details!(ErrorCode::SnapshotPinned, name, session, label)
-        }
-        OperationError::LastActiveReplica { pg, node } => details!(ErrorCode::LastActiveReplica, pg, node),
-        OperationError::TooManyPins { session, limit } => details!(ErrorCode::TooManyPins, session, limit),
-        OperationError::TooManySessions { limit } => details!(ErrorCode::TooManySessions, limit),
-        OperationError::QuotaTooDeep { lin, limit } => details!(ErrorCode::QuotaTooDeep, lin, limit),
-        OperationError::ConditionFailed { kind, name, .. } => details!(ErrorCode::ConditionFailed, kind, name),
-        OperationError::AccessDenied { lin } => details!(ErrorCode::AccessDenied, lin),
-        OperationError::NotPermitted { lin } => details!(ErrorCode::NotPermitted, lin),
-        OperationError::ReadOnlyExport => details!(ErrorCode::ReadOnlyExport),
-        OperationError::DirectoryLink { lin } => details!(ErrorCode::DirectoryLink, lin),
-        OperationError::TooManyLocksOfSession { session, limit } => {
-            details!(ErrorCode::TooManyLocksOfSession, session, limit)
-        }
-        OperationError::Unlinked { lin } => details!(ErrorCode::Unlinked, lin),
-        OperationError::WrongContent { .. } => details!(ErrorCode::WrongContent),
-        OperationError::NoReplica { pg, node } => details!(ErrorCode::NoReplica, pg, node),
-        OperationError::HasReplica { pg, node } => details!(ErrorCode::HasReplica, pg, node),
-        OperationError::NoQuota { account } => details!(ErrorCode::NoQuota, account),
-        OperationError::Leased(_) | OperationError::Reserved { .. } => details!(ErrorCode::Leased),
-        OperationError::Deferred => details!(ErrorCode::Deferred),
-        OperationError::LogFenced { session, given, current } => {
-            details!(ErrorCode::LogFenced, session, given, current)
-        }
-        OperationError::LogGap { session, given, next } => details!(ErrorCode::LogGap, session, given, next),
-        OperationError::LinNotReserved { lin } => details!(ErrorCode::LinNotReserved, lin),
-        OperationError::WrongCommit { job, part, .. } => details!(ErrorCode::WrongCommit, job, part = part.name()),
-    }
+details! {
+    (lin): NoInode, NotDirectory, IsDirectory, NotEmpty, WrongKind, Cycle, TooManyLinks, CrossesAccessList,
+        CrossesQuota, AccessDenied, NotPermitted, DirectoryLink, Unlinked, LinNotReserved;
+    (parent, name): NoEntry, EntryExists;
+    (lin, name): NoXattr, XattrExists;
+    (offset, reason.name()): MalformedExtents;
+    (session): NoSession;
+    (session, sequence): OutsideWindow;
+    (block): StaleBlock;
+    (pg, given, current): StalePlacement;
+    (lin, pg): WrongPool;
+    (block, acknowledged, needed): TooFewReplicas;
+    (what.name(), name): NoRecord, RecordExists;
+    (what.name(), name, by.name(), user): InUse;
+    (job, given, current): Fenced;
+    (job, step.name(), reason.name()): WrongPhase;
+    (site): NoRecoveryKit;
+    (node): NoNode;
+    (session, gaps): SessionFull;
+    (lin, limit): TooDeep, TooManyLocks, QuotaTooDeep;
+    (seconds): TimeNotAccepted;
+    (lin, reason.name()): NotCloneable;
+    (lin, offset): NotInBlocks, RangeChanged;
+    (account, resource, used, needed, limit): OverQuota;
+    (session, limit): TooManyOpenHandles, TooManyPins, TooManyLocksOfSession;
+    (lin, from): TailFull;
+    (name, session, label): SnapshotPinned;
+    (pg, node): LastActiveReplica, NoReplica, HasReplica;
+    (limit): TooManySessions;
+    (kind, name): ConditionFailed;
+    (): ReadOnlyExport, WrongContent, Deferred;
+    (account): NoQuota;
+    (session, given, current): LogFenced;
+    (session, given, next): LogGap;
+    (job, part.name()): WrongCommit;
 }
 
 impl From<Failure> for v1::Error {
     fn from(failure: Failure) -> Self {
         let Failure { kind, code, message, fields, errno } = failure;
         let reason = v1::ErrorReason::from_str_name(&format!("ERROR_REASON_{}", code.as_str().to_ascii_uppercase()));
-        Self {
-            kind: kind.number(),
-            reason: reason.unwrap_or_default().into(),
-            code: code.to_string(),
-            message,
-            fields,
-            errno: errno.map_or(0, Errno::number),
-        }
+        let reason = reason.unwrap_or_default().into();
+        let errno = errno.map_or(0, Errno::number);
+        Self { kind: kind.number(), reason, code: code.to_string(), message, fields, errno }
     }
 }
 
@@ -304,10 +256,9 @@ fn is_interrupted(status: &Status) -> bool {
 /// Classifies an error raised by the gRPC layer.
 const fn error_kind(code: Code) -> ErrorKind {
     match code {
+        Code::Unavailable | Code::DeadlineExceeded | Code::Aborted => ErrorKind::Unavailable,
         // hyper reports a connection broken mid-request as Unknown; a server that is shutting down returns Cancelled.
-        Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::Cancelled | Code::Unknown => {
-            ErrorKind::Unavailable
-        }
+        Code::Cancelled | Code::Unknown => ErrorKind::Unavailable,
         Code::InvalidArgument | Code::OutOfRange => ErrorKind::InvalidRequest,
         Code::NotFound => ErrorKind::NotFound,
         Code::AlreadyExists => ErrorKind::AlreadyExists,

@@ -80,11 +80,6 @@ impl Identity {
             *self.shared.announced.lock() = Some(verifier);
         }
     }
-
-    fn to_tonic(&self) -> TonicIdentity {
-        let credentials = self.shared.credentials.lock();
-        TonicIdentity::from_pem(&credentials.certificate_pem, credentials.key_pem.as_bytes())
-    }
 }
 
 /// The TLS settings of a client.
@@ -125,10 +120,9 @@ impl ClientTls {
     /// Returns the settings other than [`Self::verifier`].
     pub(crate) fn to_tonic(&self) -> ClientTlsConfig {
         let config = ClientTlsConfig::new().domain_name(&self.server_name);
-        match &self.identity {
-            Some(identity) => config.identity(identity.to_tonic()),
-            None => config,
-        }
+        let Some(identity) = &self.identity else { return config };
+        let credentials = identity.shared.credentials.lock();
+        config.identity(TonicIdentity::from_pem(&credentials.certificate_pem, credentials.key_pem.as_bytes()))
     }
 }
 

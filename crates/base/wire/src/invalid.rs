@@ -83,41 +83,40 @@ impl From<InvalidMessage> for tonic::Status {
     }
 }
 
+type Result<T> = std::result::Result<T, InvalidMessage>;
+
 /// Unwraps a required field.
-pub fn required<T>(field: &'static str, value: Option<T>) -> Result<T, InvalidMessage> {
+pub fn required<T>(field: &'static str, value: Option<T>) -> Result<T> {
     value.ok_or(InvalidMessage::Missing { field })
 }
 
 /// Converts a field that must be 32 bytes long.
-pub fn bytes32(field: &'static str, value: &Bytes) -> Result<[u8; 32], InvalidMessage> {
+pub fn bytes32(field: &'static str, value: &Bytes) -> Result<[u8; 32]> {
     value[..].try_into().map_err(|_| InvalidMessage::Length { field, found: value.len(), expected: 32 })
 }
 
 /// Converts a field that must fit in 16 bits.
-pub fn small(field: &'static str, value: u32) -> Result<u16, InvalidMessage> {
+pub fn small(field: &'static str, value: u32) -> Result<u16> {
     value.try_into().map_err(|_| InvalidMessage::Range { field, value: value.into() })
 }
 
 /// Parses a UUID field.
-pub fn uuid(field: &'static str, text: &str) -> Result<Uuid, InvalidMessage> {
+pub fn uuid(field: &'static str, text: &str) -> Result<Uuid> {
     Uuid::parse_str(text).map_err(|_| InvalidMessage::Uuid { field, text: text.to_owned() })
 }
 
 /// Validates a file name field.
-pub fn name(field: &'static str, bytes: Bytes) -> Result<types::Name, InvalidMessage> {
+pub fn name(field: &'static str, bytes: Bytes) -> Result<types::Name> {
     types::Name::new(bytes).map_err(|source| InvalidMessage::Name { field, source })
 }
 
 /// Converts a required timestamp.
-pub fn time<T>(field: &'static str, value: Option<T>) -> Result<Timestamp, InvalidMessage>
-where
-    T: TryInto<Timestamp, Error = InvalidMessage>,
-{
+pub fn time<T: TryInto<Timestamp, Error = InvalidMessage>>(field: &'static str, value: Option<T>) -> Result<Timestamp> {
     required(field, value)?.try_into()
 }
 
 /// Converts an optional duration. Fails if it is negative.
-pub fn duration(field: &'static str, value: Option<prost_types::Duration>) -> Result<Option<Duration>, InvalidMessage> {
+pub fn duration(field: &'static str, value: Option<prost_types::Duration>) -> Result<Option<Duration>> {
     let convert = |value: prost_types::Duration| {
         Duration::try_from(value).map_err(|_| InvalidMessage::Range { field, value: value.seconds.unsigned_abs() })
     };
@@ -125,9 +124,6 @@ pub fn duration(field: &'static str, value: Option<prost_types::Duration>) -> Re
 }
 
 /// Converts each element of a repeated field.
-pub fn each<From, To>(values: Vec<From>) -> Result<Vec<To>, InvalidMessage>
-where
-    To: TryFrom<From, Error = InvalidMessage>,
-{
+pub fn each<From, To: TryFrom<From, Error = InvalidMessage>>(values: Vec<From>) -> Result<Vec<To>> {
     values.into_iter().map(To::try_from).collect()
 }

@@ -55,11 +55,8 @@ impl JobName {
 
     /// Returns the error for a job that does not exist.
     pub fn not_found(&self) -> Failure {
-        Failure::new(
-            ErrorKind::NotFound,
-            ErrorCode::NoRecord,
-            format!("job {self} does not exist: see `holdfast job list`"),
-        )
+        let message = format!("job {self} does not exist: see `holdfast job list`");
+        Failure::new(ErrorKind::NotFound, ErrorCode::NoRecord, message)
     }
 }
 
@@ -106,17 +103,8 @@ macro_rules! job_details {
     )+};
 }
 
-job_details!(
-    BackupJob,
-    MoveReport,
-    PruneReport,
-    RebuildReport,
-    RestoreJob,
-    RollbackJob,
-    ScrubReport,
-    SiteMoveReport,
-    VerifyReport
-);
+job_details!(BackupJob, RestoreJob, RollbackJob);
+job_details!(MoveReport, PruneReport, RebuildReport, ScrubReport, SiteMoveReport, VerifyReport);
 
 impl v1::Job {
     /// Returns the details, if they are an `M`.

@@ -35,7 +35,10 @@ impl ChannelPool {
         {
             return Ok(connection.clone());
         }
-        let connection = self.endpoint(node, address).connect_lazily()?;
+        let server_name = format!("node-{node}.{}.holdfast", self.cluster);
+        let identity = Some(self.identity.lock().clone());
+        let tls = ClientTls { server_name, authority: self.authority.clone(), identity };
+        let connection = Endpoint::Tcp { address: address.to_owned(), tls }.connect_lazily()?;
         channels.insert(node, (address.to_owned(), connection.clone()));
         Ok(connection)
     }
@@ -44,14 +47,5 @@ impl ChannelPool {
     pub fn set_identity(&self, identity: Identity) {
         *self.identity.lock() = identity;
         self.channels.lock().clear();
-    }
-
-    fn endpoint(&self, node: NodeId, address: &str) -> Endpoint {
-        let tls = ClientTls {
-            server_name: format!("node-{node}.{}.holdfast", self.cluster),
-            authority: self.authority.clone(),
-            identity: Some(self.identity.lock().clone()),
-        };
-        Endpoint::Tcp { address: address.to_owned(), tls }
     }
 }

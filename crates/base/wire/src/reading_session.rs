@@ -3,8 +3,6 @@
 //! Nodes need not verify it: a client that names another's session only deprives itself of that session's buffered changes.
 //! If the session decides which allowance applies, the node does check that it is the caller's.
 
-use std::future::Future;
-
 use tonic::metadata::MetadataMap;
 use types::SessionId;
 

@@ -4,7 +4,6 @@
 //! assigns one. The ID travels in the [`HEADER`] metadata of downstream RPCs and of error responses. RPCs that serve
 //! several requests at once, such as most Raft messages, carry none.
 
-use std::future::Future;
 use std::sync::Arc;
 
 use tonic::metadata::MetadataValue;

@@ -1,6 +1,5 @@
 //! The export and the POSIX credentials under which a file request is made. They travel as gRPC metadata.
 
-use std::future::Future;
 use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;

@@ -39,13 +39,8 @@ impl From<Constraint> for v1::PlacementConstraint {
         let locations = Vec::from_iter(locations);
         let organizations = Vec::from_iter(organizations);
         let max_distance = max_distance_us.map(|micros| duration_message(Duration::from_micros(micros)));
-        Self {
-            rank: rank.number(),
-            locations,
-            organizations,
-            max_distance,
-            disk_class: class.map(|class| class.to_string()),
-        }
+        let disk_class = class.map(|class| class.to_string());
+        Self { rank: rank.number(), locations, organizations, max_distance, disk_class }
     }
 }
 

@@ -3,7 +3,6 @@
 #[macro_use]
 mod field;
 
-mod attributes;
 mod audit;
 mod backup;
 mod change;
@@ -11,13 +10,11 @@ mod cluster;
 mod credentials;
 mod enumeration;
 mod export;
-mod extent;
 pub(crate) mod file_audit;
+mod fs;
 mod labels;
-mod lock;
 mod outcome;
 mod policy;
-mod quota;
 #[cfg(test)]
 mod tests;
 pub(crate) mod time;

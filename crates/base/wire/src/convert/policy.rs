@@ -41,20 +41,15 @@ defaulted!(Copies, Retention, ScheduleSpec, SetDefinition);
 
 impl From<Copies> for v1::Copies {
     fn from(Copies { count, distinct }: Copies) -> Self {
-        Self {
-            count: count.map(u32::from),
-            distinct_organization: distinct.organization,
-            distinct_location: distinct.location,
-        }
+        let count = count.map(u32::from);
+        Self { count, distinct_organization: distinct.organization, distinct_location: distinct.location }
     }
 }
 
 impl From<v1::Copies> for Copies {
     fn from(copies: v1::Copies) -> Self {
-        Self {
-            count: copies.count.map(saturate),
-            distinct: Distinct { organization: copies.distinct_organization, location: copies.distinct_location },
-        }
+        let distinct = Distinct { organization: copies.distinct_organization, location: copies.distinct_location };
+        Self { count: copies.count.map(saturate), distinct }
     }
 }
 

@@ -14,6 +14,7 @@ use super::codec::{Outgoing, Protobuf, decode};
 use crate::request_id::attach_metadata;
 use crate::{MESSAGE_LENGTH_MAX, RpcResult, Transport};
 
+type Messages = BoxStream<'static, Outgoing>;
 type Interceptor = fn(Request<()>) -> Result<Request<()>, Status>;
 
 /// A gRPC client that attaches the current request ID and requester to every RPC. A `path` has the form `/package.Service/Method`.
@@ -57,11 +58,7 @@ impl Client {
     }
 
     /// Returns the encoded response. The future is boxed because that of an `async fn` is compiled again in each crate that awaits it.
-    fn send(
-        &mut self,
-        path: &'static str,
-        request: Request<BoxStream<'static, Outgoing>>,
-    ) -> BoxFuture<'_, RpcResult<Bytes>> {
+    fn send(&mut self, path: &'static str, request: Request<Messages>) -> BoxFuture<'_, RpcResult<Bytes>> {
         Box::pin(async move {
             self.ready().await?;
             self.0.client_streaming(request, PathAndQuery::from_static(path), Protobuf(Ok)).await

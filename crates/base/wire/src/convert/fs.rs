@@ -1,8 +1,26 @@
-use types::{BlockId, BlockRange, Content, Extent, FileExtent, NewExtent, SessionId, Tail};
+//! Attributes, locks, quotas and extents.
+
+use types::{
+    Account, AttributeChanges, Attributes, BlockId, BlockRange, Content, Device, Extent, FileExtent, HeldLock, Limits,
+    Lock, LockRange, NewExtent, Quota, SessionId, Tail,
+};
 
 use super::field::Field;
 use crate::invalid::each;
 use crate::v1;
+
+same_fields!(Device: major, minor);
+message!(Attributes: lin, kind, mode, uid, gid, nlink, size, allocated, atime, mtime, ctime, revision, xattrs);
+message!(AttributeChanges: mode, uid, gid, size, atime, mtime);
+
+same_fields!(LockRange: start, end);
+message!(Lock: kind, owner, range, mode);
+message!(HeldLock: session, lock; blank: label);
+
+same_fields!(Limits: bytes, inodes);
+oneof!(Account in account as account::Account: Directory, User, Group);
+// The service fills in the path.
+message!(Quota: account, limits, used_bytes, used_inodes, state; blank: path);
 
 message!(Extent: offset, length, block, block_offset, block_length, digest, pg);
 same_fields!(Tail: offset, bytes);
