@@ -41,7 +41,7 @@ pub(crate) struct SegmentFiles {
     dir: PathBuf,
     pub(crate) volume: VolumeId,
     retired: Mutex<RetiredSegments>,
-    /// Serializes updates of that file.
+    /// Serializes updates of the retired segment list.
     retiring: Mutex<()>,
     open: Mutex<OpenFiles>,
     /// Set once the file system has rejected hole punching as unsupported.
