@@ -7,8 +7,10 @@ use thiserror::Error;
 use types::{ErrorKind, NodeId};
 
 use crate::log::LogError;
-use crate::raft::Fatal;
 use crate::state::StateError;
+
+/// A result whose error is a [`ConsensusError`], unless it names another.
+pub(crate) type Result<T, E = ConsensusError> = std::result::Result<T, E>;
 
 /// A consensus error.
 ///
@@ -265,9 +267,9 @@ fn leader_hint(leader: Option<NodeId>) -> String {
     leader.map_or_else(|| "no leader is known".to_owned(), |node| format!("the leader is node {node}"))
 }
 
-/// Converts a fatal openraft error.
-pub(crate) fn stopped(fatal: &Fatal) -> ConsensusError {
-    ConsensusError::Stopped { reason: fatal.to_string() }
+/// Converts an error after which the member cannot continue.
+pub(crate) fn stopped(reason: impl ToString) -> ConsensusError {
+    ConsensusError::Stopped { reason: reason.to_string() }
 }
 
 #[cfg(test)]

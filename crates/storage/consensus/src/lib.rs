@@ -47,6 +47,7 @@ mod snapshot;
 mod state;
 
 pub use error::ConsensusError;
+pub(crate) use error::Result;
 #[doc(hidden)]
 pub use log::BareLog;
 pub use log::LogError;

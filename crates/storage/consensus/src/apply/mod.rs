@@ -26,9 +26,10 @@ pub(crate) use self::replay::apply_committed;
 pub(crate) use self::speculation::Speculator;
 use self::speculation::{Slot, Speculated};
 use crate::metrics::Metrics;
-use crate::raft::payload;
-use crate::raft::position::{self, MembershipRecord, Position};
-use crate::raft::{BusyTimer, Entry, EntryPayload, LogId, Results, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::raft::{
+    BusyTimer, Entry, EntryPayload, LogId, MembershipRecord, Position, Results, SnapshotMeta, StoredMembership,
+    TypeConfig, payload, position,
+};
 use crate::snapshot::SnapshotCache;
 use crate::state::{Checkpoint, StateError, StateStore};
 
@@ -53,32 +54,25 @@ pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 /// Applies committed entries to the state store.
 pub(crate) struct StateMachine {
     pub store: StateStore,
-    cache: SnapshotCache,
+    pub cache: SnapshotCache,
     clock: Clock,
     pub metrics: Metrics,
     /// Times the current write, for stall detection.
-    progress: BusyTimer,
+    pub progress: BusyTimer,
     /// The index after the last applied entry.
     pub applied_end: watch::Sender<u64>,
     speculated: Slot,
 }
 
 /// Holds a snapshot taken between two batches, when the builder was created.
-pub(crate) struct SnapshotBuilder {
-    snapshot: Option<Result<Snapshot, StateError>>,
-}
+pub(crate) struct SnapshotBuilder(Option<Result<Snapshot, StateError>>);
 
 type Responder = Option<ApplyResponder<TypeConfig>>;
 
 impl StateMachine {
     /// Resumes from the store's applied position.
-    pub fn new(
-        store: StateStore,
-        cache: SnapshotCache,
-        clock: Clock,
-        metrics: Metrics,
-        progress: BusyTimer,
-    ) -> Result<Self, StateError> {
+    pub fn new(store: StateStore, cache: SnapshotCache, clock: Clock, metrics: Metrics) -> Result<Self, StateError> {
+        let progress = BusyTimer::default();
         let end = store.applied()?.end();
         let applied_end = watch::channel(end).0;
         let machine = Self { store, cache, clock, metrics, progress, applied_end, speculated: Slot::default() };
@@ -172,7 +166,7 @@ impl StateMachine {
         let _exclusive = self.speculated.lock().await;
         let store = self.store.clone();
         let cache = self.cache.clone();
-        let snapshot = blocking(move || {
+        let take = move || {
             let mut checkpoint = store.checkpoint()?;
             if let Some(earlier) = cache.last() {
                 checkpoint.inherit_digests(&earlier);
@@ -180,8 +174,8 @@ impl StateMachine {
             let checkpoint = Arc::new(checkpoint);
             cache.put(Arc::clone(&checkpoint));
             Ok::<_, StateError>(checkpoint)
-        })
-        .await?;
+        };
+        let snapshot = blocking(take).await?;
         self.metrics.snapshots_built.inc();
         snapshot_of(snapshot)
     }
@@ -221,7 +215,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
         // Snapshot here, because openraft runs the builder concurrently with further applies.
-        SnapshotBuilder { snapshot: Some(self.take_snapshot().await) }
+        SnapshotBuilder(Some(self.take_snapshot().await))
     }
 
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: SharedCheckpoint) -> Result<(), io::Error> {
@@ -230,12 +224,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         *speculated = None;
         let store = self.store.clone();
         let cache = self.cache.clone();
-        blocking(move || {
-            store.install(snapshot)?;
-            cache.clear();
-            Ok::<_, StateError>(())
-        })
-        .await?;
+        blocking(move || store.install(snapshot).map(|()| cache.clear())).await?;
         self.metrics.snapshots_installed.inc();
         self.publish_applied(end);
         self.applied_end.send_replace(end);
@@ -257,22 +246,19 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SharedCheckpoint;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        Ok(self.snapshot.take().unwrap_or(Err(StateError::SnapshotTaken))?)
+        Ok(self.0.take().unwrap_or(Err(StateError::SnapshotTaken))?)
     }
 }
 
 /// Adds openraft's metadata to a checkpoint.
 pub(crate) fn snapshot_of(checkpoint: Arc<Checkpoint>) -> Result<Snapshot, StateError> {
-    let last_membership = stored(checkpoint.applied().membership.as_ref())?;
+    let last_membership = stored(checkpoint.applied.membership.as_ref())?;
     let meta = SnapshotMeta { last_log_id: checkpoint.position().map(LogId::from), last_membership };
     Ok(Snapshot { meta, snapshot: checkpoint })
 }
 
 fn stored(membership: Option<&MembershipRecord>) -> Result<StoredMembership, StateError> {
-    match membership {
-        Some(record) => record.stored().ok_or(StateError::Position),
-        None => Ok(StoredMembership::default()),
-    }
+    membership.map_or_else(|| Ok(StoredMembership::default()), |record| record.stored().ok_or(StateError::Position))
 }
 
 fn bytes_of(entry: &Entry) -> usize {

@@ -8,13 +8,14 @@ use std::io;
 use futures::stream;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 
-use crate::ConsensusError;
 use crate::apply::StateMachine;
+use crate::error::stopped;
 use crate::log::LogStore;
 use crate::state::StateError;
+use crate::{ConsensusError, Result};
 
 /// Applies all entries known to be committed. If the state is ahead of the log, purges the log up to the state.
-pub(crate) async fn apply_committed(log: &LogStore, machine: &mut StateMachine) -> Result<(), ConsensusError> {
+pub(crate) async fn apply_committed(log: &LogStore, machine: &mut StateMachine) -> Result<()> {
     let applied = machine.store.applied()?;
     // openraft compares terms first, so uncommitted entries from a later term would make it leave a gap.
     if let Some(ahead) = applied.position.filter(|applied| log.last().is_none_or(|last| last.index < applied.index)) {
@@ -37,10 +38,7 @@ pub(crate) async fn apply_committed(log: &LogStore, machine: &mut StateMachine) 
 
 /// Recovers the [`StateError`] that openraft's interface wrapped in an [`io::Error`].
 fn unwrap_io_error(error: io::Error) -> ConsensusError {
-    match error.downcast::<StateError>() {
-        Ok(error) => error.into(),
-        Err(error) => ConsensusError::Stopped { reason: error.to_string() },
-    }
+    error.downcast::<StateError>().map_or_else(stopped, Into::into)
 }
 
 #[cfg(test)]

@@ -16,8 +16,8 @@ use runtime::{OnError, Tasks};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use types::NodeId;
 
+use crate::Timing;
 use crate::apply::Raft;
-use crate::options::Timing;
 use crate::raft::status::{Status, Vote};
 use crate::raft::{Change, LogId, Rejection, TypeConfig, WriteError, not_leader};
 
@@ -85,9 +85,8 @@ pub(crate) fn plan(change: &Change, status: &Status) -> Result<Option<Members>, 
     let one = |node: NodeId| BTreeSet::from([node.get()]);
     let members = match change {
         Change::AddLearner { node, address } => {
-            let known = member(*node);
             let nodes = BTreeMap::from([(node.get(), BasicNode::new(address))]);
-            match known {
+            match member(*node) {
                 Some(member) if member.address == *address => return Ok(None),
                 Some(_) => ChangeMembers::SetNodes(nodes),
                 None => ChangeMembers::AddNodes(nodes),
@@ -138,24 +137,17 @@ pub(crate) async fn propose_change(raft: &Raft, members: Members, at: Option<Log
             raft.wait(None).metrics(is_shown, "membership").await.map(drop).map_err(|_| Rejection::OutcomeUnknown)
         }
         Err(RaftError::APIError(WriteError::ForwardToLeader(forward))) => Err(not_leader(forward.leader_id)),
-        Err(RaftError::APIError(WriteError::LogEntryDiscarded(_))) | Err(RaftError::Fatal(_)) => {
+        Err(RaftError::APIError(WriteError::LogEntryDiscarded(_)) | RaftError::Fatal(_)) => {
             Err(Rejection::OutcomeUnknown)
         }
-        Err(RaftError::APIError(WriteError::ChangeMembershipError(error))) => Err(rejection(&error)),
+        Err(RaftError::APIError(WriteError::ChangeMembershipError(error))) => Err(match error {
+            ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_) => {
+                Rejection::Busy { reason: error.to_string() }
+            }
+            _ => Rejection::Membership { reason: error.to_string() },
+        }),
         Err(RaftError::APIError(error @ WriteError::PreconditionFailed(_))) => {
             Err(Rejection::Busy { reason: error.to_string() })
         }
-    }
-}
-
-type ChangeError = openraft::type_config::alias::ChangeMembershipErrorOf<TypeConfig>;
-
-fn rejection(error: &ChangeError) -> Rejection {
-    let reason = error.to_string();
-    match error {
-        ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_) => {
-            Rejection::Busy { reason }
-        }
-        _ => Rejection::Membership { reason },
     }
 }

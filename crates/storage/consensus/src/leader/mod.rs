@@ -10,6 +10,4 @@ mod timers;
 mod transfer;
 
 pub(crate) use membership::MembershipChanger;
-pub(crate) use stall::StallDetector;
-pub(crate) use timers::Timers;
 pub(crate) use transfer::LeaderTransfer;

@@ -7,52 +7,36 @@
 //!   hears the leader rejects. If none wins, openraft's timers apply.
 //! - A leader that is far from most voters would delay every write, so it transfers leadership.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
-use runtime::{Clock, OnError, Tasks};
 use types::NodeId;
 
-use crate::Role;
-use crate::apply::Raft;
-use crate::leader::LeaderTransfer;
-use crate::member::rollback::ElectionGate;
-use crate::options::Timing;
-use crate::raft::{Fatal, Status, status_of};
+use crate::member::LocalMember;
+use crate::raft::{Fatal, Status};
+use crate::{Role, Timing};
 
 /// The number of consecutive heartbeats for which a leader must be distant before it transfers leadership.
 const DISTANT_HEARTBEATS: u32 = 40;
 
-/// The heartbeat and election tasks.
-#[derive(Clone)]
-pub(crate) struct Timers {
-    pub node: NodeId,
-    pub election_gate: ElectionGate,
-    pub raft: Raft,
-    pub leader_transfer: LeaderTransfer,
-    pub clock: Clock,
-    pub timing: Timing,
-}
-
-impl Timers {
-    pub fn start(self, tasks: &Tasks) {
+impl LocalMember {
+    /// The heartbeat and election task.
+    pub async fn run_timers(self: Arc<Self>) {
+        let timing = self.options.timing;
         // Both end only when the core stops, which the core monitor reports.
-        let shutdown = tasks.shutdown();
-        tasks.spawn("raft-timers", OnError::Log, async move {
-            let both = futures::future::join(self.send_heartbeats(), self.campaign());
-            shutdown.unless_cancelled(both).await;
-        });
+        let _stopped = futures::future::join(self.send_heartbeats(timing), self.campaign(timing)).await;
     }
 
-    async fn send_heartbeats(&self) -> Result<(), Fatal> {
-        let mut ticks = self.clock.interval(self.timing.heartbeat);
+    async fn send_heartbeats(&self, timing: Timing) -> Result<(), Fatal> {
+        let mut ticks = self.clock.interval(timing.heartbeat);
         let mut distant_for = 0_u32;
         let mut limit = DISTANT_HEARTBEATS;
         loop {
             ticks.tick().await;
             let status = self.status();
-            let is_distant = status.is_leader() && is_distant(&self.acknowledgement_ages(&status), self.timing);
+            let is_distant = status.is_leader() && is_distant(&self.acknowledgement_ages(&status), timing);
             distant_for = if is_distant { distant_for.saturating_add(1) } else { 0 };
             if distant_for >= limit && self.leader_transfer.begin() {
                 tracing::warn!("most voters are far from this node; transferring leadership");
@@ -65,30 +49,23 @@ impl Timers {
         }
     }
 
-    async fn campaign(&self) -> Result<(), Fatal> {
+    async fn campaign(&self, timing: Timing) -> Result<(), Fatal> {
         loop {
             let heard = self.raft.with_raft_state(|state| state.vote_last_modified()).await?;
             let silence = heard.map_or(Duration::ZERO, |heard| heard.elapsed());
-            let remaining = campaign_delay(&self.status(), self.timing).map(|delay| delay.saturating_sub(silence));
+            let remaining = campaign_delay(&self.status(), timing).map(|delay| delay.saturating_sub(silence));
             if remaining == Some(Duration::ZERO) && self.election_gate.is_open() {
                 self.raft.trigger().elect(true).await?;
             }
-            self.clock.sleep(remaining.filter(|left| !left.is_zero()).unwrap_or(self.timing.election_max)).await;
+            self.clock.sleep(remaining.filter(|left| !left.is_zero()).unwrap_or(timing.election_max)).await;
         }
-    }
-
-    fn status(&self) -> Status {
-        status_of(self.node, &self.raft.metrics().borrow_watched())
     }
 
     /// Returns, for each other voter, the time since the last message that it acknowledged was sent.
     fn acknowledgement_ages(&self, status: &Status) -> Vec<Duration> {
         let acknowledged = self.raft.metrics().borrow_watched().heartbeat.clone().unwrap_or_default();
-        let age = |voter: NodeId| match acknowledged.get(&voter.get()) {
-            Some(Some(sent)) => sent.elapsed(),
-            _ => Duration::MAX,
-        };
-        status.voters().filter(|voter| *voter != self.node).map(age).collect()
+        let age = |voter: NodeId| acknowledged.get(&voter.get())?.as_ref().map(|sent| sent.elapsed());
+        status.voters().filter(|voter| *voter != status.node).map(|voter| age(voter).unwrap_or(Duration::MAX)).collect()
     }
 }
 

@@ -11,16 +11,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::metrics::RaftMetrics;
 use runtime::{Clock, OnError, Tasks};
 use tokio::sync::Semaphore;
 use types::NodeId;
 
+use crate::Timing;
 use crate::apply::Raft;
-use crate::options::Timing;
-use crate::raft::{TypeConfig, Vote, VoteRequest, status_of};
+use crate::raft::{Vote, VoteRequest, leads_in, status_of};
 
 /// Member ids start at 1.
 const NO_NODE: u64 = 0;
@@ -28,7 +26,6 @@ const NO_NODE: u64 = 0;
 /// Runs at most one leadership transfer at a time; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct LeaderTransfer {
-    node: NodeId,
     raft: Raft,
     clock: Clock,
     tasks: Tasks,
@@ -37,14 +34,14 @@ pub(crate) struct LeaderTransfer {
 }
 
 impl LeaderTransfer {
-    pub fn new(node: NodeId, raft: Raft, clock: Clock, tasks: Tasks, timing: Timing) -> Self {
-        Self { node, raft, clock, tasks, timing, running: Arc::new(Semaphore::new(1)) }
+    pub fn new(raft: Raft, clock: Clock, tasks: Tasks, timing: Timing) -> Self {
+        Self { raft, clock, tasks, timing, running: Arc::new(Semaphore::new(1)) }
     }
 
     /// Starts a transfer in the background and returns true. Returns false if this node is not the leader, is the only
     /// voter, or is already transferring.
     pub fn begin(&self) -> bool {
-        let status = status_of(self.node, &self.raft.metrics().borrow_watched());
+        let status = status_of(&self.raft.metrics().borrow_watched());
         let successors = status.successors();
         if successors.is_empty() {
             return false;
@@ -109,19 +106,10 @@ impl LeaderTransfer {
     /// Waits up to `limit` for this node to stop leading in `term`, and returns whether it did.
     async fn wait_step_down(&self, term: u64, limit: Duration) -> bool {
         let mut updates = self.raft.metrics();
-        let stepped_down = async {
-            while leads_in(term, &updates.borrow_and_update()) {
-                if updates.changed().await.is_err() {
-                    return;
-                }
-            }
-        };
+        let stepped_down =
+            async { while leads_in(term, &updates.borrow_and_update()) && updates.changed().await.is_ok() {} };
         self.clock.timeout(limit, stepped_down).await.is_ok()
     }
-}
-
-fn leads_in(term: u64, metrics: &RaftMetrics<TypeConfig>) -> bool {
-    metrics.state == ServerState::Leader && metrics.current_term == term
 }
 
 #[cfg(test)]
@@ -133,8 +121,9 @@ mod tests {
     use super::*;
     use crate::Transport;
     use crate::apply::conformance::TestStores;
+    use crate::member::tests::NoPeers;
     use crate::metrics::Metrics;
-    use crate::net::{Network, NoPeers};
+    use crate::net::Network;
     use crate::snapshot::LaggingMembers;
 
     #[tokio::test]
@@ -163,7 +152,7 @@ mod tests {
         // Node 2 campaigns in the next term after leadership was offered to node 3.
         let second = Vote::new(5, 2);
         assert!(ask(second).await.vote_granted);
-        let leader_transfer = LeaderTransfer::new(NodeId(1), raft.clone(), clock, Tasks::new("test"), timing);
+        let leader_transfer = LeaderTransfer::new(raft.clone(), clock, Tasks::new("test"), timing);
         leader_transfer.reclaim(4).await.unwrap();
         assert_eq!(ask(Vote::new(1, NO_NODE)).await.vote, second, "the vote for the successor must stand");
         raft.shutdown().await.unwrap();

@@ -9,7 +9,7 @@ use types::NodeId;
 use super::LogError;
 use super::journal::Journal;
 use super::record::{Kind, Record};
-use crate::raft::position::Position;
+use crate::raft::Position;
 
 /// The default of [`crate::Options::segment_bytes`].
 const SEGMENT_BYTES: u64 = 64 << 20;
@@ -36,12 +36,9 @@ impl BareLog {
     /// # Errors
     /// An I/O error occurred, or a body exceeds the record limit.
     pub fn append(&mut self, bodies: &[Bytes]) -> Result<(), LogError> {
-        let record = |(index, body): (u64, &Bytes)| Record {
-            position: Position { term: 1, leader: 1, index },
-            kind: Kind::Batch,
-            body: body.clone(),
-        };
-        let records: Vec<Record> = (self.next..).zip(bodies).map(record).collect();
+        let position = |index| Position { term: 1, leader: 1, index };
+        let record = |(index, body)| Record { position: position(index), kind: Kind::Batch, body };
+        let records: Vec<Record> = (self.next..).zip(bodies.iter().cloned()).map(record).collect();
         self.next += records.len() as u64;
         self.journal.append(&records)?;
         self.journal.sync()

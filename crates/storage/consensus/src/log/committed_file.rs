@@ -9,7 +9,7 @@ use runtime::{File, Files};
 
 use super::LogError;
 use super::fields::{is_sealed, seal, take_u32, take_u64};
-use crate::raft::position::Position;
+use crate::raft::Position;
 
 const MAGIC: [u8; 4] = *b"HFLC";
 pub(super) const SLOT_LENGTH: usize = 64;
@@ -41,11 +41,8 @@ impl CommittedFile {
 
 /// Encodes a slot; `written` is the sequence number of the write.
 pub(super) fn encode(written: u64, position: Position) -> Vec<u8> {
-    seal(
-        &[MAGIC, 1_u32.to_le_bytes()].concat(),
-        &[written, position.index, position.term, position.leader],
-        SLOT_LENGTH,
-    )
+    let fields = [written, position.index, position.term, position.leader];
+    seal(&[MAGIC, 1_u32.to_le_bytes()].concat(), &fields, SLOT_LENGTH)
 }
 
 pub(super) fn decode(slot: &[u8]) -> Option<(u64, Position)> {

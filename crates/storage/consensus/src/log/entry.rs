@@ -4,8 +4,7 @@ use bytes::Bytes;
 use openraft::entry::RaftEntry;
 
 use super::record::{Kind, Record};
-use crate::raft::position::{self, MembershipRecord};
-use crate::raft::{Entry, EntryPayload, Payload};
+use crate::raft::{Entry, EntryPayload, MembershipRecord, Payload, position};
 
 pub(super) fn to_record(entry: &Entry) -> Record {
     let (kind, body) = match &entry.payload {

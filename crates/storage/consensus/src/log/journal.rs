@@ -16,9 +16,9 @@ use types::NodeId;
 
 use super::LogError;
 use super::record::{BODY_LENGTH_MAX, Record};
-use super::segment::{Origin, Segment, SegmentState, number_of, path_of};
+use super::segment::{Beginning, Origin, Segment, SegmentState, number_of, path_of};
 use super::table::{RECENT_BYTES, SegmentTable};
-use crate::raft::position::Position;
+use crate::raft::Position;
 
 /// A small write that extends a segment is followed by zeros up to a multiple of this length. The syncs of the next writes
 /// then change no file system metadata, which halves their time. PostgreSQL fills its log files for the same reason.
@@ -74,8 +74,7 @@ impl Journal {
 
     fn new(files: &Files, dir: &Path, node: NodeId, segment_bytes: u64, segments: VecDeque<Segment>) -> Self {
         let purged = segments.front().and_then(|first| first.previous);
-        let table =
-            Arc::new(RwLock::new(SegmentTable { segments, purged, truncations: 0, reindexed: VecDeque::new() }));
+        let table = Arc::new(RwLock::new(SegmentTable { segments, purged, ..SegmentTable::default() }));
         Self { files: files.clone(), dir: dir.to_owned(), node, segment_bytes, table, buffer: Vec::new() }
     }
 
@@ -165,7 +164,7 @@ impl Journal {
         self.add_segment((previous, Origin::Continues))
     }
 
-    fn add_segment(&mut self, beginning: (Option<Position>, Origin)) -> Result<(), LogError> {
+    fn add_segment(&mut self, beginning: Beginning) -> Result<(), LogError> {
         let number = self.table.read().segments.back().map_or(1, |active| active.number + 1);
         let segment = Segment::create(&self.files, &self.dir, number, self.node, beginning)?;
         self.table.write().segments.push_back(segment);
@@ -180,8 +179,7 @@ impl Journal {
         table.truncations += 1;
         while table.segments.len() > 1 && table.segments.back().is_some_and(|newest| !keep(newest)) {
             let newest = table.segments.pop_back().expect("length checked above");
-            self.files.remove(newest.file.path())?;
-            self.files.sync_dir(&self.dir)?;
+            self.remove(&newest)?;
         }
         table.active().truncate_after(&self.files, index)
     }

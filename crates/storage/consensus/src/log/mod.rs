@@ -39,5 +39,5 @@ pub(crate) use record::VERSION as RECORD_VERSION;
 pub(crate) use remains::Remains;
 pub(crate) use scrub::LogScrubber;
 pub(crate) use segment::VERSION as SEGMENT_VERSION;
-pub(crate) use store::{LogDir, LogOptions, LogStore, WeakLog};
+pub(crate) use store::{CommitWatch, LogDir, LogOptions, LogStore, WeakLog};
 pub(crate) use vote_file::VERSION as VOTE_VERSION;

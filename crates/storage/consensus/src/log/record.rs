@@ -7,7 +7,7 @@ use bytes::{BufMut as _, Bytes};
 use types::NodeId;
 
 use super::fields::{take_u32, take_u64};
-use crate::raft::position::Position;
+use crate::raft::Position;
 
 pub(crate) const HEADER_LENGTH: usize = 48;
 /// Far above the [`crate::Batching`] limits, but small enough to allocate safely.
@@ -63,46 +63,31 @@ impl Record {
 
     /// Appends the record to `out`, checksummed for `location`.
     pub fn encode(&self, location: Location, durable: u32, out: &mut Vec<u8>) {
-        let header = Header {
-            position: self.position,
-            kind: self.kind,
-            body_length: u32::try_from(self.body.len()).expect("body length is checked on append"),
-            body_crc: crc32fast::hash(&self.body),
-            durable,
-        };
-        header.encode(location, out);
-        out.extend_from_slice(&self.body);
-    }
-}
-
-impl Header {
-    fn encode(&self, location: Location, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&[VERSION, self.kind as u8, 0, 0]);
         out.put_u64_le(self.position.index);
         out.put_u64_le(self.position.term);
         out.put_u64_le(self.position.leader);
-        out.put_u32_le(self.body_length);
-        out.put_u32_le(self.body_crc);
-        out.put_u32_le(self.durable);
+        out.put_u32_le(u32::try_from(self.body.len()).expect("body length is checked on append"));
+        out.put_u32_le(crc32fast::hash(&self.body));
+        out.put_u32_le(durable);
         let crc = location.checksum(out.get(start..).unwrap_or_default());
         out.put_u32_le(crc);
+        out.extend_from_slice(&self.body);
     }
+}
 
+impl Header {
     /// Decodes a header; returns `None` unless it is valid at `location`.
     pub fn decode(bytes: &[u8], location: Location) -> Option<Self> {
         let bytes = bytes.get(..HEADER_LENGTH)?;
         let (checked, crc) = bytes.split_at_checked(HEADER_LENGTH - 4)?;
-        if location.checksum(checked) != take_u32(crc, 0)? {
+        if location.checksum(checked) != take_u32(crc, 0)? || bytes.get(..4)? != MAGIC || *bytes.get(4)? != VERSION {
             return None;
         }
-        let magic = bytes.get(..4)?;
-        let version = *bytes.get(4)?;
-        let kind = Kind::from_code(*bytes.get(5)?)?;
-        if magic != MAGIC || version != VERSION {
-            return None;
-        }
+        let code = *bytes.get(5)?;
+        let kind = [Kind::Blank, Kind::Batch, Kind::Membership].into_iter().find(|kind| *kind as u8 == code)?;
         let position =
             Position { index: take_u64(bytes, 8)?, term: take_u64(bytes, 16)?, leader: take_u64(bytes, 24)? };
         let body_length = take_u32(bytes, 32)?;
@@ -138,17 +123,6 @@ impl Location {
         }
         hasher.update(covered);
         hasher.finalize()
-    }
-}
-
-impl Kind {
-    const fn from_code(code: u8) -> Option<Self> {
-        match code {
-            0 => Some(Self::Blank),
-            1 => Some(Self::Batch),
-            2 => Some(Self::Membership),
-            _ => None,
-        }
     }
 }
 

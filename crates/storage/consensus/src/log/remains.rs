@@ -12,11 +12,10 @@ use super::committed_file::CommittedFile;
 use super::entry::from_record;
 use super::journal::{Journal, numbers_in};
 use super::record::{Header, Kind, Location, Record};
-use super::segment::{Origin, SEGMENT_HEADER_LENGTH, decode_header, path_of, record_at, was_durable};
+use super::segment::{Beginning, Origin, SEGMENT_HEADER_LENGTH, decode_header, path_of, record_at, was_durable};
 use super::vote_file::{VoteFile, VoteRecord};
 use super::{LogDir, LogError};
-use crate::raft::Entry;
-use crate::raft::position::{self, MembershipRecord, Position};
+use crate::raft::{Entry, MembershipRecord, Position, position};
 
 /// What is left of a log. All methods block.
 pub(crate) struct Remains {
@@ -64,7 +63,7 @@ struct Run {
 /// The contents of one segment.
 struct Contents {
     /// The previous entry and the origin, if the header is intact.
-    header: Option<(Option<Position>, Origin)>,
+    header: Option<Beginning>,
     records: Vec<Record>,
     /// The last position in a record's header, even if its body is damaged.
     last: Option<Position>,
@@ -73,12 +72,8 @@ struct Contents {
 }
 
 impl Remains {
-    pub fn read(files: &Files, dir: LogDir, node: NodeId) -> Result<Self, LogError> {
-        Self::read_from(files, dir.segments.clone(), dir, node)
-    }
-
-    /// Like [`Self::read`], but takes the segments from `source`.
-    pub fn read_from(files: &Files, source: PathBuf, dir: LogDir, node: NodeId) -> Result<Self, LogError> {
+    /// Reads the log in `dir`, but takes the segments from `source`.
+    pub fn read(files: &Files, source: PathBuf, dir: LogDir, node: NodeId) -> Result<Self, LogError> {
         let numbers = numbers_in(files, &source)?.into();
         let segments = Segments { files: files.clone(), dir, source, node, numbers };
         let mut entries = Entries::default();
@@ -191,10 +186,10 @@ impl Entries {
         }
         let path = path_of(&segments.source, number);
         if let Some(offset) = damaged_at {
-            self.report(&LogError::Damaged { path, offset });
+            self.damage.get_or_insert_with(|| LogError::Damaged { path, offset }.to_string());
         } else if self.first_segment.is_some() && header.is_some_and(|(previous, _)| previous != self.last) {
             let expected = self.last.map_or(0, |last| last.index);
-            self.report(&LogError::Gap { path, expected });
+            self.damage.get_or_insert_with(|| LogError::Gap { path, expected }.to_string());
         }
         if self.first_segment.is_none() {
             self.first_segment = Some(number);
@@ -217,10 +212,6 @@ impl Entries {
         {
             self.membership = Some(MembershipRecord { at: Some(at), ..membership });
         }
-    }
-
-    fn report(&mut self, error: &LogError) {
-        self.damage.get_or_insert_with(|| error.to_string());
     }
 }
 

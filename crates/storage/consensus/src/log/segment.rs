@@ -10,7 +10,7 @@ use types::NodeId;
 use super::LogError;
 use super::fields::{is_sealed, seal, take_u64};
 use super::record::{HEADER_LENGTH, Header, Location, Record};
-use crate::raft::position::Position;
+use crate::raft::Position;
 
 pub(super) const SEGMENT_HEADER_LENGTH: usize = 64;
 
@@ -57,6 +57,9 @@ pub(super) enum Origin {
     Reset,
 }
 
+/// The entry immediately before a segment, and the segment's origin.
+pub(super) type Beginning = (Option<Position>, Origin);
+
 /// Whether a segment may end in a torn write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SegmentState {
@@ -68,13 +71,8 @@ pub(super) enum SegmentState {
 
 impl Segment {
     /// Durably creates an empty segment.
-    pub fn create(
-        files: &Files,
-        dir: &Path,
-        number: u64,
-        node: NodeId,
-        (previous, origin): (Option<Position>, Origin),
-    ) -> Result<Self, LogError> {
+    pub fn create(files: &Files, dir: &Path, number: u64, node: NodeId, start: Beginning) -> Result<Self, LogError> {
+        let (previous, origin) = start;
         let path = path_of(dir, number);
         files.write_atomic(&path, &encode_header(node, previous, origin), 0o600)?;
         Ok(Self::empty(number, node, files.open_write(&path)?, previous, origin))
@@ -82,19 +80,8 @@ impl Segment {
 
     fn empty(number: u64, node: NodeId, file: File, previous: Option<Position>, origin: Origin) -> Self {
         let end = SEGMENT_HEADER_LENGTH as u64;
-        Self {
-            number,
-            node,
-            file,
-            previous,
-            origin,
-            last: None,
-            end,
-            synced: end,
-            filled: end,
-            first: 0,
-            offsets: Vec::new(),
-        }
+        let offsets = Vec::new();
+        Self { number, node, file, previous, origin, last: None, end, synced: end, filled: end, first: 0, offsets }
     }
 
     /// Opens a segment and verifies every record.
@@ -143,7 +130,9 @@ impl Segment {
     fn scan(&mut self, bytes: &Bytes) -> Result<(), LogError> {
         let start = self.location(0);
         while let Some((header, record)) = record_at(bytes, start, self.end) {
-            self.check_follows(header.position)?;
+            if let Some(last) = self.last.or(self.previous).filter(|last| header.position.index != last.index + 1) {
+                return Err(LogError::NotConsecutive { given: header.position.index, last: Some(last.index) });
+            }
             self.push(header.position, record.length());
             self.synced = self.synced.max(u64::from(header.durable));
         }
@@ -156,9 +145,8 @@ impl Segment {
     /// Linux marks the pages clean and later syncs skip them.
     fn make_durable(&mut self, bytes: &Bytes) -> Result<(), LogError> {
         let unsynced = usize::try_from(self.synced).ok().zip(usize::try_from(self.end).ok());
-        if let Some(unsynced) =
-            unsynced.and_then(|(synced, end)| bytes.get(synced..end)).filter(|bytes| !bytes.is_empty())
-        {
+        let unsynced = unsynced.and_then(|(synced, end)| bytes.get(synced..end)).unwrap_or_default();
+        if !unsynced.is_empty() {
             self.file.write_all_at(self.synced, unsynced)?;
             self.file.sync_data()?;
         }
@@ -178,17 +166,6 @@ impl Segment {
         }
         self.file.set_len(self.end)?;
         Ok(self.file.sync_data()?)
-    }
-
-    /// Rejects an entry whose index does not follow the last one.
-    pub fn check_follows(&self, position: Position) -> Result<(), LogError> {
-        let last = self.last.or(self.previous);
-        match last {
-            Some(last) if position.index != last.index + 1 => {
-                Err(LogError::NotConsecutive { given: position.index, last: Some(last.index) })
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Indexes a record written at the end of the segment.
@@ -213,10 +190,8 @@ impl Segment {
         }
         let keep = index.map_or(0, |index| (index + 1).saturating_sub(self.first) as usize);
         let Some(&length) = self.offsets.get(keep) else { return Ok(()) };
-        let last = match keep.checked_sub(1).and_then(|kept| self.offsets.get(kept)) {
-            Some(&offset) => Some(self.header(u64::from(offset))?.position),
-            None => None,
-        };
+        let last_offset = keep.checked_sub(1).and_then(|kept| self.offsets.get(kept));
+        let last = last_offset.map(|&offset| self.header(offset.into())).transpose()?.map(|header| header.position);
         let path = self.file.path().to_owned();
         files.write_atomic(&path, &self.file.read_exact_at(0, length as usize)?, 0o600)?;
         self.file = files.open_write(&path)?;
@@ -323,7 +298,7 @@ pub(super) fn encode_header(node: NodeId, previous: Option<Position>, origin: Or
 }
 
 /// Returns the previous entry and the origin, if `bytes` begin with a valid header for `node`.
-pub(super) fn decode_header(bytes: &[u8], node: NodeId) -> Option<(Option<Position>, Origin)> {
+pub(super) fn decode_header(bytes: &[u8], node: NodeId) -> Option<Beginning> {
     let intact = is_sealed(bytes, SEGMENT_HEADER_LENGTH);
     let ours = bytes.get(..4)? == MAGIC && *bytes.get(4)? == VERSION && take_u64(bytes, 8)? == node.get();
     let position = Position { index: take_u64(bytes, 16)?, term: take_u64(bytes, 24)?, leader: take_u64(bytes, 32)? };

@@ -26,10 +26,9 @@ use super::segment::{SEGMENT_HEADER_LENGTH, decode_header, path_of};
 use super::table::SegmentTable;
 use super::tail::TailCache;
 use super::vote_file::{VoteFile, VoteRecord};
-use super::writer::{Command, QUEUE, Writer};
+use super::writer::{Command, QUEUE, Responder, Writer};
 use crate::metrics::LogMetrics;
-use crate::raft::position::Position;
-use crate::raft::{BusyTimer, Entry, IoFlushed, LeaderId, LogId, LogState, TypeConfig, Vote};
+use crate::raft::{BusyTimer, Entry, IoFlushed, LeaderId, LogId, LogState, Position, TypeConfig, Vote};
 
 /// The maximum size of one read, which bounds a replication message and an apply step.
 const CHUNK_BYTES: usize = 8 << 20;
@@ -43,6 +42,9 @@ pub(crate) struct LogDir {
     pub vote: PathBuf,
     pub committed: PathBuf,
 }
+
+/// Follows the last known committed position.
+pub(crate) type CommitWatch = watch::Receiver<Option<Position>>;
 
 /// The Raft log. Clones share it.
 #[derive(Clone)]
@@ -133,25 +135,20 @@ impl LogStore {
         let vote_file = VoteFile::new(&files, dir.vote.clone(), node);
         let (committed_file, committed) = CommittedFile::open(&files, &dir.committed)?;
         let table = journal.table();
-        let (first, last, purged) = {
-            let table = table.read();
-            (table.first(), table.last(), table.purged)
-        };
+        let first = table.read().first();
+        let last = table.read().last();
+        let purged = table.read().purged;
         vote_file.heal(last)?;
-        let vote = vote_file.read()?.map(Vote::from);
+        let vote = RwLock::new(vote_file.read()?.map(Vote::from));
         let scrubber = LogScrubber::new(Arc::clone(&table), vote_file.clone());
         if let Some(purged) = purged {
             metrics.publish_purged(purged.index);
         }
         let (writer, queue) = mpsc::channel(QUEUE);
         let progress = BusyTimer::default();
-        let shared_progress = progress.clone();
         let committed = watch::Sender::new(committed);
-        tasks.spawn(
-            "commit hint",
-            OnError::Exit,
-            save_commit_hints(committed.subscribe(), writer.clone(), clock.clone()),
-        );
+        let hints = save_commit_hints(committed.subscribe(), writer.clone(), clock.clone());
+        tasks.spawn("commit hint", OnError::Exit, hints);
         let hinted = Arc::default();
         let thread = Writer {
             journal,
@@ -160,22 +157,13 @@ impl LogStore {
             hinted: Arc::clone(&hinted),
             metrics,
             clock,
-            progress,
+            progress: progress.clone(),
             failed: None,
         };
         tasks.spawn_worker("log-writer", OnError::Exit, thread, queue).map_err(|_| LogError::Closed)?;
-        let shared = Shared {
-            node,
-            proposed: watch::Sender::default(),
-            tail: RwLock::new(TailCache::new(first, last, purged)),
-            table,
-            vote: RwLock::new(vote),
-            committed,
-            hinted,
-            writer,
-            progress: shared_progress,
-            scrubber,
-        };
+        let proposed = watch::Sender::default();
+        let tail = RwLock::new(TailCache::new(first, last, purged));
+        let shared = Shared { node, proposed, tail, table, vote, committed, hinted, writer, progress, scrubber };
         Ok(Self { shared: Arc::new(shared) })
     }
 
@@ -205,7 +193,7 @@ impl LogStore {
     }
 
     /// Returns a receiver of [`Self::committed`].
-    pub fn watch_committed(&self) -> watch::Receiver<Option<Position>> {
+    pub fn watch_committed(&self) -> CommitWatch {
         self.shared.committed.subscribe()
     }
 
@@ -250,7 +238,7 @@ impl LogStore {
         loop {
             let (from, until, purged) = {
                 let tail = self.shared.tail.read();
-                let from = from.max(tail.first());
+                let from = from.max(tail.first);
                 let until = until.min(tail.end());
                 if from >= until {
                     return Ok(Vec::new());
@@ -284,10 +272,7 @@ impl LogStore {
         entries.ok_or(LogError::Foreign { path, what: "membership" })
     }
 
-    async fn write(
-        &self,
-        command: impl FnOnce(oneshot::Sender<Result<(), LogError>>) -> Command,
-    ) -> Result<(), LogError> {
+    async fn write(&self, command: impl FnOnce(Responder) -> Command) -> Result<(), LogError> {
         let (done, written) = oneshot::channel();
         self.shared.writer.send(command(done)).await.map_err(|_| LogError::Closed)?;
         written.await.map_err(|_| LogError::Closed)?
@@ -413,11 +398,7 @@ impl From<VoteRecord> for Vote {
 }
 
 /// Queues the newest commit hint at most once per [`HINT_INTERVAL`], until the log is dropped. It follows the append of its entry.
-async fn save_commit_hints(
-    mut committed: watch::Receiver<Option<Position>>,
-    writer: mpsc::Sender<Command>,
-    clock: Clock,
-) {
+async fn save_commit_hints(mut committed: CommitWatch, writer: mpsc::Sender<Command>, clock: Clock) {
     while committed.changed().await.is_ok() {
         let Some(position) = *committed.borrow_and_update() else { continue };
         if writer.send(Command::Committed { position }).await.is_err() {

@@ -6,7 +6,7 @@ use parking_lot::RwLock;
 
 use super::LogError;
 use super::segment::{Segment, Span};
-use crate::raft::position::Position;
+use crate::raft::Position;
 
 /// A segment with this many bytes of log after it is *old*: a start does not read it, and its index is built on demand. That
 /// bounds the time and memory that a log costs which is kept for an absent member.
@@ -15,7 +15,7 @@ pub(super) const RECENT_BYTES: u64 = if cfg!(test) { 1 << 20 } else { 128 << 20 
 const REINDEXED_MAX: usize = 8;
 
 /// The segments of the log, oldest first; never empty.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SegmentTable {
     pub segments: VecDeque<Segment>,
     /// The last purged position.

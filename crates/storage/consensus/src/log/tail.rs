@@ -4,8 +4,7 @@ use std::collections::VecDeque;
 
 use openraft::entry::RaftEntry;
 
-use crate::raft::position::Position;
-use crate::raft::{Entry, EntryPayload};
+use crate::raft::{Entry, EntryPayload, Position};
 
 /// Enough to serve the state machine and followers that keep up.
 const CACHE_BYTES: usize = 32 << 20;
@@ -21,7 +20,7 @@ pub(super) struct TailCache {
     /// The last purged position.
     pub purged: Option<Position>,
     /// The index of the first retained entry, which may not exist yet.
-    first: u64,
+    pub first: u64,
 }
 
 impl TailCache {
@@ -36,10 +35,6 @@ impl TailCache {
 
     pub fn first_cached(&self) -> u64 {
         self.end() - self.entries.len() as u64
-    }
-
-    pub fn first(&self) -> u64 {
-        self.first
     }
 
     /// Appends entries and evicts old ones, but only those below the index `written`.

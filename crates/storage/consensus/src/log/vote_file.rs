@@ -9,7 +9,7 @@ use types::NodeId;
 
 use super::LogError;
 use super::fields::{is_sealed, seal, take_u64};
-use crate::raft::position::Position;
+use crate::raft::Position;
 
 const MAGIC: [u8; 4] = *b"HFLV";
 pub(crate) const VERSION: u8 = 1;

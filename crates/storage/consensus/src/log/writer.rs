@@ -18,8 +18,7 @@ use super::journal::Journal;
 use super::record::Record;
 use super::vote_file::{VoteFile, VoteRecord};
 use crate::metrics::LogMetrics;
-use crate::raft::BusyTimer;
-use crate::raft::position::Position;
+use crate::raft::{BusyTimer, Position};
 
 /// Queue capacity. When it is full, the Raft core and all proposals block.
 pub(super) const QUEUE: usize = 1024;
@@ -28,12 +27,13 @@ const GROUP_BYTES: usize = 16 << 20;
 
 /// Called once the write is durable, or has failed.
 pub(super) type Done = Box<dyn FnOnce(Result<(), LogError>) + Send>;
+pub(super) type Responder = oneshot::Sender<Result<(), LogError>>;
 
 pub(super) enum Command {
     Append { records: Vec<Record>, done: Done },
-    Truncate { after: Option<u64>, done: oneshot::Sender<Result<(), LogError>> },
-    Purge { upto: Position, done: oneshot::Sender<Result<(), LogError>> },
-    Vote { vote: VoteRecord, done: oneshot::Sender<Result<(), LogError>> },
+    Truncate { after: Option<u64>, done: Responder },
+    Purge { upto: Position, done: Responder },
+    Vote { vote: VoteRecord, done: Responder },
     Committed { position: Position },
 }
 
@@ -146,14 +146,11 @@ impl Writer {
         self.progress.begin(self.clock.now());
         let written = write(self);
         self.progress.end();
-        if let Err(error) = &written {
-            self.failed = Some(error.to_string());
-        }
-        written
+        written.inspect_err(|error| self.failed = Some(error.to_string()))
     }
 }
 
 /// Replies, ignoring a dropped receiver.
-fn reply(done: oneshot::Sender<Result<(), LogError>>, result: Result<(), LogError>) {
+fn reply(done: Responder, result: Result<(), LogError>) {
     let _ = done.send(result);
 }

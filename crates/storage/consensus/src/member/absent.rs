@@ -5,20 +5,20 @@
 //! purges. Nothing is stored: a member that has not answered since this one started may need every entry.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::future::join_all;
 use runtime::blocking;
 use types::NodeId;
 
+use super::LocalMember;
 use crate::log::LogStore;
-use crate::state::{StateError, StateStore};
-use crate::{Context, Options, StateSource, Status};
+use crate::state::StateError;
+use crate::{Options, StateSource, Status};
 
 /// What the other members still need of this one's log.
 pub(crate) struct AbsentMembers {
-    pub options: Options,
-    pub context: Context,
-    pub store: StateStore,
+    pub member: Arc<LocalMember>,
     /// The last log index that each has reported.
     pub positions: BTreeMap<NodeId, u64>,
 }
@@ -27,7 +27,7 @@ impl AbsentMembers {
     /// Returns the highest index that may be purged now, if there is a limit. `catching_up` is the lowest position of the
     /// members that are being sent a snapshot, or have just got one.
     pub async fn purge_limit(&mut self, status: &Status, catching_up: Option<u64>, log: &LogStore) -> Option<u64> {
-        let retention = self.options.retention;
+        let retention = self.member.options.retention;
         if !retention.keeps_for_absent {
             return None;
         }
@@ -45,7 +45,7 @@ impl AbsentMembers {
     }
 
     async fn ask_members(&mut self, status: &Status, purged: u64) {
-        let Context { transport, clock, .. } = &self.context;
+        let LocalMember { transport, clock, .. } = &*self.member;
         let from = status.node;
         let mut answers = Vec::new();
         for member in status.members.iter().filter(|member| member.node != from) {
@@ -60,11 +60,10 @@ impl AbsentMembers {
     /// Returns the size up to which a log that now has `bytes` is kept. A longer one would cost more to send than the state, or
     /// take more than a quarter of the space that would be free without it.
     async fn bytes_max(&self, bytes: u64) -> Result<u64, StateError> {
-        let Options { dir, reserve_bytes, retention, .. } = self.options.clone();
-        let files = self.context.files.clone();
-        let store = self.store.clone();
+        let member = Arc::clone(&self.member);
         blocking(move || {
-            let room = files.free_space(&dir)?.free.saturating_add(bytes).saturating_sub(reserve_bytes);
+            let LocalMember { options: Options { dir, reserve_bytes, retention, .. }, files, store, .. } = &*member;
+            let room = files.free_space(dir)?.free.saturating_add(bytes).saturating_sub(*reserve_bytes);
             Ok(store.bytes()?.max(retention.log_bytes).min(room / 4))
         })
         .await

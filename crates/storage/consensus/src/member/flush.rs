@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use runtime::{Files, OnError, blocking};
+use runtime::blocking;
 
 use super::LocalMember;
 use crate::state::StateError;
@@ -15,34 +15,27 @@ use crate::state::StateError;
 const INTERVAL: Duration = Duration::from_secs(55);
 
 impl LocalMember {
-    /// Starts the task that flushes the state while this member is the only voter.
-    pub(super) fn flush_periodically(self: &Arc<Self>, files: Files) {
-        let member = Arc::clone(self);
-        let shutdown = self.tasks.shutdown();
-        self.tasks.spawn("state-flush", OnError::Log, async move {
-            while shutdown.unless_cancelled(member.clock.sleep(INTERVAL)).await.is_some() {
-                if let Some(Err(error)) = shutdown.unless_cancelled(member.flush_if_alone(files.clone())).await {
-                    tracing::warn!(%error, "cannot flush the state store");
-                }
+    /// The task that flushes the state while this member is the only voter.
+    pub(super) async fn flush_periodically(self: Arc<Self>) {
+        loop {
+            self.clock.sleep(INTERVAL).await;
+            let is_alone = self.status().voters().eq([self.options.node]);
+            let member = Arc::clone(&self);
+            // A damaged store is never compacted, so its tables would pile up.
+            if is_alone
+                && self.store.damage().is_none()
+                && let Err(error) = blocking(move || member.flush_if_room()).await
+            {
+                tracing::warn!(%error, "cannot flush the state store");
             }
-        });
+        }
     }
 
-    async fn flush_if_alone(&self, files: Files) -> Result<(), StateError> {
-        let is_alone = self.status().voters().eq([self.options.node]);
-        // A damaged store is never compacted, so its tables would pile up.
-        if !is_alone || self.store.damage().is_some() {
-            return Ok(());
+    fn flush_if_room(&self) -> Result<(), StateError> {
+        // RocksDB refuses all writes after a flush that ran out of space.
+        if self.files.free_space(&self.options.dir)?.free > self.options.reserve_bytes {
+            self.store.flush()?;
         }
-        let store = self.store.clone();
-        let options = self.options.clone();
-        blocking(move || {
-            // RocksDB refuses all writes after a flush that ran out of space.
-            if files.free_space(&options.dir)?.free > options.reserve_bytes {
-                store.flush()?;
-            }
-            Ok(())
-        })
-        .await
+        Ok(())
     }
 }

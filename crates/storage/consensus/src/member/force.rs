@@ -11,15 +11,14 @@ use openraft::entry::RaftEntry as _;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::{BasicNode, StorageHelper};
 use runtime::blocking;
-use types::{Author, NodeId, Operation, Principal, Request};
+use types::{Author, Operation, Principal, Request};
 
-use crate::ConsensusError;
 use crate::apply::apply_committed;
+use crate::error::stopped;
 use crate::member::start::Stopped;
-use crate::raft::payload::{self, EncodedRequests};
-use crate::raft::position::Position;
-use crate::raft::{Entry, EntryPayload, LeaderId, Membership, Payload, Vote};
+use crate::raft::{EncodedRequests, Entry, EntryPayload, LeaderId, Membership, Payload, Position, Vote, payload};
 use crate::repair::Incomplete;
+use crate::{ConsensusError, Result};
 
 /// More than three decades of an election every second.
 const TERMS_PER_GENERATION: u64 = 1_000_000_000;
@@ -46,14 +45,14 @@ impl Stopped {
     }
 
     /// Returns the state after the last entry that is known to be committed.
-    pub fn view(&self) -> Result<View, ConsensusError> {
+    pub fn view(&self) -> Result<View> {
         Ok(self.machine.store.view()?)
     }
 
     /// Returns whether this member is a quorum by itself.
-    pub async fn is_only_voter(&mut self) -> Result<bool, ConsensusError> {
-        let membership = StorageHelper::new(&mut self.log, &mut self.machine).get_membership().await.map_err(failed)?;
-        Ok(membership.effective().voter_ids().eq([self.options.node.get()]))
+    pub async fn is_only_voter(&mut self) -> Result<bool> {
+        let membership = StorageHelper::new(&mut self.log, &mut self.machine).get_membership().await;
+        Ok(membership.map_err(stopped)?.effective().voter_ids().eq([self.options.node.get()]))
     }
 
     /// Returns whether [`Self::force_new_group`] was interrupted, and must be repeated before the member starts.
@@ -73,7 +72,7 @@ impl Stopped {
         let current = self.log.vote().as_ref().map_or(0, generation);
         let term = (current + u64::from(!self.is_forcing())) * TERMS_PER_GENERATION;
         let vote = Vote { leader_id: LeaderId { term, node_id: node.get() }, committed: true };
-        self.log.save_vote(&vote).await.map_err(failed)?;
+        self.log.save_vote(&vote).await.map_err(stopped)?;
         if self.incomplete.take().is_some() {
             let files = self.context.files.clone();
             let dir = self.options.dir.clone();
@@ -81,12 +80,13 @@ impl Stopped {
         }
 
         let nodes = BTreeMap::from([(node.get(), BasicNode::new(&self.options.address))]);
-        let membership = Membership::new(vec![BTreeSet::from([node.get()])], nodes).map_err(failed)?;
+        let membership = Membership::new(vec![BTreeSet::from([node.get()])], nodes).map_err(stopped)?;
         self.commit(term, EntryPayload::Membership(membership)).await?;
 
         let view = self.view()?;
         for operation in plan(&view)? {
-            let requests = EncodedRequests::new(&[request(node, operation)]);
+            let author = Some(Author { principal: Principal::Node(node), node, request_id: None, origin: None });
+            let requests = EncodedRequests::new(&[Request { key: None, author, operation }]);
             let batch = payload::assemble(view.state_time(), [requests].iter());
             self.commit(term, EntryPayload::Normal(Payload(batch))).await?;
         }
@@ -96,24 +96,11 @@ impl Stopped {
         Ok(())
     }
 
-    async fn commit(&mut self, term: u64, payload: EntryPayload) -> Result<(), ConsensusError> {
+    async fn commit(&mut self, term: u64, payload: EntryPayload) -> Result<()> {
         let index = self.log.last().map_or(0, |last| last.index + 1);
         let id = Position { term, leader: self.options.node.get(), index }.into();
-        self.log.blocking_append([Entry::new(id, payload)]).await.map_err(failed)?;
-        self.log.save_committed(Some(id)).await.map_err(failed)?;
+        self.log.blocking_append([Entry::new(id, payload)]).await.map_err(stopped)?;
+        self.log.save_committed(Some(id)).await.map_err(stopped)?;
         apply_committed(&self.log, &mut self.machine).await
     }
-}
-
-fn request(node: NodeId, operation: Operation) -> Request {
-    Request {
-        key: None,
-        author: Some(Author { principal: Principal::Node(node), node, request_id: None, origin: None }),
-        operation,
-    }
-}
-
-#[allow(clippy::needless_pass_by_value, reason = "for `map_err`")]
-fn failed(error: impl ToString) -> ConsensusError {
-    ConsensusError::Stopped { reason: error.to_string() }
 }

@@ -2,7 +2,6 @@
 
 mod absent;
 mod divergence;
-mod erased;
 mod flush;
 pub(crate) mod force;
 mod handle;
@@ -14,19 +13,18 @@ mod serve;
 mod source;
 pub(crate) mod start;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{InitializeError, RaftError};
-use openraft::{BasicNode, ServerState};
-use runtime::{Clock, Files, Tasks, blocking};
+use runtime::{Clock, Files, OnError, Tasks};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use types::{NodeId, Request};
+use types::NodeId;
 
 pub use self::handle::Handle;
 use crate::apply::Raft;
@@ -37,14 +35,12 @@ use crate::member::route::{LeaderRequest, LeaderResponse, ReadMode, Retry};
 use crate::metrics::Metrics;
 use crate::net::history::History;
 use crate::propose::{Batcher, Forwarder};
-use crate::raft::payload::EncodedRequests;
-use crate::raft::position::Position;
-use crate::raft::{Change, Rejection, RequestResult, Status, status_of};
+use crate::raft::{Change, Position, Rejection, Status, status_of};
 use crate::read::{Lease, ReadBatcher};
 use crate::repair::{Incomplete, Partner};
-use crate::snapshot::{SnapshotCache, SnapshotReceiver};
+use crate::snapshot::{LaggingMembers, SnapshotCache, SnapshotReceiver};
 use crate::state::StateStore;
-use crate::{ConsensusError, Options, Transport};
+use crate::{ConsensusError, Options, Result, Transport};
 
 /// The components of the local member.
 pub(crate) struct LocalMember {
@@ -59,6 +55,7 @@ pub(crate) struct LocalMember {
     pub leader: watch::Receiver<Option<NodeId>>,
     pub store: StateStore,
     pub receiver: Arc<SnapshotReceiver>,
+    pub lagging: LaggingMembers,
     /// The checkpoint that was last verified for a damaged member.
     pub verified: SnapshotCache,
     /// Proposes while this node is the leader.
@@ -90,21 +87,10 @@ pub(crate) struct LocalMember {
 }
 
 impl LocalMember {
-    pub async fn propose(&self, requests: Vec<Request>) -> Result<Vec<RequestResult>, ConsensusError> {
-        if requests.is_empty() {
-            return Ok(Vec::new());
-        }
-        let retry = if requests.iter().all(Request::is_idempotent) { Retry::Idempotent } else { Retry::AtMostOnce };
-        let request = LeaderRequest::Propose(EncodedRequests::new(&requests));
-        match self.run_on_leader(&request, retry).await? {
-            LeaderResponse::Results(results) if results.len() == requests.len() => Ok(results),
-            _ => Err(ConsensusError::OutcomeUnknown),
-        }
-    }
-
-    pub async fn change(&self, change: Change) -> Result<(), ConsensusError> {
-        // Changes describe a target configuration, so they are idempotent.
-        self.run_on_leader(&LeaderRequest::Change(change), Retry::Idempotent).await.map(drop)
+    /// Runs a task until it ends or the member stops.
+    fn spawn(&self, name: &str, on_error: OnError, task: impl Future<Output = ()> + Send + 'static) {
+        let shutdown = self.tasks.shutdown();
+        self.tasks.spawn(name, on_error, async move { shutdown.unless_cancelled(task).await.unwrap_or_default() });
     }
 
     /// Obtains a read index from the leader for a batch of `reads`.
@@ -129,7 +115,7 @@ impl LocalMember {
         is_current
     }
 
-    pub async fn wait_applied(&self, index: u64) -> Result<(), ConsensusError> {
+    pub async fn wait_applied(&self, index: u64) -> Result<()> {
         let waited = self.options.timing.request_deadline;
         let mut applied = self.applied_end.clone();
         match self.clock.timeout(waited, applied.wait_for(|end| *end > index)).await {
@@ -161,7 +147,7 @@ impl LocalMember {
         !has_leader && metrics.membership_config.membership().get_joint_config().iter().any(lacks_majority)
     }
 
-    pub async fn transfer_leadership(&self, deadline: Duration) -> Result<(), ConsensusError> {
+    pub async fn transfer_leadership(&self, deadline: Duration) -> Result<()> {
         if self.status().successors().is_empty() {
             return Ok(());
         }
@@ -169,7 +155,8 @@ impl LocalMember {
             loop {
                 // A no-op while a transfer runs; starts a new one if this node was re-elected.
                 self.leader_transfer.begin();
-                let new_leader = self.wait_status(|status| status.leader.is_some_and(|leader| leader != status.node));
+                let mut is_replaced = |status: &Status| status.leader.is_some_and(|leader| leader != status.node);
+                let new_leader = self.wait_status(&mut is_replaced);
                 if let Ok(new_leader) = self.clock.timeout(self.options.timing.heartbeat, new_leader).await {
                     return new_leader.map(drop);
                 }
@@ -180,62 +167,30 @@ impl LocalMember {
     }
 
     pub fn status(&self) -> Status {
-        status_of(self.options.node, &self.raft.metrics().borrow_watched())
+        status_of(&self.raft.metrics().borrow_watched())
     }
 
     pub fn is_leader(&self) -> bool {
         self.raft.metrics().borrow_watched().state == ServerState::Leader
     }
 
-    pub async fn wait_status(
-        &self,
-        mut condition: impl FnMut(&Status) -> bool + Send,
-    ) -> Result<Status, ConsensusError> {
+    #[runtime::boxed]
+    pub async fn wait_status(&self, condition: &mut (dyn FnMut(&Status) -> bool + Send)) -> Result<Status> {
         let mut updates = self.raft.metrics();
         loop {
-            let status = status_of(self.options.node, &updates.borrow_and_update());
+            let status = status_of(&updates.borrow_and_update());
             if condition(&status) {
                 return Ok(status);
             }
             if !status.running || updates.changed().await.is_err() {
-                return Err(self.check_running().err().unwrap_or(ConsensusError::Stopped { reason: "stopped".into() }));
+                return Err(self.check_running().err().unwrap_or_else(|| stopped("stopped")));
             }
         }
     }
 
     /// Fails if the Raft core has stopped.
-    pub fn check_running(&self) -> Result<(), ConsensusError> {
+    pub fn check_running(&self) -> Result<()> {
         self.raft.metrics().borrow_watched().running_state.as_ref().map(drop).map_err(stopped)
-    }
-
-    pub async fn stop(&self, deadline: Duration) -> Result<(), ConsensusError> {
-        self.tasks.shutdown().cancel();
-        let failed = |what: &dyn ToString| ConsensusError::Stopped { reason: what.to_string() };
-        let end = self.clock.now() + deadline;
-        let remaining = || end.saturating_duration_since(self.clock.now());
-        // Timing out on a hung core or disk is safe: the log holds everything that was acknowledged.
-        let core = self.clock.timeout(remaining(), self.raft.shutdown()).await;
-        let store = self.store.clone();
-        let flushed = self.clock.timeout(remaining(), blocking(move || store.flush())).await;
-        let ended = self.tasks.close(remaining()).await;
-        core.map_err(|timeout| failed(&timeout))?.map_err(|error| failed(&error))?;
-        flushed.map_err(|timeout| failed(&timeout))??;
-        ended.map_err(|timeout| failed(&timeout))
-    }
-
-    /// Bootstraps a single-member group and waits until this node is its leader.
-    pub async fn initialize(&self) -> Result<(), ConsensusError> {
-        let node = BasicNode::new(&self.options.address);
-        match self.raft.initialize(BTreeMap::from([(self.options.node.get(), node)])).await {
-            Ok(()) => self.wait_status(Status::is_leader).await.map(drop),
-            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
-                Err(ConsensusError::AlreadyInitialized { node: self.options.node })
-            }
-            Err(RaftError::APIError(error @ InitializeError::NotInMembers(_))) => {
-                Err(ConsensusError::Membership { reason: error.to_string() })
-            }
-            Err(RaftError::Fatal(fatal)) => Err(stopped(&fatal)),
-        }
     }
 
     /// Performs a membership change as the leader.
@@ -244,7 +199,7 @@ impl LocalMember {
         let (status, at) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
-            (status_of(self.options.node, &metrics), *metrics.membership_config.log_id())
+            (status_of(&metrics), *metrics.membership_config.log_id())
         };
         if !status.is_leader() {
             return Err(Rejection::NotLeader { leader: status.leader });

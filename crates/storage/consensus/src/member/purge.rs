@@ -6,22 +6,22 @@
 //! entry applied before.
 //!
 //! The purge stays far behind the applied index (see [`crate::Retention`]) and spares entries that lagging members need
-//! (see [`LaggingMembers`] and [`AbsentMembers`]).
+//! (see [`LaggingMembers`](crate::snapshot::LaggingMembers) and [`AbsentMembers`]).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use runtime::{Clock, OnError, Tasks, blocking};
+use runtime::{OnError, blocking};
 use tracing::{info, warn};
 use types::NodeId;
 
+use super::LocalMember;
 use crate::Retention;
-use crate::apply::Raft;
 use crate::log::LogStore;
 use crate::member::absent::AbsentMembers;
-use crate::raft::status_of;
-use crate::snapshot::{LaggingMembers, SnapshotCache, SnapshotReceiver};
+use crate::snapshot::SnapshotCache;
 use crate::state::StateError;
 
 /// How long to wait for a snapshot before postponing the purge.
@@ -32,27 +32,25 @@ pub(crate) type Flush = Arc<dyn Fn() -> Result<Option<u64>, StateError> + Send +
 
 /// The log purging task.
 pub(crate) struct LogPurger {
-    pub retention: Retention,
-    pub raft: Raft,
-    pub log: LogStore,
-    pub flush: Flush,
-    /// The checkpoints to drop when they are idle.
-    pub caches: [SnapshotCache; 2],
-    pub lagging: LaggingMembers,
-    pub absent: AbsentMembers,
-    pub receiver: Arc<SnapshotReceiver>,
-    pub clock: Clock,
+    member: Arc<LocalMember>,
+    log: LogStore,
+    flush: Flush,
+    /// Holds the snapshot for other members, which is dropped when it is idle.
+    cache: SnapshotCache,
+    absent: AbsentMembers,
     /// The last purge index requested from openraft.
-    pub requested: Option<u64>,
+    requested: Option<u64>,
 }
 
 impl LogPurger {
-    pub fn start(mut self, tasks: &Tasks) {
-        let shutdown = tasks.shutdown();
-        tasks.spawn("log-retention", OnError::Exit, async move {
-            let mut ticks = self.clock.interval(self.retention.period);
+    pub fn start(member: &Arc<LocalMember>, log: LogStore, flush: Flush, cache: SnapshotCache) {
+        let absent = AbsentMembers { member: Arc::clone(member), positions: BTreeMap::new() };
+        let mut purger = Self { member: Arc::clone(member), log, flush, cache, absent, requested: None };
+        let shutdown = member.tasks.shutdown();
+        member.tasks.spawn("log-retention", OnError::Exit, async move {
+            let mut ticks = purger.member.clock.interval(purger.member.options.retention.period);
             while shutdown.unless_cancelled(ticks.tick()).await.is_some() {
-                let Some(result) = shutdown.unless_cancelled(self.run_once()).await else { break };
+                let Some(result) = shutdown.unless_cancelled(purger.run_once()).await else { break };
                 result?;
             }
             Ok::<_, StateError>(())
@@ -60,8 +58,8 @@ impl LogPurger {
     }
 
     async fn run_once(&mut self) -> Result<(), StateError> {
-        let caches = self.caches.clone();
-        let receiver = Arc::clone(&self.receiver);
+        let caches = [self.cache.clone(), self.member.verified.clone()];
+        let receiver = Arc::clone(&self.member.receiver);
         blocking(move || {
             caches.iter().for_each(SnapshotCache::drop_idle);
             receiver.drop_idle();
@@ -69,8 +67,8 @@ impl LogPurger {
         .await;
         self.abandon_slow_members();
         let Some(wanted) = self.wanted_bound() else { return Ok(()) };
-        let status = status_of(self.absent.options.node, &self.raft.metrics().borrow_watched());
-        let limit = self.absent.purge_limit(&status, self.lagging.slowest(), &self.log).await;
+        let status = self.member.status();
+        let limit = self.absent.purge_limit(&status, self.member.lagging.slowest(), &self.log).await;
         let wanted = limit.map_or(wanted, |limit| limit.min(wanted));
         if wanted <= status.purged.unwrap_or(0) {
             return Ok(());
@@ -88,7 +86,7 @@ impl LogPurger {
         }
         info!(bound, bytes = self.log.bytes(), "purging the log");
         // The core monitor reports a stopped core.
-        let _ = self.raft.trigger().purge_log(bound).await;
+        let _ = self.member.raft.trigger().purge_log(bound).await;
         self.requested = Some(bound);
         Ok(())
     }
@@ -97,42 +95,42 @@ impl LogPurger {
     fn abandon_slow_members(&self) {
         let bytes = self.log.bytes();
         let purged = self.log.purged().map(|purged| purged.index);
-        if let Some(requested) =
-            self.requested.filter(|requested| bytes > self.retention.log_bytes && purged < Some(*requested))
-        {
+        let is_too_long = bytes > self.member.options.retention.log_bytes;
+        if let Some(requested) = self.requested.filter(|requested| is_too_long && purged < Some(*requested)) {
             warn!(entry = requested, bytes, "member is too slow to follow the log and will be sent a snapshot");
-            self.lagging.abandon(requested);
+            self.member.lagging.abandon(requested);
         }
     }
 
     /// Returns the index to purge up to, if a purge is due.
     fn wanted_bound(&self) -> Option<u64> {
+        let retention = &self.member.options.retention;
         let (applied, purged, purge_limit) = {
-            let metrics = self.raft.metrics();
+            let metrics = self.member.raft.metrics();
             let metrics = metrics.borrow_watched();
             let applied = metrics.last_applied.as_ref()?.index;
             let purged = metrics.purged.as_ref();
             let matched = |node: NodeId| Some(metrics.replication.as_ref()?.get(&node.get())?.as_ref()?.index);
-            let purge_limit = self.lagging.purge_limit(applied.saturating_sub(self.retention.keep_entries), matched);
+            let purge_limit = self.member.lagging.purge_limit(applied.saturating_sub(retention.keep_entries), matched);
             (applied, purged.map_or(0, |purged| purged.index), purge_limit)
         };
         let log = &self.log;
-        bound(&self.retention, (applied, purged), purge_limit, log.bytes(), |bytes| log.index_with_bytes_behind(bytes))
+        bound(retention, (applied, purged), purge_limit, log.bytes(), |bytes| log.index_with_bytes_behind(bytes))
     }
 
     /// Makes sure that openraft has a snapshot at or after `bound`. Returns false on timeout or shutdown.
     async fn ensure_snapshot(&self, bound: u64) -> bool {
-        let known = |raft: &Raft| raft.metrics().borrow_watched().snapshot.as_ref().map(|snapshot| snapshot.index);
-        if known(&self.raft).is_some_and(|built| built >= bound) {
+        let LocalMember { raft, clock, .. } = &*self.member;
+        let is_built = || raft.metrics().borrow_watched().snapshot.is_some_and(|snapshot| snapshot.index >= bound);
+        if is_built() {
             return true;
         }
-        if self.raft.trigger().snapshot().await.is_err() {
+        if raft.trigger().snapshot().await.is_err() {
             return false;
         }
-        let mut updates = self.raft.metrics();
-        let built =
-            async { while known(&self.raft).is_none_or(|built| built < bound) && updates.changed().await.is_ok() {} };
-        self.clock.timeout(SNAPSHOT_DEADLINE, built).await.is_ok() && known(&self.raft) >= Some(bound)
+        let mut updates = raft.metrics();
+        let built = async { while !is_built() && updates.changed().await.is_ok() {} };
+        clock.timeout(SNAPSHOT_DEADLINE, built).await.is_ok() && is_built()
     }
 }
 

@@ -23,18 +23,17 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
-use runtime::{Files, OnError, blocking};
+use runtime::{Files, blocking};
 use tokio::time::Instant;
-use types::{NodeId, encoding};
+use types::NodeId;
 
 use super::LocalMember;
 use super::route::ReadMode;
 use crate::log::LogStore;
 use crate::net::message::{MarkResponse, Message, Response, decode_response, encode_message};
-use crate::raft::VoteRequest;
-use crate::raft::position::Position;
-use crate::repair::Incomplete;
-use crate::{ConsensusError, LogError, MessageKind};
+use crate::raft::{Position, VoteRequest};
+use crate::repair::{Incomplete, markers};
+use crate::{ConsensusError, LogError, MessageKind, Result};
 
 /// How often a member announces its mark. A copy that is younger may go unnoticed.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
@@ -104,7 +103,7 @@ pub(crate) struct Marks {
 impl Marks {
     /// Reads the file. One that is missing or damaged has no marks. Blocks.
     pub fn open(files: Files, path: PathBuf) -> Self {
-        let by_node = files.read(&path).ok().and_then(|bytes| decode(&bytes)).unwrap_or_default();
+        let by_node = markers::read(&files, &path).unwrap_or_default();
         Self { files, path, by_node: Mutex::new(by_node), writing: Mutex::new(()) }
     }
 
@@ -124,16 +123,10 @@ impl Marks {
         {
             by_node.remove(&lowest);
         }
-        let mut bytes = encoding::append(&*by_node, Vec::new());
+        let marks = by_node.clone();
         drop(by_node);
-        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
-        Ok(self.files.write_atomic(&self.path, &bytes, 0o600)?)
+        markers::write(&self.files, &self.path, &marks)
     }
-}
-
-fn decode(bytes: &[u8]) -> Option<BTreeMap<u64, u64>> {
-    let (body, crc) = bytes.split_last_chunk()?;
-    (crc32fast::hash(body) == u32::from_le_bytes(*crc)).then(|| encoding::decode(body).ok())?
 }
 
 /// Returns whether a log that ends at `candidate` has every committed entry that `voter` has or knows of. A voter that
@@ -143,21 +136,14 @@ fn is_covered(voter: &MarkResponse, candidate: Option<Position>, voters: &[u64])
 }
 
 impl LocalMember {
-    /// Starts the task that opens the election gate and then announces marks. `log_end` is the last index at startup.
-    pub(super) fn watch_for_rollback(self: &Arc<Self>, log: LogStore, log_end: u64, files: Files) {
-        let member = Arc::clone(self);
-        let shutdown = self.tasks.shutdown();
-        self.tasks.spawn("raft-marks", OnError::Log, async move {
-            let watch = async {
-                if member.incomplete.is_some() {
-                    member.complete_repair(files).await;
-                } else {
-                    member.check_marks(log_end).await;
-                }
-                member.announce_marks(&log, log_end).await;
-            };
-            shutdown.unless_cancelled(watch).await;
-        });
+    /// The task that opens the election gate and then announces marks. `log_end` is the last index at startup.
+    pub(super) async fn watch_for_rollback(self: Arc<Self>, log: LogStore, log_end: u64) {
+        if self.incomplete.is_some() {
+            self.complete_repair().await;
+        } else {
+            self.check_marks(log_end).await;
+        }
+        self.announce_marks(&log, log_end).await;
     }
 
     /// Returns whether the election gate allows a vote for this candidate.
@@ -189,7 +175,7 @@ impl LocalMember {
     }
 
     /// Stores a member's mark, and returns the one that was known.
-    pub(super) async fn handle_mark(&self, node: u64, mark: u64) -> Result<Response, ConsensusError> {
+    pub(super) async fn handle_mark(&self, node: u64, mark: u64) -> Result<Response> {
         let known = self.marks.of(node);
         if mark > known {
             let marks = Arc::clone(&self.marks);
@@ -251,16 +237,15 @@ impl LocalMember {
     }
 
     /// Opens the election gate once this member durably has what a repair had discarded.
-    async fn complete_repair(&self, files: Files) {
+    async fn complete_repair(self: &Arc<Self>) {
         tokio::select! {
             () = self.catch_up() => {}
             _ = join(self.campaign_with_partner(), self.advise()) => {}
         }
-        let store = self.store.clone();
-        let dir = self.options.dir.clone();
+        let member = Arc::clone(self);
         let record = move || {
-            store.flush()?;
-            Ok::<_, ConsensusError>(Incomplete::remove(&files, &dir)?)
+            member.store.flush()?;
+            Ok::<_, ConsensusError>(Incomplete::remove(&member.files, &member.options.dir)?)
         };
         match blocking(record).await {
             Ok(()) => tracing::info!("the repair is complete: this node has caught up"),

@@ -10,10 +10,9 @@ use tokio::time::Instant;
 use types::NodeId;
 
 use crate::member::LocalMember;
-use crate::net::message::{Message, Response, decode_response, encode_message};
-use crate::raft::payload::EncodedRequests;
-use crate::raft::{Change, Rejection, RequestResult};
-use crate::{ConsensusError, MessageKind, TransportError};
+use crate::net::message::{Message, Response, encode_message, leader_response};
+use crate::raft::{Change, EncodedRequests, Rejection, RequestResult};
+use crate::{ConsensusError, MessageKind, Result};
 
 /// The delay between retries.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -66,6 +65,9 @@ pub(crate) enum LeaderResponse {
     Done,
 }
 
+/// How the presumed leader has answered a [`LeaderRequest`].
+pub(crate) type Answer = Result<LeaderResponse, Rejection>;
+
 /// The retry state of one request.
 struct Attempts {
     retry: Retry,
@@ -80,24 +82,14 @@ impl Attempts {
     /// Records a rejection. Returns it as an error if a retry would be useless or unsafe.
     fn record(&mut self, rejection: Rejection) -> Result<(), Rejection> {
         match rejection {
-            Rejection::OutcomeUnknown if self.retry == Retry::Idempotent => {
-                self.last = Rejection::OutcomeUnknown;
-                Ok(())
-            }
+            Rejection::OutcomeUnknown if self.retry == Retry::Idempotent => self.last = Rejection::OutcomeUnknown,
             // Once an attempt may have been applied, no later rejection can rule that out.
-            rejection if self.last == Rejection::OutcomeUnknown => {
-                if is_transient(&rejection) {
-                    Ok(())
-                } else {
-                    Err(Rejection::OutcomeUnknown)
-                }
-            }
-            rejection if is_transient(&rejection) => {
-                self.last = rejection;
-                Ok(())
-            }
-            rejection => Err(rejection),
+            _ if self.last == Rejection::OutcomeUnknown && is_transient(&rejection) => {}
+            _ if self.last == Rejection::OutcomeUnknown => return Err(Rejection::OutcomeUnknown),
+            _ if is_transient(&rejection) => self.last = rejection,
+            _ => return Err(rejection),
         }
+        Ok(())
     }
 }
 
@@ -118,58 +110,43 @@ fn is_transient(rejection: &Rejection) -> bool {
 
 impl LocalMember {
     /// Runs a request on the leader, retrying until the deadline while that is safe.
-    pub async fn run_on_leader(&self, request: &LeaderRequest, retry: Retry) -> Result<LeaderResponse, ConsensusError> {
-        let waited = self.options.timing.request_deadline;
-        let deadline = self.clock.now() + waited;
+    pub async fn run_on_leader(&self, request: &LeaderRequest, retry: Retry) -> Result<LeaderResponse> {
+        let deadline = self.clock.now() + self.options.timing.request_deadline;
         let mut attempts = Attempts::new(retry);
         loop {
             if self.is_quorum_lost() {
-                return Err(self.failure(attempts.last, waited));
+                return Err(self.failure(attempts.last));
             }
             // Boxed to keep the futures of all proposals and reads small.
             match Box::pin(self.attempt(request, retry, deadline)).await {
                 Ok(response) => return Ok(response),
-                Err(rejection) => attempts.record(rejection).map_err(|rejection| self.failure(rejection, waited))?,
+                Err(rejection) => attempts.record(rejection).map_err(|rejection| self.failure(rejection))?,
             }
             if self.clock.now() + RETRY_DELAY >= deadline {
-                return Err(self.failure(attempts.last, waited));
+                return Err(self.failure(attempts.last));
             }
             self.wait_for_leader(deadline).await?;
         }
     }
 
-    async fn attempt(
-        &self,
-        request: &LeaderRequest,
-        retry: Retry,
-        deadline: Instant,
-    ) -> Result<LeaderResponse, Rejection> {
+    async fn attempt(&self, request: &LeaderRequest, retry: Retry, deadline: Instant) -> Answer {
         let leader = *self.leader.borrow();
         match (leader, request) {
             (Some(leader), _) if leader == self.options.node => self.run_locally(request, deadline).await,
             (Some(leader), _) if !self.follows(leader) => Err(Rejection::NotLeader { leader: None }),
             (Some(_), LeaderRequest::Propose(requests)) if retry == Retry::Idempotent => {
                 self.metrics.forwarded.inc_by(requests.count as u64);
-                Ok(LeaderResponse::Results(
-                    self.forwarder.submit(requests.clone(), self.transport.request_name(), deadline).await?,
-                ))
+                let results = self.forwarder.submit(requests.clone(), self.transport.request_name(), deadline).await;
+                results.map(LeaderResponse::Results)
             }
             (Some(leader), _) => {
-                let members = self.status().members;
-                let address = members.iter().find(|member| member.node == leader).map(|member| &member.address);
-                let address = address.ok_or(Rejection::NotLeader { leader: None })?;
-                let sent = self.run_remotely(request, leader, address, deadline);
-                match retry {
-                    Retry::AtMostOnce => tokio::select! {
-                        biased;
-                        response = sent => response,
-                        () = self.leader_replaced(leader) => Err(request.no_response()),
-                    },
-                    Retry::Idempotent => tokio::select! {
-                        biased;
-                        response = sent => response,
-                        () = self.leader_changed(Some(leader)) => Err(request.no_response()),
-                    },
+                let status = self.status();
+                let address = status.address_of(leader).ok_or(Rejection::NotLeader { leader: None })?;
+                tokio::select! {
+                    biased;
+                    response = self.run_remotely(request, leader, address, deadline) => response,
+                    () = self.leader_replaced(leader), if retry == Retry::AtMostOnce => Err(request.no_response()),
+                    () = self.leader_changed(Some(leader)), if retry == Retry::Idempotent => Err(request.no_response()),
                 }
             }
             (None, _) => Err(Rejection::NotLeader { leader: None }),
@@ -177,13 +154,13 @@ impl LocalMember {
     }
 
     /// Runs a request on this node as the leader.
-    async fn run_locally(&self, request: &LeaderRequest, deadline: Instant) -> Result<LeaderResponse, Rejection> {
+    pub async fn run_locally(&self, request: &LeaderRequest, deadline: Instant) -> Answer {
         match request {
             LeaderRequest::Propose(requests) => {
                 Ok(LeaderResponse::Results(self.proposer.submit(requests.clone(), None, deadline).await?))
             }
             LeaderRequest::ReadIndex(mode) => {
-                Ok(LeaderResponse::Index(self.read_index_as_leader(*mode, deadline).await?))
+                self.read_index_as_leader(*mode, deadline).await.map(LeaderResponse::Index)
             }
             LeaderRequest::Change(change) => {
                 let changed = self.clock.timeout(self.remaining(deadline), self.change_as_leader(change)).await;
@@ -211,13 +188,7 @@ impl LocalMember {
         deadline.saturating_duration_since(self.clock.now())
     }
 
-    async fn run_remotely(
-        &self,
-        request: &LeaderRequest,
-        leader: NodeId,
-        address: &str,
-        deadline: Instant,
-    ) -> Result<LeaderResponse, Rejection> {
+    async fn run_remotely(&self, request: &LeaderRequest, leader: NodeId, address: &str, deadline: Instant) -> Answer {
         let message = match request {
             LeaderRequest::Propose(requests) => {
                 self.metrics.forwarded.inc_by(requests.count as u64);
@@ -234,14 +205,7 @@ impl LocalMember {
         };
         let bytes = encode_message(leader, &message);
         let sent = self.transport.send(leader, address, MessageKind::Forward, bytes, limit).await;
-        let response = match sent {
-            Ok(bytes) => decode_response(&bytes).map_err(|_| Rejection::OutcomeUnknown)?,
-            Err(TransportError::Unreachable { .. } | TransportError::Rejected { .. }) => {
-                return Err(Rejection::Unreachable);
-            }
-            Err(TransportError::NoAnswer { .. }) => return Err(request.no_response()),
-        };
-        match response {
+        match leader_response(sent, request.no_response())? {
             Response::Proposed(results) => results.map(LeaderResponse::Results),
             Response::ReadIndex(index) => index.map(LeaderResponse::Index),
             Response::Changed(done) => done.map(|()| LeaderResponse::Done),
@@ -250,7 +214,7 @@ impl LocalMember {
     }
 
     /// Waits for a leader change, or for [`RETRY_DELAY`] if a leader is known.
-    async fn wait_for_leader(&self, deadline: Instant) -> Result<(), ConsensusError> {
+    async fn wait_for_leader(&self, deadline: Instant) -> Result<()> {
         let started = *self.leader.borrow();
         let limit = if started.is_some() { RETRY_DELAY } else { self.remaining(deadline).min(QUORUM_CHECK_INTERVAL) };
         // The caller retries whether or not this times out.
@@ -270,16 +234,9 @@ impl LocalMember {
         self.clock.sleep(FORMER_LEADER_GRACE).await;
     }
 
-    /// Runs a forwarded request if this node is the leader. Requests are never forwarded twice.
-    pub async fn run_forwarded(&self, request: &LeaderRequest) -> Result<LeaderResponse, Rejection> {
-        if !self.is_leader() {
-            return Err(Rejection::NotLeader { leader: self.status().leader });
-        }
-        Box::pin(self.run_locally(request, self.clock.now() + self.options.timing.request_deadline)).await
-    }
-
     /// Converts a rejection to the public error.
-    pub fn failure(&self, rejection: Rejection, waited: Duration) -> ConsensusError {
+    pub fn failure(&self, rejection: Rejection) -> ConsensusError {
+        let waited = self.options.timing.request_deadline;
         match rejection {
             Rejection::NotLeader { .. } | Rejection::Unreachable | Rejection::Stalled if self.is_quorum_lost() => {
                 ConsensusError::NoQuorum

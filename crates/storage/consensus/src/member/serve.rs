@@ -3,25 +3,23 @@
 use bytes::Bytes;
 use futures::future::try_join_all;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::RaftError;
 use runtime::blocking;
 use types::ErrorKind;
 
-use crate::ConsensusError;
 use crate::apply::snapshot_of;
 use crate::error::stopped;
 use crate::member::LocalMember;
 use crate::member::force::generation;
-use crate::member::route::{LeaderRequest, LeaderResponse, ReadMode};
+use crate::member::route::{Answer, LeaderRequest, LeaderResponse, ReadMode};
 use crate::net::message::{Message, Part, Response, decode_message, encode_response};
-use crate::raft::payload::EncodedRequests;
-use crate::raft::{AppendResponse, Rejection, Reply, TypeConfig, Vote, VoteRequest, VoteResponse, heartbeat};
+use crate::raft::{AppendResponse, EncodedRequests, Rejection, Reply, Vote, VoteRequest, VoteResponse, heartbeat};
 use crate::snapshot::Chunk;
 use crate::state::Manifest;
+use crate::{ConsensusError, Result};
 
 impl LocalMember {
     /// Handles one message and returns the encoded response.
-    pub async fn serve(&self, message: Bytes) -> Result<Bytes, ConsensusError> {
+    pub async fn serve(&self, message: Bytes) -> Result<Bytes> {
         let (message, is_compared) = match decode_message(self.options.node, &message)? {
             Message::Compared(repeated) => (decode_message(self.options.node, &repeated)?, true),
             message => (message, false),
@@ -34,26 +32,26 @@ impl LocalMember {
         Ok(encode_response(&response))
     }
 
-    async fn dispatch(&self, message: Message) -> Result<Response, ConsensusError> {
+    async fn dispatch(&self, message: Message) -> Result<Response> {
         Ok(match message {
-            Message::Append(request) => {
-                Response::Append(self.raft.append_entries(request).await.map_err(core_stopped)?)
-            }
+            Message::Append(request) => Response::Append(self.raft.append_entries(request).await.map_err(stopped)?),
             Message::Vote(request) | Message::PreVote(request) if self.must_withhold_vote(&request).await => {
                 Response::Vote(VoteResponse::new(self.raft.metrics().borrow_watched().vote, None, false))
             }
-            Message::Vote(request) => Response::Vote(self.raft.vote(request).await.map_err(core_stopped)?),
-            Message::PreVote(request) => Response::Vote(self.raft.pre_vote(request).await.map_err(core_stopped)?),
+            Message::Vote(request) => Response::Vote(self.raft.vote(request).await.map_err(stopped)?),
+            Message::PreVote(request) => Response::Vote(self.raft.pre_vote(request).await.map_err(stopped)?),
             Message::TransferLeader(request) => {
-                let response = self.raft.handle_transfer_leader(request).await;
-                Response::TransferLeader(response.map_err(|fatal| stopped(&fatal))?)
+                Response::TransferLeader(self.raft.handle_transfer_leader(request).await.map_err(stopped)?)
             }
             Message::Offer { vote, manifest } => self.handle_offer(vote, manifest).await?,
             Message::Chunk { transfer, file, offset, crc, bytes } => {
-                self.handle_chunk(transfer, file as usize, offset, crc, bytes).await?
+                let receiver = self.receiver.clone();
+                let write =
+                    move || receiver.chunk(&Chunk { transfer, file: file as usize, offset, crc, bytes: &bytes });
+                Response::ChunkAccepted(blocking(write).await?)
             }
             Message::Install { vote, transfer } => self.install(vote, transfer).await?,
-            Message::Propose { count, bytes } => self.propose_for(count as usize, bytes).await?,
+            Message::Propose { count, bytes } => Response::Proposed(self.propose_part(proposal(count, bytes)?).await?),
             Message::ReadIndex => self.read_index_for(ReadMode::Quorum).await?,
             Message::ReadLeased => self.read_index_for(ReadMode::Lease).await?,
             Message::Change(change) => {
@@ -70,7 +68,7 @@ impl LocalMember {
 
     /// Rejects a leader or candidate of a replaced group before Raft sees it. Raft would answer with the current term,
     /// which the sender could then exceed (docs/protocols/storage-cluster.md#forced-new-cluster).
-    fn check_generation(&self, message: &Message) -> Result<(), ConsensusError> {
+    fn check_generation(&self, message: &Message) -> Result<()> {
         let vote = match message {
             Message::Append(request) => &request.vote,
             Message::Vote(request) | Message::PreVote(request) => &request.vote,
@@ -83,12 +81,8 @@ impl LocalMember {
         Ok(())
     }
 
-    async fn propose_for(&self, count: usize, bytes: Bytes) -> Result<Response, ConsensusError> {
-        Ok(Response::Proposed(self.propose_part(proposal(count, bytes)?).await?))
-    }
-
     /// Proposes several callers' requests and returns one reply per caller.
-    async fn propose_all(&self, parts: Vec<Part>) -> Result<Response, ConsensusError> {
+    async fn propose_all(&self, parts: Vec<Part>) -> Result<Response> {
         if parts.len() > self.options.batching.entry_requests {
             return Err(ConsensusError::Malformed { what: "proposal list" });
         }
@@ -96,20 +90,19 @@ impl LocalMember {
             // The RPC has its own request id, so log those of the original requests.
             tracing::debug!(request = name.as_deref(), count, "received forwarded requests");
         }
-        let parts = parts.into_iter().map(|part| proposal(part.count as usize, part.bytes));
-        let parts = parts.collect::<Result<Vec<_>, _>>()?;
+        let parts = parts.into_iter().map(|part| proposal(part.count, part.bytes)).collect::<Result<Vec<_>>>()?;
         let replies = try_join_all(parts.into_iter().map(|part| self.propose_part(part))).await?;
         Ok(Response::ProposedAll(replies))
     }
 
-    async fn propose_part(&self, requests: EncodedRequests) -> Result<Reply, ConsensusError> {
+    async fn propose_part(&self, requests: EncodedRequests) -> Result<Reply> {
         Ok(match self.forwarded(&LeaderRequest::Propose(requests)).await? {
             Ok(LeaderResponse::Results(results)) => Ok(results),
             other => Err(rejection_of(other)),
         })
     }
 
-    async fn read_index_for(&self, mode: ReadMode) -> Result<Response, ConsensusError> {
+    async fn read_index_for(&self, mode: ReadMode) -> Result<Response> {
         let index = match self.forwarded(&LeaderRequest::ReadIndex(mode)).await? {
             Ok(LeaderResponse::Index(index)) => Ok(index),
             other => Err(rejection_of(other)),
@@ -125,16 +118,18 @@ impl LocalMember {
         (!request.leadership_transfer && self.clock.now() < self.votes_from) || !self.may_vote_for(request).await
     }
 
-    async fn forwarded(&self, request: &LeaderRequest) -> Result<Result<LeaderResponse, Rejection>, ConsensusError> {
+    /// Runs a forwarded request if this node is the leader. Requests are never forwarded twice.
+    async fn forwarded(&self, request: &LeaderRequest) -> Result<Answer> {
         self.check_running()?;
-        Ok(self.run_forwarded(request).await)
+        if !self.is_leader() {
+            return Ok(Err(Rejection::NotLeader { leader: self.status().leader }));
+        }
+        Ok(Box::pin(self.run_locally(request, self.clock.now() + self.options.timing.request_deadline)).await)
     }
 
-    async fn handle_offer(&self, vote: Vote, manifest: Manifest) -> Result<Response, ConsensusError> {
+    async fn handle_offer(&self, vote: Vote, manifest: Manifest) -> Result<Response> {
         // The leader treats any response as an acknowledgement of its leadership, so check the vote first.
-        if let AppendResponse::HigherVote(higher) =
-            self.raft.append_entries(heartbeat(vote)).await.map_err(core_stopped)?
-        {
+        if let AppendResponse::HigherVote(higher) = self.raft.append_entries(heartbeat(vote)).await.map_err(stopped)? {
             return Ok(Response::Installed(Some(higher)));
         }
         // Already installed; the earlier response was lost.
@@ -150,41 +145,22 @@ impl LocalMember {
         Ok(Response::Offered { transfer, have })
     }
 
-    async fn handle_chunk(
-        &self,
-        transfer: u64,
-        file: usize,
-        offset: u64,
-        crc: u32,
-        bytes: Bytes,
-    ) -> Result<Response, ConsensusError> {
-        let receiver = self.receiver.clone();
-        let accepted = blocking(move || receiver.chunk(&Chunk { transfer, file, offset, crc, bytes: &bytes })).await?;
-        Ok(Response::ChunkAccepted(accepted))
-    }
-
-    async fn install(&self, vote: Vote, transfer: u64) -> Result<Response, ConsensusError> {
+    async fn install(&self, vote: Vote, transfer: u64) -> Result<Response> {
         let receiver = self.receiver.clone();
         let Some(received) = blocking(move || receiver.finish_verified(transfer)).await? else {
             return Ok(Response::Installed(None));
         };
-        let snapshot = snapshot_of(received)?;
-        let installed = self.raft.install_full_snapshot(vote, snapshot).await.map_err(|fatal| stopped(&fatal))?;
+        let installed = self.raft.install_full_snapshot(vote, snapshot_of(received)?).await.map_err(stopped)?;
         Ok(Response::Installed(Some(installed.vote)))
     }
 }
 
 /// Validates forwarded requests, which enter the log without re-encoding.
-fn proposal(count: usize, bytes: Bytes) -> Result<EncodedRequests, ConsensusError> {
-    EncodedRequests::received(count, bytes).ok_or(ConsensusError::Malformed { what: "proposal" })
+fn proposal(count: u64, bytes: Bytes) -> Result<EncodedRequests> {
+    EncodedRequests::received(count as usize, bytes).ok_or(ConsensusError::Malformed { what: "proposal" })
 }
 
 /// Returns the rejection; a response of the wrong type counts as an unknown outcome.
-fn rejection_of(response: Result<LeaderResponse, Rejection>) -> Rejection {
+fn rejection_of(response: Answer) -> Rejection {
     response.err().unwrap_or(Rejection::OutcomeUnknown)
-}
-
-/// These calls fail only if the core has stopped.
-fn core_stopped(error: RaftError<TypeConfig>) -> ConsensusError {
-    ConsensusError::Stopped { reason: error.to_string() }
 }

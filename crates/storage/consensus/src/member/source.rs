@@ -25,10 +25,8 @@ impl LocalMember {
             verified.put(Arc::new(checkpoint));
             Ok::<_, StateError>(manifest)
         };
-        blocking(verify)
-            .await
-            .inspect_err(|error| tracing::warn!(%error, "cannot offer the state to another node"))
-            .ok()
+        let manifest = blocking(verify).await;
+        manifest.inspect_err(|error| tracing::warn!(%error, "cannot offer the state to another node")).ok()
     }
 
     /// Returns a chunk of a file of the verified checkpoint, or nothing if there is no such file.

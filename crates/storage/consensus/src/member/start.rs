@@ -1,34 +1,30 @@
 //! Creation and startup of a member.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use openraft::{Config, SnapshotPolicy};
-use runtime::{Clock, Files, Tasks, blocking};
+use runtime::{Clock, Files, OnError, Tasks, blocking};
 use tokio::sync::watch;
 use types::NodeId;
 
 use crate::apply::{Raft, Speculator, StateMachine, apply_committed};
 use crate::error::stopped;
-use crate::leader::{LeaderTransfer, MembershipChanger, StallDetector, Timers};
+use crate::leader::{LeaderTransfer, MembershipChanger};
 use crate::log::{LogDir, LogOptions, LogStore};
 use crate::member::LocalMember;
-use crate::member::absent::AbsentMembers;
 use crate::member::monitor::monitor_core;
 use crate::member::purge::{Flush, LogPurger};
 use crate::member::rollback::{Marks, Rollback};
 use crate::metrics::{LogMetrics, Metrics};
 use crate::net::Network;
-use crate::propose;
 use crate::propose::ForwardSender;
-use crate::raft::BusyTimer;
-use crate::raft::position::Position;
+use crate::raft::Position;
 use crate::read::{Lease, ReadBatcher, leader_round};
 use crate::repair::{Incomplete, Partner, record_membership};
 use crate::snapshot::{LaggingMembers, SnapshotCache, SnapshotReceiver};
 use crate::state::{StateError, StateStore, read_applied};
-use crate::{ConsensusError, Handle, Options, Timing, Transport};
+use crate::{ConsensusError, Handle, Options, Result, Timing, Transport, propose};
 
 /// Maximum entries per replication message; the log limits their bytes.
 const MESSAGE_ENTRIES: u64 = 1024;
@@ -58,7 +54,7 @@ pub struct Context {
 ///
 /// # Errors
 /// A log or marker already exists, or an I/O error occurred.
-pub fn create(options: &Options, files: &Files) -> Result<(), ConsensusError> {
+pub fn create(options: &Options, files: &Files) -> Result<()> {
     for path in [&options.marker, &options.dir] {
         if files.exists(path).map_err(crate::LogError::from)? {
             return Err(ConsensusError::LogExists { path: path.clone() });
@@ -76,7 +72,7 @@ pub fn create(options: &Options, files: &Files) -> Result<(), ConsensusError> {
 ///
 /// # Errors
 /// The log or state store is corrupt, missing, or belongs to another node.
-pub async fn start(options: Options, context: Context) -> Result<Handle, ConsensusError> {
+pub async fn start(options: Options, context: Context) -> Result<Handle> {
     Stopped::open(options, context).await?.start().await
 }
 
@@ -88,14 +84,12 @@ pub struct Stopped {
     pub(super) incomplete: Option<Incomplete>,
     pub(super) context: Context,
     config: Config,
-    cache: SnapshotCache,
-    applying: BusyTimer,
 }
 
 impl Stopped {
     /// Performs the first half of [`start`].
     #[runtime::boxed]
-    pub async fn open(options: Options, context: Context) -> Result<Self, ConsensusError> {
+    pub async fn open(options: Options, context: Context) -> Result<Self> {
         let config = config(&options)?;
         let context = Context { tasks: context.tasks.child("consensus"), ..context };
         let log_config = options.clone();
@@ -106,10 +100,9 @@ impl Stopped {
         let incomplete = blocking(move || Incomplete::read(&files, &dir)).await?;
         let metrics = Metrics::new(&context.metrics);
         let cache = SnapshotCache::new(context.clock.clone());
-        let applying = BusyTimer::default();
-        let mut machine = StateMachine::new(store, cache.clone(), context.clock.clone(), metrics, applying.clone())?;
+        let mut machine = StateMachine::new(store, cache, context.clock.clone(), metrics)?;
         apply_committed(&log, &mut machine).await?;
-        Ok(Self { options, log, machine, incomplete, config, context, cache, applying })
+        Ok(Self { options, log, machine, incomplete, config, context })
     }
 
     /// Returns the index of the last entry that the log or the state has.
@@ -119,24 +112,24 @@ impl Stopped {
 
     /// Joins the protocol.
     #[runtime::boxed]
-    pub async fn start(self) -> Result<Handle, ConsensusError> {
+    pub async fn start(self) -> Result<Handle> {
         start_with_flush(self, |store| Arc::new(move || store.flush())).await
     }
 }
 
 /// Like [`Stopped::start`], with an injectable state store flush.
-pub(crate) async fn start_with_flush(
-    member: Stopped,
-    flush: impl FnOnce(StateStore) -> Flush,
-) -> Result<Handle, ConsensusError> {
+pub(crate) async fn start_with_flush(member: Stopped, flush: impl FnOnce(StateStore) -> Flush) -> Result<Handle> {
     let log_end = member.log_end();
-    let core = Core::start(member).await?;
-    let log = core.log.clone();
-    let files = core.context.files.clone();
-    let flush = flush(core.store.clone());
-    let member = Arc::new(core.into_member(flush));
-    member.flush_periodically(files.clone());
-    member.watch_for_rollback(log, log_end, files);
+    let log = member.log.clone();
+    let cache = member.machine.cache.clone();
+    let applying = member.machine.progress.clone();
+    let applied_end = member.machine.applied_end.subscribe();
+    let member = Arc::new(Core::start(member).await?.into_member(&log, applied_end));
+    LogPurger::start(&member, log.clone(), flush(member.store.clone()), cache);
+    member.spawn("stall-watch", OnError::Exit, Arc::clone(&member).watch_for_stalls(log.clone(), applying));
+    member.spawn("raft-timers", OnError::Log, Arc::clone(&member).run_timers());
+    member.spawn("state-flush", OnError::Log, Arc::clone(&member).flush_periodically());
+    member.spawn("raft-marks", OnError::Log, Arc::clone(&member).watch_for_rollback(log, log_end));
     Ok(Handle::new(member))
 }
 
@@ -145,12 +138,8 @@ struct Core {
     options: Options,
     context: Context,
     raft: Raft,
-    log: LogStore,
     store: StateStore,
     network: Network,
-    cache: SnapshotCache,
-    applying: BusyTimer,
-    applied_end: watch::Receiver<u64>,
     read_requested: watch::Sender<()>,
     first_applied: Option<Position>,
     marks: Marks,
@@ -159,8 +148,8 @@ struct Core {
 }
 
 impl Core {
-    async fn start(member: Stopped) -> Result<Self, ConsensusError> {
-        let Stopped { options, log, machine, incomplete, config, context, cache, applying } = member;
+    async fn start(member: Stopped) -> Result<Self> {
+        let Stopped { options, log, machine, incomplete, config, context } = member;
         let Context { tasks, clock, files, transport, .. } = &context;
         let Options { node, timing, retention, .. } = options;
         let (marks_files, marks_path) = (files.clone(), options.dir.join("marks"));
@@ -170,7 +159,6 @@ impl Core {
 
         let store = machine.store.clone();
         let first_applied = store.applied()?.position;
-        let applied_end = machine.applied_end.subscribe();
         let speculator = Speculator::new(&machine);
         let lagging = LaggingMembers::new(clock.clone(), retention.catch_up_timeout);
         let (read_requested, read_requests) = watch::channel(());
@@ -181,102 +169,50 @@ impl Core {
         // openraft takes a snapshot and searches the log here. Either may meet damage, of which it keeps only the text.
         let raft = raft.map_err(|fatal| match store.damage().or_else(|| log.scrubber().damage()) {
             Some(reason) => ConsensusError::State(StateError::Damaged { reason }),
-            None => stopped(&fatal),
+            None => stopped(fatal),
         })?;
         speculator.start(tasks, &log);
         record_membership(tasks, &raft, files.clone(), options.dir.clone());
-        Ok(Self {
-            options,
-            context,
-            raft,
-            log,
-            store,
-            network,
-            cache,
-            applying,
-            applied_end,
-            read_requested,
-            first_applied,
-            marks,
-            incomplete,
-            partner,
-        })
+        Ok(Self { options, context, raft, store, network, read_requested, first_applied, marks, incomplete, partner })
     }
 
-    fn start_purger(&self, flush: Flush, receiver: &Arc<SnapshotReceiver>, verified: &SnapshotCache) {
-        let purger = LogPurger {
-            retention: self.options.retention,
-            raft: self.raft.clone(),
-            log: self.log.clone(),
-            flush,
-            caches: [self.cache.clone(), verified.clone()],
-            lagging: self.network.lagging.clone(),
-            absent: AbsentMembers {
-                options: self.options.clone(),
-                context: self.context.clone(),
-                store: self.store.clone(),
-                positions: BTreeMap::new(),
-            },
-            receiver: Arc::clone(receiver),
-            clock: self.context.clock.clone(),
-            requested: None,
-        };
-        purger.start(&self.context.tasks);
-    }
-
-    /// Starts the tasks that win, keep and give up leadership.
-    fn start_leadership(&self) -> LeaderTransfer {
-        let Context { tasks, clock, .. } = &self.context;
-        let Options { node, timing, .. } = self.options;
-        let transfer = LeaderTransfer::new(node, self.raft.clone(), clock.clone(), tasks.clone(), timing);
-        let (log, applying) = (self.log.clone(), self.applying.clone());
-        StallDetector { leader_transfer: transfer.clone(), log, applying, clock: clock.clone(), timing }.start(tasks);
-        let (raft, election_gate) = (self.raft.clone(), self.network.election_gate.clone());
-        Timers { node, election_gate, raft, leader_transfer: transfer.clone(), clock: clock.clone(), timing }
-            .start(tasks);
-        transfer
-    }
-
-    /// Starts the other components.
-    fn into_member(self, flush: Flush) -> LocalMember {
-        let Context { tasks, clock, files, transport, .. } = self.context.clone();
-        let Options { node, timing, reserve_bytes, .. } = self.options;
-        let leader = monitor_core(&tasks, &self.raft);
-        let receiver = Arc::new(SnapshotReceiver::new(files.clone(), self.store.clone(), clock.clone(), reserve_bytes));
-        let verified = SnapshotCache::new(clock.clone());
-        self.start_purger(flush, &receiver, &verified);
-        let leader_transfer = self.start_leadership();
-        let Self { options, raft, network, .. } = self;
-        let metrics = network.metrics;
+    /// Starts the components that serve requests.
+    fn into_member(self, log: &LogStore, applied_end: watch::Receiver<u64>) -> LocalMember {
+        let Self { options, raft, network, store, .. } = self;
+        let Context { tasks, clock, files, transport, .. } = self.context;
+        let Options { timing, batching, reserve_bytes, .. } = options;
+        let leader = monitor_core(&tasks, &raft);
+        let forward_sender = ForwardSender { raft: raft.clone(), leader: leader.clone(), network: network.clone() };
         LocalMember {
-            proposer: propose::start(&tasks, raft.clone(), clock.clone(), options.batching, metrics.clone()),
-            forwarder: ForwardSender::new(&options, &raft, &leader, &transport, &metrics).start(&tasks, &clock),
+            receiver: Arc::new(SnapshotReceiver::new(files.clone(), store.clone(), clock.clone(), reserve_bytes)),
+            verified: SnapshotCache::new(clock.clone()),
+            leader_transfer: LeaderTransfer::new(raft.clone(), clock.clone(), tasks.clone(), timing),
+            proposer: propose::start(&tasks, raft.clone(), clock.clone(), batching, network.metrics.clone()),
+            forwarder: forward_sender.start(&tasks, &clock, batching),
             leader_rounds: leader_rounds(&tasks, &raft, &clock, timing),
             changes: MembershipChanger::start(raft.clone(), &tasks, &clock, timing),
-            lease: Lease::new(node, raft.clone(), clock.clone(), timing.election_min, network.read_floor),
+            lease: Lease::new(raft.clone(), clock.clone(), timing.election_min, network.read_floor),
+            metrics: network.metrics,
+            lagging: network.lagging,
             election_gate: network.election_gate,
             history: network.history,
             first_applied: self.first_applied,
             marks: Arc::new(self.marks),
             incomplete: self.incomplete,
             partner: self.partner,
-            log_scrubber: self.log.scrubber(),
+            log_scrubber: log.scrubber(),
             rollback: parking_lot::Mutex::new(self.incomplete.map(|_| Rollback::CatchingUp)),
             votes_from: clock.now() + timing.election_min,
-            store: self.store,
-            applied_end: self.applied_end,
             read_requested: self.read_requested,
+            store,
+            applied_end,
             options,
             clock,
             files,
             tasks,
-            metrics,
             transport,
             raft,
             leader,
-            receiver,
-            verified,
-            leader_transfer,
         }
     }
 }
@@ -292,12 +228,12 @@ fn leader_rounds(tasks: &Tasks, raft: &Raft, clock: &Clock, timing: Timing) -> R
 }
 
 /// Builds the openraft configuration.
-fn config(options: &Options) -> Result<Config, ConsensusError> {
+fn config(options: &Options) -> Result<Config> {
     let timing = &options.timing;
     let milliseconds = |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let config = Config {
         cluster_name: "holdfast".to_owned(),
-        // This is also a heartbeat's timeout. `Timers` sends them more often.
+        // This is also a heartbeat's timeout. `run_timers` sends them more often.
         heartbeat_interval: milliseconds(timing.election_min * 9 / 10),
         election_timeout_min: milliseconds(timing.election_min),
         election_timeout_max: milliseconds(timing.election_max),
@@ -324,24 +260,15 @@ fn config(options: &Options) -> Result<Config, ConsensusError> {
 }
 
 /// Opens the log and the state store, creating the latter if needed. Blocks.
-fn open(options: &Options, context: &Context) -> Result<(LogStore, StateStore), ConsensusError> {
+fn open(options: &Options, context: &Context) -> Result<(LogStore, StateStore)> {
     let Context { tasks, clock, files, metrics, .. } = context.clone();
     let state = options.dir.join("state");
     StateStore::free_space_for_log(&files, &state, options.reserve_bytes)?;
-    let log_options = LogOptions {
-        node: options.node,
-        segment_bytes: options.segment_bytes,
-        files,
-        clock,
-        tasks,
-        metrics: LogMetrics::new(&metrics),
-    };
+    let Options { node, segment_bytes, .. } = *options;
+    let log_options = LogOptions { node, segment_bytes, files, clock, tasks, metrics: LogMetrics::new(&metrics) };
     let log = LogStore::open(&check_log(options, &context.files)?, log_options)?;
     check_state_reaches_log(&log, &context.files, &state, options)?;
-    let store = match &options.state_damage {
-        Some(reason) => StateStore::open_damaged(&context.files, &state, reason)?,
-        None => StateStore::open(&context.files, &state)?,
-    };
+    let store = StateStore::open_with(&context.files, &state, options.state_damage.as_deref())?;
     store.current().resize_cache(options.cache_bytes);
     Ok((log, store))
 }
@@ -350,12 +277,7 @@ fn open(options: &Options, context: &Context) -> Result<(LogStore, StateStore), 
 ///
 /// This must precede an open for writing. RocksDB takes a truncated manifest for an interrupted write, returns to an earlier
 /// state, and deletes the later tables. That is harmless only if the log can rebuild them.
-fn check_state_reaches_log(
-    log: &LogStore,
-    files: &Files,
-    state: &Path,
-    options: &Options,
-) -> Result<(), ConsensusError> {
+fn check_state_reaches_log(log: &LogStore, files: &Files, state: &Path, options: &Options) -> Result<()> {
     let purged = log.purged().map(|purged| purged.index);
     if purged.is_none() && check_committed(log, None, options).is_ok() {
         return Ok(());
@@ -363,19 +285,15 @@ fn check_state_reaches_log(
     let store = StateStore::locate(files, state)?.current;
     let applied = read_applied(files, &store)?.position.map(|position| position.index);
     if let Some(purged) = purged.filter(|purged| applied < Some(*purged)) {
-        return Err(ConsensusError::StateBehindLog {
-            node: options.node,
-            applied,
-            purged,
-            data_dir: options.data_dir(),
-        });
+        let data_dir = options.data_dir();
+        return Err(ConsensusError::StateBehindLog { node: options.node, applied, purged, data_dir });
     }
     check_committed(log, applied, options)
 }
 
 /// Rejects a log that lost synced entries. The commit hint is written after its entries are synced, and committed
 /// entries are never truncated, so the hint is ahead only if the disk lost data.
-fn check_committed(log: &LogStore, applied: Option<u64>, options: &Options) -> Result<(), ConsensusError> {
+fn check_committed(log: &LogStore, applied: Option<u64>, options: &Options) -> Result<()> {
     let last = log.last().map(|last| last.index).max(applied);
     match log.committed() {
         Some(committed) if last.is_none_or(|last| last < committed.index) => {
@@ -390,28 +308,23 @@ fn check_committed(log: &LogStore, applied: Option<u64>, options: &Options) -> R
 ///
 /// Both were created before the node could vote, so a member that lacks either may have lost a vote
 /// (docs/protocols/storage-cluster.md#node-identity).
-pub(crate) fn check_log(options: &Options, files: &Files) -> Result<LogDir, ConsensusError> {
+pub(crate) fn check_log(options: &Options, files: &Files) -> Result<LogDir> {
     let dir = LogDir::new(&options.dir);
     dir.finish_replacement(files)?;
     restore_marker(options, files, &dir)?;
     let missing = dir.missing(files)?.map(Path::to_owned);
-    match read_marker(files, &options.marker)? {
-        Some(found) if found != options.node => {
-            Err(ConsensusError::ForeignDir { node: options.node, found, marker: options.marker.clone() })
-        }
-        Some(node) => match missing {
-            Some(missing) => Err(ConsensusError::LogLost { node, missing, data_dir: options.data_dir() }),
-            None => Ok(dir),
-        },
-        None => Err(match missing {
-            Some(missing) => ConsensusError::LogLost { node: options.node, missing, data_dir: options.data_dir() },
-            None => ConsensusError::MarkerLost { marker: options.marker.clone() },
-        }),
+    let node = options.node;
+    let marker = options.marker.clone();
+    match (read_marker(files, &marker)?, missing) {
+        (Some(found), _) if found != node => Err(ConsensusError::ForeignDir { node, found, marker }),
+        (_, Some(missing)) => Err(ConsensusError::LogLost { node, missing, data_dir: options.data_dir() }),
+        (Some(_), None) => Ok(dir),
+        (None, None) => Err(ConsensusError::MarkerLost { marker }),
     }
 }
 
 /// Rewrites a marker that contradicts the log. It has no checksum, whereas the segments' headers do.
-fn restore_marker(options: &Options, files: &Files, dir: &LogDir) -> Result<(), ConsensusError> {
+fn restore_marker(options: &Options, files: &Files, dir: &LogDir) -> Result<()> {
     let is_wrong = match read_marker(files, &options.marker) {
         Ok(found) => found.is_some_and(|found| found != options.node),
         Err(error) => error.is_damage(),
@@ -425,7 +338,7 @@ fn restore_marker(options: &Options, files: &Files, dir: &LogDir) -> Result<(), 
 
 const MARKER: &str = "this node has a Raft log; node ";
 
-fn read_marker(files: &Files, path: &Path) -> Result<Option<NodeId>, ConsensusError> {
+fn read_marker(files: &Files, path: &Path) -> Result<Option<NodeId>> {
     let bytes = match files.read_durable(path) {
         Err(error) if error.is_not_found() => return Ok(None),
         other => other.map_err(crate::LogError::from)?,
@@ -434,7 +347,7 @@ fn read_marker(files: &Files, path: &Path) -> Result<Option<NodeId>, ConsensusEr
     Ok(Some(decode_marker(&bytes).ok_or_else(foreign)?))
 }
 
-fn write_marker(files: &Files, path: &Path, node: NodeId) -> Result<(), ConsensusError> {
+fn write_marker(files: &Files, path: &Path, node: NodeId) -> Result<()> {
     Ok(files.write_atomic(path, encode_marker(node).as_bytes(), 0o600).map_err(crate::LogError::from)?)
 }
 

@@ -17,11 +17,28 @@ use types::{NodeId, Operation, Request};
 
 use crate::member::purge::Flush;
 use crate::member::start::{Stopped, create, start_with_flush};
-use crate::net::NoPeers;
 use crate::net::message::{Message, Response, decode_message, decode_response, encode_message, encode_response};
 use crate::raft::AppendResponse;
 use crate::state::{StateError, StateStore};
 use crate::{Context, Handle, MessageKind, Options, Retention, Transport, TransportError};
+
+/// A transport on which every peer is unreachable.
+pub(crate) struct NoPeers;
+
+impl Transport for NoPeers {
+    fn send<'a>(
+        &'a self,
+        node: NodeId,
+        address: &'a str,
+        _: MessageKind,
+        _: Bytes,
+        _: Duration,
+    ) -> BoxFuture<'a, Result<Bytes, TransportError>> {
+        let address = address.to_owned();
+        let reason = "no peers".to_owned();
+        Box::pin(async move { Err(TransportError::Unreachable { node, address, reason }) })
+    }
+}
 
 const NODE: NodeId = NodeId(1);
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,13 +1,12 @@
 //! openraft's network traits over a [`Transport`], including the sending side of snapshot transfer.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use futures::stream::BoxStream;
-use futures::{FutureExt, Stream, StreamExt, stream};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt as _, stream};
 use openraft::errors::ReplicationClosed;
 use openraft::network::RPCOption;
 use openraft::raft::SnapshotResponse;
@@ -17,14 +16,12 @@ use tokio::sync::watch;
 use types::NodeId;
 
 use crate::apply::{SharedCheckpoint, Snapshot};
-use crate::log::LogStore;
+use crate::log::{CommitWatch, LogStore};
 use crate::member::rollback::ElectionGate;
 use crate::metrics::Metrics;
 use crate::net::history::History;
 use crate::net::message::{Message, Response, decode_response, encode_message};
 use crate::net::pipeline::{self, CommitDelay};
-use crate::options::Timing;
-use crate::raft::position::Position;
 use crate::raft::{
     AppendRequest, AppendResponse, RpcError, StreamAppendResult, StreamingError, TransferRequest, TransferResponse,
     TypeConfig, Unreachable, Vote, VoteRequest, VoteResponse, heartbeat,
@@ -32,7 +29,7 @@ use crate::raft::{
 use crate::read::ReadFloor;
 use crate::snapshot::{CHUNK_BYTES, LaggingMembers};
 use crate::state::{Checkpoint, FileEntry};
-use crate::{MessageKind, Transport};
+use crate::{MessageKind, Timing, Transport};
 
 /// Snapshot files sent concurrently, to hide latency.
 const FILES_IN_FLIGHT: usize = 4;
@@ -43,13 +40,13 @@ const BYTES_PER_SECOND_MIN: u32 = 125_000;
 /// Creates clients for other members.
 #[derive(Clone)]
 pub(crate) struct Network {
-    transport: Arc<dyn Transport>,
-    timing: Timing,
+    pub transport: Arc<dyn Transport>,
+    pub timing: Timing,
     clock: Clock,
     pub metrics: Metrics,
     /// Signalled when a follower requests a read index.
     read_requested: watch::Receiver<()>,
-    committed: watch::Receiver<Option<Position>>,
+    committed: CommitWatch,
     pub lagging: LaggingMembers,
     /// Closed at first.
     pub election_gate: ElectionGate,
@@ -89,16 +86,14 @@ impl Network {
         log: &LogStore,
         lagging: &LaggingMembers,
     ) -> Self {
-        let transport = Arc::clone(transport);
-        let lagging = lagging.clone();
         Self {
-            transport,
+            transport: Arc::clone(transport),
             timing,
             clock: clock.clone(),
             metrics: metrics.clone(),
             read_requested,
             committed: log.watch_committed(),
-            lagging,
+            lagging: lagging.clone(),
             election_gate: ElectionGate::default(),
             read_floor: ReadFloor::default(),
             history: Arc::new(History::new(log)),
@@ -111,14 +106,8 @@ impl Network {
 }
 
 impl Peer {
-    /// Sends a message and extracts the expected response. Every failure maps to `Unreachable`, so openraft backs off.
-    async fn call<T>(
-        &self,
-        kind: MessageKind,
-        message: Message,
-        deadline: Duration,
-        expected: impl FnOnce(Response) -> Option<T>,
-    ) -> Result<T, Unreachable> {
+    /// Sends a message and returns the response. Every failure maps to `Unreachable`, so openraft backs off.
+    async fn call(&self, kind: MessageKind, message: Message, deadline: Duration) -> Result<Response, Unreachable> {
         if let Message::Append(AppendRequest { leader_commit: Some(commit), .. }) = &message {
             self.network.read_floor.raise(commit.index);
         }
@@ -130,8 +119,11 @@ impl Peer {
             }
             response = self.exchange(kind, encode_message(self.node, &Message::Compared(bytes)), deadline).await?;
         }
-        expected(response)
-            .ok_or_else(|| Unreachable::from_string(format!("unexpected response from node {}", self.node)))
+        Ok(response)
+    }
+
+    fn unexpected_response(&self) -> Unreachable {
+        Unreachable::from_string(format!("unexpected response from node {}", self.node))
     }
 
     async fn exchange(&self, kind: MessageKind, bytes: Bytes, deadline: Duration) -> Result<Response, Unreachable> {
@@ -151,12 +143,13 @@ impl Peer {
         let previous = request.prev_log_id.as_ref().map(|previous| previous.index);
         let response = tokio::select! {
             biased;
-            response = self.call(self.appends, Message::Append(request), deadline, append_response) => response?,
+            response = self.call(self.appends, Message::Append(request), deadline) => response?,
             // Heartbeats are never abandoned.
             () = self.network.lagging.abandoned(previous), if self.appends == MessageKind::Replication => {
                 return Err(Unreachable::from_string("replication abandoned: the log exceeds its size limit").into());
             }
         };
+        let Response::Append(response) = response else { return Err(self.unexpected_response().into()) };
         if carries_entries {
             let took = self.network.clock.now().saturating_duration_since(started);
             self.network.metrics.replication_seconds.observe(took.as_secs_f64());
@@ -171,33 +164,27 @@ impl Peer {
         option: &RPCOption,
     ) -> Result<VoteResponse, RpcError> {
         if !self.network.election_gate.admits(&request, self.network.clock.now()) {
-            return Err(
-                Unreachable::from_string("this node may have been rolled back, and does not campaign yet").into()
-            );
+            let reason = "this node may have been rolled back, and does not campaign yet";
+            return Err(Unreachable::from_string(reason).into());
         }
-        let expected = |response| if let Response::Vote(response) = response { Some(response) } else { None };
-        Ok(self.call(MessageKind::Heartbeat, message(request), option.hard_ttl(), expected).await?)
-    }
-
-    /// Sends a heartbeat and waits for the response.
-    async fn probe(&self, vote: Vote) -> Result<AppendResponse, Unreachable> {
-        let deadline = self.network.timing.message_deadline;
-        self.call(MessageKind::Heartbeat, Message::Append(heartbeat(vote)), deadline, append_response).await
+        let response = self.call(MessageKind::Heartbeat, message(request), option.hard_ttl()).await?;
+        if let Response::Vote(response) = response { Ok(response) } else { Err(self.unexpected_response().into()) }
     }
 
     async fn send_snapshot(&self, vote: Vote, checkpoint: &Arc<Checkpoint>) -> Result<Vote, Unreachable> {
         // openraft retries while a member is offline. Probe first, to avoid retaining the log and hashing files for it.
-        if let AppendResponse::HigherVote(higher) = self.probe(vote).await? {
-            return Ok(higher);
+        let probe = Message::Append(heartbeat(vote));
+        match self.call(MessageKind::Heartbeat, probe, self.network.timing.message_deadline).await? {
+            Response::Append(AppendResponse::HigherVote(higher)) => return Ok(higher),
+            Response::Append(_) => {}
+            _ => return Err(self.unexpected_response()),
         }
         let mut guard =
             self.network.lagging.begin_transfer(self.node, checkpoint.position().map_or(0, |last| last.index));
         let described = Arc::clone(checkpoint);
-        let manifest = blocking(move || described.verify().and_then(|_| described.manifest().cloned()))
-            .await
-            .map_err(|error| Unreachable::new(&error))?;
-        let offer = Message::Offer { vote, manifest: manifest.clone() };
-        let response = self.call_snapshot(offer).await?;
+        let manifest = blocking(move || described.verify().and_then(|_| described.manifest().cloned())).await;
+        let manifest = manifest.map_err(|error| Unreachable::new(&error))?;
+        let response = self.call_snapshot(Message::Offer { vote, manifest: manifest.clone() }).await?;
         guard.mark_accepted();
         checkpoint.mark_used();
         let (transfer, have) = match response {
@@ -210,17 +197,12 @@ impl Peer {
         for (number, (entry, have)) in (0..).zip(manifest.files.iter().zip(have)) {
             files.push(self.send_file(checkpoint, entry, transfer, number, have).boxed());
         }
-        let mut files = stream::iter(files).buffer_unordered(FILES_IN_FLIGHT);
-        while let Some(sent) = files.next().await {
-            sent?;
-        }
-        match self.call_snapshot(Message::Install { vote, transfer }).await? {
-            Response::Installed(Some(vote)) => {
-                self.network.metrics.snapshots_sent.inc();
-                Ok(vote)
-            }
-            _ => Err(Unreachable::from_string("snapshot was not installed and must be offered again")),
-        }
+        stream::iter(files).buffer_unordered(FILES_IN_FLIGHT).try_collect::<()>().await?;
+        let Response::Installed(Some(vote)) = self.call_snapshot(Message::Install { vote, transfer }).await? else {
+            return Err(Unreachable::from_string("snapshot was not installed and must be offered again"));
+        };
+        self.network.metrics.snapshots_sent.inc();
+        Ok(vote)
     }
 
     /// Sends a file from offset `have`, one chunk at a time, because chunks must arrive in order.
@@ -242,29 +224,19 @@ impl Peer {
             let crc = crc32fast::hash(&bytes);
             let chunk = Message::Chunk { transfer, file: number, offset, crc, bytes };
             self.network.metrics.snapshot_bytes.inc_by(length);
-            match self.call_snapshot(chunk).await? {
-                Response::ChunkAccepted(true) => {
-                    offset += length;
-                    checkpoint.mark_used();
-                }
-                _ => {
-                    checkpoint.record_rejection(entry, offset + length);
-                    return Err(Unreachable::from_string(
-                        "snapshot transfer was interrupted and must be offered again",
-                    ));
-                }
+            offset += length;
+            if !matches!(self.call_snapshot(chunk).await?, Response::ChunkAccepted(true)) {
+                checkpoint.record_rejection(entry, offset);
+                return Err(Unreachable::from_string("snapshot transfer was interrupted and must be offered again"));
             }
+            checkpoint.mark_used();
         }
         Ok(())
     }
 
     async fn call_snapshot(&self, message: Message) -> Result<Response, Unreachable> {
-        self.call(MessageKind::Snapshot, message, self.network.timing.snapshot_deadline, Some).await
+        self.call(MessageKind::Snapshot, message, self.network.timing.snapshot_deadline).await
     }
-}
-
-fn append_response(response: Response) -> Option<AppendResponse> {
-    if let Response::Append(response) = response { Some(response) } else { None }
 }
 
 impl RaftNetworkV2<TypeConfig> for Peer {
@@ -315,7 +287,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 
     async fn transfer_leader(&mut self, req: TransferRequest, option: RPCOption) -> Result<TransferResponse, RpcError> {
-        let expected = |response| if let Response::TransferLeader(response) = response { Some(response) } else { None };
-        Ok(self.call(MessageKind::Heartbeat, Message::TransferLeader(req), option.hard_ttl(), expected).await?)
+        let response = self.call(MessageKind::Heartbeat, Message::TransferLeader(req), option.hard_ttl()).await?;
+        let Response::TransferLeader(response) = response else { return Err(self.unexpected_response().into()) };
+        Ok(response)
     }
 }

@@ -11,8 +11,7 @@ use serde::{Deserialize, Serialize};
 use types::NodeId;
 
 use crate::log::{LogStore, WeakLog};
-use crate::raft::position::Position;
-use crate::raft::{Entry, EntryPayload, Vote};
+use crate::raft::{Entry, EntryPayload, Position, Vote};
 
 /// The committed entries in an excerpt. The last one alone could be blank, and so be equal in both histories.
 const COMMITTED_ENTRIES: u64 = 4;

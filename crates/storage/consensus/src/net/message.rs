@@ -8,14 +8,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use types::{NodeId, encoding};
 
-use crate::ConsensusError;
 use crate::net::history::Excerpt;
-use crate::raft::position::Position;
 use crate::raft::{
-    AppendRequest, AppendResponse, Change, Rejection, Reply, TransferRequest, TransferResponse, Vote, VoteRequest,
-    VoteResponse,
+    AppendRequest, AppendResponse, Change, Position, Rejection, Reply, TransferRequest, TransferResponse, Vote,
+    VoteRequest, VoteResponse,
 };
 use crate::state::Manifest;
+use crate::{ConsensusError, Result, TransportError};
 
 pub(crate) const VERSION: u8 = 7;
 /// The memory that the lists of one decoded message may take, in bytes. The contents of entries are opaque here.
@@ -152,7 +151,7 @@ pub(crate) fn encode_message(to: NodeId, message: &Message) -> Bytes {
 }
 
 /// Decodes a message and checks that it is addressed to `node`.
-pub(crate) fn decode_message(node: NodeId, bytes: &[u8]) -> Result<Message, ConsensusError> {
+pub(crate) fn decode_message(node: NodeId, bytes: &[u8]) -> Result<Message> {
     let Envelope { to, message } = decode::<Envelope<Message>>(bytes, "member")?;
     if to == node.get() { Ok(message) } else { Err(ConsensusError::WrongNode { to: NodeId(to), node }) }
 }
@@ -161,15 +160,24 @@ pub(crate) fn encode_response(response: &Response) -> Bytes {
     encode(response)
 }
 
-pub(crate) fn decode_response(bytes: &[u8]) -> Result<Response, ConsensusError> {
+pub(crate) fn decode_response(bytes: &[u8]) -> Result<Response> {
     decode(bytes, "response")
+}
+
+/// Decodes the response to a forwarded request. `unanswered` is the rejection for one that may have been delivered.
+pub fn leader_response(sent: Result<Bytes, TransportError>, unanswered: Rejection) -> Result<Response, Rejection> {
+    match sent {
+        Ok(bytes) => decode_response(&bytes).map_err(|_| Rejection::OutcomeUnknown),
+        Err(TransportError::Unreachable { .. } | TransportError::Rejected { .. }) => Err(Rejection::Unreachable),
+        Err(TransportError::NoAnswer { .. }) => Err(unanswered),
+    }
 }
 
 fn encode(value: &impl Serialize) -> Bytes {
     encoding::append(value, vec![VERSION]).into()
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, ConsensusError> {
+fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T> {
     let mut allowance = LIST_BYTES_MAX;
     match bytes.split_first() {
         Some((&VERSION, body)) => match encoding::take_within::<T>(body, &mut allowance) {

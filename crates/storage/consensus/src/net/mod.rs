@@ -9,6 +9,4 @@ mod pipeline;
 mod transport;
 
 pub(crate) use client::Network;
-#[cfg(test)]
-pub(crate) use transport::NoPeers;
 pub use transport::{MessageKind, Transport, TransportError};

@@ -28,7 +28,7 @@ use openraft::entry::RaftEntry;
 use runtime::Clock;
 use tokio::sync::watch;
 
-use crate::raft::position::Position;
+use crate::log::CommitWatch;
 use crate::raft::{AppendRequest, AppendResponse, LogId, RpcError, StreamAppendResult};
 
 /// Maximum requests in flight, so that they do not pile up for an unresponsive follower.
@@ -70,26 +70,18 @@ pub(crate) struct CommitDelay {
     /// Signalled when a follower requests a read index.
     read_requested: watch::Receiver<()>,
     /// The leader's commit position.
-    committed: watch::Receiver<Option<Position>>,
+    committed: CommitWatch,
     /// Not reset until it fires, to avoid registering a timer for every entry.
     timer: Option<BoxFuture<'static, ()>>,
 }
 
 impl CommitDelay {
-    pub fn new(
-        clock: Clock,
-        read_requested: watch::Receiver<()>,
-        committed: watch::Receiver<Option<Position>>,
-    ) -> Self {
+    pub fn new(clock: Clock, read_requested: watch::Receiver<()>, committed: CommitWatch) -> Self {
         Self { clock, read_requested, committed, timer: None }
     }
 
     fn is_committed(&self, index: u64) -> bool {
         self.committed.borrow().is_some_and(|committed| index <= committed.index)
-    }
-
-    fn has_elapsed(&mut self) -> bool {
-        self.elapsed().now_or_never().is_some()
     }
 
     /// Waits for the timer or a read index request.
@@ -121,11 +113,10 @@ where
     S: Stream<Item = AppendRequest> + Send + Unpin + 's,
     F: Fn(AppendRequest) -> BoxFuture<'s, Result<AppendResponse, RpcError>> + Send + 's,
 {
-    let calls = FuturesOrdered::new();
     let pipeline = Pipeline {
         input,
         send,
-        calls,
+        calls: FuturesOrdered::new(),
         accepted: 0,
         held: None,
         delay,
@@ -169,7 +160,7 @@ where
                 self.held = None;
                 // The commit of the last entry causes a further request, so a withheld index is never the final one.
                 let is_uncommitted = request.entries.last().map(RaftEntry::log_id) > request.leader_commit;
-                if is_uncommitted && self.announced.is_some() && !self.delay.has_elapsed() {
+                if is_uncommitted && self.announced.is_some() && self.delay.elapsed().now_or_never().is_none() {
                     request.leader_commit = self.announced;
                 }
                 self.send(request);
@@ -242,6 +233,7 @@ mod tests {
     use tokio::sync::Notify;
 
     use super::*;
+    use crate::raft::Position;
     use crate::raft::{Entry, EntryPayload, LeaderId, Unreachable, Vote};
 
     fn id(index: u64) -> LogId {

@@ -68,23 +68,3 @@ pub enum TransportError {
     #[error("node {node} rejected the message: {reason}")]
     Rejected { node: NodeId, reason: String },
 }
-
-/// A transport on which every peer is unreachable.
-#[cfg(test)]
-pub(crate) struct NoPeers;
-
-#[cfg(test)]
-impl Transport for NoPeers {
-    fn send<'a>(
-        &'a self,
-        node: NodeId,
-        address: &'a str,
-        _: MessageKind,
-        _: Bytes,
-        _: Duration,
-    ) -> BoxFuture<'a, Result<Bytes, TransportError>> {
-        let address = address.to_owned();
-        let reason = "no peers".to_owned();
-        Box::pin(async move { Err(TransportError::Unreachable { node, address, reason }) })
-    }
-}

@@ -9,7 +9,6 @@
 //! is not re-sent every time. Quick requests bypass deferred ones; otherwise a few clients could block all others.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -19,8 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::Batching;
-use crate::raft::payload::EncodedRequests;
-use crate::raft::{Rejection, Reply, RequestResult};
+use crate::raft::{EncodedRequests, Rejection, Reply, RequestResult};
 
 /// A handle to the batching task.
 #[derive(Clone)]
@@ -90,10 +88,9 @@ impl Batcher {
         S: FnMut(Vec<Submission>) -> BoxFuture<'static, Vec<Submission>> + Send + 'static,
     {
         let (sender, queue) = mpsc::channel(batching.queue_requests);
-        let deferred = VecDeque::new();
         let slow_max = batching.entry_requests;
         let in_flight = FuturesUnordered::new();
-        let task = BatchTask { batching, queue, deferred, slow_max, send, in_flight };
+        let task = BatchTask { batching, queue, deferred: VecDeque::new(), slow_max, send, in_flight };
         tasks.spawn(name, OnError::Exit, task.run(tasks.shutdown()));
         Self { queue: sender, budget: ByteBudget::new(batching.queue_bytes), batching, clock }
     }
@@ -109,26 +106,15 @@ impl Batcher {
             let permit = self.budget.acquire(requests.bytes.len() as u64).await;
             self.queue.send(Submission { requests, done: Vec::new(), name, queued, reply, _permit: permit }).await
         };
-        match self.clock.timeout(self.remaining(deadline), enqueue).await {
-            Ok(Ok(())) => {}
-            Ok(Err(_)) => return Err(Rejection::NotLeader { leader: None }),
-            Err(_) => return Err(Rejection::Overloaded),
-        }
-        match self.clock.timeout(self.remaining(deadline), response).await {
-            Ok(Ok(reply)) => reply,
-            Ok(Err(_)) | Err(_) => Err(Rejection::OutcomeUnknown),
-        }
-    }
-
-    fn remaining(&self, deadline: Instant) -> Duration {
-        deadline.saturating_duration_since(self.clock.now())
+        let remaining = || deadline.saturating_duration_since(self.clock.now());
+        let sent = self.clock.timeout(remaining(), enqueue).await.map_err(|_| Rejection::Overloaded)?;
+        sent.map_err(|_| Rejection::NotLeader { leader: None })?;
+        let reply = self.clock.timeout(remaining(), response).await;
+        reply.ok().and_then(Result::ok).unwrap_or(Err(Rejection::OutcomeUnknown))
     }
 }
 
-impl<S> BatchTask<S>
-where
-    S: FnMut(Vec<Submission>) -> BoxFuture<'static, Vec<Submission>> + Send + 'static,
-{
+impl<S: FnMut(Vec<Submission>) -> BoxFuture<'static, Vec<Submission>> + Send + 'static> BatchTask<S> {
     async fn run(mut self, shutdown: Shutdown) {
         loop {
             let can_send = self.in_flight.len() < self.batching.entries_in_flight;
@@ -229,6 +215,7 @@ mod tests {
 
     use futures::future::join_all;
     use futures::poll;
+    use std::time::Duration;
     use tokio::sync::Semaphore;
     use tokio::task::unconstrained;
     use types::{AttributeChanges, Change, Lin, Operation, Outcome, Request};

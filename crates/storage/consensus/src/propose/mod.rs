@@ -53,8 +53,8 @@ impl Proposer {
         }
         let (responder, written) = ProgressResponder::complete_only();
         let result = match self.raft.client_write_ff(payload, Some(responder)).await {
-            Ok(()) => written.await.map_err(|_| Rejection::OutcomeUnknown),
-            Err(_) => Err(Rejection::OutcomeUnknown),
+            Ok(()) => written.await.ok(),
+            Err(_) => None,
         };
         let took = self.clock.now().saturating_duration_since(started);
         self.metrics.entry_seconds.observe(took.as_secs_f64());
@@ -63,36 +63,21 @@ impl Proposer {
 }
 
 /// Replies to the completed submissions and returns the others.
-fn distribute_results(batch: Vec<Submission>, written: Result<WriteResult, Rejection>) -> Vec<Submission> {
+fn distribute_results(batch: Vec<Submission>, written: Option<WriteResult>) -> Vec<Submission> {
     let results = match written {
-        Ok(Ok(response)) => Ok(response.data.0),
-        Ok(Err(error)) => Err(rejection(&error)),
-        Err(rejection) => Err(rejection),
+        Some(Ok(response)) => response.data.0,
+        Some(Err(WriteError::ForwardToLeader(forward))) => return reject_all(batch, &not_leader(forward.leader_id)),
+        Some(Err(_)) | None => return reject_all(batch, &Rejection::OutcomeUnknown),
     };
-    match results {
-        Ok(results) => {
-            let progressed = !results.is_empty();
-            let mut results = results.into_iter();
-            let unapplied: Vec<_> =
-                batch.into_iter().filter_map(|submission| submission.advance(&mut results)).collect();
-            // An entry that applies nothing indicates a state machine bug; retrying would loop forever.
-            if progressed { unapplied } else { reject_all(unapplied, &Rejection::OutcomeUnknown) }
-        }
-        Err(rejection) => reject_all(batch, &rejection),
-    }
+    let progressed = !results.is_empty();
+    let mut results = results.into_iter();
+    let unapplied: Vec<_> = batch.into_iter().filter_map(|submission| submission.advance(&mut results)).collect();
+    // An entry that applies nothing indicates a state machine bug; retrying would loop forever.
+    if progressed { unapplied } else { reject_all(unapplied, &Rejection::OutcomeUnknown) }
 }
 
 /// Fails every submission in the batch.
 fn reject_all(batch: Vec<Submission>, rejection: &Rejection) -> Vec<Submission> {
     batch.into_iter().for_each(|submission| submission.finish(Err(rejection.clone())));
     Vec::new()
-}
-
-fn rejection(error: &WriteError) -> Rejection {
-    match error {
-        WriteError::ForwardToLeader(forward) => not_leader(forward.leader_id),
-        WriteError::LogEntryDiscarded(_) | WriteError::ChangeMembershipError(_) | WriteError::PreconditionFailed(_) => {
-            Rejection::OutcomeUnknown
-        }
-    }
 }

@@ -13,10 +13,12 @@ use serde::{Deserialize, Serialize};
 use types::{OperationError, Outcome};
 
 pub(crate) use self::busy_timer::BusyTimer;
+pub(crate) use self::payload::EncodedRequests;
+pub(crate) use self::position::{MembershipRecord, Position};
 pub use self::request::RequestResult;
 pub(crate) use self::request::{Change, Rejection, Reply, not_leader};
 pub use self::status::Status;
-pub(crate) use self::status::status_of;
+pub(crate) use self::status::{leads_in, status_of};
 
 declare_raft_types!(
     /// The openraft type configuration.

@@ -23,10 +23,7 @@ pub(crate) struct EncodedRequests {
 
 impl EncodedRequests {
     pub fn new(requests: &[Request]) -> Self {
-        let mut bytes = Vec::new();
-        for request in requests {
-            bytes = encoding::append(request, bytes);
-        }
+        let bytes = requests.iter().fold(Vec::new(), |bytes, request| encoding::append(request, bytes));
         Self { count: requests.len(), bytes: bytes.into(), is_quick: are_quick(requests) }
     }
 
@@ -80,9 +77,7 @@ pub(crate) fn assemble<'a>(proposed_at: Timestamp, parts: impl Iterator<Item = &
     let head = encoding::append(&BatchHead { proposed_at, count }, vec![VERSION]);
     let mut bytes = BytesMut::with_capacity(head.len() + parts.clone().map(|part| part.bytes.len()).sum::<usize>());
     bytes.extend_from_slice(&head);
-    for part in parts {
-        bytes.extend_from_slice(&part.bytes);
-    }
+    parts.for_each(|part| bytes.extend_from_slice(&part.bytes));
     bytes.freeze()
 }
 

@@ -75,10 +75,7 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 
 /// Decodes the output of [`encode`]; returns `None` for anything else.
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
-    match bytes.split_first() {
-        Some((&VERSION, body)) => encoding::decode(body).ok(),
-        _ => None,
-    }
+    encoding::decode(bytes.strip_prefix(&[VERSION])?).ok()
 }
 
 #[cfg(test)]

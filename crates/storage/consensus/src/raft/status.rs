@@ -80,13 +80,15 @@ impl Status {
 
     /// Returns the other voters, most up-to-date first. Empty unless this node is the leader.
     pub fn successors(&self) -> Vec<NodeId> {
-        if !self.is_leader() {
-            return Vec::new();
-        }
         let others = self.members.iter().filter(|member| member.vote == Vote::Voter && member.node != self.node);
+        let others = others.filter(|_| self.is_leader());
         let mut others: Vec<_> = others.map(|member| (member.matched, member.node)).collect();
         others.sort_unstable_by_key(|other| Reverse(*other));
         others.into_iter().map(|(_, node)| node).collect()
+    }
+
+    pub(crate) fn address_of(&self, node: NodeId) -> Option<&str> {
+        self.members.iter().find(|member| member.node == node).map(|member| member.address.as_str())
     }
 
     /// Returns whether this node is the leader.
@@ -95,8 +97,12 @@ impl Status {
     }
 }
 
+pub(crate) fn leads_in(term: u64, metrics: &RaftMetrics<TypeConfig>) -> bool {
+    metrics.state == ServerState::Leader && metrics.current_term == term
+}
+
 /// Builds a [`Status`] from openraft's metrics.
-pub(crate) fn status_of(node: NodeId, metrics: &RaftMetrics<TypeConfig>) -> Status {
+pub(crate) fn status_of(metrics: &RaftMetrics<TypeConfig>) -> Status {
     let index = |id: &Option<LogId>| id.as_ref().map(|id| id.index);
     let membership = metrics.membership_config.membership();
     let voters: Vec<u64> = membership.voter_ids().collect();
@@ -108,7 +114,7 @@ pub(crate) fn status_of(node: NodeId, metrics: &RaftMetrics<TypeConfig>) -> Stat
         matched: matched(node),
     });
     Status {
-        node,
+        node: NodeId(metrics.id),
         role: match metrics.state {
             ServerState::Leader => Role::Leader,
             ServerState::Follower => Role::Follower,

@@ -25,17 +25,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use openraft::LinearizerOption;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
-use openraft::{LinearizerOption, ServerState};
 use parking_lot::Mutex;
 use runtime::Clock;
 use tokio::time::Instant;
-use types::NodeId;
 
 use crate::apply::Raft;
-use crate::raft::position::Position;
-use crate::raft::{Rejection, not_leader};
+use crate::raft::{Position, Rejection, leads_in, not_leader};
 
 /// Smaller differences are noise from reading two clocks in sequence.
 const TOLERANCE: Duration = Duration::from_millis(50);
@@ -67,22 +65,20 @@ struct Proof {
     until: Instant,
 }
 
-/// This node's leader lease; cheap to clone.
-#[derive(Clone)]
+/// This node's leader lease.
 pub(crate) struct Lease {
-    node: NodeId,
     raft: Raft,
     clock: Clock,
     length: Duration,
-    detector: Arc<SuspendDetector>,
-    proof: Arc<Mutex<Option<Proof>>>,
+    detector: SuspendDetector,
+    proof: Mutex<Option<Proof>>,
     floor: ReadFloor,
 }
 
 impl Lease {
-    pub fn new(node: NodeId, raft: Raft, clock: Clock, election_min: Duration, floor: ReadFloor) -> Self {
-        let detector = Arc::new(SuspendDetector::new(&clock));
-        Self { node, raft, clock, length: election_min * 4 / 5, detector, proof: Arc::default(), floor }
+    pub fn new(raft: Raft, clock: Clock, election_min: Duration, floor: ReadFloor) -> Self {
+        let detector = SuspendDetector::new(&clock);
+        Self { raft, clock, length: election_min * 4 / 5, detector, proof: Mutex::default(), floor }
     }
 
     /// Returns the read index, or `None` if the lease is not valid and a quorum round is needed.
@@ -116,14 +112,8 @@ impl Lease {
     /// rule out a leadership transfer first.
     pub fn proved_index(&self) -> Option<u64> {
         let proof = (*self.proof.lock())?;
-        let is_proved = self.leads_in(proof.term) && self.is_voter() && self.moment() < proof.until;
-        is_proved.then(|| self.floor.index())
-    }
-
-    fn leads_in(&self, term: u64) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.state == ServerState::Leader && metrics.current_term == term
+        let is_leader = leads_in(proof.term, &self.raft.metrics().borrow_watched());
+        (is_leader && self.is_voter() && self.moment() < proof.until).then(|| self.floor.index())
     }
 
     /// Returns the time on a clock that keeps running while the machine is suspended.
@@ -134,7 +124,7 @@ impl Lease {
     fn is_voter(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        metrics.membership_config.membership().voter_ids().any(|voter| voter == self.node.get())
+        metrics.membership_config.membership().voter_ids().any(|voter| voter == metrics.id)
     }
 }
 

@@ -6,7 +6,6 @@
 
 mod lease;
 
-use std::future::Future;
 use std::time::Duration;
 
 use openraft::ReadPolicy;
@@ -66,7 +65,7 @@ pub(crate) async fn leader_round(raft: &Raft) -> Result<u64, Rejection> {
         Ok(linearizer) => Ok(linearizer.read_log_id().index()),
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => Err(not_leader(forward.leader_id)),
         Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) | RaftError::Fatal(_)) => {
-            Err(Rejection::NotLeader { leader: None })
+            Err(not_leader(None))
         }
     }
 }

@@ -18,15 +18,18 @@ use super::Findings;
 use super::markers::read_membership;
 use crate::member::force::next_generation;
 use crate::net::message::{Message, Response, decode_response, encode_message};
-use crate::raft::position::Position;
-use crate::state::{Checkpoint, FileEntry, Manifest, StateError, digest_of};
-use crate::{ConsensusError, Context, LogError, MessageKind, Options, Transport, TransportError};
+use crate::raft::Position;
+use crate::state::{Checkpoint, FileEntry, Manifest, StateError, check_space, digest_of};
+use crate::{ConsensusError, Context, LogError, MessageKind, Options, Result, Transport, TransportError};
 
 /// A verification reads the whole state. A member that stops responding meanwhile is given up much earlier.
 const VERIFY_DEADLINE: Duration = Duration::from_hours(6);
 const CHUNK_DEADLINE: Duration = Duration::from_secs(60);
 const PING_DEADLINE: Duration = Duration::from_secs(10);
 const PING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// `None` if the response cannot be decoded.
+type Answer = Result<Option<Response>, TransportError>;
 
 /// Another member, whose state may replace a damaged one.
 pub struct StateSource<'a> {
@@ -83,21 +86,16 @@ impl StateSource<'_> {
         }
     }
 
-    async fn ping_after_pause(&self) -> Result<Option<Response>, TransportError> {
+    async fn ping_after_pause(&self) -> Answer {
         self.clock.sleep(PING_INTERVAL).await;
         self.ping().await
     }
 
-    async fn ping(&self) -> Result<Option<Response>, TransportError> {
+    async fn ping(&self) -> Answer {
         self.send(Message::Mark { node: self.from.get(), mark: 0 }, MessageKind::Heartbeat, PING_DEADLINE).await
     }
 
-    async fn send(
-        &self,
-        message: Message,
-        kind: MessageKind,
-        deadline: Duration,
-    ) -> Result<Option<Response>, TransportError> {
+    async fn send(&self, message: Message, kind: MessageKind, deadline: Duration) -> Answer {
         let message = encode_message(self.node, &message);
         let response = self.transport.send(self.node, self.address, kind, message, deadline).await?;
         Ok(decode_response(&response).ok())
@@ -114,10 +112,10 @@ impl StateSource<'_> {
         let found = Arc::clone(found);
         let copy = blocking(move || found.prepare_copy(manifest)).await?;
         for entry in entries {
-            self.copy_file(files.clone(), copy.dir(), entry).await?;
+            self.copy_file(files.clone(), &copy.dir, entry).await?;
         }
         blocking(move || {
-            files.sync_dir(copy.dir())?;
+            files.sync_dir(&copy.dir)?;
             copy.verify()?;
             Ok(Some(copy))
         })
@@ -157,7 +155,7 @@ impl StateSource<'_> {
 /// # Errors
 /// The member's files cannot be read or replaced.
 #[runtime::boxed]
-pub async fn fetch_state(options: Options, context: Context) -> Result<bool, ConsensusError> {
+pub async fn fetch_state(options: Options, context: Context) -> Result<bool> {
     let Context { files, transport, clock, .. } = context;
     let from = options.node;
     let examine = move || {
@@ -200,17 +198,12 @@ impl Findings {
     fn prepare_copy(&self, manifest: Manifest) -> Result<Checkpoint, StateError> {
         let dir = self.store.current.with_file_name("incoming-fetched");
         self.files.remove_dir_all(&dir)?;
-        let missing = manifest.length();
-        let free = self.files.free_space(&self.options.dir)?.free;
-        let reserve = self.options.reserve_bytes;
-        if missing.saturating_add(reserve) > free {
-            return Err(StateError::NoSpace { missing, free, reserve });
-        }
+        check_space(&self.files, &self.options.dir, manifest.length(), self.options.reserve_bytes)?;
         self.files.create_dirs(&dir)?;
         Ok(Checkpoint::received(&self.files, &dir, manifest))
     }
 
-    fn install(&self, copy: Checkpoint) -> Result<(), ConsensusError> {
+    fn install(&self, copy: Checkpoint) -> Result<()> {
         let Self { files, store, options, .. } = self;
         let base = copy.position();
         files.remove_dir_all(&store.next).map_err(LogError::from)?;

@@ -11,7 +11,7 @@ use types::{NodeId, encoding};
 
 use crate::LogError;
 use crate::apply::Raft;
-use crate::raft::position::{MembershipRecord, Position};
+use crate::raft::{MembershipRecord, Position};
 
 const INCOMPLETE: &str = "incomplete";
 const MEMBERSHIP: &str = "membership";
@@ -112,13 +112,13 @@ fn store_if_newer(files: &Files, dir: &Path, current: &MembershipRecord) -> Resu
     if current.at > known { write(files, &dir.join(MEMBERSHIP), current) } else { Ok(()) }
 }
 
-fn read<T: DeserializeOwned>(files: &Files, path: &Path) -> Option<T> {
+pub(crate) fn read<T: DeserializeOwned>(files: &Files, path: &Path) -> Option<T> {
     let bytes = files.read(path).ok()?;
     let (body, crc) = bytes.split_last_chunk()?;
     (crc32fast::hash(body) == u32::from_le_bytes(*crc)).then(|| encoding::decode(body).ok())?
 }
 
-fn write(files: &Files, path: &Path, value: &impl Serialize) -> Result<(), LogError> {
+pub(crate) fn write(files: &Files, path: &Path, value: &impl Serialize) -> Result<(), LogError> {
     let mut bytes = encoding::encode(value);
     bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
     Ok(files.write_atomic(path, &bytes, 0o600)?)

@@ -9,7 +9,7 @@
 //! remaining damage again.
 
 mod fetch;
-mod markers;
+pub(crate) mod markers;
 mod salvage;
 
 use std::path::Path;
@@ -22,9 +22,9 @@ pub(crate) use self::markers::{Incomplete, Partner, record_membership};
 pub use self::salvage::Salvage;
 use crate::log::{LogDir, Remains};
 use crate::member::start::check_log;
-use crate::raft::position::Position;
+use crate::raft::Position;
 use crate::state::{AppliedState, StateError, StateStore, StoreDirs, read_applied, verify_store};
-use crate::{ConsensusError, LogError, Options};
+use crate::{ConsensusError, LogError, Options, Result};
 
 const DAMAGED: &str = "damaged";
 
@@ -65,7 +65,7 @@ pub enum Healing {
 /// # Errors
 /// [`ConsensusError::NeedsRepair`] if entries would be lost and there is no other voter, or [`ConsensusError::VoteLost`].
 /// Nothing has changed then.
-pub fn heal(options: &Options, files: &Files, state: DamagedState) -> Result<Healing, ConsensusError> {
+pub fn heal(options: &Options, files: &Files, state: DamagedState) -> Result<Healing> {
     let found = Findings::gather(options, files)?;
     let Some(reason) = found.damage() else { return Ok(Healing::NotNeeded) };
     let base = found.base();
@@ -88,10 +88,9 @@ pub fn heal(options: &Options, files: &Files, state: DamagedState) -> Result<Hea
         if base.is_none() && !found.has_lost_state() {
             found.remove_earlier_damage()?;
         }
-        let end = found.log.former_end(found.applied.position);
-        Incomplete { former_end: end, has_lost_state: base.is_none() }
-            .merged(found.incomplete)
-            .write(files, &options.dir)?;
+        let former_end = found.log.former_end(found.applied.position);
+        let incomplete = Incomplete { former_end, has_lost_state: base.is_none() };
+        incomplete.merged(found.incomplete).write(files, &options.dir)?;
     }
     found.discard_damaged_state()?;
     found.replace_damaged_log(base)?;
@@ -114,8 +113,9 @@ struct Findings {
 }
 
 impl Findings {
-    fn gather(options: &Options, files: &Files) -> Result<Self, ConsensusError> {
-        let log = Remains::read(files, check_log(options, files)?, options.node)?;
+    fn gather(options: &Options, files: &Files) -> Result<Self> {
+        let dir = check_log(options, files)?;
+        let log = Remains::read(files, dir.segments.clone(), dir, options.node)?;
         let store = StateStore::locate(files, &options.dir.join("state"))?;
         let (applied, state_damage) = examine_state(files, &store.current, &log)?;
         let incomplete = Incomplete::read(files, &options.dir)?;
@@ -125,8 +125,7 @@ impl Findings {
         let voters = latest.map(|membership| membership.voters).unwrap_or_default();
         let has_peers = incomplete.is_some() || voters.iter().flatten().any(|voter| *voter != options.node.get());
         let options = options.clone();
-        let files = files.clone();
-        Ok(Self { options, files, log, store, state_damage, applied, incomplete, has_peers })
+        Ok(Self { options, files: files.clone(), log, store, state_damage, applied, incomplete, has_peers })
     }
 
     fn has_lost_state(&self) -> bool {
@@ -134,7 +133,7 @@ impl Findings {
     }
 
     /// Examines the state and log that [`heal`] has moved aside, unless the current ones reach further.
-    fn of_discarded(&self) -> Result<Option<Self>, ConsensusError> {
+    fn of_discarded(&self) -> Result<Option<Self>> {
         let Self { options, files, .. } = self;
         let [state, segments] = ["state", "log"].map(|name| options.dir.join(DAMAGED).join(name));
         if !files.exists(&state).map_err(LogError::from)? {
@@ -142,13 +141,12 @@ impl Findings {
         }
         let dir = LogDir::new(&options.dir);
         let source = if files.exists(&segments).map_err(LogError::from)? { segments } else { dir.segments.clone() };
-        let log = Remains::read_from(files, source, dir, options.node)?;
+        let log = Remains::read(files, source, dir, options.node)?;
         let store = StoreDirs { current: StateStore::locate(files, &state)?.current, next: self.store.next.clone() };
         let (applied, state_damage) = examine_state(files, &store.current, &log)?;
         let is_best = log.reach(applied.position) >= self.log.reach(self.base());
         let options = options.clone();
-        let files = files.clone();
-        Ok(is_best.then_some(Self { options, files, log, store, state_damage, applied, ..*self }))
+        Ok(is_best.then_some(Self { options, files: files.clone(), log, store, state_damage, applied, ..*self }))
     }
 
     /// Frees the names under which [`Self::of_discarded`] looks for the files of this repair.

@@ -17,10 +17,9 @@ use super::{DAMAGED, Findings, Incomplete};
 use crate::apply::store_entries;
 use crate::log::LogDir;
 use crate::member::force::next_generation;
-use crate::raft::payload;
-use crate::raft::position::Position;
+use crate::raft::{Position, payload};
 use crate::state::{StateError, StateStore, read_applied};
-use crate::{ConsensusError, LogError, Options};
+use crate::{ConsensusError, LogError, Options, Result};
 
 /// The paths that are listed for lost entries.
 const PATHS_MAX: usize = 100;
@@ -50,7 +49,7 @@ impl Salvage {
     /// # Errors
     /// [`ConsensusError::RepairRefused`] if nothing is damaged or the member has yet to ask the other voters, and
     /// [`ConsensusError::BeyondRepair`] if no consistent state can be saved.
-    pub fn prepare(options: &Options, files: &Files) -> Result<Self, ConsensusError> {
+    pub fn prepare(options: &Options, files: &Files) -> Result<Self> {
         let found = Findings::gather(options, files)?;
         let refused = |reason| ConsensusError::RepairRefused { reason };
         let current = found.store.current.clone();
@@ -150,7 +149,7 @@ impl Salvage {
     }
 
     /// Moves the damaged files aside, and puts what was saved in their place. Blocks.
-    pub fn commit(self) -> Result<(), ConsensusError> {
+    pub fn commit(self) -> Result<()> {
         let Self { found, base, has_copy, current, is_discarded, losses, kept_in, .. } = self;
         if !losses.is_empty() || found.log.term.is_none() {
             let last = found.log.entries.last.max(base).map(|last| last.term);
@@ -231,10 +230,10 @@ impl Findings {
         Ok(())
     }
 
-    fn apply_reachable(&self, damage: &str) -> Result<(), ConsensusError> {
-        let store = StateStore::open_damaged(&self.files, &self.options.dir.join("state"), damage)?;
+    fn apply_reachable(&self, damage: &str) -> Result<()> {
+        let store = StateStore::open_with(&self.files, &self.options.dir.join("state"), Some(damage))?;
         // One at a time, because an error discards the whole write batch.
-        let applied = self.log.visit_reachable(self.applied.position, |entry| -> Result<(), ConsensusError> {
+        let applied = self.log.visit_reachable(self.applied.position, |entry| -> Result<()> {
             store.apply(&store_entries(&[entry], &store)?)?;
             Ok(())
         });

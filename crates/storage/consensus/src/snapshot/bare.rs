@@ -8,7 +8,7 @@ use runtime::{Clock, Files};
 use types::Batch;
 
 use super::{CHUNK_BYTES, Chunk, SnapshotReceiver};
-use crate::raft::position::{self, Position};
+use crate::raft::{Position, position};
 use crate::state::{Checkpoint, StateError, StateStore};
 
 /// A standalone state store. All methods block.

@@ -90,9 +90,8 @@ impl LaggingMembers {
             if let Some(entry) = match_index.filter(|entry| *entry > member_state.entry) {
                 (member_state.entry, member_state.last_progress) = (entry, Some(now));
             }
-            let progressing = member_state
-                .last_progress
-                .is_some_and(|last_progress| now.saturating_duration_since(last_progress) < self.timeout);
+            let is_recent = |progress| now.saturating_duration_since(progress) < self.timeout;
+            let progressing = member_state.last_progress.is_some_and(is_recent);
             member_state.transfers > 0 || (match_index.is_none_or(|entry| entry < caught_up) && progressing)
         });
         self.slowest()

@@ -12,17 +12,20 @@ use tracing::{error, warn};
 
 use super::StateError;
 use super::store::AppliedState;
-use crate::raft::position::{MembershipRecord, Position};
+use crate::raft::{MembershipRecord, Position};
 
 /// The read size for hashing and copying.
 const READ_BYTES: u64 = 4 << 20;
+
+/// The first damage that has been found in the tables of a store.
+pub(super) type FirstDamage = Arc<OnceLock<String>>;
 
 /// The state as of one log entry. The directory is removed on drop unless it was installed.
 #[derive(Debug)]
 pub(crate) struct Checkpoint {
     files: Files,
-    dir: PathBuf,
-    applied: AppliedState,
+    pub dir: PathBuf,
+    pub applied: AppliedState,
     names: Vec<String>,
     /// Computed on first use, because it requires reading all files.
     manifest: OnceLock<Manifest>,
@@ -40,7 +43,7 @@ pub(crate) struct Checkpoint {
     /// The size in bytes, once the checksums have been verified. Locked during the verification.
     verified: Mutex<Option<u64>>,
     /// Shared with the store whose tables the checkpoint links.
-    damage: Arc<OnceLock<String>>,
+    damage: FirstDamage,
 }
 
 /// The description of a snapshot, sent in the offer.
@@ -62,28 +65,21 @@ pub(crate) struct FileEntry {
 
 impl Checkpoint {
     /// Takes ownership of a newly created checkpoint directory.
-    pub fn open(
-        files: &Files,
-        dir: &Path,
-        applied: AppliedState,
-        damage: Arc<OnceLock<String>>,
-    ) -> Result<Self, StateError> {
+    pub fn open(files: &Files, dir: &Path, applied: AppliedState, damage: FirstDamage) -> Result<Self, StateError> {
         let names = files.list(dir)?.into_iter().map(|entry| entry.name.to_string_lossy().into_owned()).collect();
-        let mut checkpoint = Self::new(files, dir, applied, names);
-        checkpoint.damage = damage;
-        Ok(checkpoint)
+        Ok(Self::new(files, dir, applied, names, damage))
     }
 
     /// Takes ownership of the directory of a received snapshot.
     pub fn received(files: &Files, dir: &Path, manifest: Manifest) -> Self {
         let names = manifest.files.iter().map(|entry| entry.name.clone()).collect();
         let applied = AppliedState { position: manifest.position, membership: manifest.membership.clone() };
-        let mut checkpoint = Self::new(files, dir, applied, names);
+        let mut checkpoint = Self::new(files, dir, applied, names, FirstDamage::default());
         (checkpoint.manifest, checkpoint.is_received) = (OnceLock::from(manifest), true);
         checkpoint
     }
 
-    fn new(files: &Files, dir: &Path, applied: AppliedState, names: Vec<String>) -> Self {
+    fn new(files: &Files, dir: &Path, applied: AppliedState, names: Vec<String>, damage: FirstDamage) -> Self {
         Self {
             files: files.clone(),
             dir: dir.to_owned(),
@@ -97,7 +93,7 @@ impl Checkpoint {
             is_received: false,
             is_moved: AtomicBool::new(false),
             verified: Mutex::default(),
-            damage: Arc::default(),
+            damage,
         }
     }
 
@@ -162,10 +158,6 @@ impl Checkpoint {
         Ok(FileEntry { name: name.to_owned(), length, digest })
     }
 
-    pub fn applied(&self) -> &AppliedState {
-        &self.applied
-    }
-
     /// Returns the last included entry, if any.
     pub fn position(&self) -> Option<Position> {
         self.applied.position
@@ -198,10 +190,6 @@ impl Checkpoint {
         Ok(self.files.open_read(&self.dir.join(name))?)
     }
 
-    pub fn dir(&self) -> &Path {
-        &self.dir
-    }
-
     /// Returns whether the directory was moved away by an installation.
     pub fn is_moved(&self) -> bool {
         self.is_moved.load(Ordering::Acquire)
@@ -222,12 +210,9 @@ impl Checkpoint {
         for name in &self.names {
             let from = self.open_file(name)?;
             let to = self.files.create(&target.join(name))?;
-            let mut written = 0;
-            for_each_chunk(&from, from.len()?, |bytes| {
-                to.write_all_at(written, bytes)?;
-                written += bytes.len() as u64;
-                Ok(())
-            })?;
+            for (offset, length) in chunks(from.len()?) {
+                to.write_all_at(offset, &from.read_exact_at(offset, length)?)?;
+            }
             to.sync_data()?;
         }
         Ok(self.files.sync_dir(target)?)
@@ -259,24 +244,22 @@ pub(crate) fn verify_store(files: &Files, dir: &Path) -> Result<u64, StateError>
 /// Hashes the first `length` bytes of a file. Blocks.
 pub(crate) fn digest_of(file: &File, length: u64) -> Result<[u8; 32], StateError> {
     let mut hasher = blake3::Hasher::new();
-    for_each_chunk(file, length, |bytes| {
-        hasher.update(bytes);
-        Ok(())
-    })?;
+    for (offset, length) in chunks(length) {
+        hasher.update(&file.read_exact_at(offset, length)?);
+    }
     Ok(*hasher.finalize().as_bytes())
 }
 
-/// Reads the first `length` bytes of a file in bounded chunks.
-fn for_each_chunk(
-    file: &File,
-    length: u64,
-    mut consume: impl FnMut(&[u8]) -> Result<(), StateError>,
-) -> Result<(), StateError> {
-    let mut offset = 0;
-    while offset < length {
-        let chunk = READ_BYTES.min(length - offset);
-        consume(&file.read_exact_at(offset, chunk as usize)?)?;
-        offset += chunk;
+/// Divides `length` bytes into bounded chunks, and returns the offset and length of each.
+fn chunks(length: u64) -> impl Iterator<Item = (u64, usize)> {
+    (0..length).step_by(READ_BYTES as usize).map(move |offset| (offset, READ_BYTES.min(length - offset) as usize))
+}
+
+/// Fails unless `missing` more bytes in `dir` would leave `reserve` bytes free.
+pub(crate) fn check_space(files: &Files, dir: &Path, missing: u64, reserve: u64) -> Result<(), StateError> {
+    let free = files.free_space(dir)?.free;
+    if missing.saturating_add(reserve) > free {
+        return Err(StateError::NoSpace { missing, free, reserve });
     }
     Ok(())
 }

@@ -7,13 +7,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use namespace::{ClosedStore, Store, View};
+use namespace::{ClosedStore, Entry, Results, Store, View};
 use parking_lot::{Mutex, RwLock};
 use runtime::Files;
 use tracing::{error, info, warn};
 
 use super::{Checkpoint, StateError};
-use crate::raft::position::{self, MembershipRecord, Position};
+use crate::raft::{MembershipRecord, Position, position};
 
 /// The current state store. Clones share it.
 #[derive(Clone)]
@@ -65,12 +65,8 @@ impl StateStore {
         Self::open_with(files, dir, None)
     }
 
-    /// Like [`Self::open`], for a store that is known to be damaged; see [`Store::open_damaged`]. Blocks.
-    pub fn open_damaged(files: &Files, dir: &Path, reason: &str) -> Result<Self, StateError> {
-        Self::open_with(files, dir, Some(reason))
-    }
-
-    fn open_with(files: &Files, dir: &Path, damage: Option<&str>) -> Result<Self, StateError> {
+    /// Like [`Self::open`], for a store that may be known to have `damage`; see [`Store::open_damaged`]. Blocks.
+    pub fn open_with(files: &Files, dir: &Path, damage: Option<&str>) -> Result<Self, StateError> {
         let current = find_current(files, dir)?;
         remove_all_but(files, dir, current)?;
         // RocksDB would create the directory without syncing its entry, so a crash could lose all flushed data.
@@ -163,16 +159,12 @@ impl StateStore {
     }
 
     /// Applies entries in one write batch, then removes any previous store. Blocks.
-    pub fn apply(&self, entries: &[namespace::Entry]) -> Result<Vec<namespace::Results>, StateError> {
+    pub fn apply(&self, entries: &[Entry]) -> Result<Vec<Results>, StateError> {
         self.apply_with(entries, &|| {})
     }
 
     /// Like [`Self::apply`], but calls `between` between the entries.
-    pub fn apply_with(
-        &self,
-        entries: &[namespace::Entry],
-        between: &dyn Fn(),
-    ) -> Result<Vec<namespace::Results>, StateError> {
+    pub fn apply_with(&self, entries: &[Entry], between: &dyn Fn()) -> Result<Vec<Results>, StateError> {
         let results = self.current().apply_with(entries, between)?;
         self.remove_previous();
         Ok(results)
@@ -263,15 +255,9 @@ pub(crate) fn read_applied(files: &Files, dir: &Path) -> Result<AppliedState, St
 
 /// Decodes the position and membership that the store keeps as opaque bytes.
 pub(crate) fn applied_state(applied: &namespace::Applied) -> Result<AppliedState, StateError> {
-    let position = match &applied.position {
-        Some(bytes) => Some(position::decode::<Position>(bytes).ok_or(StateError::Position)?),
-        None => None,
-    };
-    let membership = match &applied.membership {
-        Some(bytes) => Some(position::decode::<MembershipRecord>(bytes).ok_or(StateError::Position)?),
-        None => None,
-    };
-    Ok(AppliedState { position, membership })
+    let position = applied.position.as_ref().map(|bytes| position::decode(bytes).ok_or(StateError::Position));
+    let membership = applied.membership.as_ref().map(|bytes| position::decode(bytes).ok_or(StateError::Position));
+    Ok(AppliedState { position: position.transpose()?, membership: membership.transpose()? })
 }
 
 fn store_dir(dir: &Path, number: u64) -> PathBuf {
@@ -381,9 +367,9 @@ mod tests {
         (dir, store)
     }
 
-    fn entry(index: u64) -> namespace::Entry {
+    fn entry(index: u64) -> Entry {
         let position = position::encode(&Position { term: 1, leader: 1, index }).into();
-        namespace::Entry { index, position, membership: None, batch: None }
+        Entry { index, position, membership: None, batch: None }
     }
 
     /// Simulates a process killed during installation, before the directory sync.

@@ -9,7 +9,7 @@ use types::NodeId;
 use crate::apply::StateMachine;
 use crate::log::{LogDir, LogOptions, LogStore};
 use crate::metrics::{LogMetrics, Metrics};
-use crate::raft::{BusyTimer, TypeConfig};
+use crate::raft::TypeConfig;
 use crate::snapshot::SnapshotCache;
 use crate::state::StateStore;
 
@@ -36,7 +36,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for TestStores {
         let store = StateStore::open(&files, &dir.path().join("state")).unwrap();
         let cache = SnapshotCache::new(clock.clone());
         let metrics = Metrics::new(&registry);
-        let machine = StateMachine::new(store, cache, clock, metrics, BusyTimer::default()).unwrap();
+        let machine = StateMachine::new(store, cache, clock, metrics).unwrap();
         Ok((dir, log, machine))
     }
 }

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 use types::ErrorKind;
 
-use crate::state::{Checkpoint, FileEntry, Manifest, StateError, StateStore, digest_of};
+use crate::state::{Checkpoint, FileEntry, Manifest, StateError, StateStore, check_space, digest_of};
 
 /// How long parts of an inactive transfer are kept. A leader retries within seconds.
 const IDLE: Duration = Duration::from_secs(3600);
@@ -101,10 +101,7 @@ impl SnapshotReceiver {
         if let Some(bad) = manifest.files.iter().find(|file| !file.has_safe_name()) {
             return Err(StateError::Chunk { file: bad.name.clone() });
         }
-        let verified = match transfers.current.take() {
-            Some(previous) => self.disassemble(previous)?,
-            None => BTreeSet::new(),
-        };
+        let verified = transfers.current.take().map_or(Ok(BTreeSet::new()), |previous| self.disassemble(previous))?;
         transfers.last_id += 1;
         let received = Received::Parts(self.open_parts(&manifest.files, &verified)?);
         let active = ActiveTransfer { number: transfers.last_id, manifest, received };
@@ -114,19 +111,10 @@ impl SnapshotReceiver {
         let total = active.manifest.length();
         // Free the previous store now: no entry may be applied before this snapshot is installed.
         self.store.remove_previous();
-        self.check_space(total.saturating_sub(received_bytes), self.reserve)?;
+        check_space(&self.files, &self.store.parts_dir(), total.saturating_sub(received_bytes), self.reserve)?;
         info!(bytes = total, received = received_bytes, "receiving a Raft snapshot");
         transfers.current = Some(active);
         Ok((number, lengths))
-    }
-
-    /// Fails unless `missing` more bytes would leave `reserve` bytes free.
-    fn check_space(&self, missing: u64, reserve: u64) -> Result<(), StateError> {
-        let free = self.files.free_space(&self.store.parts_dir())?.free;
-        if missing.saturating_add(reserve) > free {
-            return Err(StateError::NoSpace { missing, free, reserve });
-        }
-        Ok(())
     }
 
     /// Runs one step of a transfer, and aborts the transfer if space runs out.
@@ -171,7 +159,7 @@ impl SnapshotReceiver {
         };
         let Some(snapshot) = snapshot else { return Ok(BTreeSet::new()) };
         for (name, entry) in names.iter().zip(&previous.manifest.files) {
-            self.files.rename(&snapshot.dir().join(&entry.name), &self.store.parts_dir().join(name))?;
+            self.files.rename(&snapshot.dir.join(&entry.name), &self.store.parts_dir().join(name))?;
         }
         Ok(names.into_iter().collect())
     }
@@ -216,7 +204,7 @@ impl SnapshotReceiver {
             return Err(StateError::Chunk { file: entry.name.clone() });
         }
         // Other writers share the disk. Half of the reserve is for the log alone.
-        self.check_space(chunk.bytes.len() as u64, self.reserve / 2)?;
+        check_space(&self.files, &self.store.parts_dir(), chunk.bytes.len() as u64, self.reserve / 2)?;
         part.file.write_all_at(chunk.offset, chunk.bytes)?;
         part.length = end;
         Ok(end < entry.length || part.verify(entry)?)
@@ -240,9 +228,8 @@ impl SnapshotReceiver {
     }
 
     fn complete(&self, transfers: &mut Transfers, transfer: u64) -> Result<Option<Arc<Checkpoint>>, StateError> {
-        let Some(active) = transfers.current.as_mut().filter(|active| active.number == transfer) else {
-            return Ok(None);
-        };
+        let current = transfers.current.as_mut().filter(|active| active.number == transfer);
+        let Some(active) = current else { return Ok(None) };
         if active.is_installed() || !active.verify()? {
             return Ok(None);
         }
@@ -335,8 +322,7 @@ fn part_names(entries: &[FileEntry]) -> Vec<PathBuf> {
     let name = |entry: &FileEntry| {
         let number: &mut u32 = same.entry(entry.digest).or_default();
         *number += 1;
-        let digest = hex::encode(entry.digest);
-        PathBuf::from(format!("{digest}.{number}"))
+        PathBuf::from(format!("{}.{number}", hex::encode(entry.digest)))
     };
     entries.iter().map(name).collect()
 }

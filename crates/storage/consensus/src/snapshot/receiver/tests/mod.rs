@@ -12,7 +12,6 @@ use types::{Batch, Change, Content, Create, FileKind, Lin, Name, NewInode, Opera
 use super::*;
 use crate::apply::StateMachine;
 use crate::metrics::Metrics;
-use crate::raft::BusyTimer;
 use crate::raft::position::{self, Position};
 use crate::snapshot::{SnapshotCache, bare};
 
@@ -75,7 +74,7 @@ fn snapshot_with_a_damaged_table_is_discarded() {
     let snapshot = leader.store.checkpoint().unwrap();
     let files = Files::real();
     let is_table = |path: &PathBuf| path.extension().is_some_and(|kind| kind == "sst");
-    let table = files.list(snapshot.dir()).unwrap().into_iter().map(|entry| entry.path).rfind(is_table).unwrap();
+    let table = files.list(&snapshot.dir).unwrap().into_iter().map(|entry| entry.path).rfind(is_table).unwrap();
     let flipped = files.read(&table).unwrap()[10] ^ 1;
     files.open_update(&table).unwrap().write_all_at(10, &[flipped]).unwrap();
 
@@ -290,10 +289,10 @@ async fn rejected_digest_is_recomputed() {
     leader.fill(&Seed::fixed(13), 100);
     let cache = SnapshotCache::new(Clock::real());
     let metrics = Metrics::new(&runtime::Metrics::new());
-    let machine = StateMachine::new(leader.store.clone(), cache, Clock::real(), metrics, BusyTimer::default());
+    let machine = StateMachine::new(leader.store.clone(), cache, Clock::real(), metrics);
     let mut machine = machine.unwrap();
     let snapshot = machine.get_current_snapshot().await.unwrap().unwrap().snapshot;
-    let files = Files::real().list(snapshot.dir()).unwrap();
+    let files = Files::real().list(&snapshot.dir).unwrap();
     let table = files.into_iter().map(|file| file.path).find(|path| path.extension().is_some_and(|kind| kind == "sst"));
     let table = table.unwrap();
     damage(&table, 100);
