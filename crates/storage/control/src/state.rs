@@ -18,10 +18,7 @@ type Outcomes = Vec<Result<Outcome, OperationError>>;
 /// The only access to the replicated state. Callers mostly use the methods of `dyn State`, which build on these.
 ///
 /// `E` is the type of the errors. Code that depends on the implementation can choose a more detailed one than the default.
-pub trait State<E = StateError>: Send + Sync + 'static
-where
-    E: From<StateError> + Into<StateError> + Send + 'static,
-{
+pub trait State<E: From<StateError> + Into<StateError> + Send + 'static = StateError>: Send + Sync + 'static {
     /// Proposes an operation on behalf of `principal`, or else of this node.
     fn submit(&self, principal: Option<Principal>, operation: Operation) -> BoxFuture<'_, Result<Outcome, E>>;
 
@@ -93,10 +90,7 @@ impl By {
     }
 }
 
-impl<E> dyn State<E>
-where
-    E: From<StateError> + Into<StateError> + Send + 'static,
-{
+impl<E: From<StateError> + Into<StateError> + Send + 'static> dyn State<E> {
     /// Proposes an operation on this node's own behalf.
     pub fn propose(&self, operation: impl Into<Operation>) -> BoxFuture<'_, Result<Outcome, E>> {
         self.submit(None, operation.into())

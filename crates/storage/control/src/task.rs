@@ -152,7 +152,7 @@ async fn run_child<E: Into<Box<dyn Error + Send + Sync>>>(
     clock: Clock,
     trial: Duration,
 ) -> Result<(), String> {
-    let mut future = Box::pin(async move { future.await.map_err(describe) });
+    let mut future = Box::pin(async move { future.await.map_err(|error| error_chain(&*error.into())) });
     let result = match clock.timeout(trial, &mut future).await {
         Ok(result) => result,
         Err(_) => {
@@ -162,16 +162,9 @@ async fn run_child<E: Into<Box<dyn Error + Send + Sync>>>(
     };
     match &result {
         Ok(()) => reporter.lock().succeeded(),
-        Err(message) => {
-            reporter.lock().failed(message);
-        }
+        Err(message) => _ = reporter.lock().failed(message),
     }
     result
-}
-
-fn describe<E: Into<Box<dyn Error + Send + Sync>>>(error: E) -> String {
-    let error: Box<dyn Error + Send + Sync> = error.into();
-    error_chain(error.as_ref())
 }
 
 #[cfg(test)]

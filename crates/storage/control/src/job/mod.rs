@@ -27,7 +27,7 @@ use namespace::View;
 use runtime::Clock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use types::{Action, Condition, ErrorKind, NodeId, Principal, RecordUpdate, Timestamp};
+use types::{Action, Condition, ErrorKind, NodeId, Principal, RecordUpdate, Stored, Timestamp};
 use wire::{ErrorCode, Failure, JobDetails, JobName, v1};
 
 pub use self::progress::Progress;
@@ -93,12 +93,11 @@ pub enum JobError {
 impl From<Failure> for JobError {
     fn from(failure: Failure) -> Self {
         // A site that is unavailable has been retried already.
-        if failure.kind == ErrorKind::Unavailable
-            && matches!(
-                failure.code,
-                ErrorCode::Consensus | ErrorCode::QuorumLost | ErrorCode::Leased | ErrorCode::Deferred
-            )
-        {
+        let is_disturbance = matches!(
+            failure.code,
+            ErrorCode::Consensus | ErrorCode::QuorumLost | ErrorCode::Leased | ErrorCode::Deferred
+        );
+        if failure.kind == ErrorKind::Unavailable && is_disturbance {
             return Self::Interrupted(failure.message);
         }
         Self::Failed(failure)
@@ -238,24 +237,23 @@ impl Jobs {
     ) -> Result<Option<Job>, Failure> {
         let key = name.to_string();
         let read = move |view: &View| view.record::<Job>(&key);
-        self.state
-            .transact(by, read, |stored| {
-                let stored = stored.ok_or_else(|| name.not_found())?;
-                let mut job = stored.value.clone();
-                change(&mut job);
-                if job == stored.value {
-                    return Ok((RecordUpdate::default(), None));
-                }
-                let mut update = RecordUpdate::default().put(&stored.name, &job, Condition::Unchanged(stored.modified));
-                update.writes.extend(stored.value.held.difference(&job.held).map(RecordName::deletion));
-                if job.ended.is_some() {
-                    update = update.delete::<Open>(&stored.name, Condition::Any);
-                }
-                if let Some(report) = report {
-                    update = update.put(&stored.name, report, Condition::Any);
-                }
-                Ok((update, Some(job)))
-            })
-            .await
+        let plan = |stored: Option<Stored<Job>>| {
+            let stored = stored.ok_or_else(|| name.not_found())?;
+            let mut job = stored.value.clone();
+            change(&mut job);
+            if job == stored.value {
+                return Ok((RecordUpdate::default(), None));
+            }
+            let mut update = RecordUpdate::default().put(&stored.name, &job, Condition::Unchanged(stored.modified));
+            update.writes.extend(stored.value.held.difference(&job.held).map(RecordName::deletion));
+            if job.ended.is_some() {
+                update = update.delete::<Open>(&stored.name, Condition::Any);
+            }
+            if let Some(report) = report {
+                update = update.put(&stored.name, report, Condition::Any);
+            }
+            Ok((update, Some(job)))
+        };
+        self.state.transact(by, read, plan).await
     }
 }

@@ -108,10 +108,6 @@ impl Report {
     pub fn new(details: Any) -> Self {
         Self { type_url: details.type_url, value: BASE64.encode(details.value) }
     }
-
-    fn details(self) -> Option<Any> {
-        Some(Any { type_url: self.type_url, value: BASE64.decode(self.value).ok()? })
-    }
 }
 
 impl Stage {
@@ -212,27 +208,22 @@ impl<P: Serialize + DeserializeOwned> Job<P> {
                 JobState::Running
             }
             Stage::Succeeded => JobState::Succeeded,
-            Stage::Partial | Stage::Cancelled => {
-                if self.needs_attention(jobs) {
-                    job.problems = vec![
-                        format!("{} of {} is incomplete", self.kind, self.subject),
-                        format!("run it again, or accept that with `holdfast job dismiss {name}`"),
-                    ];
-                }
-                if self.stage == Stage::Partial { JobState::Partial } else { JobState::Cancelled }
-            }
+            Stage::Partial => JobState::Partial,
+            Stage::Cancelled => JobState::Cancelled,
             Stage::Failed { kind, code, message } => {
                 job.error = Some(Failure::new(*kind, ErrorCode::from_name(code), message.clone()).into());
-                if self.needs_attention(jobs) {
-                    job.problems = vec![
-                        format!("{} of {} failed: {message}", self.kind, self.subject),
-                        format!("run it again, or accept the failure with `holdfast job dismiss {name}`"),
-                    ];
-                }
                 JobState::Failed
             }
         };
         job.set_state(state);
+        if self.needs_attention(jobs) {
+            let (outcome, accepted) = match &self.stage {
+                Stage::Failed { message, .. } => (format!("failed: {message}"), "the failure"),
+                _ => ("is incomplete".to_owned(), "that"),
+            };
+            job.problems.push(format!("{} of {} {outcome}", self.kind, self.subject));
+            job.problems.push(format!("run it again, or accept {accepted} with `holdfast job dismiss {name}`"));
+        }
         job
     }
 }
@@ -241,7 +232,8 @@ impl<P: Serialize + DeserializeOwned> Job<P> {
 pub fn get(view: &View, name: &JobName, now: Timestamp) -> Result<Option<v1::Job>, StoreError> {
     let Some(stored) = view.record::<Job>(&name.to_string())? else { return Ok(None) };
     let others = if stored.value.has_failed() { Job::of_kind(view, &name.kind)? } else { Vec::new() };
-    let details = view.record::<Report>(&stored.name)?.and_then(|report| report.value.details());
+    let unpack = |Report { type_url, value }| Some(Any { type_url, value: BASE64.decode(value).ok()? });
+    let details = view.record::<Report>(&stored.name)?.and_then(|report| unpack(report.value));
     Ok(Some(v1::Job { details, ..stored.value.describe(&others, now) }))
 }
 
@@ -276,11 +268,9 @@ where
         let is_open = job.ended.is_none();
         let later = || jobs.iter().filter(|later| !is_open && later.value.supersedes(job));
         let is_dismissed = job.is_dismissed || later().any(|later| later.value.is_dismissed);
-        ((is_open || job.has_failed()) && !is_dismissed).then(|| Unfinished {
-            value: job.parameters.clone(),
-            is_open,
-            superseded: later().map(|later| later.modified).min(),
-        })
+        let superseded = later().map(|later| later.modified).min();
+        let is_unfinished = (is_open || job.has_failed()) && !is_dismissed;
+        is_unfinished.then(|| Unfinished { value: job.parameters.clone(), is_open, superseded })
     };
     Ok(jobs.iter().filter_map(|stored| describe(&stored.value)).collect())
 }

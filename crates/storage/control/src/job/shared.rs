@@ -69,9 +69,8 @@ impl Jobs {
             must_finish: value.must_finish(),
             ..self.new_job(value)
         };
-        self.create(by, job, RecordUpdate { writes: held, audit: None }, |_, other| other.is_of_current_request())
-            .await
-            .map(drop)
+        let also = RecordUpdate { writes: held, audit: None };
+        self.create(by, job, also, |_, other| other.is_of_current_request()).await.map(drop)
     }
 
     /// Changes the value of an open job atomically. `change` runs again after a concurrent update. Returns the new value
