@@ -116,26 +116,23 @@ fn admit_with<'a, T>(
         _ => None,
     };
     async move {
-        let admission = match claim? {
-            Some(claim) => {
-                let state = context.state.clone();
-                check_cached(context, move |view| {
-                    let mut admission = claim.admit_holder(view, holder)?;
-                    let complete = |subject| state.complete_subject(view, subject, is_gateway);
-                    admission.subject = admission.subject.take().map(complete).transpose()?;
-                    let directory = state.directory(view)?;
-                    let uid = admission.subject.as_ref().map(|subject| subject.credentials.uid);
-                    admission.retired_uid = uid.filter(|uid| directory.retired_uids().contains(uid));
-                    let blocked = blocklist(view)?;
-                    admission.check_certificate(&blocked)?;
-                    check_user(&admission, &blocked)?;
-                    Ok(admission)
-                })
-                .await?
-            }
-            None => Admission { attribution, ..Admission::default() },
+        let Some(claim) = claim? else {
+            return Ok(Admission { reading_session, is_untrusted, address, attribution, ..Admission::default() });
         };
-        Ok(Admission { reading_session, is_untrusted, address, ..admission })
+        let state = context.state.clone();
+        let admit = move |view: &View| {
+            let mut admission = claim.admit_holder(view, holder)?;
+            let complete = |subject| state.complete_subject(view, subject, is_gateway);
+            admission.subject = admission.subject.take().map(complete).transpose()?;
+            let directory = state.directory(view)?;
+            let uid = admission.subject.as_ref().map(|subject| subject.credentials.uid);
+            admission.retired_uid = uid.filter(|uid| directory.retired_uids().contains(uid));
+            let blocked = blocklist(view)?;
+            admission.check_certificate(&blocked)?;
+            check_user(&admission, &blocked)?;
+            Ok(Admission { reading_session, is_untrusted, address, ..admission })
+        };
+        check_cached(context, admit).await
     }
 }
 
@@ -231,9 +228,8 @@ impl Claim {
     }
 
     fn check_address(&self, export: &Export) -> Result<()> {
-        let Some(address) = self.attribution.actor.origin.address.filter(|address| export.blocks(*address)) else {
-            return Ok(());
-        };
+        let refused = self.attribution.actor.origin.address.filter(|address| export.blocks(*address));
+        let Some(address) = refused else { return Ok(()) };
         Err(blocked(format!("export {:?} blocks {address}: see `holdfast export update --unblock`", export.name)))
     }
 
@@ -297,9 +293,8 @@ impl Admission {
     fn check_user_unless(&self, list: &Blocklist, is_recent: impl Fn(Timestamp) -> bool) -> Result<()> {
         let Some(subject) = &self.subject else { return Ok(()) };
         if let Some(uid) = self.retired_uid {
-            return Err(blocked(format!(
-                "UID {uid} is blocked, because its account is deleted or disabled in the domain"
-            )));
+            let message = format!("UID {uid} is blocked, because its account is deleted or disabled in the domain");
+            return Err(blocked(message));
         }
         // Both UIDs are checked, because Samba sometimes acts as root on behalf of a user.
         let uids = [self.attribution.actor.origin.uid, Some(subject.credentials.uid)];

@@ -39,7 +39,7 @@ pub async fn grant(
     let mut is_permitted = true;
     if reserve {
         is_permitted = check_cached(context, move |view| may_reserve(view, &admission, lin, owner)).await?;
-        space = cluster::balance::pool_space(&context.state, &context.survey, lin).await?.free_bytes / 2;
+        space = cluster::balance::pool_space(&context.survey, lin).await?.free_bytes / 2;
     }
     let is_grantable = is_permitted && wanted_bytes <= space;
     let wanted = Headroom { bytes: wanted_bytes, inodes: wanted_inodes };

@@ -10,12 +10,13 @@ use auth::Caller;
 use bytes::Bytes;
 use cluster::ClusterError;
 use types::{
-    Actor, Author, Change, ErrorKind, FileAccess, FileAuditor, Lin, Name, OperationError, Origin, Outcome, Principal,
-    Protocol, Request,
+    Actor, Author, Change, ErrorKind, FileAccess, FileAuditor, Lin, Name, OperationError, Origin, Principal, Protocol,
+    Request,
 };
 use wire::{Relay, RequestId};
 
 use super::admission::Admission;
+use crate::results::Outcomes;
 use crate::{FileContext, Result};
 
 /// Who has made a request. The default is the cluster itself.
@@ -106,15 +107,9 @@ impl Admission {
 
     /// Proposes changes to Raft, and records in the file audit those that are denied, and the sources of clones as read.
     /// Both are left out over SMB, because its server reports them itself.
-    pub async fn propose_all(
-        &self,
-        context: &FileContext,
-        requests: Vec<Request>,
-    ) -> Result<Vec<Result<Outcome, OperationError>>> {
-        let Some(subject) = self.subject.as_ref().filter(|_| self.attribution.actor.origin.protocol != Protocol::Smb)
-        else {
-            return context.state.propose_all(requests).await;
-        };
+    pub async fn propose_all(&self, context: &FileContext, requests: Vec<Request>) -> Result<Outcomes> {
+        let audited = self.subject.as_ref().filter(|_| self.attribution.actor.origin.protocol != Protocol::Smb);
+        let Some(subject) = audited else { return context.state.propose_all(requests).await };
         let entries: Vec<_> = requests.iter().map(|request| request.operation.change().and_then(entry_of)).collect();
         let sources: Vec<_> = requests.iter().map(|request| request.operation.change().and_then(source_of)).collect();
         let results = context.state.propose_all(requests).await?;

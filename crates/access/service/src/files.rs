@@ -14,6 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use types::{AttributeChanges, ErrorKind, FileKind, FileOwner, Permissions, Removal};
 use vfs::{NewFile, Node, Stat};
+use wire::v1::WriteFileRequest;
 use wire::v1::files_server::Files;
 use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, v1};
 
@@ -23,6 +24,7 @@ use crate::{FileContext, Provider};
 const CHUNK_BYTES: u64 = 1 << 20;
 const PAGE_ENTRIES: u32 = 1024;
 
+type Result<T, E = Error> = std::result::Result<T, E>;
 type Responses<T> = ReceiverStream<Result<T, Status>>;
 
 /// The handlers of the `Files` gRPC service.
@@ -44,7 +46,7 @@ impl FilesService {
     fn stream<T, F>(&self, path: String, handler: impl FnOnce(Sink<T>) -> F) -> Result<Responses<T>, Status>
     where
         T: Send + 'static,
-        F: Future<Output = Result<(), Error>> + Send + 'static,
+        F: Future<Output = Result<()>> + Send + 'static,
     {
         let (sender, receiver) = mpsc::channel(1);
         let handling = Box::pin(handler(Sink(sender.clone())));
@@ -63,7 +65,7 @@ impl FilesService {
     async fn unary<T: Send + 'static>(
         &self,
         path: String,
-        handler: impl Future<Output = Result<T, Error>> + Send + 'static,
+        handler: impl Future<Output = Result<T>> + Send + 'static,
     ) -> RpcResult<T> {
         let mut responses = self.stream(path, |sink| async move { sink.send(handler.await?).await })?;
         responses.next().await.unwrap_or_else(|| Err(Status::internal("the handler failed"))).map(Response::new)
@@ -90,7 +92,7 @@ impl Files for FilesService {
         self.stream(request.path.clone(), |sink| read(caller, request, sink)).map(Response::new)
     }
 
-    async fn write(&self, request: Request<Streaming<v1::WriteFileRequest>>) -> RpcResult<v1::Attributes> {
+    async fn write(&self, request: Request<Streaming<WriteFileRequest>>) -> RpcResult<v1::Attributes> {
         let (caller, mut rest) = self.split(request)?;
         let first = rest.message().await?.ok_or(InvalidMessage::Missing { field: "path" })?;
         self.unary(first.path.clone(), Box::pin(write(caller, first, rest))).await
@@ -121,7 +123,7 @@ impl Files for FilesService {
     }
 }
 
-async fn list(access: Access, path: String, sink: Sink<v1::FileEntry>) -> Result<(), Error> {
+async fn list(access: Access, path: String, sink: Sink<v1::FileEntry>) -> Result<()> {
     let directory = access.open_directory(access.resolve(path.as_bytes()).await?.node).await?;
     let may_search = access.permissions(&directory).await?.contains(Permissions::EXECUTE);
     let mut after = None;
@@ -138,7 +140,7 @@ async fn list(access: Access, path: String, sink: Sink<v1::FileEntry>) -> Result
     }
 }
 
-async fn read(caller: Caller, request: v1::ReadFileRequest, sink: Sink<v1::ReadFileResponse>) -> Result<(), Error> {
+async fn read(caller: Caller, request: v1::ReadFileRequest, sink: Sink<v1::ReadFileResponse>) -> Result<()> {
     let node = caller.access().await?.resolve(request.path.as_bytes()).await?.node;
     let mut offset = request.offset;
     let end = request.offset.saturating_add(request.length.unwrap_or(u64::MAX));
@@ -153,11 +155,7 @@ async fn read(caller: Caller, request: v1::ReadFileRequest, sink: Sink<v1::ReadF
     }
 }
 
-async fn write(
-    caller: Caller,
-    first: v1::WriteFileRequest,
-    rest: Streaming<v1::WriteFileRequest>,
-) -> Result<v1::Attributes, Error> {
+async fn write(caller: Caller, first: WriteFileRequest, rest: Streaming<WriteFileRequest>) -> Result<v1::Attributes> {
     let access = caller.access().await?;
     let (parent, name) = resolve_parent(&access, &first.path).await?;
     let new = new_file(&access, FileKind::File, first.mode);
@@ -169,7 +167,7 @@ async fn write(
         access.set_attributes(node, AttributeChanges { size: Some(0), ..AttributeChanges::default() }).await?;
     }
     let caller = &caller;
-    let authorize = |message: Result<v1::WriteFileRequest, Status>| async move {
+    let authorize = |message: Result<WriteFileRequest, Status>| async move {
         let data = message?.data;
         caller.access().await?.writable_file(node).await?;
         Ok::<_, Error>(data)
@@ -221,7 +219,7 @@ impl Caller {
 struct Sink<T>(mpsc::Sender<Result<T, Status>>);
 
 impl<T> Sink<T> {
-    async fn send(&self, response: T) -> Result<(), Error> {
+    async fn send(&self, response: T) -> Result<()> {
         self.0.send(Ok(response)).await.map_err(|_| Error::Stream(Status::cancelled("the client has gone")))
     }
 }

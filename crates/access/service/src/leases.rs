@@ -62,12 +62,9 @@ impl Leases for LeasesService {
         let session = SessionId(request.get_ref().session);
         admit(context, &request).await?.check_session(context, session).await?;
         let (epoch, recalls) = context.state.poll_recalls(session).await?;
-        let access_version = context.state.peek(|view| Ok::<_, ClusterError>(view.access_version()?))?;
-        Ok(Response::new(v1::PollRecallsResponse {
-            epoch,
-            access_version,
-            recalls: recalls.into_iter().map(Into::into).collect(),
-        }))
+        let access_version = context.state.peek(|view| view.access_version())?;
+        let recalls = recalls.into_iter().map(Into::into).collect();
+        Ok(Response::new(v1::PollRecallsResponse { epoch, access_version, recalls }))
     }
 
     async fn reset(&self, request: Request<v1::ResetLeasesRequest>) -> RpcResult<v1::ResetLeasesResponse> {
@@ -104,7 +101,7 @@ impl Leases for LeasesService {
         if check_space(context, context.metadata_space.check_growth()).is_err() {
             return Ok(Response::new(v1::HeadroomResponse::default()));
         }
-        let space = cluster::balance::pool_space(&context.state, &context.survey, Lin(lin)).await?;
+        let space = cluster::balance::pool_space(&context.survey, Lin(lin)).await?;
         Ok(Response::new(v1::HeadroomResponse { bytes: bytes.min(space.free_bytes), inodes, grant: None }))
     }
 
@@ -199,11 +196,8 @@ fn precondition(expected: v1::ReplayPrecondition) -> Precondition {
     Precondition { source, replaced, is_unchanged: expected.unchanged, is_uncontested: expected.uncontested }
 }
 
-fn logged_requests(
-    request: v1::ApplyLogRequest,
-    subject: Option<&Subject>,
-) -> Result<Vec<types::Request>, InvalidMessage> {
-    let v1::ApplyLogRequest { session, epoch, index, changes, .. } = request;
+fn logged_requests(log: v1::ApplyLogRequest, subject: Option<&Subject>) -> Result<Vec<types::Request>, InvalidMessage> {
+    let v1::ApplyLogRequest { session, epoch, index, changes, .. } = log;
     if changes.len() > CHANGES_MAX {
         return Err(too_many("changes", changes.len()));
     }

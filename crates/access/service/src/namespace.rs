@@ -87,7 +87,7 @@ impl Namespace for NamespaceService {
         context.require_formed().await?;
         self.admit(&request).await?;
         if request.get_ref().format_level < Feature::AccessLists.level()
-            && context.state.peek(|view| Ok::<_, ClusterError>(view.access_version()?))? > 0
+            && context.state.peek(|view| view.access_version())? > 0
         {
             wire::warning::add(
                 "this client does not know access lists, so its mounts may refuse listed users: upgrade Holdfast here",
@@ -95,17 +95,14 @@ impl Namespace for NamespaceService {
         }
         let owner = principal(&request)?;
         let allowance = budget::allowance(request.extensions().get());
-        match sessions::open(context, allowance, owner, request.into_inner().label).await? {
-            Outcome::Session(session) => {
-                let lease = context.session_lease.try_into().ok();
-                let session = session.0;
-                let gear_seed = context.gear_seed;
-                let ended = context.state.read(|view| view.record::<EndedTest>(ClusterRole::NAME)).await?;
-                let discarded_before = ended.map_or(0, |ended| ended.modified.0);
-                Ok(Response::new(v1::OpenSessionResponse { session, gear_seed, lease, discarded_before }))
-            }
-            other => Err(ClusterError::unexpected("OpenSession", &other).into()),
-        }
+        let outcome = sessions::open(context, allowance, owner, request.into_inner().label).await?;
+        let Outcome::Session(SessionId(session)) = outcome else {
+            return Err(ClusterError::unexpected("OpenSession", &outcome).into());
+        };
+        let lease = context.session_lease.try_into().ok();
+        let ended = context.state.read(|view| view.record::<EndedTest>(ClusterRole::NAME)).await?;
+        let discarded_before = ended.map_or(0, |ended| ended.modified.0);
+        Ok(Response::new(v1::OpenSessionResponse { session, gear_seed: context.gear_seed, lease, discarded_before }))
     }
 
     async fn close_session(&self, request: Request<v1::CloseSessionRequest>) -> RpcResult<v1::CloseSessionResponse> {
@@ -173,7 +170,10 @@ impl Namespace for NamespaceService {
     async fn lookup(&self, request: Request<v1::LookupRequest>) -> RpcResult<v1::LookupResponse> {
         let admission = self.admit(&request).await?;
         let v1::LookupRequest { start, names, snapshot } = request.into_inner();
-        let names = names_of("names", names)?;
+        if names.len() > LINS_MAX {
+            return Err(too_many("names", names.len()).into());
+        }
+        let names = names.into_iter().map(|name| name_of("names", name)).collect::<Result<Vec<_>, _>>()?;
         let steps =
             self.read_attributes_at(snapshot, move |view| reads::walk(&view, &admission, Lin(start), &names)).await?;
         Ok(Response::new(v1::LookupResponse { steps }))
@@ -199,10 +199,7 @@ impl Namespace for NamespaceService {
     async fn read_directory(&self, request: Request<v1::ReadDirectoryRequest>) -> RpcResult<v1::ReadDirectoryResponse> {
         let admission = self.admit(&request).await?;
         let request = request.into_inner();
-        let after = match request.after.is_empty() {
-            true => None,
-            false => names_of("after", vec![request.after.clone()])?.pop(),
-        };
+        let after = (!request.after.is_empty()).then(|| name_of("after", request.after.clone())).transpose()?;
         let limit = request.limit.clamp(1, PAGE_MAX) as usize;
         let snapshot = request.snapshot;
         let read = move |view: View| reads::directory(&view, &admission, &request, after.as_ref(), limit);
@@ -292,8 +289,7 @@ impl Namespace for NamespaceService {
         {
             return Ok(Response::new(stats));
         }
-        let space =
-            cluster::balance::pool_space(&context.state, &context.survey, directory.unwrap_or(Lin::ROOT)).await?;
+        let space = cluster::balance::pool_space(&context.survey, directory.unwrap_or(Lin::ROOT)).await?;
         let usage = context.state.read(|view| Ok::<_, ClusterError>(view.usage())).await?;
         let capacity_bytes = space.capacity_bytes;
         let available_bytes = space.free_bytes;
@@ -338,8 +334,7 @@ impl Namespace for NamespaceService {
 /// Returns the nodes that are online, nearest first.
 fn online_nodes(context: &FileContext) -> Vec<v1::NodeAddress> {
     let peers = &context.peers;
-    let others = peers.others().into_iter().map(|node| node.id).filter(|node| peers.is_online(*node));
-    let nodes = std::iter::once(context.state.node).chain(peers.by_nearness(others));
+    let nodes = std::iter::once(context.state.node).chain(peers.by_nearness(peers.online_others()));
     let registered = nodes.filter_map(|node| peers.registry.node(node));
     registered.map(|node| v1::NodeAddress { node: node.id.0, address: node.address }).collect()
 }
@@ -357,15 +352,11 @@ pub fn check_space(context: &FileContext, local: Result<()>) -> Result<()> {
 
 /// Converts the changes of an `Execute` call into requests for the state machine. Each gets a key of its session and
 /// sequence number, which makes a retry return the first result (docs/protocols/storage-cluster.md#idempotent-retries).
-fn keyed_requests(
-    request: v1::ExecuteRequest,
-    subject: Option<&Subject>,
-) -> Result<Vec<types::Request>, InvalidMessage> {
-    let session = SessionId(request.session);
-    let low_water = request.low_water;
+fn keyed_requests(call: v1::ExecuteRequest, subject: Option<&Subject>) -> Result<Vec<types::Request>, InvalidMessage> {
+    let v1::ExecuteRequest { session, low_water, changes, .. } = call;
     let keyed = |numbered: v1::NumberedChange| {
         let change = numbered.change.ok_or(InvalidMessage::Missing { field: "change" })?;
-        let key = RequestKey { session, sequence: numbered.sequence, low_water };
+        let key = RequestKey { session: SessionId(session), sequence: numbered.sequence, low_water };
         let change = Change::try_from(change)?;
         let operation = match subject {
             Some(subject) => Operation::ChangeAs { subject: Box::new(subject.clone()), change },
@@ -373,7 +364,7 @@ fn keyed_requests(
         };
         Ok(types::Request { key: Some(key), author: None, operation })
     };
-    request.changes.into_iter().map(keyed).collect()
+    changes.into_iter().map(keyed).collect()
 }
 
 /// Checks and completes a session's changes before they are proposed:
@@ -406,7 +397,7 @@ pub async fn check_changes(
             // caller has the client role, so those need no verification.
             extents.extend(new.iter_mut().filter(|new| !is_client || new.extent.block.session == session));
         }
-        Box::pin(context.acknowledgements.verify(extents, &context.state, &context.reader)).await?;
+        Box::pin(context.acknowledgements.verify(extents, &context.reader)).await?;
     }
     check_lease_requests(context, admission, session, requests).await?;
     let space = check_space(context, context.metadata_space.check(requests));
@@ -432,19 +423,16 @@ fn check_names(change: &Change) -> Result<(), Failure> {
         return Ok(());
     }
     let message = "the name \".snapshot\" is reserved for browsing snapshots: choose another";
-    Err(Failure {
-        errno: Some(Errno::EINVAL),
-        ..Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidMessage, message)
-    })
+    let failure = Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidMessage, message);
+    Err(Failure { errno: Some(Errno::EINVAL), ..failure })
 }
 
 /// Refuses the changes and locks of a blocked user. [`admit_holder`] admits such a user if the session also serves
 /// others, so that the user's files can still be closed.
 async fn check_unblocked(context: &FileContext, admission: &Admission, requests: &[types::Request]) -> Result<()> {
     let needs_access = |change: &Change| change.modifies_files() || matches!(change, Change::Lock { .. });
-    let Some(first) = requests.iter().find(|request| request.operation.change().is_some_and(needs_access)) else {
-        return Ok(());
-    };
+    let first = requests.iter().find(|request| request.operation.change().is_some_and(needs_access));
+    let Some(first) = first else { return Ok(()) };
     // Buffered changes are accepted for a short time after a block, because their writer has been told that they
     // succeeded. An SMB server needs no such grace, since it can still report the refusal to its client.
     let is_smb = admission.attribution.actor.origin.protocol == types::Protocol::Smb;
@@ -500,10 +488,6 @@ fn check_mapped(extents: &[NewExtent]) -> Result<(), InvalidMessage> {
     Ok(())
 }
 
-fn names_of(field: &'static str, names: Vec<bytes::Bytes>) -> Result<Vec<Name>, InvalidMessage> {
-    if names.len() > LINS_MAX {
-        return Err(too_many(field, names.len()));
-    }
-    let name = |bytes| Name::new(bytes).map_err(|source| InvalidMessage::Name { field, source });
-    names.into_iter().map(name).collect()
+fn name_of(field: &'static str, bytes: bytes::Bytes) -> Result<Name, InvalidMessage> {
+    Name::new(bytes).map_err(|source| InvalidMessage::Name { field, source })
 }

@@ -6,12 +6,12 @@ use wire::{Failure, v1};
 
 use crate::FileContext;
 
+/// The state machine's results of a batch of changes.
+pub type Outcomes = Vec<Result<Outcome, OperationError>>;
+
 /// Converts results into messages. In an error about an exceeded quota, the UID or GID is replaced by its name, unless
 /// the accounts cannot be read.
-pub async fn named_results(
-    context: &FileContext,
-    results: Vec<Result<Outcome, OperationError>>,
-) -> Vec<v1::ChangeResult> {
+pub async fn named_results(context: &FileContext, results: Outcomes) -> Vec<v1::ChangeResult> {
     let mut directory = None;
     if results.iter().any(|result| result.as_ref().err().and_then(quota_owner).is_some()) {
         let state = context.state.clone();

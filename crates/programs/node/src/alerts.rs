@@ -63,7 +63,7 @@ impl Alerts {
     }
 
     async fn collect(&self) -> Result<v1::ClusterStatus, ClusterError> {
-        let status = cluster_status(&self.state, &self.survey, &self.identity, Scope::AllNodes).await;
+        let status = cluster_status(&self.survey, &self.identity, Scope::AllNodes).await;
         let unknown = |error| self.unknown_status(v1::Alert::of_check("nodes", Err::<Vec<_>, _>(error)));
         let mut status = status.unwrap_or_else(|error| self.of_damage().unwrap_or_else(|| unknown(error)));
         let now = wall_time(&self.clock);

@@ -31,7 +31,7 @@ impl import::Host for ImportHost {
     }
 
     fn topology(&self) -> BoxFuture<'_, Result<Topology, ClusterError>> {
-        Box::pin(observe(&self.files.state, &self.files.survey))
+        Box::pin(observe(&self.files.survey))
     }
 
     fn check_growth(&self) -> Result<(), ClusterError> {
@@ -53,7 +53,7 @@ impl import::Host for ImportHost {
         best_effort: bool,
     ) -> BoxFuture<'_, Result<(), ClusterError>> {
         let FileContext { state, survey, .. } = &*self.files;
-        Box::pin(cluster::rules::set(state, survey, Principal::Node(state.node), directory, constraint, best_effort))
+        Box::pin(cluster::rules::set(survey, Principal::Node(state.node), directory, constraint, best_effort))
     }
 
     fn previous_blocks(&self) -> Option<&PreviousBlocks> {

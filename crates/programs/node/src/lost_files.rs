@@ -53,7 +53,7 @@ struct SiteContents {
 pub async fn list(member: &Member, after: Option<Lin>, offline: bool) -> Result<ListLostFilesResponse, ClusterError> {
     let mut nodes = Vec::new();
     if offline {
-        nodes = Box::pin(cluster_status(&member.state, &member.survey, &member.identity, Scope::AllNodes)).await?.nodes;
+        nodes = Box::pin(cluster_status(&member.survey, &member.identity, Scope::AllNodes)).await?.nodes;
     }
     let read = move |view: View| {
         let losses = if offline { unreadable(&view, &nodes)? } else { losses(&view)? };

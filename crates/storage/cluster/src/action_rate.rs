@@ -35,10 +35,9 @@ impl ActionRate {
         let settled = settled.entry(principal.clone()).or_insert(now);
         if *settled >= now + BURST {
             self.exceeded.inc();
-            let message = format!(
-                "{principal} may take {} actions an hour: wait, or raise limits.actions_per_hour",
-                self.per_hour
-            );
+            let per_hour = self.per_hour;
+            let message =
+                format!("{principal} may take {per_hour} actions an hour: wait, or raise limits.actions_per_hour");
             return Err(Failure::new(ErrorKind::Unavailable, ErrorCode::OverLimit, message));
         }
         *settled += Duration::from_hours(1) / self.per_hour;

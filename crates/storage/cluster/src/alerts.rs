@@ -171,12 +171,10 @@ fn contents(status: &v1::NodeStatus) -> Vec<v1::Alert> {
 fn failing_tasks(status: &v1::NodeStatus) -> Option<v1::Alert> {
     let node = name(status);
     let failing: Vec<_> = status.tasks.iter().filter(|task| task.failing_seconds >= TASK_FAILING_SECONDS).collect();
-    let longest = failing.iter().max_by_key(|task| task.failing_seconds)?;
+    let v1::TaskStatus { name: longest, last_error, .. } = failing.iter().max_by_key(|task| task.failing_seconds)?;
     let names = failing.iter().map(|task| task.name.as_str()).collect::<Vec<_>>().join(", ");
-    let summary = format!(
-        "Background tasks keep failing on node {node}: {names}. The last error of {} is: {}.",
-        longest.name, longest.last_error
-    );
+    let summary =
+        format!("Background tasks keep failing on node {node}: {names}. The last error of {longest} is: {last_error}.");
     Some(AlertCode::TaskFailing.alert(node, summary))
 }
 

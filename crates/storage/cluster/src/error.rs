@@ -11,6 +11,9 @@ use thiserror::Error;
 use types::{ErrorKind, NodeId, OperationError, Outcome, VolumeId};
 use wire::{ErrorCode, Failure};
 
+/// A result whose error is a [`ClusterError`], unless it names another.
+pub(crate) type Result<T, E = ClusterError> = std::result::Result<T, E>;
+
 /// An error from the cluster layer.
 #[derive(Debug, Error)]
 pub enum ClusterError {
@@ -124,29 +127,18 @@ impl From<namespace::Failure> for ClusterError {
     }
 }
 
-impl From<wire::ConnectError> for ClusterError {
-    fn from(error: wire::ConnectError) -> Self {
-        Self::Rpc(error.into())
-    }
+/// Converts errors through their wire form.
+macro_rules! from_failure {
+    ($($error:ty),+) => {$(
+        impl From<$error> for ClusterError {
+            fn from(error: $error) -> Self {
+                Self::Rpc(error.into())
+            }
+        }
+    )+};
 }
 
-impl From<types::UnknownAccount> for ClusterError {
-    fn from(error: types::UnknownAccount) -> Self {
-        Self::Rpc(error.into())
-    }
-}
-
-impl From<wire::InvalidMessage> for ClusterError {
-    fn from(error: wire::InvalidMessage) -> Self {
-        Self::Rpc(error.into())
-    }
-}
-
-impl From<tonic::Status> for ClusterError {
-    fn from(status: tonic::Status) -> Self {
-        Self::Rpc(status.into())
-    }
-}
+from_failure!(wire::ConnectError, wire::InvalidMessage, types::UnknownAccount, tonic::Status);
 
 impl From<ClusterError> for StateError {
     fn from(error: ClusterError) -> Self {

@@ -26,7 +26,7 @@ use crate::net::Survey;
 use crate::repair::losses_in;
 use crate::rules::strict_pools;
 use crate::status::{Scope, cluster_status};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// Writes are acknowledged by a quorum, so a few replicas are briefly missing in normal operation. Lost ones get no grace.
 const REPAIR_GRACE_SECONDS: u64 = 10;
@@ -40,7 +40,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(6);
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Adds the alerts about replicas to a status that covers all nodes, and sets the health and the progress of recovery.
-pub(crate) fn assess(status: &mut v1::ClusterStatus, view: &View) -> Result<(), ClusterError> {
+pub(crate) fn assess(status: &mut v1::ClusterStatus, view: &View) -> Result<()> {
     let topology = &with_space(read_topology(view)?, &status.nodes);
     let mut redundancy = topology.redundancy(&topology.pools);
     let plan = topology.plan();
@@ -64,7 +64,7 @@ pub(crate) fn assess(status: &mut v1::ClusterStatus, view: &View) -> Result<(), 
 }
 
 /// Counts the placement groups with a block that their online members cannot provide.
-fn unreadable_groups(view: &View, topology: &Topology) -> Result<u32, ClusterError> {
+fn unreadable_groups(view: &View, topology: &Topology) -> Result<u32> {
     let mut groups = 0;
     for (pg, online) in topology.incomplete_groups() {
         groups += u32::from(view.all_lack_a_block(pg, &online, REPAIRS_CHECKED_MAX)?);
@@ -73,7 +73,7 @@ fn unreadable_groups(view: &View, topology: &Topology) -> Result<u32, ClusterErr
 }
 
 /// Returns the alert about the blocks that no repair can bring back.
-fn lost_blocks(view: &View, topology: &Topology) -> Result<Option<v1::Alert>, ClusterError> {
+fn lost_blocks(view: &View, topology: &Topology) -> Result<Option<v1::Alert>> {
     let lost = losses_in(view, topology)?.count(|_| true, REPAIRS_CHECKED_MAX)?;
     let bound = if lost.has_more { "at least " } else { "" };
     let summary = format!("The cluster has lost {bound}{}.", plural(lost.blocks, "block"));
@@ -178,9 +178,8 @@ impl HealthMonitor {
             ClusterHealth::Unavailable | ClusterHealth::Unspecified => 2,
         };
         let known = [health, recovery.under_replicated_bytes, recovery.misplaced_bytes, recovery.bytes_per_second];
-        for (gauge, value) in
-            self.gauges.iter().zip(known.map(Some).into_iter().chain([recovery.time_left.map(wire::whole_seconds)]))
-        {
+        let values = known.map(Some).into_iter().chain([recovery.time_left.map(wire::whole_seconds)]);
+        for (gauge, value) in self.gauges.iter().zip(values) {
             gauge.set(value.map_or(-1, |value| i64::try_from(value).unwrap_or(i64::MAX)));
         }
         let is_recovering = recovery.moving_groups > 0 || recovery.bytes_per_second > 0;
@@ -191,10 +190,10 @@ impl HealthMonitor {
 impl Task for HealthMonitor {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let is_fresh = self.fresh_until.lock().is_some_and(|until| clock.now() < until);
         if !is_fresh {
-            let status = cluster_status(&self.state, &self.survey, &self.identity, Scope::AllNodes).await?;
+            let status = cluster_status(&self.survey, &self.identity, Scope::AllNodes).await?;
             self.export(&status);
         }
         Ok(RECOVERY_INTERVAL)

@@ -52,4 +52,5 @@ pub mod time;
 
 pub use action_rate::ActionRate;
 pub use error::ClusterError;
+pub(crate) use error::Result;
 pub use state::ReplicatedState;

@@ -7,7 +7,7 @@ use types::{Change, ErrorKind, Request};
 use wire::{ErrorCode, Failure};
 
 use crate::net::Survey;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ReplicatedState, Result};
 
 /// How long changes wait for the sites once there is a quorum. Clients give up after 30 seconds.
 const DELAY_MAX: Duration = Duration::from_secs(25);
@@ -17,7 +17,7 @@ const POLL: Duration = Duration::from_secs(1);
 
 impl ReplicatedState {
     /// Waits for [`Self::owner_checked`] if one of the requests changes files, or would let a client buffer changes.
-    pub(crate) async fn await_owner_check(&self, requests: &[Request]) -> Result<(), ClusterError> {
+    pub(crate) async fn await_owner_check(&self, requests: &[Request]) -> Result<()> {
         let must_wait = |change: &Change| change.modifies_files() || matches!(change, Change::AcquireLeases { .. });
         if !requests.iter().filter_map(|request| request.operation.change()).any(must_wait)
             || self.read(|view| view.sites()).await?.is_empty()

@@ -14,14 +14,13 @@ use control::Task;
 use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use futures::future::{BoxFuture, join_all};
 use namespace::View;
-use runtime::Clock;
-use runtime::blocking;
+use runtime::{Clock, blocking};
 use types::encoding::Feature;
 use types::{ClusterId, Node, NodeId};
 use wire::{Failure, peer, v1};
 
 use crate::net::{Peers, Traffic};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The first retry delay: a peer that does not yet know this node as a voter soon will.
@@ -41,7 +40,7 @@ pub struct Keyring {
 
 impl Keyring {
     /// Returns the secrets that this node should have but lacks.
-    pub(crate) async fn missing(&self) -> Result<Vec<SharedSecret>, ClusterError> {
+    pub(crate) async fn missing(&self) -> Result<Vec<SharedSecret>> {
         let mut missing = self.wanted().await?;
         // A voter of release 0.3.0 gives the key to no learner, which must not hold up an upgrade.
         if missing.contains(&SharedSecret::Authority)
@@ -54,23 +53,22 @@ impl Keyring {
     }
 
     /// Returns the secrets that this node asks its peers for.
-    async fn wanted(&self) -> Result<Vec<SharedSecret>, ClusterError> {
+    async fn wanted(&self) -> Result<Vec<SharedSecret>> {
         let is_keeper = self.keeps_authority_key(self.state.node);
-        let keystore = self.keystore.clone();
-        let sites = Arc::clone(&self.sites);
+        let this = self.clone();
         let read = move |view: View| {
             let mut missing = Vec::new();
-            if is_keeper && !keystore.has_authority_key()? {
+            if is_keeper && !this.keystore.has_authority_key()? {
                 missing.push(SharedSecret::Authority);
             }
-            missing.extend(sites.missing(&view)?);
+            missing.extend(this.sites.missing(&view)?);
             Ok::<_, ClusterError>(missing)
         };
         self.state.read_local(read).await
     }
 
     /// Stores a secret on this node and all reachable ones; the others fetch it when they return.
-    pub async fn distribute(&self, name: SharedSecret, bytes: Vec<u8>) -> Result<(), ClusterError> {
+    pub async fn distribute(&self, name: SharedSecret, bytes: Vec<u8>) -> Result<()> {
         let secret = peer::Secret { name: name.to_string(), bytes: bytes.into() };
         self.install(vec![secret.clone()]).await?;
         let peers = self.peers.others();
@@ -108,7 +106,7 @@ impl Keyring {
     ///
     /// # Errors
     /// A secret is unknown or does not match the cluster's. Those before it are stored.
-    pub async fn install(&self, secrets: Vec<peer::Secret>) -> Result<(), ClusterError> {
+    pub async fn install(&self, secrets: Vec<peer::Secret>) -> Result<()> {
         let this = self.clone();
         self.state.read_local(move |view| secrets.iter().try_for_each(|secret| this.install_one(&view, secret))).await
     }
@@ -117,11 +115,9 @@ impl Keyring {
     ///
     /// # Errors
     /// A name is unknown, or the keystore cannot be read.
-    pub async fn export(&self, to: NodeId, names: Vec<String>) -> Result<Vec<peer::Secret>, ClusterError> {
+    pub async fn export(&self, to: NodeId, names: Vec<String>) -> Result<Vec<peer::Secret>> {
         let to_keeper = self.keeps_authority_key(to);
-        let keystore = self.keystore.clone();
-        let sites = Arc::clone(&self.sites);
-        let cluster = self.cluster;
+        let Self { keystore, sites, cluster, .. } = self.clone();
         blocking(move || {
             let mut secrets = Vec::new();
             for name in names {
@@ -153,7 +149,7 @@ impl Keyring {
         keeps_authority_key(&self.state.consensus.status(), node)
     }
 
-    async fn send(&self, peer: &Node, secret: peer::Secret) -> Result<(), ClusterError> {
+    async fn send(&self, peer: &Node, secret: peer::Secret) -> Result<()> {
         let mut client = self.peers.channel(peer, Traffic::Urgent)?.keys();
         let request = peer::InstallKeysRequest { secrets: vec![secret] };
         self.peers.call(peer.id, INSTALL_TIMEOUT, client.install(request)).await?;
@@ -161,7 +157,7 @@ impl Keyring {
     }
 
     /// Fetches missing secrets from the peers and returns whether none is missing afterwards.
-    async fn fetch_missing(&self) -> Result<bool, ClusterError> {
+    async fn fetch_missing(&self) -> Result<bool> {
         let mut missing = self.wanted().await?;
         for peer in self.peers.others() {
             if missing.is_empty() {
@@ -175,18 +171,18 @@ impl Keyring {
         Ok(missing.is_empty())
     }
 
-    async fn fetch(&self, peer: &Node, secrets: &[SharedSecret]) -> Result<(), ClusterError> {
+    async fn fetch(&self, peer: &Node, secrets: &[SharedSecret]) -> Result<()> {
         self.install(self.ask(peer, secrets).await?).await
     }
 
-    async fn ask(&self, peer: &Node, secrets: &[SharedSecret]) -> Result<Vec<peer::Secret>, ClusterError> {
+    async fn ask(&self, peer: &Node, secrets: &[SharedSecret]) -> Result<Vec<peer::Secret>> {
         let mut client = self.peers.channel(peer, Traffic::Urgent)?.keys();
         let request = peer::FetchKeysRequest { names: secrets.iter().map(ToString::to_string).collect() };
         Ok(self.peers.call(peer.id, FETCH_TIMEOUT, client.fetch(request)).await?.secrets)
     }
 
     /// Deletes the CA key if this node no longer needs it, once a voter reports that it has the key.
-    async fn drop_authority_key(&self) -> Result<(), ClusterError> {
+    async fn drop_authority_key(&self) -> Result<()> {
         let node = self.state.node;
         let keystore = self.keystore.clone();
         if self.keeps_authority_key(node) || !blocking(move || keystore.has_authority_key()).await? {
@@ -209,7 +205,7 @@ impl Keyring {
         own.is_some_and(|status| !status.missing_secrets.contains(&SharedSecret::Authority.to_string()))
     }
 
-    fn install_one(&self, view: &View, secret: &peer::Secret) -> Result<(), ClusterError> {
+    fn install_one(&self, view: &View, secret: &peer::Secret) -> Result<()> {
         let keystore = &self.keystore;
         let name: SharedSecret = secret.name.parse()?;
         let key_of = |root: &str| {
@@ -255,7 +251,7 @@ impl KeySync {
 impl Task for KeySync {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let node = self.keyring.state.node;
         let is_keeper = self.keyring.keeps_authority_key(node);
         let fetched = self.keyring.fetch_missing().await;

@@ -17,7 +17,7 @@ use wire::RequestId;
 
 use crate::accounts::DirectoryCache;
 use crate::leases::{Affected, Delays};
-use crate::{ActionRate, ClusterError};
+use crate::{ActionRate, ClusterError, Result};
 
 /// One node's [`State`] on Raft, with the Raft group and the leases. Code that needs neither takes the trait.
 ///
@@ -62,14 +62,14 @@ impl ReplicatedState {
     }
 
     /// Proposes an update. It is not an error if one of its conditions no longer holds.
-    pub(crate) async fn update_if_current(&self, update: RecordUpdate) -> Result<(), ClusterError> {
+    pub(crate) async fn update_if_current(&self, update: RecordUpdate) -> Result<()> {
         match State::<ClusterError>::submit(self, None, update.into()).await {
             Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) => Ok(()),
             result => result.map(drop),
         }
     }
 
-    async fn propose_one(&self, principal: Principal, operation: Operation) -> Result<Outcome, ClusterError> {
+    async fn propose_one(&self, principal: Principal, operation: Operation) -> Result<Outcome> {
         if let Some(rate) = self.action_rate.as_ref().filter(|_| !matches!(operation, Operation::OpenSession { .. })) {
             rate.admit(&principal, self.clock.now())?;
         }
@@ -122,10 +122,7 @@ impl Deref for ReplicatedState {
     }
 }
 
-impl<E> State<E> for ReplicatedState
-where
-    E: From<ClusterError> + From<StateError> + Into<StateError> + Send + 'static,
-{
+impl<E: From<ClusterError> + From<StateError> + Into<StateError> + Send + 'static> State<E> for ReplicatedState {
     fn submit(&self, principal: Option<Principal>, operation: Operation) -> BoxFuture<'_, Result<Outcome, E>> {
         let principal = principal.unwrap_or(Principal::Node(self.node));
         self.propose_one(principal, operation).map(convert::<_, _, E>).boxed()

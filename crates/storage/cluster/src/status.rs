@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use auth::{Credentials, Identity};
 use blockstore::volumes::{FailedVolume, VolumeSpace, Volumes, VolumesStatus};
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use namespace::{Backlog, TimeJump, View};
 use runtime::{TaskReport, Tasks, WallTime};
@@ -22,7 +21,7 @@ use crate::net::{LocalStatus, Survey, node_id};
 use crate::repair::{Activity, discount_unneeded_damage};
 use crate::secrets::Keyring;
 use crate::time::ClockTracker;
-use crate::{ClusterError, ReplicatedState, alerts};
+use crate::{ClusterError, ReplicatedState, Result, alerts};
 
 /// How long a node tries to confirm with a quorum that its state is current.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -60,8 +59,8 @@ pub struct NodeReporter {
 }
 
 impl LocalStatus for NodeReporter {
-    fn status(&self) -> BoxFuture<'_, Result<v1::NodeStatus, ClusterError>> {
-        async move {
+    fn status(&self) -> BoxFuture<'_, Result<v1::NodeStatus>> {
+        Box::pin(async move {
             let VolumesStatus { capacity, volumes, damaged_blocks, unreconciled, suspect, failed } =
                 self.volumes.status().await;
             let data_dir_luks = self.devices.get(None, Some(self.data_dir.as_path())).await.luks;
@@ -114,8 +113,7 @@ impl LocalStatus for NodeReporter {
                 format_level: self.format_level,
                 ..Default::default()
             })
-        }
-        .boxed()
+        })
     }
 }
 
@@ -165,12 +163,8 @@ pub enum Scope {
 }
 
 /// Returns the cluster status as this node sees it. Works without a leader.
-pub async fn cluster_status(
-    state: &ReplicatedState,
-    survey: &Survey,
-    identity: &Identity,
-    scope: Scope,
-) -> Result<v1::ClusterStatus, ClusterError> {
+pub async fn cluster_status(survey: &Survey, identity: &Identity, scope: Scope) -> Result<v1::ClusterStatus> {
+    let state = &survey.state;
     let is_current = scope == Scope::AllNodes && confirm(state).await;
     let records = state.read_local(Records::read).await?;
     let raft = state.consensus.status();
@@ -237,7 +231,7 @@ struct Records {
 }
 
 impl Records {
-    fn read(view: View) -> Result<Self, ClusterError> {
+    fn read(view: View) -> Result<Self> {
         Ok(Self {
             nodes: view.nodes()?,
             states: NodeStates::read(&view)?,

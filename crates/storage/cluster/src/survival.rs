@@ -6,17 +6,12 @@ use types::{ParityBackup, Pool, PoolId};
 use wire::v1::survival::Backup;
 use wire::{AlertCode, v1};
 
-use crate::ClusterError;
+use crate::Result;
 use crate::repair::doubtful_volumes;
 
 /// Adds the survival, and the alerts about it, to a status that covers all nodes. `is_readable` says whether every block
 /// has enough online replicas for a read.
-pub(crate) fn assess(
-    status: &mut v1::ClusterStatus,
-    view: &View,
-    topology: &Topology,
-    is_readable: bool,
-) -> Result<(), ClusterError> {
+pub fn assess(status: &mut v1::ClusterStatus, view: &View, topology: &Topology, is_readable: bool) -> Result<()> {
     if topology.pools.is_empty() {
         return Ok(());
     }

@@ -78,16 +78,12 @@ pub fn quota(view: &View, admission: &Admission, directory: Lin) -> Result<Optio
 }
 
 fn quota_stats(quota: &Quota) -> v1::StatFsResponse {
-    let directory = match quota.account {
-        Account::Directory(lin) => Some(lin.0),
-        Account::User(_) | Account::Group(_) => None,
-    };
     v1::StatFsResponse {
         capacity_bytes: quota.limits.bytes.unwrap_or(u64::MAX),
         available_bytes: quota.free_bytes().unwrap_or(u64::MAX),
         used_bytes: quota.used_bytes,
         inodes: quota.used_inodes,
-        quota: directory,
+        quota: if let Account::Directory(lin) = quota.account { Some(lin.0) } else { None },
     }
 }
 

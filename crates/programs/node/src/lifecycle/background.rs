@@ -209,9 +209,9 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
     let losses = &member.losses;
     let name = |task: &str| format!("{task} {volume}");
     runner.spawn(&name("compact"), Compactor { volumes: volumes(), volume, pace: member.pace.subscribe() });
-    runner.spawn(&name("damage"), DamageReporter::new(state(), volumes(), losses.clone(), volume));
+    runner.spawn(&name("damage"), DamageReporter::new(losses.clone(), volume));
     let guard = member.files.revert_guard.clone();
-    let reconciler = Reconciler::new(state(), volumes(), losses.clone(), guard, volume, member.identity.cluster);
+    let reconciler = Reconciler::new(losses.clone(), guard, volume, member.identity.cluster);
     runner.spawn(&name("reconcile"), reconciler);
     let repair = RepairContext {
         state: state(),

@@ -2,6 +2,8 @@
 //!
 //! Every change is conditional on the version of its placement group and is checked by the state machine, so a stale
 //! plan or a deposed leader does no harm, and a new leader simply continues.
+//!
+//! A second task advances backfills (docs/protocols/storage-data.md#replica-moves).
 
 use std::time::Duration;
 
@@ -9,11 +11,12 @@ use control::Task;
 use placement::Topology;
 use runtime::Clock;
 use tokio::time::Instant;
-use types::{Condition, Operation, RecordUpdate};
+use types::{Condition, Operation, RecordUpdate, ReplicaOperation};
 
 use super::observe::{Balanced, observe, read_topology};
 use crate::net::Survey;
-use crate::{ClusterError, ReplicatedState};
+use crate::repair::MISSING_MAX;
+use crate::{ClusterError, ReplicatedState, Result};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Limits the rate of surveys while plans follow each other.
@@ -24,6 +27,10 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(15);
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
 /// Operations per log entry.
 const BATCH_SIZE: usize = 64;
+/// Small, because each step delays the client operations that follow it in the log.
+const BACKFILL_STEP_BLOCKS: u32 = 1000;
+/// Leaves most of the state machine's time to clients.
+const BACKFILL_PAUSE: Duration = Duration::from_millis(50);
 
 /// The task that adds, moves and removes replicas of placement groups.
 pub struct Balancer {
@@ -43,7 +50,7 @@ impl Balancer {
 impl Task for Balancer {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         if !self.state.consensus.is_leader() {
             return Ok(INTERVAL);
         }
@@ -53,7 +60,7 @@ impl Task for Balancer {
         if is_unchanged || layout.pools.is_empty() {
             return Ok(INTERVAL);
         }
-        let topology = observe(&self.state, &self.survey).await?;
+        let topology = observe(&self.survey).await?;
         let (plan, topology) = runtime::blocking(move || (topology.plan(), topology)).await;
         if !plan.operations.is_empty() {
             tracing::info!(changes = plan.operations.len(), move_bytes = plan.move_bytes, "changing placement");
@@ -74,5 +81,28 @@ impl Task for Balancer {
         }
         self.idle = Some((layout, clock.now() + if plan.is_complete { IDLE_INTERVAL } else { BUSY_INTERVAL }));
         Ok(INTERVAL)
+    }
+}
+
+/// The task that queues the blocks of new replicas for repair, and activates the replicas that have them all.
+pub struct Backfiller {
+    /// The state to maintain.
+    pub state: ReplicatedState,
+}
+
+impl Task for Backfiller {
+    type Error = ClusterError;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
+        if !self.state.consensus.is_leader() {
+            return Ok(INTERVAL);
+        }
+        let groups = self.state.read_local(|view| view.next_backfills(MISSING_MAX)).await?;
+        if groups.is_empty() {
+            return Ok(INTERVAL);
+        }
+        let step = ReplicaOperation::Backfill { groups, blocks_max: BACKFILL_STEP_BLOCKS };
+        self.state.propose(Operation::Replicas(step)).await?;
+        Ok(BACKFILL_PAUSE)
     }
 }

@@ -6,13 +6,11 @@
 //! - [`Backfiller`] queues the blocks of new replicas, which [`crate::repair`] then copies;
 //! - `pools` serves the administrator's view of the pools.
 
-mod backfiller;
 mod balancer;
 mod observe;
 mod pools;
 
-pub use backfiller::Backfiller;
-pub use balancer::Balancer;
+pub use balancer::{Backfiller, Balancer};
 pub use observe::{assume_offline_room, observe, pool_space};
 pub(crate) use observe::{read_topology, with_space};
 pub use placement::Topology;

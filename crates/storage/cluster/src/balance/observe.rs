@@ -10,7 +10,7 @@ use wire::v1;
 use crate::membership::NodeStates;
 use crate::net::{Survey, working_volumes};
 use crate::rules::refuses_writes;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, Result};
 
 /// Records that rebalancing has run to completion; see [`Topology::balanced`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -28,9 +28,9 @@ impl Record for Balanced {
 }
 
 /// Returns the current topology, including the space on each volume that responds.
-pub async fn observe(state: &ReplicatedState, survey: &Survey) -> Result<Topology, ClusterError> {
+pub async fn observe(survey: &Survey) -> Result<Topology> {
     let nodes = survey.nodes().await?;
-    Ok(with_space(state.read(|view| read_topology(&view)).await?, &nodes))
+    Ok(with_space(survey.state.read(|view| read_topology(&view)).await?, &nodes))
 }
 
 /// Gives each offline volume unlimited space. It may return with any amount, so only this bound justifies refusing a job.
@@ -43,7 +43,7 @@ pub fn assume_offline_room(mut topology: Topology) -> Topology {
 
 /// Returns the usable space of the pool for the blocks of a file, or of a directory's new files. It uses what the other nodes
 /// last reported, so it does not wait for one that is silent.
-pub async fn pool_space(state: &ReplicatedState, survey: &Survey, lin: Lin) -> Result<Space, ClusterError> {
+pub async fn pool_space(survey: &Survey, lin: Lin) -> Result<Space> {
     let nodes = survey.last_known().await?;
     let read = move |view: View| {
         let topology = with_space(read_topology(&view)?, &nodes);
@@ -53,11 +53,11 @@ pub async fn pool_space(state: &ReplicatedState, survey: &Survey, lin: Lin) -> R
         let free_bytes = if refuses_writes(&topology, pool) { 0 } else { space.free_bytes };
         Ok::<_, ClusterError>(Space { free_bytes, ..space })
     };
-    state.read_local(read).await
+    survey.state.read_local(read).await
 }
 
 /// Returns the topology as far as the replicated state knows it: all volumes appear to be offline.
-pub(crate) fn read_topology(view: &View) -> Result<Topology, ClusterError> {
+pub(crate) fn read_topology(view: &View) -> Result<Topology> {
     let states = NodeStates::read(view)?;
     let labels = view.node_labels()?;
     let mut topology = Topology {
@@ -76,9 +76,8 @@ pub(crate) fn read_topology(view: &View) -> Result<Topology, ClusterError> {
         for &id in &node.volumes {
             let labels = labels.get(&node.id).cloned().unwrap_or_default();
             let disposition = states.of(node.id).disposition(id);
-            topology
-                .volumes
-                .insert(id, Volume { id, node: node.id, labels, disposition, space: None, is_reconciled: false });
+            let volume = Volume { id, node: node.id, labels, disposition, space: None, is_reconciled: false };
+            topology.volumes.insert(id, volume);
         }
     }
     Ok(topology)

@@ -13,10 +13,10 @@ use wire::{ErrorCode, Failure, v1};
 use super::observe::{observe, read_topology, with_space};
 use crate::erasure::requested_policy;
 use crate::net::Survey;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// Returns the settings that govern recovery.
-pub fn recovery_settings(view: &View) -> Result<RecoverySettings, ClusterError> {
+pub fn recovery_settings(view: &View) -> Result<RecoverySettings> {
     Ok(view.record::<RecoverySettings>(RecoverySettings::NAME)?.map(|stored| stored.value).unwrap_or_default())
 }
 
@@ -25,17 +25,13 @@ pub fn recovery_settings(view: &View) -> Result<RecoverySettings, ClusterError> 
 ///
 /// # Errors
 /// There is no leader, or the cluster is still forming.
-pub async fn ensure_pool(
-    state: &ReplicatedState,
-    survey: &Survey,
-    constraint: Constraint,
-) -> Result<Pool, ClusterError> {
-    state.propose(Operation::Pool(PoolOperation::Ensure { constraint: constraint.clone() })).await?;
-    let topology = observe(state, survey).await?;
+pub async fn ensure_pool(survey: &Survey, constraint: Constraint) -> Result<Pool> {
+    survey.state.propose(Operation::Pool(PoolOperation::Ensure { constraint: constraint.clone() })).await?;
+    let topology = observe(survey).await?;
     let pool = topology.pools.iter().find(|pool| pool.constraint == constraint);
     let pool = pool.ok_or_else(|| no_pool(&constraint.to_string()))?;
     if let Some(groups) = topology.new_groups(pool) {
-        state.propose(Operation::Pool(groups)).await?;
+        survey.state.propose(Operation::Pool(groups)).await?;
     }
     Ok(pool.clone())
 }
@@ -44,8 +40,8 @@ pub async fn ensure_pool(
 ///
 /// # Errors
 /// `Conflict` with the reason if one has not; there is no leader.
-pub async fn check_drain(state: &ReplicatedState, survey: &Survey, volumes: &[VolumeId]) -> Result<(), ClusterError> {
-    let Some(error) = observe(state, survey).await?.drain_error(volumes) else { return Ok(()) };
+pub async fn check_drain(survey: &Survey, volumes: &[VolumeId]) -> Result<()> {
+    let Some(error) = observe(survey).await?.drain_error(volumes) else { return Ok(()) };
     Err(Failure::new(ErrorKind::Conflict, ErrorCode::CannotDrain, format!("cannot move the replicas: {error}")).into())
 }
 
@@ -53,12 +49,8 @@ pub async fn check_drain(state: &ReplicatedState, survey: &Survey, volumes: &[Vo
 ///
 /// # Errors
 /// The pool does not exist, a value is out of range, an erasure scheme cannot be placed, or there is no leader.
-pub async fn update_pool(
-    state: &ReplicatedState,
-    survey: &Survey,
-    principal: Principal,
-    request: v1::UpdatePoolRequest,
-) -> Result<(), ClusterError> {
+pub async fn update_pool(survey: &Survey, principal: Principal, request: v1::UpdatePoolRequest) -> Result<()> {
+    let state = &survey.state;
     let v1::UpdatePoolRequest { name, replicas, down_timeout, recovery_share_percent, .. } = request.clone();
     let read =
         |view: View| Ok::<_, ClusterError>((view.pools()?, view.record::<RecoverySettings>(RecoverySettings::NAME)?));
@@ -66,11 +58,10 @@ pub async fn update_pool(
     let pool = pools.iter().find(|pool| pool.name() == name).ok_or_else(|| no_pool(&name))?;
     if pool.shards.is_some() {
         let parent = pool.owner().name();
-        return Err(invalid_setting(&format!(
-            "pool {name} holds the shards of pool {parent}: change that one instead"
-        )));
+        let message = format!("pool {name} holds the shards of pool {parent}: change that one instead");
+        return Err(invalid_setting(&message));
     }
-    let erasure = requested_policy(state, survey, pool, &request).await?;
+    let erasure = requested_policy(survey, pool, &request).await?;
     let is_erasure_changed = erasure != pool.erasure;
     let pool = pool.id;
     let before = stored.as_ref().map(|stored| stored.value).unwrap_or_default();
@@ -97,20 +88,17 @@ pub async fn update_pool(
     }
     if settings != before {
         let RecoverySettings { down_timeout_seconds, share_percent } = settings;
-        let update = RecordUpdate::default()
-            .put(RecoverySettings::NAME, &settings, Condition::as_read(stored.as_ref()))
-            .audited(
-                Action::UpdatePool,
-                format!("{name}: down timeout {down_timeout_seconds}s, recovery share {share_percent}%"),
-            );
-        state.propose_for(principal, update.into()).await?;
+        let resource = format!("{name}: down timeout {down_timeout_seconds}s, recovery share {share_percent}%");
+        let update =
+            RecordUpdate::default().put(RecoverySettings::NAME, &settings, Condition::as_read(stored.as_ref()));
+        state.propose_for(principal, update.audited(Action::UpdatePool, resource).into()).await?;
     }
     // A listing that follows shows the change.
     state.latest().await?;
     Ok(())
 }
 
-fn check_settings(settings: RecoverySettings) -> Result<(), ClusterError> {
+fn check_settings(settings: RecoverySettings) -> Result<()> {
     if !(1..=365 * 86_400).contains(&settings.down_timeout_seconds) {
         return Err(invalid_setting("the down timeout must be between 1s and 365d"));
     }
@@ -129,7 +117,7 @@ fn no_pool(name: &str) -> OperationError {
 }
 
 /// Describes all pools, from this node's copy of the state.
-pub async fn list_pools(state: &ReplicatedState, survey: &Survey) -> Result<v1::ListPoolsResponse, ClusterError> {
+pub async fn list_pools(state: &ReplicatedState, survey: &Survey) -> Result<v1::ListPoolsResponse> {
     let statuses = survey.nodes().await?;
     let read = |view: View| Ok::<_, ClusterError>((read_topology(&view)?, view.nodes()?, recovery_settings(&view)?));
     let (topology, nodes, settings) = state.read_local(read).await?;

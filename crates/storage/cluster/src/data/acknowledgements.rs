@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use types::{Extent, NewExtent, PgId, PgVersion, ReplicaSet};
 
 use super::{BlockReader, VerifiedBlock};
-use crate::{ClusterError, ReplicatedState};
+use crate::Result;
 
 /// The number of unpublished blocks to remember, at about 128 bytes each.
 const BLOCKS_MAX: usize = 65_536;
@@ -39,12 +39,7 @@ impl Acknowledgements {
     }
 
     /// Removes from each extent's claim the replicas that are not known to have its block.
-    pub async fn verify(
-        &self,
-        extents: Vec<&mut NewExtent>,
-        state: &ReplicatedState,
-        reader: &BlockReader,
-    ) -> Result<(), ClusterError> {
+    pub async fn verify(&self, extents: Vec<&mut NewExtent>, reader: &BlockReader) -> Result<()> {
         let placement = |new: &NewExtent| {
             let Extent { block: id, digest, block_length: length, pg, .. } = new.extent;
             (VerifiedBlock { id, digest, length }, pg, new.pg_version)
@@ -54,7 +49,7 @@ impl Acknowledgements {
         found.iter_mut().for_each(|(placement, replicas)| *replicas = self.0.lock().remove(placement));
         let unknown: Vec<_> = found.iter().filter(|(_, replicas)| replicas.is_none()).map(|(key, _)| *key).collect();
         if !unknown.is_empty() {
-            let groups = &state.read(|view| view.placement_groups()).await?;
+            let groups = &reader.state.read(|view| view.placement_groups()).await?;
             let probe = |placement: Placement| async move {
                 let (block, pg, version) = placement;
                 let group = groups.iter().find(|group| (group.id, group.version) == (pg, version));

@@ -13,8 +13,8 @@ use types::{BlockId, ErrorKind, OperationError, PlacementGroup, Replica, Replica
 use wire::{ErrorCode, Failure, peer};
 
 use super::{BlockWriter, Put, StoredBlock, invalid_block};
-use crate::ClusterError;
 use crate::net::{Traffic, timed_out};
+use crate::{ClusterError, Result};
 
 /// A member that takes longer to answer decides when it receives the blocks.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,7 +33,7 @@ impl BlockWriter {
     /// # Errors
     /// `NoSpace` if a member lacks room for `priority`. Otherwise as for [`BlockWriter::replicate`]; a coded group needs all
     /// members that count.
-    pub async fn store(&self, put: Put, priority: WritePriority) -> Result<ReplicaSet, ClusterError> {
+    pub async fn store(&self, put: Put, priority: WritePriority) -> Result<ReplicaSet> {
         let Some(scheme) = put.group.scheme else { return self.store_replicas(put, priority).await };
         let Put { group, blocks } = put;
         let split = move |StoredBlock { id, digest, stored }: StoredBlock| {
@@ -44,7 +44,7 @@ impl BlockWriter {
         self.store_shards(&group, &blocks, priority, &BTreeSet::new()).await
     }
 
-    async fn store_replicas(&self, put: Put, priority: WritePriority) -> Result<ReplicaSet, ClusterError> {
+    async fn store_replicas(&self, put: Put, priority: WritePriority) -> Result<ReplicaSet> {
         let excluded = self.check_rule(&put.group).await?.1;
         let mut asks = Vec::new();
         for member in &put.group.replicas {
@@ -68,7 +68,7 @@ impl BlockWriter {
         blocks: &[CodedBlock],
         priority: WritePriority,
         replaced: &BTreeSet<VolumeId>,
-    ) -> Result<ReplicaSet, ClusterError> {
+    ) -> Result<ReplicaSet> {
         let excluded = self.check_rule(group).await?.1;
         let mut shares = Vec::new();
         for member in &group.replicas {
@@ -105,7 +105,7 @@ impl BlockWriter {
     }
 
     /// Fails only if a member that counts answers that the blocks do not fit.
-    async fn ask_for_room(&self, put: &Put, member: &Replica, priority: WritePriority) -> Result<(), ClusterError> {
+    async fn ask_for_room(&self, put: &Put, member: &Replica, priority: WritePriority) -> Result<()> {
         if priority == WritePriority::Client || !member.state.counts_towards_quorum() {
             return Ok(());
         }
@@ -120,7 +120,7 @@ impl BlockWriter {
         }
     }
 
-    async fn probe(&self, put: &Put, member: &Replica, priority: WritePriority) -> Result<(), ClusterError> {
+    async fn probe(&self, put: &Put, member: &Replica, priority: WritePriority) -> Result<()> {
         let probe_bytes = put.bytes();
         if member.node == self.state.node {
             return Ok(self.volumes.check_room(member.volume, probe_bytes, priority).await?);

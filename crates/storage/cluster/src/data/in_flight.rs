@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use runtime::{ByteBudget, BytePermit};
+use runtime::ByteBudget;
 use types::{Replica, VolumeId};
 
 /// Covers the bandwidth-delay product of a fast network with several replicas hung.
@@ -21,7 +21,8 @@ const LATE_MAX: u8 = 3;
 /// The memory budgets of block writes.
 #[derive(Debug)]
 pub struct InFlight {
-    total: ByteBudget,
+    /// The budget of all requests.
+    pub total: ByteBudget,
     /// One entry per volume in the cluster.
     replicas: Mutex<BTreeMap<VolumeId, Arc<ReplicaWrites>>>,
 }
@@ -33,11 +34,6 @@ impl Default for InFlight {
 }
 
 impl InFlight {
-    /// Waits until a request may hold `bytes`.
-    pub async fn acquire(&self, bytes: u64) -> BytePermit {
-        self.total.acquire(bytes).await
-    }
-
     /// Returns the state of the writes to a replica.
     pub fn replica(&self, replica: &Replica) -> Arc<ReplicaWrites> {
         let new = || Arc::new(ReplicaWrites { budget: ByteBudget::new(REPLICA_BYTES), late: Mutex::new(0) });

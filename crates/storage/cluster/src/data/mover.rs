@@ -22,7 +22,7 @@ use super::shards::invalid_block;
 use super::{BlockReader, BlockWriter, Put, StoredBlock};
 use crate::balance::{assume_offline_room, observe};
 use crate::net::Survey;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// Concurrent reads, enough to hide the latency of a site.
 const READS_MAX: usize = 16;
@@ -36,7 +36,7 @@ pub struct BlockMover {
     state: ReplicatedState,
     reader: BlockReader,
     writer: BlockWriter,
-    survey: Survey,
+    pub(crate) survey: Survey,
 }
 
 /// Where blocks move to, and how far they may fill its volumes.
@@ -44,6 +44,16 @@ pub struct BlockMover {
 pub(crate) struct MoveTarget {
     pub pg: PgId,
     pub priority: WritePriority,
+}
+
+/// Blocks, each with its digest if that is needed to verify it.
+type Digests = BTreeMap<BlockId, Option<Digest>>;
+
+/// A block to move.
+struct Source {
+    id: BlockId,
+    digest: Option<Digest>,
+    from: BlockLocation,
 }
 
 /// A block that was read from `from`.
@@ -57,16 +67,13 @@ struct Loaded {
 }
 
 impl Loaded {
-    async fn new(from: BlockLocation, block: StoredBlock, scheme: Option<ErasureScheme>) -> Result<Self, ClusterError> {
+    async fn new(from: BlockLocation, block: StoredBlock, scheme: Option<ErasureScheme>) -> Result<Self> {
         let StoredBlock { id, digest, stored } = block.clone();
         let length = block::plain_length(&stored).map_err(|error| invalid_block(id, &error))?;
         let shards = match scheme {
             Some(scheme) => runtime::blocking(move || block::erasure::split(&stored, digest, scheme)).await,
             // The move frees the other replicas, so this one must be right. Splitting verifies it too.
-            None => {
-                block.verify(digest).await?;
-                Ok(Vec::new())
-            }
+            None => Ok(block.verify(digest).await.map(|()| Vec::new())?),
         };
         Ok(Self { from, block, length, shards: shards.map_err(|error| invalid_block(id, &error))? })
     }
@@ -77,15 +84,15 @@ impl BlockMover {
     ///
     /// # Errors
     /// There is no leader.
-    pub async fn room(&self) -> Result<u64, ClusterError> {
-        Ok(assume_offline_room(observe(&self.state, &self.survey).await?).background_room().unwrap_or(u64::MAX))
+    pub async fn room(&self) -> Result<u64> {
+        Ok(assume_offline_room(observe(&self.survey).await?).background_room().unwrap_or(u64::MAX))
     }
 
     /// Moves blocks from other placement groups to `pg`, and returns how many moved. Skips dead and tiered blocks.
     ///
     /// # Errors
     /// The group has no write quorum or no room, or a block is unreadable. The readable ones have moved in that case.
-    pub async fn move_to(&self, pg: PgId, blocks: &[(BlockId, Digest)]) -> Result<u64, ClusterError> {
+    pub async fn move_to(&self, pg: PgId, blocks: &[(BlockId, Digest)]) -> Result<u64> {
         let blocks = blocks.iter().map(|&(id, digest)| (id, Some(digest))).collect();
         let to = MoveTarget { pg, priority: WritePriority::Background };
         Box::pin(self.relocate(to, blocks, move |from| from.pg().is_some_and(|from| from != pg))).await
@@ -95,7 +102,7 @@ impl BlockMover {
     ///
     /// # Errors
     /// Same as [`BlockMover::move_to`].
-    pub async fn recall(&self, pg: PgId, blocks: &[BlockId]) -> Result<u64, ClusterError> {
+    pub async fn recall(&self, pg: PgId, blocks: &[BlockId]) -> Result<u64> {
         let blocks = blocks.iter().map(|&id| (id, None)).collect();
         let to = MoveTarget { pg, priority: WritePriority::Background };
         Box::pin(self.relocate(to, blocks, |from| from.cloud().is_some())).await
@@ -103,12 +110,7 @@ impl BlockMover {
 
     /// Moves those of the blocks that are still in one of the groups `from`, and returns how many moved. A coded
     /// block needs no digest.
-    pub(crate) async fn convert(
-        &self,
-        from: BTreeSet<PgId>,
-        to: MoveTarget,
-        blocks: BTreeMap<BlockId, Option<Digest>>,
-    ) -> Result<u64, ClusterError> {
+    pub(crate) async fn convert(&self, from: BTreeSet<PgId>, to: MoveTarget, blocks: Digests) -> Result<u64> {
         Box::pin(self.relocate(to, blocks, move |at| at.pg().is_some_and(|at| from.contains(&at)))).await
     }
 
@@ -117,7 +119,7 @@ impl BlockMover {
     ///
     /// # Errors
     /// The group has no write quorum.
-    pub async fn replace(&self, from: BlockLocation, pg: PgId, block: StoredBlock) -> Result<bool, ClusterError> {
+    pub async fn replace(&self, from: BlockLocation, pg: PgId, block: StoredBlock) -> Result<bool> {
         let loaded = Loaded::new(from, block, None).await?;
         let session = self.open_session().await?;
         // This may be the last chance to keep the block, so it needs only a quorum with space.
@@ -131,13 +133,13 @@ impl BlockMover {
     async fn relocate(
         &self,
         to: MoveTarget,
-        blocks: BTreeMap<BlockId, Option<Digest>>,
+        blocks: Digests,
         is_wanted: impl Fn(&BlockLocation) -> bool + Send + 'static,
-    ) -> Result<u64, ClusterError> {
+    ) -> Result<u64> {
         let locate = move |view: View| {
             let mut wanted = Vec::new();
-            for (block, digest) in blocks {
-                wanted.extend(view.block_location(block)?.filter(&is_wanted).map(|from| (block, digest, from)));
+            for (id, digest) in blocks {
+                wanted.extend(view.block_location(id)?.filter(&is_wanted).map(|from| Source { id, digest, from }));
             }
             Ok::<_, ClusterError>(wanted)
         };
@@ -151,7 +153,7 @@ impl BlockMover {
         moved
     }
 
-    async fn open_session(&self) -> Result<SessionId, ClusterError> {
+    async fn open_session(&self) -> Result<SessionId> {
         match self.state.propose(Operation::OpenSession { label: "block mover".to_owned() }).await? {
             Outcome::Session(session) => Ok(session),
             other => Err(ClusterError::unexpected("OpenSession", &other)),
@@ -164,17 +166,12 @@ impl BlockMover {
         }
     }
 
-    async fn copy(
-        &self,
-        session: SessionId,
-        to: MoveTarget,
-        mut blocks: Vec<(BlockId, Option<Digest>, BlockLocation)>,
-    ) -> Result<u64, ClusterError> {
+    async fn copy(&self, session: SessionId, to: MoveTarget, mut blocks: Vec<Source>) -> Result<u64> {
         let pg = to.pg;
         let scheme = self.state.read_local(move |view| view.placement_group(pg)).await?.scheme;
         let bytes_max = BATCH_BYTES * scheme.map_or(1, |scheme| usize::from(scheme.data));
-        blocks.sort_by_key(|(.., from)| from.pg());
-        let groups = blocks.chunk_by(|(.., from), (.., next)| from.pg() == next.pg());
+        blocks.sort_by_key(|block| block.from.pg());
+        let groups = blocks.chunk_by(|block, next| block.from.pg() == next.from.pg());
         let loads: Vec<_> =
             groups.flat_map(|group| group.chunks(READS_MAX)).map(|run| self.load_run(pg, scheme, run)).collect();
         // No read is suspended during a write, which could be waiting for the same disk.
@@ -206,52 +203,39 @@ impl BlockMover {
     }
 
     /// Reads blocks that are all in one group, or all tiered.
-    async fn load_run(
-        &self,
-        pg: PgId,
-        scheme: Option<ErasureScheme>,
-        run: &[(BlockId, Option<Digest>, BlockLocation)],
-    ) -> Vec<Result<Loaded, ClusterError>> {
+    async fn load_run(&self, pg: PgId, scheme: Option<ErasureScheme>, run: &[Source]) -> Vec<Result<Loaded>> {
         let mut reader = self.reader.clone();
-        if let Some(source) = run.first().and_then(|(.., from)| from.pg())
+        if let Some(source) = run.first().and_then(|block| block.from.pg())
             && let Ok(group) = self.state.read_local(move |view| view.placement_group(source)).await
         {
             let stored_id =
                 |from: &BlockLocation| if let BlockLocation::Replicas { id, .. } = from { Some(*id) } else { None };
-            let ids: Vec<_> = run.iter().filter_map(|(.., from)| stored_id(from)).collect();
+            let ids: Vec<_> = run.iter().filter_map(|block| stored_id(&block.from)).collect();
             reader = reader.prefetch(&group, &ids, None, Requester::Background).await;
         }
-        let loads: Vec<_> =
-            run.iter().map(|(id, digest, from)| Self::load(&reader, pg, scheme, *id, *digest, from.clone())).collect();
+        let loads: Vec<_> = run.iter().map(|block| Self::load(&reader, pg, scheme, block)).collect();
         join_all(loads).await
     }
 
-    async fn load(
-        reader: &BlockReader,
-        pg: PgId,
-        scheme: Option<ErasureScheme>,
-        id: BlockId,
-        digest: Option<Digest>,
-        from: BlockLocation,
-    ) -> Result<Loaded, ClusterError> {
+    async fn load(reader: &BlockReader, pg: PgId, scheme: Option<ErasureScheme>, block: &Source) -> Result<Loaded> {
+        let Source { id, digest, ref from } = *block;
         let reader = digest.map_or_else(|| reader.clone(), |digest| reader.expecting(digest));
         // Without a digest, what an untrusted client left under the original ID could not be told from the block.
-        let source = match from {
+        let source = match *from {
             BlockLocation::Replicas { id: current, .. } if digest.is_none() => current,
             _ => id,
         };
         let block = StoredBlock::try_from(reader.read(from.pg().unwrap_or(pg), source.into()).await?)?;
-        Loaded::new(from, StoredBlock { id, ..block }, scheme).await
+        Loaded::new(from.clone(), StoredBlock { id, ..block }, scheme).await
     }
 
     /// Stores a batch under the IDs from `next` on, relocates it, and returns how many blocks moved.
-    async fn store(&self, target: MoveTarget, batch: Vec<Loaded>, next: &mut BlockId) -> Result<u64, ClusterError> {
+    async fn store(&self, target: MoveTarget, batch: Vec<Loaded>, next: &mut BlockId) -> Result<u64> {
         if batch.is_empty() {
             return Ok(0);
         }
         let MoveTarget { pg, priority } = target;
-        let session = next.session;
-        let first = next.sequence;
+        let BlockId { session, sequence: first } = *next;
         let count = batch.len() as u64;
         let group = self.state.read_local(move |view| view.placement_group(pg)).await?;
         let pg_version = group.version;
@@ -291,7 +275,7 @@ impl BlockMover {
 }
 
 /// Returns the volumes that have a whole replica of every one of these blocks.
-fn holders(view: &View, blocks: &[BlockLocation]) -> Result<BTreeSet<VolumeId>, ClusterError> {
+fn holders(view: &View, blocks: &[BlockLocation]) -> Result<BTreeSet<VolumeId>> {
     let mut common = None::<BTreeSet<VolumeId>>;
     for location in blocks {
         let &BlockLocation::Replicas { pg, id } = location else { return Ok(BTreeSet::new()) };

@@ -38,15 +38,11 @@ impl BlockReader {
             members.retain(|member| member.state == ReplicaState::Active && self.peers.is_online(member.node));
             members.sort_by_key(|member| (self.is_slow(group, member.node), member.shard));
             let others = members.iter().map(|member| member.shard).filter(|index| Some(*index) != missing);
-            let reads: Vec<_> = others
-                .take(scheme.data.into())
-                .map(|index| self.fetch_parts(group, blocks, index, requester))
-                .collect();
+            let needed = others.take(scheme.data.into());
+            let reads: Vec<_> = needed.map(|index| self.fetch_parts(group, blocks, index, requester)).collect();
             found.extend(join_all(reads).await.into_iter().flatten());
         }
-        let mut reader = self.clone();
-        reader.prefetched = Some(Arc::new(found));
-        reader
+        Self { prefetched: Some(Arc::new(found)), ..self.clone() }
     }
 
     /// Reads the replicas of blocks, or their shards with this index, from one source after the other.

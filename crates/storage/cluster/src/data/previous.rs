@@ -12,10 +12,14 @@ use bytes::Bytes;
 use futures::future::join_all;
 use runtime::blocking;
 use types::{BlockId, Digest, ErrorKind, NodeId};
-use wire::{ErrorCode, Failure, InvalidMessage, peer};
+use wire::peer::{
+    FindPreviousRequest, FindPreviousResponse, ReadPreviousRequest, ReadPreviousResponse, RemovePreviousRequest,
+    RemovePreviousResponse,
+};
+use wire::{ErrorCode, Failure, InvalidMessage};
 
 use super::{StoredBlock, to_message};
-use crate::ClusterError;
+use crate::Result;
 use crate::net::{Peers, Traffic};
 
 /// Exceeds the time that a node waits for a read from a hung disk.
@@ -47,7 +51,7 @@ impl PreviousBlocks {
     ///
     /// # Errors
     /// A node is still indexing its previous volumes.
-    pub async fn locate(&self, digests: &[Digest]) -> Result<Vec<Vec<NodeId>>, ClusterError> {
+    pub async fn locate(&self, digests: &[Digest]) -> Result<Vec<Vec<NodeId>>> {
         let nodes = self.online_nodes();
         let mut holders = Vec::new();
         for page in digests.chunks(DIGESTS_MAX) {
@@ -93,7 +97,7 @@ impl PreviousBlocks {
     ///
     /// # Errors
     /// A node is still indexing its previous volumes, and cannot count them yet.
-    pub async fn stored_bytes(&self) -> Result<u64, ClusterError> {
+    pub async fn stored_bytes(&self) -> Result<u64> {
         Ok(self.find(&self.online_nodes(), &[]).await?.iter().map(|response| response.stored_bytes).sum())
     }
 
@@ -101,7 +105,7 @@ impl PreviousBlocks {
     ///
     /// # Errors
     /// A node is still indexing its previous volumes.
-    pub async fn removable_bytes(&self, digests: &[Digest]) -> Result<u64, ClusterError> {
+    pub async fn removable_bytes(&self, digests: &[Digest]) -> Result<u64> {
         let nodes = self.online_nodes();
         let mut bytes = 0;
         for page in digests.chunks(DIGESTS_MAX) {
@@ -115,12 +119,12 @@ impl PreviousBlocks {
     }
 
     /// Returns the response of each node.
-    async fn find(&self, nodes: &[NodeId], page: &[Digest]) -> Result<Vec<peer::FindPreviousResponse>, ClusterError> {
+    async fn find(&self, nodes: &[NodeId], page: &[Digest]) -> Result<Vec<FindPreviousResponse>> {
         check_indexed(nodes, join_all(nodes.iter().map(|node| self.find_on(*node, page))).await)
     }
 
-    async fn find_on(&self, node: NodeId, digests: &[Digest]) -> Option<peer::FindPreviousResponse> {
-        let request = peer::FindPreviousRequest { digests: digests.iter().map(to_bytes).collect() };
+    async fn find_on(&self, node: NodeId, digests: &[Digest]) -> Option<FindPreviousResponse> {
+        let request = FindPreviousRequest { digests: digests.iter().map(to_bytes).collect() };
         if node == self.node {
             return self.serve_find(request).await.ok();
         }
@@ -129,7 +133,7 @@ impl PreviousBlocks {
     }
 
     async fn read_on(&self, node: NodeId, digest: Digest) -> Option<Vec<StoredBlock>> {
-        let request = peer::ReadPreviousRequest { digest: to_bytes(&digest) };
+        let request = ReadPreviousRequest { digest: to_bytes(&digest) };
         let response = if node == self.node {
             self.serve_read(request).await.ok()?
         } else {
@@ -139,8 +143,8 @@ impl PreviousBlocks {
         Some(response.blocks.into_iter().filter_map(|block| StoredBlock::try_from(block).ok()).collect())
     }
 
-    async fn remove_on(&self, node: NodeId, digests: &[Digest]) -> Option<peer::RemovePreviousResponse> {
-        let request = peer::RemovePreviousRequest { digests: digests.iter().map(to_bytes).collect() };
+    async fn remove_on(&self, node: NodeId, digests: &[Digest]) -> Option<RemovePreviousResponse> {
+        let request = RemovePreviousRequest { digests: digests.iter().map(to_bytes).collect() };
         if node == self.node {
             return self.serve_remove(request).await.ok();
         }
@@ -152,14 +156,10 @@ impl PreviousBlocks {
     ///
     /// # Errors
     /// A digest is malformed.
-    pub async fn serve_find(
-        &self,
-        request: peer::FindPreviousRequest,
-    ) -> Result<peer::FindPreviousResponse, InvalidMessage> {
-        let digests = parse_all(&request.digests)?;
-        let lengths = self.volumes.find_previous(&digests).await;
+    pub async fn serve_find(&self, request: FindPreviousRequest) -> Result<FindPreviousResponse, InvalidMessage> {
+        let lengths = self.volumes.find_previous(&parse_all(&request.digests)?).await;
         let stored_bytes = self.volumes.previous_bytes().await;
-        Ok(peer::FindPreviousResponse {
+        Ok(FindPreviousResponse {
             indexing: lengths.is_none(),
             found: lengths.iter().flatten().map(|bytes| *bytes > 0).collect(),
             stored_bytes,
@@ -171,35 +171,24 @@ impl PreviousBlocks {
     ///
     /// # Errors
     /// The digest is malformed.
-    pub async fn serve_read(
-        &self,
-        request: peer::ReadPreviousRequest,
-    ) -> Result<peer::ReadPreviousResponse, InvalidMessage> {
-        let digest = parse(&request.digest)?;
-        let copies = self.volumes.read_previous(digest).await;
+    pub async fn serve_read(&self, request: ReadPreviousRequest) -> Result<ReadPreviousResponse, InvalidMessage> {
+        let copies = self.volumes.read_previous(parse(&request.digest)?).await;
         let blocks = copies.into_iter().map(|copy| to_message(BlockId::default(), copy)).collect();
-        Ok(peer::ReadPreviousResponse { blocks })
+        Ok(ReadPreviousResponse { blocks })
     }
 
     /// Removes blocks from this node's previous volumes.
     ///
     /// # Errors
     /// A digest is malformed.
-    pub async fn serve_remove(
-        &self,
-        request: peer::RemovePreviousRequest,
-    ) -> Result<peer::RemovePreviousResponse, InvalidMessage> {
-        let digests = parse_all(&request.digests)?;
-        self.volumes.remove_previous(&digests).await;
-        Ok(peer::RemovePreviousResponse {})
+    pub async fn serve_remove(&self, request: RemovePreviousRequest) -> Result<RemovePreviousResponse, InvalidMessage> {
+        self.volumes.remove_previous(&parse_all(&request.digests)?).await;
+        Ok(RemovePreviousResponse {})
     }
 }
 
 /// Fails if a node is still indexing. A node that has not responded gets an empty response.
-fn check_indexed(
-    nodes: &[NodeId],
-    responses: Vec<Option<peer::FindPreviousResponse>>,
-) -> Result<Vec<peer::FindPreviousResponse>, ClusterError> {
+fn check_indexed(nodes: &[NodeId], responses: Vec<Option<FindPreviousResponse>>) -> Result<Vec<FindPreviousResponse>> {
     let responses: Vec<_> = responses.into_iter().map(Option::unwrap_or_default).collect();
     let Some((node, _)) = nodes.iter().zip(&responses).find(|(_, found)| found.indexing) else { return Ok(responses) };
     let text = format!("node {node} is still indexing the blocks on its previous volumes");
@@ -247,7 +236,7 @@ mod tests {
 
     #[test]
     fn stored_bytes_are_unknown_while_a_node_is_indexing() {
-        let response = |indexing| Some(peer::FindPreviousResponse { indexing, stored_bytes: 7, ..Default::default() });
+        let response = |indexing| Some(FindPreviousResponse { indexing, stored_bytes: 7, ..Default::default() });
         let nodes = [1, 2, 3].map(NodeId);
         let responses = check_indexed(&nodes, vec![response(false), None, response(false)]).unwrap();
         assert_eq!(responses.iter().map(|response| response.stored_bytes).collect::<Vec<_>>(), [7, 0, 7]);

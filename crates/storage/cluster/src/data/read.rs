@@ -38,7 +38,7 @@ use wire::{ErrorCode, Failure, peer, v1};
 use super::VerifiedBlock;
 use super::prefetch::Prefetched;
 use crate::net::{Peers, Traffic, timed_out};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// Applies to each replica, and to all non-replica nodes together.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,6 +52,9 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(250);
 const SEARCH_CONCURRENCY: usize = 8;
 /// Locations tried for a block that moves while it is read.
 const MOVES_MAX: usize = 4;
+
+/// The result of looking for a block. `None` means that it is absent.
+pub(super) type Lookup = Result<Option<v1::StoredBlock>>;
 
 /// Reads tiered blocks from their repositories.
 pub trait CloudSource: Send + Sync + 'static {
@@ -79,9 +82,8 @@ struct ReadAhead {
 
 impl ReadAhead {
     fn add(&mut self, this_node: NodeId, group: &PlacementGroup, id: BlockId) {
-        for member in
-            group.replicas.iter().filter(|member| group.scheme.is_none_or(|scheme| member.shard < scheme.data))
-        {
+        let has_data = |shard| group.scheme.is_none_or(|scheme| shard < scheme.data);
+        for member in group.replicas.iter().filter(|member| has_data(member.shard)) {
             if member.node == this_node {
                 self.local.entry(member.volume).or_default().push(group.scheme.map_or(id, |_| id.shard(member.shard)));
             } else if group.scheme.is_some() {
@@ -98,7 +100,7 @@ pub struct BlockReader {
     pub(super) peers: Peers,
     pub(super) volumes: Arc<Volumes>,
     pub(super) prefetched: Option<Arc<Prefetched>>,
-    cloud: Option<Arc<dyn CloudSource>>,
+    pub(super) cloud: Option<Arc<dyn CloudSource>>,
     /// Replicas with another digest count as absent.
     pub(super) digest: Option<Digest>,
 }
@@ -136,7 +138,7 @@ impl BlockReader {
     /// # Errors
     /// The block is deleted, temporarily unavailable, corrupt or lost.
     #[runtime::boxed]
-    pub async fn read(&self, pg: PgId, part: BlockPart) -> Result<v1::StoredBlock, ClusterError> {
+    pub async fn read(&self, pg: PgId, part: BlockPart) -> Result<v1::StoredBlock> {
         if self.peers.registry.has_slow_volume(self.state.node)
             && let Some(block) = Box::pin(self.read_around_slow_disk(part)).await
         {
@@ -189,7 +191,7 @@ impl BlockReader {
     /// # Errors
     /// The metadata cannot be read.
     #[runtime::boxed]
-    pub async fn read_ahead(&self, ids: Vec<BlockId>) -> Result<(), ClusterError> {
+    pub async fn read_ahead(&self, ids: Vec<BlockId>) -> Result<()> {
         let holders = self.read_ahead_locally(ids.clone()).await?;
         let request = peer::GetRequest { read_ahead: ids.into_iter().map(Into::into).collect(), ..Default::default() };
         let mut calls = Vec::new();
@@ -206,7 +208,7 @@ impl BlockReader {
     ///
     /// # Errors
     /// The metadata cannot be read.
-    pub async fn read_ahead_locally(&self, ids: Vec<BlockId>) -> Result<BTreeSet<NodeId>, ClusterError> {
+    pub async fn read_ahead_locally(&self, ids: Vec<BlockId>) -> Result<BTreeSet<NodeId>> {
         let node = self.state.node;
         let locate = move |view: View| {
             let mut plan = ReadAhead::default();
@@ -227,12 +229,7 @@ impl BlockReader {
     }
 
     /// Reads from one location. If that has no intact copy, returns `None` and records why, unless it is simply absent.
-    async fn read_at(
-        &self,
-        location: &BlockLocation,
-        part: BlockPart,
-        failure: &mut Option<ClusterError>,
-    ) -> Result<Option<v1::StoredBlock>, ClusterError> {
+    async fn read_at(&self, location: &BlockLocation, part: BlockPart, failure: &mut Option<ClusterError>) -> Lookup {
         let found = match location {
             BlockLocation::Cloud(copy) => self.read_cloud(copy, part).await.map(Some),
             BlockLocation::Lost => Ok(None),
@@ -242,20 +239,10 @@ impl BlockReader {
                 if local.is_some() { Ok(local) } else { self.read_group(pg, stored).await }
             }
         };
-        match found {
-            Ok(found) => Ok(found.map(|block| v1::StoredBlock { id: Some(part.id.into()), ..block })),
-            Err(error) => {
-                record_failure(failure, error);
-                Ok(None)
-            }
-        }
+        Ok(found_or_record(found, failure).map(|block| v1::StoredBlock { id: Some(part.id.into()), ..block }))
     }
 
-    pub(super) async fn read_volumes(
-        &self,
-        part: BlockPart,
-        failure: &mut Option<ClusterError>,
-    ) -> Result<Option<v1::StoredBlock>, ClusterError> {
+    pub(super) async fn read_volumes(&self, part: BlockPart, failure: &mut Option<ClusterError>) -> Lookup {
         if let Some(block) = self.find_prefetched(part) {
             return Ok(Some(block));
         }
@@ -274,7 +261,7 @@ impl BlockReader {
     }
 
     /// Searches the other nodes. Returns `None` only if none has the block.
-    async fn read_group(&self, pg: PgId, part: BlockPart) -> Result<Option<v1::StoredBlock>, ClusterError> {
+    async fn read_group(&self, pg: PgId, part: BlockPart) -> Lookup {
         let group = self.state.read_local(move |view| view.placement_group(pg)).await?;
         let found = match group.scheme {
             None => self.search(&group, part, SearchScope::AllNodes).await,
@@ -294,20 +281,10 @@ impl BlockReader {
         Err(OperationError::StalePlacement { pg, given: group.version, current }.into())
     }
 
-    async fn read_cloud(&self, copy: &CloudCopy, part: BlockPart) -> Result<v1::StoredBlock, ClusterError> {
+    async fn read_cloud(&self, copy: &CloudCopy, part: BlockPart) -> Result<v1::StoredBlock> {
         let tiered = || Failure::new(ErrorKind::Unavailable, ErrorCode::Tiered, format!("block {} is tiered", part.id));
         let stored = self.cloud.as_ref().ok_or_else(tiered)?.read(copy, part.range).await?;
         Ok(v1::StoredBlock { id: Some(part.id.into()), digest: Bytes::copy_from_slice(&copy.digest.0), stored })
-    }
-
-    /// Reads a whole block from another node.
-    pub(crate) async fn read_remote(
-        &self,
-        group: &PlacementGroup,
-        id: BlockId,
-        scope: SearchScope,
-    ) -> Result<v1::StoredBlock, ClusterError> {
-        self.search(group, id.into(), scope).await?.ok_or_else(|| not_found(id, group.id).into())
     }
 
     /// Returns whether a node is online and can read the start of a block with this digest and length.
@@ -325,12 +302,8 @@ impl BlockReader {
         })
     }
 
-    pub(super) async fn search(
-        &self,
-        group: &PlacementGroup,
-        part: BlockPart,
-        scope: SearchScope,
-    ) -> Result<Option<v1::StoredBlock>, ClusterError> {
+    /// Looks for a block on the other nodes.
+    pub(crate) async fn search(&self, group: &PlacementGroup, part: BlockPart, scope: SearchScope) -> Lookup {
         if let Some(block) = self.find_prefetched(part) {
             return Ok(Some(block));
         }
@@ -358,12 +331,7 @@ impl BlockReader {
         }
     }
 
-    async fn read_from(
-        &self,
-        node: NodeId,
-        part: BlockPart,
-        timeout: Duration,
-    ) -> Result<Option<v1::StoredBlock>, ClusterError> {
+    async fn read_from(&self, node: NodeId, part: BlockPart, timeout: Duration) -> Lookup {
         let BlockPart { id, range } = part;
         let request = peer::GetRequest { ids: vec![id.into()], ranges: vec![range.into()], ..Default::default() };
         let found = self.request(node, None, request, timeout).await?;
@@ -376,7 +344,7 @@ impl BlockReader {
         volume: Option<VolumeId>,
         request: peer::GetRequest,
         timeout: Duration,
-    ) -> Result<Vec<v1::StoredBlock>, ClusterError> {
+    ) -> Result<Vec<v1::StoredBlock>> {
         let connection = self.peers.connect(node, Traffic::Bulk)?;
         let transfer = self.peers.links.start_read(node, volume);
         let response = self.peers.call(node, timeout, connection.call(request)).await;
@@ -410,7 +378,7 @@ fn moving(id: BlockId) -> Failure {
     Failure::new(ErrorKind::Unavailable, ErrorCode::BlockMoved, format!("block {id} moved while it was read"))
 }
 
-pub(super) fn not_found(id: BlockId, pg: PgId) -> Failure {
+pub(crate) fn not_found(id: BlockId, pg: PgId) -> Failure {
     let text = format!("no node has block {id} of placement group {pg}");
     Failure::new(ErrorKind::NotFound, ErrorCode::NoBlock, text).with("block", id)
 }
@@ -420,6 +388,11 @@ pub(super) fn record_failure(failure: &mut Option<ClusterError>, error: ClusterE
     if failure.as_ref().is_none_or(|kept| kept.kind() == ErrorKind::Corrupt) {
         *failure = Some(error);
     }
+}
+
+/// Returns the block that a source has, or remembers why the source has failed.
+pub(super) fn found_or_record(lookup: Lookup, failure: &mut Option<ClusterError>) -> Option<v1::StoredBlock> {
+    lookup.map_err(|error| record_failure(failure, error)).ok().flatten()
 }
 
 /// The nodes that may have a block, in query order.
@@ -455,14 +428,7 @@ impl Sources {
     }
 
     /// Returns the block from the first node that has it, or `None` only if all nodes report it absent.
-    async fn search<A>(
-        &self,
-        clock: &Clock,
-        query: impl Fn(NodeId) -> A,
-    ) -> Result<Option<v1::StoredBlock>, ClusterError>
-    where
-        A: Future<Output = Result<Option<v1::StoredBlock>, ClusterError>>,
-    {
+    async fn search<A: Future<Output = Lookup>>(&self, clock: &Clock, query: impl Fn(NodeId) -> A) -> Lookup {
         let mut failure = None;
         // A slow replica is not cancelled when the next one is asked, because it may be the only one with the block.
         let mut running = FuturesUnordered::new();
@@ -499,22 +465,20 @@ fn no_answer(text: &str) -> ClusterError {
 }
 
 async fn first_found(
-    responses: impl Stream<Item = Result<Option<v1::StoredBlock>, ClusterError>>,
+    responses: impl Stream<Item = Lookup>,
     failure: &mut Option<ClusterError>,
 ) -> Option<v1::StoredBlock> {
     let mut responses = pin!(responses);
     while let Some(response) = responses.next().await {
-        match response {
-            Ok(Some(found)) => return Some(found),
-            Ok(None) => {}
-            Err(error) => record_failure(failure, error),
+        if let Some(found) = found_or_record(response, failure) {
+            return Some(found);
         }
     }
     None
 }
 
 /// Runs [`View::search_digests`] on a blocking thread. Dropping the future cancels the search.
-pub async fn search_digests(view: View, blocks: Vec<BlockId>) -> Result<(), ClusterError> {
+pub async fn search_digests(view: View, blocks: Vec<BlockId>) -> Result<()> {
     let (caller, _waiting) = oneshot::channel::<()>();
     Ok(runtime::blocking(move || view.search_digests(blocks, || caller.is_closed())).await?)
 }

@@ -16,21 +16,17 @@ use runtime::blocking;
 use types::{BlockId, BlockPart, BlockRange, Digest, ErasureScheme, NodeId, PlacementGroup};
 use wire::{ErrorCode, Failure, v1};
 
-use super::read::{not_found, record_failure};
+use super::read::{Lookup, found_or_record, not_found, record_failure};
 use super::{BlockReader, SearchScope, StoredBlock};
-use crate::ClusterError;
+use crate::Result;
 
 /// How long a read waits for a member before it also asks for another shard.
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
 impl BlockReader {
     /// Reads a coded block, or an excerpt of it. Returns `None` only if the nodes together have too few shards.
-    pub(super) async fn read_coded(
-        &self,
-        group: &PlacementGroup,
-        scheme: ErasureScheme,
-        BlockPart { id, range }: BlockPart,
-    ) -> Result<Option<v1::StoredBlock>, ClusterError> {
+    pub(super) async fn read_coded(&self, group: &PlacementGroup, scheme: ErasureScheme, part: BlockPart) -> Lookup {
+        let BlockPart { id, range } = part;
         let shards = ShardReader::new(self, group, scheme, id);
         let message = |(stored, digest)| v1::StoredBlock::from(&StoredBlock { id, digest, stored });
         if let Some(range) = range
@@ -53,7 +49,7 @@ impl BlockReader {
         block: BlockId,
         index: u8,
         scope: SearchScope,
-    ) -> Result<StoredBlock, ClusterError> {
+    ) -> Result<StoredBlock> {
         let shards = ShardReader::new(self, group, scheme, block);
         if let Ok(Some((copy, _))) = shards.whole(index, SearchScope::Replicas, Verify::Digest).await {
             return Ok(copy);
@@ -129,7 +125,7 @@ impl<'a> ShardReader<'a> {
     }
 
     /// Returns the stored block and its digest, without computing any digest unless the shards do not fit together.
-    async fn read(&self) -> Result<Option<(Bytes, Digest)>, ClusterError> {
+    async fn read(&self) -> Result<Option<(Bytes, Digest)>> {
         let Some(shards) = self.gather(SearchScope::AllNodes, Verify::Header).await? else { return Ok(None) };
         match blocking(move || erasure::join(&shards)).await {
             Ok(joined) => Ok(Some(joined)),
@@ -138,14 +134,14 @@ impl<'a> ShardReader<'a> {
     }
 
     /// Returns the stored block and its digest, from shards that match their own digests.
-    async fn assemble(&self, scope: SearchScope) -> Result<Option<(Bytes, Digest)>, ClusterError> {
+    async fn assemble(&self, scope: SearchScope) -> Result<Option<(Bytes, Digest)>> {
         let Some(shards) = self.gather(scope, Verify::Digest).await? else { return Ok(None) };
         let joined = blocking(move || erasure::join(&shards)).await;
         Ok(Some(joined.map_err(|error| invalid_block(self.block, &error))?))
     }
 
     /// Returns as many shards as a block needs. Asks the online members first, and the rest of `scope` only if necessary.
-    async fn gather(&self, scope: SearchScope, verify: Verify) -> Result<Option<Vec<Shard>>, ClusterError> {
+    async fn gather(&self, scope: SearchScope, verify: Verify) -> Result<Option<Vec<Shard>>> {
         let needed = usize::from(self.scheme.data);
         let mut shards = Vec::new();
         let mut absent = Vec::new();
@@ -181,12 +177,7 @@ impl<'a> ShardReader<'a> {
     }
 
     /// Reads a whole shard.
-    async fn whole(
-        &self,
-        index: u8,
-        scope: SearchScope,
-        verify: Verify,
-    ) -> Result<Option<(StoredBlock, Shard)>, ClusterError> {
+    async fn whole(&self, index: u8, scope: SearchScope, verify: Verify) -> Result<Option<(StoredBlock, Shard)>> {
         let Some(found) = self.fetch(index, None, scope).await? else { return Ok(None) };
         let found = StoredBlock::try_from(found)?;
         let invalid = |error| invalid_block(self.block, &error);
@@ -198,12 +189,7 @@ impl<'a> ShardReader<'a> {
     }
 
     /// Looks for a shard as for a replica whose group is the members that hold its index.
-    async fn fetch(
-        &self,
-        index: u8,
-        range: Option<BlockRange>,
-        scope: SearchScope,
-    ) -> Result<Option<v1::StoredBlock>, ClusterError> {
+    async fn fetch(&self, index: u8, range: Option<BlockRange>, scope: SearchScope) -> Lookup {
         let part = BlockPart { id: self.block.shard(index), range };
         let mut holders = self.group.clone();
         holders.replicas.retain(|replica| replica.shard == index);
@@ -212,12 +198,8 @@ impl<'a> ShardReader<'a> {
         if is_local && let Some(found) = self.reader.read_volumes(part, &mut failure).await? {
             return Ok(Some(found));
         }
-        match Box::pin(self.reader.search(&holders, part, scope)).await {
-            Ok(Some(found)) => return Ok(Some(found)),
-            Ok(None) => {}
-            Err(error) => record_failure(&mut failure, error),
-        }
-        failure.map_or(Ok(None), Err)
+        let found = found_or_record(Box::pin(self.reader.search(&holders, part, scope)).await, &mut failure);
+        if found.is_some() { Ok(found) } else { failure.map_or(Ok(None), Err) }
     }
 }
 

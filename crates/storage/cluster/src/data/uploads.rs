@@ -11,7 +11,7 @@ use types::{BlockId, Digest, ErrorKind};
 use wire::{ErrorCode, Failure};
 
 use super::StoredBlock;
-use crate::ClusterError;
+use crate::{ClusterError, Result};
 
 /// The uncompressed bytes per request. A few KiB can decompress to a whole block, so the message size does not bound them.
 const PLAIN_BYTES_MAX: u64 = 256 << 20;
@@ -38,7 +38,7 @@ pub struct VerifiedBlock {
 pub async fn verify_blocks(
     blocks: &[StoredBlock],
     charge: impl FnOnce(usize) -> Result<Option<Charge>, Failure>,
-) -> Result<Vec<VerifiedBlock>, ClusterError> {
+) -> Result<Vec<VerifiedBlock>> {
     let mut claims = Vec::with_capacity(blocks.len());
     let mut growth = 0_usize;
     for &StoredBlock { id, digest, ref stored } in blocks {
@@ -96,12 +96,11 @@ impl Uploads {
     ///
     /// # Errors
     /// The user has reached the limit. That ends when it publishes or abandons blocks.
-    pub fn reserve(&self, view: &View, user: &str, blocks: &[(BlockId, usize)]) -> Result<(), ClusterError> {
+    pub fn reserve(&self, view: &View, user: &str, blocks: &[(BlockId, usize)]) -> Result<()> {
         let unpublished = Arc::clone(self.users.lock().entry(user.to_owned()).or_default());
         let mut unpublished = unpublished.lock();
-        if unpublished.bytes >= self.bytes_max
-            || unpublished.blocks.len() >= PRUNED_LENGTH_MIN.max(2 * unpublished.kept)
-        {
+        let is_long = unpublished.blocks.len() >= PRUNED_LENGTH_MIN.max(2 * unpublished.kept);
+        if is_long || unpublished.bytes >= self.bytes_max {
             unpublished.prune(view)?;
         }
         if unpublished.bytes >= self.bytes_max {
@@ -122,7 +121,7 @@ impl Uploads {
 
 impl Unpublished {
     /// Forgets the blocks that are published or abandoned.
-    fn prune(&mut self, view: &View) -> Result<(), ClusterError> {
+    fn prune(&mut self, view: &View) -> Result<()> {
         self.blocks.sort();
         let mut kept = Vec::new();
         for blocks in self.blocks.chunk_by(|(block, _), (next, _)| block.session == next.session) {

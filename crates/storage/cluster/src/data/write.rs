@@ -24,15 +24,16 @@ use control::hold::Hold;
 use runtime::{Clock, OnError, Tasks};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use types::{BlockId, Digest, ErrorKind, OperationError, PlacementGroup, Replica, ReplicaSet};
-use types::{NodeId, PgId, Pool, WritePriority};
+use types::{
+    BlockId, Digest, ErrorKind, NodeId, OperationError, PgId, PlacementGroup, Pool, Replica, ReplicaSet, WritePriority,
+};
 use wire::{ErrorCode, Failure, InvalidMessage, peer, v1};
 
 use super::background::empty_request;
 use super::in_flight::{InFlight, ReplicaWrites};
 use super::invalid_block;
 use crate::net::{Peers, Traffic, timed_out};
-use crate::{ClusterError, ReplicatedState, rules};
+use crate::{ClusterError, ReplicatedState, Result, rules};
 
 /// How long to wait for slow replicas after the quorum is reached, unless that took longer.
 const GRACE: Duration = Duration::from_millis(500);
@@ -59,7 +60,7 @@ impl StoredBlock {
     }
 
     /// Checks that the block both claims and has this digest (docs/protocols/storage-data.md#block-integrity).
-    pub(crate) async fn verify(&self, expected: Digest) -> Result<(), ClusterError> {
+    pub(crate) async fn verify(&self, expected: Digest) -> Result<()> {
         let Self { id, digest: found, stored } = self.clone();
         let verified = if found == expected {
             runtime::blocking(move || block::decode_shared(&stored, &expected).map(drop)).await
@@ -124,28 +125,21 @@ impl BlockWriter {
     /// # Errors
     /// Fewer than a write quorum of active replicas acknowledged, or are allowed by the pool's placement rule.
     #[runtime::boxed]
-    pub async fn replicate(&self, put: Put) -> Result<ReplicaSet, ClusterError> {
+    pub async fn replicate(&self, put: Put) -> Result<ReplicaSet> {
         self.replicate_with(put, WritePriority::Client).await
     }
 
-    pub(super) async fn replicate_with(&self, put: Put, priority: WritePriority) -> Result<ReplicaSet, ClusterError> {
+    pub(super) async fn replicate_with(&self, put: Put, priority: WritePriority) -> Result<ReplicaSet> {
         let (pool, excluded) = self.check_rule(&put.group).await?;
         let needed = put.group.write_quorum(&pool);
         let send = |put: Arc<Put>, replica: Replica| {
             let writer = self.clone();
             async move { writer.write_replica(&put, &replica, priority).await }
         };
-        QuorumWrite {
-            tasks: &self.tasks,
-            clock: &self.state.clock,
-            in_flight: &self.in_flight,
-            needed,
-            overdue: self.peers.liveness.overdue(),
-            excluded,
-        }
-        .run(put, send)
-        .await
-        .map_err(|error| rules::with_rule(self.with_hold(error), &pool))
+        let Self { tasks, state, in_flight, peers, .. } = self;
+        let overdue = peers.liveness.overdue();
+        let write = QuorumWrite { tasks, clock: &state.clock, in_flight, needed, overdue, excluded };
+        write.run(put, send).await.map_err(|error| rules::with_rule(self.with_hold(error), &pool))
     }
 
     /// Names a hold in an error about full volumes, because deleting files may then free nothing.
@@ -161,7 +155,7 @@ impl BlockWriter {
     }
 
     /// Returns a group's pool and the members that its constraint excludes, if the others are a write quorum.
-    pub(super) async fn check_rule(&self, group: &PlacementGroup) -> Result<(Pool, BTreeSet<NodeId>), ClusterError> {
+    pub(super) async fn check_rule(&self, group: &PlacementGroup) -> Result<(Pool, BTreeSet<NodeId>)> {
         let (pool, excluded) = self.state.peek(|view| {
             let pool = view.pool(group.pool)?;
             let excluded = rules::excluded_members(&view, &pool, group)?;
@@ -175,19 +169,12 @@ impl BlockWriter {
         Err(self.state.read_local(move |view| rules::refusal(&view, &pool, needed)).await?.into())
     }
 
-    pub(super) async fn write_replica(
-        &self,
-        put: &Put,
-        replica: &Replica,
-        priority: WritePriority,
-    ) -> Result<(), ClusterError> {
+    pub(super) async fn write_replica(&self, put: &Put, replica: &Replica, priority: WritePriority) -> Result<()> {
         let write = async {
             if replica.node == self.state.node {
                 let blocks = put.blocks.iter().map(|block| block.clone().into_new(put.group.id)).collect();
-                return Ok(self
-                    .volumes
-                    .put_for(replica.volume, blocks, priority, Requester::of_put(&put.group))
-                    .await?);
+                let requester = Requester::of_put(&put.group);
+                return Ok(self.volumes.put_for(replica.volume, blocks, priority, requester).await?);
             }
             let connection = self.peers.connect(replica.node, Traffic::Bulk)?;
             let blocks = put.blocks.iter().map(v1::StoredBlock::from).collect();
@@ -212,11 +199,11 @@ struct QuorumWrite<'a> {
 }
 
 impl QuorumWrite<'_> {
-    async fn run<C>(&self, put: Put, send: impl Fn(Arc<Put>, Replica) -> C) -> Result<ReplicaSet, ClusterError>
+    async fn run<C>(&self, put: Put, send: impl Fn(Arc<Put>, Replica) -> C) -> Result<ReplicaSet>
     where
-        C: Future<Output = Result<(), ClusterError>> + Send + 'static,
+        C: Future<Output = Result<()>> + Send + 'static,
     {
-        let _permit = self.in_flight.acquire(put.bytes()).await;
+        let _permit = self.in_flight.total.acquire(put.bytes()).await;
         let put = Arc::new(put);
         let (sender, mut responses) = mpsc::channel(put.group.replicas.len().max(1));
         let started = self.clock.now();
@@ -264,7 +251,7 @@ impl QuorumWrite<'_> {
 }
 
 /// A replica's index in its placement group, the replica, and its response.
-type ReplicaResponse = (usize, Replica, Result<(), ClusterError>);
+type ReplicaResponse = (usize, Replica, Result<()>);
 
 /// The part of a write that goes to one replica. It may outlive the request.
 struct ReplicaWrite {
@@ -279,7 +266,7 @@ struct ReplicaWrite {
 }
 
 impl ReplicaWrite {
-    async fn run(self, send: impl Future<Output = Result<(), ClusterError>>, request: mpsc::Sender<ReplicaResponse>) {
+    async fn run(self, send: impl Future<Output = Result<()>>, request: mpsc::Sender<ReplicaResponse>) {
         let budget = &self.writes.budget;
         let is_behind = self.writes.is_lagging() && budget.used() > 0;
         if is_behind && self.clock.timeout(GRACE, request.closed()).await.is_ok() {
@@ -291,13 +278,10 @@ impl ReplicaWrite {
             // No budget accounts for the blocks any more.
             () = request.closed() => return,
         };
+        let Replica { node, volume, .. } = self.replica;
         let response = match permit {
             Ok(_permit) => send.await,
-            Err(_) => Err(ClusterError::BusyReplica {
-                node: self.replica.node,
-                volume: self.replica.volume,
-                bytes: budget.used(),
-            }),
+            Err(_) => Err(ClusterError::BusyReplica { node, volume, bytes: budget.used() }),
         };
         if response.is_ok() {
             self.writes.record(self.is_late());
@@ -323,7 +307,7 @@ struct Tally {
 }
 
 impl Tally {
-    fn count(&mut self, index: usize, replica: &Replica, response: Result<(), ClusterError>) {
+    fn count(&mut self, index: usize, replica: &Replica, response: Result<()>) {
         match response {
             Ok(()) => {
                 self.acknowledged = self.acknowledged.with(index);
@@ -341,7 +325,7 @@ impl Tally {
         self.active >= self.needed
     }
 
-    fn result(self, block: BlockId) -> Result<ReplicaSet, ClusterError> {
+    fn result(self, block: BlockId) -> Result<ReplicaSet> {
         if self.has_quorum() {
             return Ok(self.acknowledged);
         }
@@ -358,10 +342,8 @@ impl Tally {
             }
             _ => {
                 let rejected = OperationError::TooFewReplicas { block, acknowledged: self.active, needed: self.needed };
-                let mut message = rejected.to_string();
-                if let Some(failure) = last {
-                    message = format!("{message}; last error: {failure}");
-                }
+                let last = last.map(|failure| format!("; last error: {failure}")).unwrap_or_default();
+                let message = format!("{rejected}{last}");
                 Err(Failure::new(ErrorKind::Unavailable, ErrorCode::TooFewReplicas, message).into())
             }
         }

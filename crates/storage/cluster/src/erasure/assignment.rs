@@ -7,7 +7,7 @@ use types::encoding::Feature;
 use types::{BlockId, NodeId, PgId};
 
 use crate::net::Peers;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ReplicatedState, Result};
 
 /// This many consecutive blocks of a session go to one node, so that it reads in sequence.
 const RUN_BLOCKS: u64 = 8;
@@ -22,7 +22,7 @@ pub struct Assignment {
 }
 
 impl Assignment {
-    pub fn read(view: &View, state: &ReplicatedState, peers: Peers) -> Result<Self, ClusterError> {
+    pub fn read(view: &View, state: &ReplicatedState, peers: Peers) -> Result<Self> {
         let is_distributed = view.has_feature(Feature::DistributedCoding)?;
         Ok(Self { node: state.node, is_distributed, is_leader: state.consensus.is_leader(), peers })
     }
@@ -35,7 +35,7 @@ impl Assignment {
 
     /// Returns whether this node converts a block that is in the group `pg`. The members take turns, because the oldest node
     /// can be the first of every group.
-    pub fn includes(&self, view: &View, pg: PgId, block: BlockId) -> Result<bool, ClusterError> {
+    pub fn includes(&self, view: &View, pg: PgId, block: BlockId) -> Result<bool> {
         let mut members = view.placement_group(pg)?.replicas;
         let turn = block.session.0.wrapping_add(block.sequence / RUN_BLOCKS).checked_rem(members.len() as u64);
         members.rotate_left(turn.unwrap_or_default() as usize);

@@ -29,7 +29,7 @@ use crate::balance::observe;
 use crate::data::{BlockMover, MoveTarget};
 use crate::net::{Peers, Survey};
 use crate::pacing::{CurrentPace, transfer_time};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(600);
@@ -52,9 +52,9 @@ const REFUSALS_MAX: u32 = 64;
 pub trait BackedUp: Send + Sync + 'static {
     /// Is called regularly on every node while some pool depends on backups. Returns a value that changes whenever
     /// `contains` may change for an unchanged file.
-    fn observe(&self, view: &View) -> Result<Vec<Revision>, ClusterError>;
+    fn observe(&self, view: &View) -> Result<Vec<Revision>>;
     /// Returns whether the file, as it is now, is in a verified backup.
-    fn contains(&self, view: &View, lin: Lin) -> Result<bool, ClusterError>;
+    fn contains(&self, view: &View, lin: Lin) -> Result<bool>;
 }
 
 /// The dependencies of [`Converter`].
@@ -134,15 +134,15 @@ impl Converter {
     /// Reads the local state, together with this node's current part of the work.
     async fn read<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&View, &Assignment) -> Result<T, ClusterError> + Send + 'static,
-    ) -> Result<T, ClusterError> {
+        read: impl FnOnce(&View, &Assignment) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         let state = self.context.state.clone();
         let peers = self.context.peers.clone();
         self.context.state.read_local(move |view| read(&view, &Assignment::read(&view, &state, peers)?)).await
     }
 
     /// Moves the blocks out of the shard pools that nothing converts to, and deletes those that are empty.
-    async fn retire(&mut self, clock: &Clock) -> Result<(), ClusterError> {
+    async fn retire(&mut self, clock: &Clock) -> Result<()> {
         let mut after = None;
         loop {
             let read = move |view: &View, assignment: &Assignment| {
@@ -165,18 +165,16 @@ impl Converter {
             }
             after = page.next;
             if after.is_none() || groups.values().all(|pool| self.pass.stalled.contains(&pool.id)) {
-                break;
+                return Ok(());
             }
         }
-        Ok(())
     }
 
     /// If a search of all files is requested, replaces that request with one for each file that has blocks to convert.
-    async fn search(&self) -> Result<(), ClusterError> {
+    async fn search(&self) -> Result<()> {
         let state = &self.context.state;
-        let Some(request) = state.read_local(|view| view.record::<ErasureCheck>(ErasureCheck::ALL)).await? else {
-            return Ok(());
-        };
+        let request = state.read_local(|view| view.record::<ErasureCheck>(ErasureCheck::ALL)).await?;
+        let Some(request) = request else { return Ok(()) };
         let mut rest = Some(ExtentSearch::new(None));
         while let Some(search) = rest {
             if !self.is_leader() {
@@ -201,12 +199,12 @@ impl Converter {
     }
 
     /// Converts the due blocks of the files that have a request.
-    async fn convert(&mut self, clock: &Clock) -> Result<(), ClusterError> {
+    async fn convert(&mut self, clock: &Clock) -> Result<()> {
         let mut after = String::new();
         loop {
             let read = move |view: View| view.records_after::<ErasureCheck>(&after, PAGE);
             let checks = self.context.state.read_local(read).await?;
-            let Some(last) = checks.last() else { break };
+            let Some(last) = checks.last() else { return Ok(()) };
             after = last.name.clone();
             let mut finished = RecordUpdate::default();
             for check in checks {
@@ -219,11 +217,10 @@ impl Converter {
             }
             self.update(finished).await?;
         }
-        Ok(())
     }
 
     /// Returns whether the file had no block left to convert, due or not.
-    async fn convert_file(&mut self, lin: Lin, clock: &Clock) -> Result<bool, ClusterError> {
+    async fn convert_file(&mut self, lin: Lin, clock: &Clock) -> Result<bool> {
         let mut is_finished = true;
         let mut rest = Some(ExtentSearch::new(Some(lin)));
         while let Some(search) = rest {
@@ -245,7 +242,7 @@ impl Converter {
     }
 
     /// Ignores a record that has been requested again: the next pass sees it.
-    async fn update(&self, update: RecordUpdate) -> Result<(), ClusterError> {
+    async fn update(&self, update: RecordUpdate) -> Result<()> {
         if update.writes.is_empty() {
             return Ok(());
         }
@@ -280,8 +277,8 @@ impl Converter {
 
     /// The destination follows from the current settings, which may have changed since the batch was begun. Returns
     /// the time that the volumes need to reclaim space before the next batch.
-    async fn move_batch(&mut self, pool: PoolId, batch: Batch) -> Result<Duration, ClusterError> {
-        let topology = observe(&self.context.state, &self.context.survey).await?;
+    async fn move_batch(&mut self, pool: PoolId, batch: Batch) -> Result<Duration> {
+        let topology = observe(&self.context.survey).await?;
         let Some(source) = topology.pool(pool) else { return Ok(Duration::ZERO) };
         let Some(target) = destination(&topology.pools, source, batch.is_backed_up) else { return Ok(Duration::ZERO) };
         let first = self.turn;
@@ -302,13 +299,10 @@ impl Converter {
         let mut moves = Vec::new();
         for (blocks, group) in blocks.chunks(blocks.len().div_ceil(groups.len())).zip(groups) {
             let from = topology.groups_of(source).map(|group| group.id).collect();
-            moves.push(self.context.mover.convert(
-                from,
-                MoveTarget { pg: group.id, priority },
-                blocks.iter().copied().collect(),
-            ));
+            let to = MoveTarget { pg: group.id, priority };
+            moves.push(self.context.mover.convert(from, to, blocks.iter().copied().collect()));
         }
-        let moved: Result<u64, ClusterError> = join_all(moves).await.into_iter().sum();
+        let moved: Result<u64> = join_all(moves).await.into_iter().sum();
         if let Err(error) = &moved
             && error.kind() == ErrorKind::NoSpace
         {
@@ -331,13 +325,13 @@ impl Converter {
         }
     }
 
-    async fn report_waiting(&self) -> Result<(), ClusterError> {
+    async fn report_waiting(&self) -> Result<()> {
         let reasons = self.waiting.clone();
         self.update(self.read(move |view, assignment| waiting::update(view, assignment, reasons)).await?).await
     }
 
     /// Reports what waits for space, and returns the pause until the next pass or, after that pause, the pass's failure.
-    async fn end_pass(&mut self, reading: Duration, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn end_pass(&mut self, reading: Duration, clock: &Clock) -> Result<Duration> {
         self.waiting.retain(|pool, _| self.pass.refusals.contains_key(pool));
         self.report_waiting().await?;
         let is_blocked = self.pass.failure.is_some() || !self.pass.stalled.is_empty() || !self.pass.refusals.is_empty();
@@ -351,7 +345,7 @@ impl Converter {
 impl Task for Converter {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let backed_up = Arc::clone(&self.context.backed_up);
         let is_leader = self.is_leader();
         let term = self.context.state.consensus.status().term;
@@ -410,7 +404,7 @@ impl FilePage {
         lin: Lin,
         search: ExtentSearch,
         backed_up: &dyn BackedUp,
-    ) -> Result<Self, ClusterError> {
+    ) -> Result<Self> {
         let Some(attributes) = optional(view.attributes(lin))? else { return Ok(Self::default()) };
         let (mut due, rest) = view.uncoded_blocks(search)?;
         let has_uncoded = !due.is_empty();
@@ -453,7 +447,7 @@ fn saves_space(source: &Pool, target: &Pool) -> bool {
 }
 
 /// Of the shard pools that nothing converts to, returns the groups that have blocks, and the pools that have none.
-fn retired(view: &View) -> Result<(BTreeMap<PgId, Pool>, BTreeSet<PoolId>), ClusterError> {
+fn retired(view: &View) -> Result<(BTreeMap<PgId, Pool>, BTreeSet<PoolId>)> {
     let mut pools = view.pools()?;
     let wanted: Vec<_> = pools.iter().filter_map(Pool::conversion_target).collect();
     pools.retain(|pool| pool.shards.is_some_and(|shards| !wanted.contains(&shards)));

@@ -21,25 +21,17 @@ pub use waiting::alerts;
 use wire::{ErrorCode, Failure};
 
 use self::batch::BATCH_BYTES;
+use crate::Result;
 use crate::balance::observe;
 use crate::data::{BlockMover, StoredBlock};
-use crate::net::Survey;
-use crate::{ClusterError, ReplicatedState};
 
 /// Replaces the block at `from` with replicas of a verified copy, in the replicated pool that `pg` belongs to. Unlike new
 /// shards, they need only a write quorum.
 ///
 /// # Errors
 /// The pool accepts no writes, or the block has moved meanwhile.
-pub async fn heal(
-    state: &ReplicatedState,
-    survey: &Survey,
-    mover: &BlockMover,
-    from: BlockLocation,
-    pg: PgId,
-    block: StoredBlock,
-) -> Result<(), ClusterError> {
-    let topology = observe(state, survey).await?;
+pub async fn heal(mover: &BlockMover, from: BlockLocation, pg: PgId, block: StoredBlock) -> Result<()> {
+    let topology = observe(&mover.survey).await?;
     let group = topology.groups.iter().find(|group| group.id == pg);
     let pool = group.and_then(|group| topology.pool(topology.pool(group.pool)?.owner()));
     let moved = || Failure::new(ErrorKind::Unavailable, ErrorCode::BlockMoved, "the block moved while it was healed");

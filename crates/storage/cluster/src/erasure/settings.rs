@@ -5,33 +5,30 @@ use types::{ErasurePolicy, ErasureScheme, ErrorKind, Pool};
 use wire::{ErrorCode, Failure, v1};
 
 use super::batch::BATCH_BYTES;
+use crate::Result;
 use crate::balance::{invalid_setting, observe};
 use crate::net::Survey;
-use crate::{ClusterError, ReplicatedState};
 
 const AFTER_SECONDS_MAX: u64 = 3650 * 86_400;
 
 /// Returns the policy that a pool has after the request; `None` is off. Rejects a change that lacks nodes or space.
 pub async fn requested_policy(
-    state: &ReplicatedState,
     survey: &Survey,
     pool: &Pool,
     request: &v1::UpdatePoolRequest,
-) -> Result<Option<ErasurePolicy>, ClusterError> {
+) -> Result<Option<ErasurePolicy>> {
     let before = pool.erasure;
     let scheme = match request.erasure.as_deref() {
         None => before.map(|policy| policy.scheme),
         Some("off") => None,
         Some(text) => Some(text.parse::<ErasureScheme>().map_err(|error| invalid_setting(&error.to_string()))?),
     };
-    let changed = Pool {
-        replicas: request.replicas.map_or(pool.replicas, |count| count.try_into().unwrap_or(u16::MAX)),
-        ..pool.clone()
-    };
+    let replicas = request.replicas.map_or(pool.replicas, |count| count.try_into().unwrap_or(u16::MAX));
+    let changed = Pool { replicas, ..pool.clone() };
     if scheme != before.map(|policy| policy.scheme) {
-        check_conversion(&observe(state, survey).await?, &changed, scheme)?;
+        check_conversion(&observe(survey).await?, &changed, scheme)?;
     } else if changed.replicas > pool.replicas {
-        check_space(&observe(state, survey).await?, &changed, scheme, &format!("{} replicas", changed.replicas))?;
+        check_space(&observe(survey).await?, &changed, scheme, &format!("{} replicas", changed.replicas))?;
     }
     let Some(scheme) = scheme else {
         if request.erasure_after.is_some() || request.erasure_without_backup == Some(true) {

@@ -8,7 +8,7 @@ use types::{Condition, NodeId, Record, RecordUpdate};
 use wire::{AlertCode, v1};
 
 use super::assignment::Assignment;
-use crate::ClusterError;
+use crate::Result;
 
 /// Exists while the blocks of a pool cannot be converted for lack of space. The record's name is the pool's.
 #[derive(Debug, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub(super) fn update(
     view: &View,
     assignment: &Assignment,
     mut reasons: BTreeMap<String, String>,
-) -> Result<RecordUpdate, ClusterError> {
+) -> Result<RecordUpdate> {
     let mut update = RecordUpdate::default();
     for stored in view.records::<Waiting>()? {
         let is_own = assignment.is_first_of(stored.value.node);
@@ -49,7 +49,7 @@ pub(super) fn update(
 ///
 /// # Errors
 /// The state cannot be read.
-pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
+pub fn alerts(view: &View) -> Result<Vec<v1::Alert>> {
     let alert = |stored: types::Stored<Waiting>| {
         let summary = format!("The conversion of pool {} waits for space: {}.", stored.name, stored.value.reason);
         AlertCode::ConversionWaiting.alert(&stored.name, summary)

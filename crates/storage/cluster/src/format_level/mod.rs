@@ -139,9 +139,9 @@ impl Levels {
         if obstacles.is_empty() {
             return Ok(());
         }
+        let obstacles = obstacles.join(", ");
         refuse(format!(
-            "cannot raise the format level to {level}: {}; upgrade and start every node, or remove it",
-            obstacles.join(", ")
+            "cannot raise the format level to {level}: {obstacles}; upgrade and start every node, or remove it"
         ))
     }
 

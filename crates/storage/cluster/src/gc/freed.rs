@@ -20,7 +20,7 @@ use runtime::{Clock, TaskReporter};
 use types::{BlockId, Change, FreedReplica, Operation};
 
 use crate::time::QUARANTINE_TICKS;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Added to the delay between passes for each page that will be scanned again; about ten times the cost of the scan.
@@ -51,11 +51,7 @@ impl FreedCollector {
 
     /// Reports the outcome of a pass, and returns the delay until the next.
     fn end_pass(&mut self) -> Duration {
-        if let Some(message) = self.failure.take() {
-            self.passes.failed(&message);
-        } else {
-            self.passes.succeeded();
-        }
+        super::report_pass(&mut self.passes, self.failure.take());
         pass_delay(self.costly_pages)
     }
 }
@@ -63,7 +59,7 @@ impl FreedCollector {
 impl Task for FreedCollector {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         let node = self.state.node;
         let after = self.after;
         if after.is_none() {

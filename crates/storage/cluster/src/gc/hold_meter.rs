@@ -10,7 +10,7 @@ use namespace::View;
 use runtime::Clock;
 use types::{Condition, RecordUpdate, Stored, VolumeId};
 
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// The pause after a count is this many times as long as the count.
@@ -30,7 +30,7 @@ pub struct HoldMeter {
 impl Task for HoldMeter {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let started = clock.now();
         for Stored { value: hold, .. } in self.state.read_local(|view| view.records::<Hold>()).await? {
             let bytes = self.count(&hold, clock).await?;
@@ -43,7 +43,7 @@ impl Task for HoldMeter {
 }
 
 impl HoldMeter {
-    async fn count(&self, hold: &Hold, clock: &Clock) -> Result<u64, ClusterError> {
+    async fn count(&self, hold: &Hold, clock: &Clock) -> Result<u64> {
         if hold.cause == Cause::VolumesReused {
             return Ok(self.volumes.previous_bytes().await);
         }
@@ -59,7 +59,7 @@ impl HoldMeter {
     }
 
     /// Returns the bytes of the blocks that the hold covers, and that the metadata does not assign to the volume.
-    async fn count_on(&self, volume: VolumeId, hold: &Hold, clock: &Clock) -> Result<u64, ClusterError> {
+    async fn count_on(&self, volume: VolumeId, hold: &Hold, clock: &Clock) -> Result<u64> {
         let mut bytes = 0;
         let mut after = None;
         loop {
@@ -76,7 +76,7 @@ impl HoldMeter {
         }
     }
 
-    async fn publish(&self, cause: Cause, bytes: u64) -> Result<(), ClusterError> {
+    async fn publish(&self, cause: Cause, bytes: u64) -> Result<()> {
         let read = move |view: &View| view.record::<Hold>(cause.id());
         let plan = |stored: Option<Stored<Hold>>| {
             let mut update = RecordUpdate::default();

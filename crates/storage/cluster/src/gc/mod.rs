@@ -15,3 +15,11 @@ pub use hold_meter::HoldMeter;
 pub use orphans::{OrphanCollector, RemovalLocks};
 pub use revert::{OnceChecked, RevertGuard};
 pub(crate) use revert::{Stamp, hold_for_diverged};
+
+/// Records the outcome of a collector's pass.
+fn report_pass(passes: &mut runtime::TaskReporter, failure: Option<String>) {
+    match failure {
+        Some(message) => _ = passes.failed(&message),
+        None => passes.succeeded(),
+    }
+}

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use namespace::View;
 use types::{BlockId, NodeId, VolumeId};
 
-use crate::ClusterError;
+use crate::Result;
 
 /// The freed replicas that are searched. If a node has more, any orphan may be one of them.
 const FREED_MAX: usize = 16_384;
@@ -25,7 +25,7 @@ pub struct NewBlocks {
 
 impl NewBlocks {
     /// Classifies some blocks of a volume of `node`. Blocks.
-    pub fn read(view: &View, node: NodeId, volume: VolumeId, blocks: &[BlockId]) -> Result<Self, ClusterError> {
+    pub fn read(view: &View, node: NodeId, volume: VolumeId, blocks: &[BlockId]) -> Result<Self> {
         let unassigned = view.unassigned_blocks(volume, blocks)?;
         let orphans = BTreeSet::from_iter(view.orphaned_blocks(&unassigned)?);
         let freed = if orphans.is_empty() { Vec::new() } else { view.freed(node, None, FREED_MAX)? };

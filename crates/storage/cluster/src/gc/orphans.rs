@@ -40,7 +40,7 @@ use super::new_blocks::NewBlocks;
 use crate::membership::NodeStates;
 use crate::net::{Survey, reliable_volumes};
 use crate::time::QUARANTINE_TICKS;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 const PAGE: usize = 1000;
 /// Limits a pass to 10,000 blocks per second.
@@ -58,6 +58,9 @@ const QUARANTINE_MAX: usize = 65_536;
 
 /// How long the other nodes' volume status is cached, to avoid a survey for each page.
 const STATUS_TTL: Duration = Duration::from_secs(10);
+
+/// The cluster's working, reconciled volumes.
+type ReliableVolumes = Arc<BTreeSet<VolumeId>>;
 
 /// Per-volume locks that order orphan deletion against repair. A hung volume does not block the others.
 #[derive(Default)]
@@ -94,7 +97,7 @@ pub struct OrphanCollector {
     /// The new blocks that may still be published.
     unpublished: BTreeMap<VolumeId, BlockRanges>,
     quarantine: Quarantine,
-    reliable: Option<(Instant, Arc<BTreeSet<VolumeId>>)>,
+    reliable: Option<(Instant, ReliableVolumes)>,
     quarantined: Gauge,
     removed: Counter,
     /// Passes have a report of their own, because the steps between two failed ones succeed.
@@ -114,7 +117,7 @@ struct Pending {
 impl Task for OrphanCollector {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         self.check_new_blocks(clock).await;
         self.follow_holds().await?;
         if self.has_move_ended().await? {
@@ -183,7 +186,7 @@ impl OrphanCollector {
     }
 
     /// Makes a pass over all blocks due if a hold has been released.
-    async fn follow_holds(&mut self) -> Result<(), ClusterError> {
+    async fn follow_holds(&mut self) -> Result<()> {
         let held = self.state.read_local(|view| Hold::widest(&view)).await?.map(|hold| hold.through);
         if held < std::mem::replace(&mut self.held, held) {
             self.due = None;
@@ -195,7 +198,7 @@ impl OrphanCollector {
     }
 
     /// Returns whether a placement group has left a local volume, and finished its backfill, since the last call.
-    async fn has_move_ended(&mut self) -> Result<bool, ClusterError> {
+    async fn has_move_ended(&mut self) -> Result<bool> {
         let groups = self.state.read_local(|view| view.placement_groups()).await?;
         let ended = self.hosted.update(self.state.node, &groups);
         for &(pg, volume) in &ended {
@@ -224,12 +227,7 @@ impl OrphanCollector {
         }
     }
 
-    async fn release_abandoned(
-        &mut self,
-        volume: VolumeId,
-        blocks: &BlockRanges,
-        clock: &Clock,
-    ) -> Result<(), ClusterError> {
+    async fn release_abandoned(&mut self, volume: VolumeId, blocks: &BlockRanges, clock: &Clock) -> Result<()> {
         let node = self.state.node;
         let selections: Vec<_> = blocks.selections().collect();
         for selection in selections {
@@ -258,15 +256,11 @@ impl OrphanCollector {
                 failure = Some(format!("volume {volume}: {error}"));
             }
         }
-        if let Some(message) = failure {
-            self.passes.failed(&message);
-        } else {
-            self.passes.succeeded();
-        }
+        super::report_pass(&mut self.passes, failure);
     }
 
     /// Checks the pending blocks of a volume. After an error, all of them stay pending.
-    async fn check_volume(&mut self, volume: VolumeId, clock: &Clock) -> Result<(), ClusterError> {
+    async fn check_volume(&mut self, volume: VolumeId, clock: &Clock) -> Result<()> {
         let mut checked = self.pending.remove(&volume).unwrap_or_default();
         checked.has_strays = false;
         if self.opened.remove(&volume) {
@@ -293,12 +287,7 @@ impl OrphanCollector {
     }
 
     /// Replaces `pending` by what is still undecided. That can take hours, so it keeps releasing the blocks of failed writes.
-    async fn check_pending(
-        &mut self,
-        volume: VolumeId,
-        pending: &mut Pending,
-        clock: &Clock,
-    ) -> Result<(), ClusterError> {
+    async fn check_pending(&mut self, volume: VolumeId, pending: &mut Pending, clock: &Clock) -> Result<()> {
         if !pending.groups.is_empty() {
             // The listing of a group omits them.
             pending.blocks.extend(self.volumes.bad_blocks(volume, None, QUARANTINE_MAX).await?.blocks);
@@ -335,7 +324,7 @@ impl OrphanCollector {
         mut page: Vec<BlockId>,
         undecided: &mut Pending,
         now: Instant,
-    ) -> Result<(), ClusterError> {
+    ) -> Result<()> {
         if let Some(hold) = self.state.read_local(|view| Hold::widest(&view)).await? {
             self.held = self.held.max(Some(hold.through));
             page.retain(|block| !hold.covers(*block));
@@ -361,7 +350,7 @@ impl OrphanCollector {
     }
 
     /// Returns whether the volume may have been taken back recently, and still has a fifth of its space free.
-    async fn keeps_strays(&self, volume: VolumeId) -> Result<bool, ClusterError> {
+    async fn keeps_strays(&self, volume: VolumeId) -> Result<bool> {
         let node = self.state.node;
         let read = move |view: View| NodeStates::read(&view).map(|all| all.of(node).keeps_strays(view.state_time()));
         // Linearizable, because a node that has just joined replays the log from before its join.
@@ -374,12 +363,7 @@ impl OrphanCollector {
 
     /// Deletes the blocks that a linearizable read confirms as unneeded; this node may have rejoined their placement
     /// group. Returns them.
-    async fn remove(
-        &self,
-        volume: VolumeId,
-        blocks: Vec<BlockId>,
-        reliable: Arc<BTreeSet<VolumeId>>,
-    ) -> Result<Vec<BlockId>, ClusterError> {
+    async fn remove(&self, volume: VolumeId, blocks: Vec<BlockId>, reliable: ReliableVolumes) -> Result<Vec<BlockId>> {
         let _lock = self.locks.lock(volume).await;
         let is_reliable = move |replica: &Replica| reliable.contains(&replica.volume);
         let blocks = self.state.read(move |view| unneeded(&view, volume, &blocks, is_reliable)).await?;
@@ -393,17 +377,14 @@ impl OrphanCollector {
     }
 
     /// Returns the cluster's working, reconciled volumes; none if the survey fails.
-    async fn reliable_volumes(&mut self, now: Instant) -> Arc<BTreeSet<VolumeId>> {
+    async fn reliable_volumes(&mut self, now: Instant) -> ReliableVolumes {
         if let Some((fetched, volumes)) = &self.reliable
             && now.duration_since(*fetched) < STATUS_TTL
         {
             return Arc::clone(volumes);
         }
-        let nodes = self.survey.nodes().await.unwrap_or_else(|error| {
-            tracing::info!(%error, "failed to survey volumes");
-            Vec::new()
-        });
-        let volumes = Arc::new(nodes.iter().flat_map(reliable_volumes).collect());
+        let nodes = self.survey.nodes().await.inspect_err(|error| tracing::info!(%error, "failed to survey volumes"));
+        let volumes = Arc::new(nodes.unwrap_or_default().iter().flat_map(reliable_volumes).collect());
         self.reliable = Some((now, Arc::clone(&volumes)));
         volumes
     }
@@ -415,7 +396,7 @@ fn unneeded(
     volume: VolumeId,
     blocks: &[BlockId],
     is_reliable: impl Fn(&Replica) -> bool,
-) -> Result<Vec<BlockId>, ClusterError> {
+) -> Result<Vec<BlockId>> {
     let unused = [view.orphaned_blocks(blocks)?, view.stray_replicas(volume, blocks, is_reliable)?].concat();
     Ok(hold::not_held(view, unused)?)
 }

@@ -22,13 +22,12 @@ use namespace::{StoreError, View};
 use parking_lot::Mutex;
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
 use types::encoding::Feature;
 use types::{Condition, NodeId, Record, RecordUpdate, Revision, VolumeId};
 
 use crate::membership::{GAP, skip_to, unknown_session};
 use crate::net::{Eviction, Processes};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// How often the volumes are stamped while files or blocks change. A revert to a copy from the last such interval before a crash
 /// can go unnoticed.
@@ -57,16 +56,11 @@ impl Stamp {
         update.put(Self::ALL, &Self { revision }, Condition::Any)
     }
 
-    /// Adds the write that accounts for up to `revision` on one volume.
-    fn raise(
-        view: &View,
-        update: RecordUpdate,
-        volume: VolumeId,
-        revision: Revision,
-    ) -> Result<RecordUpdate, StoreError> {
+    /// Adds the write that accounts for up to `limit` on one volume.
+    fn raise(view: &View, update: RecordUpdate, volume: VolumeId, limit: Revision) -> Result<RecordUpdate, StoreError> {
         let name = volume.to_string();
         let stored = view.record::<Self>(&name)?;
-        let revision = stored.as_ref().map_or(revision, |stored| stored.value.revision.max(revision));
+        let revision = stored.as_ref().map_or(limit, |stored| stored.value.revision.max(limit));
         Ok(update.put(&name, &Self { revision }, Condition::as_read(stored.as_ref())))
     }
 
@@ -113,7 +107,7 @@ fn judge(view: &View, volumes: &[Evidence]) -> Result<RecordUpdate, StoreError> 
 
 /// Sets the hold for a node that has another history, accounts for the stamps on its volumes, and skips its revisions
 /// (docs/protocols/storage-cluster.md#diverged-histories).
-pub(crate) async fn hold_for_diverged(state: &ReplicatedState, id: NodeId) -> Result<(), ClusterError> {
+pub(crate) async fn hold_for_diverged(state: &ReplicatedState, id: NodeId) -> Result<()> {
     let cause = Cause::MetadataDiverged;
     let prepare = move |view: &View| -> Result<(RecordUpdate, Revision), StoreError> {
         let Some(node) = view.nodes()?.into_iter().find(|node| node.id == id) else {
@@ -159,13 +153,19 @@ pub struct RevertGuard {
     processes: Processes,
     node_name: String,
     repair_report: PathBuf,
+    memory: Arc<Memory>,
+}
+
+/// What a process has found out about its volumes, and done to them.
+#[derive(Default)]
+struct Memory {
     /// The volumes that this process has checked, each with [`Evidence::is_listed`].
-    checked: Arc<Mutex<BTreeMap<VolumeId, bool>>>,
+    checked: Mutex<BTreeMap<VolumeId, bool>>,
     /// The volumes that had their latest stamp when they were first checked.
-    current: Arc<Mutex<BTreeSet<VolumeId>>>,
+    current: Mutex<BTreeSet<VolumeId>>,
     /// Admits one check at a time, so that revisions are skipped once.
-    checking: Arc<Semaphore>,
-    last_stamp: Arc<Mutex<Option<Committed>>>,
+    checking: tokio::sync::Mutex<()>,
+    last_stamp: Mutex<Option<Committed>>,
 }
 
 impl RevertGuard {
@@ -177,18 +177,7 @@ impl RevertGuard {
         node_name: String,
         repair_report: PathBuf,
     ) -> Self {
-        let checking = Arc::new(Semaphore::new(1));
-        Self {
-            state,
-            volumes,
-            processes,
-            node_name,
-            repair_report,
-            checked: Arc::default(),
-            current: Arc::default(),
-            checking,
-            last_stamp: Arc::default(),
-        }
+        Self { state, volumes, processes, node_name, repair_report, memory: Arc::default() }
     }
 
     /// Checks the volumes that have opened since the last call. Afterwards no new session gets the ID of blocks on them.
@@ -196,15 +185,15 @@ impl RevertGuard {
     /// # Errors
     /// There is no leader.
     #[runtime::boxed]
-    pub async fn check(&self) -> Result<(), ClusterError> {
-        let _permit = self.checking.acquire().await.expect("the semaphore is never closed");
+    pub async fn check(&self) -> Result<()> {
+        let _permit = self.memory.checking.lock().await;
         let evidence = self.gather().await?;
         if evidence.is_empty() {
             return Ok(());
         }
         let checked: Vec<_> = evidence.iter().map(|found| (found.volume, found.is_listed)).collect();
         let mut new = evidence.clone();
-        new.retain(|found| !self.checked.lock().contains_key(&found.volume));
+        new.retain(|found| !self.memory.checked.lock().contains_key(&found.volume));
         let prepare = move |view: &View| -> Result<(RecordUpdate, Vec<Evidence>), StoreError> {
             new.retain(|found| Stamp::of(view, found.volume).is_ok_and(|stamp| stamp == found.stamped));
             Ok((judge(view, &evidence)?, new))
@@ -215,25 +204,25 @@ impl RevertGuard {
         if let Some(hold) = self.state.read(|view| Hold::widest(&view)).await? {
             skip_to(&self.state, hold.through).await?;
         } else {
-            self.current.lock().extend(current.iter().map(|found| found.volume));
+            self.memory.current.lock().extend(current.iter().map(|found| found.volume));
         }
-        self.checked.lock().extend(checked);
+        self.memory.checked.lock().extend(checked);
         Ok(())
     }
 
     /// Returns whether a volume was opened with its latest stamp, which an older copy lacks. It answers `true` only once.
-    pub(crate) async fn take_current(&self, volume: VolumeId) -> Result<bool, ClusterError> {
-        self.check().await.map(|()| self.current.lock().remove(&volume))
+    pub(crate) async fn take_current(&self, volume: VolumeId) -> Result<bool> {
+        self.check().await.map(|()| self.memory.current.lock().remove(&volume))
     }
 
     /// Returns the evidence of the open volumes that have not been checked in full.
-    async fn gather(&self) -> Result<Vec<Evidence>, ClusterError> {
+    async fn gather(&self) -> Result<Vec<Evidence>> {
         let open = self.open_volumes();
-        self.checked.lock().retain(|volume, _| open.contains(volume));
+        self.memory.checked.lock().retain(|volume, _| open.contains(volume));
         let mut evidence = Vec::new();
         for (volume, dir) in self.volumes.dirs() {
             let Ok(stamped) = self.volumes.recorded_revision(volume) else { continue };
-            if self.checked.lock().get(&volume) == Some(&true) {
+            if self.memory.checked.lock().get(&volume) == Some(&true) {
                 continue;
             }
             let place = format!("{} on {}", dir.display(), self.node_name);
@@ -249,7 +238,7 @@ impl RevertGuard {
     }
 
     /// Release 0.3.0 set no hold after a repair, but kept orphans for as long as the report existed.
-    async fn hold_for_report(&self) -> Result<(), ClusterError> {
+    async fn hold_for_report(&self) -> Result<()> {
         let report = self.repair_report.clone();
         if runtime::blocking(move || report.exists()).await {
             let places = vec![format!("{} on {}", self.repair_report.display(), self.node_name)];
@@ -264,7 +253,7 @@ impl RevertGuard {
     }
 
     fn has_checked_all(&self) -> bool {
-        self.open_volumes().iter().all(|volume| self.checked.lock().contains_key(volume))
+        self.open_volumes().iter().all(|volume| self.memory.checked.lock().contains_key(volume))
     }
 
     /// Stamps the checked volumes, if files or blocks have changed. A failed write is repeated by the next call.
@@ -273,8 +262,8 @@ impl RevertGuard {
     /// # Errors
     /// There is no leader.
     #[runtime::boxed]
-    pub async fn stamp(&self) -> Result<(), ClusterError> {
-        let volumes: Vec<VolumeId> = self.checked.lock().keys().copied().collect();
+    pub async fn stamp(&self) -> Result<()> {
+        let volumes: Vec<VolumeId> = self.memory.checked.lock().keys().copied().collect();
         let block_bytes = self.volumes.status().await.capacity.block_bytes;
         if self.volumes.is_superseded() {
             self.processes.evict(Eviction::Outdated);
@@ -286,7 +275,7 @@ impl RevertGuard {
             Ok(Contents { volumes, last_change: view.last_change(), block_bytes, version })
         };
         let contents = self.state.read_local(read).await?;
-        let last = self.last_stamp.lock().take();
+        let last = self.memory.last_stamp.lock().take();
         let stamp = match last {
             Some(last) if last.contents == contents => last,
             _ if contents.volumes.is_empty() => return Ok(()),
@@ -297,7 +286,7 @@ impl RevertGuard {
             }
         };
         let failed = join_all(stamp.unwritten.iter().map(|volume| self.write(*volume, &stamp))).await;
-        *self.last_stamp.lock() = Some(Committed { unwritten: failed.into_iter().flatten().collect(), ..stamp });
+        *self.memory.last_stamp.lock() = Some(Committed { unwritten: failed.into_iter().flatten().collect(), ..stamp });
         Ok(())
     }
 
@@ -313,7 +302,7 @@ impl RevertGuard {
     }
 
     /// Returns the revision that may be written to the volumes, or `None` while the metadata is reverted.
-    async fn commit_stamps(&self, volumes: Vec<VolumeId>) -> Result<Option<Revision>, ClusterError> {
+    async fn commit_stamps(&self, volumes: Vec<VolumeId>) -> Result<Option<Revision>> {
         let prepare = move |view: &View| -> Result<(RecordUpdate, Option<Revision>), StoreError> {
             let mut update = RecordUpdate::default();
             if Cause::MetadataReverted.is_held(view)? {
@@ -331,7 +320,7 @@ impl RevertGuard {
 impl Task for RevertGuard {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         self.check().await?;
         self.stamp().await?;
         Ok(STAMP_INTERVAL)

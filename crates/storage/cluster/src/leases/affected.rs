@@ -11,7 +11,7 @@ use types::{
 };
 
 use super::{Holders, Updated};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ReplicatedState, Result};
 
 /// What an operation changes or captures, as far as lease holders are concerned.
 pub(crate) enum Affected {
@@ -77,7 +77,7 @@ impl Affected {
 
     /// Finds the holders to flush before the proposal, and the requests that follow it. There are none if the resource does
     /// not exist, which the state machine then reports.
-    fn flushes(self, view: &View, now: Timestamp) -> Result<(Vec<Holders>, FollowUp), ClusterError> {
+    fn flushes(self, view: &View, now: Timestamp) -> Result<(Vec<Holders>, FollowUp)> {
         let mut before = Vec::new();
         let mut after = FollowUp::default();
         let mut users = Vec::new();
@@ -116,7 +116,7 @@ impl Affected {
 }
 
 /// Returns the valid clients whose certificates make all their requests run as `uid`.
-fn clients_running_as(view: &View, uid: u32, now: Timestamp) -> Result<Vec<Principal>, ClusterError> {
+fn clients_running_as(view: &View, uid: u32, now: Timestamp) -> Result<Vec<Principal>> {
     let mut users = view.records::<User>()?;
     users.retain(|user| user.value.is_active(now) && user.value.run_as.as_ref().is_some_and(|ids| ids.uid == uid));
     Ok(users.into_iter().map(|user| Principal::Client(user.name)).collect())
@@ -124,7 +124,7 @@ fn clients_running_as(view: &View, uid: u32, now: Timestamp) -> Result<Vec<Princ
 
 impl ReplicatedState {
     /// Sends the flush requests that precede a proposal, and returns those for [`Self::follow_up`].
-    pub(crate) async fn flush_affected(&self, affected: Affected) -> Result<FollowUp, ClusterError> {
+    pub(crate) async fn flush_affected(&self, affected: Affected) -> Result<FollowUp> {
         let now = control::wall_time(&self.clock);
         let (before, after) = self.read(move |view: View| affected.flushes(&view, now)).await?;
         for holders in before {
@@ -134,7 +134,7 @@ impl ReplicatedState {
     }
 
     /// Makes the holders learn of a change that has been committed.
-    pub(crate) async fn follow_up(&self, follow_up: FollowUp) -> Result<(), ClusterError> {
+    pub(crate) async fn follow_up(&self, follow_up: FollowUp) -> Result<()> {
         if let Some(holders) = follow_up.flushed {
             self.flush_holders(holders).await?;
         }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use types::{LeaseOperation, Principal, Revision, SessionId};
 
 use super::revoker::{INTERVAL, directory_recalls};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// A recall that is answered within this time is not charged. It allows for the expiry of the kernel's cached names.
 const FREE_TIME: Duration = Duration::from_millis(500);
@@ -98,23 +98,15 @@ impl ReplicatedState {
     ///
     /// # Errors
     /// Raft failed.
-    pub async fn may_get_leases(
-        &self,
-        session: SessionId,
-        client: Option<String>,
-        address: IpAddr,
-    ) -> Result<bool, ClusterError> {
+    pub async fn may_get_leases(&self, session: SessionId, client: Option<String>, address: IpAddr) -> Result<bool> {
         let address = address.to_canonical().to_string();
         let party = client.map(|user| Party::Client { user, address: address.clone() });
         let is_barred = party.is_some_and(|party| self.lease_delays.lock().is_barred(&party, self.clock.now()));
         if is_barred {
             return Ok(false);
         }
-        let is_due = self.peek(|view| -> Result<bool, StoreError> {
-            let recorded = view.session(session)?.and_then(|session| session.address);
-            Ok(recorded.as_ref() != Some(&address))
-        })?;
-        if is_due {
+        let recorded = self.peek(|view| view.session(session))?.and_then(|session| session.address);
+        if recorded.as_ref() != Some(&address) {
             self.propose_lease_operation(LeaseOperation::SetAddress { session, address }).await?;
         }
         Ok(true)
@@ -130,7 +122,7 @@ pub struct DelayLimiter {
 impl Task for DelayLimiter {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let state = &self.state;
         let is_idle = state.lease_counts.borrow().outstanding == 0;
         let recalls = if is_idle { Vec::new() } else { state.read_local(|view| oldest_recalls(&view)).await? };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use namespace::{Failure, StoreError, View};
 use types::{LEASE_VALIDITY, LeaseOperation, Lin, Principal, Revision, SessionId};
 
-use crate::{ClusterError, ReplicatedState};
+use crate::{ReplicatedState, Result};
 
 /// How long holders have to answer. A request that flushes twice must still end before its client stops waiting.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -44,9 +44,7 @@ impl Holders {
             }
             Self::Of(user) => {
                 for writer in view.writers_below(Lin::ROOT)? {
-                    if is_opened_by(view, writer, user)? {
-                        sessions.insert(writer);
-                    }
+                    sessions.extend(is_opened_by(view, writer, user)?.then_some(writer));
                 }
             }
         }
@@ -110,7 +108,7 @@ impl ReplicatedState {
     ///
     /// # Errors
     /// Raft failed.
-    pub async fn flush_holders(&self, holders: Holders) -> Result<(), ClusterError> {
+    pub async fn flush_holders(&self, holders: Holders) -> Result<()> {
         warn_about(&self.silent_holders(holders).await?);
         Ok(())
     }
@@ -119,7 +117,7 @@ impl ReplicatedState {
     ///
     /// # Errors
     /// Raft failed.
-    pub async fn silent_holders(&self, holders: Holders) -> Result<Vec<String>, ClusterError> {
+    pub async fn silent_holders(&self, holders: Holders) -> Result<Vec<String>> {
         let read = move |view: View| holders.sessions(&view).map(|sessions| (view.revision(), sessions));
         let (revision, sessions) = self.read(read).await?;
         self.describe_sessions(Box::pin(self.flush(revision, sessions)).await?).await
@@ -130,9 +128,8 @@ impl ReplicatedState {
     ///
     /// # Errors
     /// Raft failed.
-    pub async fn refresh_holders(&self, updated: Updated) -> Result<(), ClusterError> {
-        let Audience { revision, writers, readers } =
-            self.read(move |view: View| Audience::read(&view, &updated)).await?;
+    pub async fn refresh_holders(&self, updated: Updated) -> Result<()> {
+        let Audience { revision, writers, readers } = self.read(move |view| Audience::read(&view, &updated)).await?;
         let flushed = Box::pin(self.flush(revision, writers));
         let (silent, ()) =
             futures::future::try_join(flushed, Box::pin(self.recall_sessions(readers, LEASE_VALIDITY))).await?;
@@ -145,7 +142,7 @@ impl ReplicatedState {
     ///
     /// # Errors
     /// Raft failed.
-    pub async fn recall_all_leases(&self) -> Result<Vec<String>, ClusterError> {
+    pub async fn recall_all_leases(&self) -> Result<Vec<String>> {
         let Audience { writers, readers, .. } =
             self.read(|view: View| Audience::read(&view, &Updated::Export(Lin::ROOT))).await?;
         Box::pin(self.recall_sessions(&writers | &readers, LEASE_VALIDITY)).await?;
@@ -157,7 +154,7 @@ impl ReplicatedState {
     ///
     /// # Errors
     /// Raft failed.
-    pub async fn recall_leases_below(&self, directory: Lin) -> Result<(), ClusterError> {
+    pub async fn recall_leases_below(&self, directory: Lin) -> Result<()> {
         let Audience { writers, readers, .. } =
             self.read(move |view: View| Audience::read(&view, &Updated::Export(directory))).await?;
         // A hostile holder goes on using its leases until they are revoked.
@@ -165,25 +162,23 @@ impl ReplicatedState {
     }
 
     /// Recalls all leases of sessions. One that has not answered within [`LEASE_VALIDITY`] has stopped using them.
-    async fn recall_sessions(&self, sessions: BTreeSet<SessionId>, wait: Duration) -> Result<(), ClusterError> {
+    async fn recall_sessions(&self, sessions: BTreeSet<SessionId>, wait: Duration) -> Result<()> {
         let deadline = self.clock.now() + wait;
-        let mut recalls = Vec::new();
-        for &session in &sessions {
-            recalls.push(self.propose_lease_operation(LeaseOperation::RecallSession(session)));
-        }
+        let recall = |session| self.propose_lease_operation(LeaseOperation::RecallSession(session));
+        let recalls: Vec<_> = sessions.iter().copied().map(recall).collect();
         futures::future::try_join_all(recalls).await?;
-        let is_recalling = move |view: &View| -> Result<bool, ClusterError> {
+        let is_recalling = move |view: &View| -> Result<bool> {
             Ok(sessions.iter().find_map(|session| view.recalls(Some(*session)).next()).transpose()?.is_some())
         };
         self.watch_recalls(deadline, is_recalling, |is_recalling| !is_recalling).await.map(drop)
     }
 
-    async fn describe_sessions(&self, sessions: Vec<SessionId>) -> Result<Vec<String>, ClusterError> {
+    async fn describe_sessions(&self, sessions: Vec<SessionId>) -> Result<Vec<String>> {
         if sessions.is_empty() { Ok(Vec::new()) } else { self.read_local(move |view| describe(&view, &sessions)).await }
     }
 
     /// Returns the sessions that have not answered in time.
-    async fn flush(&self, start: Revision, mut unasked: BTreeSet<SessionId>) -> Result<Vec<SessionId>, ClusterError> {
+    async fn flush(&self, start: Revision, mut unasked: BTreeSet<SessionId>) -> Result<Vec<SessionId>> {
         let deadline = self.clock.now() + WAIT_MAX;
         // A session has one request at a time, and its answer to an earlier one may lack recent changes. So each session
         // first answers any request from before `start`, and then a new one.

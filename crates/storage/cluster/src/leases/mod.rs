@@ -11,11 +11,10 @@ mod delays;
 mod flush;
 mod recall;
 mod revoker;
-mod watcher;
 
 pub(crate) use self::affected::Affected;
 pub use self::delays::DelayLimiter;
 pub(crate) use self::delays::Delays;
 pub use self::flush::{Holders, Updated};
+pub use self::recall::RecallWatcher;
 pub use self::revoker::Revoker;
-pub use self::watcher::RecallWatcher;

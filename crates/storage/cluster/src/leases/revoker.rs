@@ -13,7 +13,7 @@ use runtime::Clock;
 use tokio::time::Instant;
 use types::{LEASE_VALIDITY, LeaseOperation, Operation, Revision, SessionId};
 
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// How long a holder has to answer a recall. Progress does not extend it: a mount bounds its log by the time to drain
 /// it, and replays what a revocation has left.
@@ -65,7 +65,7 @@ impl Revoker {
 impl Task for Revoker {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         // Taken first, so that a failed step resets them.
         let previous = self.timers.take();
         if !self.state.consensus.is_leader() || self.state.lease_counts.borrow().outstanding == 0 {
@@ -80,11 +80,8 @@ impl Task for Revoker {
         let revocation = |(session, recalls): (&SessionId, &Vec<OutstandingRecall>)| {
             let overdue = recalls.iter().find(|recall| timers.is_overdue(recall))?;
             tracing::warn!(%session, "revoking the leases of a client that did not answer a recall");
-            let revoke = LeaseOperation::Revoke {
-                session: *session,
-                directory: overdue.recall.directory,
-                issued: overdue.issued,
-            };
+            let directory = overdue.recall.directory;
+            let revoke = LeaseOperation::Revoke { session: *session, directory, issued: overdue.issued };
             Some(self.state.propose(Operation::Lease(revoke)))
         };
         let revocations: Vec<_> = holders.iter().filter_map(revocation).collect();

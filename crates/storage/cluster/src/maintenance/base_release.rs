@@ -17,7 +17,7 @@ use wire::v1;
 use super::SpaceMeter;
 use crate::alerts::{VOLUME_FREE_MIN, is_nearly_full};
 use crate::net::{Peers, Survey, node_id};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// On a nearly full disk, it is useful to free this fraction of the available space.
@@ -103,14 +103,14 @@ impl BaseReleaser {
         Self { state, peers, survey, meter, searched: None, measured: None }
     }
 
-    async fn need(&self) -> Result<Need, ClusterError> {
+    async fn need(&self) -> Result<Need> {
         let mut nodes = self.survey.last_known().await?;
         nodes.retain(|node| node_id(node) == self.state.node || self.peers.is_online(node_id(node)));
         let groups = self.state.read_local(|view| view.group_usage()).await?;
         Ok(Need::of(&nodes, groups.values().map(|usage| usage.live.bytes).sum()))
     }
 
-    async fn bytes_by_base(&mut self) -> Result<&BTreeMap<SnapshotId, u64>, ClusterError> {
+    async fn bytes_by_base(&mut self) -> Result<&BTreeMap<SnapshotId, u64>> {
         let inputs = self.state.read_local(Inputs::of).await?;
         let held = match self.measured.take().filter(|(before, _)| *before == inputs) {
             Some((_, held)) => held,
@@ -120,7 +120,7 @@ impl BaseReleaser {
     }
 
     /// Returns the unused bases that meet the need.
-    async fn search(&mut self, Need { bytes, rows, .. }: Need) -> Result<Vec<SnapshotId>, ClusterError> {
+    async fn search(&mut self, Need { bytes, rows, .. }: Need) -> Result<Vec<SnapshotId>> {
         let mut large = BTreeSet::new();
         if let Some(needed) = bytes {
             let held = self.bytes_by_base().await?;
@@ -143,7 +143,7 @@ impl BaseReleaser {
 impl Task for BaseReleaser {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         if !self.state.consensus.is_leader() || self.state.read_local(|view| view.base_snapshots()).await?.is_empty() {
             return Ok(INTERVAL);
         }

@@ -11,8 +11,8 @@ use control::Task;
 use runtime::Clock;
 use types::VolumeId;
 
-use crate::ClusterError;
 use crate::pacing::{CurrentPace, transfer_time};
+use crate::{ClusterError, Result};
 
 /// Approximate bytes copied per step.
 const STEP_BYTES: u64 = 4 << 20;
@@ -33,7 +33,7 @@ pub struct Compactor {
 impl Task for Compactor {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let mut point = None;
         let mut removed = 0;
         loop {

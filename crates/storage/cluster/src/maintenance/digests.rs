@@ -10,7 +10,7 @@ use types::encoding::Feature;
 use types::{Operation, Outcome, ReplicaOperation};
 
 use super::MetadataSpace;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Small, because each step delays the client operations that follow it in the log.
@@ -29,7 +29,7 @@ pub struct DigestCopier {
 impl Task for DigestCopier {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         let Self { state, space } = &*self;
         // A step that met a damaged table would stop the node.
         let may_run = state.consensus.is_leader() && state.consensus.damage().is_none() && space.check_growth().is_ok();

@@ -9,7 +9,7 @@ use namespace::View;
 use runtime::Clock;
 use types::{Change, JobOperation, LeaseOperation, Operation, Outcome, QuotaOperation, SnapshotId, SnapshotState};
 
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Small, because each step delays the client operations that follow it in the log.
@@ -26,7 +26,7 @@ pub struct Housekeeper {
 impl Task for Housekeeper {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         if !self.state.consensus.is_leader() {
             return Ok(INTERVAL);
         }
@@ -51,14 +51,14 @@ impl Task for Housekeeper {
 
 /// The methods that return `bool` do one step and report whether there was work.
 impl Housekeeper {
-    async fn delete_unlocked_snapshot(&self) -> Result<bool, ClusterError> {
+    async fn delete_unlocked_snapshot(&self) -> Result<bool> {
         let due = self.state.read_local(|view| view.snapshot_due_for_deletion()).await?;
         let Some(snapshot) = due else { return Ok(false) };
         self.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot })).await?;
         Ok(true)
     }
 
-    async fn delete_snapshot_rows(&self) -> Result<bool, ClusterError> {
+    async fn delete_snapshot_rows(&self) -> Result<bool> {
         let Some(snapshot) = self.state.read_local(oldest_deleted_snapshot).await? else { return Ok(false) };
         let step = Change::DropStep { snapshot, rows_max: ROWS_PER_STEP };
         if let Outcome::Remaining(0) = self.state.propose(Operation::Change(step)).await? {
@@ -67,7 +67,7 @@ impl Housekeeper {
         Ok(true)
     }
 
-    async fn delete_job_objects(&self) -> Result<bool, ClusterError> {
+    async fn delete_job_objects(&self) -> Result<bool> {
         let Some(job) = self.state.read_local(|view| view.job_pending_cleanup()).await? else { return Ok(false) };
         let step = JobOperation::ForgetObjects { job, rows_max: ROWS_PER_STEP };
         if let Outcome::Remaining(0) = self.state.propose(Operation::Job(step)).await? {
@@ -77,7 +77,7 @@ impl Housekeeper {
     }
 
     /// Updates the accounting after a quota on a directory or group was set or removed.
-    async fn count_quota_usage(&self) -> Result<bool, ClusterError> {
+    async fn count_quota_usage(&self) -> Result<bool> {
         if !self.state.read_local(|view| Ok::<_, ClusterError>(view.has_pending_recount())).await? {
             return Ok(false);
         }
@@ -89,15 +89,14 @@ impl Housekeeper {
     }
 
     /// Closing a session releases a bounded number of open handles, so it is repeated until none is left.
-    async fn release_session_handles(&self) -> Result<bool, ClusterError> {
-        let Some(session) = self.state.read_local(|view| view.session_pending_cleanup()).await? else {
-            return Ok(false);
-        };
+    async fn release_session_handles(&self) -> Result<bool> {
+        let pending = self.state.read_local(|view| view.session_pending_cleanup()).await?;
+        let Some(session) = pending else { return Ok(false) };
         self.state.propose(Operation::CloseSession { session }).await?;
         Ok(true)
     }
 
-    async fn delete_lease_cooldowns(&self) -> Result<bool, ClusterError> {
+    async fn delete_lease_cooldowns(&self) -> Result<bool> {
         let directories = self.state.read_local(|view| view.finished_cooldowns(ROWS_PER_STEP as usize)).await?;
         if directories.is_empty() {
             return Ok(false);
@@ -107,7 +106,7 @@ impl Housekeeper {
     }
 
     /// A replaced node may never return to acknowledge its freed replicas.
-    async fn acknowledge_for_replaced_node(&self) -> Result<bool, ClusterError> {
+    async fn acknowledge_for_replaced_node(&self) -> Result<bool> {
         let freed = self.state.read_local(|view| view.freed_on_replaced_node(ROWS_PER_STEP as usize)).await?;
         let Some((node, replicas)) = freed else { return Ok(false) };
         self.state.propose(Operation::Change(Change::AcknowledgeFreed { node, replicas })).await?;
@@ -115,17 +114,17 @@ impl Housekeeper {
     }
 
     /// Deferred cleanup piggybacks on later operations, so an idle cluster needs no-ops to finish it.
-    async fn run_deferred_cleanup(&self) -> Result<(), ClusterError> {
+    async fn run_deferred_cleanup(&self) -> Result<()> {
         let is_pending = || self.state.read_local(|view| Ok::<_, ClusterError>(view.has_deferred_work()));
         let no_op = Change::AcknowledgeFreed { node: self.state.node, replicas: Vec::new() };
         run_bounded(is_pending, || self.state.propose(Operation::Change(no_op.clone()))).await
     }
 }
 
-async fn run_bounded<P, S>(is_pending: impl Fn() -> P, step: impl Fn() -> S) -> Result<(), ClusterError>
+async fn run_bounded<P, S>(is_pending: impl Fn() -> P, step: impl Fn() -> S) -> Result<()>
 where
-    P: Future<Output = Result<bool, ClusterError>>,
-    S: Future<Output = Result<Outcome, ClusterError>>,
+    P: Future<Output = Result<bool>>,
+    S: Future<Output = Result<Outcome>>,
 {
     for _ in 0..CLEANUP_STEPS {
         if !is_pending().await? {
@@ -136,7 +135,7 @@ where
     Ok(())
 }
 
-fn oldest_deleted_snapshot(view: View) -> Result<Option<SnapshotId>, ClusterError> {
+fn oldest_deleted_snapshot(view: View) -> Result<Option<SnapshotId>> {
     let deleted = view.snapshots()?.into_iter().filter(|snapshot| snapshot.state == SnapshotState::Deleting);
     Ok(deleted.map(|snapshot| snapshot.id).min())
 }

@@ -11,13 +11,12 @@ use std::time::Duration;
 
 use control::Task;
 use parking_lot::Mutex;
-use runtime::blocking;
 use runtime::metrics::Gauge;
-use runtime::{Clock, Files, Metrics};
+use runtime::{Clock, Files, Metrics, blocking};
 use types::Change;
 use wire::v1;
 
-use crate::ClusterError;
+use crate::{ClusterError, Result};
 
 /// Far less than the reserve can be written in this time.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -54,7 +53,7 @@ impl MetadataSpace {
     ///
     /// # Errors
     /// [`ClusterError::DataDirFull`] if space is low and any request may grow the state.
-    pub fn check(&self, requests: &[types::Request]) -> Result<(), ClusterError> {
+    pub fn check(&self, requests: &[types::Request]) -> Result<()> {
         if requests.iter().any(grows) { self.check_growth() } else { Ok(()) }
     }
 
@@ -62,7 +61,7 @@ impl MetadataSpace {
     ///
     /// # Errors
     /// [`ClusterError::DataDirFull`] if space is low.
-    pub fn check_growth(&self) -> Result<(), ClusterError> {
+    pub fn check_growth(&self) -> Result<()> {
         if self.report().full {
             return Err(ClusterError::DataDirFull { path: self.path.clone(), reserve: self.reserve });
         }
@@ -111,7 +110,7 @@ fn grows(request: &types::Request) -> bool {
 impl Task for MetadataSpace {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         let files = self.files.clone();
         let path = self.path.clone();
         let space = blocking(move || files.free_space(&path)).await?;

@@ -16,7 +16,7 @@ use runtime::Clock;
 use tokio::time::Instant;
 use types::VolumeId;
 
-use crate::ClusterError;
+use crate::{ClusterError, Result};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The delay before the first retry.
@@ -42,7 +42,7 @@ impl Reopener {
 impl Task for Reopener {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let volume = self.volume;
         self.volumes.probe(volume).await;
         let has_failed = !self.volumes.is_writable(volume);

@@ -17,7 +17,7 @@ use wire::{ErrorCode, Failure, v1};
 use super::scrub::STEP_BLOCKS;
 use crate::pacing::{CurrentPace, transfer_time};
 use crate::repair::{Activity, LossReporter};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// A disk that takes longer for one step counts as hung.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
@@ -43,7 +43,7 @@ impl RequestedScrub {
     ///
     /// # Errors
     /// The volume has failed or hangs, or there is no leader.
-    pub async fn run(&self, volume: VolumeId, totals: &Mutex<v1::NodeScrub>) -> Result<(), ClusterError> {
+    pub async fn run(&self, volume: VolumeId, totals: &Mutex<v1::NodeScrub>) -> Result<()> {
         // An open descriptor would still read a segment whose file has been deleted.
         let detection = self.volumes.detect_lost_segments(volume);
         self.state.clock.timeout(STEP_TIMEOUT, detection).await.map_err(|_| hung())??;
@@ -52,7 +52,7 @@ impl RequestedScrub {
         self.record_completion(volume).await
     }
 
-    async fn read_blocks(&self, volume: VolumeId, totals: &Mutex<v1::NodeScrub>) -> Result<(), ClusterError> {
+    async fn read_blocks(&self, volume: VolumeId, totals: &Mutex<v1::NodeScrub>) -> Result<()> {
         let clock = &self.state.clock;
         let mut after = None;
         loop {
@@ -77,7 +77,7 @@ impl RequestedScrub {
     }
 
     /// Queues the repair of bad blocks, and returns how many of them the volume must have. The others await deletion.
-    async fn report_damage(&self, volume: VolumeId, bad: &[BlockId]) -> Result<u64, ClusterError> {
+    async fn report_damage(&self, volume: VolumeId, bad: &[BlockId]) -> Result<u64> {
         let node = self.state.node;
         let mut damaged = 0;
         for page in bad.chunks(PAGE) {
@@ -93,7 +93,7 @@ impl RequestedScrub {
         Ok(damaged)
     }
 
-    async fn find_missing(&self, volume: VolumeId, totals: &Mutex<v1::NodeScrub>) -> Result<(), ClusterError> {
+    async fn find_missing(&self, volume: VolumeId, totals: &Mutex<v1::NodeScrub>) -> Result<()> {
         let node = self.state.node;
         // The damage that was just reported must not be counted again.
         self.state.latest().await?;
@@ -111,7 +111,7 @@ impl RequestedScrub {
         }
     }
 
-    async fn record_completion(&self, volume: VolumeId) -> Result<(), ClusterError> {
+    async fn record_completion(&self, volume: VolumeId) -> Result<()> {
         let now = self.state.clock.wall().seconds;
         let saved = self.volumes.scrub_progress(volume).await?;
         let mut progress = saved.unwrap_or(ScrubProgress { started_seconds: now, ..ScrubProgress::default() });

@@ -18,9 +18,9 @@ use control::Task;
 use runtime::Clock;
 use types::VolumeId;
 
-use crate::ClusterError;
 use crate::pacing::{CurrentPace, Pace, transfer_time};
 use crate::repair::{Activity, ScrubState};
+use crate::{ClusterError, Result};
 
 /// The volume also limits the bytes of a step.
 pub(super) const STEP_BLOCKS: usize = 2048;
@@ -54,7 +54,7 @@ impl Scrubber {
 impl Task for Scrubber {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let known = self.activity.scrub_state(self.volume);
         if let Some((pass, known)) = self.pass.as_mut().zip(known) {
             // A requested scrub may have ended since the last step.
@@ -82,7 +82,7 @@ async fn step(
     pass: &mut Option<Pass>,
     pace: Pace,
     clock: &Clock,
-) -> Result<Duration, ClusterError> {
+) -> Result<Duration> {
     let now = clock.wall().seconds;
     let pass = match pass {
         Some(pass) => pass,
@@ -134,10 +134,8 @@ impl Pace {
     /// A new volume has a whole period for its first pass.
     pub(super) fn scrub_state(self, progress: &ScrubProgress) -> ScrubState {
         let since = progress.completed_seconds.unwrap_or(progress.started_seconds);
-        ScrubState {
-            completed_seconds: progress.completed_seconds,
-            due_seconds: since.saturating_add(self.scrub_period_seconds),
-        }
+        let due_seconds = since.saturating_add(self.scrub_period_seconds);
+        ScrubState { completed_seconds: progress.completed_seconds, due_seconds }
     }
 
     /// 45% of the period, so that two passes fit with some slack.

@@ -14,7 +14,7 @@ use runtime::Clock;
 use types::Timestamp;
 use wire::v1;
 
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// Rows per request, and per step of a longer measurement: about 10,000 extents.
 const ROWS_PER_STEP: usize = 120_000;
@@ -38,7 +38,7 @@ impl SpaceMeter {
     }
 
     /// Returns the best figures that one step can give.
-    pub async fn report(&self) -> Result<v1::RetainedSpace, ClusterError> {
+    pub async fn report(&self) -> Result<v1::RetainedSpace> {
         let walk = self.state.read(|view| advance(&view, SpaceWalk::default())).await?;
         if walk.is_finished() {
             *self.last.lock() = None;
@@ -53,7 +53,7 @@ impl SpaceMeter {
     }
 
     /// Makes a complete measurement. Each step takes a new view, so that none is held for long.
-    pub(super) async fn measure(&self) -> Result<RetainedSpace, ClusterError> {
+    pub(super) async fn measure(&self) -> Result<RetainedSpace> {
         let time = self.state.view()?.state_time();
         let mut walk = SpaceWalk::default();
         while !walk.is_finished() {
@@ -67,7 +67,7 @@ impl SpaceMeter {
 impl Task for SpaceMeter {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let started = clock.now();
         if self.is_requested.swap(false, Ordering::Relaxed) {
             self.measure().await?;
@@ -76,7 +76,7 @@ impl Task for SpaceMeter {
     }
 }
 
-fn advance(view: &View, mut walk: SpaceWalk) -> Result<SpaceWalk, ClusterError> {
+fn advance(view: &View, mut walk: SpaceWalk) -> Result<SpaceWalk> {
     view.advance_space_walk(&mut walk, ROWS_PER_STEP)?;
     Ok(walk)
 }

@@ -20,7 +20,7 @@ use super::{Mode, NodeState, NodeStates, Replacement, voters};
 use crate::balance::{check_drain, observe};
 use crate::net::{Survey, node_id, working_volumes};
 use crate::repair::doubtful_volumes;
-use crate::{ClusterError, ReplicatedState, format_level};
+use crate::{ClusterError, ReplicatedState, Result, format_level};
 
 /// Counting stops here; the number only serves as a warning.
 const SOLE_REPLICAS_MAX: usize = 10_000;
@@ -44,7 +44,7 @@ impl NodeAdmin<'_> {
     ///
     /// # Errors
     /// The node does not exist, or the change would lose data or quorum.
-    pub async fn set_mode(&self, mode: Mode, force: bool) -> Result<(), ClusterError> {
+    pub async fn set_mode(&self, mode: Mode, force: bool) -> Result<()> {
         let cluster = self.inspect().await?;
         if cluster.states.of(self.node).fenced {
             let reason = format!("node {} was fenced by --force-new-cluster", cluster.node.name);
@@ -57,7 +57,7 @@ impl NodeAdmin<'_> {
             cluster.check_vote_can_move()?;
             cluster.check_not_held(&cluster.node.volumes, force || mode == Mode::Draining)?;
             accept_loss = self.check_data_can_move(&cluster, &cluster.node.volumes, force).await?;
-            check_drain(self.state, self.survey, &cluster.node.volumes).await?;
+            check_drain(self.survey, &cluster.node.volumes).await?;
         } else if mode == Mode::Maintenance && !force {
             return self.enter_maintenance(cluster, &resource).await;
         }
@@ -77,7 +77,7 @@ impl NodeAdmin<'_> {
     ///
     /// # Errors
     /// The volume does not exist or is the node's last, or removing it would lose data.
-    pub async fn retire_volume(&self, volume: VolumeId, accept_loss: bool) -> Result<(), ClusterError> {
+    pub async fn retire_volume(&self, volume: VolumeId, accept_loss: bool) -> Result<()> {
         let cluster = self.inspect().await?;
         let Node { name, volumes, .. } = &cluster.node;
         cluster.check_has(volume)?;
@@ -88,7 +88,7 @@ impl NodeAdmin<'_> {
             return Err(refusal(ErrorCode::LastVolume, format!("this is the last disk of node {name}: {advice}")));
         }
         let accept_loss = self.check_data_can_move(&cluster, &[volume], accept_loss).await?;
-        check_drain(self.state, self.survey, &[volume]).await?;
+        check_drain(self.survey, &[volume]).await?;
         self.update(Action::RetireVolume, &format!("{volume} on {name}"), |state| {
             state.retiring.retain(|other| volumes.contains(other));
             state.retiring.insert(volume);
@@ -108,7 +108,7 @@ impl NodeAdmin<'_> {
         dir: &Path,
         accept_loss: bool,
         add: impl FnOnce(u64) -> F,
-    ) -> Result<Replacement, ClusterError> {
+    ) -> Result<Replacement> {
         self.state.read(|view| format_level::require(&view, Feature::DiskRecords, "`disk replace`")).await?;
         let cluster = self.inspect().await?;
         cluster.check_has(old)?;
@@ -118,9 +118,8 @@ impl NodeAdmin<'_> {
         let refuse = |message: String| Err(refusal(ErrorCode::CannotDrain, message));
         let reported = cluster.statuses.iter().find(|status| node_id(status) == self.node && status.reachable);
         let Some(v1::NodeStatus { volumes, .. }) = reported.filter(|_| state.mode == Mode::InService) else {
-            return refuse(format!(
-                "node {name} must be up and in service: start it, or run `holdfast node resume {name}`"
-            ));
+            let advice = format!("start it, or run `holdfast node resume {name}`");
+            return refuse(format!("node {name} must be up and in service: {advice}"));
         };
         let existing = volumes.iter().find(|volume| Path::new(&volume.dir) == dir);
         let existing = existing.and_then(|volume| volume.volume.parse::<VolumeId>().ok());
@@ -136,7 +135,7 @@ impl NodeAdmin<'_> {
         }
         let accept_loss = !self.check_data_can_move(&cluster, &[old], accept_loss).await?.is_empty();
         let former_bytes = if state.lost.contains(&old) { state.disk(old).bytes_when_lost } else { 0 };
-        let needed_bytes = observe(self.state, self.survey).await?.room_to_replace(old, former_bytes);
+        let needed_bytes = observe(self.survey).await?.room_to_replace(old, former_bytes);
         let new = add(needed_bytes).await?;
         let id = old.to_string();
         let old_dir = volumes.iter().find(|volume| volume.volume == id).map_or(&id, |volume| &volume.dir);
@@ -150,7 +149,7 @@ impl NodeAdmin<'_> {
         cluster: &Arc<ClusterView>,
         volumes: &[VolumeId],
         accept_loss: bool,
-    ) -> Result<BTreeSet<VolumeId>, ClusterError> {
+    ) -> Result<BTreeSet<VolumeId>> {
         let working = cluster.working_volumes();
         let failed: BTreeSet<VolumeId> = volumes.iter().copied().filter(|volume| !working.contains(volume)).collect();
         if failed.is_empty() || accept_loss {
@@ -161,13 +160,13 @@ impl NodeAdmin<'_> {
         Ok(BTreeSet::new())
     }
 
-    async fn enter_maintenance(&self, cluster: Arc<ClusterView>, resource: &str) -> Result<(), ClusterError> {
+    async fn enter_maintenance(&self, cluster: Arc<ClusterView>, resource: &str) -> Result<()> {
         let by = By::user(self.principal.clone(), Action::SetNodeMode, resource);
         let prepare = move |view: &View| Ok::<_, StoreError>(cluster.enter_maintenance(view));
         <dyn State>::transact(self.state, by, prepare, |update| Ok((update?, ()))).await
     }
 
-    async fn inspect(&self) -> Result<Arc<ClusterView>, ClusterError> {
+    async fn inspect(&self) -> Result<Arc<ClusterView>> {
         let id = self.node;
         let statuses = self.survey.nodes().await?;
         let read = move |view: View| {
@@ -185,12 +184,7 @@ impl NodeAdmin<'_> {
         self.state.read(read).await.map(Arc::new)
     }
 
-    async fn update(
-        &self,
-        action: Action,
-        resource: &str,
-        change: impl Fn(&mut NodeState) + Send + Sync,
-    ) -> Result<(), ClusterError> {
+    async fn update(&self, action: Action, resource: &str, change: impl Fn(&mut NodeState) + Sync) -> Result<()> {
         let by = By::user(self.principal.clone(), action, resource);
         <dyn State>::transact(self.state, by, NodeStates::read, |states| {
             let mut state = states.of(self.node).clone();
@@ -225,7 +219,7 @@ impl ClusterView {
     }
 
     /// Refuses to remove a working volume during a hold. No group lists the held blocks, so they would not be copied.
-    fn check_not_held(&self, volumes: &[VolumeId], accept_loss: bool) -> Result<(), ClusterError> {
+    fn check_not_held(&self, volumes: &[VolumeId], accept_loss: bool) -> Result<()> {
         if !self.is_held || accept_loss || !self.working_volumes().iter().any(|volume| volumes.contains(volume)) {
             return Ok(());
         }
@@ -259,7 +253,7 @@ impl ClusterView {
         group.replicas.iter().filter(counts).map(|replica| replica.node).collect()
     }
 
-    fn check_vote_can_move(&self) -> Result<(), ClusterError> {
+    fn check_vote_can_move(&self) -> Result<()> {
         let staying = || self.others().filter(|(_, state)| !state.mode.is_leaving());
         let needed = voters::minimum(staying().count());
         let online = staying().filter(|(status, _)| status.reachable).count();
@@ -274,7 +268,7 @@ impl ClusterView {
     }
 
     /// Checks that the working volumes suffice to rebuild what is on the `failed` ones.
-    fn check_not_needed(&self, view: &View, failed: &BTreeSet<VolumeId>) -> Result<(), ClusterError> {
+    fn check_not_needed(&self, view: &View, failed: &BTreeSet<VolumeId>) -> Result<()> {
         let working = &self.working_volumes() - &self.doubtful;
         let mut lost = 0;
         for group in &self.groups {
@@ -295,15 +289,13 @@ impl ClusterView {
             (groups, _) => format!("the only replica or an essential shard of blocks in {groups} placement groups"),
         };
         let reason = format!("node {} has {what}, and cannot serve it", self.node.name);
-        Err(refusal(
-            ErrorCode::LastReplicas,
-            format!("{reason}: bring it back, or use --accept-loss to lose that data"),
-        ))
+        let advice = "bring it back, or use --accept-loss to lose that data";
+        Err(refusal(ErrorCode::LastReplicas, format!("{reason}: {advice}")))
     }
 
     /// Returns the update that puts the node into maintenance. It also rewrites the states of the other nodes, so that
     /// it fails if one of them has entered maintenance since `view`.
-    fn enter_maintenance(&self, view: &View) -> Result<RecordUpdate, ClusterError> {
+    fn enter_maintenance(&self, view: &View) -> Result<RecordUpdate> {
         let states = NodeStates::read(view)?;
         self.check_can_stop(view, &states)?;
         let mut state = states.of(self.node.id).clone();
@@ -316,7 +308,7 @@ impl ClusterView {
     }
 
     /// Checks that Raft and every placement group keep a quorum, and every block stays readable, while the node is stopped.
-    fn check_can_stop(&self, view: &View, states: &NodeStates) -> Result<(), ClusterError> {
+    fn check_can_stop(&self, view: &View, states: &NodeStates) -> Result<()> {
         let stays = |status: &&v1::NodeStatus| status.reachable && states.of(node_id(status)).mode != Mode::Maintenance;
         let available: Vec<_> = self.others().map(|(status, _)| status).filter(stays).collect();
         let name = &self.node.name;
@@ -365,11 +357,7 @@ fn refusal(code: ErrorCode, message: String) -> ClusterError {
 }
 
 /// Reports what still depends on a node, or on one of its volumes.
-pub async fn drain_progress(
-    survey: &Survey,
-    id: NodeId,
-    volume: Option<VolumeId>,
-) -> Result<v1::DrainProgress, ClusterError> {
+pub async fn drain_progress(survey: &Survey, id: NodeId, volume: Option<VolumeId>) -> Result<v1::DrainProgress> {
     let consensus = survey.state.consensus.clone();
     let read = move |view: View| {
         let node = view.nodes()?.into_iter().find(|node| node.id == id);

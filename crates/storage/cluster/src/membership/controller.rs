@@ -17,7 +17,7 @@ use wire::v1;
 use super::plan::{Observation, PLACEMENT_GROUPS, RaftMember, Step, next_step};
 use super::{Disposition, Health, Mode, NodeState, NodeStates};
 use crate::net::{Peers, Survey, node_id, reliable_volumes, working_volumes};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// Short, because an administrator who adds a node is waiting.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -41,7 +41,7 @@ pub struct MembershipController {
 impl Task for MembershipController {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         self.peers.registry.refresh(&self.state).await?;
         if !self.state.consensus.is_leader() {
             self.changed = None;
@@ -49,13 +49,11 @@ impl Task for MembershipController {
         }
         let is_settled = clock.now() - *self.changed.get_or_insert_with(|| clock.now()) >= SETTLING_TIME;
         // The local view spares an idle cluster the quorum round. If it is stale, a later step sees the change.
-        let view = self.state.view()?;
-        let observed = self.observe(view, is_settled).await?;
+        let observed = self.observe(self.state.view()?, is_settled).await?;
         if next_step(&observed).is_none() {
             return Ok(INTERVAL);
         }
-        let view = self.state.latest().await?;
-        let observed = self.observe(view, is_settled).await?;
+        let observed = self.observe(self.state.latest().await?, is_settled).await?;
         let step = match next_step(&observed) {
             Some(
                 Step::Promote { .. }
@@ -78,7 +76,7 @@ impl MembershipController {
         Self { state, peers, survey, bootstrap_expect, changed: None }
     }
 
-    async fn observe(&self, view: View, is_settled: bool) -> Result<Observation, ClusterError> {
+    async fn observe(&self, view: View, is_settled: bool) -> Result<Observation> {
         let consensus = self.state.consensus.clone();
         let peers = self.peers.clone();
         let bootstrap_expect = self.bootstrap_expect;
@@ -116,7 +114,7 @@ impl MembershipController {
 
     /// Plans again with the nodes that respond right now. Heartbeats are seconds old, and a vote for a node that has just
     /// failed can cost the quorum.
-    async fn confirm(&self, mut observed: Observation) -> Result<Option<Step>, ClusterError> {
+    async fn confirm(&self, mut observed: Observation) -> Result<Option<Step>> {
         let mut online = self.survey.nodes().await?;
         online.retain(|status| status.reachable);
         let responding: BTreeSet<NodeId> = online.iter().map(node_id).collect();
@@ -133,7 +131,7 @@ impl MembershipController {
         }))
     }
 
-    async fn apply(&self, step: Step) -> Result<(), ClusterError> {
+    async fn apply(&self, step: Step) -> Result<()> {
         tracing::info!(?step, "changing membership");
         let consensus = &self.state.consensus;
         match step {
@@ -157,7 +155,7 @@ impl MembershipController {
         Ok(())
     }
 
-    async fn register(&self, change: Registration) -> Result<(), ClusterError> {
+    async fn register(&self, change: Registration) -> Result<()> {
         self.state.propose(Operation::Register(change)).await.map(drop)
     }
 }
@@ -165,7 +163,7 @@ impl MembershipController {
 /// Returns the volumes that cannot be unregistered yet. A volume that has left its placement groups is still needed until
 /// their new replicas are complete, unless its data has been given up, in which case they may never be. A working
 /// volume is also needed during a hold, because held blocks are not copied.
-pub(super) fn volumes_needed(view: &View) -> Result<BTreeSet<VolumeId>, ClusterError> {
+pub(super) fn volumes_needed(view: &View) -> Result<BTreeSet<VolumeId>> {
     let mut needed = view.volumes_in_use()?;
     let states = NodeStates::read(view)?;
     let is_held = Hold::widest(view)?.is_some();

@@ -16,7 +16,7 @@ use types::{Action, Node, NodeId, Operation, PlacementGroup, RecordUpdate, Times
 
 use super::{Health, Mode, NodeState, NodeStates, Outage, down_timeout};
 use crate::net::Peers;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Longer than a round of heartbeats, so that a leader that was paused, or a node that has just joined, is up to date.
@@ -64,7 +64,7 @@ impl FailureDetector {
     }
 
     /// Commits `update`, and keeps a node from committing the writes that it has buffered for NFS clients, whenever it returns.
-    async fn fence_gateway(&self, node: NodeId, update: RecordUpdate) -> Result<(), ClusterError> {
+    async fn fence_gateway(&self, node: NodeId, update: RecordUpdate) -> Result<()> {
         let label = format!("{}{node}", namespace::GATEWAY_LABEL);
         let found = self.state.read_local(move |view| view.find_sessions(|session| session.label == label)).await?;
         let fenced = found.iter().filter(|_| !runtime::host::fault_point("planted-unfenced-write"));
@@ -85,7 +85,7 @@ impl FailureDetector {
 impl Task for FailureDetector {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let raft = self.state.consensus.status();
         let mut reports = self.peers.liveness.reports();
         reports.insert(raft.node, self.peers.unreachable());
@@ -95,13 +95,8 @@ impl Task for FailureDetector {
             self.reachability.clear();
             return Ok(INTERVAL);
         }
-        let read = |view: View| {
-            Ok::<_, ClusterError>((
-                view.nodes()?,
-                view.placement_groups()?,
-                NodeStates::read(&view)?,
-                down_timeout(&view)?,
-            ))
+        let read = |view: View| -> Result<_> {
+            Ok((view.nodes()?, view.placement_groups()?, NodeStates::read(&view)?, down_timeout(&view)?))
         };
         let (nodes, groups, states, timeout) = self.state.read_local(read).await?;
         let now = clock.now();

@@ -14,7 +14,7 @@ use wire::v1;
 
 use super::NodeStates;
 use crate::net::{Survey, node_id};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The interval until the disks can be recorded, which a rule that names a class depends on.
@@ -104,7 +104,7 @@ impl DiskMonitor {
 impl Task for DiskMonitor {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         let node = self.state.node;
         let read = |view: View| view.has_feature(Feature::DiskRecords)?.then(|| NodeStates::read(&view)).transpose();
         let Some(states) = self.state.read_local(read).await? else { return Ok(FIRST_INTERVAL) };

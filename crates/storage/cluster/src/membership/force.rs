@@ -10,7 +10,7 @@ use types::{Action, Node, NodeId, Operation, PoolOperation, Revision};
 use wire::peer;
 
 use super::{Health, Mode, NodeState, NodeStates, revision_gap};
-use crate::ClusterError;
+use crate::Result;
 use crate::gc::Stamp;
 use crate::net::{Peers, Traffic, is_from_peer};
 
@@ -40,7 +40,7 @@ pub async fn running_nodes(peers: &Peers, address: &str, clock: &Clock) -> Vec<S
 /// Returns the operations that hold the blocks of the lost changes and skip their revisions, fence all nodes but `survivor`, let
 /// that accept writes alone, and end all sessions. The controllers then remove the fenced nodes like any other whose data has been
 /// given up.
-pub fn continue_alone(view: &View, survivor: NodeId, finding: Finding) -> Result<Vec<Operation>, ClusterError> {
+pub fn continue_alone(view: &View, survivor: NodeId, finding: Finding) -> Result<Vec<Operation>> {
     let states = NodeStates::read(view)?;
     let through = Revision(view.revision().0 + revision_gap::GAP);
     let mut operations: Vec<Operation> = vec![Stamp::raise_all(finding.hold(view, through)?, through).into()];

@@ -11,7 +11,7 @@ use types::{Condition, NodeId, Record, RecordUpdate, Revision, Stored, Timestamp
 use wire::v1;
 
 use super::{Disk, Replacement};
-use crate::ClusterError;
+use crate::Result;
 
 /// The state of a node. A node without this record is in service and up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -204,6 +204,6 @@ impl NodeStates {
 }
 
 /// Returns how long a node or volume may be down before its replicas are replaced.
-pub fn down_timeout(view: &View) -> Result<Duration, ClusterError> {
+pub fn down_timeout(view: &View) -> Result<Duration> {
     Ok(Duration::from_secs(crate::balance::recovery_settings(view)?.down_timeout_seconds))
 }

@@ -16,7 +16,7 @@ use wire::{ErrorCode, Failure};
 use super::{NodeState, NodeStates};
 use crate::net::Survey;
 use crate::repair::Uncopied;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ReplicatedState, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -55,7 +55,7 @@ impl JobKind for Replacement {
 impl Replacement {
     /// Starts the moves. It is idempotent, and lasts only while the job is open.
     #[runtime::boxed]
-    pub async fn begin(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
+    pub async fn begin(&self, state: &ReplicatedState) -> Result<()> {
         <dyn control::State>::transact(state, By::NODE, NodeStates::read, |states| {
             let mut node = states.of(self.node).clone();
             // Where no class is detected, as behind a RAID controller, the drives are presumably alike.
@@ -68,7 +68,7 @@ impl Replacement {
     }
 
     #[runtime::boxed]
-    async fn follow(&self, survey: &Survey, progress: &Progress) -> Result<(), ClusterError> {
+    async fn follow(&self, survey: &Survey, progress: &Progress) -> Result<()> {
         let state = &survey.state;
         self.begin(state).await?;
         // Later reads are local, so that elections do not use up the attempts of a job that takes days.
@@ -94,7 +94,7 @@ impl Replacement {
     }
 
     /// Returns the bytes to copy, before compression, or `None` once the old volume has been removed.
-    fn bytes_left(&self, view: &View) -> Result<Option<u64>, ClusterError> {
+    fn bytes_left(&self, view: &View) -> Result<Option<u64>> {
         if !view.node(self.node)?.volumes.contains(&self.old) {
             return Ok(None);
         }

@@ -8,7 +8,7 @@ use types::{
     BlockId, Condition, Import, ImportLock, ImportStep, Operation, RecordUpdate, Revision, SessionId, VolumeId,
 };
 
-use crate::{ClusterError, ReplicatedState};
+use crate::{ReplicatedState, Result};
 
 /// Forty days of 5,000 operations a second. It cannot be much larger, because mounts need LINs below 2⁴⁴ to number the
 /// inodes of snapshots.
@@ -20,21 +20,16 @@ const LOCK: &str = "revision gap";
 /// Returns the operations that skip `count` revisions. They are those of a restore job, which every release can apply.
 pub(super) fn skip(count: u64) -> Vec<Operation> {
     let step = ImportStep::ReserveLins { count };
+    let import = Import { lock: LOCK.to_owned(), step, tiered: Vec::new(), overwrite: false, coded: Vec::new() };
     vec![
         RecordUpdate::default().put(LOCK, &ImportLock, Condition::Any).into(),
-        Operation::Import(Box::new(Import {
-            lock: LOCK.to_owned(),
-            step,
-            tiered: Vec::new(),
-            overwrite: false,
-            coded: Vec::new(),
-        })),
+        Operation::Import(Box::new(import)),
         RecordUpdate::default().delete::<ImportLock>(LOCK, Condition::Any).into(),
     ]
 }
 
 /// Advances the metadata to at least `revision`.
-pub(crate) async fn skip_to(state: &ReplicatedState, revision: Revision) -> Result<(), ClusterError> {
+pub(crate) async fn skip_to(state: &ReplicatedState, revision: Revision) -> Result<()> {
     let count = revision.0.saturating_sub(state.latest().await?.revision().0);
     if count > 0 {
         for result in <dyn control::State>::submit_all(state, skip(count)).await? {
@@ -50,7 +45,7 @@ pub(crate) async fn unknown_session(
     state: &ReplicatedState,
     volumes: &Volumes,
     volume: VolumeId,
-) -> Result<Option<Revision>, ClusterError> {
+) -> Result<Option<Revision>> {
     let mut unknown = None;
     let mut after = state.view()?.revision();
     loop {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use types::{Directory, NodeId, Operation, Principal, Timestamp, User};
 
 use crate::accounts::blocklist;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// Bounds how long a node accepts a certificate after it has applied the revocation.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -29,26 +29,26 @@ pub struct RevocationSync {
 
 impl RevocationSync {
     /// Loads the list from the locally applied state.
-    pub async fn load(state: ReplicatedState) -> Result<Self, ClusterError> {
+    pub async fn load(state: ReplicatedState) -> Result<Self> {
         let sync = Self { state, list: Revocations::default() };
         sync.refresh().await?;
         Ok(sync)
     }
 
     /// Brings the list up to the locally applied state.
-    pub async fn refresh(&self) -> Result<(), ClusterError> {
+    pub async fn refresh(&self) -> Result<()> {
         let list = self.list.clone();
         self.state.read_local(move |view| copy_users(&view, &list)).await
     }
 
     /// Brings the list up to everything that has been committed.
-    pub async fn catch_up(&self) -> Result<(), ClusterError> {
+    pub async fn catch_up(&self) -> Result<()> {
         let list = self.list.clone();
         self.state.read(move |view| copy_users(&view, &list)).await
     }
 }
 
-fn copy_users(view: &View, list: &Revocations) -> Result<(), ClusterError> {
+fn copy_users(view: &View, list: &Revocations) -> Result<()> {
     list.set_blocklist(view.revision(), blocklist(view)?);
     list.replace(view.revision(), view.records::<User>()?);
     Ok(())
@@ -57,7 +57,7 @@ fn copy_users(view: &View, list: &Revocations) -> Result<(), ClusterError> {
 impl Task for RevocationSync {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         self.refresh().await.map(|()| INTERVAL)
     }
 }
@@ -71,7 +71,7 @@ struct Owners {
 }
 
 impl Owners {
-    fn read(view: &View, directory: &Directory, now: Timestamp) -> Result<Self, ClusterError> {
+    fn read(view: &View, directory: &Directory, now: Timestamp) -> Result<Self> {
         let blocked = blocklist(view)?;
         let is_blocked = |user: &User| {
             let uid = user.run_as.as_ref().map(|pinned| pinned.uid);
@@ -94,7 +94,7 @@ impl Owners {
 }
 
 /// Closes the sessions of revoked, ended and blocked users and of removed nodes, which frees their locks, leases and open files.
-pub async fn close_sessions_without_owner(state: &ReplicatedState, now: Timestamp) -> Result<(), ClusterError> {
+pub async fn close_sessions_without_owner(state: &ReplicatedState, now: Timestamp) -> Result<()> {
     let replicated = state.clone();
     let find = move |view: View| {
         let owners = Owners::read(&view, &*replicated.directory(&view)?, now)?;
@@ -123,7 +123,7 @@ impl SessionCloser {
 impl Task for SessionCloser {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         if !self.state.consensus.is_leader() {
             return Ok(INTERVAL);
         }

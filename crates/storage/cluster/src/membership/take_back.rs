@@ -15,7 +15,7 @@ use wire::{ErrorCode, Failure};
 
 use super::{Health, Mode, NodeStates};
 use crate::net::Survey;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// The failure detector needs about seven seconds to find that a former node has stopped.
 const DOWN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -44,7 +44,7 @@ impl TakeBack<'_> {
     ///
     /// # Errors
     /// A volume may be of another cluster or is in use, or two of them are in one placement group.
-    pub async fn admit(&self, key_fingerprint: &str) -> Result<(), ClusterError> {
+    pub async fn admit(&self, key_fingerprint: &str) -> Result<()> {
         let (mut nodes, groups) = self.read_layout().await?;
         self.check_known(&nodes)?;
         nodes.retain(|node| node.key_fingerprint != key_fingerprint && has_any(node, &self.volumes));
@@ -65,7 +65,7 @@ impl TakeBack<'_> {
     ///
     /// # Errors
     /// A volume may be of another cluster or is in use, or the member is already in one of its placement groups.
-    pub async fn admit_to_member(&self, taker: NodeId) -> Result<(), ClusterError> {
+    pub async fn admit_to_member(&self, taker: NodeId) -> Result<()> {
         let (mut nodes, groups) = self.read_layout().await?;
         self.check_known(&nodes)?;
         nodes.retain(|node| has_any(node, &self.volumes));
@@ -83,7 +83,7 @@ impl TakeBack<'_> {
     ///
     /// # Errors
     /// There is no leader, or the placement groups keep changing.
-    pub async fn complete(&self, node: NodeId) -> Result<(), ClusterError> {
+    pub async fn complete(&self, node: NodeId) -> Result<()> {
         for _ in 0..ATTEMPTS_MAX {
             let (nodes, groups) = self.read_layout().await?;
             let operations = hand_over(&nodes, &groups, &self.volumes, node);
@@ -98,11 +98,11 @@ impl TakeBack<'_> {
         Err(Failure::new(ErrorKind::Unavailable, ErrorCode::NoPlacement, text).into())
     }
 
-    async fn read_layout(&self) -> Result<(Vec<Node>, Vec<PlacementGroup>), ClusterError> {
+    async fn read_layout(&self) -> Result<(Vec<Node>, Vec<PlacementGroup>)> {
         self.state.read(|view| Ok::<_, ClusterError>((view.nodes()?, view.placement_groups()?))).await
     }
 
-    fn check_known(&self, nodes: &[Node]) -> Result<(), ClusterError> {
+    fn check_known(&self, nodes: &[Node]) -> Result<()> {
         let is_unknown = |volume: &&VolumeId| nodes.iter().all(|node| !node.volumes.contains(*volume));
         let Some(volume) = self.unlabelled.iter().find(is_unknown) else { return Ok(()) };
         let text = format!(
@@ -113,7 +113,7 @@ impl TakeBack<'_> {
     }
 
     /// A node that merely fails to answer this one may still be serving others from the original of a copied volume.
-    async fn wait_until_down(&self, former: &[Node]) -> Result<(), ClusterError> {
+    async fn wait_until_down(&self, former: &[Node]) -> Result<()> {
         let clock = &self.state.clock;
         let deadline = clock.now() + DOWN_TIMEOUT;
         loop {
@@ -130,7 +130,7 @@ impl TakeBack<'_> {
         }
     }
 
-    async fn update_states(&self, taker: Option<NodeId>) -> Result<(), ClusterError> {
+    async fn update_states(&self, taker: Option<NodeId>) -> Result<()> {
         let volumes = self.volumes.clone();
         let prepare = move |view: &View| state_changes(view, &volumes, taker);
         <dyn State>::transact(self.state, By::NODE, prepare, |update| Ok((update, ()))).await
@@ -188,7 +188,7 @@ fn hand_over(nodes: &[Node], groups: &[PlacementGroup], volumes: &[VolumeId], ta
 
 /// Returns the update that ends what was decided about the volumes on other nodes. The controllers would otherwise
 /// apply it to their new node.
-fn state_changes(view: &View, volumes: &[VolumeId], taker: Option<NodeId>) -> Result<RecordUpdate, ClusterError> {
+fn state_changes(view: &View, volumes: &[VolumeId], taker: Option<NodeId>) -> Result<RecordUpdate> {
     let states = NodeStates::read(view)?;
     let mut update = RecordUpdate::default();
     for node in view.nodes()? {

@@ -13,7 +13,7 @@ use types::VolumeId;
 use types::encoding::Feature;
 
 use super::{Mode, NodeState, NodeStates, down_timeout};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -34,7 +34,7 @@ impl VolumeMonitor {
 impl Task for VolumeMonitor {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let node = self.state.node;
         let read = |view: View| Ok::<_, ClusterError>((view.nodes()?, NodeStates::read(&view)?, down_timeout(&view)?));
         let (nodes, states, timeout) = self.state.read_local(read).await?;
@@ -70,7 +70,7 @@ impl Task for VolumeMonitor {
 }
 
 /// Sets the lost volumes, and records how much each new one has before its groups are rebuilt elsewhere.
-fn with_lost(view: &View, mut state: NodeState, lost: BTreeSet<VolumeId>) -> Result<NodeState, ClusterError> {
+fn with_lost(view: &View, mut state: NodeState, lost: BTreeSet<VolumeId>) -> Result<NodeState> {
     if view.has_feature(Feature::DiskRecords)? {
         let groups = view.placement_groups()?;
         let usage = view.group_usage()?;

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use types::{Condition, NodeId, RecordUpdate, Replica, RoundTrips, VolumeId};
 
 use super::Peers;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// The heartbeats remembered for each link.
 const WINDOW: usize = 32;
@@ -158,7 +158,7 @@ pub struct DistancePublisher {
 impl Task for DistancePublisher {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         let node = self.state.node;
         let published = self.state.read_local(move |view| view.record::<RoundTrips>(&node.to_string())).await?;
         let published = published.map(|stored| stored.value).unwrap_or_default();

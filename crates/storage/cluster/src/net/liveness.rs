@@ -19,7 +19,7 @@ use types::{Node, NodeId};
 use wire::peer;
 
 use super::{Peers, Traffic};
-use crate::ClusterError;
+use crate::{ClusterError, Result};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A node is offline after this long without a heartbeat, counted from startup if there has been none.
@@ -48,12 +48,8 @@ struct Seen {
 impl Liveness {
     /// Creates a detector that considers all nodes alive for one timeout.
     pub fn new(clock: Clock) -> Self {
-        Self {
-            started: Arc::new(RwLock::new(clock.now())),
-            clock,
-            last_seen: Arc::default(),
-            failing_since: Arc::default(),
-        }
+        let started = Arc::new(RwLock::new(clock.now()));
+        Self { clock, started, last_seen: Arc::default(), failing_since: Arc::default() }
     }
 
     /// Considers all nodes alive for another timeout, after a startup that may have taken minutes.
@@ -131,7 +127,7 @@ impl Heartbeat {
 impl Task for Heartbeat {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         if let Some(registered) = self.peers.registry.node(self.peers.node) {
             self.peers.processes.check_incarnation(registered.incarnation);
         }

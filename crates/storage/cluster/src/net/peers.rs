@@ -10,7 +10,7 @@ use types::{ClusterId, ErrorKind, Node, NodeId, OperationError};
 use wire::{Authority, ChannelPool, ConnectError, Connection, ErrorCode, Failure, Identity, v1};
 
 use super::{Links, Liveness, Processes, Registry, node_id};
-use crate::ClusterError;
+use crate::Result;
 
 /// Connection pools, one per traffic class: a heartbeat queued behind 64 MiB of blocks would trigger an election.
 #[derive(Debug)]
@@ -41,11 +41,10 @@ impl Channels {
     /// Returns the channel to a node. It connects on first use.
     pub fn get(&self, node: NodeId, address: &str, traffic: Traffic) -> Result<Connection, ConnectError> {
         match traffic {
-            Traffic::Urgent => &self.urgent,
-            Traffic::Log => &self.log,
-            Traffic::Bulk => &self.bulk,
+            Traffic::Urgent => self.urgent.get(node, address),
+            Traffic::Log => self.log.get(node, address),
+            Traffic::Bulk => self.bulk.get(node, address),
         }
-        .get(node, address)
     }
 }
 
@@ -68,15 +67,9 @@ pub struct Peers {
 impl Peers {
     /// Creates the handle of `node` and starts the failure detector's grace period.
     pub fn new(node: NodeId, channels: Arc<Channels>, registry: Registry, clock: Clock, seed: &Seed) -> Self {
-        Self {
-            registry,
-            liveness: Liveness::new(clock.clone()),
-            links: Links::new(clock.clone()),
-            processes: Processes::new(clock.clone(), seed),
-            node,
-            channels,
-            clock,
-        }
+        let liveness = Liveness::new(clock.clone());
+        let links = Links::new(clock.clone());
+        Self { registry, liveness, links, processes: Processes::new(clock.clone(), seed), node, channels, clock }
     }
 
     /// Returns all registered nodes except this one, ordered by ID.
@@ -85,7 +78,7 @@ impl Peers {
     }
 
     /// Returns those of [`Self::others`] that have responded recently.
-    pub(crate) fn online_others(&self) -> Vec<NodeId> {
+    pub fn online_others(&self) -> Vec<NodeId> {
         self.others().into_iter().map(|node| node.id).filter(|node| self.is_online(*node)).collect()
     }
 
@@ -133,7 +126,7 @@ impl Peers {
     ///
     /// # Errors
     /// The node is unknown or its address is invalid.
-    pub fn connect(&self, node: NodeId, traffic: Traffic) -> Result<Connection, ClusterError> {
+    pub fn connect(&self, node: NodeId, traffic: Traffic) -> Result<Connection> {
         let known = self.registry.node(node).ok_or(OperationError::NoNode { node })?;
         Ok(self.channel_at(node, &known.address, traffic)?)
     }

@@ -120,14 +120,9 @@ impl Peer {
 
 impl Processes {
     pub(super) fn new(clock: Clock, seed: &Seed) -> Self {
-        Self {
-            token: seed.u64().max(1),
-            clock,
-            peers: Arc::default(),
-            incarnation: Arc::default(),
-            eviction: Arc::default(),
-            evicted: Shutdown::new(),
-        }
+        let token = seed.u64().max(1);
+        let evicted = Shutdown::new();
+        Self { token, clock, peers: Arc::default(), incarnation: Arc::default(), eviction: Arc::default(), evicted }
     }
 
     /// Returns the stamp for a request or response to `node`.
@@ -137,11 +132,12 @@ impl Processes {
         }
         let mut peers = self.peers.lock();
         let peer = peers.entry(node).or_default();
+        let peer_received = peer.accepted.map_or(0, |process| process.received);
         Stamp {
             token: self.token,
             received: peer.received,
             peer_token: peer.token(),
-            peer_received: peer.accepted.map_or(0, |process| process.received),
+            peer_received,
             ..Stamp::default()
         }
     }

@@ -14,7 +14,7 @@ use parking_lot::RwLock;
 use types::{Node, NodeId, VolumeId};
 
 use crate::membership::NodeStates;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ReplicatedState, Result};
 
 /// The registered nodes, as last read from the local state. Clones share the cache.
 #[derive(Clone, Debug, Default)]
@@ -60,13 +60,13 @@ impl Registry {
     }
 
     /// Reloads the nodes from the locally applied state.
-    pub async fn refresh(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
+    pub async fn refresh(&self, state: &ReplicatedState) -> Result<()> {
         let registry = self.clone();
         state.read_local(move |view| registry.load(&view)).await
     }
 
     /// Reloads the nodes from a view.
-    pub fn load(&self, view: &View) -> Result<(), ClusterError> {
+    pub fn load(&self, view: &View) -> Result<()> {
         let nodes = view.nodes()?;
         let states = NodeStates::read(view)?;
         self.known.write().fenced.extend(nodes.iter().map(|node| node.id).filter(|node| states.of(*node).fenced));

@@ -12,7 +12,7 @@ use types::{ErrorKind, Node, NodeId, VolumeId};
 use wire::{ErrorCode, Failure, v1};
 
 use super::Peers;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ReplicatedState, Result};
 
 /// A node that takes longer is reported as unreachable.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// The source of this node's own status.
 pub trait LocalStatus: Send + Sync {
     /// Returns the fields that only this node knows; [`Survey`] fills in the registration and the role.
-    fn status(&self) -> BoxFuture<'_, Result<v1::NodeStatus, ClusterError>>;
+    fn status(&self) -> BoxFuture<'_, Result<v1::NodeStatus>>;
 }
 
 /// Queries the status of all nodes.
@@ -40,19 +40,19 @@ impl Survey {
     }
 
     /// Returns the status of every registered node, ordered by ID. Works without a leader.
-    pub async fn nodes(&self) -> Result<Vec<v1::NodeStatus>, ClusterError> {
+    pub async fn nodes(&self) -> Result<Vec<v1::NodeStatus>> {
         self.query(&self.state.read_local(|view| view.nodes()).await?).await
     }
 
     /// Returns whether a node responds and still reports a volume, as it does until it has closed a removed one.
-    pub(crate) async fn has_open(&self, node: NodeId, volume: VolumeId) -> Result<bool, ClusterError> {
+    pub(crate) async fn has_open(&self, node: NodeId, volume: VolumeId) -> Result<bool> {
         let status = self.nodes().await?.into_iter().find(|status| node_id(status) == node);
         Ok(status.is_some_and(|status| status.volumes.iter().any(|open| open.volume == volume.to_string())))
     }
 
     /// Returns this node's status, and the last that each peer reported. The health monitor queries them every few seconds,
     /// so only a node that has just joined is waited for.
-    pub(crate) async fn last_known(&self) -> Result<Vec<v1::NodeStatus>, ClusterError> {
+    pub(crate) async fn last_known(&self) -> Result<Vec<v1::NodeStatus>> {
         let nodes = self.state.read_local(|view| view.nodes()).await?;
         let status = |node| async move {
             let node: &Node = node;
@@ -65,18 +65,16 @@ impl Survey {
         join_all(nodes.iter().map(status)).await.into_iter().collect()
     }
 
-    pub(crate) async fn query(&self, nodes: &[Node]) -> Result<Vec<v1::NodeStatus>, ClusterError> {
+    pub(crate) async fn query(&self, nodes: &[Node]) -> Result<Vec<v1::NodeStatus>> {
         let statuses = join_all(nodes.iter().map(|node| self.query_one(node))).await;
         let mut labels = self.state.read_local(|view| view.node_labels()).await?;
-        let labelled = |status: v1::NodeStatus| v1::NodeStatus {
-            labels: labels.remove(&node_id(&status)).map(Into::into),
-            ..status
-        };
-        Ok(statuses.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().map(labelled).collect())
+        let mut statuses = statuses.into_iter().collect::<Result<Vec<_>>>()?;
+        statuses.iter_mut().for_each(|status| status.labels = labels.remove(&node_id(status)).map(Into::into));
+        Ok(statuses)
     }
 
     /// Returns this node's status. `node` is its registration, if that has been applied locally.
-    pub(crate) async fn query_local(&self, node: Option<&Node>) -> Result<v1::NodeStatus, ClusterError> {
+    pub(crate) async fn query_local(&self, node: Option<&Node>) -> Result<v1::NodeStatus> {
         if let Some(registered) = node {
             self.peers.processes.check_incarnation(registered.incarnation);
         }
@@ -98,7 +96,7 @@ impl Survey {
         Ok(v1::NodeStatus { node, role, rolled_back, metadata_damage, reachable: true, ..status })
     }
 
-    async fn query_one(&self, node: &Node) -> Result<v1::NodeStatus, ClusterError> {
+    async fn query_one(&self, node: &Node) -> Result<v1::NodeStatus> {
         if node.id == self.state.node {
             return self.query_local(Some(node)).await;
         }

@@ -47,14 +47,9 @@ impl Transport for Peers {
                 return Err(unreachable(eviction.to_string()));
             }
             let connection = self.channel_at(to, address, traffic).map_err(|error| unreachable(error.to_string()))?;
-            let message = peer::RaftMessage {
-                group: GROUP,
-                from: self.node.0,
-                to: to.0,
-                kind: wire_kind.into(),
-                payload,
-                stamp: Some(stamp),
-            };
+            let from = self.node.0;
+            let message =
+                peer::RaftMessage { group: GROUP, from, to: to.0, kind: wire_kind.into(), payload, stamp: Some(stamp) };
             let exchange = match kind {
                 // These must not wait for the handshake of a data connection.
                 MessageKind::Heartbeat => Either::Left(message.over_grpc(&connection)),

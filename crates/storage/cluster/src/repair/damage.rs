@@ -5,7 +5,6 @@
 //! durable state.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::volumes::{BadBlocks, Volumes};
@@ -17,7 +16,7 @@ use wire::v1;
 
 use super::losses::{LossReporter, Report};
 use crate::net::node_id;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, Result};
 
 /// Between passes. A pass over a healthy volume costs one index lookup.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -28,8 +27,6 @@ const PAGE_PAUSE: Duration = Duration::from_millis(100);
 
 /// The task that reports the bad blocks of one volume.
 pub struct DamageReporter {
-    state: ReplicatedState,
-    volumes: Arc<Volumes>,
     losses: LossReporter,
     volume: VolumeId,
     after: Option<BlockId>,
@@ -37,17 +34,17 @@ pub struct DamageReporter {
 
 impl DamageReporter {
     /// Creates the task for `volume`.
-    pub const fn new(state: ReplicatedState, volumes: Arc<Volumes>, losses: LossReporter, volume: VolumeId) -> Self {
-        Self { state, volumes, losses, volume, after: None }
+    pub const fn new(losses: LossReporter, volume: VolumeId) -> Self {
+        Self { losses, volume, after: None }
     }
 }
 
 impl Task for DamageReporter {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
-        let Self { state, volumes, losses, volume, after } = self;
-        report_page(volumes, *volume, after, PAGE, |blocks| report_counted(state, losses, *volume, blocks)).await
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
+        let Self { losses, volume, after } = self;
+        report_page(&losses.volumes, *volume, after, PAGE, |blocks| report_counted(losses, *volume, blocks)).await
     }
 
     fn on_error(&self, error: &ClusterError) -> Duration {
@@ -58,16 +55,13 @@ impl Task for DamageReporter {
 
 /// Reports one page of bad blocks and returns the delay until the next. Advances `after` unless the report was
 /// deferred.
-async fn report_page<T>(
+async fn report_page<T: Future<Output = Result<Report>>>(
     volumes: &Volumes,
     volume: VolumeId,
     after: &mut Option<BlockId>,
     limit: usize,
     report: impl FnOnce(Vec<BlockId>) -> T,
-) -> Result<Duration, ClusterError>
-where
-    T: Future<Output = Result<Report, ClusterError>>,
-{
+) -> Result<Duration> {
     let BadBlocks { blocks, next } = volumes.bad_blocks(volume, *after, limit).await?;
     if !blocks.is_empty() && report(blocks).await? == Report::Deferred {
         return Ok(INTERVAL);
@@ -76,14 +70,9 @@ where
     Ok(next.map_or(INTERVAL, |_| PAGE_PAUSE))
 }
 
-async fn report_counted(
-    state: &ReplicatedState,
-    losses: &LossReporter,
-    volume: VolumeId,
-    blocks: Vec<BlockId>,
-) -> Result<Report, ClusterError> {
-    let node = state.node;
-    let blocks = state.read_local(move |view| view.expected_replicas(node, volume, &blocks)).await?;
+async fn report_counted(losses: &LossReporter, volume: VolumeId, blocks: Vec<BlockId>) -> Result<Report> {
+    let node = losses.state.node;
+    let blocks = losses.state.read_local(move |view| view.expected_replicas(node, volume, &blocks)).await?;
     let replicas = blocks.len();
     let report = losses.report(volume, blocks).await?;
     if replicas > 0 && report == Report::Done {

@@ -14,7 +14,7 @@ use blockstore::ReconcileEvent;
 use blockstore::volumes::Volumes;
 use types::{BlockId, Operation, ReplicaOperation, VolumeId};
 
-use crate::{ClusterError, ReplicatedState};
+use crate::{ReplicatedState, Result};
 
 /// The repair queue length above which no more work is queued for a node: enough to keep repair busy without bloating
 /// the state.
@@ -32,8 +32,8 @@ pub(crate) enum Report {
 /// Reports the lost replicas of this node. Clones share the throttle.
 #[derive(Clone)]
 pub struct LossReporter {
-    state: ReplicatedState,
-    volumes: Arc<Volumes>,
+    pub(super) state: ReplicatedState,
+    pub(super) volumes: Arc<Volumes>,
     pub(super) throttle: Arc<Throttle>,
 }
 
@@ -44,7 +44,7 @@ impl LossReporter {
     }
 
     /// Reports that the replicas of `blocks` on a volume are lost, unless throttled.
-    pub(crate) async fn report(&self, volume: VolumeId, blocks: Vec<BlockId>) -> Result<Report, ClusterError> {
+    pub(crate) async fn report(&self, volume: VolumeId, blocks: Vec<BlockId>) -> Result<Report> {
         if blocks.is_empty() {
             return Ok(Report::Done);
         }

@@ -18,19 +18,19 @@ use wire::{ErrorCode, Failure, peer};
 use super::repairer::Uncopied;
 use crate::balance::read_topology;
 use crate::net::{Peers, Traffic};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// Blocks per operation. With all their shards, they fit into an ordinary request.
 const BATCH: usize = 256;
 const FIND_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Prepares the search for the lost blocks of a view. Blocks.
-pub fn losses(view: &View) -> Result<Losses, ClusterError> {
+pub fn losses(view: &View) -> Result<Losses> {
     losses_in(view, &read_topology(view)?)
 }
 
 /// Like [`losses`], given the topology of the view.
-pub(crate) fn losses_in(view: &View, topology: &Topology) -> Result<Losses, ClusterError> {
+pub(crate) fn losses_in(view: &View, topology: &Topology) -> Result<Losses> {
     let kept = topology.volumes.values().filter(|volume| volume.disposition != Disposition::Abandoned);
     let records = view.records::<Uncopied>()?.into_iter();
     let uncopied = records.filter_map(|stored| Some((stored.name.parse().ok()?, stored.value.blocks))).collect();
@@ -41,7 +41,7 @@ pub(crate) fn losses_in(view: &View, topology: &Topology) -> Result<Losses, Clus
 ///
 /// # Errors
 /// A volume that has not been given up does not answer.
-pub async fn find_blocks(volumes: &Volumes, request: peer::FindRequest) -> Result<peer::FindResponse, ClusterError> {
+pub async fn find_blocks(volumes: &Volumes, request: peer::FindRequest) -> Result<peer::FindResponse> {
     let ids: Vec<BlockId> = request.ids.into_iter().map(BlockId::from).collect();
     let mut absent = ids.clone();
     for volume in volumes.ids() {
@@ -100,7 +100,7 @@ impl LossAcceptor<'_> {
     ///
     /// # Errors
     /// `Conflict` if a node or volume that may have the blocks does not answer.
-    pub async fn accept(&self, after: Lin) -> Result<AcceptedLoss, ClusterError> {
+    pub async fn accept(&self, after: Lin) -> Result<AcceptedLoss> {
         let page = self.state.read(move |view| Page::read(&view, after)).await?;
         for batch in page.candidates.chunks(BATCH) {
             let found = self.find(&page, batch).await?;
@@ -115,7 +115,7 @@ impl LossAcceptor<'_> {
     }
 
     /// Returns the replicas and shards of a batch that some node has.
-    async fn find(&self, page: &Page, batch: &[Candidate]) -> Result<BTreeSet<BlockId>, ClusterError> {
+    async fn find(&self, page: &Page, batch: &[Candidate]) -> Result<BTreeSet<BlockId>> {
         let request = peer::FindRequest {
             ids: batch.iter().flat_map(Candidate::stored_ids).map(Into::into).collect(),
             abandoned_volumes: page.abandoned.iter().map(ToString::to_string).collect(),
@@ -128,7 +128,7 @@ impl LossAcceptor<'_> {
         Ok(found)
     }
 
-    async fn ask(&self, node: &Node, request: peer::FindRequest) -> Result<peer::FindResponse, ClusterError> {
+    async fn ask(&self, node: &Node, request: peer::FindRequest) -> Result<peer::FindResponse> {
         if node.id == self.state.node {
             return find_blocks(self.volumes, request).await;
         }
@@ -138,7 +138,7 @@ impl LossAcceptor<'_> {
 }
 
 impl Page {
-    fn read(view: &View, after: Lin) -> Result<Self, ClusterError> {
+    fn read(view: &View, after: Lin) -> Result<Self> {
         let topology = read_topology(view)?;
         let page = losses_in(view, &topology)?.files(Some(after))?;
         let mut candidates = BTreeMap::new();

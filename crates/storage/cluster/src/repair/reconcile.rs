@@ -24,7 +24,7 @@ use types::{ClusterId, VolumeId};
 
 use super::losses::{LossReporter, Report};
 use crate::gc::RevertGuard;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// How often to check whether a pass is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -65,17 +65,10 @@ struct Pass {
 
 impl Reconciler {
     /// Creates the task for `volume`, which belongs to `cluster`.
-    pub const fn new(
-        state: ReplicatedState,
-        volumes: Arc<Volumes>,
-        losses: LossReporter,
-        guard: RevertGuard,
-        volume: VolumeId,
-        cluster: ClusterId,
-    ) -> Self {
+    pub fn new(losses: LossReporter, guard: RevertGuard, volume: VolumeId, cluster: ClusterId) -> Self {
         Self {
-            state,
-            volumes,
+            state: losses.state.clone(),
+            volumes: Arc::clone(&losses.volumes),
             losses,
             guard,
             volume,
@@ -88,18 +81,15 @@ impl Reconciler {
     }
 
     /// Returns whether a routine pass is due. On the days between two passes, checks the segment files instead.
-    async fn check_daily(&mut self, now_seconds: i64) -> Result<bool, ClusterError> {
+    async fn check_daily(&mut self, now_seconds: i64) -> Result<bool> {
         let node = self.state.node;
         let volume = self.volume;
         let last = self.volumes.reconciled_seconds(volume).await?;
         if !is_due(last, now_seconds, 0) || !is_due(self.checked_seconds, now_seconds, 0) {
             return Ok(false);
         }
-        if is_due(
-            last,
-            now_seconds,
-            self.state.read_local(move |view| view.expected_replica_count(node, volume)).await?,
-        ) {
+        let expected = self.state.read_local(move |view| view.expected_replica_count(node, volume)).await?;
+        if is_due(last, now_seconds, expected) {
             return Ok(true);
         }
         // A loss marks the volume as unreconciled.
@@ -109,7 +99,7 @@ impl Reconciler {
     }
 
     /// Returns whether a volume that has just been opened is as a shutdown left it, and too large to check anyway.
-    async fn is_unchanged(&self) -> Result<bool, ClusterError> {
+    async fn is_unchanged(&self) -> Result<bool> {
         let node = self.state.node;
         let volume = self.volume;
         let expected = self.state.read_local(move |view| view.expected_replica_count(node, volume)).await?;
@@ -120,7 +110,7 @@ impl Reconciler {
         Ok(usage.was_closed && self.guard.take_current(volume).await? && is_complete && is_stamped)
     }
 
-    async fn start_pass_if_due(&mut self, now_seconds: i64) -> Result<Option<Pass>, ClusterError> {
+    async fn start_pass_if_due(&mut self, now_seconds: i64) -> Result<Option<Pass>> {
         let volume = self.volume;
         let is_repeat_due = self.repeat_at.is_some_and(|time| time <= self.state.clock.now());
         if !is_repeat_due && self.volumes.is_reconciled(volume).await? && !self.check_daily(now_seconds).await? {
@@ -151,7 +141,7 @@ impl Reconciler {
 impl Task for Reconciler {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         if !self.has_recorded_rollback && self.state.consensus.rollback().is_some() {
             self.volumes.record_reconciliation(self.volume, ReconcileEvent::Required).await?;
             self.has_recorded_rollback = true;

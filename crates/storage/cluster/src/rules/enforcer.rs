@@ -21,7 +21,7 @@ use wire::{ErrorCode, Failure};
 use super::targets::placement_map;
 use crate::data::BlockMover;
 use crate::pacing::{CurrentPace, transfer_time};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a round in which some check failed.
@@ -32,6 +32,9 @@ const POOL_GRACE: Duration = Duration::from_secs(10);
 const ATTEMPTS: u32 = 3;
 /// The blocks moved between two pauses of the rate limit.
 const BATCH_BLOCKS: usize = 32;
+
+/// Blocks, with their digests and lengths.
+type Blocks = BTreeSet<(BlockId, Digest, u32)>;
 
 /// The task that processes placement checks, and removes rules and pools that are no longer used.
 pub struct RuleEnforcer {
@@ -51,7 +54,7 @@ impl RuleEnforcer {
     }
 
     /// Walks the tree of a check. A failure to move some blocks does not keep the others from moving.
-    async fn run(&mut self, check: Stored<PlacementCheck>, clock: &Clock) -> Result<(), ClusterError> {
+    async fn run(&mut self, check: Stored<PlacementCheck>, clock: &Clock) -> Result<()> {
         let root: Lin = check.name.parse().unwrap_or_default();
         let mut walk = PlacementWalk::new(root);
         let mut error = None;
@@ -76,7 +79,7 @@ impl RuleEnforcer {
     }
 
     /// Repeats a step of the walk until it finds nothing misplaced. Returns the reason if blocks had to be left behind.
-    async fn advance(&self, walk: &mut PlacementWalk, clock: &Clock) -> Result<Option<String>, ClusterError> {
+    async fn advance(&self, walk: &mut PlacementWalk, clock: &Clock) -> Result<Option<String>> {
         let start = walk.clone();
         let mut attempt = 0;
         let mut reason = "the files kept changing".to_owned();
@@ -92,7 +95,7 @@ impl RuleEnforcer {
                 return Ok((!misplaced.is_empty()).then_some(reason));
             }
             for (target, blocks) in by_target(misplaced, &map, attempt) {
-                if let Err(error) = self.move_blocks(target, Vec::from_iter(blocks), clock).await {
+                if let Err(error) = self.move_blocks(target, blocks, clock).await {
                     tracing::info!(%error, "cannot move blocks to the pool of their placement rule");
                     reason = error.to_string();
                 }
@@ -101,17 +104,12 @@ impl RuleEnforcer {
         }
     }
 
-    async fn move_blocks(
-        &self,
-        target: Option<PgId>,
-        blocks: Vec<(BlockId, Digest, u32)>,
-        clock: &Clock,
-    ) -> Result<(), ClusterError> {
+    async fn move_blocks(&self, target: Option<PgId>, blocks: Blocks, clock: &Clock) -> Result<()> {
         let unwritable =
             || Failure::new(ErrorKind::Unavailable, ErrorCode::NoPlacement, "the pool has no writable placement group");
         let pg = target.ok_or_else(unwritable)?;
         let mut result = Ok(());
-        for batch in blocks.chunks(BATCH_BLOCKS) {
+        for batch in Vec::from_iter(blocks).chunks(BATCH_BLOCKS) {
             let ids: Vec<_> = batch.iter().map(|&(block, digest, _)| (block, digest)).collect();
             let bytes: u64 = batch.iter().map(|(.., length)| u64::from(*length)).sum();
             let earliest_end = clock.now() + transfer_time(bytes, self.pace.borrow().repair_rate);
@@ -127,7 +125,7 @@ impl RuleEnforcer {
     }
 
     /// Deletes the rules of directories that not even a snapshot contains, and the empty pools that no rule names.
-    async fn remove_unused(&mut self, now: Instant) -> Result<(), ClusterError> {
+    async fn remove_unused(&mut self, now: Instant) -> Result<()> {
         let (rules, pools) = self.state.read_local(|view| unused(&view)).await?;
         if !rules.writes.is_empty() {
             self.state.propose(rules).await?;
@@ -145,7 +143,7 @@ impl RuleEnforcer {
 impl Task for RuleEnforcer {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         if !self.state.consensus.is_leader() {
             return Ok(IDLE_INTERVAL);
         }
@@ -161,12 +159,8 @@ impl Task for RuleEnforcer {
     }
 }
 
-/// Groups blocks, with their digests and lengths, by the placement group to which they should move.
-fn by_target(
-    misplaced: Vec<MisplacedBlock>,
-    map: &PlacementMap,
-    attempt: u32,
-) -> BTreeMap<Option<PgId>, BTreeSet<(BlockId, Digest, u32)>> {
+/// Groups blocks by the placement group to which they should move.
+fn by_target(misplaced: Vec<MisplacedBlock>, map: &PlacementMap, attempt: u32) -> BTreeMap<Option<PgId>, Blocks> {
     let mut targets = BTreeMap::<_, BTreeSet<_>>::new();
     for MisplacedBlock { lin, offset, block, digest, length, pool } in misplaced {
         let target = map.choose(pool, PlacementKey::of_file(lin, offset), attempt).map(|group| group.id);
@@ -176,7 +170,7 @@ fn by_target(
 }
 
 /// Returns the deletion of the unused rules, and the unused pools.
-fn unused(view: &View) -> Result<(RecordUpdate, BTreeSet<PoolId>), ClusterError> {
+fn unused(view: &View) -> Result<(RecordUpdate, BTreeSet<PoolId>)> {
     let mut deletion = RecordUpdate::default();
     // A shard pool counts as part of its parent.
     let owners: BTreeMap<PoolId, PoolId> = view.pools()?.iter().map(|pool| (pool.id, pool.owner())).collect();

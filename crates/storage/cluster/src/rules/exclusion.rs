@@ -2,20 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use namespace::{StoreError, View};
+use namespace::View;
 use placement::Topology;
 use types::{Distances, ErrorKind, Labels, NodeId, PlacementGroup, PlacementRule, Pool};
 use wire::{ErrorCode, Failure};
 
-use crate::ClusterError;
 use crate::balance::read_topology;
+use crate::{ClusterError, Result};
 
 /// Returns the members that may not receive blocks. Reads nothing for a pool without a constraint.
-pub(crate) fn excluded_members(
-    view: &View,
-    pool: &Pool,
-    group: &PlacementGroup,
-) -> Result<BTreeSet<NodeId>, StoreError> {
+pub(crate) fn excluded_members(view: &View, pool: &Pool, group: &PlacementGroup) -> Result<BTreeSet<NodeId>> {
     let constraint = &pool.constraint;
     if constraint.allows_all() {
         return Ok(BTreeSet::new());
@@ -31,7 +27,7 @@ pub(crate) fn excluded_members(
 
 /// Returns the error for a write to a group with fewer than `needed` allowed members. It is transient while there are enough
 /// allowed nodes to move the group to, or a rule of the pool is about to be suspended.
-pub(crate) fn refusal(view: &View, pool: &Pool, needed: u16) -> Result<Failure, ClusterError> {
+pub(crate) fn refusal(view: &View, pool: &Pool, needed: u16) -> Result<Failure> {
     let Pool { constraint, .. } = pool;
     let allowed = read_topology(view)?.eligible_nodes(constraint);
     let rule = format!("the placement rule ({constraint}) of pool {}", pool.name());

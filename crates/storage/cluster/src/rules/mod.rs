@@ -29,7 +29,7 @@ use crate::balance::{ensure_pool, observe};
 use crate::leases::Holders;
 use crate::membership::NodeStates;
 use crate::net::Survey;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// Bounds the size of `placement list`.
 const RULES_MAX: usize = 4096;
@@ -41,13 +41,13 @@ const POOL_ATTEMPTS_MAX: u32 = 8;
 /// # Errors
 /// The inode is not a directory, or the nodes cannot meet the constraint of a rule that is not `best_effort`.
 pub async fn set(
-    state: &ReplicatedState,
     survey: &Survey,
     principal: Principal,
     directory: Lin,
     mut constraint: Constraint,
     best_effort: bool,
-) -> Result<(), ClusterError> {
+) -> Result<()> {
+    let state = &survey.state;
     let (path, pools) =
         state.read(move |view| Ok::<_, ClusterError>((check_new(&view, directory)?, view.pools()?))).await?;
     // A node sets rules only in a recovery, which must not lose the rest of a rule for want of a class.
@@ -59,11 +59,11 @@ pub async fn set(
         state.read(move |view| check_class(&view, class)).await?;
     }
     if !best_effort {
-        check_feasible(state, survey, &constraint, &pools, needs_class).await?;
+        check_feasible(survey, &constraint, &pools, needs_class).await?;
     }
     let name = directory.to_string();
     let resource = format!("{path}: {constraint}{}", if best_effort { "; best effort" } else { "" });
-    let mut pool = ensure_pool(state, survey, constraint.clone()).await?.id;
+    let mut pool = ensure_pool(survey, constraint.clone()).await?.id;
     let put = |pool| {
         let rule = PlacementRule { pool, best_effort, is_suspended: false };
         RecordUpdate::default().put(&name, &rule, Condition::Any).put(&name, &PlacementCheck::default(), Condition::Any)
@@ -71,7 +71,7 @@ pub async fn set(
     state.propose_for(principal, put(pool).audited(Action::SetPlacement, resource).into()).await?;
     // An unused pool can be deleted until a rule names it.
     for _ in 0..POOL_ATTEMPTS_MAX {
-        let current = ensure_pool(state, survey, constraint.clone()).await?.id;
+        let current = ensure_pool(survey, constraint.clone()).await?.id;
         if current == pool {
             return Ok(());
         }
@@ -86,7 +86,7 @@ pub async fn set(
 ///
 /// # Errors
 /// The directory has no rule of its own.
-pub async fn unset(state: &ReplicatedState, principal: Principal, directory: Lin) -> Result<(), ClusterError> {
+pub async fn unset(state: &ReplicatedState, principal: Principal, directory: Lin) -> Result<()> {
     let path = state.read(move |view| report::printable_path(&view, directory)).await?;
     let name = directory.to_string();
     let update = RecordUpdate::default().delete::<PlacementRule>(&name, Condition::Present);
@@ -101,7 +101,7 @@ pub async fn unset(state: &ReplicatedState, principal: Principal, directory: Lin
 }
 
 /// Checks that a directory can take a rule, and returns its path.
-fn check_new(view: &namespace::View, directory: Lin) -> Result<String, ClusterError> {
+fn check_new(view: &namespace::View, directory: Lin) -> Result<String> {
     if view.attributes(directory)?.kind != FileKind::Directory {
         let message = "only a directory can have a placement rule: set it on the parent".to_owned();
         return Err(Failure { message, ..OperationError::NotDirectory { lin: directory }.into() }.into());
@@ -114,7 +114,7 @@ fn check_new(view: &namespace::View, directory: Lin) -> Result<String, ClusterEr
     report::printable_path(view, directory)
 }
 
-fn check_class(view: &namespace::View, class: DiskClass) -> Result<(), ClusterError> {
+fn check_class(view: &namespace::View, class: DiskClass) -> Result<()> {
     crate::format_level::require(view, Feature::DiskRecords, "a rule with a class")?;
     if NodeStates::read(view)?.classes().0.values().any(|found| *found == class) {
         return Ok(());
@@ -126,17 +126,11 @@ fn check_class(view: &namespace::View, class: DiskClass) -> Result<(), ClusterEr
     Err(Failure::new(ErrorKind::Conflict, ErrorCode::RuleUnsatisfiable, text).into())
 }
 
-async fn check_feasible(
-    state: &ReplicatedState,
-    survey: &Survey,
-    constraint: &Constraint,
-    pools: &[Pool],
-    needs_class: bool,
-) -> Result<(), ClusterError> {
+async fn check_feasible(survey: &Survey, constraint: &Constraint, pools: &[Pool], needs_class: bool) -> Result<()> {
     let existing = pools.iter().find(|pool| pool.constraint == *constraint);
     let pool = existing.or_else(|| pools.iter().find(|pool| pool.id == PoolId::DEFAULT));
     let replicas = pool.map_or(1, |pool| usize::from(pool.replicas));
-    let topology = observe(state, survey).await?;
+    let topology = observe(survey).await?;
     let eligible =
         if needs_class { topology.eligible_nodes_with_class(constraint) } else { topology.eligible_nodes(constraint) };
     if eligible >= replicas {

@@ -14,7 +14,7 @@ use wire::{AlertCode, v1};
 use crate::balance::read_topology;
 use crate::membership::{Health, NodeStates};
 use crate::net::Survey;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ReplicatedState, Result};
 
 /// The pending checks that a report considers.
 const CHECKS_MAX: usize = 1024;
@@ -29,12 +29,12 @@ struct UnreliableVolumes {
 }
 
 /// Returns all rules, sorted by path.
-pub async fn list(state: &ReplicatedState) -> Result<Vec<v1::PlacementRule>, ClusterError> {
+pub async fn list(state: &ReplicatedState) -> Result<Vec<v1::PlacementRule>> {
     state.read(|view| Report::read(&view)?.rules()).await
 }
 
 /// Returns an alert for each rule whose data is not where it should be, and cannot be moved there.
-pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
+pub fn alerts(view: &View) -> Result<Vec<v1::Alert>> {
     let alert = |rule: v1::PlacementRule| {
         let path = display_name(&rule.path, &rule.former_path);
         AlertCode::PlacementUnmet.alert(&path, format!("The placement rule of {path} is not met: {}.", rule.problem))
@@ -46,12 +46,7 @@ pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
 ///
 /// # Errors
 /// The inode or the snapshot does not exist, or the state cannot be read.
-pub async fn explain(
-    state: &ReplicatedState,
-    survey: &Survey,
-    lin: Lin,
-    snapshot: Option<SnapshotId>,
-) -> Result<v1::Explanation, ClusterError> {
+pub async fn explain(survey: &Survey, lin: Lin, snapshot: Option<SnapshotId>) -> Result<v1::Explanation> {
     let statuses = survey.last_known().await?;
     let failed = statuses.iter().flat_map(|status| &status.failed_volumes);
     let unchecked = statuses.iter().flat_map(|status| &status.unreconciled_volumes);
@@ -59,14 +54,14 @@ pub async fn explain(
         failed: failed.filter_map(|failed| failed.volume.parse().ok()).collect(),
         unchecked: unchecked.filter_map(|volume| volume.parse().ok()).collect(),
     };
-    let read = move |view: View| -> Result<v1::Explanation, ClusterError> {
+    let read = move |view: View| -> Result<v1::Explanation> {
         let files = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(snapshot))?;
         Report::read(&view)?.explain(lin, &Layout::read(&files, lin)?, &unreliable)
     };
-    state.read(read).await
+    survey.state.read(read).await
 }
 
-pub(super) fn printable_path(view: &View, directory: Lin) -> Result<String, ClusterError> {
+pub(super) fn printable_path(view: &View, directory: Lin) -> Result<String> {
     Ok(display_name(&path(view, directory)?, &former_path(view, directory)?))
 }
 
@@ -79,7 +74,7 @@ fn display_name(path: &[u8], former_path: &[u8]) -> String {
 }
 
 /// Returns the path that a removed directory has in the newest snapshot that contains it, or nothing.
-fn former_path(view: &View, directory: Lin) -> Result<Bytes, ClusterError> {
+fn former_path(view: &View, directory: Lin) -> Result<Bytes> {
     if !path(view, directory)?.is_empty() {
         return Ok(Bytes::new());
     }
@@ -94,7 +89,7 @@ fn former_path(view: &View, directory: Lin) -> Result<Bytes, ClusterError> {
 }
 
 /// Returns the pools for which no other takes over: those of the existing directories whose rules are not best effort.
-pub(crate) fn strict_pools(view: &View) -> Result<BTreeSet<PoolId>, ClusterError> {
+pub(crate) fn strict_pools(view: &View) -> Result<BTreeSet<PoolId>> {
     let mut pools = BTreeSet::new();
     for rule in view.records::<PlacementRule>()? {
         let is_needed = !rule.value.best_effort && !pools.contains(&rule.value.pool);
@@ -106,7 +101,7 @@ pub(crate) fn strict_pools(view: &View) -> Result<BTreeSet<PoolId>, ClusterError
 }
 
 /// Returns a directory's path, or nothing if it has been removed.
-fn path(view: &View, directory: Lin) -> Result<Bytes, ClusterError> {
+fn path(view: &View, directory: Lin) -> Result<Bytes> {
     match view.directory_path(directory) {
         Err(namespace::Failure::Rejected(_)) => Ok(Bytes::new()),
         found => Ok(found?.unwrap_or_default()),
@@ -123,7 +118,7 @@ struct Layout {
 }
 
 impl Layout {
-    fn read(view: &View, lin: Lin) -> Result<Self, ClusterError> {
+    fn read(view: &View, lin: Lin) -> Result<Self> {
         let mut layout = Self::default();
         match view.content(lin)? {
             StoredContent::Inline(bytes) => layout.inline_bytes = bytes.len() as u64,
@@ -137,7 +132,7 @@ impl Layout {
         Ok(layout)
     }
 
-    fn add(&mut self, view: &View, extent: FileExtent) -> Result<(), ClusterError> {
+    fn add(&mut self, view: &View, extent: FileExtent) -> Result<()> {
         match extent {
             FileExtent::Tail(tail) => self.inline_bytes += tail.bytes.len() as u64,
             FileExtent::Block(extent) => {
@@ -160,7 +155,7 @@ struct Report<'a> {
 }
 
 impl<'a> Report<'a> {
-    fn read(view: &'a View) -> Result<Self, ClusterError> {
+    fn read(view: &'a View) -> Result<Self> {
         let mut checks = BTreeMap::<Lin, Option<String>>::new();
         for check in view.records_after::<PlacementCheck>("", CHECKS_MAX)? {
             if let Some(rule) = view.rule_for(check.name.parse().unwrap_or_default())? {
@@ -174,7 +169,7 @@ impl<'a> Report<'a> {
         Ok(Self { view, topology: read_topology(view)?, labels: view.node_labels()?, checks })
     }
 
-    fn rules(&self) -> Result<Vec<v1::PlacementRule>, ClusterError> {
+    fn rules(&self) -> Result<Vec<v1::PlacementRule>> {
         let mut rules = Vec::new();
         for stored in self.view.records::<PlacementRule>()? {
             let rule = InheritedRule::new(stored.name.parse().unwrap_or_default(), stored.value);
@@ -184,7 +179,7 @@ impl<'a> Report<'a> {
         Ok(rules)
     }
 
-    fn rule(&self, rule: InheritedRule) -> Result<v1::PlacementRule, ClusterError> {
+    fn rule(&self, rule: InheritedRule) -> Result<v1::PlacementRule> {
         let pool = self.topology.pool(rule.pool);
         let check = self.checks.get(&rule.directory);
         let constraint = pool.map(|pool| pool.constraint.clone()).unwrap_or_default();
@@ -208,12 +203,7 @@ impl<'a> Report<'a> {
         })
     }
 
-    fn explain(
-        &self,
-        lin: Lin,
-        layout: &Layout,
-        unreliable: &UnreliableVolumes,
-    ) -> Result<v1::Explanation, ClusterError> {
+    fn explain(&self, lin: Lin, layout: &Layout, unreliable: &UnreliableVolumes) -> Result<v1::Explanation> {
         let rule = self.view.rule_for(lin)?;
         let pool = rule.and_then(|rule| self.topology.pool(rule.pool));
         let constraint = pool.map(|pool| pool.constraint.clone()).unwrap_or_default();
@@ -225,12 +215,12 @@ impl<'a> Report<'a> {
         for group in &self.topology.groups {
             let Some(blocks) = layout.groups.get(&group.id) else { continue };
             spare_members.push(self.count_replicas(group, blocks, &states, unreliable, &mut held)?);
+            let bytes: u64 = blocks.iter().map(|(_, bytes)| bytes).sum();
             if let Some(scheme) = group.scheme {
-                *coded_bytes.entry(scheme.to_string()).or_default() +=
-                    blocks.iter().map(|(_, bytes)| bytes).sum::<u64>();
+                *coded_bytes.entry(scheme.to_string()).or_default() += bytes;
             }
             if !self.obeys(group, &constraint) {
-                misplaced_bytes += blocks.iter().map(|(_, bytes)| bytes).sum::<u64>();
+                misplaced_bytes += bytes;
             }
         }
         let holder = |node: types::Node| {
@@ -261,7 +251,7 @@ impl<'a> Report<'a> {
         states: &NodeStates,
         unreliable: &UnreliableVolumes,
         held: &mut BTreeMap<NodeId, (u64, u64)>,
-    ) -> Result<Option<usize>, ClusterError> {
+    ) -> Result<Option<usize>> {
         let data_shards = group.scheme.map_or(1, |scheme| u64::from(scheme.data));
         let mut spare = Some(usize::MAX);
         let usage = self.topology.usage_of(group.id);
@@ -287,13 +277,11 @@ impl<'a> Report<'a> {
 
     /// Returns whether every replica of a group is where a constraint allows it.
     fn obeys(&self, group: &PlacementGroup, constraint: &Constraint) -> bool {
+        let Topology { classes, distances, .. } = &self.topology;
         group.replicas.iter().all(|replica| {
             self.labels.get(&replica.node).is_some_and(|labels| constraint.admits(labels))
-                && self.topology.classes.satisfy(constraint, replica.volume)
-                && group
-                    .replicas
-                    .iter()
-                    .all(|other| self.topology.distances.allow(constraint, replica.node, other.node))
+                && classes.satisfy(constraint, replica.volume)
+                && group.replicas.iter().all(|other| distances.allow(constraint, replica.node, other.node))
         })
     }
 }

@@ -11,7 +11,7 @@ use types::{Condition, PlacementCheck, PlacementRule, Pool, RecordUpdate};
 
 use crate::balance::observe;
 use crate::net::Survey;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// Far below the time for which clients retry a write.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -26,7 +26,7 @@ pub struct RuleSuspender {
 impl Task for RuleSuspender {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         if !self.state.consensus.is_leader() {
             return Ok(INTERVAL);
         }
@@ -35,7 +35,7 @@ impl Task for RuleSuspender {
         if rules.is_empty() {
             return Ok(INTERVAL);
         }
-        let topology = observe(&self.state, &self.survey).await?;
+        let topology = observe(&self.survey).await?;
         for stored in rules {
             // One writable group suffices, because a writer tries them in turn.
             let is_writable = |pool: &Pool| topology.groups_of(pool).any(|group| topology.is_writable(pool, group));

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use types::Timestamp;
 use wire::v1;
 
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// The version of the file format.
 const FORMAT: u32 = 1;
@@ -96,7 +96,7 @@ pub struct ClockMonitor {
 impl Task for ClockMonitor {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         let (time, jump) =
             self.state.read_local(|view| Ok::<_, ClusterError>((view.state_time(), view.time_jump()))).await?;
         let tracker = Arc::clone(&self.tracker);
@@ -113,11 +113,8 @@ impl Task for ClockMonitor {
 /// Returns whether a report confirms a jump: the clock last agreed before the jump, has not been set since the process
 /// started, and matches the leader's.
 pub fn confirms(report: &v1::ClockReport, jump: TimeJump) -> bool {
-    let v1::ClockReport { agreed: Some(agreed), started: Some(started), now: Some(now), uptime: Some(uptime) } =
-        *report
-    else {
-        return false;
-    };
+    let (Some(agreed), Some(started)) = (report.agreed, report.started) else { return false };
+    let (Some(now), Some(uptime)) = (report.now, report.uptime) else { return false };
     let agreed_before = agreed.seconds <= jump.from.plus(TIME_SLACK).seconds;
     agreed_before
         && is_near(now.seconds, jump.leader_clock.seconds)

@@ -16,7 +16,7 @@ use namespace::SessionState;
 use runtime::Clock;
 use types::{LOCK_LEASE, LogPosition, Operation, SessionId};
 
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 const POLLS_PER_LEASE: u32 = 10;
 
@@ -37,7 +37,7 @@ impl LockLeaseMonitor {
 impl Task for LockLeaseMonitor {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
         // Taken first, so that a failed step resets all counts.
         let previous = mem::take(&mut self.idle);
         let mut idle = BTreeMap::new();
@@ -60,6 +60,6 @@ impl Task for LockLeaseMonitor {
     }
 }
 
-fn lock_holders(view: namespace::View) -> Result<Vec<SessionState>, ClusterError> {
+fn lock_holders(view: namespace::View) -> Result<Vec<SessionState>> {
     Ok(view.find_sessions(|session| session.locks > 0)?)
 }

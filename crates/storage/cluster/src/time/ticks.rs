@@ -15,7 +15,7 @@ use runtime::metrics::Gauge;
 use tokio::time::Instant;
 use types::{Operation, SessionId};
 
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// How long an unneeded replica is kept before deletion: ten minutes with the default lease. This lets readers finish,
 /// and lets an administrator notice an unusual number of orphans.
@@ -53,7 +53,7 @@ impl Ticker {
 impl Task for Ticker {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let state = &self.state;
         let is_leader = state.consensus.is_leader();
         let node = state.node;
@@ -96,7 +96,7 @@ impl<T: Copy + PartialEq> Stopwatch<T> {
 }
 
 /// Uses one operation per session, which bounds the work of each.
-async fn close_expired_sessions(state: &ReplicatedState) -> Result<(), ClusterError> {
+async fn close_expired_sessions(state: &ReplicatedState) -> Result<()> {
     let mut after: Option<SessionId> = None;
     loop {
         let page = state.read_local(move |view| view.sessions(after, PAGE)).await?;

@@ -19,7 +19,7 @@ use wire::v1;
 
 use super::{Stopwatch, clock_report};
 use crate::net::Survey;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// Well below the slack that state time allows, yet cheap for an idle cluster.
 const COUNT_INTERVAL: Duration = Duration::from_secs(60);
@@ -46,7 +46,7 @@ impl Timekeeper {
     }
 
     /// Returns whether every voter responds and confirms the jump. Returns false if they have been asked too recently.
-    async fn is_confirmed(&mut self, jump: TimeJump, now: Instant) -> Result<bool, ClusterError> {
+    async fn is_confirmed(&mut self, jump: TimeJump, now: Instant) -> Result<bool> {
         if self.surveyed.is_some_and(|surveyed| now.duration_since(surveyed) < SURVEY_INTERVAL) {
             return Ok(false);
         }
@@ -61,7 +61,7 @@ impl Timekeeper {
 impl Task for Timekeeper {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         if !self.state.consensus.is_leader() {
             self.stopwatch = Stopwatch::default();
             self.surveyed = None;
@@ -82,12 +82,9 @@ impl Task for Timekeeper {
             && may_be_outage
             && self.is_confirmed(jump, clock.now()).await?
         {
-            tracing::info!(
-                from = jump.from.seconds,
-                to = jump.leader_clock.seconds,
-                "all voters confirmed the clock jump"
-            );
-            self.state.propose(Operation::AcceptTime { shown: jump.leader_clock }).await?;
+            let shown = jump.leader_clock;
+            tracing::info!(from = jump.from.seconds, to = shown.seconds, "all voters confirmed the clock jump");
+            self.state.propose(Operation::AcceptTime { shown }).await?;
         } else if let Some(length) = self.stopwatch.elapsed(after, interval, clock.now()) {
             let length_ms = u32::try_from(length.as_millis()).unwrap_or(u32::MAX);
             self.state.propose(Operation::CountTime { after, length_ms }).await?;

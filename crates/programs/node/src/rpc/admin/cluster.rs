@@ -77,7 +77,7 @@ impl Cluster for AdminService {
     async fn rewind_time(&self, request: Request<v1::RewindTimeRequest>) -> RpcResult<v1::RewindTimeResponse> {
         let (member, principal, request) = self.unpack(request)?;
         let actual = wire::time("actual", request.actual)?;
-        check_rewind(&cluster_status(&member.state, &member.survey, &member.identity, Scope::AllNodes).await?, actual)?;
+        check_rewind(&cluster_status(&member.survey, &member.identity, Scope::AllNodes).await?, actual)?;
         member.state.propose_for(principal, Operation::RewindTime { actual }).await?;
         let state_time = member.state.read(|view| Ok::<_, ClusterError>(view.state_time())).await?;
         Ok(Response::new(v1::RewindTimeResponse { state_time: Some(state_time.into()) }))
@@ -126,7 +126,7 @@ impl Cluster for AdminService {
     async fn status(&self, request: Request<v1::ClusterStatusRequest>) -> RpcResult<v1::ClusterStatus> {
         let scope = if is_from_node(&request) { Scope::ThisNode } else { Scope::AllNodes };
         let member = self.daemon.member()?;
-        let mut status = match cluster_status(&member.state, &member.survey, &member.identity, scope).await {
+        let mut status = match cluster_status(&member.survey, &member.identity, scope).await {
             Ok(status) => Box::pin(member.alerts.explain(status)).await?,
             Err(error) => member.alerts.of_damage().ok_or(error)?,
         };

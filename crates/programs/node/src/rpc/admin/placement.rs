@@ -36,7 +36,7 @@ impl Placement for AdminService {
         let (member, principal, v1::SetRuleRequest { directory, constraint, best_effort }) = self.unpack(request)?;
         let constraint = Constraint::try_from(constraint.unwrap_or_default())?;
         member.files.require_formed().await?;
-        rules::set(&member.state, &member.survey, principal, Lin(directory), constraint, best_effort).await?;
+        rules::set(&member.survey, principal, Lin(directory), constraint, best_effort).await?;
         let rule = rules::list(&member.state).await?.into_iter().find(|rule| rule.directory == directory);
         let removed = || Failure::new(ErrorKind::Conflict, ErrorCode::NoRule, "the rule was removed concurrently");
         Ok(Response::new(rule.ok_or_else(removed)?))
@@ -59,7 +59,7 @@ impl Placement for AdminService {
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> RpcResult<v1::Explanation> {
         let v1::ExplainRequest { lin, snapshot } = request.into_inner();
         let member = self.daemon.member()?;
-        Ok(Response::new(rules::explain(&member.state, &member.survey, Lin(lin), snapshot.map(SnapshotId)).await?))
+        Ok(Response::new(rules::explain(&member.survey, Lin(lin), snapshot.map(SnapshotId)).await?))
     }
 
     async fn choose_pools(&self, request: Request<v1::ChoosePoolsRequest>) -> RpcResult<v1::ChoosePoolsResponse> {
@@ -86,7 +86,7 @@ impl Pools for AdminService {
     async fn update(&self, request: Request<v1::UpdatePoolRequest>) -> RpcResult<v1::ListPoolsResponse> {
         let (member, principal, request) = self.unpack(request)?;
         member.files.require_formed().await?;
-        update_pool(&member.state, &member.survey, principal, request).await?;
+        update_pool(&member.survey, principal, request).await?;
         Ok(Response::new(list_pools(&member.state, &member.survey).await?))
     }
 

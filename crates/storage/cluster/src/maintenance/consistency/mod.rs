@@ -21,15 +21,14 @@ use bytes::Bytes;
 use control::Task;
 use namespace::{LastConsistencyCheck, PendingCheck, View};
 use parking_lot::Mutex;
-use runtime::Clock;
-use runtime::blocking;
+use runtime::{Clock, blocking};
 use types::{ConsistencyCheck, Divergence, NodeId, Operation};
 use wire::v1;
 
 use crate::gc::hold_for_diverged;
 use crate::net::{Eviction, Peers, Survey};
 use crate::time::Stopwatch;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// Long enough for all nodes to scan their range. Each check costs an idle cluster one sync per node.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -44,6 +43,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The nodes whose state has diverged.
 type Suspects = BTreeMap<NodeId, Divergence>;
+/// The sample of each node that has responded.
+type NodeSamples<'a> = BTreeMap<NodeId, &'a v1::StateSample>;
 
 /// This node's samples from the latest consistency checks.
 #[derive(Debug, Default)]
@@ -118,7 +119,7 @@ pub struct ConsistencyChecker {
 impl Task for ConsistencyChecker {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let consensus = &self.state.consensus;
         for node in consensus.take_diverged().await {
             hold_for_diverged(&self.state, node).await?;
@@ -145,7 +146,7 @@ impl ConsistencyChecker {
     }
 
     /// Evaluates the previous check and proposes the next.
-    async fn check(&mut self) -> Result<(), ClusterError> {
+    async fn check(&mut self) -> Result<()> {
         let read = |view: View| Ok::<_, ClusterError>((last_check(&view), view.placement_groups()?));
         let (last, groups) = self.state.read(read).await?;
         let replica_nodes = groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node).collect();
@@ -170,11 +171,7 @@ impl ConsistencyChecker {
         Ok(())
     }
 
-    async fn next_check(
-        &self,
-        last: LastConsistencyCheck,
-        replica_nodes: &BTreeSet<NodeId>,
-    ) -> Result<Verdict, ClusterError> {
+    async fn next_check(&self, last: LastConsistencyCheck, replica_nodes: &BTreeSet<NodeId>) -> Result<Verdict> {
         let (newest, from, at_end) = {
             let inner = self.samples.0.lock();
             (inner.samples.back().cloned(), inner.next.clone(), inner.at_end)
@@ -199,7 +196,7 @@ fn last_check(view: &View) -> LastConsistencyCheck {
 }
 
 /// Returns each node's sample for the log entry at `index`.
-fn samples_at(nodes: &[v1::NodeStatus], index: u64) -> BTreeMap<NodeId, &v1::StateSample> {
+fn samples_at(nodes: &[v1::NodeStatus], index: u64) -> NodeSamples<'_> {
     let samples = nodes.iter().filter_map(|status| {
         let sample = status.state_samples.iter().find(|sample| sample.index == index)?;
         Some((NodeId(status.node.as_ref()?.id), sample))
@@ -208,13 +205,13 @@ fn samples_at(nodes: &[v1::NodeStatus], index: u64) -> BTreeMap<NodeId, &v1::Sta
 }
 
 /// Returns the sample shared by a majority. Samples of unreadable states never match.
-fn majority<'a>(samples: &BTreeMap<NodeId, &'a v1::StateSample>) -> Option<&'a v1::StateSample> {
+fn majority<'a>(samples: &NodeSamples<'a>) -> Option<&'a v1::StateSample> {
     let votes = |sample: &v1::StateSample| samples.values().filter(|other| **other == sample).count();
     samples.values().copied().find(|sample| !sample.rows.is_empty() && votes(sample) * 2 > samples.len())
 }
 
 /// Returns the nodes that have read something else than the majority. One that could not read its state repairs itself.
-fn wrong_nodes(samples: &BTreeMap<NodeId, &v1::StateSample>) -> Vec<NodeId> {
+fn wrong_nodes(samples: &NodeSamples<'_>) -> Vec<NodeId> {
     let Some(correct) = majority(samples) else { return Vec::new() };
     let wrong = samples.iter().filter(|(_, sample)| !sample.rows.is_empty() && **sample != correct);
     wrong.map(|(node, _)| *node).collect()
@@ -222,12 +219,7 @@ fn wrong_nodes(samples: &BTreeMap<NodeId, &v1::StateSample>) -> Vec<NodeId> {
 
 /// Returns the divergent nodes after a check. `passes` is 1 if the scan has just ended; it counts for nodes that
 /// responded and for replaced nodes, which may never respond again.
-fn evaluate(
-    before: &Suspects,
-    samples: &BTreeMap<NodeId, &v1::StateSample>,
-    replica_nodes: &BTreeSet<NodeId>,
-    passes: u8,
-) -> Suspects {
+fn evaluate(before: &Suspects, samples: &NodeSamples<'_>, replica_nodes: &BTreeSet<NodeId>, passes: u8) -> Suspects {
     let correct = majority(samples);
     let mut suspects = Suspects::new();
     for (node, known) in before {

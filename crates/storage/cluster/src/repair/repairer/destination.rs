@@ -13,7 +13,7 @@ use futures::stream::{self, StreamExt as _};
 use types::{BLOCK_LENGTH_MAX, BlockId, Digest, ErasureScheme, PgId, VolumeId, WritePriority};
 
 use super::CONCURRENCY;
-use crate::ClusterError;
+use crate::Result;
 use crate::data::{StoredBlock, invalid_block};
 
 /// A missing replica or shard, as the replicated state describes it.
@@ -38,7 +38,7 @@ pub struct Verified {
 }
 
 impl Expected {
-    pub async fn verify(self, copy: StoredBlock) -> Result<Verified, ClusterError> {
+    pub async fn verify(self, copy: StoredBlock) -> Result<Verified> {
         if let Some((scheme, index)) = self.shard {
             let invalid = |error| invalid_block(self.id, &error);
             let found = Shard::parse_stored(&copy.stored, scheme, index).map_err(invalid)?.stripe.digest;
@@ -74,7 +74,7 @@ pub struct Attempt {
 }
 
 impl<'a> Destination<'a> {
-    pub async fn new(volumes: &'a Volumes, volume: VolumeId) -> Result<Self, ClusterError> {
+    pub async fn new(volumes: &'a Volumes, volume: VolumeId) -> Result<Self> {
         let usage = volumes.usage(volume).await?;
         let free_bytes =
             usage.available_bytes().saturating_sub(WritePriority::Repair.reserve_bytes(usage.capacity_bytes));
@@ -121,9 +121,8 @@ impl<'a> Destination<'a> {
     /// Reads an existing replica, which may have arrived late, to verify it. One whose CRC fails now also fails this attempt,
     /// and is fetched in the next pass.
     async fn existing(&self, expected: Expected) -> Result<Existing, VolumeError> {
-        let Some(found) = self.volumes.get_from_volume(self.volume, expected.id).await? else {
-            return Ok(Existing::Nothing);
-        };
+        let found = self.volumes.get_from_volume(self.volume, expected.id).await?;
+        let Some(found) = found else { return Ok(Existing::Nothing) };
         let copy = StoredBlock { id: expected.id, digest: found.digest, stored: found.stored };
         Ok(expected.verify(copy).await.map_or(Existing::OtherContent, Existing::Intact))
     }

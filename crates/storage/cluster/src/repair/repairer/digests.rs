@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use types::{BlockId, Digest};
 
 use crate::data::search_digests;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ReplicatedState, Result};
 
 /// Queue entries per search: as many as backfills and loss reports queue.
 const SEARCH_ENTRIES: usize = 100_000;
@@ -36,7 +36,7 @@ impl DigestSearch {
         repairs: &[Repair],
         after: Option<Repair>,
         clock: &Clock,
-    ) -> Result<BTreeMap<BlockId, Digest>, ClusterError> {
+    ) -> Result<BTreeMap<BlockId, Digest>> {
         let view = state.view()?;
         let digests = known_digests(view.clone(), repairs.to_vec()).await?;
         let started = clock.now();

@@ -40,11 +40,11 @@ use self::search::StraySearch;
 pub use self::uncopied::Uncopied;
 use super::{Activity, LossReporter};
 use crate::balance::recovery_settings;
-use crate::data::{BlockReader, SearchScope, StoredBlock};
+use crate::data::{BlockReader, SearchScope, StoredBlock, not_found};
 use crate::gc::RemovalLocks;
 use crate::net::Peers;
 use crate::pacing::{CurrentPace, transfer_time};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// The batches of a lane that are in progress at once: some share a sync while others are read, transferred or committed.
 const BATCHES_IN_FLIGHT: usize = 8;
@@ -156,7 +156,7 @@ impl Repairer {
 impl Task for Repairer {
     type Error = ClusterError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration> {
         let Self { context, pass, has_uncopied } = self;
         let now = clock.now();
         let after = pass.position(now);
@@ -184,7 +184,7 @@ impl Task for Repairer {
 }
 
 impl RepairContext {
-    async fn next_batches(&self, after: Option<Position>) -> Result<Vec<Batch>, ClusterError> {
+    async fn next_batches(&self, after: Option<Position>) -> Result<Vec<Batch>> {
         let node = self.state.node;
         let volume = self.volume;
         let volumes = Arc::clone(&self.volumes);
@@ -213,7 +213,7 @@ struct Step<'a> {
 
 impl Step<'_> {
     /// Returns the delay until the next step. Every batch that starts also ends here, under the removal lock.
-    async fn run(&self, batches: Vec<Batch>, pass: &mut Pass, clock: &Clock) -> Result<Duration, ClusterError> {
+    async fn run(&self, batches: Vec<Batch>, pass: &mut Pass, clock: &Clock) -> Result<Duration> {
         let deadline = clock.now() + STEP_LIMIT;
         let attempt = |batch: Batch| async move {
             if clock.now() < deadline { Some((Box::pin(self.repair(&batch, clock)).await, batch)) } else { None }
@@ -234,7 +234,7 @@ impl Step<'_> {
     }
 
     /// Returns how many replicas of a batch were repaired.
-    async fn repair(&self, batch: &Batch, clock: &Clock) -> Result<usize, ClusterError> {
+    async fn repair(&self, batch: &Batch, clock: &Clock) -> Result<usize> {
         let RepairContext { state, lanes, activity, losses, volume, .. } = self.context;
         let started = clock.now();
         let (requester, _urgent) = if batch.last.can_wait {
@@ -259,9 +259,8 @@ impl Step<'_> {
             lanes.repaired_replicas.inc_by(replicas);
             activity.record_repair(started, repaired.iter().map(|replica| u64::from(replica.length)).sum());
             let blocks = repaired.iter().map(|replica| replica.id).collect();
-            state
-                .propose(Operation::Replicas(ReplicaOperation::Repaired { node: state.node, volume: *volume, blocks }))
-                .await?;
+            let operation = ReplicaOperation::Repaired { node: state.node, volume: *volume, blocks };
+            state.propose(Operation::Replicas(operation)).await?;
             losses.throttle.add_repaired(replicas);
         }
         Ok(repaired.len())
@@ -271,14 +270,8 @@ impl Step<'_> {
         let describe = |&(Repair { pg, block, .. }, length): &(Repair, u32)| {
             let own = group.replica_of(self.context.state.node)?;
             let shard = group.scheme.map(|scheme| (scheme, own.shard));
-            Some(Expected {
-                block,
-                id: group.stored_id(own, block),
-                pg,
-                digest: *self.digests.get(&block)?,
-                length,
-                shard,
-            })
+            let digest = *self.digests.get(&block)?;
+            Some(Expected { block, id: group.stored_id(own, block), pg, digest, length, shard })
         };
         repairs.iter().filter_map(describe).collect()
     }
@@ -303,19 +296,15 @@ impl Step<'_> {
     }
 
     /// Also tries the other local volumes, one of which may have held this replica before.
-    async fn fetch(
-        &self,
-        reader: &BlockReader,
-        group: &PlacementGroup,
-        expected: Expected,
-    ) -> Result<Verified, ClusterError> {
+    async fn fetch(&self, reader: &BlockReader, group: &PlacementGroup, expected: Expected) -> Result<Verified> {
         let Expected { block, digest, .. } = expected;
         let reader = reader.expecting(digest);
         let copy = match expected.shard {
             Some((scheme, index)) => reader.recover_shard(group, scheme, block, index, self.scope).await?,
-            None => match reader.read_remote(group, block, self.scope).await {
-                Ok(fetched) => fetched.try_into()?,
-                Err(error) => {
+            None => match reader.search(group, block.into(), self.scope).await {
+                Ok(Some(fetched)) => fetched.try_into()?,
+                failed => {
+                    let error = failed.err().unwrap_or_else(|| not_found(block, group.id).into());
                     let local = self.context.volumes.get(block).await.ok().flatten().ok_or(error)?;
                     StoredBlock { id: block, digest: local.digest, stored: local.stored }
                 }

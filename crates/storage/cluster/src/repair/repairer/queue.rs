@@ -3,7 +3,7 @@
 use namespace::{Repair, View};
 use types::{BlockId, NodeId, PlacementGroup, ReplicaState, SessionId, VolumeId};
 
-use crate::{ClusterError, rules};
+use crate::{Result, rules};
 
 /// Queue entries per batch.
 const BATCH_SIZE: usize = 256;
@@ -34,7 +34,7 @@ pub fn read_batches(
     volume: VolumeId,
     after: Option<Position>,
     limit: usize,
-) -> Result<Vec<Batch>, ClusterError> {
+) -> Result<Vec<Batch>> {
     let mut batches = Vec::new();
     for can_wait in [false, true].into_iter().skip(after.map_or(0, |after| after.can_wait.into())) {
         let mut cursor = after.filter(|after| after.can_wait == can_wait).map(|after| after.repair);
@@ -71,7 +71,7 @@ impl Batch {
         self.repairs.iter().map(|(_, length)| u64::from(*length) * copies).sum()
     }
 
-    fn fill(&mut self, view: &View, queued: Vec<Repair>) -> Result<(), ClusterError> {
+    fn fill(&mut self, view: &View, queued: Vec<Repair>) -> Result<()> {
         let end = Repair { block: LAST_BLOCK, ..self.last.repair };
         // Computing a shard takes as many others into memory as there are data shards.
         let bytes_max = self.group.scheme.map_or(BATCH_BYTES, |scheme| 2 * BATCH_BYTES / u32::from(scheme.data));

@@ -8,7 +8,7 @@ use types::encoding::Feature;
 use types::{BlockId, Condition, Record, RecordUpdate};
 
 use super::{Batch, RepairContext, STEP_BATCHES, read_batches};
-use crate::ClusterError;
+use crate::Result;
 
 /// Further blocks are listed once these have been healed or given up.
 const BLOCKS_MAX: usize = 500;
@@ -25,7 +25,7 @@ impl Record for Uncopied {
 
 impl RepairContext {
     /// Updates the record after a pass, and returns whether it exists.
-    pub(super) async fn report_uncopied(&self) -> Result<bool, ClusterError> {
+    pub(super) async fn report_uncopied(&self) -> Result<bool> {
         let name = self.volume.to_string();
         let stored = self.state.peek(|view| view.record::<Uncopied>(&name))?.map(|stored| stored.value);
         let found = Some(self.find_uncopied().await?).filter(|found| !found.blocks.is_empty());
@@ -39,7 +39,7 @@ impl RepairContext {
         Ok(found.is_some())
     }
 
-    async fn find_uncopied(&self) -> Result<Uncopied, ClusterError> {
+    async fn find_uncopied(&self) -> Result<Uncopied> {
         let node = self.state.node;
         let volume = self.volume;
         let usage = self.state.read_local(|view| view.group_usage()).await?;

@@ -143,7 +143,7 @@ impl Verification for AdminService {
         };
         let (group, block) = runtime::blocking(encode).await?;
         if group.scheme.is_some() || from == BlockLocation::Lost {
-            cluster::erasure::heal(&member.state, &member.survey, &member.mover(), from, pg, block).await?;
+            cluster::erasure::heal(&member.mover(), from, pg, block).await?;
         } else {
             restore_replicas(member, group, StoredBlock { id, ..block }).await?;
         }
