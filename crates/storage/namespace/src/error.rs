@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 use types::{ErrorKind, OperationError, Quantity, RecordKind, UseKind};
 
+/// The result of an access to the local store.
+pub type Result<T, E = StoreError> = std::result::Result<T, E>;
+
 /// A failure of the local store. If `apply` returns one, the process must exit: the state has fallen behind the log.
 #[derive(Debug, Error)]
 #[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
@@ -163,6 +166,15 @@ impl Failure {
     }
 }
 
+/// Turns a rejection into `None`.
+pub fn unless_rejected<T>(result: Result<T, Failure>) -> Result<Option<T>> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(Failure::Rejected(_)) => Ok(None),
+        Err(Failure::Store(error)) => Err(error),
+    }
+}
+
 /// Returns the error for a missing record.
 pub fn no_record(what: RecordKind, name: impl ToString) -> OperationError {
     OperationError::NoRecord { what, name: name.to_string() }
@@ -182,6 +194,11 @@ pub fn in_use(what: RecordKind, name: impl ToString, by: UseKind) -> OperationEr
 pub fn record_modified(what: RecordKind, name: &str) -> OperationError {
     let fault = types::ConditionFault::Modified;
     OperationError::ConditionFailed { kind: what.to_string(), name: name.to_owned(), fault }
+}
+
+/// Rejects a value above its limit.
+pub const fn check_at_most(what: Quantity, value: usize, limit: usize) -> Result<(), OperationError> {
+    if value <= limit { Ok(()) } else { Err(out_of_range(what, value, limit)) }
 }
 
 /// Returns the error for a value above its limit.

@@ -1,15 +1,14 @@
 //! Conditional updates of replicated records.
 
+use bytes::Bytes;
 use types::{Condition, ConditionFault, OperationError, Record, RecordUpdate, RecordWrite};
 
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::schema::keys::RecordKey;
 use crate::schema::rows::RecordRow;
 use crate::schema::tables::Records;
 use crate::schema::validate::check_record_name;
-use crate::storage::database::Rows;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Rows, Transaction};
 
 /// Applies one write. If it is rejected, the caller rolls back the earlier writes of the update.
 pub fn write(tx: &mut Transaction<'_>, write: &RecordWrite) -> Result<(), Failure> {
@@ -22,16 +21,13 @@ pub fn write(tx: &mut Transaction<'_>, write: &RecordWrite) -> Result<(), Failur
     }
     let modified = tx.revision();
     let created = current.map_or(modified, |row| row.created);
-    match &write.value {
-        Some(value) => tx.put::<Records>(&key, &RecordRow { created, modified, value: value.clone() }),
-        None => tx.delete::<Records>(&key),
-    }
+    tx.set::<Records>(&key, write.value.clone().map(|value| RecordRow { created, modified, value }).as_ref());
     Ok(())
 }
 
 /// Reads a record that the state machine maintains itself.
-pub fn get<R: Record>(rows: &dyn Rows, name: &str) -> Result<Option<R>, Failure> {
-    let row = rows.row::<Records>(&RecordKey { kind: R::KIND.to_owned(), name: name.to_owned() })?;
+pub fn get<R: Record>(rows: &dyn Rows, name: &str) -> Result<Option<R>> {
+    let row = rows.row::<Records>(&RecordKey::of::<R>(name))?;
     Ok(row.and_then(|row| serde_json::from_slice(&row.value).ok()))
 }
 
@@ -40,8 +36,14 @@ pub fn put<R: Record>(tx: &mut Transaction<'_>, name: &str, value: &R) -> Result
     RecordUpdate::default().put(name, value, Condition::Any).writes.iter().try_for_each(|put| write(tx, put))
 }
 
+/// Writes an empty record, which asks the leader for some work.
+pub fn request<R: Record>(tx: &mut Transaction<'_>, name: impl Into<String>) {
+    let row = RecordRow { created: tx.revision(), modified: tx.revision(), value: Bytes::from_static(b"{}") };
+    tx.put::<Records>(&RecordKey::of::<R>(name), &row);
+}
+
 /// Deletes the records whose names start with `prefix`, except the newest `kept`.
-pub fn forget_oldest<R: Record>(tx: &mut Transaction<'_>, prefix: &str, kept: usize) -> Result<(), StoreError> {
+pub fn forget_oldest<R: Record>(tx: &mut Transaction<'_>, prefix: &str, kept: usize) -> Result<()> {
     let rows = tx.rows::<Records>(RecordKey::range(R::KIND, prefix));
     let mut known: Vec<_> = rows.map(|row| row.map(|(key, row)| (row.modified, key))).collect::<Result<_, _>>()?;
     tx.budget.charge(known.len());
@@ -59,14 +61,4 @@ fn violation(condition: Condition, current: Option<&RecordRow>) -> Option<Condit
         (Condition::Unchanged(revision), Some(row)) if row.modified != revision => Some(ConditionFault::Modified),
         _ => None,
     }
-}
-
-/// Returns the cluster's format level. A crate above this one owns the record.
-pub fn format_level(rows: &dyn Rows) -> Result<u32, StoreError> {
-    #[derive(serde::Deserialize)]
-    struct Levels {
-        level: u32,
-    }
-    let row = rows.row::<Records>(&RecordKey { kind: "format level".to_owned(), name: "cluster".to_owned() })?;
-    Ok(row.and_then(|row| serde_json::from_slice::<Levels>(&row.value).ok()).map_or(1, |levels| levels.level))
 }

@@ -10,24 +10,18 @@ use types::{
 };
 
 use super::{Guard, Need, Protected};
-use crate::error::Failure;
+use crate::error::{Failure, unless_rejected};
 use crate::schema::keys::EntryKey;
-use crate::storage::history::ReadPoint;
-use crate::storage::transaction::Transaction;
-use crate::storage::tree;
+use crate::storage::{Read as _, ReadPoint, Transaction, tree};
 
 /// Checks a change, and returns it with the owner, mode and times that the subject is entitled to set.
 pub fn authorize_change(tx: &mut Transaction<'_>, subject: &Subject, change: &Change) -> Result<Change, Failure> {
     let mut change = change.clone();
     let cost = Cell::new(0);
     let now = tx.client_time.unwrap_or(tx.leader_clock);
-    let has_former_rules = !subject.credentials.is_root() && tx.format_level()? < Feature::AccessLists.level();
-    let guard = Guard {
-        session: tx.caller,
-        has_former_rules,
-        is_change: true,
-        ..Guard::new(&*tx, ReadPoint::Head, subject, &cost)?
-    };
+    let has_former_rules = !subject.credentials.is_root() && !tx.has_feature(Feature::AccessLists)?;
+    let reader = Guard::new(&*tx, ReadPoint::Head, subject, &cost)?;
+    let guard = Guard { session: tx.caller, has_former_rules, is_change: true, ..reader };
     let mut result = guard.change(&mut change, now);
     // A lease holder has reported a logged change as successful, perhaps just before it learned of a narrower list.
     let is_logged = tx.client_time.is_some();
@@ -83,10 +77,8 @@ impl Guard<'_> {
             Change::OpenHandle { lin } | Change::Lock { lin, .. } => self.authorize(*lin, Need::Open).map(drop),
             // Reported in batches that combine the reads of many users.
             Change::MarkRead { lin } => {
-                match super::is_beneath(self.rows, self.point, *lin, self.subject.root, self.cost)? {
-                    true => Ok(()),
-                    false => Err(OperationError::NoInode { lin: *lin }.into()),
-                }
+                let is_inside = super::is_beneath(self.rows, self.point, *lin, self.subject.root, self.cost)?;
+                if is_inside { Ok(()) } else { Err(OperationError::NoInode { lin: *lin }.into()) }
             }
             Change::AcquireLeases { directories, mode } => self.retain_leasable(directories, *mode),
             // These affect only what the calling session holds.
@@ -111,11 +103,7 @@ impl Guard<'_> {
                 LeaseMode::Shared => Ok(()),
                 LeaseMode::Exclusive => self.change_entry(&directory, None),
             });
-            match checked {
-                Ok(()) => directories.push(lin),
-                Err(Failure::Rejected(_)) => {}
-                Err(failed) => return Err(failed),
-            }
+            directories.extend(unless_rejected(checked)?.map(|()| lin));
         }
         Ok(())
     }
@@ -188,10 +176,8 @@ impl Guard<'_> {
     }
 
     fn require(&self, Protected { attributes, acl }: &Protected, wanted: Permissions) -> Result<(), OperationError> {
-        match self.subject.credentials.may(attributes, acl.as_ref(), wanted) {
-            true => Ok(()),
-            false => Err(OperationError::AccessDenied { lin: attributes.lin }),
-        }
+        let is_allowed = self.subject.credentials.may(attributes, acl.as_ref(), wanted);
+        if is_allowed { Ok(()) } else { Err(OperationError::AccessDenied { lin: attributes.lin }) }
     }
 
     /// Loads an inode whose metadata is to be changed.

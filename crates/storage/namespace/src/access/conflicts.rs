@@ -14,11 +14,7 @@ use crate::error::Failure;
 use crate::fs::bookkeeping;
 use crate::schema::keys::EntryKey;
 use crate::schema::tables::{Inodes, Leases, Sessions};
-use crate::storage::database::Rows;
-use crate::storage::history::{ReadPoint, version};
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
-use crate::storage::tree;
+use crate::storage::{Read as _, ReadPoint, Rows, Transaction, tree, version};
 
 /// Who makes a request, as far as leases are concerned.
 #[derive(Clone, Copy, Debug, Default)]
@@ -133,9 +129,7 @@ impl Transaction<'_> {
                 StandbyStep::Update { lin, .. }
                 | StandbyStep::SetXattrs { lin, .. }
                 | StandbyStep::RestoreExtent { lin, .. }
-                | StandbyStep::Write { lin, .. } => {
-                    vec![(lin, None)]
-                }
+                | StandbyStep::Write { lin, .. } => vec![(lin, None)],
                 StandbyStep::CloneExtent(ref clone) => vec![(clone.to, None)],
                 StandbyStep::Snapshot { .. } => Vec::new(),
             },

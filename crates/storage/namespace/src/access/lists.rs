@@ -8,9 +8,7 @@ use types::{AccessLists, Acl, Attributes, FileKind, Lin, OperationError, Permiss
 use super::{DIRECTORIES_MAX, Guard, Need, PathSearch, is_beneath};
 use crate::error::Failure;
 use crate::schema::tables::Inodes;
-use crate::storage::database::Rows;
-use crate::storage::history::{ReadPoint, version};
-use crate::storage::tree;
+use crate::storage::{ReadPoint, Rows, tree, version};
 
 /// Confines the alias of an enforced list to the inodes at or below its directory.
 pub struct AliasScope<'a> {

@@ -13,29 +13,26 @@ mod conflicts;
 mod lists;
 mod snapshots;
 
+pub use change::authorize_change;
+pub use conflicts::{Accessor, check_targets, modified_by};
+pub use lists::AliasScope;
+
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-pub use change::authorize_change;
-pub use conflicts::{Accessor, check_targets, modified_by};
-pub use lists::AliasScope;
 use types::{
     AccessLists, Acl, Attributes, FileKind, LeaseMode, Lin, OperationError, Permissions, RecordKind, SessionId,
     SnapshotId, Subject,
 };
 
-use crate::error::{Failure, StoreError, no_record};
+use crate::error::{Failure, Result, no_record, unless_rejected};
 use crate::fs::standby;
-use crate::schema::keys::{Key as _, KeyRange, XattrKey};
+use crate::schema::keys::XattrKey;
 use crate::schema::rows::Stamped;
 use crate::schema::tables::{Leases, Opens, Sessions, Snapshots, Xattrs};
-use crate::storage::database::Rows;
-use crate::storage::history::{ReadPoint, version};
-use crate::storage::list_cache::access_lists;
-use crate::storage::read::Read as _;
-use crate::storage::tree;
+use crate::storage::{Read as _, ReadPoint, Rows, access_lists, tree, version};
 
 /// The most directories that one search for a path visits. Renames can nest directories without limit, and a change is
 /// checked while it holds up all others.
@@ -101,6 +98,7 @@ impl<'a> Guard<'a> {
                 return Err(no_record(RecordKind::Snapshot, id).into());
             }
         }
+        let lists = access_lists(rows)?;
         Ok(Self {
             rows,
             point,
@@ -108,7 +106,7 @@ impl<'a> Guard<'a> {
             subject,
             cost,
             session: None,
-            lists: access_lists(rows)?,
+            lists,
             has_former_rules: false,
             is_change: false,
         })
@@ -142,10 +140,8 @@ impl<'a> Guard<'a> {
         };
         let mut limit = Permissions::NONE;
         for (need, permission) in needs.into_iter().zip([Permissions::READ, Permissions::WRITE, Permissions::EXECUTE]) {
-            match self.check_limits(file, need) {
-                Ok(()) => limit = limit | permission,
-                Err(Failure::Rejected(_)) => {}
-                Err(failed) => return Err(failed),
+            if unless_rejected(self.check_limits(file, need))?.is_some() {
+                limit = limit | permission;
             }
         }
         Ok(limit)
@@ -188,17 +184,12 @@ impl<'a> Guard<'a> {
     }
 
     /// Decodes a stored access ACL, and expands its alias.
-    fn protect(
-        &self,
-        scope: &AliasScope<'_>,
-        attributes: Attributes,
-        acl: Option<Bytes>,
-    ) -> Result<Protected, Failure> {
-        let acl = acl.and_then(|value| Acl::decode(&value)).map(|acl| scope.confine(&attributes, acl)).transpose()?;
-        Ok(Protected { attributes, acl: acl.map(|acl| self.lists.expand(acl)) })
+    fn protect(&self, scope: &AliasScope<'_>, file: Attributes, acl: Option<Bytes>) -> Result<Protected, Failure> {
+        let acl = acl.and_then(|value| Acl::decode(&value)).map(|acl| scope.confine(&file, acl)).transpose()?;
+        Ok(Protected { attributes: file, acl: acl.map(|acl| self.lists.expand(acl)) })
     }
 
-    fn xattr(&self, lin: Lin, name: &'static [u8]) -> Result<Option<Bytes>, StoreError> {
+    fn xattr(&self, lin: Lin, name: &'static [u8]) -> Result<Option<Bytes>> {
         let key = XattrKey { lin, name: Bytes::from_static(name) };
         Ok(version::<Xattrs>(self.rows, self.point, &key)?.map(|value| value.row))
     }
@@ -249,11 +240,11 @@ impl<'a> Guard<'a> {
     }
 
     /// Returns whether a session of the subject has the inode open in this export.
-    fn has_handle(&self, lin: Lin) -> Result<bool, StoreError> {
+    fn has_handle(&self, lin: Lin) -> Result<bool> {
         if self.subject.principal.is_none() || !self.is_current {
             return Ok(false);
         }
-        for open in self.rows.rows::<Opens>(KeyRange::prefix(lin.encode())) {
+        for open in self.rows.rows_of::<Opens>(lin) {
             self.cost.set(self.cost.get() + 2);
             let (open, export_root) = open?;
             if export_root == Some(self.subject.root)

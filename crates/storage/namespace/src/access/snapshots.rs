@@ -9,13 +9,11 @@ use types::{
 };
 
 use super::{DIRECTORIES_MAX, Guard, Need, Protected};
-use crate::error::Failure;
+use crate::error::{Failure, unless_rejected};
 use crate::fs::standby;
 use crate::schema::keys::{EntryKey, KeyRange};
 use crate::schema::tables::{Inodes, Snapshots};
-use crate::storage::history::{ReadPoint, version};
-use crate::storage::read::Read as _;
-use crate::storage::tree;
+use crate::storage::{Read as _, ReadPoint, tree, version};
 
 /// A component of a path whose inode no longer exists.
 struct Removed {
@@ -33,10 +31,7 @@ impl Guard<'_> {
         let subject = Subject { skips_ancestors: false, principal: None, ..self.subject.clone() };
         let point = standby::served(self.rows)?.map_or(ReadPoint::Head, |id| ReadPoint::At(Revision(id.0)));
         let today = Guard { point, is_current: true, subject: &subject, session: None, ..self.clone() };
-        match self.check_successors(&today, lin, need) {
-            Err(Failure::Rejected(_)) => Err(OperationError::AccessDenied { lin }.into()),
-            result => result,
-        }
+        Ok(unless_rejected(self.check_successors(&today, lin, need))?.ok_or(OperationError::AccessDenied { lin })?)
     }
 
     fn check_successors(&self, today: &Guard<'_>, mut lin: Lin, mut need: Need) -> Result<(), Failure> {

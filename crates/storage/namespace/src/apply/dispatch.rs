@@ -7,85 +7,71 @@ use types::{Change, Create, Operation, Outcome, Principal, Registration, Replica
 use crate::access::authorize_change;
 use crate::backup::{job, policy, schedule, site};
 use crate::blocks::replicas;
-use crate::error::{Failure, StoreError};
-use crate::fs::{
-    access, append, clear, clone, create, import, link, remove, rename, rewrite, set_attributes, write, xattr,
-};
-use crate::quota;
+use crate::error::{Failure, Result};
+use crate::fs::{access, clear, clone, create, import, link, rename, rewrite, set_attributes, write, xattr};
 use crate::quota::enforcement::Enforcement;
-use crate::record;
 use crate::schema::rows::LastConsistencyCheck;
 use crate::schema::validate::check_label;
 use crate::session::leases;
-use crate::snapshot;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Transaction};
 use crate::topology::{backfill, pools, registry};
+use crate::{quota, record, snapshot};
 
 /// Applies an operation. On rejection the caller must roll back.
 pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcome, Failure> {
     match operation {
         Operation::OpenSession { label } => {
             check_label(label)?;
-            tx.open_session(label).map(Outcome::Session)
+            return tx.open_session(label).map(Outcome::Session);
         }
-        Operation::CloseSession { session } => close_session(tx, *session),
-        Operation::RaiseBlockMark { session, mark } => tx.raise_block_mark(*session, *mark).map(|()| Outcome::Done),
-        Operation::Change(change) => tx.clear_way_for(change).and_then(|()| perform_change_as(tx, None, change)),
-        Operation::ChangeAs { subject, change } => perform_change_as(tx, Some(subject), change),
-        Operation::Logged(logged) => match tx.admit_logged(logged)? {
-            true => perform_change_as(tx, logged.subject.as_ref(), &logged.change),
-            false => Ok(Outcome::Done),
-        },
+        Operation::CloseSession { session } => close_session(tx, *session)?,
+        Operation::RaiseBlockMark { session, mark } => tx.raise_block_mark(*session, *mark)?,
+        Operation::Change(change) => {
+            return tx.clear_way_for(change).and_then(|()| perform_change_as(tx, None, change));
+        }
+        Operation::ChangeAs { subject, change } => return perform_change_as(tx, Some(subject), change),
+        Operation::Logged(logged) => {
+            if tx.admit_logged(logged)? {
+                return perform_change_as(tx, logged.subject.as_ref(), &logged.change);
+            }
+        }
         Operation::Guarded(guarded) => {
             // Leases come first, because a holder's buffered changes may invalidate the conditions.
             tx.check_leases(None, &guarded.change)?;
             crate::file_audit::check_expected(tx, &guarded.expected)?;
             // Its job has checked the quotas for the end result. The steps in between may exceed them.
-            perform_change(tx, &guarded.change, Enforcement::Skip)
+            return perform_change(tx, &guarded.change, Enforcement::Skip);
         }
-        Operation::FileAudit(operation) => crate::file_audit::perform(tx, operation),
-        Operation::Lease(operation) => leases::perform(tx, operation),
-        Operation::Register(registration) => perform_registration(tx, registration),
-        Operation::Job(operation) => job::perform(tx, operation),
-        Operation::Import(import) => import::perform(tx, import),
-        Operation::Tick { after } => {
-            tx.tick(*after);
-            Ok(Outcome::Done)
-        }
+        Operation::FileAudit(operation) => return crate::file_audit::perform(tx, operation),
+        Operation::Lease(operation) => return leases::perform(tx, operation),
+        Operation::Register(registration) => return perform_registration(tx, registration),
+        Operation::Job(operation) => return job::perform(tx, operation),
+        Operation::Import(import) => return import::perform(tx, import),
+        Operation::Tick { after } => tx.tick(*after),
         Operation::CountTime { after, length_ms } => {
             tx.progress.time.count(*after, Duration::from_millis((*length_ms).into()));
-            Ok(Outcome::Done)
         }
-        Operation::AcceptTime { shown } => {
-            tx.progress.time.accept(*shown)?;
-            Ok(Outcome::Done)
-        }
-        Operation::RewindTime { actual } => {
-            let revision = tx.revision();
-            tx.progress.time.rewind(*actual, tx.leader_clock, revision)?;
-            Ok(Outcome::Done)
-        }
-        Operation::LockSnapshot { snapshot, period } => snapshot::lock(tx, *snapshot, *period).map(|()| Outcome::Done),
-        Operation::Schedule(operation) => schedule::perform(tx, operation).map(|()| Outcome::Done),
-        Operation::Records(update) => {
-            update.writes.iter().try_for_each(|write| record::write(tx, write)).map(|()| Outcome::Done)
-        }
+        Operation::AcceptTime { shown } => tx.progress.time.accept(*shown)?,
+        Operation::RewindTime { actual } => tx.progress.time.rewind(*actual, tx.leader_clock, tx.revision())?,
+        Operation::LockSnapshot { snapshot, period } => snapshot::lock(tx, *snapshot, *period)?,
+        Operation::Schedule(operation) => schedule::perform(tx, operation)?,
+        Operation::Records(update) => update.writes.iter().try_for_each(|write| record::write(tx, write))?,
         Operation::FenceSessions { sessions, update } => {
             update.writes.iter().try_for_each(|write| record::write(tx, write))?;
-            sessions.iter().try_for_each(|session| tx.fence_session(*session)).map(|()| Outcome::Done)
+            sessions.iter().try_for_each(|session| tx.fence_session(*session))?;
         }
-        Operation::Quota(operation) => quota::perform(tx, operation),
+        Operation::Quota(operation) => return quota::perform(tx, operation),
         // Only writes an audit record.
-        Operation::Audit(_) | Operation::Observed { .. } => Ok(Outcome::Done),
-        Operation::Relocate(relocations) => crate::blocks::location::relocate(tx, relocations),
-        Operation::Pool(operation) => pools::perform(tx, operation),
-        Operation::Replicas(operation) => perform_replica_operation(tx, operation),
+        Operation::Audit(_) | Operation::Observed { .. } => {}
+        Operation::Relocate(relocations) => return crate::blocks::location::relocate(tx, relocations),
+        Operation::Pool(operation) => return pools::perform(tx, operation),
+        Operation::Replicas(operation) => return perform_replica_operation(tx, operation),
         // `Store` captures the view once this entry is written.
         Operation::CheckConsistency(check) => {
             tx.consistency_check = Some(LastConsistencyCheck { index: tx.progress.index, check: check.clone() });
-            Ok(Outcome::Done)
         }
     }
+    Ok(Outcome::Done)
 }
 
 fn perform_change_as(tx: &mut Transaction<'_>, subject: Option<&Subject>, change: &Change) -> Result<Outcome, Failure> {
@@ -116,7 +102,7 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change, mut enforcement: En
     let outcome = match change {
         Change::Create(create) => create::create(tx, create),
         Change::Link { lin, parent, name } => link::link(tx, *lin, *parent, name),
-        Change::Remove { parent, name, expect } => remove::remove(tx, *parent, name, *expect),
+        Change::Remove { parent, name, expect } => link::remove(tx, *parent, name, *expect),
         Change::Rename(rename) => rename::rename_and_unmark(tx, rename),
         Change::SetAttributes { lin, changes } => set_attributes::set_attributes(tx, *lin, changes),
         Change::SetXattr { lin, name, value, mode } => xattr::set(tx, *lin, name, value, *mode),
@@ -125,7 +111,7 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change, mut enforcement: En
         Change::WriteInline { lin, bytes, mtime } => write::write_inline(tx, *lin, bytes, *mtime),
         Change::Patch { lin, pieces, mtime } => write::patch(tx, *lin, pieces, *mtime),
         Change::MarkRead { lin } => access::mark_read(tx, *lin),
-        Change::CreateSnapshot { name } => snapshot::create(tx, name),
+        Change::CreateSnapshot { name } => snapshot::take(tx, name, None).map(Outcome::Snapshot),
         Change::DeleteSnapshot { snapshot } => snapshot::delete(tx, *snapshot),
         Change::DropStep { snapshot, rows_max } => snapshot::drop_step(tx, *snapshot, *rows_max),
         Change::AcknowledgeFreed { node, replicas } => {
@@ -138,7 +124,7 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change, mut enforcement: En
         Change::Clone(clone) => clone::clone(tx, clone),
         Change::OpenHandle { lin } => tx.open_handle(*lin),
         Change::CloseHandle { lin } => tx.close_handle(*lin),
-        Change::Append(append) => append::append(tx, append),
+        Change::Append(append) => write::append(tx, append),
         Change::Rewrite(rewrite) => rewrite::rewrite(tx, rewrite),
         Change::Lock { lin, lock } => tx.lock(*lin, lock),
         Change::Unlock { lin, kind, owner, range } => tx.unlock(*lin, *kind, *owner, *range),
@@ -168,19 +154,18 @@ fn creates_recycle_bin(tx: &Transaction<'_>, change: &Change) -> Result<bool, Fa
     let is_marked = inode.xattrs.iter().any(|(name, _)| &name[..] == types::Export::RECYCLE_MARK);
     Ok(is_marked
         && inode.kind == types::FileKind::Directory
-        && tx.format_level()? >= types::encoding::Feature::ShareOptions.level())
+        && tx.has_feature(types::encoding::Feature::ShareOptions)?)
 }
 
 /// Ends a session and deletes the unlinked files that only it had open.
-fn close_session(tx: &mut Transaction<'_>, session: SessionId) -> Result<Outcome, Failure> {
+fn close_session(tx: &mut Transaction<'_>, session: SessionId) -> Result<(), Failure> {
     tx.close_session(session)?;
     tx.settle_accounts(Enforcement::Skip)?;
-    tx.free_unused_blocks()?;
-    Ok(Outcome::Done)
+    Ok(tx.free_unused_blocks()?)
 }
 
 /// Runs the entry's share of deferred work, even if all its operations were rejected.
-pub fn run_deferred_work(tx: &mut Transaction<'_>) -> Result<(), StoreError> {
+pub fn run_deferred_work(tx: &mut Transaction<'_>) -> Result<()> {
     let share = tx.budget.deferred_share();
     tx.set_budget(share);
     while tx.progress.has_deferred_work() && tx.budget.remaining() > 0 {
@@ -230,9 +215,7 @@ fn perform_replica_operation(tx: &mut Transaction<'_>, operation: &ReplicaOperat
         }
         ReplicaOperation::Lost { node, blocks } => {
             replicas::check_count(blocks)?;
-            for &block in blocks {
-                tx.record_loss(block, *node)?;
-            }
+            blocks.iter().try_for_each(|&block| tx.record_loss(block, *node))?;
             tx.mark_losses(*node)?;
         }
         ReplicaOperation::Backfill { groups, blocks_max } => return backfill::backfill_step(tx, groups, *blocks_max),

@@ -13,26 +13,23 @@
 //! Rejections are part of the state (cached results, audit log), so they hold numeric codes rather than messages: two
 //! releases that word an error differently must still produce identical rows.
 
-mod consistency;
 mod dispatch;
 mod store;
 
-pub use consistency::PendingCheck;
-pub use store::{Applied, Entry, MembershipChange, Prepared, Results, Store};
+pub use store::{Applied, Entry, MembershipChange, PendingCheck, Prepared, Results, Store};
 
 use types::{AuditEvent, Batch, JobOperation, Operation, OperationError, Outcome, Principal, Request, SessionId};
 
 use crate::audit::audit_event;
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result, StoreError};
 use crate::file_audit;
 use crate::session::{OperationResult, removals};
 use crate::storage::budget::is_quick;
-use crate::storage::database::Database;
 use crate::storage::genesis::GENESIS;
-use crate::storage::transaction::{ApplyState, Transaction, Writes};
+use crate::storage::{ApplyState, Database, Transaction, Writes};
 
 /// A request's result, or a store failure.
-type RequestResult = Result<OperationResult, StoreError>;
+type RequestResult = Result<OperationResult>;
 
 /// Entries that have been executed, but not written.
 struct Executed {
@@ -43,12 +40,7 @@ struct Executed {
 }
 
 /// Executes entries until their write batch is full, and always at least one. Calls `between` before each but the first.
-fn execute_entries(
-    database: &Database,
-    state: ApplyState,
-    entries: &[Entry],
-    between: &dyn Fn(),
-) -> Result<Executed, StoreError> {
+fn execute_entries(database: &Database, state: ApplyState, entries: &[Entry], between: &dyn Fn()) -> Result<Executed> {
     let mut tx = Transaction::new(database, state);
     let mut results = Vec::with_capacity(entries.len());
     for entry in entries {
@@ -64,7 +56,7 @@ fn execute_entries(
     Ok(Executed { state, writes, results })
 }
 
-fn apply_entry(tx: &mut Transaction<'_>, entry: &Entry) -> Result<Results, StoreError> {
+fn apply_entry(tx: &mut Transaction<'_>, entry: &Entry) -> Result<Results> {
     let progress = &mut tx.progress;
     // Index 0 is Raft's initial entry, which a new store has not applied yet.
     if entry.index <= progress.index && progress.position.is_some() {
@@ -83,7 +75,7 @@ fn apply_entry(tx: &mut Transaction<'_>, entry: &Entry) -> Result<Results, Store
 
 /// Writes the audit records of a membership change in the same entry as the change, so that they survive a leader
 /// change. Skipped before the first operation, when state time is not yet initialized.
-fn audit_membership_change(tx: &mut Transaction<'_>, change: &MembershipChange) -> Result<(), StoreError> {
+fn audit_membership_change(tx: &mut Transaction<'_>, change: &MembershipChange) -> Result<()> {
     if tx.revision() == GENESIS {
         return Ok(());
     }
@@ -112,7 +104,7 @@ impl<'a> Origin<'a> {
     }
 }
 
-fn apply_batch(tx: &mut Transaction<'_>, batch: &Batch) -> Result<Results, StoreError> {
+fn apply_batch(tx: &mut Transaction<'_>, batch: &Batch) -> Result<Results> {
     match tx.revision() {
         GENESIS => tx.progress.time.reset(batch.proposed_at),
         _ => tx.progress.time.observe(batch.proposed_at),
@@ -150,16 +142,14 @@ fn apply_request(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
         _ => request.key.map(|key| key.session),
     });
     let Some(key) = request.key else { return execute(tx, request) };
-    match atomically(tx, |tx| tx.admit(key))? {
-        Ok(None) => {}
-        Ok(Some(first)) => return Ok(first),
-        Err(rejection) => return Ok(Err(rejection)),
+    if let Some(answer) = atomically(tx, |tx| tx.admit(key))?.transpose() {
+        return Ok(answer.flatten());
     }
     let result = execute(tx, request)?;
     if needs_recall(&result) {
         return Ok(result);
     }
-    atomically(tx, |tx| tx.cache_result(key, &result))?.map_or_else(|rejection| Ok(Err(rejection)), |()| Ok(result))
+    Ok(atomically(tx, |tx| tx.cache_result(key, &result))?.and(result))
 }
 
 fn execute(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
@@ -216,7 +206,7 @@ fn apply_admin(tx: &mut Transaction<'_>, request: &Request, event: AuditEvent) -
 fn atomically<T>(
     tx: &mut Transaction<'_>,
     step: impl FnOnce(&mut Transaction<'_>) -> Result<T, Failure>,
-) -> Result<Result<T, OperationError>, StoreError> {
+) -> Result<Result<T, OperationError>> {
     match step(tx) {
         Ok(done) => {
             tx.commit();

@@ -5,15 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use types::{AuditEvent, Author, Batch, OperationError, Outcome};
+use types::{AuditEvent, Author, Batch, ConsistencyCheck, Operation, OperationError, Outcome};
 
-use super::consistency::{self, PendingCheck};
 use super::{Executed, execute_entries};
-use crate::error::StoreError;
+use crate::error::{Result, StoreError};
 use crate::schema::rows::ProgressRow;
-use crate::storage::database::Database;
-use crate::storage::transaction::ApplyState;
-use crate::storage::{genesis, meta};
+use crate::storage::{ApplyState, Database, genesis, meta};
 use crate::view::View;
 
 /// A Raft log entry, with the metadata that Raft needs back after a restart.
@@ -102,7 +99,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails if the directory cannot be opened, is already in use, or holds a store of another format.
-    pub fn open(dir: impl AsRef<Path>) -> Result<Self, StoreError> {
+    pub fn open(dir: impl AsRef<Path>) -> Result<Self> {
         meta::reject_other_format(dir.as_ref())?;
         Self::from_database(Database::open(dir.as_ref())?)
     }
@@ -112,14 +109,14 @@ impl Store {
     ///
     /// # Errors
     /// See [`Store::open`].
-    pub fn open_damaged(dir: &Path, reason: &str) -> Result<Self, StoreError> {
+    pub fn open_damaged(dir: &Path, reason: &str) -> Result<Self> {
         meta::reject_other_format(dir)?;
         let database = Database::open_damaged(dir)?;
         database.damage.get_or_init(|| reason.to_owned());
         Self::from_database(database)
     }
 
-    fn from_database(database: Database) -> Result<Self, StoreError> {
+    fn from_database(database: Database) -> Result<Self> {
         let database = Arc::new(database);
         if meta::format(&*database)?.is_none() {
             genesis::write(&database)?;
@@ -137,7 +134,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails on a store error. Earlier batches remain applied, and all later calls fail until the store is reopened.
-    pub fn apply(&self, entries: &[Entry]) -> Result<Vec<Results>, StoreError> {
+    pub fn apply(&self, entries: &[Entry]) -> Result<Vec<Results>> {
         self.apply_with(entries, &|| {})
     }
 
@@ -145,7 +142,7 @@ impl Store {
     ///
     /// # Errors
     /// See [`Store::apply`].
-    pub fn apply_with(&self, entries: &[Entry], between: &dyn Fn()) -> Result<Vec<Results>, StoreError> {
+    pub fn apply_with(&self, entries: &[Entry], between: &dyn Fn()) -> Result<Vec<Results>> {
         self.write(|writer| self.apply_batches(writer, entries, between))
     }
 
@@ -155,7 +152,7 @@ impl Store {
     pub fn prepare(&self, entry: &Entry) -> Option<Prepared> {
         let mut writer = self.writer.lock();
         let ProgressRow { index, digest, .. } = writer.state.progress;
-        if writer.stopped || entry.index != index + 1 || consistency::requested(entry, usize::MAX).is_some() {
+        if writer.stopped || entry.index != index + 1 || requested_check(entry, usize::MAX).is_some() {
             return None;
         }
         let executed = execute_entries(&self.database, writer.state.take(), std::slice::from_ref(entry), &|| {});
@@ -167,14 +164,14 @@ impl Store {
     ///
     /// # Errors
     /// See [`Store::apply`].
-    pub fn apply_prepared(&self, Prepared { base, executed }: Prepared) -> Result<Option<Results>, StoreError> {
+    pub fn apply_prepared(&self, Prepared { base, executed }: Prepared) -> Result<Option<Results>> {
         self.write(|writer| match writer.state.progress.digest == base {
             true => Ok(self.write_batch(writer, executed)?.pop()),
             false => Ok(None),
         })
     }
 
-    fn write<T>(&self, write: impl FnOnce(&mut Writer) -> Result<T, StoreError>) -> Result<T, StoreError> {
+    fn write<T>(&self, write: impl FnOnce(&mut Writer) -> Result<T>) -> Result<T> {
         let mut writer = self.writer.lock();
         if writer.stopped {
             return Err(StoreError::Stopped);
@@ -186,20 +183,15 @@ impl Store {
         written
     }
 
-    fn write_batch(&self, writer: &mut Writer, executed: Executed) -> Result<Vec<Results>, StoreError> {
+    fn write_batch(&self, writer: &mut Writer, executed: Executed) -> Result<Vec<Results>> {
         executed.writes.write(&self.database)?;
         writer.state = executed.state;
         Ok(executed.results)
     }
 
-    fn apply_batches(
-        &self,
-        writer: &mut Writer,
-        entries: &[Entry],
-        between: &dyn Fn(),
-    ) -> Result<Vec<Results>, StoreError> {
+    fn apply_batches(&self, writer: &mut Writer, entries: &[Entry], between: &dyn Fn()) -> Result<Vec<Results>> {
         let mut results = Vec::with_capacity(entries.len());
-        for mut left in entries.split_inclusive(|entry| consistency::requested(entry, usize::MAX).is_some()) {
+        for mut left in entries.split_inclusive(|entry| requested_check(entry, usize::MAX).is_some()) {
             let last = left.last();
             let mut done = 0;
             while !left.is_empty() {
@@ -209,7 +201,7 @@ impl Store {
                 done = of_batch.last().map_or(0, Vec::len);
                 results.extend(of_batch);
             }
-            if let Some(check) = last.and_then(|last| consistency::requested(last, done)) {
+            if let Some(check) = last.and_then(|last| requested_check(last, done)) {
                 // The writer lock guarantees that the view is exactly at this entry.
                 let pending_check = PendingCheck { view: self.view()?, check: check.clone() };
                 *self.pending_check.lock() = Some(pending_check);
@@ -261,12 +253,12 @@ impl Store {
     ///
     /// # Errors
     /// Fails if the flush fails; the log must then not be purged.
-    pub fn flush(&self) -> Result<u64, StoreError> {
+    pub fn flush(&self) -> Result<u64> {
         self.flush_by(Database::flush)
     }
 
     /// Takes the flush as a parameter, so that tests can apply entries while it runs.
-    fn flush_by(&self, flush: impl FnOnce(&Database) -> Result<(), StoreError>) -> Result<u64, StoreError> {
+    fn flush_by(&self, flush: impl FnOnce(&Database) -> Result<()>) -> Result<u64> {
         let index = self.writer.lock().state.progress.index;
         flush(&self.database)?;
         Ok(index)
@@ -277,7 +269,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails if `dir` already exists, or on a store error.
-    pub fn checkpoint(&self, dir: impl AsRef<Path>) -> Result<Applied, StoreError> {
+    pub fn checkpoint(&self, dir: impl AsRef<Path>) -> Result<Applied> {
         // Flush before locking, so that apply waits only for the remainder.
         self.database.flush()?;
         let writer = self.writer.lock();
@@ -287,7 +279,7 @@ impl Store {
     }
 
     /// Returns a consistent read view of the current state.
-    pub fn view(&self) -> Result<View, StoreError> {
+    pub fn view(&self) -> Result<View> {
         let sequence = self.database.sequence();
         if let Some(latest) = self.latest.lock().as_ref().filter(|latest| latest.sequence == sequence) {
             return Ok(latest.view.clone());
@@ -301,6 +293,27 @@ impl Store {
     pub(crate) fn database(&self) -> &Database {
         &self.database
     }
+}
+
+/// The state immediately after an entry that requested a consistency check.
+///
+/// The leader periodically proposes a check. Each node captures a view at exactly that log entry and reports its
+/// hashes, so that divergence can be detected by majority.
+#[derive(Clone)]
+pub struct PendingCheck {
+    /// The state at that entry.
+    pub view: View,
+    /// The request.
+    pub check: ConsistencyCheck,
+}
+
+/// Returns the last consistency check among the `first` requests of an entry.
+fn requested_check(entry: &Entry, first: usize) -> Option<&ConsistencyCheck> {
+    let requests = entry.batch.iter().flat_map(|batch| batch.requests.iter().take(first).rev());
+    requests.map(|request| &request.operation).find_map(|operation| match operation {
+        Operation::CheckConsistency(check) => Some(check),
+        _ => None,
+    })
 }
 
 #[cfg(test)]

@@ -5,19 +5,16 @@ use types::{
     PolicyId, PoolOperation, QuotaOperation, Registration, ScheduleOperation, SiteId, Snapshot, SnapshotId,
 };
 
-use crate::error::StoreError;
-use crate::schema::keys::{KeyRange, NameKey, Named};
+use crate::error::Result;
+use crate::schema::keys::Named;
 use crate::schema::tables::{Jobs, Names, Nodes, Policies, Pools, Sites, Snapshots};
-use crate::storage::history::ReadPoint;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
-use crate::storage::tree;
+use crate::storage::{Read as _, ReadPoint, Transaction, tree};
 
 /// Returns the audit event for an operation, or `None` for file operations, internal housekeeping and no-ops.
 ///
 /// Call this before applying the operation, which may delete the names it looks up. An unknown resource is identified
 /// by its id.
-pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option<AuditEvent>, StoreError> {
+pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option<AuditEvent>> {
     let (action, resource) = match operation {
         Operation::Register(registration) => return registration_event(tx, registration),
         Operation::Job(JobOperation::Start { policy, .. }) => (Action::StartBackup, policy_name(tx, *policy)?),
@@ -52,13 +49,10 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
             (Action::UpdatePool, format!("{name}: {replicas} replicas"))
         }
         Operation::Pool(PoolOperation::SetErasure { pool, erasure }) => {
-            let setting = erasure.map_or_else(
-                || "off".to_owned(),
-                |policy| {
-                    let exemption = if policy.without_backup { ", also without a backup" } else { "" };
-                    format!("{} after {}s{exemption}", policy.scheme, policy.after_seconds)
-                },
-            );
+            let setting = erasure.map_or("off".to_owned(), |policy| {
+                let exemption = if policy.without_backup { ", also without a backup" } else { "" };
+                format!("{} after {}s{exemption}", policy.scheme, policy.after_seconds)
+            });
             (Action::UpdatePool, format!("{}: erasure {setting}", pool.name()))
         }
         Operation::Relocate(moves) if moves.iter().any(|relocation| relocation.to == NewLocation::Lost) => {
@@ -90,22 +84,19 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
     Ok(Some(AuditEvent { action, resource }))
 }
 
-fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Result<Option<AuditEvent>, StoreError> {
+fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Result<Option<AuditEvent>> {
     let (action, resource) = match registration {
-        Registration::AddNode(node) => {
-            let key = NameKey { named: Named::Fingerprint, name: node.key_fingerprint.clone() };
-            if tx.row::<Names>(&key)?.is_some() {
-                return Ok(None);
-            }
-            (Action::AddNode, node.address.clone())
-        }
+        Registration::AddNode(node) => match tx.row::<Names>(&Named::Fingerprint.key(&node.key_fingerprint))? {
+            Some(_) => return Ok(None),
+            None => (Action::AddNode, node.address.clone()),
+        },
         Registration::StartNode { node, address, .. } => match tx.row::<Nodes>(node)? {
             Some(known) if known.address != *address => {
-                (Action::MoveNode, describe_move(*node, &known.address, address))
+                (Action::MoveNode, format!("node {node} from {} to {address}", known.address))
             }
             _ => return Ok(None),
         },
-        Registration::FormPool { .. } if tx.rows::<Pools>(KeyRange::all()).next().transpose()?.is_some() => {
+        Registration::FormPool { .. } if tx.all::<Pools>().next().transpose()?.is_some() => {
             return Ok(None);
         }
         Registration::FormPool { replicas, groups, nodes } => {
@@ -129,19 +120,15 @@ fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Resu
     Ok(Some(AuditEvent { action, resource }))
 }
 
-fn describe_move(node: NodeId, from: &str, to: &str) -> String {
-    format!("node {node} from {from} to {to}")
-}
-
-fn node_name(tx: &Transaction<'_>, id: NodeId) -> Result<String, StoreError> {
+fn node_name(tx: &Transaction<'_>, id: NodeId) -> Result<String> {
     Ok(tx.row::<Nodes>(&id)?.map_or_else(|| id.to_string(), |node| node.name))
 }
 
-fn site_name(tx: &Transaction<'_>, id: SiteId) -> Result<String, StoreError> {
+fn site_name(tx: &Transaction<'_>, id: SiteId) -> Result<String> {
     Ok(tx.row::<Sites>(&id)?.map_or_else(|| id.to_string(), |site| site.name))
 }
 
-fn policy_name(tx: &Transaction<'_>, id: PolicyId) -> Result<String, StoreError> {
+fn policy_name(tx: &Transaction<'_>, id: PolicyId) -> Result<String> {
     Ok(tx.row::<Policies>(&id)?.map_or_else(|| id.to_string(), |policy| policy.spec.name))
 }
 
@@ -150,17 +137,17 @@ fn snapshot_event(action: Action, resource: String) -> Option<AuditEvent> {
     (!resource.starts_with(Snapshot::JOURNAL_PREFIX)).then_some(AuditEvent { action, resource })
 }
 
-fn snapshot_name(tx: &Transaction<'_>, id: SnapshotId) -> Result<String, StoreError> {
+fn snapshot_name(tx: &Transaction<'_>, id: SnapshotId) -> Result<String> {
     Ok(tx.row::<Snapshots>(&id)?.map_or_else(|| id.to_string(), |row| row.snapshot.name))
 }
 
-fn job_name(tx: &Transaction<'_>, id: JobId) -> Result<String, StoreError> {
+fn job_name(tx: &Transaction<'_>, id: JobId) -> Result<String> {
     let Some(job) = tx.row::<Jobs>(&id)? else { return Ok(id.to_string()) };
     Ok(format!("{}, job {id}", policy_name(tx, job.policy)?))
 }
 
 /// Names a user by uid and a directory by its path, or by LIN if it has no usable path.
-fn account_name(tx: &Transaction<'_>, account: Account) -> Result<String, StoreError> {
+fn account_name(tx: &Transaction<'_>, account: Account) -> Result<String> {
     let Account::Directory(lin) = account else { return Ok(account.to_string()) };
     Ok(match tree::path_components(tx, ReadPoint::Head, lin)? {
         Some(names) if !names.is_empty() => names.iter().map(|name| format!("/{name}")).collect(),

@@ -14,17 +14,20 @@
 
 mod class;
 mod event;
-mod replay;
 
-use types::{Action, AuditEvent, AuditRecord, Author, Occurrences, Operation, Principal, Revision};
+use types::{
+    Action, AuditEvent, AuditRecord, Author, Change, Job, JobOperation, Occurrences, Operation, Outcome, PolicyId,
+    Principal, RecordKind, Registration, Revision, SiteId, SnapshotId,
+};
 
-use crate::error::StoreError;
+use crate::backup::destinations::jobs_since;
+use crate::error::{Result, no_record};
 use crate::schema::keys::{Key as _, KeyRange, NameKey, Named};
 use crate::schema::rows::{AuditCounts, encode};
-use crate::schema::tables::{AuditClasses, AuditLog, Names};
+use crate::schema::tables::{AuditClasses, AuditLog, Jobs, Names, Policies, Sites};
 use crate::session::OperationResult;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::snapshot;
+use crate::storage::{Read as _, Transaction};
 
 pub use class::Class;
 pub use event::audit_event;
@@ -40,6 +43,8 @@ const SEARCHED_PER_STEP_MAX: usize = 100;
 const OBJECT_LENGTH_MAX: usize = 1024;
 /// Maximum bytes of a principal name, a request id, an address or the reason for a denial.
 const NAME_LENGTH_MAX: usize = 255;
+const CREATES: [Action; 5] =
+    [Action::CreateSnapshot, Action::CreateSchedule, Action::AddSite, Action::CreatePolicy, Action::StartBackup];
 
 impl Transaction<'_> {
     /// Returns the original result if this admin request is a retry.
@@ -48,25 +53,18 @@ impl Transaction<'_> {
         author: Option<&Author>,
         event: &AuditEvent,
         operation: &Operation,
-    ) -> Result<Option<OperationResult>, StoreError> {
+    ) -> Result<Option<OperationResult>> {
         let (Some(author), Some(key)) = (author, author.and_then(request_key)) else { return Ok(None) };
         let Some(revision) = self.row::<Names>(&key)?.map(Revision) else { return Ok(None) };
         let is_same = |first: &AuditRecord| {
             let same_author = first.author.as_ref().is_some_and(|first| first.principal == author.principal);
             // Only creates compare the resource: after a delete, it is named by its id.
-            let creates = [
-                Action::CreateSnapshot,
-                Action::CreateSchedule,
-                Action::AddSite,
-                Action::CreatePolicy,
-                Action::StartBackup,
-            ];
-            let same_resource = !(creates.contains(&event.action) || matches!(operation, Operation::Records(_)))
+            let same_resource = !(CREATES.contains(&event.action) || matches!(operation, Operation::Records(_)))
                 || first.event.resource == truncated(event.resource.clone(), OBJECT_LENGTH_MAX);
             same_author && first.event.action == event.action && same_resource
         };
         let first = self.row::<AuditLog>(&revision)?.filter(is_same);
-        first.map(|first| replay::result_of(self, operation, revision, first)).transpose()
+        first.map(|first| result_of(self, operation, revision, first)).transpose()
     }
 
     /// Appends an audit record and prunes the oldest records beyond the retention limits.
@@ -76,7 +74,7 @@ impl Transaction<'_> {
         event: AuditEvent,
         observed: Option<&Occurrences>,
         result: &OperationResult,
-    ) -> Result<(), StoreError> {
+    ) -> Result<()> {
         let record = AuditRecord {
             at: self.now(),
             author: author.cloned().map(bounded),
@@ -90,7 +88,7 @@ impl Transaction<'_> {
         };
         let revision = self.revision();
         let key = record.author.as_ref().and_then(request_key);
-        if let Some(key) = key.filter(|_| replay::is_replayable(result)) {
+        if let Some(key) = key.filter(|_| is_replayable(result)) {
             self.put::<Names>(&key, &revision.0);
         }
         self.put::<AuditLog>(&revision, &record);
@@ -106,7 +104,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn prune_oldest(&mut self, class: Class, counts: &mut AuditCounts) -> Result<(), StoreError> {
+    fn prune_oldest(&mut self, class: Class, counts: &mut AuditCounts) -> Result<()> {
         for _ in 0..SEARCHED_PER_STEP_MAX {
             if counts.records <= RECORDS_MAX && counts.bytes <= BYTES_MAX {
                 break;
@@ -122,12 +120,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn prune_record(
-        &mut self,
-        revision: Revision,
-        record: &AuditRecord,
-        counts: &mut AuditCounts,
-    ) -> Result<(), StoreError> {
+    fn prune_record(&mut self, revision: Revision, record: &AuditRecord, counts: &mut AuditCounts) -> Result<()> {
         if let Some(key) = record.author.as_ref().and_then(request_key)
             && self.row::<Names>(&key)? == Some(revision.0)
         {
@@ -176,4 +169,54 @@ fn truncated(mut text: String, length_max: usize) -> String {
         text.push_str(ELLIPSIS);
     }
     text
+}
+
+/// Returns whether [`result_of`] can reconstruct this result. Node starts cannot be replayed: each process needs its
+/// own incarnation.
+const fn is_replayable(result: &OperationResult) -> bool {
+    matches!(
+        result,
+        Err(_) | Ok(Outcome::Done | Outcome::Snapshot(_) | Outcome::Site(_) | Outcome::Policy(_) | Outcome::Job(_))
+    )
+}
+
+/// Rebuilds an operation's result from its audit record. A site, policy or job is returned in its current state, or
+/// reported as not found if it has been deleted since.
+fn result_of(
+    tx: &Transaction<'_>,
+    operation: &Operation,
+    revision: Revision,
+    record: AuditRecord,
+) -> Result<OperationResult> {
+    if let Some(rejection) = record.error {
+        return Ok(Err(rejection));
+    }
+    let number = revision.0;
+    let (what, found) = match operation {
+        Operation::Change(Change::CreateSnapshot { .. }) => {
+            let created = snapshot::new_record(SnapshotId(number), record.event.resource.clone(), record.at);
+            (RecordKind::Snapshot, Some(Outcome::Snapshot(created)))
+        }
+        Operation::Register(Registration::UpdateSite { site, .. }) => {
+            (RecordKind::Site, tx.row::<Sites>(site)?.map(Outcome::Site))
+        }
+        Operation::Register(Registration::AddSite(_)) => {
+            (RecordKind::Site, tx.row::<Sites>(&SiteId(number))?.map(Outcome::Site))
+        }
+        Operation::Register(Registration::CreatePolicy(_)) => {
+            (RecordKind::Policy, tx.row::<Policies>(&PolicyId(number))?.map(Outcome::Policy))
+        }
+        Operation::Job(JobOperation::Start { policy, .. }) => {
+            (RecordKind::Job, job_with_snapshot(tx, *policy, SnapshotId(number))?.map(Outcome::Job))
+        }
+        Operation::Job(JobOperation::Cancel { job }) => (RecordKind::Job, tx.row::<Jobs>(job)?.map(Outcome::Job)),
+        _ => return Ok(Ok(Outcome::Done)),
+    };
+    Ok(found.ok_or_else(|| no_record(what, record.event.resource)))
+}
+
+/// Finds the first job of a run by its snapshot, whose id is the revision that started the run.
+fn job_with_snapshot(tx: &Transaction<'_>, policy: PolicyId, snapshot: SnapshotId) -> Result<Option<Job>> {
+    let Some(policy) = tx.row::<Policies>(&policy)? else { return Ok(None) };
+    Ok(jobs_since(tx, &policy, snapshot)?.into_iter().find(|job| job.run() == snapshot))
 }

@@ -3,15 +3,13 @@
 //! A *run* is one snapshot and the jobs that copy it, at most one per site.
 
 use placement::{FailureDomain, SiteConflict, choose_sites};
-use types::{
-    Job, JobId, JobPhase, Labels, Policy, PolicyId, Record as _, RecordKind, Site, SnapshotId, Target, TargetId,
-};
+use types::{Job, JobId, JobPhase, Labels, Policy, PolicyId, RecordKind, Site, SnapshotId, Target, TargetId};
 
 use super::policy;
-use crate::error::{Failure, StoreError, no_record};
-use crate::schema::keys::{KeyRange, PolicyJobKey, RecordKey};
-use crate::schema::tables::{Jobs, Nodes, PolicyJobs, Records, Sites};
-use crate::storage::read::Read;
+use crate::error::{Failure, Result, no_record};
+use crate::record;
+use crate::schema::tables::{Jobs, Nodes, PolicyJobs, Sites};
+use crate::storage::Read;
 
 /// One site of a policy.
 #[derive(Clone, Debug)]
@@ -129,18 +127,16 @@ impl Destinations {
     }
 
     fn origin(&self) -> Vec<FailureDomain<'_>> {
-        self.origin
-            .iter()
-            .map(|node| FailureDomain { organization: &node.organization, location: &node.location })
-            .collect()
+        let nodes = self.origin.iter();
+        nodes.map(|node| FailureDomain { organization: &node.organization, location: &node.location }).collect()
     }
 }
 
 /// Returns the jobs of a policy's run on `snapshot` and of its later runs, oldest first.
-pub fn jobs_since(rows: &impl Read, policy: &Policy, snapshot: SnapshotId) -> Result<Vec<Job>, StoreError> {
+pub fn jobs_since(rows: &impl Read, policy: &Policy, snapshot: SnapshotId) -> Result<Vec<Job>> {
     let mut jobs = Vec::new();
     for &site in &policy.spec.sites {
-        let keys = rows.rows::<PolicyJobs>(PolicyJobKey::of(TargetId { policy: policy.id, site }));
+        let keys = rows.rows_of::<PolicyJobs>(TargetId { policy: policy.id, site });
         for (key, _) in keys.collect::<Result<Vec<_>, _>>()?.into_iter().rev() {
             let Some(job) = rows.row::<Jobs>(&key.job)?.filter(|job| job.run() >= snapshot) else { break };
             jobs.push(job);
@@ -150,11 +146,10 @@ pub fn jobs_since(rows: &impl Read, policy: &Policy, snapshot: SnapshotId) -> Re
     Ok(jobs)
 }
 
-fn node_labels(rows: &impl Read) -> Result<Vec<Labels>, StoreError> {
+fn node_labels(rows: &impl Read) -> Result<Vec<Labels>> {
     let mut labels = Vec::new();
-    for node in rows.rows::<Nodes>(KeyRange::all()) {
-        let key = RecordKey { kind: Labels::KIND.to_owned(), name: node?.0.to_string() };
-        labels.extend(rows.row::<Records>(&key)?.and_then(|row| serde_json::from_slice::<Labels>(&row.value).ok()));
+    for node in rows.all::<Nodes>() {
+        labels.extend(record::get::<Labels>(rows, &node?.0.to_string())?);
     }
     Ok(labels)
 }

@@ -8,14 +8,14 @@ use types::{
 use super::destinations::{Destination, Destinations, jobs_since};
 use super::job_state::{self, Records, SnapshotStep, Step, Transition};
 use super::{maintenance, policy, schedule, site};
-use crate::error::{Failure, no_record};
-use crate::schema::keys::{JobObjectKey, Key as _, KeyRange, PolicyJobKey};
+use crate::error::{Failure, Result, no_record};
+use crate::schema::keys::{JobObjectKey, PolicyJobKey};
 use crate::schema::rows::Present;
-use crate::schema::tables::{JobObjects, Jobs, Nodes, PolicyJobs, Sites, Snapshots};
+use crate::schema::tables::{JobObjects, Jobs, PolicyJobs, Sites, Snapshots};
 use crate::schema::validate::check_record_name;
 use crate::snapshot;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Transaction};
+use crate::topology::registry;
 
 /// Object rows deleted when a job succeeds; the leader deletes the rest in steps.
 const DELETED_AT_END_MAX: usize = 1000;
@@ -24,40 +24,34 @@ const DELETED_PER_STEP_MAX: u32 = 10_000;
 
 /// Applies a job operation.
 pub fn perform(tx: &mut Transaction<'_>, operation: &JobOperation) -> Result<Outcome, Failure> {
-    match operation {
+    let job = match operation {
         JobOperation::Start { policy, coordinator, shrinkage, full } => {
-            start(tx, *policy, *coordinator, *shrinkage, *full)
+            return start(tx, *policy, *coordinator, *shrinkage, *full);
         }
         JobOperation::TakeOver { job, fence, coordinator } => {
-            existing_node(tx, *coordinator)?;
-            fenced_step(tx, *job, *fence, &Step::TakeOver(*coordinator)).map(Outcome::Job)
+            registry::existing(tx, *coordinator)?;
+            fenced_step(tx, *job, *fence, &Step::TakeOver(*coordinator))
         }
-        JobOperation::Report { job, fence, object } => report(tx, *job, *fence, object),
+        JobOperation::Report { job, fence, object } => return report(tx, *job, *fence, object),
         JobOperation::Progress { job, fence, totals } => {
-            fenced_step(tx, *job, *fence, &Step::Progress(totals)).map(|_| Outcome::Done)
+            return fenced_step(tx, *job, *fence, &Step::Progress(totals)).map(|_| Outcome::Done);
         }
-        JobOperation::Seal { job, fence } => fenced_step(tx, *job, *fence, &Step::Seal).map(Outcome::Job),
+        JobOperation::Seal { job, fence } => fenced_step(tx, *job, *fence, &Step::Seal),
         JobOperation::PrepareCommit { job, fence, parent, ticket } => {
-            fenced_step(tx, *job, *fence, &Step::PrepareCommit(*parent, ticket)).map(Outcome::Job)
+            fenced_step(tx, *job, *fence, &Step::PrepareCommit(*parent, ticket))
         }
-        JobOperation::Confirm { job, fence } => fenced_step(tx, *job, *fence, &Step::Confirm).map(Outcome::Job),
-        JobOperation::Fail { job, fence, reason } => {
-            fenced_step(tx, *job, *fence, &Step::Fail(reason)).map(Outcome::Job)
-        }
-        JobOperation::Abandon { job, fence, reason } => {
-            fenced_step(tx, *job, *fence, &Step::Abandon(reason)).map(Outcome::Job)
-        }
-        JobOperation::Cancel { job } => {
-            let job = existing(tx, *job)?;
-            step(tx, job, &Step::Cancel).map(Outcome::Job)
-        }
-        JobOperation::ForgetObjects { job, rows_max } => cleanup_step(tx, *job, *rows_max),
-        JobOperation::Maintain { site, step } => maintenance::perform(tx, *site, step),
+        JobOperation::Confirm { job, fence } => fenced_step(tx, *job, *fence, &Step::Confirm),
+        JobOperation::Fail { job, fence, reason } => fenced_step(tx, *job, *fence, &Step::Fail(reason)),
+        JobOperation::Abandon { job, fence, reason } => fenced_step(tx, *job, *fence, &Step::Abandon(reason)),
+        JobOperation::Cancel { job } => step(tx, existing(tx, *job)?, &Step::Cancel),
+        JobOperation::ForgetObjects { job, rows_max } => return cleanup_step(tx, *job, *rows_max),
+        JobOperation::Maintain { site, step } => return maintenance::perform(tx, *site, step),
         JobOperation::Renew { job, fence, takes_snapshot } => {
             let fresh = takes_snapshot.then(|| fresh_snapshot(tx, *job)).transpose()?;
-            fenced_step(tx, *job, *fence, &Step::Renew(fresh)).map(Outcome::Job)
+            fenced_step(tx, *job, *fence, &Step::Renew(fresh))
         }
-    }
+    };
+    job.map(Outcome::Job)
 }
 
 /// Takes a snapshot, starts a job for each of its copies, and returns the first. Rejected while the policy is busy
@@ -73,7 +67,7 @@ fn start(
 ) -> Result<Outcome, Failure> {
     crate::fs::import::reject_during_recovery(tx)?;
     let destinations = Destinations::load(&*tx, id)?;
-    existing_node(tx, coordinator)?;
+    registry::existing(tx, coordinator)?;
     if let Some(job) = destinations.blocking_job() {
         return Err(policy::in_use(&destinations.policy, job).into());
     }
@@ -127,15 +121,10 @@ impl Run<'_> {
         tx.progress.last_ids.job += 1;
         let job = JobId(tx.progress.last_ids.job);
         let Destination { target, site } = to.clone();
-        let policy = PolicyTarget {
-            id: self.policy.id,
-            spec: self.policy.spec.clone(),
-            target,
-            minimum: None,
-            protected_after: None,
-        };
+        let spec = self.policy.spec.clone();
+        let policy = PolicyTarget { id: self.policy.id, spec, target, minimum: None, protected_after: None };
         tx.put::<PolicyJobs>(&PolicyJobKey { target: policy.target_id(), job }, &Present);
-        policy::prune_old_jobs(tx, policy.target_id())?;
+        policy::prune_jobs(tx, policy.target_id(), policy::ENDED_JOBS_MAX)?;
         let mut transition =
             job_state::start(job, self.coordinator, self.shrinkage, self.full, &self.snapshot, site, policy);
         transition.records.job.first_snapshot = self.first_snapshot;
@@ -158,14 +147,9 @@ fn try_next_sites(tx: &mut Transaction<'_>, failed: &Job, full: bool) -> Result<
             && to.target.last_snapshot() < Some(failed.snapshot)
             && jobs.iter().all(|job| job.site != to.site.id)
     };
-    let run = Run {
-        policy: &destinations.policy,
-        snapshot: row.snapshot,
-        first_snapshot: failed.first_snapshot,
-        coordinator: failed.coordinator,
-        shrinkage: failed.shrinkage,
-        full,
-    };
+    let Job { first_snapshot, coordinator, shrinkage, .. } = *failed;
+    let run =
+        Run { policy: &destinations.policy, snapshot: row.snapshot, first_snapshot, coordinator, shrinkage, full };
     destinations.choose(&taken, is_untried).into_iter().try_for_each(|to| run.start_job(tx, to).map(drop))
 }
 
@@ -257,18 +241,11 @@ fn cleanup_step(tx: &mut Transaction<'_>, id: JobId, rows_max: u32) -> Result<Ou
 
 /// Deletes up to `limit` object rows and returns the count.
 fn delete_objects(tx: &mut Transaction<'_>, id: JobId, limit: usize) -> Result<usize, Failure> {
-    let keys = tx.rows::<JobObjects>(KeyRange::prefix(id.encode())).map(|row| row.map(|(key, _)| key));
-    let keys = keys.take(limit).collect::<Result<Vec<_>, _>>()?;
-    for key in &keys {
-        tx.delete::<JobObjects>(key);
-    }
-    Ok(keys.len())
+    let objects = tx.rows_of::<JobObjects>(id).take(limit).collect::<Result<Vec<_>>>()?;
+    objects.iter().for_each(|(key, _)| tx.delete::<JobObjects>(key));
+    Ok(objects.len())
 }
 
 fn existing(tx: &Transaction<'_>, id: JobId) -> Result<Job, Failure> {
     Ok(tx.row::<Jobs>(&id)?.ok_or_else(|| no_record(RecordKind::Job, id))?)
-}
-
-fn existing_node(tx: &Transaction<'_>, id: NodeId) -> Result<(), Failure> {
-    tx.row::<Nodes>(&id)?.map(|_| ()).ok_or_else(|| OperationError::NoNode { node: id }.into())
 }

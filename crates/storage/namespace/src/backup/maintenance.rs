@@ -5,7 +5,7 @@ use types::{Maintenance, MaintenanceStep, Outcome, SiteId, SiteState, Timestamp}
 use super::{job, policy, site};
 use crate::error::Failure;
 use crate::schema::tables::Sites;
-use crate::storage::transaction::Transaction;
+use crate::storage::Transaction;
 
 /// Applies a step and returns the site, from which the caller learns whether the step took effect.
 pub fn perform(tx: &mut Transaction<'_>, id: SiteId, step: &MaintenanceStep) -> Result<Outcome, Failure> {

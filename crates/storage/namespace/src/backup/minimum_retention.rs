@@ -9,7 +9,7 @@ use types::{PolicySpec, Record, Timestamp};
 use crate::error::Failure;
 use crate::record;
 use crate::schema::time::StateTime;
-use crate::storage::transaction::Transaction;
+use crate::storage::Transaction;
 
 /// A minimum retention that was lowered or removed. It is named after the policy, as backups are, and outlives it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

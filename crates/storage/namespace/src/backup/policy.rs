@@ -6,29 +6,28 @@ use types::{
 };
 
 use super::{minimum_retention, schedule, site};
-use crate::error::{Failure, StoreError, no_record, out_of_range, record_exists, record_modified};
-use crate::schema::keys::{Key as _, KeyRange, NameKey, Named, PolicyJobKey};
+use crate::error::{Failure, Result, no_record, out_of_range, record_exists, record_modified};
+use crate::schema::keys::Named;
 use crate::schema::tables::{JobObjects, Jobs, Names, Policies, PolicyJobs, ScheduleStates};
 use crate::schema::validate::check_name_prefix;
 use crate::snapshot;
-use crate::storage::read::Read;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read, Transaction};
 
 /// Maximum root paths per backup set; every link is matched against all of them.
 const ROOTS_MAX: usize = 1024;
 /// Jobs retained per target.
-const ENDED_JOBS_MAX: usize = 100;
+pub const ENDED_JOBS_MAX: usize = 100;
 
 /// Creates a policy, with a backup set at each site. Its id is the current revision.
 pub fn create(tx: &mut Transaction<'_>, spec: &PolicySpec) -> Result<Outcome, Failure> {
     check(tx, spec)?;
-    if tx.row::<Names>(&name_key(&spec.name))?.is_some() {
+    if tx.row::<Names>(&Named::Policy.key(&spec.name))?.is_some() {
         return Err(record_exists(RecordKind::Policy, &spec.name).into());
     }
     let id = PolicyId(tx.revision().0);
     let policy = Policy::new(id, spec.clone());
     tx.put::<Policies>(&id, &policy);
-    tx.put::<Names>(&name_key(&spec.name), &id.0);
+    tx.put::<Names>(&Named::Policy.key(&spec.name), &id.0);
     schedule::configure(tx, id.into(), None, &spec.schedule)?;
     Ok(Outcome::Policy(policy))
 }
@@ -37,7 +36,8 @@ pub fn create(tx: &mut Transaction<'_>, spec: &PolicySpec) -> Result<Outcome, Fa
 /// bases.
 pub fn update(tx: &mut Transaction<'_>, spec: &PolicySpec, modified: Revision) -> Result<Outcome, Failure> {
     check(tx, spec)?;
-    let id = tx.row::<Names>(&name_key(&spec.name))?.ok_or_else(|| no_record(RecordKind::Policy, &spec.name))?;
+    let id =
+        tx.row::<Names>(&Named::Policy.key(&spec.name))?.ok_or_else(|| no_record(RecordKind::Policy, &spec.name))?;
     let old = existing(&*tx, PolicyId(id))?;
     if old.modified != modified {
         return Err(record_modified(RecordKind::Policy, &spec.name).into());
@@ -90,7 +90,7 @@ pub fn drop_bases(tx: &mut Transaction<'_>, site: SiteId) -> Result<(), Failure>
 /// Makes the idle targets whose base is `snapshot` do without it, and returns their number. The caller must drop that many
 /// references (docs/protocols/protection-backups.md#base-snapshot).
 pub fn give_up_base(tx: &mut Transaction<'_>, snapshot: &Snapshot) -> Result<u32, Failure> {
-    let policies = tx.rows::<Policies>(KeyRange::all()).collect::<Result<Vec<_>, _>>()?;
+    let policies = tx.all::<Policies>().collect::<Result<Vec<_>, _>>()?;
     let mut count = 0;
     for (id, policy) in policies {
         for target in policy.targets {
@@ -111,10 +111,8 @@ pub fn give_up_base(tx: &mut Transaction<'_>, snapshot: &Snapshot) -> Result<u32
 }
 
 /// Returns the policies that use a site.
-pub fn at_site(rows: &impl Read, site: SiteId) -> Result<Vec<PolicyTarget>, StoreError> {
-    rows.rows::<Policies>(KeyRange::all())
-        .filter_map(|row| row.map(|(_, policy)| policy.at(site)).transpose())
-        .collect()
+pub fn at_site(rows: &impl Read, site: SiteId) -> Result<Vec<PolicyTarget>> {
+    rows.all::<Policies>().filter_map(|row| row.map(|(_, policy)| policy.at(site)).transpose()).collect()
 }
 
 /// Gives a recovered policy the set and base of `recovered`, unless it has a base at that site.
@@ -153,7 +151,7 @@ pub fn delete(tx: &mut Transaction<'_>, id: PolicyId) -> Result<Outcome, Failure
     minimum_retention::lower(tx, &policy.spec)?;
     tx.delete::<Policies>(&id);
     tx.delete::<ScheduleStates>(&id.into());
-    tx.delete::<Names>(&name_key(&policy.spec.name));
+    tx.delete::<Names>(&Named::Policy.key(&policy.spec.name));
     Ok(Outcome::Done)
 }
 
@@ -170,17 +168,12 @@ fn release_base(tx: &mut Transaction<'_>, target: &Target) -> Result<(), Failure
     target.base_snapshot.map_or(Ok(()), |base| snapshot::release(tx, base))
 }
 
-/// Deletes a target's oldest jobs beyond the retention limit, except those whose objects later jobs may reuse.
-pub fn prune_old_jobs(tx: &mut Transaction<'_>, target: TargetId) -> Result<(), Failure> {
-    prune_jobs(tx, target, ENDED_JOBS_MAX)
-}
-
-fn prune_jobs(tx: &mut Transaction<'_>, target: TargetId, kept: usize) -> Result<(), Failure> {
-    let jobs = tx.rows::<PolicyJobs>(PolicyJobKey::of(target)).map(|row| row.map(|(key, _)| key));
-    let jobs: Vec<PolicyJobKey> = jobs.collect::<Result<_, _>>()?;
+/// Deletes a target's jobs but the newest `kept`. Unless that is 0, those whose objects later jobs may reuse stay too.
+pub fn prune_jobs(tx: &mut Transaction<'_>, target: TargetId, kept: usize) -> Result<(), Failure> {
+    let jobs = tx.rows_of::<PolicyJobs>(target).collect::<Result<Vec<_>>>()?;
     let surplus = jobs.len().saturating_sub(kept);
-    for key in jobs.iter().take(surplus) {
-        if kept > 0 && tx.rows::<JobObjects>(KeyRange::prefix(key.job.encode())).next().transpose()?.is_some() {
+    for (key, _) in jobs.iter().take(surplus) {
+        if kept > 0 && tx.rows_of::<JobObjects>(key.job).next().transpose()?.is_some() {
             continue;
         }
         tx.delete::<Jobs>(&key.job);
@@ -203,8 +196,4 @@ pub fn existing(rows: &impl Read, id: PolicyId) -> Result<Policy, Failure> {
 /// Loads a policy at one site, or fails if it does not exist or no longer uses the site.
 pub fn existing_target(rows: &impl Read, id: TargetId) -> Result<PolicyTarget, Failure> {
     Ok(existing(rows, id.policy)?.at(id.site).ok_or_else(|| no_record(RecordKind::Site, id.site))?)
-}
-
-fn name_key(name: &str) -> NameKey {
-    NameKey { named: Named::Policy, name: name.to_owned() }
 }

@@ -12,12 +12,10 @@ use types::{
 use super::destinations::{Destinations, jobs_since};
 use super::job;
 use crate::error::{Failure, no_record, record_exists, record_modified};
-use crate::schema::keys::KeyRange;
 use crate::schema::tables::{ScheduleStates, SnapshotSchedules, Snapshots};
 use crate::schema::validate::check_name_prefix;
 use crate::snapshot;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Transaction};
 
 /// A job that fails after uploading leaves billable objects behind, so beyond this it waits for the next slot.
 const UPLOADING_RETRIES_MAX: u32 = 3;
@@ -92,7 +90,7 @@ pub fn job_ended(tx: &mut Transaction<'_>, job: &Job) -> Result<(), Failure> {
     // The next job continues where one that was interrupted in mid-upload has stopped.
     let was_advancing = job.totals.bytes_plain > 0
         && job.totals.units_done < job.totals.units
-        && tx.format_level()? >= types::encoding::Feature::LongBackups.level();
+        && tx.has_feature(types::encoding::Feature::LongBackups)?;
     modify(tx, destinations.policy.id.into(), |state, now| {
         if copies >= destinations.policy.spec.required_copies() {
             if jobs.iter().any(Job::is_partial) {
@@ -122,12 +120,11 @@ pub fn modify(
     id: ScheduleId,
     change: impl FnOnce(&mut ScheduleState, Timestamp),
 ) -> Result<(), Failure> {
-    if let Some(mut state) = tx.row::<ScheduleStates>(&id)? {
-        change(&mut state, tx.leader_clock);
+    let now = tx.leader_clock;
+    Ok(tx.update::<ScheduleStates>(&id, |state| {
+        change(state, now);
         state.version += 1;
-        tx.put::<ScheduleStates>(&id, &state);
-    }
-    Ok(())
+    })?)
 }
 
 fn start(tx: &mut Transaction<'_>, id: ScheduleId, at: Timestamp, run: &ScheduledRun) -> Result<(), Failure> {
@@ -195,11 +192,6 @@ fn existing(tx: &Transaction<'_>, name: &str) -> Result<(ScheduleId, SnapshotSch
 }
 
 fn find(tx: &Transaction<'_>, name: &str) -> Result<Option<(ScheduleId, SnapshotSchedule)>, Failure> {
-    for row in tx.rows::<SnapshotSchedules>(KeyRange::all()) {
-        let (id, schedule) = row?;
-        if schedule.name == name {
-            return Ok(Some((id, schedule)));
-        }
-    }
-    Ok(None)
+    let mut schedules = tx.all::<SnapshotSchedules>();
+    Ok(schedules.find(|row| row.as_ref().map_or(true, |(_, schedule)| schedule.name == name)).transpose()?)
 }

@@ -4,11 +4,10 @@ use types::encoding::Feature;
 use types::{OperationError, Outcome, RecordKind, Revision, Site, SiteId, SiteSettings, SiteState, UseKind};
 
 use crate::error::{Failure, in_use, no_record, record_exists, record_modified};
-use crate::schema::keys::{KeyRange, NameKey, Named};
+use crate::schema::keys::Named;
 use crate::schema::tables::{Names, Policies, Sites, Tiered};
 use crate::schema::validate::check_record_name;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Transaction};
 
 /// Adds a site with a new repository.
 pub fn add(tx: &mut Transaction<'_>, proposed: &Site) -> Result<Outcome, Failure> {
@@ -18,7 +17,7 @@ pub fn add(tx: &mut Transaction<'_>, proposed: &Site) -> Result<Outcome, Failure
 /// Adds a site, using the current revision as its id.
 pub fn insert(tx: &mut Transaction<'_>, proposed: &Site) -> Result<Outcome, Failure> {
     check_record_name(&proposed.name)?;
-    let key = name_key(&proposed.name);
+    let key = Named::Site.key(&proposed.name);
     if tx.row::<Names>(&key)?.is_some() {
         return Err(record_exists(RecordKind::Site, &proposed.name).into());
     }
@@ -44,9 +43,7 @@ pub fn update(
     }
     current.state.modified = tx.revision();
     let old = &current.settings;
-    if (old.endpoint != settings.endpoint || old.account != settings.account)
-        && tx.format_level()? >= Feature::SiteMoves.level()
-    {
+    if (old.endpoint != settings.endpoint || old.account != settings.account) && tx.has_feature(Feature::SiteMoves)? {
         current.state.kit_outdated = current.state.kit_exported;
     }
     if settings.reroutes(old) {
@@ -66,7 +63,7 @@ pub fn update(
 /// Removes a site that no policy and no tiered block uses.
 pub fn remove(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> {
     let site = existing(tx, id)?;
-    for policy in tx.rows::<Policies>(KeyRange::all()) {
+    for policy in tx.all::<Policies>() {
         let policy = policy?.1;
         if policy.spec.sites.contains(&id) {
             let what = RecordKind::Site;
@@ -77,7 +74,7 @@ pub fn remove(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> 
     if tx.row::<Tiered>(&id)?.is_some() {
         return Err(in_use(RecordKind::Site, site.name, UseKind::Tiered).into());
     }
-    tx.delete::<Names>(&name_key(&site.name));
+    tx.delete::<Names>(&Named::Site.key(&site.name));
     tx.delete::<Sites>(&id);
     Ok(Outcome::Done)
 }
@@ -94,8 +91,4 @@ pub fn kit_exported(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Fai
 /// Loads a site, or fails if it does not exist.
 pub fn existing(tx: &Transaction<'_>, id: SiteId) -> Result<Site, Failure> {
     Ok(tx.row::<Sites>(&id)?.ok_or_else(|| no_record(RecordKind::Site, id))?)
-}
-
-fn name_key(name: &str) -> NameKey {
-    NameKey { named: Named::Site, name: name.to_owned() }
 }

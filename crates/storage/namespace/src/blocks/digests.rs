@@ -9,25 +9,18 @@ use types::{BlockId, BlockLocation, Outcome};
 
 use super::location::location_of;
 use super::mappings::decoded;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
 use crate::schema::rows::{BlockExtentRow, BlockRow, DigestPass};
 use crate::schema::tables::Blocks;
-use crate::storage::database::Rows;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Rows, Transaction};
 
 /// Maximum extents per step, to bound apply time.
 const EXTENTS_MAX: u32 = 10_000;
 
-/// Returns whether the format level allows digests in the rows of blocks.
-pub fn stores_digests(rows: &dyn Rows) -> Result<bool, StoreError> {
-    Ok(crate::record::format_level(rows)? >= Feature::BlockDigests.level())
-}
-
 /// Returns the key and the completed row of an extent's block, if the stored row lacks the digest.
-pub fn completed_row(rows: &dyn Rows, extent: &BlockExtentRow) -> Result<Option<(BlockId, BlockRow)>, StoreError> {
+pub fn completed_row(rows: &dyn Rows, extent: &BlockExtentRow) -> Result<Option<(BlockId, BlockRow)>> {
     let Some(BlockLocation::Replicas { pg, id }) = location_of(rows, extent.block)? else { return Ok(None) };
     let lacks_digest = rows.row::<Blocks>(&id)?.is_some_and(|row| row.digest.is_none());
     Ok(lacks_digest.then_some((id, BlockRow { pg, digest: Some(extent.digest) })))
@@ -35,8 +28,8 @@ pub fn completed_row(rows: &dyn Rows, extent: &BlockExtentRow) -> Result<Option<
 
 impl Transaction<'_> {
     /// Advances the pass by up to `extents_max` extents.
-    pub fn copy_digests(&mut self, extents_max: u32) -> Result<Outcome, StoreError> {
-        let mut left = if stores_digests(self)? { extents_max.min(EXTENTS_MAX) as usize } else { 0 };
+    pub fn copy_digests(&mut self, extents_max: u32) -> Result<Outcome> {
+        let mut left = if self.has_feature(Feature::BlockDigests)? { extents_max.min(EXTENTS_MAX) as usize } else { 0 };
         while left > 0 {
             self.progress.digest_pass = match self.progress.digest_pass.clone() {
                 DigestPass::NotStarted => DigestPass::Head(Vec::new()),
@@ -55,7 +48,7 @@ impl Transaction<'_> {
     }
 
     /// Reads up to `left` extents, subtracts their number, and returns the key of the next one.
-    fn copy_page(&mut self, family: Family, start: Vec<u8>, left: &mut usize) -> Result<Option<Vec<u8>>, StoreError> {
+    fn copy_page(&mut self, family: Family, start: Vec<u8>, left: &mut usize) -> Result<Option<Vec<u8>>> {
         let mut page =
             self.scan(family, KeyRange { start, end: None }).take(*left + 1).collect::<Result<Vec<_>, _>>()?;
         let next = if page.len() > *left { page.pop() } else { None };
@@ -68,7 +61,7 @@ impl Transaction<'_> {
     }
 
     /// Gives an extent's block its digest, if the pass is running.
-    pub fn copy_digest(&mut self, extent: &BlockExtentRow) -> Result<(), StoreError> {
+    pub fn copy_digest(&mut self, extent: &BlockExtentRow) -> Result<()> {
         if matches!(self.progress.digest_pass, DigestPass::Head(_) | DigestPass::History(_))
             && let Some((id, row)) = completed_row(self, extent)?
         {

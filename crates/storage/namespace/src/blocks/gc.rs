@@ -18,14 +18,12 @@ use types::{BlockId, FreedReplica, NodeId, PgId};
 
 use crate::blocks::location::location_of;
 use crate::blocks::mappings::decoded;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::family::Family;
-use crate::schema::keys::{FreedKey, Key as _, KeyRange, MappingKey, next_key};
+use crate::schema::keys::{FreedKey, KeyRange, MappingKey, next_key};
 use crate::schema::rows::{BlockExtentRow, FreedRow, SearchRow, SearchTable};
 use crate::schema::tables::{Blocks, Extents, Freed, Pgs, References, Searches, Table as _, Versioned as _};
-use crate::storage::database::Rows;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Rows, Transaction};
 
 /// Extent rows scanned per operation or deferred step.
 const ROWS_PER_STEP_MAX: usize = 4096;
@@ -59,7 +57,7 @@ struct SharedScan<'a> {
 
 impl SharedScan<'_> {
     /// Searches a key range for a use of a mapping, decrementing `left` per row.
-    fn find(&mut self, mapping: MappingKey, range: &KeyRange, left: &mut usize) -> Result<Found, StoreError> {
+    fn find(&mut self, mapping: MappingKey, range: &KeyRange, left: &mut usize) -> Result<Found> {
         let known = self.read.range(range.start.clone()..);
         for (key, used) in known.take_while(|(key, _)| range.end.as_ref().is_none_or(|end| *key < end)) {
             if let Some(found) = examine(mapping, key, *used, left) {
@@ -112,7 +110,7 @@ impl Transaction<'_> {
     }
 
     /// Frees the blocks that lost their last use in this operation, deferring searches beyond the limits.
-    pub fn free_unused_blocks(&mut self) -> Result<(), StoreError> {
+    pub fn free_unused_blocks(&mut self) -> Result<()> {
         let mut searches = Vec::new();
         for (mapping, BlockExtentRow { pg, block_length, .. }) in std::mem::take(&mut self.released) {
             if self.is_searched(&mapping)? {
@@ -129,12 +127,11 @@ impl Transaction<'_> {
     }
 
     /// Resumes a batch of saved searches.
-    pub fn resume_searches(&mut self) -> Result<(), StoreError> {
+    pub fn resume_searches(&mut self) -> Result<()> {
         if self.progress.searches == 0 {
             return Ok(());
         }
-        let saved =
-            self.rows::<Searches>(KeyRange::all()).take(SEARCHES_PER_STEP_MAX).collect::<Result<Vec<_>, _>>()?;
+        let saved = self.all::<Searches>().take(SEARCHES_PER_STEP_MAX).collect::<Result<Vec<_>, _>>()?;
         self.budget.charge(saved.len());
         for (mapping, _) in &saved {
             self.end_search(mapping)?;
@@ -143,7 +140,7 @@ impl Transaction<'_> {
     }
 
     /// Cancels the saved search for a mapping, if any.
-    pub fn end_search(&mut self, mapping: &MappingKey) -> Result<(), StoreError> {
+    pub fn end_search(&mut self, mapping: &MappingKey) -> Result<()> {
         if self.is_searched(mapping)? {
             self.delete::<Searches>(mapping);
             self.progress.searches = self.progress.searches.saturating_sub(1);
@@ -151,7 +148,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn is_searched(&self, mapping: &MappingKey) -> Result<bool, StoreError> {
+    fn is_searched(&self, mapping: &MappingKey) -> Result<bool> {
         Ok(self.progress.searches > 0 && self.row::<Searches>(mapping)?.is_some())
     }
 
@@ -162,7 +159,7 @@ impl Transaction<'_> {
     }
 
     /// Runs searches up to the row limit and frees the blocks found unused.
-    fn search(&mut self, searches: Vec<Search>) -> Result<(), StoreError> {
+    fn search(&mut self, searches: Vec<Search>) -> Result<()> {
         let mut left = ROWS_PER_STEP_MAX;
         let in_head = |(_, search): &Search| search.searched == SearchTable::Head;
         let (head, mut history): (Vec<_>, Vec<_>) = searches.into_iter().partition(in_head);
@@ -188,12 +185,7 @@ impl Transaction<'_> {
     }
 
     /// Returns the searches that found no use in `family`, and saves those that hit the row limit.
-    fn search_family(
-        &mut self,
-        family: Family,
-        mut searches: Vec<Search>,
-        left: &mut usize,
-    ) -> Result<Vec<Search>, StoreError> {
+    fn search_family(&mut self, family: Family, mut searches: Vec<Search>, left: &mut usize) -> Result<Vec<Search>> {
         searches.sort_by_cached_key(|(mapping, search)| rows_left(mapping, search).start);
         let mut unused = Vec::new();
         let mut unfinished = Vec::new();
@@ -212,15 +204,12 @@ impl Transaction<'_> {
     }
 
     /// Returns the reference rows of the blocks of `unused` mappings: all of a block, or enough to include one that stays.
-    fn references_of(
-        &self,
-        mut unused: Vec<MappingKey>,
-    ) -> Result<BTreeMap<BlockId, BTreeSet<MappingKey>>, StoreError> {
+    fn references_of(&self, mut unused: Vec<MappingKey>) -> Result<BTreeMap<BlockId, BTreeSet<MappingKey>>> {
         unused.sort_unstable();
         let mut references = BTreeMap::new();
         for mappings in unused.chunk_by(|one, next| one.block == next.block) {
             let Some(first) = mappings.first() else { continue };
-            let all = KeyRange::prefix(first.block.encode());
+            let all = KeyRange::of(first.block);
             // Older clones tend to be removed first, so their tombstones are scanned last.
             let ranges = [all.clone().from(first), all.until(first)];
             let rows = ranges.into_iter().flat_map(|range| self.rows::<References>(range)).take(mappings.len() + 1);
@@ -235,17 +224,15 @@ impl Transaction<'_> {
     }
 
     /// Queues a block for deletion on all its replica nodes and cancels its repairs.
-    pub fn free_block(&mut self, block: BlockId, pg: PgId, since: u64) -> Result<(), StoreError> {
+    pub fn free_block(&mut self, block: BlockId, pg: PgId, since: u64) -> Result<()> {
         self.delete::<Blocks>(&block);
         // Unreachable: only empty placement groups are deleted.
         let Some(group) = self.row::<Pgs>(&pg)? else { return Ok(()) };
         let length = self.leave_group(block, &group)?;
         for replica in &group.replicas {
             let freed = FreedReplica { since, block: group.stored_id(replica, block) };
-            self.put::<Freed>(
-                &FreedKey { node: replica.node, replica: freed },
-                &FreedRow { pg, revision: self.revision(), length },
-            );
+            let row = FreedRow { pg, revision: self.revision(), length };
+            self.put::<Freed>(&FreedKey { node: replica.node, replica: freed }, &row);
         }
         Ok(())
     }

@@ -6,21 +6,19 @@
 //! and garbage collection, a move is therefore the death of one block and the publication of another. IDs are never
 //! reused, so no pending deletion can hit the new replicas.
 
+use types::encoding::Feature;
 use types::{
     BlockId, BlockLocation, CloudCopy, Digest, FreedReplica, NewLocation, NewReplicas, OperationError, Outcome,
     Relocation, TieredUsage,
 };
 
-use super::digests::stores_digests;
 use super::publish::Form;
 use super::replicas::check_count;
 use crate::backup::site;
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::schema::rows::{BlockRow, DigestPass, SessionRow};
 use crate::schema::tables::{Blocks, Locations, Sessions, Sites, Tiered};
-use crate::storage::database::Rows;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Rows, Transaction};
 
 /// Where an imported block is stored, if it has no replicas.
 #[derive(Clone, Debug)]
@@ -30,7 +28,7 @@ pub enum Imported {
 }
 
 /// Returns the location of a block, or `None` if it is dead or unpublished.
-pub fn location_of(rows: &dyn Rows, block: BlockId) -> Result<Option<BlockLocation>, StoreError> {
+pub fn location_of(rows: &dyn Rows, block: BlockId) -> Result<Option<BlockLocation>> {
     match rows.row::<Blocks>(&block)? {
         Some(BlockRow { pg, .. }) => Ok(Some(BlockLocation::Replicas { pg, id: block })),
         None => rows.row::<Locations>(&block),
@@ -72,7 +70,7 @@ pub fn relocate(tx: &mut Transaction<'_>, relocations: &[Relocation]) -> Result<
 }
 
 /// A prune reads the tiered blocks after it takes the lock, and ends with a commit.
-fn is_safe_from_prune(tx: &Transaction<'_>, to: &NewLocation) -> Result<bool, StoreError> {
+fn is_safe_from_prune(tx: &Transaction<'_>, to: &NewLocation) -> Result<bool> {
     let NewLocation::Cloud { copy, commit } = to else { return Ok(true) };
     let Some(site) = tx.row::<Sites>(&copy.site)? else { return Ok(false) };
     Ok(site.state.maintenance.is_none() && site.state.head.is_some_and(|head| head.number == *commit))
@@ -108,7 +106,7 @@ impl Transaction<'_> {
     }
 
     /// Gives up a block's location. Its replicas are quarantined as if they were freed at the tick `since`.
-    pub fn release_location(&mut self, block: BlockId, location: &BlockLocation, since: u64) -> Result<(), StoreError> {
+    pub fn release_location(&mut self, block: BlockId, location: &BlockLocation, since: u64) -> Result<()> {
         if !matches!(location, BlockLocation::Replicas { id, .. } if *id == block) {
             self.delete::<Locations>(&block);
         }
@@ -120,10 +118,10 @@ impl Transaction<'_> {
     }
 
     /// Returns the digest for the new row of a block that leaves `from`. If there is none, the pass will supply it.
-    fn inherit_digest(&mut self, from: &BlockLocation) -> Result<Option<Digest>, StoreError> {
+    fn inherit_digest(&mut self, from: &BlockLocation) -> Result<Option<Digest>> {
         Ok(match from {
             BlockLocation::Replicas { id, .. } => self.row::<Blocks>(id)?.and_then(|row| row.digest),
-            BlockLocation::Cloud(copy) => stores_digests(self)?.then_some(copy.digest),
+            BlockLocation::Cloud(copy) => self.has_feature(Feature::BlockDigests)?.then_some(copy.digest),
             BlockLocation::Lost => {
                 // The move was proposed below level 3, so only the extents have the digest.
                 self.progress.digest_pass = DigestPass::NotStarted;
@@ -153,13 +151,11 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn count_tiered(&mut self, copy: &CloudCopy, blocks: i64) -> Result<(), StoreError> {
+    fn count_tiered(&mut self, copy: &CloudCopy, blocks: i64) -> Result<()> {
         let usage = self.row::<Tiered>(&copy.site)?.unwrap_or_default();
         let bytes = usage.bytes.saturating_add_signed(blocks * i64::from(copy.length));
-        match usage.blocks.saturating_add_signed(blocks) {
-            0 => self.delete::<Tiered>(&copy.site),
-            blocks => self.put::<Tiered>(&copy.site, &TieredUsage { blocks, bytes }),
-        }
+        let blocks = usage.blocks.saturating_add_signed(blocks);
+        self.set::<Tiered>(&copy.site, (blocks > 0).then_some(&TieredUsage { blocks, bytes }));
         Ok(())
     }
 }

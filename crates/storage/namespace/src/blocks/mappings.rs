@@ -8,15 +8,12 @@
 
 use types::Revision;
 
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::family::Family;
 use crate::schema::keys::{ExtentKey, KeyRange, MappingKey};
 use crate::schema::rows::{BlockExtentRow, ExtentRow, Present, Stamped};
 use crate::schema::tables::{Extents, References, Table as _, Versioned as _};
-use crate::storage::database::{Pair, Rows};
-use crate::storage::history::split_history_key;
-use crate::storage::read::{decode_key, decode_row};
-use crate::storage::transaction::Transaction;
+use crate::storage::{Pair, Rows, Transaction, decode_key, decode_row, split_history_key};
 
 /// An extent, in the head or the history, that uses a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +31,7 @@ pub struct Use {
 }
 
 /// Iterates over the block extents in a key range: first the head, then the history.
-pub fn uses(rows: &dyn Rows, range: KeyRange) -> impl Iterator<Item = Result<Use, StoreError>> + '_ {
+pub fn uses(rows: &dyn Rows, range: KeyRange) -> impl Iterator<Item = Result<Use>> + '_ {
     let families = [Extents::FAMILY, Extents::HISTORY];
     families.into_iter().flat_map(move |family| {
         rows.scan(family, range.clone()).filter_map(move |pair| decoded(family, pair).transpose())
@@ -42,7 +39,7 @@ pub fn uses(rows: &dyn Rows, range: KeyRange) -> impl Iterator<Item = Result<Use
 }
 
 /// Decodes an extent row; `None` for a tail.
-pub fn decoded(family: Family, pair: Result<Pair, StoreError>) -> Result<Option<Use>, StoreError> {
+pub fn decoded(family: Family, pair: Result<Pair>) -> Result<Option<Use>> {
     let (key, value) = pair?;
     let Stamped { revision, row }: Stamped<ExtentRow> = decode_row(family, &key, &value)?;
     let ExtentRow::Block(row) = row else { return Ok(None) };
@@ -55,7 +52,7 @@ pub fn decoded(family: Family, pair: Result<Pair, StoreError>) -> Result<Option<
 }
 
 /// Returns the first extent that uses a mapping.
-pub fn first_use(rows: &dyn Rows, mapping: MappingKey, block_length: u32) -> Result<Option<Use>, StoreError> {
+pub fn first_use(rows: &dyn Rows, mapping: MappingKey, block_length: u32) -> Result<Option<Use>> {
     let uses_mapping = |found: &Result<Use, _>| found.as_ref().map_or(true, |found| found.mapping == mapping);
     uses(rows, mapping.range(block_length)).find(uses_mapping).transpose()
 }
@@ -69,7 +66,7 @@ impl Transaction<'_> {
     }
 
     /// Like [`Self::release_extent`], for an encoded history row. Returns its weight.
-    pub fn release_history_extent(&mut self, history_key: &[u8], value: &[u8]) -> Result<usize, StoreError> {
+    pub fn release_history_extent(&mut self, history_key: &[u8], value: &[u8]) -> Result<usize> {
         let row: Stamped<ExtentRow> = decode_row(Extents::HISTORY, history_key, value)?;
         let (key, _) = split_history_key::<Extents>(history_key)?;
         self.release_extent(decode_key(Extents::HISTORY, key)?, &row.row);
@@ -77,7 +74,7 @@ impl Transaction<'_> {
     }
 
     /// Inserts a cloned extent and records both mappings of its block.
-    pub fn share(&mut self, from: MappingKey, key: ExtentKey, row: BlockExtentRow) -> Result<(), StoreError> {
+    pub fn share(&mut self, from: MappingKey, key: ExtentKey, row: BlockExtentRow) -> Result<()> {
         let to = MappingKey::of(key, &row);
         self.add_mapping(from, to);
         self.end_search(&to)?;

@@ -4,18 +4,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use types::encoding::Feature;
 use types::{
-    BLOCK_LENGTH_MAX, BlockId, Extent, ExtentFault, NewExtent, NewReplicas, OperationError, PlacementGroup, Quantity,
+    BLOCK_LENGTH_MAX, Extent, ExtentFault, NewExtent, NewReplicas, OperationError, PlacementGroup, Quantity,
     RecordKind, SessionId,
 };
 
-use super::digests::stores_digests;
 use super::location::Imported;
-use crate::error::{Failure, StoreError, no_record, out_of_range};
+use crate::error::{Failure, Result, no_record, out_of_range};
 use crate::schema::rows::{BlockRow, SessionRow};
-use crate::schema::tables::{Blocks, Pgs, Pools, Sessions};
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::schema::tables::{Pgs, Pools, Sessions};
+use crate::storage::{Read as _, Transaction};
 
 /// Maximum file size: the largest POSIX `off_t`.
 const FILE_LENGTH_MAX: u64 = i64::MAX.unsigned_abs();
@@ -37,7 +36,7 @@ impl Transaction<'_> {
         let mut sessions: BTreeMap<SessionId, SessionRow> = BTreeMap::new();
         let mut before = None::<&Extent>;
         let mut imported = BTreeMap::new();
-        let has_digests = !extents.is_empty() && stores_digests(self)?;
+        let has_digests = !extents.is_empty() && self.has_feature(Feature::BlockDigests)?;
         for NewExtent { extent, .. } in extents {
             let mut earlier = before.replace(extent).filter(|before| before.block == extent.block);
             if self.imported.contains_key(&extent.block) {
@@ -47,12 +46,10 @@ impl Transaction<'_> {
                 continue;
             }
             let id = extent.block.session;
-            let stale = OperationError::StaleBlock { block: extent.block };
-            let session = match sessions.remove(&id) {
-                Some(session) => Some(session),
-                None => self.live_session(id)?,
+            let mut session = match sessions.remove(&id) {
+                Some(session) => session,
+                None => self.live_session(id)?.ok_or(OperationError::StaleBlock { block: extent.block })?,
             };
-            let mut session = session.ok_or(stale)?;
             session.claim(extent.block)?;
             let digest = has_digests.then_some(extent.digest);
             match self.imported.get(&extent.block).cloned() {
@@ -66,12 +63,6 @@ impl Transaction<'_> {
             self.put::<Sessions>(id, session);
         }
         Ok(())
-    }
-
-    /// Registers a block of `length` uncompressed bytes as live in a placement group.
-    pub fn add_block(&mut self, block: BlockId, row: BlockRow, length: u32) -> Result<(), StoreError> {
-        self.put::<Blocks>(&block, &row);
-        self.join_group(block, row.pg, length)
     }
 
     /// Checks that a majority of active replicas acknowledged the block under the current group version. A group
@@ -95,7 +86,7 @@ impl Transaction<'_> {
     }
 
     /// Queues repair for the replicas that did not acknowledge the block, and returns whether there are any.
-    pub fn queue_missing_replicas(&mut self, new: &NewReplicas, pg: &PlacementGroup) -> Result<bool, StoreError> {
+    pub fn queue_missing_replicas(&mut self, new: &NewReplicas, pg: &PlacementGroup) -> Result<bool> {
         let missing = pg.replicas.iter().enumerate().filter(|&(index, _)| !new.acknowledged.contains(index));
         let nodes: BTreeSet<_> = missing.map(|(_, replica)| replica.node).collect();
         if nodes.is_empty() { Ok(false) } else { self.set_missing(pg, new.id, &nodes).map(|()| true) }
@@ -156,7 +147,7 @@ pub const fn end_of(extent: &Extent) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use types::{Digest, PgId, PgVersion, ReplicaSet};
+    use types::{BlockId, Digest, PgId, PgVersion, ReplicaSet};
 
     use super::*;
 

@@ -3,16 +3,13 @@
 //! A coded block has the same rows as a replicated one, under one ID. Only the volumes know its shards by IDs of their own,
 //! so whatever compares a volume with the state translates them here.
 
-use bytes::Bytes;
-use types::{BlockId, ErasureCheck, ErasurePolicy, Lin, PgId, PlacementGroup, Record as _, Replica};
+use types::{BlockId, ErasureCheck, ErasurePolicy, Lin, PgId, PlacementGroup, Replica};
 
-use crate::error::StoreError;
-use crate::schema::keys::RecordKey;
-use crate::schema::rows::{BlockRow, RecordRow};
-use crate::schema::tables::{Blocks, Pgs, Pools, Records};
-use crate::storage::database::Rows;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::error::Result;
+use crate::record;
+use crate::schema::rows::BlockRow;
+use crate::schema::tables::{Blocks, Pgs, Pools};
+use crate::storage::{Read as _, Rows, Transaction};
 use crate::topology::pools::all_pools;
 
 /// The live block that something on a volume is a replica or a shard of.
@@ -23,7 +20,7 @@ pub struct LiveBlock {
 }
 
 /// Resolves an ID on a volume. Returns `None` if no live block needs it.
-pub fn live_block(rows: &dyn Rows, stored: BlockId) -> Result<Option<LiveBlock>, StoreError> {
+pub fn live_block(rows: &dyn Rows, stored: BlockId) -> Result<Option<LiveBlock>> {
     if let Some(BlockRow { pg, .. }) = rows.row::<Blocks>(&stored)? {
         return Ok(Some(LiveBlock { block: stored, pg }));
     }
@@ -38,7 +35,7 @@ pub fn assigned_block(
     rows: &dyn Rows,
     stored: BlockId,
     is_member: impl Fn(&Replica) -> bool,
-) -> Result<Option<LiveBlock>, StoreError> {
+) -> Result<Option<LiveBlock>> {
     let Some(live) = live_block(rows, stored)? else { return Ok(None) };
     let Some(group) = rows.row::<Pgs>(&live.pg)? else { return Ok(None) };
     let stores = |replica: &Replica| is_member(replica) && group.stored_id(replica, live.block) == stored;
@@ -47,12 +44,7 @@ pub fn assigned_block(
 
 impl Transaction<'_> {
     /// Requests the conversion of a file, or of all files, if a new block of `length` bytes in `group` is to be coded.
-    pub fn convert_if_wanted(
-        &mut self,
-        lin: Option<Lin>,
-        group: &PlacementGroup,
-        length: u32,
-    ) -> Result<(), StoreError> {
+    pub fn convert_if_wanted(&mut self, lin: Option<Lin>, group: &PlacementGroup, length: u32) -> Result<()> {
         let is_wanted = length >= ErasurePolicy::BLOCK_LENGTH_MIN
             && self.row::<Pools>(&group.pool)?.is_some_and(|pool| pool.erasure.is_some());
         if is_wanted {
@@ -62,7 +54,7 @@ impl Transaction<'_> {
     }
 
     /// Requests the conversion of a file that has gained the blocks of another, which may be deleted before its own turn.
-    pub fn convert_clone(&mut self, lin: Lin) -> Result<(), StoreError> {
+    pub fn convert_clone(&mut self, lin: Lin) -> Result<()> {
         if all_pools(self)?.iter().any(|pool| pool.erasure.is_some()) {
             self.convert_later(Some(lin));
         }
@@ -72,7 +64,6 @@ impl Transaction<'_> {
     /// Requests the conversion of a file or of all files, or restarts the pending one.
     pub fn convert_later(&mut self, lin: Option<Lin>) {
         let name = lin.map_or_else(|| ErasureCheck::ALL.to_owned(), |lin| lin.to_string());
-        let row = RecordRow { created: self.revision(), modified: self.revision(), value: Bytes::from_static(b"{}") };
-        self.put::<Records>(&RecordKey { kind: ErasureCheck::KIND.to_owned(), name }, &row);
+        record::request::<ErasureCheck>(self, name);
     }
 }

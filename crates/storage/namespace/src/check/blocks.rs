@@ -1,26 +1,26 @@
-//! Checks block liveness and references.
+//! Checks block liveness and references, the locations of moved blocks, and the usage of sites.
 //!
 //! A block without `reference` rows has no pointer to its single mapping, so the mappings found in the extent tables
 //! are compared with the `block` rows as multisets.
 
 use std::collections::BTreeMap;
 
-use types::{BLOCK_LENGTH_MAX, BlockId, BlockLocation};
+use types::{BLOCK_LENGTH_MAX, BlockId, BlockLocation, SiteId, TieredUsage};
 
 use super::Checker;
 use super::set_checksum::{SetChecksum, bucket_of};
 use crate::blocks::location::location_of;
 use crate::blocks::mappings::{Use, first_use, uses};
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, MappingKey};
 use crate::schema::rows::{BlockExtentRow, BlockRow, DigestPass, SearchRow, SearchTable};
-use crate::schema::tables::{Blocks, Extents, Locations, Pgs, References, Searches, Versioned as _};
-use crate::storage::read::Read as _;
+use crate::schema::tables::{Blocks, Extents, Locations, Pgs, References, Searches, Sites, Tiered, Versioned as _};
+use crate::storage::Read as _;
 
 impl Checker<'_> {
     /// Checks that exactly the blocks used by extents are live, and that each has one mapping or lists all of them.
-    pub(super) fn blocks(&mut self) -> Result<(), StoreError> {
+    pub(super) fn blocks(&mut self) -> Result<()> {
         let rows = self.rows;
         let mut checksum = SetChecksum::default();
         for found in uses(rows, KeyRange::all()) {
@@ -46,7 +46,7 @@ impl Checker<'_> {
             }
         }
         self.searches(&mut checksum)?;
-        for row in rows.rows::<Blocks>(KeyRange::all()) {
+        for row in rows.all::<Blocks>() {
             let (block, BlockRow { pg, .. }) = row?;
             let key = block.encode();
             let exists = rows.row::<Pgs>(&pg)?.is_some();
@@ -60,9 +60,9 @@ impl Checker<'_> {
     }
 
     /// Counts a mapping with a pending search as present, whether or not an extent still uses it.
-    fn searches(&mut self, checksum: &mut SetChecksum) -> Result<(), StoreError> {
+    fn searches(&mut self, checksum: &mut SetChecksum) -> Result<()> {
         let mut searches = 0;
-        for row in self.rows.rows::<Searches>(KeyRange::all()) {
+        for row in self.rows.all::<Searches>() {
             let (mapping, search) = row?;
             searches += 1;
             if self.search(mapping, &search)? && !self.has_references(mapping.block)? {
@@ -74,7 +74,7 @@ impl Checker<'_> {
     }
 
     /// Checks that a search is for a live block and has not skipped a use. Returns whether the mapping is unused.
-    fn search(&mut self, mapping: MappingKey, search: &SearchRow) -> Result<bool, StoreError> {
+    fn search(&mut self, mapping: MappingKey, search: &SearchRow) -> Result<bool> {
         let key = mapping.encode();
         let in_use = location_of(self.rows, mapping.block)?.is_some();
         self.expect(in_use, Family::Search, &key, "block is not registered as live");
@@ -86,9 +86,9 @@ impl Checker<'_> {
     }
 
     /// Reports the blocks in one bucket that do not have exactly one mapping.
-    fn count_mappings(&mut self, bucket: usize) -> Result<(), StoreError> {
+    fn count_mappings(&mut self, bucket: usize) -> Result<()> {
         let mut mappings: BTreeMap<BlockId, u64> = BTreeMap::new();
-        for row in self.rows.rows::<Blocks>(KeyRange::all()) {
+        for row in self.rows.all::<Blocks>() {
             let (block, _) = row?;
             if bucket_of(&block.encode()) == bucket && !self.has_references(block)? {
                 mappings.insert(block, 0);
@@ -103,7 +103,7 @@ impl Checker<'_> {
                 *count += 1;
             }
         }
-        for row in self.rows.rows::<Searches>(KeyRange::all()) {
+        for row in self.rows.all::<Searches>() {
             let (mapping, _) = row?;
             if let Some(count) = mappings.get_mut(&mapping.block)
                 && first_use(self.rows, mapping, BLOCK_LENGTH_MAX)?.is_none()
@@ -123,9 +123,9 @@ impl Checker<'_> {
 
     /// Checks that all extents of a block agree on its metadata, and that session, block and extent were created in
     /// that order. Each extent is compared with the first use of the block's first mapping.
-    fn block_metadata(&mut self, found: &Use) -> Result<(), StoreError> {
+    fn block_metadata(&mut self, found: &Use) -> Result<()> {
         let block_metadata = |row: &BlockExtentRow| (row.block_length, row.digest, row.pg, row.block_born);
-        let named = self.rows.rows::<References>(KeyRange::prefix(found.row.block.encode())).next().transpose()?;
+        let named = self.rows.rows_of::<References>(found.row.block).next().transpose()?;
         let mapping = named.map_or(found.mapping, |(mapping, _)| mapping);
         let first = match first_use(self.rows, mapping, BLOCK_LENGTH_MAX)? {
             Some(first) => Some(first),
@@ -141,23 +141,70 @@ impl Checker<'_> {
         Ok(())
     }
 
-    pub(super) fn has_references(&self, block: BlockId) -> Result<bool, StoreError> {
-        Ok(self.rows.rows::<References>(KeyRange::prefix(block.encode())).next().transpose()?.is_some())
+    fn has_references(&self, block: BlockId) -> Result<bool> {
+        Ok(self.rows.rows_of::<References>(block).next().transpose()?.is_some())
     }
 
     /// Returns whether this extent is the first use of its mapping.
-    fn is_first(&self, found: &Use) -> Result<bool, StoreError> {
+    fn is_first(&self, found: &Use) -> Result<bool> {
         let first = first_use(self.rows, found.mapping, found.row.block_length)?;
         Ok(first.is_some_and(|first| (first.family, &first.key) == (found.family, &found.key)))
     }
 
     /// Checks that every reference row names a mapping that is in use.
-    pub(super) fn references(&mut self) -> Result<(), StoreError> {
-        for row in self.rows.rows::<References>(KeyRange::all()) {
+    pub(super) fn references(&mut self) -> Result<()> {
+        for row in self.rows.all::<References>() {
             let (mapping, _) = row?;
             let is_searched = self.rows.row::<Searches>(&mapping)?.is_some();
             let used = is_searched || first_use(self.rows, mapping, BLOCK_LENGTH_MAX)?.is_some();
             self.expect(used, Family::Reference, &mapping.encode(), "no extent uses this mapping");
+        }
+        Ok(())
+    }
+
+    /// Checks that each moved block is somewhere. In `checksum`, the block takes the place of its replicas.
+    fn locations(&mut self, checksum: &mut SetChecksum) -> Result<()> {
+        let mut usage = BTreeMap::<SiteId, TieredUsage>::new();
+        for row in self.rows.all::<Locations>() {
+            let (block, location) = row?;
+            let key = block.encode();
+            let has_moved = self.rows.row::<Blocks>(&block)?.is_none();
+            self.expect(has_moved, Family::Location, &key, "block is also live under its own id");
+            if !self.has_references(block)? {
+                checksum.subtract(&key);
+            }
+            let exists = match location {
+                BlockLocation::Replicas { pg, id } => {
+                    checksum.add(&id.encode());
+                    self.rows.row::<Blocks>(&id)?.is_some_and(|live| live.pg == pg)
+                }
+                BlockLocation::Cloud(copy) => {
+                    let usage = usage.entry(copy.site).or_default();
+                    *usage = TieredUsage { blocks: usage.blocks + 1, bytes: usage.bytes + u64::from(copy.length) };
+                    self.rows.row::<Sites>(&copy.site)?.is_some()
+                }
+                BlockLocation::Lost => true,
+            };
+            self.expect(exists, Family::Location, &key, "its replicas or its site do not exist");
+        }
+        let counted = self.rows.all::<Tiered>().collect::<Result<BTreeMap<_, _>, _>>()?;
+        self.expect(counted == usage, Family::Tiered, &[], format!("found {usage:?}, counters say {counted:?}"));
+        Ok(())
+    }
+
+    /// Replaces the replicas of moved blocks with the blocks themselves, among the live blocks of a checksum bucket.
+    fn substitute_moved_blocks(&mut self, bucket: usize, mappings: &mut BTreeMap<BlockId, u64>) -> Result<()> {
+        for row in self.rows.all::<Locations>() {
+            let (block, location) = row?;
+            if let BlockLocation::Replicas { id, .. } = location
+                && bucket_of(&id.encode()) == bucket
+            {
+                let is_own = mappings.remove(&id).is_some();
+                self.expect(is_own, Family::Location, &block.encode(), "its replicas are dead or another block's");
+            }
+            if bucket_of(&block.encode()) == bucket && !self.has_references(block)? {
+                mappings.insert(block, 0);
+            }
         }
         Ok(())
     }

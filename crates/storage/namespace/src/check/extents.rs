@@ -3,16 +3,14 @@
 use types::BLOCK_LENGTH_MAX;
 
 use super::{Checker, INODE_NOT_UPDATED};
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::fs::tails::ROW_LENGTH_MAX;
 use crate::fs::truncate::Truncations;
 use crate::schema::family::Family;
 use crate::schema::keys::{ContentKey, Key as _, KeyRange};
 use crate::schema::rows::{Body, ExtentRow, end_of};
 use crate::schema::tables::{Extents, Inodes, Orphans, TailLengths};
-use crate::storage::database::Rows;
-use crate::storage::history::{ReadPoint, Version, version, versions};
-use crate::storage::read::{Read as _, count};
+use crate::storage::{Read as _, ReadPoint, Rows, Version, count, version, versions};
 
 /// State cached while scanning the extents of one content generation.
 struct ContentState {
@@ -25,7 +23,7 @@ struct ContentState {
 }
 
 impl ContentState {
-    fn of(rows: &dyn Rows, content: ContentKey) -> Result<Self, StoreError> {
+    fn of(rows: &dyn Rows, content: ContentKey) -> Result<Self> {
         let inode = version::<Inodes>(rows, ReadPoint::Head, &content.lin)?;
         let inode = inode.filter(|inode| inode.row.body == Body::Extents(content.since));
         Ok(Self { content, truncations: Truncations::of(rows, content)?, inode, tail_length: 0 })
@@ -34,7 +32,7 @@ impl ContentState {
 
 impl Checker<'_> {
     /// Checks that extents lie within their file and do not overlap, and that any extent without a file is an orphan.
-    pub(super) fn extents(&mut self) -> Result<(), StoreError> {
+    pub(super) fn extents(&mut self) -> Result<()> {
         let mut before: Option<(ContentState, u64)> = None;
         for row in versions::<Extents>(self.rows, ReadPoint::Head, KeyRange::all()) {
             let (key, extent) = row?;
@@ -53,12 +51,8 @@ impl Checker<'_> {
             match &state.inode {
                 _ if state.truncations.death(key.offset, extent.revision).is_some() => {}
                 Some(inode) => {
-                    self.expect(
-                        end <= inode.row.size,
-                        Family::Extent,
-                        &bytes,
-                        "extent reaches past the end of the file",
-                    );
+                    let reason = "extent reaches past the end of the file";
+                    self.expect(end <= inode.row.size, Family::Extent, &bytes, reason);
                     self.expect(extent.revision <= inode.revision, Family::Extent, &bytes, INODE_NOT_UPDATED);
                 }
                 None => self.report(Family::Extent, &bytes, "extent belongs to no file and is not an orphan"),
@@ -73,12 +67,12 @@ impl Checker<'_> {
             self.tail_length(&finished)?;
         }
         self.tail_lengths_have_extents()?;
-        let orphans = count(self.rows.rows::<Orphans>(KeyRange::all()))?;
+        let orphans = count(self.rows.all::<Orphans>())?;
         self.expect_count("orphan ranges", orphans, self.progress.orphans);
         Ok(())
     }
 
-    fn tail_length(&mut self, state: &ContentState) -> Result<(), StoreError> {
+    fn tail_length(&mut self, state: &ContentState) -> Result<()> {
         let counted = self.rows.row::<TailLengths>(&state.content)?.unwrap_or(0);
         if counted != state.tail_length {
             let reason = format!("found {} bytes of tails, counter says {counted}", state.tail_length);
@@ -87,9 +81,9 @@ impl Checker<'_> {
         Ok(())
     }
 
-    fn tail_lengths_have_extents(&mut self) -> Result<(), StoreError> {
+    fn tail_lengths_have_extents(&mut self) -> Result<()> {
         let rows = self.rows;
-        for row in rows.rows::<TailLengths>(KeyRange::all()) {
+        for row in rows.all::<TailLengths>() {
             let key = row?.0.encode();
             let has_extents = rows.scan(Family::Extent, KeyRange::prefix(key.clone())).next().transpose()?.is_some();
             self.expect(has_extents, Family::TailLength, &key, "content has no extents");

@@ -6,21 +6,20 @@
 use types::{Lin, Revision};
 
 use super::Checker;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::family::Family;
 use crate::schema::keys::{ChangedKey, Key as _, KeyRange};
 use crate::schema::rows::InodeRow;
 use crate::schema::tables::{Changes, Entries, Extents, Inodes, Links, Versioned, Xattrs};
-use crate::storage::history::{Version, revision_of, split_history_key};
-use crate::storage::read::{Read as _, decode_key, decode_row};
+use crate::storage::{Read as _, Version, decode_key, decode_row, revision_of, split_history_key};
 
 /// A backup would miss such a change.
 const NOT_FLAGGED: &str = "change is not flagged in the change index";
 
 impl Checker<'_> {
     /// Checks that everything created, removed or changed since the oldest live snapshot is flagged.
-    pub(super) fn flags(&mut self) -> Result<(), StoreError> {
+    pub(super) fn flags(&mut self) -> Result<()> {
         let oldest = self.live.first().map(|oldest| Revision(oldest.0));
         self.lifecycle_flags(oldest)?;
         let Some(oldest) = oldest else { return Ok(()) };
@@ -32,8 +31,8 @@ impl Checker<'_> {
     }
 
     /// Checks the `CREATED` and `REMOVED` flags.
-    fn lifecycle_flags(&mut self, oldest: Option<Revision>) -> Result<(), StoreError> {
-        for row in self.rows.rows::<Changes>(KeyRange::all()) {
+    fn lifecycle_flags(&mut self, oldest: Option<Revision>) -> Result<()> {
+        for row in self.rows.all::<Changes>() {
             let (key, row) = row?;
             let flags = ChangeFlags::from_bits(row.flags);
             let exists = self.inode_of(key, row)?.is_some();
@@ -53,8 +52,8 @@ impl Checker<'_> {
     }
 
     /// Returns whether the history has a later inode with the LIN of a tombstone, whose changes are not the tombstone's.
-    fn is_recreated_after(&self, tombstone: ChangedKey) -> Result<bool, StoreError> {
-        let Some(pair) = self.rows.scan(Inodes::HISTORY, KeyRange::prefix(tombstone.lin.encode())).last() else {
+    fn is_recreated_after(&self, tombstone: ChangedKey) -> Result<bool> {
+        let Some(pair) = self.rows.scan(Inodes::HISTORY, KeyRange::of(tombstone.lin)).last() else {
             return Ok(false);
         };
         Ok(split_history_key::<Inodes>(&pair?.0)?.1 > tombstone.revision)
@@ -66,7 +65,7 @@ impl Checker<'_> {
         oldest: Revision,
         flags: ChangeFlags,
         lin_of: fn(&T::Key) -> Lin,
-    ) -> Result<(), StoreError> {
+    ) -> Result<()> {
         for family in [T::FAMILY, T::HISTORY] {
             for pair in self.rows.scan(family, KeyRange::all()) {
                 let (key, value) = pair?;
@@ -85,7 +84,7 @@ impl Checker<'_> {
     }
 
     /// Checks that differences between an inode and its old versions are flagged.
-    fn inodes_flagged(&mut self, oldest: Revision) -> Result<(), StoreError> {
+    fn inodes_flagged(&mut self, oldest: Revision) -> Result<()> {
         for pair in self.rows.scan(Inodes::HISTORY, KeyRange::all()) {
             let (key, value) = pair?;
             let old: Version<Inodes> = decode_row(Inodes::HISTORY, &key, &value)?;
@@ -102,7 +101,7 @@ impl Checker<'_> {
 
     /// Returns the changes to a removed LIN between `oldest` and its removal, as far as the history shows. Rows that
     /// died with the LIN are covered by `REMOVED`.
-    fn changes_before_removal(&self, lin: Lin, oldest: Revision) -> Result<ChangeFlags, StoreError> {
+    fn changes_before_removal(&self, lin: Lin, oldest: Revision) -> Result<ChangeFlags> {
         let kinds = [
             (self.last_changes::<Entries>(lin)?, ChangeFlags::ATTRIBUTES),
             (self.last_changes::<Links>(lin)?, ChangeFlags::LINKS),
@@ -114,9 +113,9 @@ impl Checker<'_> {
         Ok(changed.fold(self.inode_changes_before_removal(lin, oldest)?, |all, (_, flags)| all | flags))
     }
 
-    fn last_changes<T: Versioned>(&self, lin: Lin) -> Result<LastChanges, StoreError> {
+    fn last_changes<T: Versioned>(&self, lin: Lin) -> Result<LastChanges> {
         let mut last = LastChanges::default();
-        for pair in self.rows.scan(T::HISTORY, KeyRange::prefix(lin.encode())) {
+        for pair in self.rows.scan(T::HISTORY, KeyRange::of(lin)) {
             let (key, value) = pair?;
             let (_, birth) = split_history_key::<T>(&key)?;
             // Rows created with the LIN are covered by `CREATED`.
@@ -134,10 +133,10 @@ impl Checker<'_> {
     }
 
     /// Returns the differences between the old versions of a removed inode since `oldest`.
-    fn inode_changes_before_removal(&self, lin: Lin, oldest: Revision) -> Result<ChangeFlags, StoreError> {
+    fn inode_changes_before_removal(&self, lin: Lin, oldest: Revision) -> Result<ChangeFlags> {
         let mut differing = ChangeFlags::default();
         let mut before = None;
-        for pair in self.rows.scan(Inodes::HISTORY, KeyRange::prefix(lin.encode())) {
+        for pair in self.rows.scan(Inodes::HISTORY, KeyRange::of(lin)) {
             let (key, value) = pair?;
             let old: Version<Inodes> = decode_row(Inodes::HISTORY, &key, &value)?;
             if let Some(before) = before.filter(|before: &Version<Inodes>| before.revision > oldest) {
@@ -149,7 +148,7 @@ impl Checker<'_> {
     }
 
     /// Returns a LIN's flags, or all flags if its inode or index row is missing, which other checks report.
-    fn bits(&self, lin: Lin) -> Result<ChangeFlags, StoreError> {
+    fn bits(&self, lin: Lin) -> Result<ChangeFlags> {
         let Some(inode) = self.head_inode(lin)? else { return Ok(ChangeFlags::ALL) };
         let row = self.rows.row::<Changes>(&ChangedKey { revision: inode.row.changed, lin })?;
         Ok(row.map_or(ChangeFlags::ALL, |row| ChangeFlags::from_bits(row.flags)))

@@ -9,29 +9,26 @@ use types::{Lin, Revision, SnapshotId};
 
 use super::set_checksum::bucket_of;
 use super::{Checker, INODE_NOT_UPDATED};
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::family::Family;
 use crate::schema::keys::{ChangedKey, DeadKey, Key as _, KeyRange};
 use crate::schema::rows::{ChangedRow, Stamped};
 use crate::schema::tables::{Changes, Deadlist, Inodes, Snapshots, Versioned};
-use crate::storage::database::Rows;
-use crate::storage::history::{HISTORIES, ReadPoint, Version, history_key, revision_of, split_history_key, version};
-use crate::storage::read::{Read as _, decode_key, decode_row};
+use crate::storage::{
+    HISTORIES, Read as _, ReadPoint, Rows, Version, decode_key, decode_row, history_key, revision_of,
+    split_history_key, version,
+};
 
 impl Checker<'_> {
     /// Checks that each change index row belongs to a live inode or is a tombstone on a deadlist.
-    pub(super) fn changes(&mut self) -> Result<(), StoreError> {
-        for row in self.rows.rows::<Changes>(KeyRange::all()) {
+    pub(super) fn changes(&mut self) -> Result<()> {
+        for row in self.rows.all::<Changes>() {
             let (key, row) = row?;
             match self.inode_of(key, row)? {
                 Some(inode) => {
                     let current = inode.row.changed == key.revision;
-                    self.expect(
-                        current,
-                        Family::Changed,
-                        &key.encode(),
-                        "inode points to a different change index row",
-                    );
+                    let reason = "inode points to a different change index row";
+                    self.expect(current, Family::Changed, &key.encode(), reason);
                 }
                 None => self.dead.add(&dead_row_id(Family::Changed, &tombstone(key))),
             }
@@ -40,7 +37,7 @@ impl Checker<'_> {
     }
 
     /// Returns the inode of a change index row. The tombstone of a LIN that has been created again has none.
-    pub(super) fn inode_of(&self, key: ChangedKey, row: ChangedRow) -> Result<Option<Version<Inodes>>, StoreError> {
+    pub(super) fn inode_of(&self, key: ChangedKey, row: ChangedRow) -> Result<Option<Version<Inodes>>> {
         let inode = self.head_inode(key.lin)?;
         Ok(inode.filter(|inode| !row.is_tombstone() || inode.row.changed <= key.revision))
     }
@@ -51,7 +48,7 @@ impl Checker<'_> {
         &mut self,
         lin_of: fn(&T::Key) -> Lin,
         validate: fn(&T::Row) -> Option<&'static str>,
-    ) -> Result<(), StoreError> {
+    ) -> Result<()> {
         let mut before: Option<(Vec<u8>, Revision)> = None;
         // The rows of one LIN are adjacent.
         let mut inode = InodeVersions::default();
@@ -81,8 +78,8 @@ impl Checker<'_> {
     }
 
     /// Checks that each deadlist entry names a dead row, under the newest snapshot that sees it.
-    pub(super) fn deadlist(&mut self) -> Result<(), StoreError> {
-        for row in self.rows.rows::<Deadlist>(KeyRange::all()) {
+    pub(super) fn deadlist(&mut self) -> Result<()> {
+        for row in self.rows.all::<Deadlist>() {
             let (key, _) = row?;
             let bytes = key.encode();
             let snapshot = self.rows.row::<Snapshots>(&key.snapshot)?;
@@ -105,7 +102,7 @@ impl Checker<'_> {
     }
 
     /// Returns the death revision of the row that a deadlist entry names, if it exists and is dead.
-    fn death(&self, dead: &DeadKey) -> Result<Option<Revision>, StoreError> {
+    fn death(&self, dead: &DeadKey) -> Result<Option<Revision>> {
         if dead.family == Family::Changed {
             let key: ChangedKey = decode_key(dead.family, &dead.key)?;
             let Some(row) = self.rows.row::<Changes>(&key)? else { return Ok(None) };
@@ -121,7 +118,7 @@ impl Checker<'_> {
     }
 
     /// Reports the dead rows in one bucket that are not on exactly one deadlist.
-    fn count_lists(&mut self, bucket: usize) -> Result<(), StoreError> {
+    fn count_lists(&mut self, bucket: usize) -> Result<()> {
         let mut lists: BTreeMap<(Family, Vec<u8>), u64> = BTreeMap::new();
         for family in HISTORIES {
             for pair in self.rows.scan(family, KeyRange::all()) {
@@ -131,14 +128,14 @@ impl Checker<'_> {
                 }
             }
         }
-        for row in self.rows.rows::<Changes>(KeyRange::all()) {
+        for row in self.rows.all::<Changes>() {
             let (key, row) = row?;
             let dead = tombstone(key);
             if bucket_of(&dead_row_id(Family::Changed, &dead)) == bucket && self.inode_of(key, row)?.is_none() {
                 lists.insert((Family::Changed, dead), 0);
             }
         }
-        for row in self.rows.rows::<Deadlist>(KeyRange::all()) {
+        for row in self.rows.all::<Deadlist>() {
             let (DeadKey { family, key, birth, .. }, _) = row?;
             if let Some(count) = lists.get_mut(&(family, history_key(&key, birth))) {
                 *count += 1;
@@ -165,9 +162,9 @@ struct InodeVersions {
 }
 
 impl InodeVersions {
-    fn of(rows: &dyn Rows, lin: Lin) -> Result<Self, StoreError> {
+    fn of(rows: &dyn Rows, lin: Lin) -> Result<Self> {
         let mut versions = Vec::new();
-        for pair in rows.scan(Inodes::HISTORY, KeyRange::prefix(lin.encode())) {
+        for pair in rows.scan(Inodes::HISTORY, KeyRange::of(lin)) {
             let (key, value) = pair?;
             let (_, birth) = split_history_key::<Inodes>(&key)?;
             versions.push((birth, Some(revision_of(Inodes::HISTORY, &key, &value)?)));

@@ -3,22 +3,20 @@
 use types::{LeaseMode, Lin};
 
 use super::Checker;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, SessionLeaseKey};
 use crate::schema::rows::HeldLeases;
 use crate::schema::tables::{Cooldowns, Inodes, Leases, Recalls, SessionLease, Sessions};
 use crate::session::change_log::RESERVATIONS_MAX;
 use crate::session::leases::{HELD_MAX, HOLDERS_MAX};
-use crate::storage::history::{ReadPoint, versions};
-use crate::storage::meta;
-use crate::storage::read::Read as _;
+use crate::storage::{Read as _, ReadPoint, meta, versions};
 
 impl Checker<'_> {
     /// Checks that leases are compatible, on linked directories, in both indexes, and match the counters.
-    pub(super) fn leases(&mut self) -> Result<(), StoreError> {
+    pub(super) fn leases(&mut self) -> Result<()> {
         let mut found = HeldLeases::default();
-        for row in self.rows.rows::<Leases>(KeyRange::all()) {
+        for row in self.rows.all::<Leases>() {
             let (directory, lease) = row?;
             let key = directory.encode();
             let is_linked = self.is_linked_directory(directory)?;
@@ -34,7 +32,7 @@ impl Checker<'_> {
         }
         let counted = self.progress.leases.held == found;
         self.expect(counted, Family::Meta, meta::PROGRESS_KEY, format!("lease count is wrong: found {found:?}"));
-        for row in self.rows.rows::<SessionLease>(KeyRange::all()) {
+        for row in self.rows.all::<SessionLease>() {
             let (key, _) = row?;
             let exists = self.rows.row::<Sessions>(&key.session)?.is_some();
             self.expect(exists, Family::SessionLease, &key.encode(), "session does not exist");
@@ -46,11 +44,11 @@ impl Checker<'_> {
     }
 
     /// Checks each session's lease counts, and that its reserved LINs are unused and will not be allocated.
-    fn session_leases(&mut self) -> Result<(), StoreError> {
-        for row in self.rows.rows::<Sessions>(KeyRange::all()) {
+    fn session_leases(&mut self) -> Result<()> {
+        for row in self.rows.all::<Sessions>() {
             let (id, session) = row?;
             let mut found = HeldLeases::default();
-            for lease in self.rows.rows::<SessionLease>(KeyRange::prefix(id.encode())) {
+            for lease in self.rows.rows_of::<SessionLease>(id) {
                 found.update(None, self.lease_mode(lease?.0)?);
             }
             let counted = found == session.leases.held && found.all <= HELD_MAX;
@@ -70,9 +68,9 @@ impl Checker<'_> {
     }
 
     /// Checks that each recall has someone to acknowledge it, and that cooldowns end in order.
-    fn recalls(&mut self) -> Result<(), StoreError> {
+    fn recalls(&mut self) -> Result<()> {
         let mut found = 0;
-        for row in self.rows.rows::<Recalls>(KeyRange::all()) {
+        for row in self.rows.all::<Recalls>() {
             let (key, _) = row?;
             found += 1;
             let has_holder = match key.directory {
@@ -83,7 +81,7 @@ impl Checker<'_> {
         }
         let counted = self.progress.leases.outstanding == found;
         self.expect(counted, Family::Meta, meta::PROGRESS_KEY, format!("recall count is wrong: found {found}"));
-        for row in self.rows.rows::<Cooldowns>(KeyRange::all()) {
+        for row in self.rows.all::<Cooldowns>() {
             let (directory, cooldown) = row?;
             let ordered = cooldown.shared_from <= cooldown.exclusive_from;
             self.expect(ordered, Family::Cooldown, &directory.encode(), "exclusive leases resume before shared ones");
@@ -91,7 +89,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    fn lease_mode(&self, key: SessionLeaseKey) -> Result<Option<LeaseMode>, StoreError> {
+    fn lease_mode(&self, key: SessionLeaseKey) -> Result<Option<LeaseMode>> {
         let lease = self.rows.row::<Leases>(&key.directory)?;
         Ok(lease.filter(|lease| lease.holders.contains(&key.session)).map(|lease| lease.mode))
     }

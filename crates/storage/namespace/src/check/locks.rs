@@ -3,23 +3,23 @@
 use types::HeldLock;
 
 use super::Checker;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, LockKey};
 use crate::schema::tables::{Locked, Locks, Sessions};
 use crate::session::locks::{LOCKS_OF_FILE_MAX, LOCKS_OF_SESSION_MAX, has_locks, held_lock};
-use crate::storage::read::{Read as _, count};
+use crate::storage::{Read as _, count};
 
 impl Checker<'_> {
     /// Checks that each lock is on an existing inode, is indexed under its session, and neither overlaps its owner's
     /// other locks nor conflicts with another live lock.
-    pub(super) fn locks(&mut self) -> Result<(), StoreError> {
+    pub(super) fn locks(&mut self) -> Result<()> {
         // Live locks of the current file and kind; adjacent in key order and bounded in number.
         let mut live: Vec<(LockKey, HeldLock)> = Vec::new();
         // The previous lock, and the file's lock count including those of dead sessions.
         let mut before: Option<(LockKey, HeldLock)> = None;
         let mut of_file: u64 = 0;
-        for row in self.rows.rows::<Locks>(KeyRange::all()) {
+        for row in self.rows.all::<Locks>() {
             let (key, row) = row?;
             let bytes = key.encode();
             let owner = key.owner;
@@ -47,18 +47,18 @@ impl Checker<'_> {
     }
 
     /// Checks the session index and each session's lock count.
-    fn locked(&mut self) -> Result<(), StoreError> {
-        for row in self.rows.rows::<Locked>(KeyRange::all()) {
+    fn locked(&mut self) -> Result<()> {
+        for row in self.rows.all::<Locked>() {
             let (key, _) = row?;
             let was_opened = key.session.0 <= self.progress.revision.0;
             self.expect(was_opened, Family::Locked, &key.encode(), "session id is in the future");
             let any = self.rows.rows::<Locks>(KeyRange::prefix(key.locks())).next().is_some();
             self.expect(any, Family::Locked, &key.encode(), "session has no such lock");
         }
-        for row in self.rows.rows::<Sessions>(KeyRange::all()) {
+        for row in self.rows.all::<Sessions>() {
             let (id, session) = row?;
             let mut locks = 0;
-            for row in self.rows.rows::<Locked>(KeyRange::prefix(id.encode())) {
+            for row in self.rows.rows_of::<Locked>(id) {
                 locks += count(self.rows.rows::<Locks>(KeyRange::prefix(row?.0.locks())))?;
             }
             let counted = locks == session.locks && locks <= LOCKS_OF_SESSION_MAX;

@@ -5,15 +5,11 @@
 
 mod audit;
 mod blocks;
-mod cancel;
 mod extents;
-mod file_audit;
 mod flags;
 mod history;
 mod leases;
-mod locations;
 mod locks;
-mod pins;
 mod quotas;
 mod records;
 mod replicas;
@@ -23,20 +19,18 @@ mod set_checksum;
 mod tests;
 mod tree;
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use types::{Lin, SnapshotId};
 
-use self::cancel::Cancellable;
 use self::quotas::Sums;
 use self::set_checksum::SetChecksum;
-use crate::error::StoreError;
+use crate::error::{Result, StoreError};
 use crate::schema::family::Family;
+use crate::schema::keys::KeyRange;
 use crate::schema::rows::{ProgressRow, Usage};
 use crate::schema::tables::{Entries, Extents, Inodes, Links, Xattrs};
-use crate::storage::database::Rows;
-use crate::storage::history::{ReadPoint, Version, version};
-use crate::storage::meta;
+use crate::storage::{Direction, Pairs, ReadPoint, Rows, Version, meta, version};
 
 /// Maximum number of inconsistencies reported.
 const INCONSISTENCIES_MAX: usize = 100;
@@ -67,14 +61,14 @@ pub struct CheckReport {
 }
 
 /// Checks all invariants and returns the first inconsistencies found.
-pub fn check(rows: &dyn Rows) -> Result<Vec<Inconsistency>, StoreError> {
+pub fn check(rows: &dyn Rows) -> Result<Vec<Inconsistency>> {
     let mut checker = Checker::new(rows);
     run(&mut checker)?;
     Ok(checker.inconsistencies)
 }
 
 /// Like [`check`], but reports an undecodable row as an inconsistency, and stops soon after `cancelled` is set.
-pub fn fsck(rows: &dyn Rows, cancelled: &AtomicBool) -> Result<CheckReport, StoreError> {
+pub fn fsck(rows: &dyn Rows, cancelled: &AtomicBool) -> Result<CheckReport> {
     let rows = Cancellable { rows, cancelled };
     let mut checker = Checker::new(&rows);
     let is_complete = match run(&mut checker) {
@@ -91,7 +85,7 @@ pub fn fsck(rows: &dyn Rows, cancelled: &AtomicBool) -> Result<CheckReport, Stor
     Ok(CheckReport { inconsistencies: checker.inconsistencies, total: checker.total, is_complete })
 }
 
-fn run(checker: &mut Checker<'_>) -> Result<(), StoreError> {
+fn run(checker: &mut Checker<'_>) -> Result<()> {
     checker.live = crate::snapshot::live_ids(checker.rows)?;
     checker.progress = meta::progress(checker.rows)?;
     checker.inodes()?;
@@ -128,8 +122,7 @@ fn run(checker: &mut Checker<'_>) -> Result<(), StoreError> {
     checker.sequential_ids()?;
     checker.jobs()?;
     checker.replicas()?;
-    checker.consistency_check()?;
-    Ok(())
+    checker.consistency_check()
 }
 
 struct Checker<'a> {
@@ -161,7 +154,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    fn head_inode(&self, lin: Lin) -> Result<Option<Version<Inodes>>, StoreError> {
+    fn head_inode(&self, lin: Lin) -> Result<Option<Version<Inodes>>> {
         version::<Inodes>(self.rows, ReadPoint::Head, &lin)
     }
 
@@ -183,5 +176,28 @@ impl<'a> Checker<'a> {
     fn expect_count(&mut self, what: &str, found: u64, counted: u64) {
         let reason = format!("found {found} {what}, counter says {counted}");
         self.expect(found == counted, Family::Meta, meta::PROGRESS_KEY, reason);
+    }
+}
+
+/// Fails every read with [`StoreError::Cancelled`] once `cancelled` is set.
+struct Cancellable<'a> {
+    rows: &'a dyn Rows,
+    cancelled: &'a AtomicBool,
+}
+
+impl Cancellable<'_> {
+    fn poll(&self) -> Result<()> {
+        if self.cancelled.load(Ordering::Relaxed) { Err(StoreError::Cancelled) } else { Ok(()) }
+    }
+}
+
+impl Rows for Cancellable<'_> {
+    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<()> {
+        self.poll()?;
+        self.rows.visit(family, key, visitor)
+    }
+
+    fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {
+        Box::new(self.rows.walk(family, range, direction).map(|pair| self.poll().and(pair)))
     }
 }

@@ -5,16 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{Account, ClusterRole, FileKind, Lin};
 
 use super::Checker;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::fs::standby;
 use crate::quota::ancestor_index::{QUOTA_LEVEL_MAX, quota_depth};
 use crate::schema::family::Family;
-use crate::schema::keys::{Key as _, KeyRange, QuotaAncestorKey};
+use crate::schema::keys::{Key as _, QuotaAncestorKey};
 use crate::schema::rows::{AccountUsage, GidTracking, InodeRow, ProgressRow, QuotaCounts};
 use crate::schema::tables::{QuotaAncestors, Quotas, Recounts, Scopes, Usages};
-use crate::storage::history::ReadPoint;
-use crate::storage::read::Read as _;
-use crate::storage::{meta, tree};
+use crate::storage::{Read as _, ReadPoint, meta, tree};
 
 const WRONG_SCOPE: &str = "scope does not match the inode's location";
 const NOT_COUNTED: &str = "inode is not counted by an enforced quota above it";
@@ -25,7 +23,7 @@ pub type Sums = BTreeMap<Account, AccountUsage>;
 
 impl Checker<'_> {
     /// Adds an inode to its accounts and checks its scope.
-    pub fn account_inode(&mut self, lin: Lin, inode: &InodeRow) -> Result<(), StoreError> {
+    pub fn account_inode(&mut self, lin: Lin, inode: &InodeRow) -> Result<()> {
         let used = inode.charge().used();
         self.add(Account::User(inode.uid), used);
         if self.progress.quotas.gid_tracking.includes(lin) {
@@ -57,7 +55,7 @@ impl Checker<'_> {
     /// Returns the error, if any, in an inode's scope. The scope must match one of its parent directories, unless a
     /// recount has yet to reach the inode and every enforced quota already counts it. The latter does not hold on a standby,
     /// which moves directories into quotas by a recount.
-    fn scope_error(&self, lin: Lin) -> Result<Option<&'static str>, StoreError> {
+    fn scope_error(&self, lin: Lin) -> Result<Option<&'static str>> {
         let scope = self.rows.row::<Scopes>(&lin)?;
         let mut reason = scope.map(|_| WRONG_SCOPE);
         for link in tree::links(self.rows, ReadPoint::Head, lin) {
@@ -77,7 +75,7 @@ impl Checker<'_> {
     }
 
     /// Returns the directories with enforced quotas in a scope chain. Cycles are reported elsewhere.
-    fn enforced(&self, scope: Option<Lin>) -> Result<BTreeSet<Lin>, StoreError> {
+    fn enforced(&self, scope: Option<Lin>) -> Result<BTreeSet<Lin>> {
         let mut visited = BTreeSet::new();
         let mut enforced = BTreeSet::new();
         let mut next = scope;
@@ -95,11 +93,11 @@ impl Checker<'_> {
 
     /// Compares the usage rows with the computed totals, and checks that quotas, scopes and recounts refer to existing
     /// directories.
-    pub fn accounts(&mut self) -> Result<(), StoreError> {
+    pub fn accounts(&mut self) -> Result<()> {
         let mut sums = std::mem::take(&mut self.sums);
         let counts = self.progress.quotas;
         let has_stale_scopes = counts.recounts > 0 || counts.unlinked > 0;
-        for row in self.rows.rows::<Usages>(KeyRange::all()) {
+        for row in self.rows.all::<Usages>() {
             let (account, used) = row?;
             let is_needed = match account {
                 Account::Directory(_) => has_stale_scopes || self.rows.row::<Quotas>(&account)?.is_some(),
@@ -118,7 +116,7 @@ impl Checker<'_> {
             self.report(Family::Usage, &account.encode(), format!("{account} has no usage row"));
         }
         let mut unlinked = 0;
-        for row in self.rows.rows::<Scopes>(KeyRange::all()) {
+        for row in self.rows.all::<Scopes>() {
             let (lin, scope) = row?;
             let inode = self.head_inode(lin)?;
             unlinked += u64::from(inode.as_ref().is_some_and(|inode| inode.row.nlink == 0));
@@ -130,15 +128,15 @@ impl Checker<'_> {
     }
 
     /// Returns whether a directory, possibly removed, still has usage charged to it.
-    fn has_usage(&self, lin: Lin) -> Result<bool, StoreError> {
+    fn has_usage(&self, lin: Lin) -> Result<bool> {
         Ok(self.rows.row::<Usages>(&Account::Directory(lin))?.is_some())
     }
 
-    fn counts(&mut self, unlinked: u64) -> Result<(), StoreError> {
+    fn counts(&mut self, unlinked: u64) -> Result<()> {
         let ProgressRow { revision: last, quotas: recorded, .. } = self.progress;
         let QuotaCounts { recounting_since, gid_tracking, .. } = recorded;
         let mut found = QuotaCounts { recounting_since, gid_tracking, unlinked, ..QuotaCounts::default() };
-        for row in self.rows.rows::<Quotas>(KeyRange::all()) {
+        for row in self.rows.all::<Quotas>() {
             let (account, quota) = row?;
             let is_set = quota.since <= last;
             self.expect(is_set, Family::Quota, &account.encode(), "quota was set at a future revision");
@@ -152,7 +150,7 @@ impl Checker<'_> {
                 }
             }
         }
-        for row in self.rows.rows::<Recounts>(KeyRange::all()) {
+        for row in self.rows.all::<Recounts>() {
             let (lin, _) = row?;
             found.recounts += 1;
             let exists = self.is_linked_directory(lin)?;
@@ -174,25 +172,21 @@ impl Checker<'_> {
 
     /// Checks that the ancestor index has a path with correct depths from the root to each directory quota, and nothing
     /// else.
-    pub fn quota_ancestors(&mut self) -> Result<(), StoreError> {
-        for row in self.rows.rows::<Quotas>(KeyRange::all()) {
+    pub fn quota_ancestors(&mut self) -> Result<()> {
+        for row in self.rows.all::<Quotas>() {
             let (account, _) = row?;
             if let Account::Directory(lin) = account {
                 let is_indexed = self.is_indexed(lin)?;
                 self.expect(is_indexed, Family::Quota, &account.encode(), "quota is missing from the ancestor index");
             }
         }
-        for row in self.rows.rows::<QuotaAncestors>(KeyRange::all()) {
+        for row in self.rows.all::<QuotaAncestors>() {
             let (key, _) = row?;
             let is_child = tree::parent(self.rows, ReadPoint::Head, key.child)? == Some(key.directory);
             let depth_matches =
                 (1..=QUOTA_LEVEL_MAX).contains(&key.levels) && quota_depth(self.rows, key.child)? == key.levels;
-            self.expect(
-                is_child && depth_matches,
-                Family::QuotaAncestor,
-                &key.encode(),
-                "no quota at the recorded depth",
-            );
+            let reason = "no quota at the recorded depth";
+            self.expect(is_child && depth_matches, Family::QuotaAncestor, &key.encode(), reason);
             let is_indexed = self.is_indexed(key.directory)?;
             self.expect(is_indexed, Family::QuotaAncestor, &key.encode(), "parent's ancestor index row is missing");
         }
@@ -200,13 +194,13 @@ impl Checker<'_> {
     }
 
     /// Returns whether a directory's parent has the index row for it. True for the root.
-    fn is_indexed(&self, child: Lin) -> Result<bool, StoreError> {
+    fn is_indexed(&self, child: Lin) -> Result<bool> {
         let Some(directory) = tree::parent(self.rows, ReadPoint::Head, child)? else { return Ok(true) };
         let levels = quota_depth(self.rows, child)?;
         Ok(self.rows.row::<QuotaAncestors>(&QuotaAncestorKey { directory, levels, child })?.is_some())
     }
 
-    pub(super) fn is_linked_directory(&self, lin: Lin) -> Result<bool, StoreError> {
+    pub(super) fn is_linked_directory(&self, lin: Lin) -> Result<bool> {
         let inode = self.head_inode(lin)?;
         Ok(inode.is_some_and(|inode| inode.row.kind == FileKind::Directory && inode.row.nlink > 0))
     }

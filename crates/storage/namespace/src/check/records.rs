@@ -5,18 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{NodeId, PolicyId, SiteId, SnapshotId, SnapshotState};
 
 use super::Checker;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::family::Family;
-use crate::schema::keys::{Key as _, KeyRange, NameKey, Named, PolicyJobKey};
+use crate::schema::keys::{Key as _, NameKey, Named, PolicyJobKey};
 use crate::schema::rows::SnapshotRow;
 use crate::schema::tables::{Jobs, Names, Nodes, Pgs, Policies, PolicyJobs, Pools, Sites, Snapshots, Table};
-use crate::storage::meta;
-use crate::storage::read::Read as _;
+use crate::storage::{Read as _, meta};
 
 impl Checker<'_> {
     /// Checks that the name index and the named records agree in both directions.
-    pub(super) fn names(&mut self) -> Result<(), StoreError> {
-        for row in self.rows.rows::<Names>(KeyRange::all()) {
+    pub(super) fn names(&mut self) -> Result<()> {
+        for row in self.rows.all::<Names>() {
             let (key, number) = row?;
             let matches = self.name_of(&key, number)?.as_ref() == Some(&key.name);
             self.expect(matches, Family::Name, &key.encode(), "no record has this name");
@@ -29,7 +28,7 @@ impl Checker<'_> {
     }
 
     /// Returns the name of the record that an index row points to.
-    fn name_of(&self, key: &NameKey, number: u64) -> Result<Option<String>, StoreError> {
+    fn name_of(&self, key: &NameKey, number: u64) -> Result<Option<String>> {
         Ok(match key.named {
             Named::Snapshot => {
                 let row = self.rows.row::<Snapshots>(&SnapshotId(number))?;
@@ -48,8 +47,8 @@ impl Checker<'_> {
     }
 
     /// Checks that the name index points to each named record of a table. Its keys must be big-endian ids.
-    fn found_by_name<T: Table>(&mut self, named: Named, name: fn(T::Row) -> Option<String>) -> Result<(), StoreError> {
-        for row in self.rows.rows::<T>(KeyRange::all()) {
+    fn found_by_name<T: Table>(&mut self, named: Named, name: fn(T::Row) -> Option<String>) -> Result<()> {
+        for row in self.rows.all::<T>() {
             let (id, row) = row?;
             let Some(name) = name(row) else { continue };
             let key = id.encode();
@@ -61,13 +60,13 @@ impl Checker<'_> {
     }
 
     /// Checks that no node or job has an id that its sequence could allocate again.
-    pub(super) fn sequential_ids(&mut self) -> Result<(), StoreError> {
+    pub(super) fn sequential_ids(&mut self) -> Result<()> {
         self.ids_up_to::<Nodes>(self.progress.last_ids.node, |id| id.0)?;
         self.ids_up_to::<Jobs>(self.progress.last_ids.job, |id| id.0)
     }
 
-    fn ids_up_to<T: Table>(&mut self, last: u64, number: fn(&T::Key) -> u64) -> Result<(), StoreError> {
-        for row in self.rows.rows::<T>(KeyRange::all()) {
+    fn ids_up_to<T: Table>(&mut self, last: u64, number: fn(&T::Key) -> u64) -> Result<()> {
+        for row in self.rows.all::<T>() {
             let (id, _) = row?;
             self.expect((1..=last).contains(&number(&id)), T::FAMILY, &id.encode(), "id was never allocated");
         }
@@ -75,8 +74,8 @@ impl Checker<'_> {
     }
 
     /// Checks that each policy lists its jobs and points to its only open job.
-    pub(super) fn jobs(&mut self) -> Result<(), StoreError> {
-        for row in self.rows.rows::<Jobs>(KeyRange::all()) {
+    pub(super) fn jobs(&mut self) -> Result<()> {
+        for row in self.rows.all::<Jobs>() {
             let (id, job) = row?;
             let policy = self.rows.row::<Policies>(&job.policy)?;
             let target = policy.as_ref().and_then(|policy| policy.target(job.site));
@@ -85,13 +84,13 @@ impl Checker<'_> {
             let listed = self.rows.row::<PolicyJobs>(&PolicyJobKey { target: job.target(), job: id })?.is_some();
             self.expect(listed, Family::Job, &id.encode(), "job is missing from its policy's job list");
         }
-        for row in self.rows.rows::<PolicyJobs>(KeyRange::all()) {
+        for row in self.rows.all::<PolicyJobs>() {
             let (key, _) = row?;
             let job = self.rows.row::<Jobs>(&key.job)?;
             let exists = job.is_some_and(|job| job.target() == key.target);
             self.expect(exists, Family::PolicyJob, &key.encode(), "policy has no such job");
         }
-        for row in self.rows.rows::<Policies>(KeyRange::all()) {
+        for row in self.rows.all::<Policies>() {
             let (id, policy) = row?;
             let is_complete = policy.targets.iter().map(|target| &target.site).eq(&policy.spec.sites);
             self.expect(is_complete, Family::Policy, &id.encode(), "targets do not match the sites");
@@ -107,19 +106,19 @@ impl Checker<'_> {
     }
 
     /// Checks reference counts: a policy references its base snapshot, an open job its own snapshot and its base.
-    fn needed_snapshots(&mut self) -> Result<(), StoreError> {
+    fn needed_snapshots(&mut self) -> Result<()> {
         let mut needed: BTreeMap<SnapshotId, u32> = BTreeMap::new();
         let mut need = |id: SnapshotId| *needed.entry(id).or_default() += 1;
-        for row in self.rows.rows::<Policies>(KeyRange::all()) {
+        for row in self.rows.all::<Policies>() {
             row?.1.targets.iter().filter_map(|target| target.base_snapshot).for_each(&mut need);
         }
-        for row in self.rows.rows::<Jobs>(KeyRange::all()) {
+        for row in self.rows.all::<Jobs>() {
             let (_, job) = row?;
             if !job.is_finished() {
                 job.base_snapshot.into_iter().chain([job.snapshot]).for_each(&mut need);
             }
         }
-        for row in self.rows.rows::<Snapshots>(KeyRange::all()) {
+        for row in self.rows.all::<Snapshots>() {
             let (id, row) = row?;
             let pins = needed.remove(&id).unwrap_or_default();
             let reason = format!("reference count is wrong: policies and jobs hold {pins}");
@@ -133,8 +132,8 @@ impl Checker<'_> {
 
     /// Checks that each placement group belongs to a pool and has replicas on distinct nodes, at least one of which counts
     /// towards a quorum. A replica may be on a volume that has been removed, until it has a substitute.
-    pub(super) fn replicas(&mut self) -> Result<(), StoreError> {
-        for row in self.rows.rows::<Pgs>(KeyRange::all()) {
+    pub(super) fn replicas(&mut self) -> Result<()> {
+        for row in self.rows.all::<Pgs>() {
             let (id, group) = row?;
             let pool = self.rows.row::<Pools>(&group.pool)?;
             self.expect(pool.is_some(), Family::Pg, &id.encode(), "pool does not exist");
@@ -155,7 +154,7 @@ impl Checker<'_> {
     }
 
     /// Checks that the last consistency check was requested by an applied entry.
-    pub(super) fn consistency_check(&mut self) -> Result<(), StoreError> {
+    pub(super) fn consistency_check(&mut self) -> Result<()> {
         let requested = meta::last_consistency_check(self.rows)?.index;
         let reason = "consistency check index is beyond the applied index";
         self.expect(requested <= self.progress.index, Family::Meta, meta::CONSISTENCY_CHECK_KEY, reason);

@@ -6,27 +6,23 @@ use types::{GroupUsage, NodeId, PgId, ReplicaState};
 
 use super::Checker;
 use crate::blocks::shards::live_block;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::family::Family;
-use crate::schema::keys::{GroupBlockKey, Key as _, KeyRange, RepairKey, UnderReplicatedKey};
+use crate::schema::keys::{GroupBlockKey, Key as _, RepairKey, UnderReplicatedKey};
 use crate::schema::rows::MissingRow;
 use crate::schema::tables::{Backlogs, Blocks, Freed, GroupBlocks, GroupUsages, Pgs, Repairs, UnderReplicated};
-use crate::storage::read::Read as _;
+use crate::storage::Read as _;
 
 impl Checker<'_> {
     /// Checks that a freed replica belongs to a dead block and is not also queued for repair.
-    pub(super) fn freed(&mut self) -> Result<(), StoreError> {
-        for row in self.rows.rows::<Freed>(KeyRange::all()) {
+    pub(super) fn freed(&mut self) -> Result<()> {
+        for row in self.rows.all::<Freed>() {
             let (key, freed) = row?;
             let block = key.replica.block;
             let missing_replica = UnderReplicatedKey { pg: freed.pg, block, node: key.node };
             let missing_replica = self.rows.row::<UnderReplicated>(&missing_replica)?;
-            self.expect(
-                missing_replica.is_none(),
-                Family::Freed,
-                &key.encode(),
-                "freed replica is also queued for repair",
-            );
+            let reason = "freed replica is also queued for repair";
+            self.expect(missing_replica.is_none(), Family::Freed, &key.encode(), reason);
             let in_use = live_block(self.rows, block)?.is_some();
             self.expect(!in_use, Family::Freed, &key.encode(), "freed replica belongs to a live block");
             let is_past = key.replica.since <= self.progress.ticks.max(1);
@@ -36,8 +32,8 @@ impl Checker<'_> {
     }
 
     /// Checks that a missing replica belongs to a live block, and is in its node's repair queue.
-    pub(super) fn missing_replicas(&mut self) -> Result<(), StoreError> {
-        for row in self.rows.rows::<UnderReplicated>(KeyRange::all()) {
+    pub(super) fn missing_replicas(&mut self) -> Result<()> {
+        for row in self.rows.all::<UnderReplicated>() {
             let (key, MissingRow { replicas_left }) = row?;
             let UnderReplicatedKey { pg, block, node } = key;
             let in_use = self.rows.row::<Blocks>(&block)?.is_some_and(|live| live.pg == pg);
@@ -50,9 +46,9 @@ impl Checker<'_> {
     }
 
     /// Checks each placement group's counters, and that exactly its inactive replicas have a backfill.
-    pub(super) fn group_usage(&mut self) -> Result<(), StoreError> {
+    pub(super) fn group_usage(&mut self) -> Result<()> {
         let mut counted = self.count_groups()?;
-        for row in self.rows.rows::<Pgs>(KeyRange::all()) {
+        for row in self.rows.all::<Pgs>() {
             let (pg, group) = row?;
             let usage = self.rows.row::<GroupUsages>(&pg)?.unwrap_or_default();
             let GroupUsage { live, missing, .. } = counted.remove(&pg).unwrap_or_default();
@@ -67,20 +63,20 @@ impl Checker<'_> {
     }
 
     /// Checks that the index of the placement groups holds exactly the live blocks, and recounts their usage.
-    fn count_groups(&mut self) -> Result<BTreeMap<PgId, GroupUsage>, StoreError> {
-        for row in self.rows.rows::<Blocks>(KeyRange::all()) {
+    fn count_groups(&mut self) -> Result<BTreeMap<PgId, GroupUsage>> {
+        for row in self.rows.all::<Blocks>() {
             let (block, live) = row?;
             let is_indexed = self.rows.row::<GroupBlocks>(&GroupBlockKey { pg: live.pg, block })?.is_some();
             self.expect(is_indexed, Family::Block, &block.encode(), "block is not in its placement group's index");
         }
         let mut counted: BTreeMap<PgId, GroupUsage> = BTreeMap::new();
-        for row in self.rows.rows::<GroupBlocks>(KeyRange::all()) {
+        for row in self.rows.all::<GroupBlocks>() {
             let (key, length) = row?;
             let is_live = self.rows.row::<Blocks>(&key.block)?.is_some_and(|live| live.pg == key.pg);
             self.expect(is_live, Family::GroupBlock, &key.encode(), "block is dead or in another placement group");
             counted.entry(key.pg).or_default().live.insert(length);
         }
-        for row in self.rows.rows::<UnderReplicated>(KeyRange::all()) {
+        for row in self.rows.all::<UnderReplicated>() {
             let (UnderReplicatedKey { pg, block, node }, _) = row?;
             let length = self.rows.row::<GroupBlocks>(&GroupBlockKey { pg, block })?.unwrap_or_default();
             counted.entry(pg).or_default().missing.entry(node).or_default().insert(length);
@@ -89,9 +85,9 @@ impl Checker<'_> {
     }
 
     /// Checks the repair queues against the missing replicas and the backlog counters.
-    pub(super) fn repairs(&mut self) -> Result<(), StoreError> {
+    pub(super) fn repairs(&mut self) -> Result<()> {
         let mut counted: BTreeMap<NodeId, u64> = BTreeMap::new();
-        for row in self.rows.rows::<Repairs>(KeyRange::all()) {
+        for row in self.rows.all::<Repairs>() {
             let (key, _) = row?;
             *counted.entry(key.node).or_default() += 1;
             let missing = self.rows.row::<UnderReplicated>(&key.reversed())?;
@@ -99,23 +95,16 @@ impl Checker<'_> {
             let is_right = missing.is_none_or(|missing| missing.replicas_left == key.replicas_left);
             self.expect(is_right, Family::Repair, &key.encode(), "wrong count of remaining replicas");
         }
-        for row in self.rows.rows::<Backlogs>(KeyRange::all()) {
+        for row in self.rows.all::<Backlogs>() {
             let (node, backlog) = row?;
             let replicas = counted.remove(&node).unwrap_or_default();
             let right = replicas == backlog.replicas && replicas > 0;
-            self.expect(
-                right,
-                Family::Backlog,
-                &node.encode(),
-                format!("backlog is wrong: node is missing {replicas} replicas"),
-            );
+            let reason = format!("backlog is wrong: node is missing {replicas} replicas");
+            self.expect(right, Family::Backlog, &node.encode(), reason);
         }
         for (node, replicas) in counted {
-            self.report(
-                Family::Backlog,
-                &node.encode(),
-                format!("no backlog row, but node is missing {replicas} replicas"),
-            );
+            let reason = format!("no backlog row, but node is missing {replicas} replicas");
+            self.report(Family::Backlog, &node.encode(), reason);
         }
         Ok(())
     }

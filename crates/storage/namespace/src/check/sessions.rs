@@ -1,22 +1,23 @@
-//! Checks sessions, their open handles, their cached results and their published blocks.
+//! Checks sessions, their open handles, cached results, published blocks and pins, and the release of unused snapshots.
 
-use types::SessionId;
+use types::{Action, Revision, SessionId, SnapshotId, SnapshotState};
 
 use super::Checker;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::family::Family;
-use crate::schema::keys::{Key as _, KeyRange, RemovalKey};
+use crate::schema::keys::{Key as _, KeyRange, PinKey, RemovalKey};
 use crate::schema::rows::SessionRow;
-use crate::schema::tables::{Blocks, CachedResult, Opens, SessionHandle, Sessions};
+use crate::schema::tables::{AuditLog, Blocks, CachedResult, Opens, Pins, SessionHandle, Sessions, Snapshots};
 use crate::session::handles::HANDLES_MAX;
 use crate::session::{GAPS_MAX, WINDOW};
-use crate::storage::read::{Read as _, count};
+use crate::snapshot::pins::PINS_MAX;
+use crate::storage::{Read as _, count};
 
 impl Checker<'_> {
     /// Checks that leases were renewed in the past and that published ranges are sorted, disjoint and above the block
     /// mark.
-    pub(super) fn sessions(&mut self) -> Result<(), StoreError> {
-        for row in self.rows.rows::<Sessions>(KeyRange::all()) {
+    pub(super) fn sessions(&mut self) -> Result<()> {
+        for row in self.rows.all::<Sessions>() {
             let (id, session) = row?;
             let key = id.encode();
             let is_past = session.renewed <= self.progress.ticks;
@@ -33,8 +34,8 @@ impl Checker<'_> {
     }
 
     /// Checks that handles refer to existing inodes, appear in both indexes, and match each session's count.
-    pub(super) fn handles(&mut self) -> Result<(), StoreError> {
-        for row in self.rows.rows::<Opens>(KeyRange::all()) {
+    pub(super) fn handles(&mut self) -> Result<()> {
+        for row in self.rows.all::<Opens>() {
             let (open, _) = row?;
             let key = open.encode();
             let exists = self.head_inode(open.lin)?.is_some();
@@ -42,7 +43,7 @@ impl Checker<'_> {
             let indexed = self.rows.row::<SessionHandle>(&open.reversed())?.is_some();
             self.expect(indexed, Family::Open, &key, "handle is missing from the session index");
         }
-        for row in self.rows.rows::<SessionHandle>(KeyRange::all()) {
+        for row in self.rows.all::<SessionHandle>() {
             let (handle_key, _) = row?;
             // The session row may be gone: an ended session's handles are released in steps.
             let was_opened = handle_key.session.0 <= self.progress.revision.0;
@@ -50,9 +51,9 @@ impl Checker<'_> {
             let indexed = self.rows.row::<Opens>(&handle_key.reversed())?.is_some();
             self.expect(indexed, Family::SessionHandle, &handle_key.encode(), "handle is missing from the inode index");
         }
-        for row in self.rows.rows::<Sessions>(KeyRange::all()) {
+        for row in self.rows.all::<Sessions>() {
             let (id, session) = row?;
-            let handles = count(self.rows.rows::<SessionHandle>(KeyRange::prefix(id.encode())))?;
+            let handles = count(self.rows.rows_of::<SessionHandle>(id))?;
             let counted = handles == session.handles && handles <= HANDLES_MAX;
             self.expect(counted, Family::Session, &id.encode(), format!("handle count is wrong: found {handles}"));
         }
@@ -60,7 +61,7 @@ impl Checker<'_> {
     }
 
     /// Checks that each cached result lies within an existing session's window.
-    pub(super) fn cached_results(&mut self) -> Result<(), StoreError> {
+    pub(super) fn cached_results(&mut self) -> Result<()> {
         for row in self.rows.rows::<CachedResult>(KeyRange::all().until(&RemovalKey::FIRST)) {
             let (key, _) = row?;
             let session = self.rows.row::<Sessions>(&key.session)?;
@@ -72,10 +73,10 @@ impl Checker<'_> {
     }
 
     /// Checks that each live block has a valid id that its session cannot publish again.
-    pub(super) fn claimed(&mut self) -> Result<(), StoreError> {
+    pub(super) fn claimed(&mut self) -> Result<()> {
         // A session's blocks are adjacent, and its row can be large, so load it once.
         let mut before: Option<(SessionId, Option<SessionRow>)> = None;
-        for row in self.rows.rows::<Blocks>(KeyRange::all()) {
+        for row in self.rows.all::<Blocks>() {
             let (block, _) = row?;
             let key = block.encode();
             let session = match before {
@@ -90,5 +91,56 @@ impl Checker<'_> {
             before = Some((block.session, session));
         }
         Ok(())
+    }
+
+    /// Checks that pins and session rows agree, and that a live session's pinned snapshots are live.
+    pub(super) fn pins(&mut self) -> Result<()> {
+        for row in self.rows.all::<Pins>() {
+            let (key, _) = row?;
+            let bytes = key.encode();
+            let session = self.rows.row::<Sessions>(&key.session)?;
+            let listed = session.as_ref().is_some_and(|session| session.pins.contains(&key.snapshot));
+            self.expect(listed, Family::Pin, &bytes, "pin is missing from the session row");
+            let is_expired = session.is_none_or(|session| session.has_expired(self.progress.ticks));
+            let is_live = self.live.binary_search(&key.snapshot).is_ok();
+            self.expect(is_expired || is_live, Family::Pin, &bytes, "pinned snapshot is not live");
+        }
+        for row in self.rows.all::<Sessions>() {
+            let (id, session) = row?;
+            let sorted = session.pins.is_sorted_by(|one, other| one < other) && session.pins.len() <= PINS_MAX;
+            self.expect(sorted, Family::Session, &id.encode(), "pin list is unsorted or too long");
+            for snapshot in session.pins {
+                let exists = self.rows.row::<Pins>(&PinKey { snapshot, session: id })?.is_some();
+                self.expect(exists, Family::Session, &id.encode(), format!("no pin row for snapshot {snapshot}"));
+            }
+        }
+        self.released()
+    }
+
+    /// Checks that a released snapshot survives only while pinned or locked, that jobs release their snapshots, and that no
+    /// policy or job references a dying snapshot.
+    fn released(&mut self) -> Result<()> {
+        for row in self.rows.all::<Snapshots>() {
+            let (id, row) = row?;
+            let is_dying = row.snapshot.state == SnapshotState::Deleting;
+            let is_referenced = is_dying && row.snapshot.pins > 0;
+            self.expect(!is_referenced, Family::Snapshot, &id.encode(), "dying snapshot is still referenced");
+            // The leader deletes it some time after its lock has ended.
+            let has_lock = !row.lock_end.is_zero();
+            let is_needed = !row.is_released || row.snapshot.pins > 0 || is_dying || has_lock;
+            let is_pinned = self.rows.rows_of::<Pins>(id).next().is_some();
+            let reason = "released snapshot has no pins but is still live";
+            self.expect(is_needed || is_pinned, Family::Snapshot, &id.encode(), reason);
+            let is_unreferenced = !row.is_released && row.snapshot.pins == 0 && !is_dying;
+            let is_leaked = is_unreferenced && self.was_taken_by_job(id)?;
+            self.expect(!is_leaked, Family::Snapshot, &id.encode(), "unreferenced job snapshot was not released");
+        }
+        Ok(())
+    }
+
+    /// Returns whether the audit log shows that a backup job took this snapshot.
+    fn was_taken_by_job(&self, id: SnapshotId) -> Result<bool> {
+        let record = self.rows.row::<AuditLog>(&Revision(id.0))?;
+        Ok(record.is_some_and(|record| record.event.action == Action::StartBackup))
     }
 }

@@ -4,20 +4,18 @@ use bytes::Bytes;
 use types::{FileKind, INLINE_LENGTH_MAX, Lin};
 
 use super::{Checker, INODE_NOT_UPDATED};
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::fs::truncate::{Truncations, XATTRS};
 use crate::schema::family::Family;
 use crate::schema::keys::{ChangedKey, ContentKey, EntryKey, Key as _, KeyRange, LinkKey, XattrKey};
 use crate::schema::rows::{Body, EntryRow, InodeRow, ProgressRow};
 use crate::schema::tables::{Changes, Entries, Inodes, Links, Xattrs};
 use crate::session::handles::is_open;
-use crate::storage::history::{ReadPoint, Version, version, versions};
-use crate::storage::read::{Read as _, count};
-use crate::storage::{meta, tree};
+use crate::storage::{Read as _, ReadPoint, Version, count, meta, tree, version, versions};
 
 impl Checker<'_> {
     /// Checks each inode's counts, change index row and revision, and the total usage.
-    pub(super) fn inodes(&mut self) -> Result<(), StoreError> {
+    pub(super) fn inodes(&mut self) -> Result<()> {
         let ProgressRow { revision: last, usage: counted, .. } = self.progress;
         for row in versions::<Inodes>(self.rows, ReadPoint::Head, KeyRange::all()) {
             let (lin, inode) = row?;
@@ -31,7 +29,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    fn inode(&mut self, lin: Lin, inode: &InodeRow) -> Result<(), StoreError> {
+    fn inode(&mut self, lin: Lin, inode: &InodeRow) -> Result<()> {
         let key = lin.encode();
         self.usage.inodes += 1;
         self.account_inode(lin, inode)?;
@@ -54,11 +52,11 @@ impl Checker<'_> {
         Ok(())
     }
 
-    fn directory(&mut self, lin: Lin, inode: &InodeRow, links: u64) -> Result<(), StoreError> {
+    fn directory(&mut self, lin: Lin, inode: &InodeRow, links: u64) -> Result<()> {
         let key = lin.encode();
         let mut entries = 0;
         let mut subdirectories = 0;
-        for entry in versions::<Entries>(self.rows, ReadPoint::Head, KeyRange::prefix(lin.encode())) {
+        for entry in versions::<Entries>(self.rows, ReadPoint::Head, KeyRange::of(lin)) {
             entries += 1;
             subdirectories += u32::from(entry?.1.row.kind == FileKind::Directory);
         }
@@ -69,19 +67,15 @@ impl Checker<'_> {
             return Ok(());
         }
         let nlink = 2 + subdirectories;
-        self.expect(
-            nlink == inode.nlink,
-            Family::Inode,
-            &key,
-            format!("link count is wrong: found {subdirectories} subdirectories"),
-        );
+        let reason = format!("link count is wrong: found {subdirectories} subdirectories");
+        self.expect(nlink == inode.nlink, Family::Inode, &key, reason);
         let names = u64::from(lin != Lin::ROOT);
         self.expect(links == names, Family::Inode, &key, format!("directory has {links} parent links"));
         Ok(())
     }
 
     /// Checks that each entry has a matching inode and link, and that each directory is reachable from the root.
-    pub(super) fn entries(&mut self) -> Result<(), StoreError> {
+    pub(super) fn entries(&mut self) -> Result<()> {
         for row in versions::<Entries>(self.rows, ReadPoint::Head, KeyRange::all()) {
             let (EntryKey { parent, name }, entry) = row?;
             let key = EntryKey { parent, name: name.clone() }.encode();
@@ -102,11 +96,8 @@ impl Checker<'_> {
     }
 
     /// Walks to the root using Floyd's cycle detection.
-    fn ancestors(&mut self, lin: Lin) -> Result<(), StoreError> {
-        let up = |lin: Option<Lin>| match lin {
-            Some(lin) => tree::parent(self.rows, ReadPoint::Head, lin),
-            None => Ok(None),
-        };
+    fn ancestors(&mut self, lin: Lin) -> Result<()> {
+        let up = |lin: Option<Lin>| lin.map_or(Ok(None), |lin| tree::parent(self.rows, ReadPoint::Head, lin));
         let mut slow = Some(lin);
         let mut fast = up(Some(lin))?;
         while let Some(ahead) = fast {
@@ -125,7 +116,7 @@ impl Checker<'_> {
     }
 
     /// Checks that each link has a matching entry and inode.
-    pub(super) fn links(&mut self) -> Result<(), StoreError> {
+    pub(super) fn links(&mut self) -> Result<()> {
         for row in versions::<Links>(self.rows, ReadPoint::Head, KeyRange::all()) {
             let (LinkKey { lin, parent, name }, link) = row?;
             let key = LinkKey { lin, parent, name: name.clone() }.encode();
@@ -141,7 +132,7 @@ impl Checker<'_> {
     }
 
     /// Checks that each extended attribute has an inode or is an orphan.
-    pub(super) fn xattrs(&mut self) -> Result<(), StoreError> {
+    pub(super) fn xattrs(&mut self) -> Result<()> {
         for row in versions::<Xattrs>(self.rows, ReadPoint::Head, KeyRange::all()) {
             let (XattrKey { lin, name }, xattr) = row?;
             let key = XattrKey { lin, name }.encode();
@@ -157,7 +148,7 @@ impl Checker<'_> {
 
     /// Checks that the change index row is at or before the last change, and after every live snapshot that predates
     /// it.
-    fn indexed(&mut self, lin: Lin, inode: &Version<Inodes>) -> Result<(), StoreError> {
+    fn indexed(&mut self, lin: Lin, inode: &Version<Inodes>) -> Result<()> {
         let key = lin.encode();
         let indexed = inode.row.changed;
         let row = self.rows.row::<Changes>(&ChangedKey { revision: indexed, lin })?;

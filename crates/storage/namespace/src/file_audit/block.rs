@@ -3,13 +3,12 @@
 use bytes::Bytes;
 use types::{EventPlace, FileEvent, Revision, Timestamp};
 
-use crate::error::StoreError;
+use crate::error::{Result, StoreError};
 use crate::schema::family::Family;
 use crate::schema::keys::{EventBlockKey, Key, SlotKey, Stream};
 use crate::schema::rows::{EventBlockRow, PackedEvent, PackedPlace, StreamCounts};
 use crate::schema::tables::{EventBlocks, OpenEvents};
-use crate::storage::database::Rows;
-use crate::storage::read::Read as _;
+use crate::storage::{Read as _, Rows};
 
 /// The typical size of an unpacked event without its paths, in bytes.
 const EVENT_BYTES: usize = 64;
@@ -96,7 +95,7 @@ pub fn count_open(counts: &mut StreamCounts, events: &[FileEvent]) {
 }
 
 /// Reads the events of a stream's open block, oldest first.
-pub fn read_open(rows: &dyn Rows, stream: Stream, counts: StreamCounts) -> Result<Vec<FileEvent>, StoreError> {
+pub fn read_open(rows: &dyn Rows, stream: Stream, counts: StreamCounts) -> Result<Vec<FileEvent>> {
     let mut events: Vec<FileEvent> = Vec::new();
     while let Some(slot) = u8::try_from(events.len()).ok().filter(|slot| *slot < counts.open) {
         let key = SlotKey { stream, slot };
@@ -106,7 +105,7 @@ pub fn read_open(rows: &dyn Rows, stream: Stream, counts: StreamCounts) -> Resul
 }
 
 /// Reads one row of an open block, which has at least one event. Returns `None` if it is missing or malformed.
-pub fn read_part(rows: &dyn Rows, key: SlotKey) -> Result<Option<Vec<FileEvent>>, StoreError> {
+pub fn read_part(rows: &dyn Rows, key: SlotKey) -> Result<Option<Vec<FileEvent>>> {
     Ok(rows.row::<OpenEvents>(&key)?.as_ref().and_then(unpack).filter(|events| !events.is_empty()))
 }
 
@@ -125,7 +124,7 @@ impl Sealed {
 }
 
 /// Reads the block that was sealed at the revision `last`.
-pub fn read_sealed(rows: &dyn Rows, stream: Stream, last: Revision) -> Result<Sealed, StoreError> {
+pub fn read_sealed(rows: &dyn Rows, stream: Stream, last: Revision) -> Result<Sealed> {
     let key = EventBlockKey { stream, last };
     let block = rows.row::<EventBlocks>(&key)?.ok_or_else(|| corrupt(&key, "block of events is missing"))?;
     let events = unpack(&block).ok_or_else(|| corrupt(&key, "block of events is malformed"))?;

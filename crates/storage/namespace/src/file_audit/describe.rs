@@ -1,4 +1,4 @@
-//! Turns changes and accesses into events.
+//! Turns changes and accesses into events, with their paths.
 
 use bytes::Bytes;
 use types::{
@@ -6,44 +6,34 @@ use types::{
     FileKind, Lin, NAME_LENGTH_MAX, Name, Outcome, Rename, RenameMode, path_components,
 };
 
-use super::paths::join;
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::fs::bookkeeping;
 use crate::fs::inode::entry_key;
 use crate::schema::keys::Stream;
 use crate::schema::rows::EntryRow;
 use crate::schema::tables::Inodes;
-use crate::storage::history::{ReadPoint, version};
-use crate::storage::transaction::Transaction;
+use crate::storage::event_cache::DirectoryPath;
+use crate::storage::{ReadPoint, Transaction, tree, version};
 
 /// How long an event also stands for the same actor's further changes to the file.
 const MERGE_SECONDS: u64 = 60;
 /// The most components of an access's relative path: as many as fit in `PATH_MAX`.
 const COMPONENTS_MAX: usize = 2048;
+/// Bounds the walk to the root: twice the depth at which a directory can be created.
+const DEPTH_MAX: usize = 8192;
+/// Stands for the path of a directory that is deeper, or that has no name.
+static UNKNOWN: DirectoryPath = DirectoryPath { path: Bytes::from_static(b"/..."), depth: DEPTH_MAX + 1 };
 
 /// What a change will do if it succeeds, with the entries that can no longer be looked up then.
 pub enum Intent<'a> {
     /// A creation or a link. The outcome has the inode.
-    Add {
-        action: FileAction,
-        parent: Lin,
-        name: &'a Name,
-        displaced: Option<Lin>,
-    },
-    Remove {
-        parent: Lin,
-        name: &'a Name,
-        entry: EntryRow,
-    },
-    Move {
-        rename: &'a Rename,
-        entry: EntryRow,
-        displaced: Option<Lin>,
-    },
-    Modify {
-        lin: Lin,
-        aspect: Aspect,
-    },
+    Add { action: FileAction, parent: Lin, name: &'a Name, displaced: Option<Lin> },
+    /// An `unlink` or `rmdir`.
+    Remove { parent: Lin, name: &'a Name, entry: EntryRow },
+    /// A rename or an exchange.
+    Move { rename: &'a Rename, entry: EntryRow, displaced: Option<Lin> },
+    /// A change of the inode itself.
+    Modify { lin: Lin, aspect: Aspect },
 }
 
 /// What a change modifies in an inode.
@@ -58,7 +48,7 @@ pub enum Aspect {
 
 /// Returns `None` for a change that has no event.
 #[deny(clippy::wildcard_enum_match_arm)]
-pub fn intent<'a>(tx: &Transaction<'_>, change: &'a Change) -> Result<Option<Intent<'a>>, StoreError> {
+pub fn intent<'a>(tx: &Transaction<'_>, change: &'a Change) -> Result<Option<Intent<'a>>> {
     let entry = |parent: Lin, name: &Name| tx.entry(&entry_key(parent, name));
     Ok(match change {
         Change::Create(Create { parent, name, replace, .. }) => {
@@ -152,7 +142,7 @@ fn modification_event(
 
 /// Returns whether the file's latest event also stands for this change. It must follow the newest snapshot and the last gap,
 /// because an undo reads only the events after those.
-fn is_merged(tx: &mut Transaction<'_>, actor: &Actor, lin: Lin, aspect: Aspect) -> Result<bool, StoreError> {
+fn is_merged(tx: &mut Transaction<'_>, actor: &Actor, lin: Lin, aspect: Aspect) -> Result<bool> {
     let now = tx.now();
     let snapshot = tx.newest_snapshot()?.map_or(0, |snapshot| snapshot.0);
     let boundary = snapshot.max(super::current(&tx.progress).complete_after.0);
@@ -169,13 +159,13 @@ fn is_merged(tx: &mut Transaction<'_>, actor: &Actor, lin: Lin, aspect: Aspect) 
 }
 
 /// Returns the latest change in the open block that concerns an inode.
-fn latest_change<'a>(tx: &'a mut Transaction<'_>, lin: Lin) -> Result<Option<&'a FileEvent>, StoreError> {
+fn latest_change<'a>(tx: &'a mut Transaction<'_>, lin: Lin) -> Result<Option<&'a FileEvent>> {
     let events: &'a Vec<FileEvent> = tx.open_events(Stream::Changes)?;
     Ok(events.iter().rfind(|event| event.lin == lin || event.displaced == Some(lin)))
 }
 
 /// Describes a read or a denial. The file may not exist, or may have been removed since.
-pub fn access_event(tx: &mut Transaction<'_>, access: &FileAccess, count: u32) -> Result<FileEvent, StoreError> {
+pub fn access_event(tx: &mut Transaction<'_>, access: &FileAccess, count: u32) -> Result<FileEvent> {
     let start = version::<Inodes>(&*tx, ReadPoint::Head, &access.lin)?;
     let mut found = start.map(|inode| EntryRow { lin: access.lin, kind: inode.row.kind });
     let mut place = last_known_place(tx, access.lin)?;
@@ -194,7 +184,7 @@ pub fn access_event(tx: &mut Transaction<'_>, access: &FileAccess, count: u32) -
 }
 
 /// A node reports an access up to a second late, so a file that was read and then deleted has no name any more.
-fn last_known_place(tx: &mut Transaction<'_>, lin: Lin) -> Result<EventPlace, StoreError> {
+fn last_known_place(tx: &mut Transaction<'_>, lin: Lin) -> Result<EventPlace> {
     if let Some(place) = tx.place_of(lin)? {
         return Ok(place);
     }
@@ -204,16 +194,56 @@ fn last_known_place(tx: &mut Transaction<'_>, lin: Lin) -> Result<EventPlace, St
 
 fn event(tx: &Transaction<'_>, actor: Actor, action: FileAction, entry: EntryRow, place: EventPlace) -> FileEvent {
     let EntryRow { lin, kind } = entry;
-    FileEvent {
-        revision: tx.revision(),
-        at: tx.now(),
-        actor,
-        action,
-        lin,
-        kind,
-        place,
-        to: None,
-        displaced: None,
-        count: 1,
+    let revision = tx.revision();
+    FileEvent { revision, at: tx.now(), actor, action, lin, kind, place, to: None, displaced: None, count: 1 }
+}
+
+impl Transaction<'_> {
+    /// Returns the place of a name in a directory.
+    fn place_in(&mut self, parent: Lin, name: &[u8]) -> Result<EventPlace> {
+        let directory = self.path_of_directory(parent)?;
+        // The cost of an uncached walk.
+        self.budget.charge(directory.depth);
+        Ok(join(parent, &directory.path, name))
     }
+
+    /// Returns the place of an inode's first link, or `None` if it has no name.
+    fn place_of(&mut self, lin: Lin) -> Result<Option<EventPlace>> {
+        if lin == Lin::ROOT {
+            return Ok(Some(EventPlace::new(lin, Bytes::from_static(b"/"))));
+        }
+        let link = tree::links(&*self, ReadPoint::Head, lin).next().transpose()?;
+        link.map(|(parent, name)| self.place_in(parent, name.as_bytes())).transpose()
+    }
+
+    /// Each path is derived from its parent's, so the result is the same whichever ancestor is cached.
+    fn path_of_directory(&mut self, directory: Lin) -> Result<DirectoryPath> {
+        let mut below = Vec::new();
+        let mut above = directory;
+        let mut known = loop {
+            if above == Lin::ROOT {
+                break DirectoryPath::default();
+            }
+            if let Some(known) = self.event_cache.paths.get(&above) {
+                break known.clone();
+            }
+            let link = tree::links(&*self, ReadPoint::Head, above).next().transpose()?;
+            let Some((parent, name)) = link.filter(|_| below.len() < DEPTH_MAX) else { return Ok(UNKNOWN.clone()) };
+            below.push((above, name));
+            above = parent;
+        };
+        if known.depth + below.len() > DEPTH_MAX {
+            return Ok(UNKNOWN.clone());
+        }
+        for (lin, name) in below.into_iter().rev() {
+            known = DirectoryPath { path: join(lin, &known.path, name.as_bytes()).path, depth: known.depth + 1 };
+            self.event_cache.insert_path(lin, known.clone());
+        }
+        Ok(known)
+    }
+}
+
+/// Appends a name to a directory's path.
+fn join(parent: Lin, directory: &[u8], name: &[u8]) -> EventPlace {
+    EventPlace::new(parent, [directory.strip_suffix(b"/").unwrap_or(directory), b"/", name].concat())
 }

@@ -5,8 +5,7 @@ use types::{Expected, OperationError};
 use crate::error::Failure;
 use crate::fs::inode::entry_key;
 use crate::schema::tables::Inodes;
-use crate::storage::history::{ReadPoint, version};
-use crate::storage::transaction::Transaction;
+use crate::storage::{ReadPoint, Transaction, version};
 
 /// Fails with `RangeChanged` unless all conditions hold.
 pub fn check_expected(tx: &mut Transaction<'_>, expected: &[Expected]) -> Result<(), Failure> {

@@ -10,7 +10,6 @@
 pub mod block;
 mod describe;
 mod guard;
-mod paths;
 mod removed;
 pub mod shares;
 pub mod summary;
@@ -20,12 +19,11 @@ use types::{Actor, Author, Change, Create, FileAuditOperation, FileEvent, Operat
 
 use self::block::Sealed;
 pub use self::guard::check_expected;
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::schema::keys::{EventBlockKey, SessionHandleKey, SlotKey, Stream, SummaryKey};
 use crate::schema::rows::{FileAuditRow, HandleRow, ProgressRow, StreamCounts, SummaryRow};
 use crate::schema::tables::{EventBlocks, EventSummaries, OpenEvents, SessionHandle};
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Transaction};
 
 const BYTES_DEFAULT: u64 = 1 << 30;
 const BYTES_MIN: u64 = 1 << 20;
@@ -114,7 +112,7 @@ impl Transaction<'_> {
     }
 
     /// Returns the events of a stream's open block, oldest first.
-    fn open_events(&mut self, stream: Stream) -> Result<&mut Vec<FileEvent>, StoreError> {
+    fn open_events(&mut self, stream: Stream) -> Result<&mut Vec<FileEvent>> {
         if !self.event_cache.open.contains_key(&stream) {
             let events = block::read_open(&*self, stream, current(&self.progress).counts(stream))?;
             self.event_cache.open.insert(stream, events);
@@ -122,7 +120,7 @@ impl Transaction<'_> {
         Ok(self.event_cache.open.entry(stream).or_default())
     }
 
-    fn append_event(&mut self, stream: Stream, event: FileEvent) -> Result<(), StoreError> {
+    fn append_event(&mut self, stream: Stream, event: FileEvent) -> Result<()> {
         self.budget.charge(1);
         let events = self.open_events(stream)?;
         events.push(event);
@@ -134,10 +132,11 @@ impl Transaction<'_> {
     }
 
     /// Writes a block that ends with the current revision.
-    fn seal_events(&mut self, stream: Stream, events: Vec<FileEvent>) -> Result<(), StoreError> {
+    fn seal_events(&mut self, stream: Stream, events: Vec<FileEvent>) -> Result<()> {
         let last = self.revision();
         self.budget.charge(events.len());
-        let exports = if self.has_shares()? { shares::exports_of(&*self, &events)? } else { Vec::new() };
+        let exports =
+            if self.has_feature(Feature::FileAuditShares)? { shares::exports_of(&*self, &events)? } else { Vec::new() };
         let block = Sealed { events, exports };
         self.charge_shares(stream, &block)?;
         let bytes = self.put_events(SummaryKey { stream, last }, &block);
@@ -147,10 +146,6 @@ impl Transaction<'_> {
             *counts = StreamCounts { open: 0, open_bytes: 0, sealed_bytes, newest: last, pruned: counts.pruned };
         }
         Ok(())
-    }
-
-    fn has_shares(&self) -> Result<bool, StoreError> {
-        Ok(self.format_level()? >= Feature::FileAuditShares.level())
     }
 
     /// Writes a sealed block and its summary. Returns the bytes that they count toward the size limit.
@@ -170,7 +165,7 @@ impl Transaction<'_> {
     }
 
     /// Ends an entry: stores its events, and prunes to the size limit. An audit that is off keeps its events.
-    pub fn finish_file_audit(&mut self) -> Result<(), StoreError> {
+    pub fn finish_file_audit(&mut self) -> Result<()> {
         let Some(mut audit) = self.progress.file_audit else { return Ok(()) };
         for stream in Stream::ALL {
             self.store_open_events(stream, audit.counts_mut(stream));
@@ -195,8 +190,8 @@ impl Transaction<'_> {
         self.event_cache.open.insert(stream, events);
     }
 
-    fn prune_stream(&mut self, audit: &mut FileAuditRow, stream: Stream, bytes_max: u64) -> Result<(), StoreError> {
-        if audit.counts(stream).bytes() > bytes_max && self.has_shares()? {
+    fn prune_stream(&mut self, audit: &mut FileAuditRow, stream: Stream, bytes_max: u64) -> Result<()> {
+        if audit.counts(stream).bytes() > bytes_max && self.has_feature(Feature::FileAuditShares)? {
             return self.prune_shares(audit, stream, bytes_max);
         }
         for _ in 0..PRUNED_PER_ENTRY_MAX {
@@ -209,11 +204,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn oldest_events(
-        &self,
-        audit: &FileAuditRow,
-        stream: Stream,
-    ) -> Result<Option<(SummaryKey, SummaryRow)>, StoreError> {
+    fn oldest_events(&self, audit: &FileAuditRow, stream: Stream) -> Result<Option<(SummaryKey, SummaryRow)>> {
         self.rows::<EventSummaries>(SummaryKey::after(stream, audit.counts(stream).pruned)).next().transpose()
     }
 

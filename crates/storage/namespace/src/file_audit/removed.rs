@@ -5,10 +5,7 @@ use types::{Account, Lin, PlacementRule, RemovedDirectory};
 use crate::error::Failure;
 use crate::record;
 use crate::schema::tables::Quotas;
-use crate::storage::history::ReadPoint;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
-use crate::storage::tree;
+use crate::storage::{Read as _, ReadPoint, Transaction, tree};
 
 /// The most directories that are remembered.
 const REMEMBERED_MAX: usize = 1024;

@@ -13,13 +13,11 @@ use types::{Actor, ActorIdentity, Export, FileAuditGap, FileEvent, Record as _, 
 
 use super::block::{self, Sealed};
 use super::summary::hash;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::keys::{RecordKey, ShareKey, Stream, SummaryKey};
 use crate::schema::rows::{FileAuditRow, GapEnd, ShareRow, SummaryRow, encode};
 use crate::schema::tables::{EventShares, EventSummaries, Records};
-use crate::storage::database::Rows;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Rows, Transaction};
 
 /// The age up to which an event gives way only if its share is the largest.
 const PROTECTED_SECONDS: u64 = 30 * 86_400;
@@ -31,7 +29,7 @@ const SEARCHED_PER_STEP_MAX: usize = 64;
 type Shares = BTreeMap<ShareKey, ShareRow>;
 
 /// Returns the path of each event's innermost export, once each. `/` stands for no export.
-pub fn exports_of(rows: &dyn Rows, events: &[FileEvent]) -> Result<Vec<Bytes>, StoreError> {
+pub fn exports_of(rows: &dyn Rows, events: &[FileEvent]) -> Result<Vec<Bytes>> {
     /// The part of an export that every release reads alike.
     #[derive(Deserialize)]
     struct Exported {
@@ -81,7 +79,7 @@ fn sizes(stream: Stream, block: &Sealed) -> BTreeMap<ShareKey, u64> {
 }
 
 /// Reads all shares of a stream.
-pub fn read(rows: &dyn Rows, stream: Stream) -> Result<Shares, StoreError> {
+pub fn read(rows: &dyn Rows, stream: Stream) -> Result<Shares> {
     rows.rows::<EventShares>(ShareKey::all(stream)).collect()
 }
 
@@ -107,7 +105,7 @@ fn widen(gap: Option<FileAuditGap>, event: FileEvent) -> FileAuditGap {
 
 impl Transaction<'_> {
     /// Counts a block that is being sealed toward the shares of its events.
-    pub(super) fn charge_shares(&mut self, stream: Stream, block: &Sealed) -> Result<(), StoreError> {
+    pub(super) fn charge_shares(&mut self, stream: Stream, block: &Sealed) -> Result<()> {
         for (key, bytes) in sizes(stream, block) {
             let mut share = self.row::<EventShares>(&key)?.unwrap_or_default();
             if share.bytes == 0 {
@@ -120,12 +118,7 @@ impl Transaction<'_> {
     }
 
     /// Prunes a stream toward `bytes_max`. The open block is in no share, so it does not count.
-    pub(super) fn prune_shares(
-        &mut self,
-        audit: &mut FileAuditRow,
-        stream: Stream,
-        bytes_max: u64,
-    ) -> Result<(), StoreError> {
+    pub(super) fn prune_shares(&mut self, audit: &mut FileAuditRow, stream: Stream, bytes_max: u64) -> Result<()> {
         let is_full = |audit: &FileAuditRow| audit.counts(stream).sealed_bytes > bytes_max;
         if !is_full(audit) {
             return Ok(());
@@ -151,12 +144,7 @@ impl Transaction<'_> {
     }
 
     /// Deletes the oldest block if it is old, or in no share. Returns whether it has.
-    fn prune_unprotected(
-        &mut self,
-        audit: &mut FileAuditRow,
-        stream: Stream,
-        shares: &mut Shares,
-    ) -> Result<bool, StoreError> {
+    fn prune_unprotected(&mut self, audit: &mut FileAuditRow, stream: Stream, shares: &mut Shares) -> Result<bool> {
         let Some((key, summary)) = self.oldest_events(audit, stream)? else { return Ok(false) };
         let block = block::read_sealed(&*self, stream, key.last)?;
         if !block.exports.is_empty() && self.now().seconds_after(summary.latest) < PROTECTED_SECONDS {
@@ -173,7 +161,7 @@ impl Transaction<'_> {
     }
 
     /// Takes one step toward dropping the oldest events of the largest share. Returns whether it could.
-    fn prune_largest(&mut self, audit: &mut FileAuditRow, shares: &mut Shares) -> Result<bool, StoreError> {
+    fn prune_largest(&mut self, audit: &mut FileAuditRow, shares: &mut Shares) -> Result<bool> {
         let Some((&owner, share)) = largest(shares) else { return Ok(false) };
         let stream = owner.stream;
         let searched = share.searched;
@@ -208,7 +196,7 @@ impl Transaction<'_> {
         audit: &FileAuditRow,
         owner: ShareKey,
         share: &mut ShareRow,
-    ) -> Result<Option<(SummaryKey, SummaryRow)>, StoreError> {
+    ) -> Result<Option<(SummaryKey, SummaryRow)>> {
         let counts = audit.counts(owner.stream);
         let range = SummaryKey::after(owner.stream, share.searched.max(counts.pruned));
         for row in self.rows::<EventSummaries>(range).take(SEARCHED_PER_STEP_MAX) {

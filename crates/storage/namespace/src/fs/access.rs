@@ -7,7 +7,7 @@ use types::{Lin, Outcome};
 
 use crate::error::Failure;
 use crate::schema::tables::Accesses;
-use crate::storage::transaction::Transaction;
+use crate::storage::Transaction;
 
 /// Records that a regular file is being read.
 pub fn mark_read(tx: &mut Transaction<'_>, lin: Lin) -> Result<Outcome, Failure> {

@@ -3,14 +3,14 @@
 use bytes::{Bytes, BytesMut};
 use types::{Clearing, Lin, OperationError, Outcome, Timestamp};
 
-use super::write::inline_body;
+use super::write::{inline_body, inline_index};
 use crate::blocks::publish::check_length;
 use crate::error::Failure;
 use crate::fs::extents::FileRange;
 use crate::schema::keys::ContentKey;
 use crate::schema::rows::Body;
 use crate::schema::validate::check_times;
-use crate::storage::transaction::Transaction;
+use crate::storage::Transaction;
 
 /// Extents cleared per operation: about 4 GiB of data.
 const CLEARED_PER_STEP_MAX: usize = 4096;
@@ -52,9 +52,8 @@ pub fn range(offset: u64, length: u64) -> Result<FileRange, OperationError> {
 
 /// Zeroes a range of inline data. A range that reaches the end shortens the data instead, since a hole follows it.
 fn clear_inline(bytes: &Bytes, range: FileRange) -> Bytes {
-    let clamp = |offset: u64| usize::try_from(offset).map_or(bytes.len(), |offset| offset.min(bytes.len()));
-    let start = clamp(range.start);
-    let end = clamp(range.end);
+    let start = inline_index(bytes, range.start);
+    let end = inline_index(bytes, range.end);
     if end == bytes.len() {
         return bytes.slice(..start);
     }

@@ -3,9 +3,9 @@
 use bytes::{Bytes, BytesMut};
 use types::{CLONE_ALIGNMENT, CloneFault, CloneRange, OperationError, Outcome, SnapshotId};
 
-use super::write::inline_body;
+use super::write::{inline_body, inline_index};
 use crate::blocks::publish::check_length;
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::fs::extents::{FileRange, slice_extent};
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{ContentKey, ExtentKey, MappingKey};
@@ -13,10 +13,7 @@ use crate::schema::rows::{Body, ExtentRow, InodeRow};
 use crate::schema::tables::Extents;
 use crate::schema::validate::check_times;
 use crate::snapshot;
-use crate::storage::history::{ReadPoint, Version};
-use crate::storage::inode::Inode;
-use crate::storage::transaction::Transaction;
-use crate::storage::tree;
+use crate::storage::{Inode, ReadPoint, Transaction, Version, tree};
 
 /// Extents shared, and extents replaced, per operation: about 4 GiB of data.
 const CLONED_PER_STEP_MAX: usize = 4096;
@@ -41,7 +38,7 @@ pub fn clone(tx: &mut Transaction<'_>, clone: &CloneRange) -> Result<Outcome, Fa
         return Ok(Outcome::Remaining(0));
     }
     let done = match (inline_part(&from.body, range), from.body) {
-        (Some(bytes), _) => copy_inline(tx, clone, &mut target, &bytes, to)?,
+        (Some(bytes), _) => copy_inline(tx, clone, &mut target, bytes)?,
         (None, Body::Extents(since)) => {
             let content = Some(ContentKey { lin: clone.from, since });
             share(tx, clone, &mut target, &Source { point, content, range })?
@@ -95,25 +92,19 @@ fn ranges(clone: &CloneRange, from: &InodeRow) -> Result<(FileRange, FileRange),
 /// Returns the inline data within a range, if any.
 fn inline_part(body: &Body, range: FileRange) -> Option<Bytes> {
     let Body::Inline(bytes) = body else { return None };
-    let clamp = |offset: u64| usize::try_from(offset).map_or(bytes.len(), |offset| offset.min(bytes.len()));
-    let part = bytes.slice(clamp(range.start)..clamp(range.end));
+    let part = bytes.slice(inline_index(bytes, range.start)..inline_index(bytes, range.end));
     (!part.is_empty()).then_some(part)
 }
 
 /// Copies inline data, which has no block to share. The target range must start at offset 0, and the target must be
 /// inline or be overwritten completely.
-fn copy_inline(
-    tx: &mut Transaction<'_>,
-    clone: &CloneRange,
-    target: &mut Inode,
-    bytes: &Bytes,
-    to: FileRange,
-) -> Result<u64, Failure> {
-    let covers_target = to.end >= target.row.size;
+fn copy_inline(tx: &mut Transaction<'_>, clone: &CloneRange, target: &mut Inode, bytes: Bytes) -> Result<u64, Failure> {
+    let end = clone.to_offset + clone.length;
+    let covers_target = end >= target.row.size;
     let bytes = match &target.row.body {
-        _ if to.start > 0 => None,
-        Body::Inline(old) => Some(overlaid(old, bytes, to.end)),
-        _ if covers_target => Some(bytes.clone()),
+        _ if clone.to_offset > 0 => None,
+        Body::Inline(old) => Some(overlaid(old, &bytes, end)),
+        _ if covers_target => Some(bytes),
         _ => None,
     };
     let Some(bytes) = bytes else { return Err(not_cloneable(clone, CloneFault::NoBlocks)) };
@@ -124,7 +115,7 @@ fn copy_inline(
 
 /// Overwrites `old[..until]` with `new`, padded with zeros.
 fn overlaid(old: &Bytes, new: &Bytes, until: u64) -> Bytes {
-    let until = usize::try_from(until).map_or(old.len(), |until| until.min(old.len()));
+    let until = inline_index(old, until);
     let rest = old.slice(until..);
     if rest.is_empty() {
         return new.clone();
@@ -175,7 +166,7 @@ struct Shared {
 }
 
 impl Shared {
-    fn of(tx: &Transaction<'_>, source: &Source) -> Result<Self, StoreError> {
+    fn of(tx: &Transaction<'_>, source: &Source) -> Result<Self> {
         let FileRange { start, end } = source.range;
         let mut shared = Self { rows: Vec::new(), end, scanned: 0 };
         let Some(content) = source.content else { return Ok(shared) };

@@ -16,8 +16,7 @@ use crate::schema::keys::{ContentKey, EntryKey, XattrKey};
 use crate::schema::rows::{Body, EntryRow, InodeRow, xattr_length};
 use crate::schema::tables::Xattrs;
 use crate::schema::validate::check_times;
-use crate::storage::genesis::GENESIS;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Transaction, genesis};
 
 /// Creates an inode with its name, attributes and content, optionally opening a handle on it.
 pub fn create(tx: &mut Transaction<'_>, create: &Create) -> Result<Outcome, Failure> {
@@ -62,7 +61,7 @@ pub fn store_content(tx: &mut Transaction<'_>, lin: Lin, new: &NewInode, body: B
         }
     }
     let mut row = row(tx, new, body, size);
-    put_xattrs(tx, lin, &mut row, &new.xattrs)?;
+    put_xattrs(tx, lin, &mut row, new)?;
     Ok(row)
 }
 
@@ -85,19 +84,12 @@ fn row(tx: &Transaction<'_>, new: &NewInode, body: Body, size: u64) -> InodeRow 
         gid: new.gid,
         nlink: if new.kind == FileKind::Directory { 2 } else { 1 },
         size,
-        xattrs: 0,
-        xattrs_length: 0,
-        extents: 0,
-        rewritten_from: None,
-        final_permissions: None,
-        locked: Default::default(),
-        removed_names: Default::default(),
         atime: new.atime.unwrap_or(tx.file_time()),
         mtime: new.mtime.unwrap_or(tx.file_time()),
         ctime: tx.file_time(),
-        // Set by `insert_inode`.
-        changed: GENESIS,
         body,
+        // The counters start at zero, and `insert_inode` sets `changed`.
+        ..genesis::root()
     }
 }
 
@@ -137,12 +129,8 @@ fn size(new: &NewInode, body: &Body) -> Result<u64, OperationError> {
 }
 
 /// Stores the extended attributes and counts them in `row`. For duplicate names the last value wins.
-fn put_xattrs(
-    tx: &mut Transaction<'_>,
-    lin: Lin,
-    row: &mut InodeRow,
-    xattrs: &[(Bytes, Bytes)],
-) -> Result<(), Failure> {
+fn put_xattrs(tx: &mut Transaction<'_>, lin: Lin, row: &mut InodeRow, new: &NewInode) -> Result<(), Failure> {
+    let xattrs = &new.xattrs;
     if xattrs.len() > XATTRS_MAX {
         return Err(out_of_range(Quantity::Xattrs, xattrs.len(), XATTRS_MAX).into());
     }

@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use types::{BLOCK_LENGTH_MAX, NewExtent, Quantity, Revision};
 
 use crate::blocks::publish::{self, EXTENTS_MAX, check_shape};
-use crate::error::{Failure, StoreError, out_of_range};
+use crate::error::{Failure, Result, out_of_range};
 use crate::fs::truncate::Truncations;
 use crate::schema::keys::{ContentKey, ExtentKey, Key as _, KeyRange, MappingKey};
 use crate::schema::rows::{BlockExtentRow, ExtentRow, end_of};
 use crate::schema::tables::Extents;
-use crate::storage::history::{KeyAndVersion, ReadPoint, versions};
-use crate::storage::transaction::{Retired, Transaction};
-use crate::storage::tree;
+use crate::storage::{KeyAndVersion, ReadPoint, Retired, Transaction, tree, versions};
 
 /// Total weight of the extents read per batch.
 const PAGE: usize = 1024;
@@ -34,10 +32,7 @@ pub struct ExtentBatch {
 
 impl ExtentBatch {
     /// Collects extents until their weight reaches `weight_max`; at least one, if any exist.
-    pub fn of(
-        all: impl Iterator<Item = Result<KeyAndVersion<Extents>, StoreError>>,
-        weight_max: usize,
-    ) -> Result<Self, StoreError> {
+    pub fn of(all: impl Iterator<Item = Result<KeyAndVersion<Extents>>>, weight_max: usize) -> Result<Self> {
         let mut first = Self { extents: Vec::new(), weight: 0, end: None };
         for found in all {
             let (key, version) = found?;
@@ -139,7 +134,7 @@ impl Transaction<'_> {
     }
 
     /// Punches a hole from the start of a range until extents of total weight `limit` are affected.
-    pub fn clear_front(&mut self, content: ContentKey, range: FileRange, limit: usize) -> Result<Cleared, StoreError> {
+    pub fn clear_front(&mut self, content: ContentKey, range: FileRange, limit: usize) -> Result<Cleared> {
         if range.start >= range.end {
             return Ok(Cleared { end: range.end, weight: 0 });
         }
@@ -154,7 +149,7 @@ impl Transaction<'_> {
         range: FileRange,
         truncations: &Truncations,
         limit: usize,
-    ) -> Result<Cleared, StoreError> {
+    ) -> Result<Cleared> {
         let ExtentBatch { extents, weight, end } = self.first_between(from, range.end, limit)?;
         self.budget.charge(weight);
         let end = end.map_or(range.end, |end| end.min(range.end));
@@ -168,7 +163,7 @@ impl Transaction<'_> {
     }
 
     /// Replaces an extent with its parts outside `range`.
-    pub fn trim_extent(&mut self, key: ExtentKey, row: &ExtentRow, range: FileRange) -> Result<(), StoreError> {
+    pub fn trim_extent(&mut self, key: ExtentKey, row: &ExtentRow, range: FileRange) -> Result<()> {
         let ExtentKey { content, offset } = key;
         self.drop_extent(key, row, self.revision())?;
         if let Some(left) = slice_extent(offset, row, offset, range.start) {
@@ -181,35 +176,30 @@ impl Transaction<'_> {
     }
 
     /// Returns the first extents that start at or after a key.
-    pub fn first_from(&self, from: ExtentKey, weight_max: usize) -> Result<ExtentBatch, StoreError> {
-        let rest = KeyRange::prefix(from.content.encode()).from(&from);
+    pub fn first_from(&self, from: ExtentKey, weight_max: usize) -> Result<ExtentBatch> {
+        let rest = KeyRange::of(from.content).from(&from);
         ExtentBatch::of(versions::<Extents>(self, ReadPoint::Head, rest), weight_max)
     }
 
     /// Returns the first extents that overlap a range.
-    pub fn first_in(
-        &self,
-        content: ContentKey,
-        range: FileRange,
-        weight_max: usize,
-    ) -> Result<ExtentBatch, StoreError> {
+    pub fn first_in(&self, content: ContentKey, range: FileRange, weight_max: usize) -> Result<ExtentBatch> {
         self.first_between(self.first_key_in(content, range)?, range.end, weight_max)
     }
 
     /// Returns the first extents that start between a key and `end`.
-    fn first_between(&self, from: ExtentKey, end: u64, weight_max: usize) -> Result<ExtentBatch, StoreError> {
+    fn first_between(&self, from: ExtentKey, end: u64, weight_max: usize) -> Result<ExtentBatch> {
         let keys = KeyRange { start: from.encode(), end: Some(ExtentKey { offset: end, ..from }.encode()) };
         ExtentBatch::of(versions::<Extents>(self, ReadPoint::Head, keys), weight_max)
     }
 
     /// Returns the lowest key whose extent can overlap a range.
-    fn first_key_in(&self, content: ContentKey, range: FileRange) -> Result<ExtentKey, StoreError> {
+    fn first_key_in(&self, content: ContentKey, range: FileRange) -> Result<ExtentKey> {
         let start = ExtentKey { content, offset: range.start };
         Ok(tree::extent_across(self, ReadPoint::Head, start)?.map_or(start, |(key, _)| key))
     }
 
     /// Inserts an extent into a hole.
-    pub fn put_extent(&mut self, key: ExtentKey, row: ExtentRow) -> Result<(), StoreError> {
+    pub fn put_extent(&mut self, key: ExtentKey, row: ExtentRow) -> Result<()> {
         if let ExtentRow::Tail(_) = row {
             self.set_tail_length(key.content, self.tail_length(key.content)? + row.length());
         }
@@ -218,7 +208,7 @@ impl Transaction<'_> {
     }
 
     /// Deletes an extent as of revision `death`.
-    pub fn drop_extent(&mut self, key: ExtentKey, row: &ExtentRow, death: Revision) -> Result<(), StoreError> {
+    pub fn drop_extent(&mut self, key: ExtentKey, row: &ExtentRow, death: Revision) -> Result<()> {
         if let ExtentRow::Tail(_) = row {
             self.set_tail_length(key.content, self.tail_length(key.content)?.saturating_sub(row.length()));
         }
@@ -239,15 +229,11 @@ pub fn slice_extent(offset: u64, row: &ExtentRow, start: u64, end: u64) -> Optio
     let length = u32::try_from(end.checked_sub(start)?).ok().filter(|&length| length > 0)?;
     debug_assert!(skipped <= BLOCK_LENGTH_MAX, "an extent is never longer than a block");
     Some(match row {
-        ExtentRow::Block(row) => ExtentRow::Block(BlockExtentRow {
-            length,
-            block_offset: row.block_offset.checked_add(skipped)?,
-            ..row.clone()
-        }),
-        ExtentRow::Tail(bytes) => {
-            let begin = skipped as usize;
-            ExtentRow::Tail(bytes.slice(begin..begin + length as usize))
+        ExtentRow::Block(row) => {
+            let block_offset = row.block_offset.checked_add(skipped)?;
+            ExtentRow::Block(BlockExtentRow { length, block_offset, ..*row })
         }
+        ExtentRow::Tail(bytes) => ExtentRow::Tail(bytes.slice(skipped as usize..skipped as usize + length as usize)),
     })
 }
 

@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use types::{
-    Anchor, Change, ClusterRole, ConditionFault, FileKind, Import, ImportLock, ImportStep, Lin, Name, NewExtent,
-    NewInode, OperationError, Outcome, Quantity, Record as _, RecordKind, SessionId, Timestamp, UseKind,
+    Anchor, Change, ClusterRole, ConditionFault, FileKind, Import, ImportLock, ImportStep, Lin, NewExtent, NewInode,
+    OperationError, Outcome, Quantity, Record as _, RecordKind, SessionId, Timestamp, UseKind,
 };
 
 use super::create::{body, store_content};
@@ -16,16 +16,14 @@ use super::{bookkeeping, standby};
 use crate::backup::{policy, site};
 use crate::blocks::location::Imported;
 use crate::blocks::publish::check_length;
-use crate::error::{Failure, StoreError, in_use};
+use crate::error::{Failure, Result, in_use};
 use crate::quota::enforcement::Enforcement;
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{EntryKey, LinkKey, RecordKey, XattrKey};
 use crate::schema::rows::{EntryRow, InodeRow, Present, xattr_length};
 use crate::schema::tables::{Entries, Inodes, Links, Records, Xattrs};
 use crate::schema::validate::check_times;
-use crate::storage::history::{ReadPoint, version};
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, ReadPoint, Transaction, version};
 
 /// Applies a step, if its job is still running.
 pub fn perform(tx: &mut Transaction<'_>, import: &Import) -> Result<Outcome, Failure> {
@@ -57,7 +55,7 @@ pub fn perform(tx: &mut Transaction<'_>, import: &Import) -> Result<Outcome, Fai
         ImportStep::Create { lin, inode, ctime, anchor } => create(tx, *lin, inode, *ctime, anchor, overwrite),
         ImportStep::Extend { lin, from, to, extents } => extend(tx, *lin, *from, *to, extents),
         ImportStep::AddXattrs { lin, xattrs } => add_xattrs(tx, *lin, xattrs),
-        ImportStep::Link { lin, size, parent, name } => link(tx, *lin, *size, *parent, name, overwrite),
+        ImportStep::Link { lin, size, parent, name } => link(tx, *lin, *size, entry_key(*parent, name), overwrite),
     }?;
     tx.settle_accounts(if overwrite || is_standby { Enforcement::Skip } else { Enforcement::Enforced })?;
     tx.free_unused_blocks()?;
@@ -98,8 +96,8 @@ pub fn is_recovering(tx: &Transaction<'_>) -> Result<bool, Failure> {
     Ok(has_lock(tx, ImportLock::RECOVERY)? && standby::test_start(tx)?.is_none())
 }
 
-fn has_lock(tx: &Transaction<'_>, name: &str) -> Result<bool, StoreError> {
-    Ok(tx.row::<Records>(&RecordKey { kind: ImportLock::KIND.to_owned(), name: name.to_owned() })?.is_some())
+fn has_lock(tx: &Transaction<'_>, name: &str) -> Result<bool> {
+    Ok(tx.row::<Records>(&RecordKey::of::<ImportLock>(name))?.is_some())
 }
 
 fn reserve(tx: &mut Transaction<'_>, count: u64) -> Result<Outcome, Failure> {
@@ -189,25 +187,17 @@ fn add_xattrs(tx: &mut Transaction<'_>, lin: Lin, xattrs: &[(Bytes, Bytes)]) -> 
     Ok(())
 }
 
-fn link(
-    tx: &mut Transaction<'_>,
-    lin: Lin,
-    size: u64,
-    parent: Lin,
-    name: &Name,
-    overwrite: bool,
-) -> Result<(), Failure> {
+fn link(tx: &mut Transaction<'_>, lin: Lin, size: u64, key: EntryKey, overwrite: bool) -> Result<(), Failure> {
     let mut inode = tx.inode(lin)?;
-    let key = entry_key(parent, name);
     if tx.entry(&key)?.is_some_and(|entry| entry.lin == lin) {
         return Ok(());
     }
     match inode.row.nlink {
         _ if inode.row.kind == FileKind::Directory => return Err(OperationError::DirectoryLink { lin }.into()),
         0 if inode.row.size != size => return Err(OperationError::RangeChanged { lin, offset: inode.row.size }.into()),
-        0 => tx.enter_directory(&inode, parent)?,
+        0 => tx.enter_directory(&inode, key.parent)?,
         LINKS_MAX.. => return Err(OperationError::TooManyLinks { lin }.into()),
-        _ => tx.link_scope(&inode, parent)?,
+        _ => tx.link_scope(&inode, key.parent)?,
     }
     add_entry(tx, &key, EntryRow { lin, kind: inode.row.kind }, overwrite)?;
     tx.check_placement_later(lin)?;

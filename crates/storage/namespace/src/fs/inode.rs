@@ -1,21 +1,17 @@
 //! Inode and directory entry updates shared by the file system operations.
 
 use bytes::Bytes;
+use types::encoding::Feature;
 use types::{Attributes, FileKind, Lin, Name, OperationError, Timestamp, XATTR_CAPABILITY};
 
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{ContentKey, EntryKey, LinkKey, XattrKey};
 use crate::schema::rows::{Body, EntryRow, InodeRow, Present, xattr_length};
 use crate::schema::tables::{Accesses, Entries, Inodes, Links, Xattrs};
 use crate::session::change_log::DURABLE_LOG_LEVEL;
 use crate::session::handles::is_open;
-use crate::storage::database::Rows as _;
-use crate::storage::history::{ReadPoint, version};
-use crate::storage::inode::Inode;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
-use crate::storage::tree;
+use crate::storage::{Inode, Read as _, ReadPoint, Rows as _, Transaction, tree, version};
 
 /// Maximum hard links per file, as in ext4.
 pub const LINKS_MAX: u32 = 65_000;
@@ -32,13 +28,13 @@ pub enum Cause {
 
 impl Transaction<'_> {
     /// Updates `ctime`, writes the inode and records the change.
-    pub fn save(&mut self, mut inode: Inode, flags: ChangeFlags) -> Result<Attributes, StoreError> {
+    pub fn save(&mut self, mut inode: Inode, flags: ChangeFlags) -> Result<Attributes> {
         inode.row.ctime = self.file_time();
         self.save_without_ctime(inode, flags)
     }
 
     /// Saves a file whose data changed, updating `mtime` and dropping privileges.
-    pub fn save_written(&mut self, mut inode: Inode, mtime: Option<Timestamp>) -> Result<Attributes, StoreError> {
+    pub fn save_written(&mut self, mut inode: Inode, mtime: Option<Timestamp>) -> Result<Attributes> {
         inode.row.mtime = mtime.unwrap_or(self.file_time());
         let flags = self.drop_privileges(&mut inode, Cause::Write)?;
         self.save(inode, ChangeFlags::CONTENT | flags)
@@ -46,7 +42,7 @@ impl Transaction<'_> {
 
     /// Clears the set-ID bits and file capabilities, as [write(2)](https://man7.org/linux/man-pages/man2/write.2.html)
     /// and [chown(2)](https://man7.org/linux/man-pages/man2/chown.2.html) do. Returns the change flags.
-    pub fn drop_privileges(&mut self, inode: &mut Inode, cause: Cause) -> Result<ChangeFlags, StoreError> {
+    pub fn drop_privileges(&mut self, inode: &mut Inode, cause: Cause) -> Result<ChangeFlags> {
         if inode.row.kind == FileKind::Directory {
             return Ok(ChangeFlags::ATTRIBUTES);
         }
@@ -63,13 +59,13 @@ impl Transaction<'_> {
     }
 
     /// Saves an inode without updating `ctime`, for changes invisible to readers.
-    pub fn save_without_ctime(&mut self, mut inode: Inode, flags: ChangeFlags) -> Result<Attributes, StoreError> {
+    pub fn save_without_ctime(&mut self, mut inode: Inode, flags: ChangeFlags) -> Result<Attributes> {
         inode.row.rewritten_from = None;
         self.write_inode(inode, flags)
     }
 
     /// Saves a file whose bytes have moved to other blocks. That recalls no lease, so it is no conflict for a replay either.
-    pub fn save_rewritten(&mut self, mut inode: Inode) -> Result<Attributes, StoreError> {
+    pub fn save_rewritten(&mut self, mut inode: Inode) -> Result<Attributes> {
         if self.format_level()? >= DURABLE_LOG_LEVEL {
             inode.row.rewritten_from = inode.row.rewritten_from.or(Some(inode.attributes().revision));
         }
@@ -81,7 +77,7 @@ impl Transaction<'_> {
         self.write_inode(inode, ChangeFlags::CONTENT | ChangeFlags::ATTRIBUTES)
     }
 
-    fn write_inode(&mut self, mut inode: Inode, flags: ChangeFlags) -> Result<Attributes, StoreError> {
+    fn write_inode(&mut self, mut inode: Inode, flags: ChangeFlags) -> Result<Attributes> {
         inode.row.changed = self.index_change(inode.lin, inode.row.changed, flags)?;
         inode.row.extents += self.added_extents.remove(&inode.lin).unwrap_or(0);
         let attributes = inode.row.attributes(inode.lin, self.revision());
@@ -94,7 +90,7 @@ impl Transaction<'_> {
     }
 
     /// Inserts a new inode and charges it to a quota scope.
-    pub fn insert_inode(&mut self, lin: Lin, scope: Option<Lin>, mut row: InodeRow) -> Result<Attributes, StoreError> {
+    pub fn insert_inode(&mut self, lin: Lin, scope: Option<Lin>, mut row: InodeRow) -> Result<Attributes> {
         row.changed = self.index_new(lin);
         row.extents = self.added_extents.remove(&lin).unwrap_or(0);
         self.progress.usage.inodes += 1;
@@ -106,7 +102,7 @@ impl Transaction<'_> {
     }
 
     /// Deletes an unreferenced inode with its data, extended attributes and locks.
-    pub fn delete_inode(&mut self, inode: &Inode) -> Result<(), StoreError> {
+    pub fn delete_inode(&mut self, inode: &Inode) -> Result<()> {
         let lin = inode.lin;
         self.drop_body(lin, &inode.row.body)?;
         if inode.row.xattrs > 0 {
@@ -125,7 +121,7 @@ impl Transaction<'_> {
     }
 
     /// Drops the extents that a body refers to.
-    pub fn drop_body(&mut self, lin: Lin, body: &Body) -> Result<(), StoreError> {
+    pub fn drop_body(&mut self, lin: Lin, body: &Body) -> Result<()> {
         match body {
             Body::Extents(since) => self.drop_content(ContentKey { lin, since: *since }),
             Body::Directory | Body::Target(_) | Body::Inline(_) | Body::Nothing | Body::Device(_) => Ok(()),
@@ -133,16 +129,13 @@ impl Transaction<'_> {
     }
 
     /// Looks up a directory entry.
-    pub fn entry(&self, key: &EntryKey) -> Result<Option<EntryRow>, StoreError> {
+    pub fn entry(&self, key: &EntryKey) -> Result<Option<EntryRow>> {
         tree::entry(self, ReadPoint::Head, key)
     }
 
     /// Fails if the name exists.
     pub fn expect_free(&self, key: &EntryKey) -> Result<(), Failure> {
-        match self.entry(key)? {
-            None => Ok(()),
-            Some(_) => Err(entry_exists(key).into()),
-        }
+        self.entry(key)?.map_or(Ok(()), |_| Err(entry_exists(key).into()))
     }
 
     /// Adds a directory entry under a free name. The caller saves the target inode.
@@ -162,8 +155,8 @@ impl Transaction<'_> {
         let link = link_key(key, entry.lin);
         self.insert_version::<Links>(&link, Present);
         // A confined caller's next changes to the inode will check its path.
-        if let Some(hints) = self.link_hints().filter(|_| self.caller_uid.is_some()) {
-            hints.insert(link, entry.kind);
+        if let Some(caches) = self.caches().filter(|_| self.caller_uid.is_some()) {
+            caches.links.insert(link, entry.kind);
         }
         Ok(())
     }
@@ -171,7 +164,7 @@ impl Transaction<'_> {
     /// Removes a directory entry. The caller saves the target inode.
     pub fn remove_entry(&mut self, key: &EntryKey, entry: EntryRow) -> Result<(), Failure> {
         let mut parent = self.directory(key.parent)?;
-        if self.detects_contests()? {
+        if self.has_feature(Feature::ContestedChanges)? {
             parent.row.removed_names.add(&key.name, self.revision());
         }
         parent.row.size = parent.row.size.saturating_sub(1);

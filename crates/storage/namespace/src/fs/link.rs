@@ -1,12 +1,12 @@
-//! Hard links.
+//! `link`, `unlink` and `rmdir`.
 
-use types::{FileKind, Lin, Name, OperationError, Outcome};
+use types::{FileKind, Lin, Name, OperationError, Outcome, Removal};
 
 use crate::error::Failure;
 use crate::fs::inode::{LINKS_MAX, entry_key};
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::rows::EntryRow;
-use crate::storage::transaction::Transaction;
+use crate::storage::{ReadPoint, Transaction, tree};
 
 /// Adds a hard link to a non-directory.
 pub fn link(tx: &mut Transaction<'_>, lin: Lin, parent: Lin, name: &Name) -> Result<Outcome, Failure> {
@@ -29,6 +29,21 @@ pub fn link(tx: &mut Transaction<'_>, lin: Lin, parent: Lin, name: &Name) -> Res
     tx.check_placement_later(lin)?;
     inode.row.nlink += 1;
     Ok(Outcome::Inode(tx.save(inode, ChangeFlags::LINKS | ChangeFlags::ATTRIBUTES)?))
+}
+
+/// Removes a directory entry, and the inode with its last link.
+pub fn remove(tx: &mut Transaction<'_>, parent: Lin, name: &Name, expect: Removal) -> Result<Outcome, Failure> {
+    tx.directory(parent)?;
+    let key = entry_key(parent, name);
+    let entry = tree::existing_entry(tx, ReadPoint::Head, &key)?;
+    let lin = entry.lin;
+    match (expect, entry.kind) {
+        (Removal::NotDirectory, FileKind::Directory) => return Err(OperationError::IsDirectory { lin }.into()),
+        (Removal::Directory, FileKind::Directory) | (Removal::NotDirectory, _) => {}
+        (Removal::Directory, _) => return Err(OperationError::NotDirectory { lin }.into()),
+    }
+    tx.unlink(&key, entry)?;
+    Ok(Outcome::Done)
 }
 
 #[cfg(test)]

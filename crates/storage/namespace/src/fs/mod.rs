@@ -8,7 +8,6 @@
 //! the cost falls on the writer and the leader never has to read or encode file data.
 
 pub mod access;
-pub mod append;
 pub mod clear;
 pub mod clone;
 pub mod create;
@@ -16,7 +15,6 @@ mod extents;
 pub mod import;
 pub mod inode;
 pub mod link;
-pub mod remove;
 pub mod rename;
 pub mod rewrite;
 pub mod set_attributes;

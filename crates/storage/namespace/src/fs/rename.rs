@@ -10,9 +10,7 @@ use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{EntryKey, XattrKey};
 use crate::schema::rows::EntryRow;
 use crate::schema::tables::Xattrs;
-use crate::storage::history::{ReadPoint, version};
-use crate::storage::transaction::Transaction;
-use crate::storage::tree;
+use crate::storage::{ReadPoint, Rows as _, Transaction, tree, version};
 
 /// A directory entry with its key.
 struct Dentry {
@@ -55,7 +53,7 @@ pub fn rename_and_unmark(tx: &mut Transaction<'_>, request: &Rename) -> Result<O
         let moved = dentry(tx, key)?.entry;
         let mark = XattrKey { lin: moved.lin, name: Export::RECYCLE_MARK.into() };
         let is_marked = moved.kind == FileKind::Directory && version::<Xattrs>(tx, ReadPoint::Head, &mark)?.is_some();
-        if is_marked && tx.format_level()? >= Feature::ShareOptions.level() {
+        if is_marked && tx.has_feature(Feature::ShareOptions)? {
             xattr::remove(tx, mark.lin, &mark.name)?;
         }
     }

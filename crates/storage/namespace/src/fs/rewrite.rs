@@ -5,14 +5,12 @@ use types::{Extent, ExtentFault, NewExtent, OperationError, Outcome, Quantity, R
 
 use super::clear;
 use crate::blocks::publish::{self, EXTENTS_MAX, check_shape};
-use crate::error::{Failure, StoreError, out_of_range};
+use crate::error::{Failure, Result, out_of_range};
 use crate::fs::extents::FileRange;
 use crate::fs::truncate::Truncations;
 use crate::schema::keys::{ContentKey, ExtentKey};
 use crate::schema::rows::{Body, end_of};
-use crate::storage::history::ReadPoint;
-use crate::storage::transaction::Transaction;
-use crate::storage::tree;
+use crate::storage::{ReadPoint, Transaction, tree};
 
 /// Publishes those of the new extents whose ranges have not changed since revision `as_of`. Skipping the others lets a
 /// client defragment a file that is being written.
@@ -81,7 +79,7 @@ fn unchanged_since(
     truncations: &Truncations,
     range: FileRange,
     as_of: Revision,
-) -> Result<(bool, usize), StoreError> {
+) -> Result<(bool, usize)> {
     // Orphan extents count as holes, whether or not they have been deleted yet.
     let mut stored = tree::stored_extents(tx, ReadPoint::Head, ExtentKey { content, offset: range.start }, range.end)?;
     let mut covered = range.start;

@@ -4,7 +4,7 @@ use types::encoding::Feature;
 use types::{Acl, AttributeChanges, FileKind, Lin, OperationError, Outcome};
 
 use super::inode::Cause;
-use super::write::truncated_inline;
+use super::write::{inline_body, inline_index};
 use crate::blocks::publish::check_length;
 use crate::error::Failure;
 use crate::schema::change_flags::ChangeFlags;
@@ -12,9 +12,7 @@ use crate::schema::keys::{ContentKey, XattrKey};
 use crate::schema::rows::Body;
 use crate::schema::tables::Xattrs;
 use crate::schema::validate::check_times;
-use crate::storage::history::{ReadPoint, version};
-use crate::storage::inode::Inode;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Inode, Read as _, ReadPoint, Transaction, version};
 
 /// Sets the given attributes. An explicit mode takes precedence over the set-ID clearing caused by a size or owner
 /// change.
@@ -50,7 +48,7 @@ pub fn set_attributes(tx: &mut Transaction<'_>, lin: Lin, changes: &AttributeCha
 /// Gives the access ACL the permission bits of `mode`, as `acl(5)` specifies. Returns whether that has changed it. Its length
 /// stays the same.
 fn apply_mode_to_acl(tx: &mut Transaction<'_>, lin: Lin, mode: u32) -> Result<bool, Failure> {
-    if tx.format_level()? < Feature::AtomicChmod.level() {
+    if !tx.has_feature(Feature::AtomicChmod)? {
         return Ok(false);
     }
     let key = XattrKey { lin, name: Acl::ACCESS.into() };
@@ -69,7 +67,7 @@ pub fn resize(tx: &mut Transaction<'_>, inode: &mut Inode, size: u64) -> Result<
         kind => return Err(OperationError::WrongKind { lin, kind }.into()),
     };
     match &inode.row.body {
-        Body::Inline(bytes) => inode.row.body = truncated_inline(tx, bytes, size)?,
+        Body::Inline(bytes) => inode.row.body = inline_body(tx, &bytes.slice(..inline_index(bytes, size)))?,
         body @ Body::Extents(_) if size == 0 => {
             tx.drop_body(lin, body)?;
             inode.row.body = Body::Extents(tx.revision());

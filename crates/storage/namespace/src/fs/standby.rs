@@ -10,18 +10,14 @@ use super::extents::FileRange;
 use super::inode::entry_key;
 use super::truncate::{Truncations, XATTRS};
 use super::{clone, rename, set_attributes, write, xattr};
-use crate::error::{Failure, in_use};
-use crate::record;
+use crate::error::{Failure, Result, in_use};
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{ContentKey, ExtentKey, XattrKey};
 use crate::schema::rows::{Body, EntryRow};
 use crate::schema::tables::{Extents, Inodes, Xattrs};
 use crate::schema::validate::check_times;
-use crate::snapshot;
-use crate::storage::database::Rows;
-use crate::storage::history::{KeyAndVersion, ReadPoint, version};
-use crate::storage::transaction::Transaction;
-use crate::storage::tree;
+use crate::storage::{KeyAndVersion, ReadPoint, Rows, Transaction, tree, version};
+use crate::{record, snapshot};
 
 pub fn perform(tx: &mut Transaction<'_>, step: &StandbyStep) -> Result<Outcome, Failure> {
     match step {
@@ -72,15 +68,12 @@ pub fn perform(tx: &mut Transaction<'_>, step: &StandbyStep) -> Result<Outcome, 
 
 /// Returns the cluster's role, unless it is a primary.
 pub fn role(rows: &dyn Rows) -> Result<Option<ClusterRole>, Failure> {
-    record::get(rows, ClusterRole::NAME)
+    Ok(record::get(rows, ClusterRole::NAME)?)
 }
 
 /// Returns the snapshot that the clients of a standby read.
 pub fn served(rows: &dyn Rows) -> Result<Option<SnapshotId>, Failure> {
-    Ok(match role(rows)? {
-        Some(ClusterRole::Standby { served, .. }) => served,
-        _ => None,
-    })
+    Ok(if let Some(ClusterRole::Standby { served, .. }) = role(rows)? { served } else { None })
 }
 
 /// Returns the revision at which the standby's test began, if one is running.
@@ -129,13 +122,9 @@ fn keeping_times(
 }
 
 fn move_entry(tx: &mut Transaction<'_>, lin: Lin, from: (Lin, &Name), to: (Lin, &Name)) -> Result<(), Failure> {
-    let request = Rename {
-        from_parent: from.0,
-        from_name: from.1.clone(),
-        to_parent: to.0,
-        to_name: to.1.clone(),
-        mode: RenameMode::NoReplace,
-    };
+    let from_name = from.1.clone();
+    let to_name = to.1.clone();
+    let request = Rename { from_parent: from.0, from_name, to_parent: to.0, to_name, mode: RenameMode::NoReplace };
     keeping_times(tx, &[from.0, to.0, lin], |tx| rename::rename(tx, &request).map(drop))
 }
 
@@ -213,12 +202,7 @@ fn replace_extents(tx: &mut Transaction<'_>, lin: Lin, dropped: &[u64], content:
 }
 
 /// Drops the extents that start at the offsets `dropped`, and those of which publishing `new` would leave the end.
-fn drop_replaced(
-    tx: &mut Transaction<'_>,
-    content: ContentKey,
-    dropped: &[u64],
-    new: &[NewExtent],
-) -> Result<(), Failure> {
+fn drop_replaced(tx: &mut Transaction<'_>, content: ContentKey, dropped: &[u64], new: &[NewExtent]) -> Result<()> {
     let truncations = tx.truncations(content)?;
     tx.budget.charge(dropped.len());
     for &offset in dropped {
@@ -234,12 +218,8 @@ fn drop_replaced(
     Ok(())
 }
 
-fn drop_whole(
-    tx: &mut Transaction<'_>,
-    truncations: &Truncations,
-    found: Option<KeyAndVersion<Extents>>,
-) -> Result<(), Failure> {
+fn drop_whole(tx: &mut Transaction<'_>, pending: &Truncations, found: Option<KeyAndVersion<Extents>>) -> Result<()> {
     let Some((key, extent)) = found else { return Ok(()) };
-    let death = truncations.death(key.offset, extent.revision).unwrap_or(tx.revision());
-    Ok(tx.drop_extent(key, &extent.row, death)?)
+    let death = pending.death(key.offset, extent.revision).unwrap_or(tx.revision());
+    tx.drop_extent(key, &extent.row, death)
 }

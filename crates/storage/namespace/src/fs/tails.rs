@@ -8,16 +8,13 @@ use bytes::Bytes;
 use types::{FILE_TAILS_LENGTH_MAX, OperationError, TAIL_LENGTH_MAX, Tail};
 
 use crate::blocks::publish::EXTENTS_MAX;
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::fs::extents::FileRange;
 use crate::fs::truncate::Truncations;
-use crate::schema::keys::{ContentKey, ExtentKey, Key as _, KeyRange};
+use crate::schema::keys::{ContentKey, ExtentKey, KeyRange};
 use crate::schema::rows::{Body, ExtentRow, end_of};
 use crate::schema::tables::{Extents, TailLengths};
-use crate::storage::history::{ReadPoint, versions_down};
-use crate::storage::inode::Inode;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Inode, Read as _, ReadPoint, Transaction, versions_down};
 
 /// Maximum bytes per tail row, the same as for inline data. Bounds the cost of trimming one.
 pub const ROW_LENGTH_MAX: usize = 4096;
@@ -55,7 +52,7 @@ impl Transaction<'_> {
             self.budget.charge(SEARCHED_MAX);
             return Err(OperationError::TailFull { lin: content.lin, from: end }.into());
         };
-        let tails = || last.iter().filter(|(_, extent)| is_tail(extent));
+        let tails = || last.iter().filter(|(_, extent)| matches!(extent, ExtentRow::Tail(_)));
         // Data just moved out of the inode is exempt: the client had no chance to flush it.
         let is_fresh = content.since == self.revision();
         let tail_bytes: u64 = if is_fresh { 0 } else { tails().map(|(_, extent)| extent.length()).sum() };
@@ -90,7 +87,7 @@ impl Transaction<'_> {
     }
 
     /// Returns the total length of a content generation's tails in bytes, including orphans.
-    pub fn tail_length(&self, content: ContentKey) -> Result<u64, StoreError> {
+    pub fn tail_length(&self, content: ContentKey) -> Result<u64> {
         Ok(self.row::<TailLengths>(&content)?.unwrap_or(0))
     }
 
@@ -115,8 +112,8 @@ impl Transaction<'_> {
         content: ContentKey,
         truncations: &Truncations,
         end: u64,
-    ) -> Result<Option<Vec<(ExtentKey, ExtentRow)>>, StoreError> {
-        let before = KeyRange::prefix(content.encode()).until(&ExtentKey { content, offset: end });
+    ) -> Result<Option<Vec<(ExtentKey, ExtentRow)>>> {
+        let before = KeyRange::of(content).until(&ExtentKey { content, offset: end });
         let mut last = Vec::new();
         for (searched, found) in versions_down::<Extents>(self, ReadPoint::Head, before).enumerate() {
             if last.len() == WINDOW_EXTENTS {
@@ -132,8 +129,4 @@ impl Transaction<'_> {
         }
         Ok(Some(last))
     }
-}
-
-const fn is_tail(extent: &ExtentRow) -> bool {
-    matches!(extent, ExtentRow::Tail(_))
 }

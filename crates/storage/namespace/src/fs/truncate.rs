@@ -10,16 +10,12 @@
 
 use types::{Lin, RecordKind, Revision, UseKind};
 
-use crate::error::{Failure, StoreError, in_use};
+use crate::error::{Failure, Result, in_use};
 use crate::fs::extents::FileRange;
-use crate::schema::keys::{ContentKey, ExtentKey, Key as _, KeyRange, OrphanKey, XattrKey};
+use crate::schema::keys::{ContentKey, ExtentKey, OrphanKey, XattrKey};
 use crate::schema::rows::{OrphanRow, weight_of};
 use crate::schema::tables::{Orphans, Xattrs};
-use crate::storage::database::Rows;
-use crate::storage::history::ReadPoint;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
-use crate::storage::tree;
+use crate::storage::{Read as _, ReadPoint, Rows, Transaction, tree};
 
 /// Extents dropped per step: about 1 GiB of data.
 const DROPPED_PER_STEP_MAX: usize = 1024;
@@ -30,19 +26,12 @@ const XATTRS_LENGTH_MAX: usize = 64 << 10;
 /// The content generation that stands for a LIN's extended attributes. No operation has this revision.
 pub const XATTRS: Revision = Revision(0);
 
-/// Whether a step left work for later ones.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Remaining {
-    Nothing,
-    Some,
-}
-
 /// The pending truncations of one content generation as (revision, offset), oldest first.
 pub struct Truncations(Vec<(Revision, u64)>);
 
 impl Truncations {
-    pub fn of(rows: &dyn Rows, content: ContentKey) -> Result<Self, StoreError> {
-        let truncations = rows.rows::<Orphans>(KeyRange::prefix(content.encode()));
+    pub fn of(rows: &dyn Rows, content: ContentKey) -> Result<Self> {
+        let truncations = rows.rows_of::<Orphans>(content);
         Ok(Self(truncations.map(|row| row.map(|(key, row)| (key.death, row.from))).collect::<Result<_, _>>()?))
     }
 
@@ -72,12 +61,12 @@ impl Truncations {
 
 impl Transaction<'_> {
     /// Loads the pending truncations, skipping the lookup in the common case that there are none.
-    pub fn truncations(&self, content: ContentKey) -> Result<Truncations, StoreError> {
+    pub fn truncations(&self, content: ContentKey) -> Result<Truncations> {
         if self.progress.orphans == 0 { Ok(Truncations(Vec::new())) } else { Truncations::of(self, content) }
     }
 
     /// Drops all extents of a content generation.
-    pub fn drop_content(&mut self, content: ContentKey) -> Result<(), StoreError> {
+    pub fn drop_content(&mut self, content: ContentKey) -> Result<()> {
         let truncations = self.truncations(content)?;
         self.drop_from(content, &truncations, 0)
     }
@@ -97,7 +86,7 @@ impl Transaction<'_> {
     }
 
     /// Drops the first extents from an offset on and orphans the rest.
-    fn drop_from(&mut self, content: ContentKey, truncations: &Truncations, offset: u64) -> Result<(), StoreError> {
+    fn drop_from(&mut self, content: ContentKey, truncations: &Truncations, offset: u64) -> Result<()> {
         let death = self.revision();
         let first = self.first_from(ExtentKey { content, offset }, DROPPED_PER_STEP_MAX)?;
         self.budget.charge(first.weight);
@@ -113,15 +102,15 @@ impl Transaction<'_> {
     }
 
     /// Drops one batch of orphans, within the remaining budget.
-    pub fn drop_orphans(&mut self) -> Result<(), StoreError> {
+    pub fn drop_orphans(&mut self) -> Result<()> {
         if self.progress.orphans == 0 {
             return Ok(());
         }
-        let first = self.rows::<Orphans>(KeyRange::all()).next().transpose()?;
+        let first = self.all::<Orphans>().next().transpose()?;
         let Some((orphans, row)) = first else { return Ok(()) };
         let OrphanKey { content, death } = orphans;
         if content.since == XATTRS {
-            if self.drop_xattrs(content.lin, death)? == Remaining::Nothing {
+            if !self.drop_xattrs(content.lin, death)? {
                 self.end_orphans(&orphans);
             }
             return Ok(());
@@ -146,26 +135,24 @@ impl Transaction<'_> {
     }
 
     /// Drops the extended attributes of a deleted inode, deferring any excess.
-    pub fn orphan_xattrs(&mut self, lin: Lin) -> Result<(), StoreError> {
+    pub fn orphan_xattrs(&mut self, lin: Lin) -> Result<()> {
         let death = self.revision();
-        if self.drop_xattrs(lin, death)? == Remaining::Some {
-            self.put::<Orphans>(
-                &OrphanKey { content: ContentKey { lin, since: XATTRS }, death },
-                &OrphanRow { from: 0 },
-            );
+        if self.drop_xattrs(lin, death)? {
+            let content = ContentKey { lin, since: XATTRS };
+            self.put::<Orphans>(&OrphanKey { content, death }, &OrphanRow { from: 0 });
             self.progress.orphans += 1;
         }
         Ok(())
     }
 
-    /// Drops one batch of a LIN's extended attributes as of `death`.
-    fn drop_xattrs(&mut self, lin: Lin, death: Revision) -> Result<Remaining, StoreError> {
+    /// Drops one batch of a LIN's extended attributes as of `death`, and returns whether it has more.
+    fn drop_xattrs(&mut self, lin: Lin, death: Revision) -> Result<bool> {
         let mut names = Vec::new();
         let mut length = 0;
-        let mut left = Remaining::Nothing;
+        let mut has_more = false;
         for xattr in tree::xattrs(self, ReadPoint::Head, lin) {
             if length >= XATTRS_LENGTH_MAX {
-                left = Remaining::Some;
+                has_more = true;
                 break;
             }
             let (name, value) = xattr?;
@@ -176,7 +163,7 @@ impl Transaction<'_> {
         for name in names {
             self.delete_version_as_of::<Xattrs>(&XattrKey { lin, name }, death)?;
         }
-        Ok(left)
+        Ok(has_more)
     }
 }
 

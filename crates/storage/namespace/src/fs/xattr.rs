@@ -6,13 +6,12 @@ use types::{
     XattrMode,
 };
 
-use crate::error::{Failure, out_of_range};
+use crate::error::{Failure, check_at_most, out_of_range};
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::XattrKey;
 use crate::schema::rows::xattr_length;
 use crate::schema::tables::Xattrs;
-use crate::storage::history::{ReadPoint, version};
-use crate::storage::transaction::Transaction;
+use crate::storage::{ReadPoint, Transaction, version};
 
 /// Sets an extended attribute.
 pub fn set(
@@ -73,10 +72,7 @@ fn check_name(name: &Bytes) -> Result<(), OperationError> {
 /// Increments an inode's attribute count, or fails at the limit.
 pub fn increment_count(xattrs: u32) -> Result<u32, OperationError> {
     let more = xattrs.saturating_add(1);
-    match more as usize {
-        0..=XATTRS_MAX => Ok(more),
-        count => Err(out_of_range(Quantity::Xattrs, count, XATTRS_MAX)),
-    }
+    check_at_most(Quantity::Xattrs, more as usize, XATTRS_MAX).map(|()| more)
 }
 
 fn no_xattr(lin: Lin, name: &Bytes) -> OperationError {

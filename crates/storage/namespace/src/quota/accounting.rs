@@ -7,39 +7,38 @@
 
 use types::{Account, Lin};
 
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::rows::{AccountUsage, Charge};
 use crate::schema::tables::Usages;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::{PendingUsage, Transaction};
+use crate::storage::{PendingUsage, Read as _, Transaction};
 
 impl Transaction<'_> {
     /// Returns an account's usage, including the current operation's charges.
-    pub fn used(&self, account: Account) -> Result<AccountUsage, StoreError> {
+    pub fn used(&self, account: Account) -> Result<AccountUsage> {
         match self.accounts.get(&account) {
             Some(pending) => Ok(pending.now),
             None => Ok(self.row::<Usages>(&account)?.unwrap_or_default()),
         }
     }
 
-    pub fn charge_account(&mut self, account: Account, amount: AccountUsage) -> Result<(), StoreError> {
+    pub fn charge_account(&mut self, account: Account, amount: AccountUsage) -> Result<()> {
         let pending = self.pending(account)?;
         pending.now = pending.now.plus(amount);
         Ok(())
     }
 
-    fn credit_account(&mut self, account: Account, amount: AccountUsage) -> Result<(), StoreError> {
+    fn credit_account(&mut self, account: Account, amount: AccountUsage) -> Result<()> {
         let pending = self.pending(account)?;
         pending.now = pending.now.minus(amount);
         Ok(())
     }
 
     /// Charges an inode to its user and its group.
-    pub fn charge_owner(&mut self, lin: Lin, charge: Charge) -> Result<(), StoreError> {
+    pub fn charge_owner(&mut self, lin: Lin, charge: Charge) -> Result<()> {
         self.owner_accounts(lin, charge).try_for_each(|account| self.charge_account(account, charge.used()))
     }
 
-    pub fn credit_owner(&mut self, lin: Lin, charge: Charge) -> Result<(), StoreError> {
+    pub fn credit_owner(&mut self, lin: Lin, charge: Charge) -> Result<()> {
         self.owner_accounts(lin, charge).try_for_each(|account| self.credit_account(account, charge.used()))
     }
 
@@ -48,12 +47,12 @@ impl Transaction<'_> {
         std::iter::once(Account::User(charge.uid)).chain(group)
     }
 
-    pub fn charge_directories(&mut self, directories: &[Lin], amount: AccountUsage) -> Result<(), StoreError> {
+    pub fn charge_directories(&mut self, directories: &[Lin], amount: AccountUsage) -> Result<()> {
         directories.iter().try_for_each(|&lin| self.charge_account(Account::Directory(lin), amount))
     }
 
     /// Charges directories without enforcing their limits on this amount.
-    pub fn charge_exempt(&mut self, directories: &[Lin], amount: AccountUsage) -> Result<(), StoreError> {
+    pub fn charge_exempt(&mut self, directories: &[Lin], amount: AccountUsage) -> Result<()> {
         self.charge_directories(directories, amount)?;
         for &lin in directories {
             let pending = self.pending(Account::Directory(lin))?;
@@ -62,12 +61,12 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    pub fn credit_directories(&mut self, directories: &[Lin], amount: AccountUsage) -> Result<(), StoreError> {
+    pub fn credit_directories(&mut self, directories: &[Lin], amount: AccountUsage) -> Result<()> {
         directories.iter().try_for_each(|&lin| self.credit_account(Account::Directory(lin), amount))
     }
 
     /// Updates usage after an existing inode changed owner, group or size.
-    pub fn recount_inode(&mut self, lin: Lin, before: Charge, now: Charge) -> Result<(), StoreError> {
+    pub fn recount_inode(&mut self, lin: Lin, before: Charge, now: Charge) -> Result<()> {
         if before == now {
             return Ok(());
         }
@@ -81,7 +80,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn pending(&mut self, account: Account) -> Result<&mut PendingUsage, StoreError> {
+    fn pending(&mut self, account: Account) -> Result<&mut PendingUsage> {
         let used = self.used(account)?;
         let untouched = PendingUsage { stored: used, exempt: AccountUsage::default(), now: used };
         Ok(self.accounts.entry(account).or_insert(untouched))

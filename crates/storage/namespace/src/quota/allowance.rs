@@ -13,15 +13,11 @@ use types::{
 };
 
 use super::enforcement::{Enforcement, saturated};
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::schema::rows::{AccountUsage, AllowanceRow, ProgressRow, QuotaRow, QuotaShare, inodes_max};
 use crate::schema::tables::{Quotas, Scopes, Sessions, Usages};
 use crate::session::LEASE_TICKS;
-use crate::storage::database::Rows;
-use crate::storage::history::ReadPoint;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
-use crate::storage::tree;
+use crate::storage::{Read as _, ReadPoint, Rows, Transaction, tree};
 
 /// An allowance is replaced after one session lease. It then lasts long enough for a holder that was paused for another.
 const VALID_TICKS: u64 = 3 * LEASE_TICKS;
@@ -113,7 +109,7 @@ pub fn shares_of(
     ticks: u64,
     account: Account,
     quota: &QuotaRow,
-) -> Result<Vec<(SessionId, AccountUsage)>, StoreError> {
+) -> Result<Vec<(SessionId, AccountUsage)>> {
     let mut shares = Vec::new();
     for &session in &quota.holders {
         let row = rows.row::<Sessions>(&session)?.filter(|row| !row.has_expired(ticks));
@@ -195,12 +191,7 @@ impl Planner<'_> {
     }
 
     /// Returns half of the room that other sessions have not reserved, if that covers the request.
-    fn new_share(
-        &self,
-        account: Account,
-        quota: &QuotaRow,
-        free: AccountUsage,
-    ) -> Result<Option<QuotaShare>, StoreError> {
+    fn new_share(&self, account: Account, quota: &QuotaRow, free: AccountUsage) -> Result<Option<QuotaShare>> {
         let now = self.progress.time.now;
         // A later time is from before state time was set back.
         if now < quota.reservable_from && quota.reservable_from <= now.plus(RECALL_PERIOD) {
@@ -268,11 +259,7 @@ impl Transaction<'_> {
     }
 
     /// Returns what the operation's charges leave of each share, or `None` if the allowance does not cover all of them.
-    fn paid_from(
-        &self,
-        allowance: &AllowanceRow,
-        may_predate: bool,
-    ) -> Result<Option<Vec<(Account, AccountUsage)>>, StoreError> {
+    fn paid_from(&self, allowance: &AllowanceRow, may_predate: bool) -> Result<Option<Vec<(Account, AccountUsage)>>> {
         let mut paid = Vec::new();
         for (&account, pending) in &self.accounts {
             let growth = pending.growth();

@@ -7,16 +7,12 @@
 
 use types::{Account, Lin, OperationError};
 
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::schema::family::Family;
-use crate::schema::keys::{Key as _, KeyRange, QuotaAncestorKey};
+use crate::schema::keys::{KeyRange, QuotaAncestorKey};
 use crate::schema::rows::{Present, QuotaRow};
 use crate::schema::tables::{QuotaAncestors, Quotas};
-use crate::storage::database::{Direction, Rows};
-use crate::storage::history::ReadPoint;
-use crate::storage::read::{Read as _, decode_key};
-use crate::storage::transaction::Transaction;
-use crate::storage::tree;
+use crate::storage::{Direction, Read as _, ReadPoint, Rows, Transaction, decode_key, tree};
 
 /// Maximum depth of a directory quota; the root is at depth 0. For comparison, ZFS nests datasets [50
 /// levels](https://openzfs.github.io/openzfs-docs/man/v2.0/8/zfs.8.html) deep.
@@ -24,9 +20,8 @@ pub const QUOTA_LEVEL_MAX: u8 = 64;
 
 /// Returns the depth of the deepest quota in a directory's subtree, relative to its parent: 1 for the directory itself,
 /// 0 if there is none.
-pub fn quota_depth(rows: &dyn Rows, directory: Lin) -> Result<u8, StoreError> {
-    let range = KeyRange::prefix(directory.encode());
-    match rows.walk(Family::QuotaAncestor, range, Direction::Reverse).next().transpose()? {
+pub fn quota_depth(rows: &dyn Rows, directory: Lin) -> Result<u8> {
+    match rows.walk(Family::QuotaAncestor, KeyRange::of(directory), Direction::Reverse).next().transpose()? {
         Some((key, _)) => Ok(decode_key::<QuotaAncestorKey>(Family::QuotaAncestor, &key)?.levels.saturating_add(1)),
         None => Ok(rows.row::<Quotas>(&Account::Directory(directory))?.is_some().into()),
     }
@@ -34,7 +29,7 @@ pub fn quota_depth(rows: &dyn Rows, directory: Lin) -> Result<u8, StoreError> {
 
 impl Transaction<'_> {
     /// Returns whether a directory has a quota.
-    pub fn has_quota(&self, directory: Lin) -> Result<bool, StoreError> {
+    pub fn has_quota(&self, directory: Lin) -> Result<bool> {
         Ok(self.progress.quotas.directories > 0 && self.row::<Quotas>(&Account::Directory(directory))?.is_some())
     }
 
@@ -48,7 +43,7 @@ impl Transaction<'_> {
     }
 
     /// Removes a directory's quota, if any. The directory must still be linked, so that its ancestors can be found.
-    pub fn end_quota(&mut self, directory: Lin) -> Result<(), StoreError> {
+    pub fn end_quota(&mut self, directory: Lin) -> Result<()> {
         if !self.has_quota(directory)? {
             return Ok(());
         }
@@ -89,9 +84,7 @@ impl Transaction<'_> {
     }
 
     /// Propagates a change in a directory's quota depth to its ancestors.
-    fn propagate_depth(&mut self, directory: Lin, before: u8) -> Result<(), StoreError> {
-        let mut child = directory;
-        let mut before = before;
+    fn propagate_depth(&mut self, mut child: Lin, mut before: u8) -> Result<()> {
         loop {
             let now = quota_depth(self, child)?;
             if now == before {

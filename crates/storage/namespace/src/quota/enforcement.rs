@@ -7,11 +7,10 @@
 use types::{Account, OperationError, Resource};
 
 use super::allowance::{room, shares_of};
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::schema::rows::{AccountUsage, QuotaRow, inodes_max};
 use crate::schema::tables::{Quotas, Usages};
-use crate::storage::read::Read as _;
-use crate::storage::transaction::{PendingUsage, Transaction};
+use crate::storage::{PendingUsage, Read as _, Transaction};
 
 /// Whether quota limits apply to an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +51,7 @@ impl Transaction<'_> {
     }
 
     /// Returns the quota that limits an account's growth, if any.
-    pub fn enforced_quota(&self, account: Account, growth: AccountUsage) -> Result<Option<QuotaRow>, StoreError> {
+    pub fn enforced_quota(&self, account: Account, growth: AccountUsage) -> Result<Option<QuotaRow>> {
         let counts = self.progress.quotas;
         let quotas = match account {
             Account::Directory(_) => counts.directories,
@@ -70,9 +69,13 @@ impl Transaction<'_> {
         let now = pending.now;
         let growth = pending.growth();
         let Some(quota) = self.enforced_quota(account, growth)? else { return Ok(()) };
-        check_limit(account, Resource::Bytes, quota.limits.bytes, (before.bytes, now.bytes))?;
-        let inodes = (before.inodes.into(), now.inodes.into());
-        check_limit(account, Resource::Inodes, inodes_max(quota.limits), inodes)?;
+        let check_limit = |resource, limit: Option<u64>, before: u128, now: u128| {
+            let Some(limit) = limit.filter(|&limit| now > before && now > limit.into()) else { return Ok(()) };
+            let needed = saturated(now - before);
+            Err(OperationError::OverQuota { account, resource, used: saturated(before), needed, limit })
+        };
+        check_limit(Resource::Bytes, quota.limits.bytes, before.bytes, now.bytes)?;
+        check_limit(Resource::Inodes, inodes_max(quota.limits), before.inodes.into(), now.inodes.into())?;
         let shares = shares_of(self, self.progress.ticks, account, &quota)?;
         let reserved = shares.into_iter().fold(AccountUsage::default(), |sum, (_, left)| sum.plus(left));
         let free = room(quota.limits, now);
@@ -87,22 +90,6 @@ impl PendingUsage {
     /// Returns what the operation adds that limits apply to.
     pub const fn growth(&self) -> AccountUsage {
         self.now.minus(self.stored.plus(self.exempt))
-    }
-}
-
-fn check_limit(
-    account: Account,
-    resource: Resource,
-    limit: Option<u64>,
-    (before, now): (u128, u128),
-) -> Result<(), OperationError> {
-    match limit {
-        Some(limit) if now > before && now > limit.into() => {
-            let used = saturated(before);
-            let needed = saturated(now - before);
-            Err(OperationError::OverQuota { account, resource, used, needed, limit })
-        }
-        _ => Ok(()),
     }
 }
 

@@ -9,13 +9,11 @@
 
 use types::Account;
 
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::keys::KeyRange;
 use crate::schema::rows::GidTracking;
 use crate::schema::tables::{Inodes, Usages};
-use crate::storage::history::{ReadPoint, versions};
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, ReadPoint, Transaction, versions};
 
 impl Transaction<'_> {
     pub const fn add_group_quota(&mut self) {
@@ -35,7 +33,7 @@ impl Transaction<'_> {
     }
 
     /// Counts up to `limit` inodes, or deletes as many stale usage rows.
-    pub fn count_groups(&mut self, limit: usize) -> Result<(), StoreError> {
+    pub fn count_groups(&mut self, limit: usize) -> Result<()> {
         self.progress.quotas.gid_tracking = match self.progress.quotas.gid_tracking {
             GidTracking::Off | GidTracking::Complete => return Ok(()),
             GidTracking::Counting { next } => self.count_inodes(KeyRange::all().from(&next), limit)?,
@@ -44,7 +42,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn count_inodes(&mut self, range: KeyRange, limit: usize) -> Result<GidTracking, StoreError> {
+    fn count_inodes(&mut self, range: KeyRange, limit: usize) -> Result<GidTracking> {
         let inodes = versions::<Inodes>(self, ReadPoint::Head, range).take(limit + 1);
         let charges = inodes.map(|inode| inode.map(|(lin, inode)| (lin, inode.row.charge())));
         let charges = charges.collect::<Result<Vec<_>, _>>()?;
@@ -54,7 +52,7 @@ impl Transaction<'_> {
         Ok(charges.get(limit).map_or(GidTracking::Complete, |&(next, _)| GidTracking::Counting { next }))
     }
 
-    fn clear_groups(&mut self, limit: usize) -> Result<GidTracking, StoreError> {
+    fn clear_groups(&mut self, limit: usize) -> Result<GidTracking> {
         let groups = KeyRange::all().from(&Account::Group(0)).until(&Account::User(0));
         let rows = self.rows::<Usages>(groups).take(limit).collect::<Result<Vec<_>, _>>()?;
         for (account, _) in &rows {

@@ -25,8 +25,7 @@ use crate::error::Failure;
 use crate::quota::enforcement::Enforcement;
 use crate::schema::rows::{QuotaRow, SessionRow};
 use crate::schema::tables::{Quotas, Sessions};
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Transaction};
 
 /// Maximum directory entries, and inodes, counted per operation.
 const COUNT_ENTRIES_MAX: u32 = 10_000;
@@ -74,7 +73,7 @@ fn set(tx: &mut Transaction<'_>, account: Account, limits: Limits) -> Result<Out
 
 /// Removes a quota. A directory's contents then fall into the enclosing scope.
 fn remove(tx: &mut Transaction<'_>, account: Account) -> Result<Outcome, Failure> {
-    tx.row::<Quotas>(&account)?.ok_or_else(|| no_quota(account))?;
+    tx.row::<Quotas>(&account)?.ok_or(OperationError::NoQuota { account })?;
     match account {
         Account::User(_) => {
             tx.delete::<Quotas>(&account);
@@ -105,9 +104,4 @@ fn exempt(tx: &mut Transaction<'_>, session: SessionId) -> Result<Outcome, Failu
     let row = SessionRow { is_quota_exempt: true, ..tx.session(session)? };
     tx.put::<Sessions>(&session, &row);
     Ok(Outcome::Done)
-}
-
-/// Returns the error for an account without a quota.
-pub const fn no_quota(account: Account) -> OperationError {
-    OperationError::NoQuota { account }
 }

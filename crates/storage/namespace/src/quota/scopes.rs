@@ -25,16 +25,12 @@ use std::collections::BTreeSet;
 use types::{Account, ClusterRole, FileKind, Lin, OperationError};
 
 use super::subtree::SUBTREE_MOVE_LEVEL;
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result, StoreError};
 use crate::schema::family::Family;
 use crate::schema::keys::{EntryKey, Key as _, KeyRange};
 use crate::schema::rows::{AccountUsage, Charge, RecountRow};
 use crate::schema::tables::{Entries, Inodes, Quotas, Recounts, Scopes};
-use crate::storage::history::{ReadPoint, version, versions};
-use crate::storage::inode::Inode;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
-use crate::storage::tree;
+use crate::storage::{Inode, Read as _, ReadPoint, Transaction, tree, version, versions};
 
 /// Whether the destination's quotas can reject a scope change.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,17 +43,17 @@ enum Arrival {
 
 impl Transaction<'_> {
     /// Returns an inode's nearest ancestor with a quota.
-    pub fn scope(&self, lin: Lin) -> Result<Option<Lin>, StoreError> {
+    pub fn scope(&self, lin: Lin) -> Result<Option<Lin>> {
         if self.tracks_scopes() { self.row::<Scopes>(&lin) } else { Ok(None) }
     }
 
     /// Returns the scope for entries of a directory.
-    pub fn scope_in(&self, directory: Lin) -> Result<Option<Lin>, StoreError> {
+    pub fn scope_in(&self, directory: Lin) -> Result<Option<Lin>> {
         if self.has_quota(directory)? { Ok(Some(directory)) } else { self.scope(directory) }
     }
 
     /// Returns a scope and all enclosing scopes, nearest first.
-    pub fn scope_chain(&self, scope: Option<Lin>) -> Result<Vec<Lin>, StoreError> {
+    pub fn scope_chain(&self, scope: Option<Lin>) -> Result<Vec<Lin>> {
         let mut above = Vec::new();
         let mut next = scope;
         let mut marker = None;
@@ -76,7 +72,7 @@ impl Transaction<'_> {
     }
 
     /// Charges a new inode to its owner and its scope chain.
-    pub fn enter_scope(&mut self, lin: Lin, charge: Charge, scope: Option<Lin>) -> Result<(), StoreError> {
+    pub fn enter_scope(&mut self, lin: Lin, charge: Charge, scope: Option<Lin>) -> Result<()> {
         self.charge_owner(lin, charge)?;
         let Some(scope) = scope else { return Ok(()) };
         self.put::<Scopes>(&lin, &scope);
@@ -85,7 +81,7 @@ impl Transaction<'_> {
     }
 
     /// Removes a deleted inode from all directory quotas.
-    pub fn leave_directories(&mut self, inode: &Inode) -> Result<(), StoreError> {
+    pub fn leave_directories(&mut self, inode: &Inode) -> Result<()> {
         if !self.tracks_scopes() {
             return Ok(());
         }
@@ -103,13 +99,13 @@ impl Transaction<'_> {
 
     /// Returns whether a removed directory is still charged for unlinked inodes, or for entries that were moved out and
     /// await a recount.
-    fn has_stale_usage(&self, inode: &Inode) -> Result<bool, StoreError> {
+    fn has_stale_usage(&self, inode: &Inode) -> Result<bool> {
         Ok(inode.row.kind == FileKind::Directory
             && self.used(Account::Directory(inode.lin))? != AccountUsage::default())
     }
 
     /// Deletes a removed directory's scope row once its usage reaches zero.
-    pub fn drop_stale_scope(&mut self, account: Account) -> Result<(), StoreError> {
+    pub fn drop_stale_scope(&mut self, account: Account) -> Result<()> {
         if let Account::Directory(lin) = account
             && self.row::<Scopes>(&lin)?.is_some()
             && version::<Inodes>(self, ReadPoint::Head, &lin)?.is_none()
@@ -146,7 +142,7 @@ impl Transaction<'_> {
 
     /// Returns whether a directory or an ancestor has a scope that is not one of its ancestors. The walk is bounded
     /// because the caller has already checked the directory's depth.
-    fn has_stale_scope(&mut self, directory: Lin) -> Result<bool, StoreError> {
+    fn has_stale_scope(&mut self, directory: Lin) -> Result<bool> {
         if self.progress.quotas.recounts == 0 {
             return Ok(false);
         }
@@ -164,7 +160,7 @@ impl Transaction<'_> {
 
     /// Returns whether an inode's usage can be transferred in one step: a file with one link, an empty directory, or a
     /// directory with a fully counted quota.
-    fn is_transferable(&self, inode: &Inode) -> Result<bool, StoreError> {
+    fn is_transferable(&self, inode: &Inode) -> Result<bool> {
         if inode.row.kind != FileKind::Directory {
             return Ok(inode.row.nlink <= 1);
         }
@@ -175,7 +171,7 @@ impl Transaction<'_> {
     }
 
     /// Charges an inode that gets its first link to the quotas of that directory.
-    pub fn enter_directory(&mut self, inode: &Inode, parent: Lin) -> Result<(), StoreError> {
+    pub fn enter_directory(&mut self, inode: &Inode, parent: Lin) -> Result<()> {
         let had_scope = self.scope(inode.lin)?.is_some();
         self.rescope(inode, self.scope_in(parent)?, Arrival::Enforced)?;
         self.progress.quotas.unlinked -= u64::from(had_scope);
@@ -209,7 +205,7 @@ impl Transaction<'_> {
 
     /// Returns whether `outer` encloses `inner` with no enforced quota between them. This hides stale scopes from users
     /// during a recount.
-    fn encloses_unenforced(&self, outer: Option<Lin>, inner: Option<Lin>) -> Result<bool, StoreError> {
+    fn encloses_unenforced(&self, outer: Option<Lin>, inner: Option<Lin>) -> Result<bool> {
         let counts = self.progress.quotas;
         if counts.recounts == 0 {
             return Ok(false);
@@ -226,7 +222,7 @@ impl Transaction<'_> {
     }
 
     /// Moves a file that lost a link to the scope of its first remaining link. Without links it keeps its scope.
-    pub fn unlink_scope(&mut self, inode: &Inode) -> Result<(), StoreError> {
+    pub fn unlink_scope(&mut self, inode: &Inode) -> Result<()> {
         if !self.tracks_scopes() {
             return Ok(());
         }
@@ -240,7 +236,7 @@ impl Transaction<'_> {
 
     /// Transfers an inode, and all usage charged to it, to another scope. The entries of a directory without a quota
     /// follow by recount.
-    fn rescope(&mut self, inode: &Inode, scope: Option<Lin>, arrival: Arrival) -> Result<(), StoreError> {
+    fn rescope(&mut self, inode: &Inode, scope: Option<Lin>, arrival: Arrival) -> Result<()> {
         let &Inode { lin, ref row, charged, .. } = inode;
         let before = self.scope(lin)?;
         if before == scope {
@@ -257,22 +253,15 @@ impl Transaction<'_> {
             Arrival::Enforced => self.charge_directories(&new, total)?,
             Arrival::Exempt => self.charge_exempt(&new, total)?,
         }
-        self.set_scope(lin, scope);
+        self.set::<Scopes>(&lin, scope.as_ref());
         if row.kind == FileKind::Directory && row.size > 0 && !self.has_quota(lin)? {
             self.begin_recount(lin)?;
         }
         Ok(())
     }
 
-    pub(super) fn set_scope(&mut self, lin: Lin, scope: Option<Lin>) {
-        match scope {
-            Some(scope) => self.put::<Scopes>(&lin, &scope),
-            None => self.delete::<Scopes>(&lin),
-        }
-    }
-
     /// Queues a directory for a recount from its first entry.
-    pub fn begin_recount(&mut self, directory: Lin) -> Result<(), StoreError> {
+    pub fn begin_recount(&mut self, directory: Lin) -> Result<()> {
         if self.row::<Recounts>(&directory)?.is_none() {
             let revision = self.revision();
             let counts = &mut self.progress.quotas;
@@ -285,7 +274,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn end_recount(&mut self, directory: Lin) -> Result<(), StoreError> {
+    fn end_recount(&mut self, directory: Lin) -> Result<()> {
         if self.progress.quotas.recounts > 0 && self.row::<Recounts>(&directory)?.is_some() {
             self.delete::<Recounts>(&directory);
             self.progress.quotas.recounts -= 1;
@@ -297,7 +286,7 @@ impl Transaction<'_> {
     pub fn recount_entries(&mut self, limit: usize) -> Result<(), Failure> {
         let mut left = limit;
         while left > 0 {
-            let Some((directory, row)) = self.rows::<Recounts>(KeyRange::all()).next().transpose()? else { break };
+            let Some((directory, row)) = self.all::<Recounts>().next().transpose()? else { break };
             // An empty directory also counts as one step.
             left -= self.recount_directory(directory, &row, left)?.max(1);
         }
@@ -308,7 +297,7 @@ impl Transaction<'_> {
     fn recount_directory(&mut self, directory: Lin, row: &RecountRow, limit: usize) -> Result<usize, Failure> {
         let scope = self.scope_in(directory)?;
         let after = row.after.clone().map(|name| EntryKey { parent: directory, name });
-        let range = KeyRange::prefix(directory.encode()).after_cursor(after);
+        let range = KeyRange::of(directory).after_cursor(after);
         let entries: Vec<_> =
             versions::<Entries>(self, ReadPoint::Head, range).take(limit).collect::<Result<_, _>>()?;
         for (_, entry) in &entries {

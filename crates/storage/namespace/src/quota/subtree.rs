@@ -7,12 +7,10 @@ use std::collections::BTreeMap;
 use types::{Account, FileKind, Lin, OperationError};
 
 use crate::error::Failure;
-use crate::schema::keys::{Key as _, KeyRange};
+use crate::schema::keys::KeyRange;
 use crate::schema::rows::AccountUsage;
-use crate::schema::tables::Entries;
-use crate::storage::history::{ReadPoint, versions};
-use crate::storage::inode::Inode;
-use crate::storage::transaction::Transaction;
+use crate::schema::tables::{Entries, Scopes};
+use crate::storage::{Inode, ReadPoint, Transaction, versions};
 
 /// From this format level, a directory with contents can move between scopes.
 pub const SUBTREE_MOVE_LEVEL: u32 = 2;
@@ -43,7 +41,7 @@ impl Transaction<'_> {
             self.credit_directories(&old, usage)?;
             self.charge_directories(&new, usage)?;
         }
-        subtree.names_outside.into_keys().for_each(|lin| self.set_scope(lin, scope));
+        subtree.names_outside.into_keys().for_each(|lin| self.set::<Scopes>(&lin, scope.as_ref()));
         Ok(())
     }
 
@@ -73,7 +71,7 @@ impl Transaction<'_> {
             subtree.directories.push(lin);
             if !has_quota {
                 self.budget.charge(ROWS_PER_ENTRY * row.size as usize);
-                for entry in versions::<Entries>(self, ReadPoint::Head, KeyRange::prefix(lin.encode())) {
+                for entry in versions::<Entries>(self, ReadPoint::Head, KeyRange::of(lin)) {
                     pending.push(entry?.1.row.lin);
                 }
             }

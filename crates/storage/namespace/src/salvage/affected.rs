@@ -9,16 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{BlockId, FileKind, Lin, Revision, SnapshotId};
 
 use crate::blocks::mappings::uses;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::fs::truncate::XATTRS;
 use crate::schema::family::Family;
 use crate::schema::keys::{ContentKey, EntryKey, ExtentKey, Key as _, KeyRange};
 use crate::schema::rows::{Body, end_of};
 use crate::schema::tables::{Changes, Deadlist, Extents, Inodes, Orphans, Searches, Snapshots};
-use crate::storage::database::{Database, Rows as _};
-use crate::storage::history::{ReadPoint, history_key, version, versions};
-use crate::storage::read::Read as _;
-use crate::storage::tree;
+use crate::storage::{Database, Read as _, ReadPoint, Rows as _, history_key, tree, version, versions};
 
 /// The range of each damaged family that a scan could not read.
 pub type Unreadable = BTreeMap<Family, KeyRange>;
@@ -44,7 +41,7 @@ pub struct Stores<'a> {
 
 impl Stores<'_> {
     /// Adds the rows that lookups can read to the copy, and returns what remains incomplete.
-    pub fn find_affected(&self, unreadable: &Unreadable) -> Result<Affected, StoreError> {
+    pub fn find_affected(&self, unreadable: &Unreadable) -> Result<Affected> {
         let mut affected = Affected::default();
         self.recover_history(unreadable, &mut affected)?;
         if unreadable.contains_key(&Family::Inode) {
@@ -64,7 +61,7 @@ impl Stores<'_> {
     }
 
     /// Returns whether the copy has a row, after looking it up if necessary.
-    pub fn recover(&self, family: Family, key: &[u8]) -> Result<bool, StoreError> {
+    pub fn recover(&self, family: Family, key: &[u8]) -> Result<bool> {
         if self.copy.get(family, key)?.is_some() {
             return Ok(true);
         }
@@ -76,9 +73,9 @@ impl Stores<'_> {
     }
 
     /// The deadlists name every history row.
-    fn recover_history(&self, unreadable: &Unreadable, affected: &mut Affected) -> Result<(), StoreError> {
-        let snapshots = self.copy.rows::<Snapshots>(KeyRange::all()).collect::<Result<BTreeMap<_, _>, _>>()?;
-        for row in self.copy.rows::<Deadlist>(KeyRange::all()) {
+    fn recover_history(&self, unreadable: &Unreadable, affected: &mut Affected) -> Result<()> {
+        let snapshots = self.copy.all::<Snapshots>().collect::<Result<BTreeMap<_, _>, _>>()?;
+        for row in self.copy.all::<Deadlist>() {
             let (dead, _) = row?;
             // Tombstones are rebuilt.
             if dead.family != Family::Changed
@@ -93,8 +90,8 @@ impl Stores<'_> {
     }
 
     /// The change index names every inode.
-    fn recover_inodes(&self, affected: &mut Affected) -> Result<(), StoreError> {
-        for row in self.copy.rows::<Changes>(KeyRange::all()) {
+    fn recover_inodes(&self, affected: &mut Affected) -> Result<()> {
+        for row in self.copy.all::<Changes>() {
             let (key, change) = row?;
             if change.is_tombstone() || self.recover(Family::Inode, &key.lin.encode())? {
                 continue;
@@ -109,16 +106,16 @@ impl Stores<'_> {
     }
 
     /// A removed directory that is still open counts only if a snapshot has entries in it.
-    fn is_directory(&self, lin: Lin) -> Result<bool, StoreError> {
+    fn is_directory(&self, lin: Lin) -> Result<bool> {
         let Some((parent, name)) = tree::links(self.copy, ReadPoint::Head, lin).next().transpose()? else {
-            let old_entry = self.copy.scan(Family::DentryHistory, KeyRange::prefix(lin.encode())).next().transpose()?;
+            let old_entry = self.copy.scan(Family::DentryHistory, KeyRange::of(lin)).next().transpose()?;
             return Ok(lin == Lin::ROOT || old_entry.is_some());
         };
         let entry = tree::entry(self.copy, ReadPoint::Head, &EntryKey { parent, name })?;
         Ok(entry.is_some_and(|entry| entry.kind == FileKind::Directory))
     }
 
-    fn recover_extents(&self, gap: &KeyRange, affected: &mut Affected) -> Result<(), StoreError> {
+    fn recover_extents(&self, gap: &KeyRange, affected: &mut Affected) -> Result<()> {
         for row in versions::<Inodes>(self.copy, ReadPoint::Head, lins_of(gap)) {
             let (lin, inode) = row?;
             if let Body::Extents(since) = inode.row.body
@@ -134,7 +131,7 @@ impl Stores<'_> {
 
     /// Returns whether a file's extents are known to be complete. Each starts where the last one ends, and a hole within
     /// `gap` cannot be told from a lost extent.
-    fn recover_content(&self, content: ContentKey, size: u64, gap: &KeyRange) -> Result<bool, StoreError> {
+    fn recover_content(&self, content: ContentKey, size: u64, gap: &KeyRange) -> Result<bool> {
         let last_read = ExtentKey::decode(&gap.start).filter(|key| key.content == content);
         let mut key = last_read.unwrap_or(ExtentKey { content, offset: 0 });
         while key.offset < size && gap.end.as_ref().is_none_or(|end| key.encode() < *end) {
@@ -146,8 +143,8 @@ impl Stores<'_> {
     }
 
     /// A block that is in use has a location unless it is live under its own ID.
-    fn recover_locations(&self, affected: &mut Affected) -> Result<(), StoreError> {
-        let locate = |block: BlockId| -> Result<bool, StoreError> {
+    fn recover_locations(&self, affected: &mut Affected) -> Result<()> {
+        let locate = |block: BlockId| -> Result<bool> {
             let key = block.encode();
             Ok(self.copy.get(Family::Block, &key)?.is_some() || self.recover(Family::Location, &key)?)
         };
@@ -157,11 +154,11 @@ impl Stores<'_> {
                 affected.files.insert(mapping.content.lin);
             }
         }
-        self.copy.rows::<Searches>(KeyRange::all()).try_for_each(|row| locate(row?.0.block).map(drop))
+        self.copy.all::<Searches>().try_for_each(|row| locate(row?.0.block).map(drop))
     }
 
     /// No other row has the names of extended attributes, so they cannot be looked up.
-    fn count_xattrs(&self, gap: &KeyRange, affected: &mut Affected) -> Result<(), StoreError> {
+    fn count_xattrs(&self, gap: &KeyRange, affected: &mut Affected) -> Result<()> {
         for row in versions::<Inodes>(self.copy, ReadPoint::Head, lins_of(gap)) {
             let (lin, inode) = row?;
             if tree::xattr_totals(self.copy, ReadPoint::Head, lin)?.0 < inode.row.xattrs {
@@ -173,7 +170,7 @@ impl Stores<'_> {
     }
 
     /// Returns the LINs within `gap` that have orphans in a selected content generation.
-    fn with_orphans(&self, gap: &KeyRange, is_selected: fn(Revision) -> bool) -> Result<Vec<Lin>, StoreError> {
+    fn with_orphans(&self, gap: &KeyRange, is_selected: fn(Revision) -> bool) -> Result<Vec<Lin>> {
         let mut lins = Vec::new();
         for row in self.copy.rows::<Orphans>(lins_of(gap)) {
             let ContentKey { lin, since } = row?.0.content;

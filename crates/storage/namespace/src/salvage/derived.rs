@@ -4,14 +4,15 @@
 
 use std::collections::BTreeSet;
 
+use types::encoding::Feature;
 use types::{Account, BlockId, BlockLocation, GroupUsage, Lin, PgId, Revision, SnapshotId};
 
 use super::affected::{Stores, Unreadable};
 use super::clear;
 use crate::audit::{Class, length};
-use crate::blocks::digests::{completed_row, stores_digests};
+use crate::blocks::digests::completed_row;
 use crate::blocks::mappings::uses;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::family::Family;
 use crate::schema::keys::{
@@ -25,17 +26,16 @@ use crate::schema::tables::{
     Locations, Names, Pgs, Quotas, References, Scopes, Searches, Snapshots, Table, TailLengths, Tiered,
     UnderReplicated, Usages,
 };
-use crate::storage::database::{Database, Direction, Rows as _};
-use crate::storage::history::{HISTORIES, ReadPoint, Version, revision_of, split_history_key, version, versions};
-use crate::storage::read::{Read as _, decode_key, decode_row};
-use crate::storage::transaction::{ApplyState, Transaction};
-use crate::storage::{meta, tree};
+use crate::storage::{
+    ApplyState, Database, Direction, HISTORIES, Read as _, ReadPoint, Rows as _, Transaction, Version, decode_key,
+    decode_row, meta, revision_of, split_history_key, tree, version, versions,
+};
 
 /// The prefix of the temporary `meta` rows that hold one mapping of each block, which may be too many for memory.
 const FIRST_MAPPING: &[u8] = b"mapping";
 
 /// Completes `dentry` and `link` from each other. One operation writes both rows, so they have the same revision.
-pub fn complete_names(stores: &Stores<'_>) -> Result<(), StoreError> {
+pub fn complete_names(stores: &Stores<'_>) -> Result<()> {
     let store = stores.copy;
     for row in versions::<Entries>(store, ReadPoint::Head, KeyRange::all()) {
         let (EntryKey { parent, name }, Stamped { revision, row }) = row?;
@@ -56,14 +56,14 @@ pub fn complete_names(stores: &Stores<'_>) -> Result<(), StoreError> {
 /// Rebuilds the other derived families that have lost rows, and returns what is lost in lines for an administrator.
 ///
 /// A result that may differ from the original counts as a loss, so that no other node continues with the original.
-pub fn rebuild(store: &Database, unreadable: &Unreadable) -> Result<Vec<String>, StoreError> {
+pub fn rebuild(store: &Database, unreadable: &Unreadable) -> Result<Vec<String>> {
     let lacks = |family: Family| unreadable.contains_key(&family);
     let mut losses = Vec::new();
     if lacks(Family::Block) || lacks(Family::GroupBlock) {
         complete_blocks(store)?;
         recount_groups(store)?;
     }
-    if lacks(Family::Block) && stores_digests(store)? && !complete_digests(store)? {
+    if lacks(Family::Block) && store.has_feature(Feature::BlockDigests)? && !complete_digests(store)? {
         losses.push("The index of the digests of blocks. It was rebuilt.".to_owned());
     }
     if lacks(Family::Location) {
@@ -98,37 +98,33 @@ pub fn rebuild(store: &Database, unreadable: &Unreadable) -> Result<Vec<String>,
     Ok(losses)
 }
 
-pub fn put_row<T: Table>(store: &Database, key: &T::Key, row: &T::Row) -> Result<(), StoreError> {
+pub fn put_row<T: Table>(store: &Database, key: &T::Key, row: &T::Row) -> Result<()> {
     store.put(T::FAMILY, &key.encode(), &encode(row))
 }
 
-fn put_missing(store: &Database, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+fn put_missing(store: &Database, family: Family, key: &[u8], value: &[u8]) -> Result<()> {
     if store.get(family, key)?.is_some() { Ok(()) } else { store.put(family, key, value) }
 }
 
 /// Registers every block that a row names. One that no row names belonged to files that have lost their extents.
-fn complete_blocks(store: &Database) -> Result<(), StoreError> {
+fn complete_blocks(store: &Database) -> Result<()> {
     for found in uses(store, KeyRange::all()) {
         let row = found?.row;
         register_block(store, row.block, row.pg, row.block_length)?;
     }
-    for row in store.rows::<Searches>(KeyRange::all()) {
+    for row in store.all::<Searches>() {
         let (mapping, search) = row?;
         register_block(store, mapping.block, search.pg, search.block_length)?;
     }
-    for row in store.rows::<GroupBlocks>(KeyRange::all()) {
-        let (key, _) = row?;
-        put_missing(store, Family::Block, &key.block.encode(), &encode(&BlockRow { pg: key.pg, digest: None }))?;
-    }
-    for row in store.rows::<UnderReplicated>(KeyRange::all()) {
-        let (key, _) = row?;
-        put_missing(store, Family::Block, &key.block.encode(), &encode(&BlockRow { pg: key.pg, digest: None }))?;
-    }
-    Ok(())
+    let register = |block: BlockId, pg| {
+        put_missing(store, Family::Block, &block.encode(), &encode(&BlockRow { pg, digest: None }))
+    };
+    store.all::<GroupBlocks>().try_for_each(|row| row.and_then(|(key, _)| register(key.block, key.pg)))?;
+    store.all::<UnderReplicated>().try_for_each(|row| row.and_then(|(key, _)| register(key.block, key.pg)))
 }
 
 /// Gives each block the digest in its extents, and returns whether its row is then certain to be as it was.
-fn complete_digests(store: &Database) -> Result<bool, StoreError> {
+fn complete_digests(store: &Database) -> Result<bool> {
     for found in uses(store, KeyRange::all()) {
         if let Some((id, row)) = completed_row(store, &found?.row)? {
             put_row::<Blocks>(store, &id, &row)?;
@@ -139,7 +135,7 @@ fn complete_digests(store: &Database) -> Result<bool, StoreError> {
 }
 
 /// Adds what the volumes have of a block that was published in `pg` to `group_block`.
-fn register_block(store: &Database, block: BlockId, pg: PgId, length: u32) -> Result<(), StoreError> {
+fn register_block(store: &Database, block: BlockId, pg: PgId, length: u32) -> Result<()> {
     let key = match store.row::<Locations>(&block)? {
         None => GroupBlockKey { pg, block },
         Some(BlockLocation::Replicas { pg, id }) => GroupBlockKey { pg, block: id },
@@ -150,14 +146,14 @@ fn register_block(store: &Database, block: BlockId, pg: PgId, length: u32) -> Re
     put_missing(store, Family::GroupBlock, &key.encode(), &encode(&share))
 }
 
-fn recount_groups(store: &Database) -> Result<(), StoreError> {
-    for row in store.rows::<GroupUsages>(KeyRange::all()) {
+fn recount_groups(store: &Database) -> Result<()> {
+    for row in store.all::<GroupUsages>() {
         let (pg, recorded) = row?;
         let mut usage = GroupUsage { backfills: recorded.backfills, ..GroupUsage::default() };
-        for row in store.rows::<GroupBlocks>(KeyRange::prefix(pg.encode())) {
+        for row in store.rows_of::<GroupBlocks>(pg) {
             usage.live.insert(row?.1);
         }
-        for row in store.rows::<UnderReplicated>(KeyRange::prefix(pg.encode())) {
+        for row in store.rows_of::<UnderReplicated>(pg) {
             let (UnderReplicatedKey { block, node, .. }, _) = row?;
             let length = store.row::<GroupBlocks>(&GroupBlockKey { pg, block })?.unwrap_or_default();
             usage.missing.entry(node).or_default().insert(length);
@@ -171,9 +167,9 @@ fn recount_groups(store: &Database) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn recount_tiered(store: &Database) -> Result<(), StoreError> {
+fn recount_tiered(store: &Database) -> Result<()> {
     clear(store, Family::Tiered, KeyRange::all())?;
-    for row in store.rows::<Locations>(KeyRange::all()) {
+    for row in store.all::<Locations>() {
         if let BlockLocation::Cloud(copy) = row?.1 {
             let mut usage = store.row::<Tiered>(&copy.site)?.unwrap_or_default();
             usage.blocks += 1;
@@ -184,7 +180,7 @@ fn recount_tiered(store: &Database) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn recount_tails(store: &Database) -> Result<(), StoreError> {
+fn recount_tails(store: &Database) -> Result<()> {
     clear(store, Family::TailLength, KeyRange::all())?;
     for row in versions::<Extents>(store, ReadPoint::Head, KeyRange::all()) {
         let (key, extent) = row?;
@@ -197,9 +193,9 @@ fn recount_tails(store: &Database) -> Result<(), StoreError> {
 }
 
 /// Lists the mappings of each block that has several. One with a pending search counts, even if no extent uses it.
-fn complete_references(store: &Database) -> Result<(), StoreError> {
+fn complete_references(store: &Database) -> Result<()> {
     let used = uses(store, KeyRange::all()).map(|found| found.map(|found| found.mapping));
-    let searched = store.rows::<Searches>(KeyRange::all()).map(|row| row.map(|(mapping, _)| mapping));
+    let searched = store.all::<Searches>().map(|row| row.map(|(mapping, _)| mapping));
     for mapping in used.chain(searched) {
         let mapping = mapping?;
         let key = [FIRST_MAPPING, mapping.block.encode().as_slice()].concat();
@@ -216,7 +212,7 @@ fn complete_references(store: &Database) -> Result<(), StoreError> {
 }
 
 /// Gives each inode that has lost its row one that says that anything may have changed.
-fn complete_change_index(store: &Database) -> Result<(), StoreError> {
+fn complete_change_index(store: &Database) -> Result<()> {
     let any_change =
         ChangedRow { flags: ChangeFlags::ALL.without(ChangeFlags::REMOVED).bits(), ..ChangedRow::default() };
     for row in versions::<Inodes>(store, ReadPoint::Head, KeyRange::all()) {
@@ -228,8 +224,8 @@ fn complete_change_index(store: &Database) -> Result<(), StoreError> {
 }
 
 /// Replaces all tombstones. That of a removed inode follows every snapshot that sees it, as the death of its last version does.
-fn rebuild_tombstones(store: &Database) -> Result<(), StoreError> {
-    for row in store.rows::<Changes>(KeyRange::all()) {
+fn rebuild_tombstones(store: &Database) -> Result<()> {
+    for row in store.all::<Changes>() {
         let (key, row) = row?;
         if row.is_tombstone() {
             store.delete(Family::Changed, &key.encode())?;
@@ -249,9 +245,9 @@ fn rebuild_tombstones(store: &Database) -> Result<(), StoreError> {
 }
 
 /// Lists each history row and tombstone under the newest snapshot, live or not, that precedes its death.
-fn rebuild_deadlists(store: &Database) -> Result<(), StoreError> {
+fn rebuild_deadlists(store: &Database) -> Result<()> {
     clear(store, Family::Deadlist, KeyRange::all())?;
-    let snapshots = store.rows::<Snapshots>(KeyRange::all()).map(|row| row.map(|(id, _)| id));
+    let snapshots = store.all::<Snapshots>().map(|row| row.map(|(id, _)| id));
     let snapshots = snapshots.collect::<Result<BTreeSet<_>, _>>()?;
     let list = |family: Family, key: &[u8], birth: Revision, death: Revision| {
         snapshots.range(..SnapshotId(death.0)).next_back().map_or(Ok(()), |&snapshot| {
@@ -266,7 +262,7 @@ fn rebuild_deadlists(store: &Database) -> Result<(), StoreError> {
             list(family, head_key, birth, revision_of(family, &key, &value)?)?;
         }
     }
-    for row in store.rows::<Changes>(KeyRange::all()) {
+    for row in store.all::<Changes>() {
         let (key, row) = row?;
         if row.is_tombstone() {
             list(Family::Changed, &key.encode(), Revision(key.lin.0), key.revision)?;
@@ -276,7 +272,7 @@ fn rebuild_deadlists(store: &Database) -> Result<(), StoreError> {
 }
 
 /// Gives each linked inode the scope of one of its links. Pending recounts then find nothing to do.
-fn rebuild_scopes(store: &Database) -> Result<(), StoreError> {
+fn rebuild_scopes(store: &Database) -> Result<()> {
     clear(store, Family::Scope, KeyRange::all())?;
     for row in versions::<Links>(store, ReadPoint::Head, KeyRange::all()) {
         let (link, _) = row?;
@@ -293,7 +289,7 @@ fn rebuild_scopes(store: &Database) -> Result<(), StoreError> {
 }
 
 /// Charges every inode again.
-pub fn recount_usage(store: &Database) -> Result<(), StoreError> {
+pub fn recount_usage(store: &Database) -> Result<()> {
     clear(store, Family::Usage, KeyRange::all())?;
     let mut tx = Transaction::new(store, ApplyState::new(meta::progress(store)?));
     let mut usage = Usage::default();
@@ -317,7 +313,7 @@ pub fn recount_usage(store: &Database) -> Result<(), StoreError> {
 }
 
 /// Counts the audit records that were in `gap` as pruned, and describes them.
-fn recount_audit_log(store: &Database, gap: &KeyRange) -> Result<String, StoreError> {
+fn recount_audit_log(store: &Database, gap: &KeyRange) -> Result<String> {
     let after = Revision::decode(&gap.start).unwrap_or_default();
     let next = gap.end.as_deref().and_then(Revision::decode).unwrap_or(meta::progress(store)?.revision.next());
     let until = Revision(next.0.saturating_sub(1));
@@ -342,9 +338,9 @@ fn recount_audit_log(store: &Database, gap: &KeyRange) -> Result<String, StoreEr
     Ok(format!("{lost} records of the audit log, after revision {after} and up to revision {until}."))
 }
 
-pub fn count_records(store: &Database, class: Class, recorded: AuditCounts) -> Result<AuditCounts, StoreError> {
+pub fn count_records(store: &Database, class: Class, recorded: AuditCounts) -> Result<AuditCounts> {
     let mut counts = AuditCounts { records: 0, bytes: 0, ..recorded };
-    for row in store.rows::<AuditLog>(KeyRange::all()) {
+    for row in store.all::<AuditLog>() {
         let (revision, record) = row?;
         if Class::of(&record) == class {
             counts.records += 1;

@@ -7,18 +7,17 @@ use types::Revision;
 use super::affected::Stores;
 use super::derived::{count_records, put_row};
 use crate::audit::Class;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::file_audit::{block, shares, summary};
 use crate::schema::family::Family;
 use crate::schema::keys::{EventBlockKey, Key as _, SlotKey, Stream, SummaryKey};
 use crate::schema::rows::{AuditCounts, ShareRow, StreamCounts, encode};
 use crate::schema::tables::{AuditClasses, EventBlocks, EventShares, EventSummaries};
-use crate::storage::database::Database;
 use crate::storage::meta::{self, PROGRESS_KEY};
-use crate::storage::read::Read as _;
+use crate::storage::{Database, Read as _};
 
 /// Keeps the events that can be read, and describes the loss. If changes are lost, the gap reaches to the present.
-pub fn rebuild(stores: &Stores<'_>) -> Result<String, StoreError> {
+pub fn rebuild(stores: &Stores<'_>) -> Result<String> {
     recover_classes(stores)?;
     let mut progress = meta::progress(stores.copy)?;
     let mut has_lost = false;
@@ -45,7 +44,7 @@ pub fn rebuild(stores: &Stores<'_>) -> Result<String, StoreError> {
     Ok(loss.to_owned())
 }
 
-fn recover_classes(stores: &Stores<'_>) -> Result<(), StoreError> {
+fn recover_classes(stores: &Stores<'_>) -> Result<()> {
     for class in Class::ALL {
         if !stores.recover(Family::AuditClass, &class.encode())? {
             let counts = count_records(stores.copy, class, AuditCounts::default())?;
@@ -58,7 +57,7 @@ fn recover_classes(stores: &Stores<'_>) -> Result<(), StoreError> {
 }
 
 /// Returns the counters of what remains.
-fn recover_stream(stores: &Stores<'_>, stream: Stream, recorded: StreamCounts) -> Result<StreamCounts, StoreError> {
+fn recover_stream(stores: &Stores<'_>, stream: Stream, recorded: StreamCounts) -> Result<StreamCounts> {
     let store = stores.copy;
     for row in store.rows::<EventSummaries>(SummaryKey::after(stream, Revision::default())) {
         let (key, _) = row?;
@@ -77,7 +76,7 @@ fn recover_stream(stores: &Stores<'_>, stream: Stream, recorded: StreamCounts) -
     Ok(found)
 }
 
-fn summarize_blocks(store: &Database, stream: Stream, pruned: Revision) -> Result<StreamCounts, StoreError> {
+fn summarize_blocks(store: &Database, stream: Stream, pruned: Revision) -> Result<StreamCounts> {
     let mut found = StreamCounts { newest: pruned, pruned, ..StreamCounts::default() };
     let mut sizes = BTreeMap::new();
     for row in store.rows::<EventBlocks>(EventBlockKey::after(stream, pruned)) {

@@ -18,13 +18,11 @@ use rocksdb::WriteBatch;
 use types::{Change, Lin, Name};
 
 use self::affected::{Affected, Stores, Unreadable};
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
 use crate::schema::rows::ProgressRow;
-use crate::storage::database::{Database, Direction, Rows as _};
-use crate::storage::history::HISTORIES;
-use crate::storage::meta;
+use crate::storage::{Database, Direction, HISTORIES, Rows as _, meta};
 use crate::{Applied, View};
 
 const BATCH_BYTES: usize = 4 << 20;
@@ -74,7 +72,7 @@ impl ClosedStore {
     ///
     /// # Errors
     /// The store has another format, or its list of tables is damaged.
-    pub fn open(dir: &Path) -> Result<Self, StoreError> {
+    pub fn open(dir: &Path) -> Result<Self> {
         meta::reject_other_format(dir)?;
         Ok(Self { database: Arc::new(Database::open_read_only(dir)?) })
     }
@@ -82,14 +80,14 @@ impl ClosedStore {
     /// Reads every row, which verifies the checksums of the tables.
     ///
     /// # Errors
-    /// See [`StoreError::damage`].
-    pub fn verify(&self) -> Result<(), StoreError> {
+    /// See [`crate::StoreError::damage`].
+    pub fn verify(&self) -> Result<()> {
         let mut pairs = Family::ALL.into_iter().flat_map(|family| self.database.scan(family, KeyRange::all()));
         pairs.try_for_each(|pair| pair.map(drop))
     }
 
     /// Returns the apply position.
-    pub fn applied(&self) -> Result<Applied, StoreError> {
+    pub fn applied(&self) -> Result<Applied> {
         if meta::format(&*self.database)?.is_none() {
             return Ok(Applied::default());
         }
@@ -101,7 +99,7 @@ impl ClosedStore {
     ///
     /// # Errors
     /// The copy cannot be written.
-    pub fn salvage(&self, dir: &Path) -> Result<Salvaged, StoreError> {
+    pub fn salvage(&self, dir: &Path) -> Result<Salvaged> {
         let copy = &Database::open(dir)?;
         let unreadable = self.copy_families(copy)?;
         let describe = |family: &Family| format!("Some rows of the table `{}`.", family.name());
@@ -134,7 +132,7 @@ impl ClosedStore {
         Ok(if is_usable { Salvaged { is_usable, has_diverged, losses } } else { unusable })
     }
 
-    fn copy_families(&self, copy: &Database) -> Result<Unreadable, StoreError> {
+    fn copy_families(&self, copy: &Database) -> Result<Unreadable> {
         let mut unreadable = Unreadable::new();
         let mut batch = WriteBatch::default();
         for family in Family::ALL {
@@ -147,12 +145,7 @@ impl ClosedStore {
     }
 
     /// Copies a family from both ends, and returns the range that could not be read. Leaves the last rows in `batch`.
-    fn copy_family(
-        &self,
-        family: Family,
-        copy: &Database,
-        batch: &mut WriteBatch,
-    ) -> Result<Option<KeyRange>, StoreError> {
+    fn copy_family(&self, family: Family, copy: &Database, batch: &mut WriteBatch) -> Result<Option<KeyRange>> {
         let mut gap = KeyRange::all();
         for direction in [Direction::Forward, Direction::Reverse] {
             let mut rows = self.database.walk(family, gap.clone(), direction);
@@ -224,6 +217,6 @@ fn is_repairable(family: Family, unreadable: &Unreadable) -> bool {
     }
 }
 
-fn clear(store: &Database, family: Family, range: KeyRange) -> Result<(), StoreError> {
+fn clear(store: &Database, family: Family, range: KeyRange) -> Result<()> {
     store.scan(family, range).try_for_each(|pair| store.delete(family, &pair?.0))
 }

@@ -14,7 +14,7 @@ use super::affected::Affected;
 use super::{clear, derived, report};
 use crate::backup::{job, policy};
 use crate::blocks::mappings::{first_use, uses};
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result, StoreError};
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange};
@@ -24,11 +24,10 @@ use crate::schema::tables::{
     Searches, SessionHandle, Sessions, Sites, Snapshots, Usages,
 };
 use crate::snapshot;
-use crate::storage::database::{Database, Rows as _};
-use crate::storage::history::{ReadPoint, Version, history_key, split_history_key, versions};
-use crate::storage::read::{Read as _, decode_row};
-use crate::storage::transaction::{ApplyState, Transaction};
-use crate::storage::{genesis, meta, tree};
+use crate::storage::{
+    ApplyState, Database, Read as _, ReadPoint, Rows as _, Transaction, Version, decode_row, genesis, history_key,
+    meta, split_history_key, tree, versions,
+};
 
 /// The families with keys that begin with a LIN, whose rows need no more than to be deleted with a file.
 const BY_FILE: [Family; 10] = [
@@ -47,7 +46,7 @@ const BY_FILE: [Family; 10] = [
 const MARK: &[u8] = b"used";
 
 /// Repairs the store, and returns what is lost in lines for an administrator.
-pub fn run(store: &Database, affected: &Affected) -> Result<Vec<String>, StoreError> {
+pub fn run(store: &Database, affected: &Affected) -> Result<Vec<String>> {
     transact(store, restart_backups)?;
     let losses = report::describe(store, affected)?;
     for &id in &affected.snapshots {
@@ -77,17 +76,12 @@ pub fn run(store: &Database, affected: &Affected) -> Result<Vec<String>, StoreEr
 }
 
 /// Applies an operation at the next revision.
-pub fn transact(
-    store: &Database,
-    operation: impl FnOnce(&mut Transaction<'_>) -> Result<(), Failure>,
-) -> Result<(), StoreError> {
+pub fn transact(store: &Database, operation: impl FnOnce(&mut Transaction<'_>) -> Result<(), Failure>) -> Result<()> {
     let mut tx = Transaction::new(store, ApplyState::new(meta::progress(store)?));
     tx.begin(None);
     operation(&mut tx).map_err(|failure| match failure {
         Failure::Store(error) => error,
-        Failure::Rejected(rejection) => {
-            StoreError::corrupt(Family::Meta.name(), meta::PROGRESS_KEY, rejection.to_string())
-        }
+        Failure::Rejected(rejection) => StoreError::corrupt(Family::Meta.name(), meta::PROGRESS_KEY, rejection),
     })?;
     tx.commit();
     tx.finish().1.write(store)
@@ -98,24 +92,21 @@ fn restart_backups(tx: &mut Transaction<'_>) -> Result<(), Failure> {
     while let Some(site) = site_with_open_job(tx)? {
         job::abandon_all(tx, site, "a repair of the metadata has changed its snapshot")?;
     }
-    let sites = tx.rows::<Sites>(KeyRange::all()).collect::<Result<Vec<_>, _>>()?;
+    let sites = tx.all::<Sites>().collect::<Result<Vec<_>, _>>()?;
     sites.into_iter().try_for_each(|(site, _)| policy::drop_bases(tx, site))
 }
 
-fn site_with_open_job(tx: &Transaction<'_>) -> Result<Option<SiteId>, StoreError> {
-    let open = tx.rows::<Jobs>(KeyRange::all()).find(|row| !row.as_ref().is_ok_and(|(_, job)| job.is_finished()));
+fn site_with_open_job(tx: &Transaction<'_>) -> Result<Option<SiteId>> {
+    let open = tx.all::<Jobs>().find(|row| !row.as_ref().is_ok_and(|(_, job)| job.is_finished()));
     Ok(open.transpose()?.map(|(_, job)| job.site))
 }
 
 /// Deletes a snapshot even if it is locked or pinned by a session.
 fn delete_snapshot(store: &Database, tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
-    for row in store.rows::<Pins>(KeyRange::prefix(id.encode())) {
+    for row in store.rows_of::<Pins>(id) {
         let (pin, _) = row?;
         tx.delete::<Pins>(&pin);
-        if let Some(mut session) = store.row::<Sessions>(&pin.session)? {
-            session.pins.retain(|pinned| *pinned != id);
-            tx.put::<Sessions>(&pin.session, &session);
-        }
+        tx.update::<Sessions>(&pin.session, |session| session.pins.retain(|pinned| *pinned != id))?;
     }
     if let Some(row) = store.row::<Snapshots>(&id)? {
         snapshot::mark_deleting(tx, row);
@@ -124,7 +115,7 @@ fn delete_snapshot(store: &Database, tx: &mut Transaction<'_>, id: SnapshotId) -
 }
 
 /// Writes a directory's inode, without its counts. The snapshots that saw the lost one are those after `changed`.
-fn replace_directory(store: &Database, lin: Lin, changed: Revision) -> Result<(), StoreError> {
+fn replace_directory(store: &Database, lin: Lin, changed: Revision) -> Result<()> {
     let progress = meta::progress(store)?;
     let first_live = store
         .rows::<Snapshots>(KeyRange::all().from(&changed))
@@ -139,16 +130,13 @@ fn replace_directory(store: &Database, lin: Lin, changed: Revision) -> Result<()
 
 /// Deletes the handles, locks and pending truncations of a file, which are counted elsewhere.
 fn release_file(store: &Database, tx: &mut Transaction<'_>, lin: Lin) -> Result<(), Failure> {
-    for row in store.rows::<Opens>(KeyRange::prefix(lin.encode())) {
+    for row in store.rows_of::<Opens>(lin) {
         let (open, _) = row?;
         tx.delete::<Opens>(&open);
         tx.delete::<SessionHandle>(&open.reversed());
-        if let Some(mut session) = store.row::<Sessions>(&open.session)? {
-            session.handles = session.handles.saturating_sub(1);
-            tx.put::<Sessions>(&open.session, &session);
-        }
+        tx.update::<Sessions>(&open.session, |session| session.handles = session.handles.saturating_sub(1))?;
     }
-    for row in store.rows::<Orphans>(KeyRange::prefix(lin.encode())) {
+    for row in store.rows_of::<Orphans>(lin) {
         tx.delete::<Orphans>(&row?.0);
         tx.progress.orphans = tx.progress.orphans.saturating_sub(1);
     }
@@ -156,8 +144,8 @@ fn release_file(store: &Database, tx: &mut Transaction<'_>, lin: Lin) -> Result<
 }
 
 /// Deletes all versions of a file and of its entries, and adds their directories to `parents`.
-fn remove_file(store: &Database, lin: Lin, parents: &mut BTreeSet<Lin>) -> Result<(), StoreError> {
-    let rows = KeyRange::prefix(lin.encode());
+fn remove_file(store: &Database, lin: Lin, parents: &mut BTreeSet<Lin>) -> Result<()> {
+    let rows = KeyRange::of(lin);
     for (links, entries) in [(Family::Link, Family::Dentry), (Family::LinkHistory, Family::DentryHistory)] {
         for pair in store.scan(links, rows.clone()) {
             let (link, _) = pair?;
@@ -170,9 +158,9 @@ fn remove_file(store: &Database, lin: Lin, parents: &mut BTreeSet<Lin>) -> Resul
     BY_FILE.into_iter().try_for_each(|family| clear(store, family, rows.clone()))
 }
 
-fn recount_versions(store: &Database, lin: Lin) -> Result<(), StoreError> {
+fn recount_versions(store: &Database, lin: Lin) -> Result<()> {
     for family in [Family::Inode, Family::InodeHistory] {
-        for pair in store.scan(family, KeyRange::prefix(lin.encode())) {
+        for pair in store.scan(family, KeyRange::of(lin)) {
             let (key, value) = pair?;
             let mut inode: Version<Inodes> = decode_row(family, &key, &value)?;
             let birth = if family == Family::Inode { inode.revision } else { split_history_key::<Inodes>(&key)?.1 };
@@ -184,7 +172,7 @@ fn recount_versions(store: &Database, lin: Lin) -> Result<(), StoreError> {
 }
 
 /// Corrects an inode's counts of extended attributes, entries and subdirectories.
-fn recount(store: &Database, lin: Lin, point: ReadPoint, inode: &mut InodeRow) -> Result<(), StoreError> {
+fn recount(store: &Database, lin: Lin, point: ReadPoint, inode: &mut InodeRow) -> Result<()> {
     let recorded = inode.xattrs;
     (inode.xattrs, inode.xattrs_length) = tree::xattr_totals(store, point, lin)?;
     if inode.xattrs < recorded {
@@ -194,7 +182,7 @@ fn recount(store: &Database, lin: Lin, point: ReadPoint, inode: &mut InodeRow) -
     if inode.body == Body::Directory && inode.nlink > 0 {
         inode.size = 0;
         inode.nlink = 2;
-        for entry in versions::<Entries>(store, point, KeyRange::prefix(lin.encode())) {
+        for entry in versions::<Entries>(store, point, KeyRange::of(lin)) {
             inode.size += 1;
             inode.nlink += u32::from(entry?.1.row.kind == FileKind::Directory);
         }
@@ -202,9 +190,9 @@ fn recount(store: &Database, lin: Lin, point: ReadPoint, inode: &mut InodeRow) -
     Ok(())
 }
 
-fn update_change_index(store: &Database, removed: &BTreeSet<Lin>, changed: &BTreeSet<Lin>) -> Result<(), StoreError> {
+fn update_change_index(store: &Database, removed: &BTreeSet<Lin>, changed: &BTreeSet<Lin>) -> Result<()> {
     let any_change = ChangeFlags::ALL.without(ChangeFlags::CREATED | ChangeFlags::REMOVED).bits();
-    for row in store.rows::<Changes>(KeyRange::all()) {
+    for row in store.all::<Changes>() {
         let (key, row) = row?;
         if removed.contains(&key.lin) {
             store.delete(Family::Changed, &key.encode())?;
@@ -216,8 +204,8 @@ fn update_change_index(store: &Database, removed: &BTreeSet<Lin>, changed: &BTre
 }
 
 /// Deletes the deadlist entries whose rows are gone.
-fn prune_deadlists(store: &Database) -> Result<(), StoreError> {
-    for row in store.rows::<Deadlist>(KeyRange::all()) {
+fn prune_deadlists(store: &Database) -> Result<()> {
+    for row in store.all::<Deadlist>() {
         let (dead, _) = row?;
         let key = if dead.family == Family::Changed { dead.key.clone() } else { history_key(&dead.key, dead.birth) };
         if store.get(dead.family, &key)?.is_none() {
@@ -232,14 +220,14 @@ fn mark_key(block: BlockId) -> Vec<u8> {
 }
 
 /// Marks the blocks that an extent or a pending search names, and deletes the references that neither does.
-fn mark_used_blocks(store: &Database) -> Result<(), StoreError> {
+fn mark_used_blocks(store: &Database) -> Result<()> {
     for found in uses(store, KeyRange::all()) {
         store.put(Family::Meta, &mark_key(found?.row.block), &[])?;
     }
-    for row in store.rows::<Searches>(KeyRange::all()) {
+    for row in store.all::<Searches>() {
         store.put(Family::Meta, &mark_key(row?.0.block), &[])?;
     }
-    for row in store.rows::<References>(KeyRange::all()) {
+    for row in store.all::<References>() {
         let (mapping, _) = row?;
         if store.row::<Searches>(&mapping)?.is_none() && first_use(store, mapping, types::BLOCK_LENGTH_MAX)?.is_none() {
             store.delete(Family::Reference, &mapping.encode())?;
@@ -250,9 +238,9 @@ fn mark_used_blocks(store: &Database) -> Result<(), StoreError> {
 
 /// Makes orphans of the unmarked blocks. Unlike freed blocks, those stay on the volumes while the node holds back their
 /// collection, so that a recovery can reuse them. Their sessions cannot publish their IDs again.
-fn forget_unused_blocks(store: &Database) -> Result<(), StoreError> {
+fn forget_unused_blocks(store: &Database) -> Result<()> {
     let is_used = |block| store.get(Family::Meta, &mark_key(block)).map(|mark| mark.is_some());
-    for row in store.rows::<Locations>(KeyRange::all()) {
+    for row in store.all::<Locations>() {
         let (block, location) = row?;
         match (&location, is_used(block)?) {
             (BlockLocation::Replicas { id, .. }, true) => store.put(Family::Meta, &mark_key(*id), &[])?,
@@ -263,7 +251,7 @@ fn forget_unused_blocks(store: &Database) -> Result<(), StoreError> {
             (_, true) => {}
         }
     }
-    for row in store.rows::<Blocks>(KeyRange::all()) {
+    for row in store.all::<Blocks>() {
         let (block, live) = row?;
         if !is_used(block)?
             && let Some(group) = store.row::<Pgs>(&live.pg)?
@@ -276,8 +264,8 @@ fn forget_unused_blocks(store: &Database) -> Result<(), StoreError> {
 }
 
 /// Deletes the scopes of missing inodes, except those of removed directories that still have usage.
-fn prune_scopes(store: &Database) -> Result<(), StoreError> {
-    for row in store.rows::<Scopes>(KeyRange::all()) {
+fn prune_scopes(store: &Database) -> Result<()> {
+    for row in store.all::<Scopes>() {
         let (lin, _) = row?;
         let has_usage = store.row::<Usages>(&Account::Directory(lin))?.is_some();
         if !has_usage && store.get(Family::Inode, &lin.encode())?.is_none() {

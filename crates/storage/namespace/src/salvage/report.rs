@@ -5,15 +5,12 @@ use std::collections::BTreeMap;
 use types::{Lin, Revision, SnapshotId, SnapshotState};
 
 use super::affected::Affected;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::family::Family;
-use crate::schema::keys::{Key as _, KeyRange, LinkKey};
+use crate::schema::keys::{KeyRange, LinkKey};
 use crate::schema::rows::{Present, Stamped};
 use crate::schema::tables::{Links, Snapshots};
-use crate::storage::database::{Database, Rows as _};
-use crate::storage::history::{ReadPoint, split_history_key};
-use crate::storage::read::{Read as _, decode_key, decode_row};
-use crate::storage::tree;
+use crate::storage::{Database, Read as _, ReadPoint, Rows as _, decode_key, decode_row, split_history_key, tree};
 
 const SNAPSHOTS: &str = "These snapshots, which are deleted because they are incomplete:";
 const FILES: &str = "These files, which are also removed from the snapshots:";
@@ -26,10 +23,10 @@ const BACKUPS: &str =
 type Names = BTreeMap<SnapshotId, String>;
 
 /// Returns lines for an administrator. The store must still have the affected files and snapshots.
-pub fn describe(store: &Database, affected: &Affected) -> Result<Vec<String>, StoreError> {
+pub fn describe(store: &Database, affected: &Affected) -> Result<Vec<String>> {
     let mut kept = Names::new();
     let mut deleted = Vec::new();
-    for row in store.rows::<Snapshots>(KeyRange::all()) {
+    for row in store.all::<Snapshots>() {
         let snapshot = row?.1.snapshot;
         if snapshot.state == SnapshotState::Live && affected.snapshots.contains(&snapshot.id) {
             deleted.push(snapshot.name);
@@ -54,16 +51,12 @@ pub fn describe(store: &Database, affected: &Affected) -> Result<Vec<String>, St
 }
 
 /// Returns the paths that inodes have at the head and in the given snapshots.
-fn paths<'a>(
-    store: &Database,
-    lins: impl Iterator<Item = &'a Lin>,
-    snapshots: &Names,
-) -> Result<Vec<String>, StoreError> {
+fn paths<'a>(store: &Database, lins: impl Iterator<Item = &'a Lin>, snapshots: &Names) -> Result<Vec<String>> {
     let mut paths = Vec::new();
     for lin in lins {
         paths.extend((*lin == Lin::ROOT).then(|| "/".to_owned()));
         for family in [Family::Link, Family::LinkHistory] {
-            for pair in store.scan(family, KeyRange::prefix(lin.encode())) {
+            for pair in store.scan(family, KeyRange::of(*lin)) {
                 let (key, value) = pair?;
                 let stamp = decode_row::<Stamped<Present>>(family, &key, &value)?.revision;
                 let (link, birth) =
@@ -83,7 +76,7 @@ fn describe_link(
     birth: Revision,
     death: Option<Revision>,
     snapshots: &Names,
-) -> Result<Option<String>, StoreError> {
+) -> Result<Option<String>> {
     let mut seen_by = snapshots.range(SnapshotId(birth.0)..SnapshotId(death.map_or(u64::MAX, |death| death.0)));
     let Some((id, first)) = seen_by.next() else {
         return death.is_none().then(|| path(store, ReadPoint::Head, link)).transpose();
@@ -98,7 +91,7 @@ fn describe_link(
     }))
 }
 
-fn path(store: &Database, point: ReadPoint, link: &LinkKey) -> Result<String, StoreError> {
+fn path(store: &Database, point: ReadPoint, link: &LinkKey) -> Result<String> {
     Ok(match tree::path_components(store, point, link.parent)? {
         Some(names) => names.iter().chain([&link.name]).fold(String::new(), |path, name| format!("{path}/{name}")),
         None => format!("<inode {}>/{}", link.parent, link.name),

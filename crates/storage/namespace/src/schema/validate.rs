@@ -2,10 +2,10 @@
 
 use types::{OperationError, Quantity, Timestamp};
 
-use crate::error::out_of_range;
+use crate::error::{check_at_most, out_of_range};
 
 /// The largest valid nanoseconds field.
-const NANOSECONDS_MAX: u32 = 999_999_999;
+const NANOSECONDS_MAX: usize = 999_999_999;
 /// Maximum bytes of a session or pin label.
 const LABEL_LENGTH_MAX: usize = 255;
 /// Maximum bytes of a record name.
@@ -15,30 +15,19 @@ const NAME_PREFIX_LENGTH_MAX: usize = 128;
 
 /// Rejects timestamps with a second or more of nanoseconds.
 pub fn check_times(times: &[Option<Timestamp>]) -> Result<(), OperationError> {
-    match times.iter().flatten().find(|time| time.nanoseconds > NANOSECONDS_MAX) {
-        Some(time) => Err(OperationError::OutOfRange {
-            what: Quantity::Nanoseconds,
-            value: time.nanoseconds.into(),
-            limit: NANOSECONDS_MAX.into(),
-        }),
-        None => Ok(()),
-    }
+    let check = |time: &Timestamp| check_at_most(Quantity::Nanoseconds, time.nanoseconds as usize, NANOSECONDS_MAX);
+    times.iter().flatten().try_for_each(check)
 }
 
 /// Validates a session or pin label.
 pub fn check_label(label: &str) -> Result<(), OperationError> {
-    match label.len() {
-        0..=LABEL_LENGTH_MAX => Ok(()),
-        length => Err(out_of_range(Quantity::LabelLength, length, LABEL_LENGTH_MAX)),
-    }
+    check_at_most(Quantity::LabelLength, label.len(), LABEL_LENGTH_MAX)
 }
 
 /// Validates a policy or schedule name, which becomes part of snapshot names.
 pub fn check_name_prefix(name: &str) -> Result<(), OperationError> {
-    match name.len() {
-        0..=NAME_PREFIX_LENGTH_MAX => check_record_name(name),
-        length => Err(out_of_range(Quantity::NameLength, length, NAME_PREFIX_LENGTH_MAX)),
-    }
+    check_at_most(Quantity::NameLength, name.len(), NAME_PREFIX_LENGTH_MAX)?;
+    check_record_name(name)
 }
 
 /// Validates a record name.

@@ -7,10 +7,10 @@ use std::cmp::Ordering;
 
 use types::{Lin, LoggedChange, OperationError, Quantity, Timestamp};
 
-use crate::error::{Failure, StoreError};
+use crate::error::Failure;
 use crate::schema::tables::Sessions;
 use crate::schema::validate::check_times;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Transaction};
 
 /// How far the time of a logged change may be from the leader's clock, in seconds.
 const CLOCK_TOLERANCE_SECONDS: i64 = 60;
@@ -22,11 +22,6 @@ pub const RESERVATIONS_MAX: usize = 4;
 pub const DURABLE_LOG_LEVEL: u32 = 2;
 
 impl Transaction<'_> {
-    /// Returns the cluster's format level.
-    pub fn format_level(&self) -> Result<u32, StoreError> {
-        crate::record::format_level(self)
-    }
-
     /// Advances the session's log over a change and renews the session. Returns `false` if the change was applied before.
     pub fn admit_logged(&mut self, logged: &LoggedChange) -> Result<bool, Failure> {
         let &LoggedChange { session, position, time, .. } = logged;

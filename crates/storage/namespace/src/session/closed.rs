@@ -6,7 +6,7 @@ use types::{Principal, Record, SessionId};
 use crate::error::Failure;
 use crate::record;
 use crate::schema::rows::SessionRow;
-use crate::storage::transaction::Transaction;
+use crate::storage::Transaction;
 
 /// The number of records. A prime, because IDs are revisions, which often advance in equal steps.
 const SLOTS: u64 = 4093;

@@ -9,18 +9,16 @@
 
 use std::collections::BTreeSet;
 
+use types::encoding::Feature;
 use types::{FileKind, Lin, OperationError, Outcome, SessionId};
 
 use super::leases::HOLDERS_MAX;
-use super::{LEASE_TICKS, SESSIONS_MAX, has_client_fencing};
-use crate::error::{Failure, StoreError};
-use crate::schema::keys::{EntryKey, Key as _, KeyRange, OpenKey};
+use super::{LEASE_TICKS, SESSIONS_MAX};
+use crate::error::{Failure, Result};
+use crate::schema::keys::{EntryKey, OpenKey};
 use crate::schema::rows::{HandleRow, SessionRow};
 use crate::schema::tables::{Cooldowns, Entries, Opens, SessionHandle, SessionLease, Sessions};
-use crate::storage::database::Rows;
-use crate::storage::history::{ReadPoint, version};
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, ReadPoint, Rows, Transaction, version};
 
 /// Maximum open handles per session; bounds the cleanup after it ends.
 pub const HANDLES_MAX: u64 = 65_536;
@@ -33,17 +31,9 @@ const ANCESTORS_MAX: usize = 8192;
 /// How long a stand-in keeps the space of removed files: ten minutes with the default lease.
 const STAND_IN_TICKS: u64 = 10;
 
-/// The effect of closing a handle on its inode.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Released {
-    /// The inode still has a link or another handle.
-    Kept,
-    Removed,
-}
-
 /// Returns whether any session has the inode open.
-pub fn is_open(rows: &dyn Rows, lin: Lin) -> Result<bool, StoreError> {
-    Ok(rows.rows::<Opens>(KeyRange::prefix(lin.encode())).next().transpose()?.is_some())
+pub fn is_open(rows: &dyn Rows, lin: Lin) -> Result<bool> {
+    Ok(rows.rows_of::<Opens>(lin).next().transpose()?.is_some())
 }
 
 impl Transaction<'_> {
@@ -70,7 +60,9 @@ impl Transaction<'_> {
     pub fn bind_leases(&mut self, export_root: Lin) -> Result<(), Failure> {
         let id = self.calling_session()?;
         let mut row = self.session(id)?;
-        if row.leases.export_root.replace(export_root) != Some(export_root) && has_client_fencing(self)? {
+        if row.leases.export_root.replace(export_root) != Some(export_root)
+            && self.has_feature(Feature::ClientFencing)?
+        {
             self.put::<Sessions>(&id, &row);
         }
         Ok(())
@@ -79,7 +71,7 @@ impl Transaction<'_> {
     /// Opens a stand-in for a session whose leases are about to be revoked, unless sessions are scarce.
     pub(super) fn appoint_stand_in(&mut self, holder: SessionId) -> Result<(), Failure> {
         let Some(revoked) = self.live_session(holder)?.filter(|row| !row.is_fenced) else { return Ok(()) };
-        if !has_client_fencing(self)? || self.sessions()? >= SESSIONS_MAX / 2 {
+        if !self.has_feature(Feature::ClientFencing)? || self.sessions()? >= SESSIONS_MAX / 2 {
             return Ok(());
         }
         let id = self.open_session(&format!("stand-in for {}", revoked.label))?;
@@ -87,7 +79,7 @@ impl Transaction<'_> {
         let mut row = SessionRow { owner: revoked.owner, is_fenced: true, shortened_by, ..self.session(id)? };
         row.leases.export_root = revoked.leases.export_root;
         self.put::<Sessions>(&id, &row);
-        let leases: Vec<_> = self.rows::<SessionLease>(KeyRange::prefix(holder.encode())).collect::<Result<_, _>>()?;
+        let leases: Vec<_> = self.rows_of::<SessionLease>(holder).collect::<Result<_, _>>()?;
         self.budget.charge(leases.len());
         for (lease, _) in leases {
             let mut cooldown = self.row::<Cooldowns>(&lease.directory)?.unwrap_or_default();
@@ -122,8 +114,8 @@ impl Transaction<'_> {
 
     /// Unbinds the handles of an inode from the exports that do not contain `parent`, where it is losing its last link. Their
     /// clients lost access when it left the export, and must not regain it. The same holds for the stand-ins of other directories.
-    pub fn unbind_handles_outside(&mut self, lin: Lin, parent: Lin) -> Result<(), StoreError> {
-        let handles: Vec<_> = self.rows::<Opens>(KeyRange::prefix(lin.encode())).collect::<Result<_, _>>()?;
+    pub fn unbind_handles_outside(&mut self, lin: Lin, parent: Lin) -> Result<()> {
+        let handles: Vec<_> = self.rows_of::<Opens>(lin).collect::<Result<_, _>>()?;
         self.budget.charge(handles.len());
         if handles.iter().all(|(_, export_root)| export_root.is_none()) {
             return Ok(());
@@ -160,11 +152,10 @@ impl Transaction<'_> {
 
     /// Closes a bounded number of an ended session's handles.
     pub fn close_some_handles(&mut self, session: SessionId) -> Result<(), Failure> {
-        let keys = self.rows::<SessionHandle>(KeyRange::prefix(session.encode())).take(RELEASED_PER_STEP_MAX);
-        let keys: Vec<_> = keys.map(|row| row.map(|(key, _)| key)).collect::<Result<_, _>>()?;
+        let handles = self.rows_of::<SessionHandle>(session).take(RELEASED_PER_STEP_MAX);
         let mut removed = 0;
-        for key in keys {
-            removed += usize::from(self.remove_handle(key.reversed())? == Released::Removed);
+        for (key, _) in handles.collect::<Result<Vec<_>>>()? {
+            removed += usize::from(self.remove_handle(key.reversed())?);
             if removed == REMOVED_PER_STEP_MAX {
                 break;
             }
@@ -172,16 +163,16 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Closes a handle and deletes the inode if it is now unreferenced.
-    fn remove_handle(&mut self, open: OpenKey) -> Result<Released, Failure> {
+    /// Closes a handle and deletes the inode if it is now unreferenced. Returns whether it was.
+    fn remove_handle(&mut self, open: OpenKey) -> Result<bool, Failure> {
         self.delete::<Opens>(&open);
         self.delete::<SessionHandle>(&open.reversed());
         let inode = self.inode(open.lin)?;
         if inode.row.nlink > 0 || is_open(self, open.lin)? {
-            return Ok(Released::Kept);
+            return Ok(false);
         }
         self.delete_inode(&inode)?;
-        Ok(Released::Removed)
+        Ok(true)
     }
 
     /// Returns the session that issued the current operation.

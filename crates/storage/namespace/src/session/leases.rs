@@ -11,14 +11,11 @@ use types::{
 };
 
 use crate::access::Accessor;
-use crate::error::{Failure, StoreError};
-use crate::schema::keys::{Key as _, KeyRange, RecallKey, SessionLeaseKey};
+use crate::error::{Failure, Result};
+use crate::schema::keys::{RecallKey, SessionLeaseKey};
 use crate::schema::rows::{CooldownRow, HeldLeases, LeaseRow, Present, RecallRow, SessionLeases, SessionRow};
 use crate::schema::tables::{Cooldowns, Inodes, Leases, Recalls, SessionLease, Sessions};
-use crate::storage::database::Rows;
-use crate::storage::history::{ReadPoint, version};
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, ReadPoint, Rows, Transaction, version};
 
 /// The part of a session's label that marks a node's SMB server.
 pub const SMB_SERVER_LABEL: &str = ": server at ";
@@ -41,7 +38,7 @@ fn is_cooling_down(until: Timestamp, now: Timestamp) -> bool {
 
 impl CooldownRow {
     /// Returns whether the row no longer has any effect.
-    pub fn is_over(&self, rows: &dyn Rows, now: Timestamp) -> Result<bool, StoreError> {
+    pub fn is_over(&self, rows: &dyn Rows, now: Timestamp) -> Result<bool> {
         for stand_in in &self.stand_ins {
             if rows.row::<Sessions>(stand_in)?.is_some() {
                 return Ok(false);
@@ -77,10 +74,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &LeaseOperation) -> Result<O
         LeaseOperation::ShortenCooldowns(ref directories) => tx.shorten_cooldowns(directories)?,
         LeaseOperation::RecallSession(session) => tx.recall_session(session)?,
         LeaseOperation::SetAddress { session, ref address } => {
-            if let Some(mut row) = tx.row::<Sessions>(&session)? {
-                row.address = Some(address.clone());
-                tx.put::<Sessions>(&session, &row);
-            }
+            tx.update::<Sessions>(&session, |row| row.address = Some(address.clone()))?;
         }
         LeaseOperation::Revoke { session, directory, issued } => {
             if tx.row::<Recalls>(&RecallKey { session, directory })?.is_some_and(|recall| recall.issued == issued) {
@@ -143,15 +137,13 @@ impl Transaction<'_> {
         }
         for directory in directories.iter().take(ACQUIRED_LEASES_MAX) {
             self.check_targets(Accessor { session: self.caller, root: None }, vec![(*directory, None)], false)?;
-            if let Some(mut cooldown) = self.row::<Cooldowns>(directory)? {
-                cooldown.exclusive_from = self.now();
-                self.put::<Cooldowns>(directory, &cooldown);
-            }
+            let now = self.now();
+            self.update::<Cooldowns>(directory, |cooldown| cooldown.exclusive_from = now)?;
         }
         Ok(())
     }
 
-    fn is_available(&self, directory: Lin, lease: Option<&LeaseRow>, mode: LeaseMode) -> Result<bool, StoreError> {
+    fn is_available(&self, directory: Lin, lease: Option<&LeaseRow>, mode: LeaseMode) -> Result<bool> {
         if lease.is_some_and(|lease| lease.conflicting(self.caller, mode == LeaseMode::Shared).next().is_some()) {
             return Ok(false);
         }
@@ -173,9 +165,9 @@ impl Transaction<'_> {
     }
 
     /// Returns whether a session's leases also protect the caches of SMB clients. Any client can choose the label, so the owner counts too.
-    pub fn is_smb_server(&self, session: SessionId) -> Result<bool, StoreError> {
+    pub fn is_smb_server(&self, session: SessionId) -> Result<bool> {
         let is_server = self.row::<Sessions>(&session)?.is_some_and(|row| row.is_smb_server());
-        Ok(is_server && self.format_level()? >= types::encoding::Feature::SmbLeases.level())
+        Ok(is_server && self.has_feature(types::encoding::Feature::SmbLeases)?)
     }
 
     /// Grants the calling session an exclusive lease on a directory that it has just created.
@@ -215,7 +207,7 @@ impl Transaction<'_> {
     }
 
     /// Drops the leases and recalls of a directory that is being removed.
-    pub fn drop_leases_on(&mut self, directory: Lin) -> Result<(), StoreError> {
+    pub fn drop_leases_on(&mut self, directory: Lin) -> Result<()> {
         if self.progress.leases.held.all == 0 {
             return Ok(());
         }
@@ -229,12 +221,12 @@ impl Transaction<'_> {
     }
 
     /// Drops all leases and recalls of a session. The caller updates or deletes its row.
-    pub fn drop_leases_of(&mut self, session: SessionId) -> Result<(), StoreError> {
+    pub fn drop_leases_of(&mut self, session: SessionId) -> Result<()> {
         if self.progress.leases.held.all == 0 && self.progress.leases.outstanding == 0 {
             return Ok(());
         }
-        let leases: Vec<_> = self.rows::<SessionLease>(KeyRange::prefix(session.encode())).collect::<Result<_, _>>()?;
-        let recalls: Vec<_> = self.rows::<Recalls>(KeyRange::prefix(session.encode())).collect::<Result<_, _>>()?;
+        let leases: Vec<_> = self.rows_of::<SessionLease>(session).collect::<Result<_, _>>()?;
+        let recalls: Vec<_> = self.rows_of::<Recalls>(session).collect::<Result<_, _>>()?;
         self.budget.charge(2 * leases.len() + recalls.len());
         for (key, Present) in leases {
             self.set_lease(key, None, &mut HeldLeases::default())?;
@@ -253,7 +245,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn recall_leases(&mut self, conflict: &LeaseConflict) -> Result<(), StoreError> {
+    fn recall_leases(&mut self, conflict: &LeaseConflict) -> Result<()> {
         let &LeaseConflict { ref directories, keep_shared, requester } = conflict;
         let until = self.now().plus(COOLDOWN);
         for directory in directories {
@@ -276,19 +268,14 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn shorten_cooldowns(&mut self, directories: &[Lin]) -> Result<(), StoreError> {
+    fn shorten_cooldowns(&mut self, directories: &[Lin]) -> Result<()> {
         self.budget.charge(directories.len());
-        for directory in directories {
-            if let Some(mut cooldown) = self.row::<Cooldowns>(directory)? {
-                cooldown.shorten(self.now());
-                self.put::<Cooldowns>(directory, &cooldown);
-            }
-        }
-        Ok(())
+        let now = self.now();
+        directories.iter().try_for_each(|lin| self.update::<Cooldowns>(lin, |cooldown| cooldown.shorten(now)))
     }
 
-    fn recall_session(&mut self, session: SessionId) -> Result<(), StoreError> {
-        let leases: Vec<_> = self.rows::<SessionLease>(KeyRange::prefix(session.encode())).collect::<Result<_, _>>()?;
+    fn recall_session(&mut self, session: SessionId) -> Result<()> {
+        let leases: Vec<_> = self.rows_of::<SessionLease>(session).collect::<Result<_, _>>()?;
         self.budget.charge(2 * leases.len());
         for (key, Present) in leases {
             self.issue_recall(RecallKey { session, directory: Some(key.directory) }, false)?;
@@ -296,12 +283,12 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn request_flush(&mut self) -> Result<(), StoreError> {
+    fn request_flush(&mut self) -> Result<()> {
         let mut holders = self.sessions_where(|row| row.leases.held.exclusive > 0)?.into_iter();
         holders.try_for_each(|session| self.issue_recall(RecallKey { session, directory: None }, false))
     }
 
-    fn request_flush_of(&mut self, sessions: &[SessionId]) -> Result<(), StoreError> {
+    fn request_flush_of(&mut self, sessions: &[SessionId]) -> Result<()> {
         self.budget.charge(sessions.len());
         for &session in sessions {
             if self.row::<Sessions>(&session)?.is_some_and(|row| row.leases.held.exclusive > 0) {
@@ -318,19 +305,15 @@ impl Transaction<'_> {
         Ok(self.forget_logs("", 0)?)
     }
 
-    pub(super) fn sessions_where(
-        &mut self,
-        wanted: impl Fn(&SessionRow) -> bool,
-    ) -> Result<Vec<SessionId>, StoreError> {
-        let sessions = self.rows::<Sessions>(KeyRange::all());
-        let sessions: Vec<_> =
-            sessions.map(|row| row.map(|(id, row)| wanted(&row).then_some(id))).collect::<Result<_, _>>()?;
+    pub(super) fn sessions_where(&mut self, wanted: impl Fn(&SessionRow) -> bool) -> Result<Vec<SessionId>> {
+        let sessions = self.all::<Sessions>().map(|row| row.map(|(id, row)| wanted(&row).then_some(id)));
+        let sessions = sessions.collect::<Result<Vec<_>>>()?;
         self.budget.charge(sessions.len());
         Ok(sessions.into_iter().flatten().collect())
     }
 
     /// Issues a recall, unless one that demands as much is outstanding.
-    fn issue_recall(&mut self, key: RecallKey, keep_shared: bool) -> Result<(), StoreError> {
+    fn issue_recall(&mut self, key: RecallKey, keep_shared: bool) -> Result<()> {
         let issued = match self.row::<Recalls>(&key)? {
             Some(earlier) if keep_shared || !earlier.keep_shared => return Ok(()),
             Some(earlier) => earlier.issued,
@@ -344,7 +327,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn clear_recall(&mut self, key: RecallKey) -> Result<(), StoreError> {
+    fn clear_recall(&mut self, key: RecallKey) -> Result<()> {
         if self.progress.leases.outstanding > 0 && self.row::<Recalls>(&key)?.is_some() {
             self.delete::<Recalls>(&key);
             self.progress.leases.outstanding -= 1;
@@ -353,12 +336,7 @@ impl Transaction<'_> {
     }
 
     /// Sets the mode of a lease, or ends it, and updates its session's counts in `held`. Other holders must be compatible.
-    fn set_lease(
-        &mut self,
-        key: SessionLeaseKey,
-        mode: Option<LeaseMode>,
-        held: &mut HeldLeases,
-    ) -> Result<(), StoreError> {
+    fn set_lease(&mut self, key: SessionLeaseKey, mode: Option<LeaseMode>, held: &mut HeldLeases) -> Result<()> {
         let unleased = LeaseRow { mode: LeaseMode::Shared, holders: Vec::new() };
         let mut lease = self.row::<Leases>(&key.directory)?.unwrap_or(unleased);
         let before = lease.holders.contains(&key.session).then_some(lease.mode);
@@ -368,18 +346,12 @@ impl Transaction<'_> {
         held.update(before, mode);
         self.progress.leases.held.update(before, mode);
         lease.holders.retain(|holder| *holder != key.session);
-        match mode {
-            Some(mode) => {
-                lease.mode = mode;
-                lease.holders.push(key.session);
-                self.put::<SessionLease>(&key, &Present);
-            }
-            None => self.delete::<SessionLease>(&key),
+        if let Some(mode) = mode {
+            lease.mode = mode;
+            lease.holders.push(key.session);
         }
-        match lease.holders.is_empty() {
-            true => self.delete::<Leases>(&key.directory),
-            false => self.put::<Leases>(&key.directory, &lease),
-        }
+        self.set::<SessionLease>(&key, mode.map(|_| &Present));
+        self.set::<Leases>(&key.directory, (!lease.holders.is_empty()).then_some(&lease));
         Ok(())
     }
 }

@@ -8,15 +8,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use types::encoding::Feature;
 use types::{HeldLock, Lin, Lock, LockKind, LockMode, LockRange, OperationError, Outcome, Quantity, SessionId};
 
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::schema::keys::{Key as _, KeyRange, LockKey, LockOwner, LockedKey, locks_of_file};
 use crate::schema::rows::{LockRow, Present, SessionRow};
 use crate::schema::tables::{Locked, Locks, Sessions};
-use crate::storage::database::Rows;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Rows, Transaction};
 
 /// Maximum locks of one kind per file; each new lock is compared with all of them.
 pub const LOCKS_OF_FILE_MAX: u64 = 4096;
@@ -55,7 +54,7 @@ impl Transaction<'_> {
 
     /// Loads all locks of one kind on a file. Near the limit, first deletes those of dead sessions so that they cannot
     /// exhaust it.
-    fn load_locks(&mut self, lin: Lin, kind: LockKind) -> Result<Vec<(LockKey, LockRow)>, StoreError> {
+    fn load_locks(&mut self, lin: Lin, kind: LockKind) -> Result<Vec<(LockKey, LockRow)>> {
         let all = locks_on(self, lin, kind)?;
         self.budget.charge(all.len());
         if all.len() as u64 + ADDED_PER_CHANGE_MAX <= LOCKS_OF_FILE_MAX {
@@ -106,21 +105,18 @@ impl Transaction<'_> {
     /// Updates the session's lock index.
     fn update_lock_index(&mut self, key: LockedKey) -> Result<(), Failure> {
         let any = self.rows::<Locks>(KeyRange::prefix(key.locks())).next().transpose()?.is_some();
-        match (any, self.row::<Locked>(&key)?.is_some()) {
-            (true, false) => self.put::<Locked>(&key, &Present),
-            (false, true) => self.delete::<Locked>(&key),
-            _ => {}
+        if any != self.row::<Locked>(&key)?.is_some() {
+            self.set::<Locked>(&key, any.then_some(&Present));
         }
         Ok(())
     }
 
     /// Deletes a bounded number of an ended session's locks.
-    pub fn delete_some_locks(&mut self, session: SessionId) -> Result<(), StoreError> {
+    pub fn delete_some_locks(&mut self, session: SessionId) -> Result<()> {
         // Scan once: a new iterator per file would skip the tombstones of the previous ones.
-        let locked = self.rows::<Locked>(KeyRange::prefix(session.encode())).take(DELETED_PER_STEP_MAX);
-        let locked: Vec<LockedKey> = locked.map(|row| row.map(|(key, _)| key)).collect::<Result<_, _>>()?;
+        let locked = self.rows_of::<Locked>(session).take(DELETED_PER_STEP_MAX);
         let mut deleted = 0;
-        for key in locked {
+        for (key, _) in locked.collect::<Result<Vec<_>>>()? {
             if deleted >= DELETED_PER_STEP_MAX {
                 break;
             }
@@ -133,13 +129,13 @@ impl Transaction<'_> {
     }
 
     /// Deletes all locks on a deleted inode.
-    pub fn delete_locks_on(&mut self, lin: Lin) -> Result<(), StoreError> {
+    pub fn delete_locks_on(&mut self, lin: Lin) -> Result<()> {
         let locks = self.lock_keys(lin.encode())?;
         self.delete_locks(locks)
     }
 
     /// Deletes locks. For each session, file and kind, `locks` must contain all of them or none.
-    fn delete_locks(&mut self, locks: Vec<LockKey>) -> Result<(), StoreError> {
+    fn delete_locks(&mut self, locks: Vec<LockKey>) -> Result<()> {
         let mut removed: BTreeMap<SessionId, u64> = BTreeMap::new();
         for key in locks {
             self.delete::<Locks>(&key);
@@ -147,15 +143,12 @@ impl Transaction<'_> {
             *removed.entry(key.owner.session).or_default() += 1;
         }
         for (id, removed) in removed {
-            if let Some(mut session) = self.row::<Sessions>(&id)? {
-                session.locks = session.locks.saturating_sub(removed);
-                self.put::<Sessions>(&id, &session);
-            }
+            self.update::<Sessions>(&id, |session| session.locks = session.locks.saturating_sub(removed))?;
         }
         Ok(())
     }
 
-    fn lock_keys(&mut self, prefix: Vec<u8>) -> Result<Vec<LockKey>, StoreError> {
+    fn lock_keys(&mut self, prefix: Vec<u8>) -> Result<Vec<LockKey>> {
         let keys = self.rows::<Locks>(KeyRange::prefix(prefix)).map(|row| row.map(|(key, _)| key));
         let keys: Vec<_> = keys.collect::<Result<_, _>>()?;
         self.budget.charge(keys.len());
@@ -164,7 +157,7 @@ impl Transaction<'_> {
 }
 
 /// Returns all locks of one kind on a file, including those of dead sessions.
-pub fn locks_on(rows: &dyn Rows, lin: Lin, kind: LockKind) -> Result<Vec<(LockKey, LockRow)>, StoreError> {
+pub fn locks_on(rows: &dyn Rows, lin: Lin, kind: LockKind) -> Result<Vec<(LockKey, LockRow)>> {
     rows.rows::<Locks>(KeyRange::prefix(locks_of_file(lin, kind))).collect()
 }
 
@@ -175,10 +168,10 @@ pub fn conflict(
     all: &[(LockKey, LockRow)],
     requester: LockOwner,
     wanted: &Lock,
-) -> Result<Option<HeldLock>, StoreError> {
+) -> Result<Option<HeldLock>> {
     let &Lock { range, mode, .. } = wanted;
     let mut flocks = Vec::new();
-    if is_flock(rows, requester.session, wanted)? && super::has_client_fencing(rows)? {
+    if is_flock(rows, requester.session, wanted)? && rows.has_feature(Feature::ClientFencing)? {
         let other = if wanted.kind == LockKind::Whole { LockKind::Range } else { LockKind::Whole };
         for (key, row) in locks_on(rows, requester.lin, other)? {
             flocks.extend(is_flock(rows, key.owner.session, &held_lock(&key, &row).lock)?.then_some((key, row)));
@@ -198,7 +191,7 @@ pub fn conflict(
 
 /// Returns whether a lock may come from `flock(2)`. NFS and SMB clients send that as a byte-range lock of the whole file, which
 /// Samba shortens to the largest file size.
-fn is_flock(rows: &dyn Rows, session: SessionId, lock: &Lock) -> Result<bool, StoreError> {
+fn is_flock(rows: &dyn Rows, session: SessionId, lock: &Lock) -> Result<bool> {
     let is_relayed = |row: SessionRow| row.is_nfs_client() || row.is_smb_server();
     let is_whole = lock.range.start == 0 && lock.range.end >= i64::MAX.unsigned_abs();
     Ok(is_whole && rows.row::<Sessions>(&session)?.map(is_relayed) == Some(lock.kind == LockKind::Range))
@@ -209,15 +202,13 @@ const fn check_limits(owner: LockOwner, of_file: u64, of_session: u64) -> Result
         return Err(OperationError::TooManyLocks { lin: owner.lin, limit: LOCKS_OF_FILE_MAX });
     }
     if of_session > LOCKS_OF_SESSION_MAX {
-        let session = owner.session;
-        let limit = LOCKS_OF_SESSION_MAX;
-        return Err(OperationError::TooManyLocksOfSession { session, limit });
+        return Err(OperationError::TooManyLocksOfSession { session: owner.session, limit: LOCKS_OF_SESSION_MAX });
     }
     Ok(())
 }
 
 /// Returns whether a session's locks are in effect: it exists and its lease has not expired.
-pub fn has_locks(rows: &dyn Rows, ticks: u64, session: SessionId) -> Result<bool, StoreError> {
+pub fn has_locks(rows: &dyn Rows, ticks: u64, session: SessionId) -> Result<bool> {
     Ok(rows.row::<Sessions>(&session)?.is_some_and(|session| !session.has_expired(ticks)))
 }
 
@@ -251,14 +242,10 @@ fn replaced(before: &OwnerLocks, range: LockRange, mode: Option<LockMode>) -> Ow
 
 /// Rejects an empty range, or a partial range for a whole-file lock (`EINVAL`).
 fn check_range(kind: LockKind, range: LockRange) -> Result<(), OperationError> {
-    let out_of_range = |what, value, limit| OperationError::OutOfRange { what, value, limit };
+    let reject = |what, value, limit| Err(OperationError::OutOfRange { what, value, limit });
     match kind {
-        LockKind::Whole if range != LockRange::ALL => {
-            Err(out_of_range(Quantity::WholeLockStart, range.start.max(1), 0))
-        }
-        _ if range.start >= range.end => {
-            Err(out_of_range(Quantity::LockStart, range.start, range.end.saturating_sub(1)))
-        }
+        LockKind::Whole if range != LockRange::ALL => reject(Quantity::WholeLockStart, range.start.max(1), 0),
+        _ if range.start >= range.end => reject(Quantity::LockStart, range.start, range.end.saturating_sub(1)),
         _ => Ok(()),
     }
 }

@@ -21,14 +21,12 @@ use std::ops::Range;
 use types::encoding::Feature;
 use types::{BlockId, NodeId, OperationError, Outcome, Principal, Quantity, RequestKey, SessionId, Timestamp};
 
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::schema::family::Family;
-use crate::schema::keys::{CachedResultKey, Key as _, KeyRange};
+use crate::schema::keys::{CachedResultKey, Key as _, KeyRange, PinKey};
 use crate::schema::rows::{CachedResultRow, SessionRow};
 use crate::schema::tables::{CachedResult, Sessions};
-use crate::storage::database::{Direction, Rows};
-use crate::storage::read::{Read as _, decode_key};
-use crate::storage::transaction::Transaction;
+use crate::storage::{Direction, Read as _, Rows, Transaction, decode_key};
 
 /// Maximum in-flight requests, and therefore cached results, per session.
 pub const WINDOW: u64 = 1024;
@@ -51,11 +49,6 @@ pub const GATEWAY_LABEL: &str = "gateway of node ";
 
 /// The deterministic result of an operation.
 pub type OperationResult = Result<Outcome, OperationError>;
-
-/// Returns whether the format level has [`Feature::ClientFencing`].
-pub fn has_client_fencing(rows: &dyn Rows) -> Result<bool, StoreError> {
-    Ok(crate::record::format_level(rows)? >= Feature::ClientFencing.level())
-}
 
 impl Transaction<'_> {
     /// Opens a session, using the current revision as its id.
@@ -100,8 +93,8 @@ impl Transaction<'_> {
             }
             // No results exist below the low-water mark.
             let first = CachedResultKey { session: id, sequence: row.low_water };
-            self.delete_results(id, KeyRange::prefix(id.encode()).from(&first))?;
-            self.unpin_all(id)?;
+            self.delete_results(id, KeyRange::of(id).from(&first))?;
+            row.pins.iter().try_for_each(|&snapshot| self.drop_pin(PinKey { snapshot, session: id }))?;
             self.drop_leases_of(id)?;
             self.remember_log(id, &row)?;
             self.delete::<Sessions>(&id);
@@ -117,7 +110,7 @@ impl Transaction<'_> {
     pub fn set_gateway(&mut self, node: NodeId) -> Result<(), Failure> {
         let id = self.calling_session()?;
         let row = self.session(id)?;
-        if row.is_nfs_client() && has_client_fencing(self)? {
+        if row.is_nfs_client() && self.has_feature(Feature::ClientFencing)? {
             self.put::<Sessions>(&id, &SessionRow { gateway: Some(node), ..row });
         }
         Ok(())
@@ -159,7 +152,8 @@ impl Transaction<'_> {
         let result_key = CachedResultKey { session: key.session, sequence: key.sequence };
         if row.is_fenced {
             // Without its result, a client would repeat the removal of a lock file that has since become another's.
-            let cached = if has_client_fencing(self)? { self.row::<CachedResult>(&result_key)? } else { None };
+            let cached =
+                if self.has_feature(Feature::ClientFencing)? { self.row::<CachedResult>(&result_key)? } else { None };
             return Ok(Some(cached.ok_or(OperationError::NoSession { session: key.session })?.result));
         }
         if row.renewed != self.progress.ticks {
@@ -215,11 +209,11 @@ impl Transaction<'_> {
 
     /// Returns the highest sequence number that may have a cached result. New requests are above it and skip a negative
     /// lookup, which would dominate the cost of a small operation.
-    fn last_result(&mut self, session: SessionId) -> Result<u64, StoreError> {
+    fn last_result(&mut self, session: SessionId) -> Result<u64> {
         if let Some(&last) = self.last_results.get(&session) {
             return Ok(last);
         }
-        let results = KeyRange::prefix(session.encode());
+        let results = KeyRange::of(session);
         let last = match self.walk(Family::CachedResult, results, Direction::Reverse).next().transpose()? {
             Some((key, _)) => decode_key::<CachedResultKey>(Family::CachedResult, &key)?.sequence,
             None => 0,
@@ -229,7 +223,7 @@ impl Transaction<'_> {
     }
 
     /// Returns a session if it exists and has not expired.
-    pub fn live_session(&self, id: SessionId) -> Result<Option<SessionRow>, StoreError> {
+    pub fn live_session(&self, id: SessionId) -> Result<Option<SessionRow>> {
         let ticks = self.progress.ticks;
         Ok(self.row::<Sessions>(&id)?.filter(|row| !row.has_expired(ticks)))
     }

@@ -6,15 +6,14 @@
 
 use std::time::Duration;
 
+use types::encoding::Feature;
 use types::{Author, Change, Protocol, Request};
 
-use super::has_client_fencing;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::keys::RemovalKey;
 use crate::schema::rows::RemovalRow;
 use crate::schema::tables::Removals;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Transaction};
 
 /// Outlasts the reboot of a server. A version 3 client that restarts may use its transaction IDs again, so there must be a limit.
 const LIFETIME: Duration = Duration::from_secs(3600);
@@ -23,15 +22,10 @@ const SLOTS: u32 = 1024;
 
 /// Returns whether `request` is a removal or rename that has succeeded before. Otherwise records it, so the caller must roll
 /// back if it is rejected.
-pub fn is_repeated(tx: &mut Transaction<'_>, request: &Request) -> Result<bool, StoreError> {
-    let (
-        Some(Change::Remove { .. } | Change::Rename(_)),
-        Some(Author { request_id: Some(id), origin: Some(origin), .. }),
-    ) = (request.operation.change(), &request.author)
-    else {
-        return Ok(false);
-    };
-    if origin.protocol != Protocol::Nfs || !has_client_fencing(tx)? {
+pub fn is_repeated(tx: &mut Transaction<'_>, request: &Request) -> Result<bool> {
+    let Some(Change::Remove { .. } | Change::Rename(_)) = request.operation.change() else { return Ok(false) };
+    let Some(Author { request_id: Some(id), origin: Some(origin), .. }) = &request.author else { return Ok(false) };
+    if origin.protocol != Protocol::Nfs || !tx.has_feature(Feature::ClientFencing)? {
         return Ok(false);
     }
     let [client, ..] = *blake3::hash(&types::encoding::encode(&origin.address)).as_bytes();

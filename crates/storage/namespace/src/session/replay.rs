@@ -18,16 +18,13 @@ use types::{
 
 use super::change_log::DURABLE_LOG_LEVEL;
 use crate::access::modified_by;
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::fs::inode::{entry_exists, entry_key};
 use crate::record;
-use crate::schema::keys::{Key as _, KeyRange};
+use crate::schema::keys::KeyRange;
 use crate::schema::rows::{InodeRow, RemovedNames, ReplayRow, SessionRow};
 use crate::schema::tables::{Inodes, Links, Sessions};
-use crate::storage::history::{ReadPoint, version, versions};
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
-use crate::storage::tree;
+use crate::storage::{Read as _, ReadPoint, Transaction, tree, version, versions};
 
 /// The most sessions of one owner whose ended logs are remembered.
 const ENDED_LOGS_MAX: usize = 4096;
@@ -133,14 +130,9 @@ fn expect_unchanged(lin: Lin, is_unchanged: bool) -> Result<(), Failure> {
 }
 
 impl Transaction<'_> {
-    /// Returns whether locks and removed names are recorded.
-    pub fn detects_contests(&self) -> Result<bool, StoreError> {
-        Ok(self.format_level()? >= Feature::ContestedChanges.level())
-    }
-
     /// Records the grant of a lock on a file, on which `holders` have or had locks.
     pub fn note_lock(&mut self, lin: Lin, holders: BTreeSet<SessionId>) -> Result<(), Failure> {
-        if !self.detects_contests()? {
+        if !self.has_feature(Feature::ContestedChanges)? {
             return Ok(());
         }
         // An expired session loses its locks before it is closed, and its replay must see this grant.
@@ -168,7 +160,8 @@ impl Transaction<'_> {
         }
         // The client may still be asking about the earlier epoch, if it never heard of this one.
         let end = earlier.filter(|_| leases.next.index == 0).map_or(leases.next, |earlier| earlier.end);
-        let new = ReplayRow { since: self.revision(), own: Vec::new(), detects_contests: self.detects_contests()? };
+        let detects_contests = self.has_feature(Feature::ContestedChanges)?;
+        let new = ReplayRow { since: self.revision(), own: Vec::new(), detects_contests };
         let mut replay = leases.replay.clone().unwrap_or(new);
         // A client must not reclaim the locks that an administrator has taken from it.
         replay.detects_contests &= !row.is_fenced || row.locks == 0;
@@ -188,7 +181,7 @@ impl Transaction<'_> {
     }
 
     /// Deletes the records of ended logs whose names start with `prefix`, except the newest `kept`.
-    pub fn forget_logs(&mut self, prefix: &str, kept: usize) -> Result<(), StoreError> {
+    pub fn forget_logs(&mut self, prefix: &str, kept: usize) -> Result<()> {
         record::forget_oldest::<EndedLog>(self, prefix, kept)
     }
 
@@ -292,7 +285,7 @@ impl Transaction<'_> {
     /// Checks that no other client has moved an inode or a directory above it. A link has the revision that made it.
     fn check_unmoved(&mut self, replay: &ReplayRow, mut lin: Lin) -> Result<(), Failure> {
         loop {
-            let first = versions::<Links>(self, ReadPoint::Head, KeyRange::prefix(lin.encode())).next().transpose()?;
+            let first = versions::<Links>(self, ReadPoint::Head, KeyRange::of(lin)).next().transpose()?;
             let Some((link, made)) = first else { return Ok(()) };
             self.budget.charge(1);
             expect_unchanged(lin, replay.accounts_for(made.revision))?;
@@ -337,7 +330,7 @@ impl Transaction<'_> {
     }
 
     /// Returns whether a replay can take an unlogged change for its own. That must not hide an earlier one of another client.
-    fn counts_as_own(&self, replay: &ReplayRow, change: &Change) -> Result<bool, StoreError> {
+    fn counts_as_own(&self, replay: &ReplayRow, change: &Change) -> Result<bool> {
         let targets = modified_by(change);
         if targets.is_empty() || replay.own.len() >= UNLOGGED_RUNS_MAX {
             return Ok(false);

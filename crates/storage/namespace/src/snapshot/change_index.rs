@@ -12,15 +12,13 @@
 
 use types::{Lin, Revision};
 
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::family::Family;
 use crate::schema::keys::{ChangedKey, DeadKey, Key as _, KeyRange};
-use crate::schema::rows::ChangedRow;
-use crate::schema::tables::{Changes, Inodes, Versioned as _};
-use crate::storage::database::Rows as _;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::schema::rows::{ChangedRow, Present};
+use crate::schema::tables::{Changes, Deadlist, Inodes, Versioned as _};
+use crate::storage::{Read as _, Rows as _, Transaction};
 
 impl Transaction<'_> {
     /// Indexes a new LIN and returns its row's revision.
@@ -35,9 +33,9 @@ impl Transaction<'_> {
     }
 
     /// Marks the row of a LIN that this operation has created, if a snapshot sees an earlier inode with that LIN.
-    pub fn index_recreation(&mut self, lin: Lin) -> Result<(), StoreError> {
+    pub fn index_recreation(&mut self, lin: Lin) -> Result<()> {
         let key = ChangedKey { revision: self.revision(), lin };
-        let earlier = self.scan(Inodes::HISTORY, KeyRange::prefix(lin.encode())).next().transpose()?;
+        let earlier = self.scan(Inodes::HISTORY, KeyRange::of(lin)).next().transpose()?;
         if let Some(row) = self.row::<Changes>(&key)?.filter(|_| earlier.is_some()) {
             self.put::<Changes>(&key, &ChangedRow { recreated: Some(key.revision), ..row });
         }
@@ -45,7 +43,7 @@ impl Transaction<'_> {
     }
 
     /// Records a change to a LIN indexed at revision `row`, and returns the row's new revision.
-    pub fn index_change(&mut self, lin: Lin, row: Revision, flags: ChangeFlags) -> Result<Revision, StoreError> {
+    pub fn index_change(&mut self, lin: Lin, row: Revision, flags: ChangeFlags) -> Result<Revision> {
         self.progress.last_change = self.revision();
         let key = ChangedKey { revision: row, lin };
         let before = self.row::<Changes>(&key)?.unwrap_or_default();
@@ -72,14 +70,15 @@ impl Transaction<'_> {
     }
 
     /// Leaves a tombstone for a removed LIN if a snapshot sees it.
-    pub fn index_removal(&mut self, lin: Lin, row: Revision) -> Result<(), StoreError> {
+    pub fn index_removal(&mut self, lin: Lin, row: Revision) -> Result<()> {
         let revision = self.index_change(lin, row, ChangeFlags::REMOVED)?;
         let key = ChangedKey { revision, lin };
         // A LIN is at most its creation revision. A tombstone that no snapshot needs is ignored by diffs.
         let birth = Revision(lin.0);
         match self.newest_snapshot()? {
             Some(newest) if birth.0 <= newest.0 => {
-                self.put_dead(DeadKey { snapshot: newest, family: Family::Changed, key: key.encode(), birth });
+                let dead = DeadKey { snapshot: newest, family: Family::Changed, key: key.encode(), birth };
+                self.put::<Deadlist>(&dead, &Present);
             }
             _ => self.delete::<Changes>(&key),
         }

@@ -4,27 +4,25 @@ use bytes::Bytes;
 use types::encoding::Feature;
 use types::{Acl, Lin};
 
-use crate::error::StoreError;
-use crate::schema::keys::{Key as _, KeyRange, XattrKey};
+use crate::error::Result;
+use crate::schema::keys::{KeyRange, XattrKey};
 use crate::schema::rows::{FinalPermissions, InodeRow};
 use crate::schema::tables::{Inodes, Versioned as _, Xattrs};
-use crate::storage::database::Rows as _;
-use crate::storage::history::{ReadPoint, Version, split_history_key, version};
-use crate::storage::inode::Inode;
-use crate::storage::read::decode_row;
-use crate::storage::transaction::Transaction;
+use crate::storage::{
+    Inode, Read as _, ReadPoint, Rows as _, Transaction, Version, decode_row, split_history_key, version,
+};
 
 impl Transaction<'_> {
     /// Call this before an inode loses its last name. It reads at most three rows for each snapshot, and writes none in the usual
     /// case that the permissions have never changed.
-    pub fn record_final_permissions(&mut self, inode: &Inode) -> Result<(), StoreError> {
+    pub fn record_final_permissions(&mut self, inode: &Inode) -> Result<()> {
         let Inode { lin, row, .. } = inode;
         // A LIN is at most its creation revision.
         let may_have_history = self.newest_snapshot()?.is_some_and(|newest| lin.0 <= newest.0);
-        if !may_have_history || self.format_level()? < Feature::AccessLists.level() {
+        if !may_have_history || !self.has_feature(Feature::AccessLists)? {
             return Ok(());
         }
-        let history: Vec<_> = self.scan(Inodes::HISTORY, KeyRange::prefix(lin.encode())).collect::<Result<_, _>>()?;
+        let history: Vec<_> = self.scan(Inodes::HISTORY, KeyRange::of(*lin)).collect::<Result<_, _>>()?;
         if history.is_empty() {
             return Ok(());
         }
@@ -44,7 +42,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn permissions_at(&self, point: ReadPoint, lin: Lin, row: &InodeRow) -> Result<FinalPermissions, StoreError> {
+    fn permissions_at(&self, point: ReadPoint, lin: Lin, row: &InodeRow) -> Result<FinalPermissions> {
         let InodeRow { mode, uid, gid, xattrs, .. } = *row;
         let acl = |name| {
             let key = XattrKey { lin, name: Bytes::from_static(name) };

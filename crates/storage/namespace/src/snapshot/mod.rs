@@ -16,18 +16,15 @@ use types::{
     SnapshotState, Timestamp, UseKind,
 };
 
-use crate::error::{Failure, StoreError, in_use, no_record, out_of_range, record_exists};
+use crate::error::{Failure, Result, in_use, no_record, out_of_range, record_exists};
 use crate::fs::standby;
 use crate::schema::family::Family;
-use crate::schema::keys::{DeadKey, Key as _, KeyRange, NameKey, Named};
-use crate::schema::rows::SnapshotRow;
+use crate::schema::keys::{DeadKey, Named};
+use crate::schema::rows::{Present, SnapshotRow};
 use crate::schema::tables::{Deadlist, Names, Snapshots};
 use crate::schema::time::StateTime;
 use crate::schema::validate::check_record_name;
-use crate::storage::database::Rows;
-use crate::storage::history::history_key;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Rows, Transaction, history_key};
 
 /// Maximum deadlist entries processed per operation.
 const DROP_ROWS_MAX: u32 = 10_000;
@@ -35,11 +32,6 @@ const DROP_ROWS_MAX: u32 = 10_000;
 const SNAPSHOTS_MAX: usize = 10_000;
 /// Schedules stop earlier, so that one without retention cannot prevent backups.
 const SCHEDULED_SNAPSHOTS_MAX: usize = 9_000;
-
-/// Takes a snapshot at the current revision.
-pub fn create(tx: &mut Transaction<'_>, name: &str) -> Result<Outcome, Failure> {
-    Ok(Outcome::Snapshot(take(tx, name, None)?))
-}
 
 /// Marks a snapshot as deleting, unless it is locked or a job or session uses it. Policies give it up as their base.
 pub fn delete(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<Outcome, Failure> {
@@ -87,7 +79,7 @@ pub fn drop_step(tx: &mut Transaction<'_>, id: SnapshotId, rows_max: u32) -> Res
         return Err(in_use(RecordKind::Snapshot, row.snapshot.name, UseKind::Live).into());
     }
     let limit = rows_max.clamp(1, DROP_ROWS_MAX) as usize;
-    let dead = tx.rows::<Deadlist>(KeyRange::prefix(id.encode())).map(|row| row.map(|(key, _)| key));
+    let dead = tx.rows_of::<Deadlist>(id).map(|row| row.map(|(key, _)| key));
     let dead: Vec<_> = dead.take(limit).collect::<Result<_, _>>()?;
     let older = tx.live_snapshots()?.iter().rev().find(|live| **live < id).copied();
     let mut left = limit;
@@ -104,10 +96,10 @@ pub fn drop_step(tx: &mut Transaction<'_>, id: SnapshotId, rows_max: u32) -> Res
 }
 
 /// Deletes or moves one deadlist row and returns its weight.
-fn drop_row(tx: &mut Transaction<'_>, key: DeadKey, older: Option<SnapshotId>) -> Result<usize, StoreError> {
+fn drop_row(tx: &mut Transaction<'_>, key: DeadKey, older: Option<SnapshotId>) -> Result<usize> {
     tx.delete::<Deadlist>(&key);
     if let Some(snapshot) = older.filter(|older| key.birth.0 <= older.0) {
-        tx.put_dead(DeadKey { snapshot, ..key });
+        tx.put::<Deadlist>(&DeadKey { snapshot, ..key }, &Present);
         return Ok(1);
     }
     if key.family == Family::Changed {
@@ -131,8 +123,8 @@ pub const fn new_record(id: SnapshotId, name: String, created: Timestamp) -> Sna
 }
 
 /// Returns `name`, with the revision appended if it is in use, so that a user's snapshot cannot block an automatic one.
-pub fn unused_name(tx: &Transaction<'_>, name: &str) -> Result<String, StoreError> {
-    Ok(match tx.row::<Names>(&name_key(name))? {
+pub fn unused_name(tx: &Transaction<'_>, name: &str) -> Result<String> {
+    Ok(match tx.row::<Names>(&Named::Snapshot.key(name))? {
         Some(_) => format!("{name}-{}", tx.revision()),
         None => name.to_owned(),
     })
@@ -149,7 +141,7 @@ pub fn take(tx: &mut Transaction<'_>, name: &str, schedule: Option<ScheduleId>) 
 /// Like [`take`], whatever the head holds.
 pub fn take_as_it_is(tx: &mut Transaction<'_>, name: &str, schedule: Option<ScheduleId>) -> Result<Snapshot, Failure> {
     check_record_name(name)?;
-    let key = name_key(name);
+    let key = Named::Snapshot.key(name);
     if tx.row::<Names>(&key)?.is_some() {
         return Err(record_exists(RecordKind::Snapshot, name).into());
     }
@@ -163,16 +155,9 @@ pub fn take_as_it_is(tx: &mut Transaction<'_>, name: &str, schedule: Option<Sche
     let (date, is_time_uncertain) = tx.progress.time.date(tx.leader_clock);
     let circumstances =
         types::Circumstances { is_manual: schedule.is_none(), is_time_uncertain, is_by_operator: false };
-    let row = SnapshotRow {
-        snapshot: snapshot.clone(),
-        is_released: false,
-        schedule,
-        date,
-        circumstances,
-        lock_end: Duration::ZERO,
-    };
-    tx.put::<Snapshots>(&snapshot.id, &row);
-    Ok(snapshot)
+    let row = SnapshotRow { snapshot, is_released: false, schedule, date, circumstances, lock_end: Duration::ZERO };
+    tx.put::<Snapshots>(&row.snapshot.id, &row);
+    Ok(row.snapshot)
 }
 
 /// Records that the snapshot of a backup was taken for a scheduled run.
@@ -192,11 +177,7 @@ pub fn pin(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
 
 /// Drops a reference. No-op if the snapshot is gone.
 pub fn unpin(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
-    if let Some(mut row) = tx.row::<Snapshots>(&id)? {
-        row.snapshot.pins = row.snapshot.pins.saturating_sub(1);
-        tx.put::<Snapshots>(&id, &row);
-    }
-    Ok(())
+    Ok(tx.update::<Snapshots>(&id, |row| row.snapshot.pins = row.snapshot.pins.saturating_sub(1))?)
 }
 
 /// Drops a reference. If it was the last, deletes the snapshot now, or once it has neither a session pin nor a lock.
@@ -239,7 +220,7 @@ pub fn live(tx: &Transaction<'_>, id: SnapshotId) -> Result<Snapshot, Failure> {
 pub fn mark_deleting(tx: &mut Transaction<'_>, mut row: SnapshotRow) {
     // Free the name immediately, but only once: another snapshot may have reused it.
     if row.snapshot.state == SnapshotState::Live {
-        tx.delete::<Names>(&name_key(&row.snapshot.name));
+        tx.delete::<Names>(&Named::Snapshot.key(&row.snapshot.name));
     }
     row.snapshot.state = SnapshotState::Deleting;
     tx.put::<Snapshots>(&row.snapshot.id, &row);
@@ -253,19 +234,14 @@ fn modify(tx: &mut Transaction<'_>, id: SnapshotId, change: impl FnOnce(&mut Sna
 }
 
 /// Reads the live snapshots, oldest first (at most 10,000).
-pub fn live_ids(rows: &dyn Rows) -> Result<Vec<SnapshotId>, StoreError> {
-    let snapshots = rows.rows::<Snapshots>(KeyRange::all());
+pub fn live_ids(rows: &dyn Rows) -> Result<Vec<SnapshotId>> {
+    let snapshots = rows.all::<Snapshots>();
     let live = snapshots.filter(|row| row.as_ref().map_or(true, |(_, row)| row.snapshot.state == SnapshotState::Live));
     live.map(|row| row.map(|(id, _)| id)).collect()
 }
 
 fn existing(tx: &Transaction<'_>, id: SnapshotId) -> Result<SnapshotRow, Failure> {
     Ok(tx.row::<Snapshots>(&id)?.ok_or_else(|| no_record(RecordKind::Snapshot, id))?)
-}
-
-/// Returns a live snapshot's key in the name index.
-fn name_key(name: &str) -> NameKey {
-    NameKey { named: Named::Snapshot, name: name.to_owned() }
 }
 
 #[cfg(test)]
@@ -275,6 +251,7 @@ mod tests {
 
     use super::*;
     use crate::Store;
+    use crate::schema::keys::Key as _;
     use crate::schema::rows::encode;
     use crate::session::tests::apply;
 

@@ -6,14 +6,13 @@
 
 use types::{OperationError, Outcome, SessionId, SnapshotId};
 
-use crate::error::{Failure, StoreError};
-use crate::schema::keys::{Key as _, KeyRange, PinKey};
+use crate::error::{Failure, Result};
+use crate::schema::keys::PinKey;
 use crate::schema::rows::{PinRow, SessionRow};
 use crate::schema::tables::{Pins, Sessions};
 use crate::schema::validate::check_label;
 use crate::snapshot;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Transaction};
 
 /// Maximum pins per session; they are listed in its row.
 pub const PINS_MAX: usize = 64;
@@ -42,23 +41,17 @@ impl Transaction<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Drops all pins of an ending session.
-    pub fn unpin_all(&mut self, session: SessionId) -> Result<(), Failure> {
-        let pins = self.row::<Sessions>(&session)?.map_or_else(Vec::new, |row| row.pins);
-        pins.into_iter().try_for_each(|snapshot| self.drop_pin(PinKey { snapshot, session }))
-    }
-
-    fn drop_pin(&mut self, key: PinKey) -> Result<(), Failure> {
+    pub fn drop_pin(&mut self, key: PinKey) -> Result<(), Failure> {
         self.delete::<Pins>(&key);
-        if self.rows::<Pins>(KeyRange::prefix(key.snapshot.encode())).next().transpose()?.is_none() {
+        if self.rows_of::<Pins>(key.snapshot).next().transpose()?.is_none() {
             snapshot::drop_released(self, key.snapshot)?;
         }
         Ok(())
     }
 
     /// Returns a pin on the snapshot by a live session, if any.
-    pub fn live_pin(&self, snapshot: SnapshotId) -> Result<Option<(SessionId, PinRow)>, StoreError> {
-        for row in self.rows::<Pins>(KeyRange::prefix(snapshot.encode())) {
+    pub fn live_pin(&self, snapshot: SnapshotId) -> Result<Option<(SessionId, PinRow)>> {
+        for row in self.rows_of::<Pins>(snapshot) {
             let (key, pin) = row?;
             if self.live_session(key.session)?.is_some() {
                 return Ok(Some((key.session, pin)));

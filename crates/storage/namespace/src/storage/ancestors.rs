@@ -5,7 +5,7 @@
 
 use types::{Lin, OperationError};
 
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::storage::history::ReadPoint;
 use crate::storage::transaction::Transaction;
 use crate::storage::tree;
@@ -29,7 +29,7 @@ impl Transaction<'_> {
     }
 
     /// Returns a directory's parent, or `None` for the root.
-    pub fn parent_directory(&mut self, lin: Lin) -> Result<Option<Lin>, StoreError> {
+    pub fn parent_directory(&mut self, lin: Lin) -> Result<Option<Lin>> {
         if let Some(&above) = self.parents.get(&lin) {
             return Ok(above);
         }

@@ -14,14 +14,12 @@ use rocksdb::{
 use self_cell::self_cell;
 use types::Lin;
 
-use crate::error::StoreError;
+use crate::error::{Result, StoreError};
 use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
-use crate::storage::digests::DigestCache;
-use crate::storage::link_hints::LinkHints;
-use crate::storage::list_cache::ListCache;
 use crate::storage::read_ahead::{Loaded, ReadAhead};
 use crate::storage::record_cache::RecordCache;
+use crate::storage::shared_caches::{DigestCache, SharedCaches};
 
 /// Memtable size per family. With `atomic_flush`, one full memtable flushes all families.
 const MEMTABLE_BYTES: usize = 32 << 20;
@@ -39,17 +37,17 @@ const READ_ONLY_FILES_MAX: i32 = 64;
 pub type Pair = (Vec<u8>, Vec<u8>);
 type BorrowedPair<'a> = (&'a [u8], &'a [u8]);
 /// An iterator over the rows of one family.
-pub type Pairs<'a> = Box<dyn Iterator<Item = Result<Pair, StoreError>> + 'a>;
+pub type Pairs<'a> = Box<dyn Iterator<Item = Result<Pair>> + 'a>;
 
 /// Raw read access to a database, a snapshot of it, or a transaction. Queries take `&dyn Rows`, so that each is compiled
 /// once.
 pub trait Rows {
     /// Passes a row's value to `visitor` without copying it, if the row exists. The visitor must not read other rows.
-    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<(), StoreError>;
+    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<()>;
     /// Iterates over a range in either direction.
     fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_>;
 
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
         let mut found = None;
         self.visit(family, key, &mut |value| found = Some(value.to_vec()))?;
         Ok(found)
@@ -60,13 +58,8 @@ pub trait Rows {
         self.walk(family, range, Direction::Forward)
     }
 
-    /// Returns the database's hints, unless links must always be scanned for.
-    fn link_hints(&self) -> Option<&LinkHints> {
-        None
-    }
-
-    /// Returns the database's cache, unless the access lists must always be decoded.
-    fn list_cache(&self) -> Option<&ListCache> {
+    /// Returns the database's caches, unless links must always be scanned for, and access lists always be decoded.
+    fn caches(&self) -> Option<&SharedCaches> {
         None
     }
 }
@@ -96,9 +89,7 @@ pub struct Database {
     rows_read: [AtomicU64; Family::ALL.len()],
     /// The point lookups and iterators of snapshots.
     lookups: AtomicU64,
-    pub digests: DigestCache,
-    link_hints: LinkHints,
-    list_cache: ListCache,
+    pub caches: SharedCaches,
     /// The cache for new snapshots. `None` while a batch that may change records is being written.
     records: Mutex<Option<Arc<RecordCache>>>,
     /// The first error that showed a file to be damaged.
@@ -107,20 +98,20 @@ pub struct Database {
 
 impl Database {
     /// Opens or creates the database. The parent directory must exist.
-    pub fn open(dir: &Path) -> Result<Self, StoreError> {
+    pub fn open(dir: &Path) -> Result<Self> {
         let cache = Cache::new_lru_cache(CACHE_BYTES);
         Self::open_with(dir, &family_options(&cache), cache)
     }
 
     /// Like [`Self::open`], but never compacts. RocksDB refuses all writes once a compaction has read a damaged table.
-    pub fn open_damaged(dir: &Path) -> Result<Self, StoreError> {
+    pub fn open_damaged(dir: &Path) -> Result<Self> {
         let cache = Cache::new_lru_cache(CACHE_BYTES);
         let mut family_options = family_options(&cache);
         family_options.set_disable_auto_compactions(true);
         Self::open_with(dir, &family_options, cache)
     }
 
-    fn open_with(dir: &Path, family_options: &Options, cache: Cache) -> Result<Self, StoreError> {
+    fn open_with(dir: &Path, family_options: &Options, cache: Cache) -> Result<Self> {
         let mut options = Options::default();
         options.create_if_missing(true);
         options.create_missing_column_families(true);
@@ -145,7 +136,7 @@ impl Database {
     }
 
     /// Opens a database without changing it, with a block cache of its own. A damaged table fails only when it is read.
-    pub fn open_read_only(dir: &Path) -> Result<Self, StoreError> {
+    pub fn open_read_only(dir: &Path) -> Result<Self> {
         let mut options = Options::default();
         options.set_paranoid_checks(false);
         options.set_max_open_files(READ_ONLY_FILES_MAX);
@@ -159,17 +150,9 @@ impl Database {
 
     fn new(db: DB, cache: Cache) -> Self {
         let rows_read = Family::ALL.map(|_| AtomicU64::new(0));
-        Self {
-            db,
-            cache,
-            rows_read,
-            lookups: AtomicU64::new(0),
-            digests: DigestCache::default(),
-            link_hints: LinkHints::default(),
-            list_cache: ListCache::default(),
-            records: Mutex::new(Some(Arc::default())),
-            damage: OnceLock::new(),
-        }
+        let caches = SharedCaches::default();
+        let records = Mutex::new(Some(Arc::default()));
+        Self { db, cache, rows_read, lookups: AtomicU64::new(0), caches, records, damage: OnceLock::new() }
     }
 
     pub fn resize_cache(&self, bytes: usize) {
@@ -193,7 +176,7 @@ impl Database {
 
     /// Writes a batch without the RocksDB WAL; the Raft log serves as the WAL
     /// (docs/protocols/storage-cluster.md#write-ahead-log).
-    pub fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
+    pub fn write(&self, batch: WriteBatch) -> Result<()> {
         *self.records.lock() = None;
         self.write_without_records(batch)?;
         *self.records.lock() = Some(Arc::default());
@@ -201,21 +184,21 @@ impl Database {
     }
 
     /// Like [`Self::write`], for a batch that changes no record. The cached records stay valid.
-    pub fn write_without_records(&self, batch: WriteBatch) -> Result<(), StoreError> {
+    pub fn write_without_records(&self, batch: WriteBatch) -> Result<()> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.db.write_opt(batch, &options).map_err(|cause| self.error("writing a batch", cause))
     }
 
     /// Writes one row, outside of any transaction.
-    pub fn put(&self, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+    pub fn put(&self, family: Family, key: &[u8], value: &[u8]) -> Result<()> {
         let mut batch = WriteBatch::default();
         batch.put_cf(self.family(family), key, value);
         self.write(batch)
     }
 
     /// Deletes one row, outside of any transaction.
-    pub fn delete(&self, family: Family, key: &[u8]) -> Result<(), StoreError> {
+    pub fn delete(&self, family: Family, key: &[u8]) -> Result<()> {
         let mut batch = WriteBatch::default();
         batch.delete_cf(self.family(family), key);
         self.write(batch)
@@ -227,7 +210,7 @@ impl Database {
     }
 
     /// Atomically flushes all families to disk.
-    pub fn flush(&self) -> Result<(), StoreError> {
+    pub fn flush(&self) -> Result<()> {
         let mut options = FlushOptions::default();
         options.set_wait(true);
         let families: Vec<&ColumnFamily> = Family::ALL.into_iter().map(|family| self.family(family)).collect();
@@ -236,7 +219,7 @@ impl Database {
     }
 
     /// Creates a hard-linked checkpoint in a directory that must not exist.
-    pub fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
+    pub fn checkpoint(&self, dir: &Path) -> Result<()> {
         let checkpoint = Checkpoint::new(&self.db).map_err(|cause| self.error("preparing a checkpoint", cause))?;
         checkpoint.create_checkpoint(dir).map_err(|cause| self.error("creating a checkpoint", cause))
     }
@@ -263,7 +246,7 @@ pub struct ForeignStore {
 
 impl ForeignStore {
     /// Opens the directory if it holds a store with different column families.
-    pub fn open(dir: &Path) -> Result<Option<Self>, StoreError> {
+    pub fn open(dir: &Path) -> Result<Option<Self>> {
         let options = Options::default();
         // Leave missing or unreadable stores to `Database::open`.
         let Ok(mut found) = DB::list_cf(&options, dir) else { return Ok(None) };
@@ -280,14 +263,14 @@ impl ForeignStore {
         Ok(Some(Self { db: db.map_err(failed(dir, "opening"))? }))
     }
 
-    pub fn meta(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    pub fn meta(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         let family = self.db.cf_handle(Family::Meta.name()).expect("meta was opened with the database");
         self.db.get_cf(family, key).map_err(failed(self.db.path(), "reading a row"))
     }
 }
 
 impl Rows for Database {
-    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
+    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<()> {
         let value = self.db.get_pinned_cf(self.family(family), key);
         value.map_err(|cause| self.error("reading a row", cause))?.as_deref().into_iter().for_each(visitor);
         Ok(())
@@ -298,12 +281,8 @@ impl Rows for Database {
         Box::new(Cursor::start(iterator, direction, self))
     }
 
-    fn link_hints(&self) -> Option<&LinkHints> {
-        Some(&self.link_hints)
-    }
-
-    fn list_cache(&self) -> Option<&ListCache> {
-        Some(&self.list_cache)
+    fn caches(&self) -> Option<&SharedCaches> {
+        Some(&self.caches)
     }
 }
 
@@ -355,19 +334,13 @@ impl DbSnapshot {
         })
     }
 
-    fn walk_stored(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {
-        self.snapshot.borrow_owner().lookups.fetch_add(1, Relaxed);
-        let rows_read = self.rows_read(family);
-        Box::new(self.walk_uncounted(family, range, direction).inspect(move |_| _ = rows_read.fetch_add(1, Relaxed)))
-    }
-
     /// Returns and resets the number of point lookups and iterators of all snapshots of the database.
     pub fn take_lookups(&self) -> u64 {
         self.snapshot.borrow_owner().lookups.swap(0, Relaxed)
     }
 
     pub fn digests(&self) -> &DigestCache {
-        &self.snapshot.borrow_owner().digests
+        &self.snapshot.borrow_owner().caches.digests
     }
 
     /// Like [`Rows::walk`], but does not count the rows as read.
@@ -384,14 +357,13 @@ impl DbSnapshot {
 
     fn rows_read(&self, family: Family) -> &AtomicU64 {
         let position = Family::ALL.binary_search(&family).ok();
-        position
-            .and_then(|position| self.snapshot.borrow_owner().rows_read.get(position))
-            .expect("`ALL` lists every family in order")
+        let counter = position.and_then(|position| self.snapshot.borrow_owner().rows_read.get(position));
+        counter.expect("`ALL` lists every family in order")
     }
 }
 
 impl Rows for DbSnapshot {
-    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
+    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<()> {
         if let Some(loaded) = self.rows_ahead(family, key).filter(|loaded| key < loaded.end()) {
             loaded.get(key).into_iter().for_each(visitor);
             return Ok(());
@@ -414,15 +386,13 @@ impl Rows for DbSnapshot {
                 Direction::Reverse => Box::new(rows.rev()),
             };
         }
-        self.walk_stored(family, range, direction)
+        self.snapshot.borrow_owner().lookups.fetch_add(1, Relaxed);
+        let rows_read = self.rows_read(family);
+        Box::new(self.walk_uncounted(family, range, direction).inspect(move |_| _ = rows_read.fetch_add(1, Relaxed)))
     }
 
-    fn link_hints(&self) -> Option<&LinkHints> {
-        self.snapshot.borrow_owner().link_hints()
-    }
-
-    fn list_cache(&self) -> Option<&ListCache> {
-        self.snapshot.borrow_owner().list_cache()
+    fn caches(&self) -> Option<&SharedCaches> {
+        self.snapshot.borrow_owner().caches()
     }
 }
 
@@ -446,7 +416,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Returns the next key and value without copying them.
-    fn step(&mut self) -> Result<Option<BorrowedPair<'_>>, StoreError> {
+    fn step(&mut self) -> Result<Option<BorrowedPair<'_>>> {
         // Advance lazily: a step skips all tombstones up to the next live row, which can be expensive.
         if self.yielded {
             match self.direction {
@@ -464,7 +434,7 @@ impl<'a> Cursor<'a> {
 }
 
 impl Iterator for Cursor<'_> {
-    type Item = Result<Pair, StoreError>;
+    type Item = Result<Pair>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.step().map(|row| row.map(|(key, value)| (key.to_vec(), value.to_vec()))).transpose()

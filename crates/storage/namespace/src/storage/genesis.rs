@@ -3,7 +3,7 @@
 use rocksdb::WriteBatch;
 use types::{Account, FileKind, Lin, Revision, Timestamp};
 
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::family::Family;
 use crate::schema::keys::{ChangedKey, Key as _};
@@ -17,7 +17,7 @@ use crate::storage::meta::{FORMAT, FORMAT_KEY, PROGRESS_KEY};
 pub const GENESIS: Revision = Revision(1);
 
 /// Writes and flushes the initial state: an empty root directory.
-pub fn write(database: &Database) -> Result<(), StoreError> {
+pub fn write(database: &Database) -> Result<()> {
     let root = Stamped { revision: GENESIS, row: root() };
     let changed = ChangedRow { flags: ChangeFlags::CREATED.bits(), ..ChangedRow::default() };
     let progress = ProgressRow {

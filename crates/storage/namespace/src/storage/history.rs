@@ -11,7 +11,7 @@ use std::iter::Peekable;
 
 use types::Revision;
 
-use crate::error::StoreError;
+use crate::error::{Result, StoreError};
 use crate::schema::family::Family;
 use crate::schema::keys::{Key, KeyRange};
 use crate::schema::rows::{Stamped, revision_and_rest};
@@ -40,14 +40,10 @@ pub type Versions<'a, T> = Box<dyn Iterator<Item = Keyed<T>> + 'a>;
 
 pub type KeyAndVersion<T> = (<T as Table>::Key, Version<T>);
 
-type Keyed<T> = Result<KeyAndVersion<T>, StoreError>;
+type Keyed<T> = Result<KeyAndVersion<T>>;
 
 /// Returns the version of a key visible at `point`.
-pub fn version<T: Versioned>(
-    rows: &dyn Rows,
-    point: ReadPoint,
-    key: &T::Key,
-) -> Result<Option<Version<T>>, StoreError> {
+pub fn version<T: Versioned>(rows: &dyn Rows, point: ReadPoint, key: &T::Key) -> Result<Option<Version<T>>> {
     let key = key.encode();
     let head = rows.get_with(T::FAMILY, &key, |value| decode_row::<Version<T>>(T::FAMILY, &key, value))?.transpose()?;
     let ReadPoint::At(at) = point else { return Ok(head) };
@@ -70,17 +66,8 @@ pub fn versions_down<'a, T: Versioned + 'a>(rows: &'a dyn Rows, point: ReadPoint
     Box::new(scan_versions::<T>(rows, point, range, Direction::Reverse).filter_map(visible::<T>))
 }
 
-/// Returns the visible version with the largest key in a range.
-pub fn last_version<T: Versioned>(
-    rows: &dyn Rows,
-    point: ReadPoint,
-    range: KeyRange,
-) -> Result<Option<KeyAndVersion<T>>, StoreError> {
-    versions_down::<T>(rows, point, range).next().transpose()
-}
-
 /// A scanned key, with its version if that is visible.
-pub type Scanned<T> = Result<(<T as Table>::Key, Option<Version<T>>), StoreError>;
+pub type Scanned<T> = Result<(<T as Table>::Key, Option<Version<T>>)>;
 
 fn visible<T: Versioned>(scanned: Scanned<T>) -> Option<Keyed<T>> {
     scanned.map(|(key, version)| version.map(|version| (key, version))).transpose()
@@ -100,14 +87,14 @@ pub fn scan_versions<'a, T: Versioned + 'a>(
 }
 
 /// An encoded head key, with its version if that is visible.
-type Stored<T> = Result<(Vec<u8>, Option<Version<T>>), StoreError>;
+type Stored<T> = Result<(Vec<u8>, Option<Version<T>>)>;
 
 fn keyed<T: Versioned>(row: Stored<T>) -> Scanned<T> {
     let (key, version) = row?;
     Ok((decode_key(T::FAMILY, &key)?, version))
 }
 
-fn head_version<T: Versioned>(pair: Result<Pair, StoreError>, point: ReadPoint) -> Stored<T> {
+fn head_version<T: Versioned>(pair: Result<Pair>, point: ReadPoint) -> Stored<T> {
     let (key, value) = pair?;
     let version: Version<T> = decode_row(T::FAMILY, &key, &value)?;
     let is_visible = match point {
@@ -117,7 +104,7 @@ fn head_version<T: Versioned>(pair: Result<Pair, StoreError>, point: ReadPoint) 
     Ok((key, is_visible.then_some(version)))
 }
 
-fn old_version<T: Versioned>(pair: Result<Pair, StoreError>, at: Revision) -> Stored<T> {
+fn old_version<T: Versioned>(pair: Result<Pair>, at: Revision) -> Stored<T> {
     let (key, value) = pair?;
     let (head_key, birth) = split_history_key::<T>(&key)?;
     if birth > at {
@@ -129,13 +116,13 @@ fn old_version<T: Versioned>(pair: Result<Pair, StoreError>, at: Revision) -> St
 }
 
 /// Returns a versioned row's revision: its birth in the head, its death in the history.
-pub fn revision_of(family: Family, key: &[u8], value: &[u8]) -> Result<Revision, StoreError> {
+pub fn revision_of(family: Family, key: &[u8], value: &[u8]) -> Result<Revision> {
     let revision = revision_and_rest(value).map(|(revision, _)| revision);
     revision.map_err(|reason| StoreError::corrupt(family.name(), key, reason))
 }
 
 /// Splits a history key into the head key and the birth revision.
-pub fn split_history_key<T: Versioned>(key: &[u8]) -> Result<(&[u8], Revision), StoreError> {
+pub fn split_history_key<T: Versioned>(key: &[u8]) -> Result<(&[u8], Revision)> {
     let (head, birth) =
         key.split_last_chunk::<8>().ok_or_else(|| StoreError::corrupt(T::HISTORY.name(), key, "malformed key"))?;
     Ok((head, Revision(u64::from_be_bytes(*birth))))
@@ -155,8 +142,8 @@ struct Merge<A: Iterator, B: Iterator> {
 
 impl<R, A, B> Iterator for Merge<A, B>
 where
-    A: Iterator<Item = Result<(Vec<u8>, R), StoreError>>,
-    B: Iterator<Item = Result<(Vec<u8>, R), StoreError>>,
+    A: Iterator<Item = Result<(Vec<u8>, R)>>,
+    B: Iterator<Item = Result<(Vec<u8>, R)>>,
 {
     type Item = A::Item;
 

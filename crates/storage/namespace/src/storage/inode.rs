@@ -19,11 +19,6 @@ pub struct Inode {
 }
 
 impl Inode {
-    fn loaded(lin: Lin, Stamped { revision, row }: Stamped<InodeRow>) -> Self {
-        let charged = row.charge();
-        Self { lin, row, charged, revision }
-    }
-
     pub const fn attributes(&self) -> Attributes {
         self.row.attributes(self.lin, self.revision)
     }
@@ -31,7 +26,8 @@ impl Inode {
 
 impl Transaction<'_> {
     pub fn inode(&self, lin: Lin) -> Result<Inode, Failure> {
-        Ok(Inode::loaded(lin, tree::inode(self, ReadPoint::Head, lin)?))
+        let Stamped { revision, row } = tree::inode(self, ReadPoint::Head, lin)?;
+        Ok(Inode { lin, charged: row.charge(), row, revision })
     }
 
     pub fn directory(&self, lin: Lin) -> Result<Inode, Failure> {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::error::StoreError;
+use crate::error::{Result, StoreError};
 use crate::schema::family::Family;
 use crate::schema::rows::{LastConsistencyCheck, ProgressRow};
 use crate::storage::database::{ForeignStore, Rows};
@@ -19,42 +19,34 @@ pub const PROGRESS_KEY: &[u8] = b"progress";
 pub const CONSISTENCY_CHECK_KEY: &[u8] = b"consistency_check";
 
 /// Returns the validated format version, or `None` for a new store.
-pub fn format(rows: &dyn Rows) -> Result<Option<u32>, StoreError> {
+pub fn format(rows: &dyn Rows) -> Result<Option<u32>> {
     checked(rows.get(Family::Meta, FORMAT_KEY)?)
 }
 
 /// Rejects a store of another format without modifying it.
-pub fn reject_other_format(dir: &Path) -> Result<(), StoreError> {
+pub fn reject_other_format(dir: &Path) -> Result<()> {
     ForeignStore::open(dir)?.map_or(Ok(()), |store| checked(store.meta(FORMAT_KEY)?).map(drop))
 }
 
-fn checked(value: Option<Vec<u8>>) -> Result<Option<u32>, StoreError> {
+fn checked(value: Option<Vec<u8>>) -> Result<Option<u32>> {
     let Some(value) = value else { return Ok(None) };
-    let bytes: [u8; 4] = value
-        .as_slice()
-        .try_into()
-        .map_err(|_| StoreError::corrupt(Family::Meta.name(), FORMAT_KEY, "format version is not 4 bytes long"))?;
-    match u32::from_be_bytes(bytes) {
+    let corrupt = |_| StoreError::corrupt(Family::Meta.name(), FORMAT_KEY, "format version is not 4 bytes long");
+    match u32::from_be_bytes(value.try_into().map_err(corrupt)?) {
         FORMAT => Ok(Some(FORMAT)),
         found => Err(StoreError::Unsupported { found, known: FORMAT }),
     }
 }
 
 /// Reads the progress row.
-pub fn progress(rows: &dyn Rows) -> Result<ProgressRow, StoreError> {
-    let value = rows
-        .get(Family::Meta, PROGRESS_KEY)?
-        .ok_or_else(|| StoreError::corrupt(Family::Meta.name(), PROGRESS_KEY, "row is missing"))?;
-    decode_row(Family::Meta, PROGRESS_KEY, &value)
+pub fn progress(rows: &dyn Rows) -> Result<ProgressRow> {
+    let missing = || StoreError::corrupt(Family::Meta.name(), PROGRESS_KEY, "row is missing");
+    decode_row(Family::Meta, PROGRESS_KEY, &rows.get(Family::Meta, PROGRESS_KEY)?.ok_or_else(missing)?)
 }
 
 /// Reads the last consistency check, or the default if there has been none.
-pub fn last_consistency_check(rows: &dyn Rows) -> Result<LastConsistencyCheck, StoreError> {
-    let value = rows.get(Family::Meta, CONSISTENCY_CHECK_KEY)?;
-    value.map_or_else(
-        || Ok(LastConsistencyCheck::default()),
-        |value| decode_row(Family::Meta, CONSISTENCY_CHECK_KEY, &value),
-    )
+pub fn last_consistency_check(rows: &dyn Rows) -> Result<LastConsistencyCheck> {
+    let Some(value) = rows.get(Family::Meta, CONSISTENCY_CHECK_KEY)? else { return Ok(Default::default()) };
+    decode_row(Family::Meta, CONSISTENCY_CHECK_KEY, &value)
 }
 
 #[cfg(test)]

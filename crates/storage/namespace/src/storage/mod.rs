@@ -10,19 +10,27 @@ pub mod cache;
 #[doc(hidden)]
 pub mod damage;
 pub mod database;
-pub mod digests;
 pub mod event_cache;
 mod gaps;
 pub mod genesis;
 pub mod hasher;
 pub mod history;
 pub mod inode;
-mod link_hints;
-pub mod list_cache;
 pub mod meta;
 pub mod overlay;
 pub mod read;
 mod read_ahead;
 pub mod record_cache;
+pub mod shared_caches;
 pub mod transaction;
 pub mod tree;
+
+pub use database::{Database, DbSnapshot, Direction, Pair, Pairs, Rows};
+pub use history::{
+    HISTORIES, KeyAndVersion, ReadPoint, Version, history_key, revision_of, split_history_key, version, versions,
+    versions_down,
+};
+pub use inode::Inode;
+pub use read::{Read, count, decode_key, decode_row};
+pub use shared_caches::access_lists;
+pub use transaction::{ApplyState, PendingUsage, Retired, Transaction, Writes};

@@ -11,14 +11,13 @@ use std::ops::Bound;
 
 use rocksdb::WriteBatch;
 
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::family::Family;
 use crate::schema::keys::{KeyRange, next_key};
 use crate::storage::cache::RowCache;
 use crate::storage::database::{Database, Direction, Pair, Pairs, Rows, hit_tombstone_limit};
 use crate::storage::hasher::RowHasher;
-use crate::storage::link_hints::LinkHints;
-use crate::storage::list_cache::ListCache;
+use crate::storage::shared_caches::SharedCaches;
 
 /// Consecutive deleted rows that an iterator skips before it consults the tombstone cache.
 const SKIPPED_MAX: u64 = 256;
@@ -137,7 +136,7 @@ impl<'a> Overlay<'a> {
 }
 
 impl Rows for Overlay<'_> {
-    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
+    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<()> {
         if let Some(written) = self.written.get(&family) {
             if let Some(value) = written.put.get(key) {
                 visitor(value);
@@ -173,12 +172,8 @@ impl Rows for Overlay<'_> {
         Box::new(Merged { base: base.peekable(), put: put.peekable(), direction })
     }
 
-    fn link_hints(&self) -> Option<&LinkHints> {
-        self.base.link_hints()
-    }
-
-    fn list_cache(&self) -> Option<&ListCache> {
-        self.base.list_cache()
+    fn caches(&self) -> Option<&SharedCaches> {
+        self.base.caches()
     }
 }
 
@@ -213,7 +208,7 @@ impl<'a> BaseRows<'a> {
     }
 
     /// Finds the next live row after many deleted ones, and records the gap.
-    fn search(&mut self) -> Result<Option<Pair>, StoreError> {
+    fn search(&mut self) -> Result<Option<Pair>> {
         let Self { overlay, family, direction, .. } = *self;
         loop {
             overlay.cache.borrow().gaps.skip(family, &mut self.remaining, direction);
@@ -263,7 +258,7 @@ impl<'a> BaseRows<'a> {
 }
 
 impl Iterator for BaseRows<'_> {
-    type Item = Result<Pair, StoreError>;
+    type Item = Result<Pair>;
 
     fn next(&mut self) -> Option<Self::Item> {
         for _ in 0..=SKIPPED_MAX {
@@ -291,7 +286,7 @@ struct Merged<'a> {
 }
 
 impl Iterator for Merged<'_> {
-    type Item = Result<Pair, StoreError>;
+    type Item = Result<Pair>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let order = match (self.base.peek(), self.put.peek()) {

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use types::Lin;
 
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange};
 use crate::storage::database::Pair;
@@ -89,7 +89,7 @@ impl ReadAhead {
         &self,
         family: Family,
         key: &[u8],
-        scan: impl FnOnce(KeyRange, Visitor<'_>) -> Result<(), StoreError>,
+        scan: impl FnOnce(KeyRange, Visitor<'_>) -> Result<()>,
     ) -> Option<&Loaded> {
         let lin = Lin(u64::from_be_bytes(*key.first_chunk()?));
         let position = self.runs.partition_point(|run| *run.lins.end() < lin);
@@ -98,7 +98,7 @@ impl ReadAhead {
         Some(slot.get_or_init(|| self.load(run, scan)))
     }
 
-    fn load(&self, run: &Run, scan: impl FnOnce(KeyRange, Visitor<'_>) -> Result<(), StoreError>) -> Loaded {
+    fn load(&self, run: &Run, scan: impl FnOnce(KeyRange, Visitor<'_>) -> Result<()>) -> Loaded {
         let end = Lin(run.lins.end().0.saturating_add(1)).encode();
         let mut loaded = Loaded { end: end.clone(), ..Loaded::default() };
         let scanned = scan(KeyRange { start: run.lins.start().encode(), end: Some(end) }, &mut |key, value| {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use rocksdb::WriteBatch;
 use types::{Account, Lin, OperationError, Quantity, Revision, SessionId, SnapshotId, Timestamp};
 
-use crate::error::StoreError;
+use crate::error::{Result, StoreError};
 use crate::schema::family::Family;
 use crate::schema::keys::{DeadKey, Key, KeyRange, MappingKey};
 use crate::schema::rows::{
@@ -21,12 +21,11 @@ use crate::storage::database::{Database, Direction, Pairs, Rows};
 use crate::storage::event_cache::EventCache;
 use crate::storage::hasher::RowHasher;
 use crate::storage::history::history_key;
-use crate::storage::link_hints::LinkHints;
-use crate::storage::list_cache::ListCache;
 use crate::storage::meta::{CONSISTENCY_CHECK_KEY, PROGRESS_KEY};
 use crate::storage::overlay::Overlay;
 use crate::storage::read::{Read as _, count};
 use crate::storage::record_cache::RECORD_FAMILIES;
+use crate::storage::shared_caches::SharedCaches;
 
 /// Bytes written after which the batch closes at the end of the entry. Small requests can write a lot: `chmod` rewrites
 /// a file's inline data.
@@ -35,7 +34,7 @@ const BYTES_MAX: usize = 32 << 20;
 const SKIPPED_REVISION_MAX: u64 = 1 << 55;
 
 /// Progress and caches carried from one batch to the next.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ApplyState {
     pub progress: ProgressRow,
     /// The live snapshots, oldest first, if loaded.
@@ -50,14 +49,7 @@ pub struct ApplyState {
 
 impl ApplyState {
     pub fn new(progress: ProgressRow) -> Self {
-        Self {
-            progress,
-            snapshots: None,
-            sessions: None,
-            cache: RowCache::default(),
-            event_cache: EventCache::default(),
-            last_results: BTreeMap::new(),
-        }
+        Self { progress, ..Self::default() }
     }
 
     /// Moves the state out for a batch. What remains is valid if that batch fails or panics.
@@ -275,13 +267,26 @@ impl<'a> Transaction<'a> {
         self.write(T::FAMILY, key.encode(), None);
     }
 
+    /// Writes a row of an unversioned table, or deletes it if there is none.
+    pub fn set<T: Table>(&mut self, key: &T::Key, row: Option<&T::Row>) {
+        self.write(T::FAMILY, key.encode(), row.map(encode));
+    }
+
+    /// Changes a row of an unversioned table, if it exists.
+    pub fn update<T: Table>(&mut self, key: &T::Key, change: impl FnOnce(&mut T::Row)) -> Result<()> {
+        let Some(mut row) = self.row::<T>(key)? else { return Ok(()) };
+        change(&mut row);
+        self.put::<T>(key, &row);
+        Ok(())
+    }
+
     /// Deletes a row by its encoded key.
     pub fn delete_raw(&mut self, family: Family, key: Vec<u8>) {
         self.write(family, key, None);
     }
 
     /// Writes a head row, moving the previous version to the history if a snapshot sees it.
-    pub fn put_version<T: Versioned>(&mut self, key: &T::Key, row: T::Row) -> Result<(), StoreError> {
+    pub fn put_version<T: Versioned>(&mut self, key: &T::Key, row: T::Row) -> Result<()> {
         let key = key.encode();
         self.retire::<T>(&key, self.revision())?;
         let row = encode(&Stamped { revision: self.revision(), row });
@@ -306,12 +311,12 @@ impl<'a> Transaction<'a> {
     }
 
     /// Deletes a head row, moving it to the history if a snapshot sees it.
-    pub fn delete_version<T: Versioned>(&mut self, key: &T::Key) -> Result<Retired, StoreError> {
+    pub fn delete_version<T: Versioned>(&mut self, key: &T::Key) -> Result<Retired> {
         self.delete_version_as_of::<T>(key, self.revision())
     }
 
     /// Like [`Self::delete_version`], for a row that became unreachable at the earlier revision `death`.
-    pub fn delete_version_as_of<T: Versioned>(&mut self, key: &T::Key, death: Revision) -> Result<Retired, StoreError> {
+    pub fn delete_version_as_of<T: Versioned>(&mut self, key: &T::Key, death: Revision) -> Result<Retired> {
         let key = key.encode();
         let retired = self.retire::<T>(&key, death)?;
         self.write(T::FAMILY, key, None);
@@ -320,7 +325,7 @@ impl<'a> Transaction<'a> {
 
     /// Copies a head row to the history if the newest snapshot before `death` sees it, and adds it to that snapshot's
     /// deadlist (docs/protocols/storage-data.md#deadlists). The row's body is not decoded.
-    fn retire<T: Versioned>(&mut self, key: &[u8], death: Revision) -> Result<Retired, StoreError> {
+    fn retire<T: Versioned>(&mut self, key: &[u8], death: Revision) -> Result<Retired> {
         let newest = self.live_snapshots()?.iter().rev().find(|snapshot| snapshot.0 < death.0).copied();
         let Some(newest) = newest else { return Ok(Retired::Gone) };
         let seen = self.overlay.get_with(T::FAMILY, key, |value| {
@@ -330,20 +335,16 @@ impl<'a> Transaction<'a> {
         let corrupt = |reason: String| StoreError::corrupt(T::FAMILY.name(), key, reason);
         let Some((birth, old)) = seen.transpose().map_err(corrupt)?.flatten() else { return Ok(Retired::Gone) };
         self.write(T::HISTORY, history_key(key, birth), Some(old));
-        self.put_dead(DeadKey { snapshot: newest, family: T::HISTORY, key: key.to_vec(), birth });
+        self.put::<Deadlist>(&DeadKey { snapshot: newest, family: T::HISTORY, key: key.to_vec(), birth }, &Present);
         Ok(Retired::Kept)
     }
 
-    pub fn put_dead(&mut self, key: DeadKey) {
-        self.put::<Deadlist>(&key, &Present);
-    }
-
-    pub fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, StoreError> {
+    pub fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>> {
         Ok(self.live_snapshots()?.last().copied())
     }
 
     /// Returns the live snapshots, oldest first.
-    pub fn live_snapshots(&mut self) -> Result<&[SnapshotId], StoreError> {
+    pub fn live_snapshots(&mut self) -> Result<&[SnapshotId]> {
         if self.snapshots.is_none() {
             self.snapshots = Some(crate::snapshot::live_ids(&self.overlay)?);
         }
@@ -351,13 +352,12 @@ impl<'a> Transaction<'a> {
     }
 
     /// Returns the number of sessions. Must be called before the operation opens or closes one.
-    pub fn sessions(&mut self) -> Result<u64, StoreError> {
+    pub fn sessions(&mut self) -> Result<u64> {
         if let Some(sessions) = self.sessions {
             return Ok(sessions);
         }
         let sessions = count(self.overlay.scan(Family::Session, KeyRange::all()))?;
-        self.sessions = Some(sessions);
-        Ok(sessions)
+        Ok(*self.sessions.insert(sessions))
     }
 
     fn write(&mut self, family: Family, key: Vec<u8>, value: Option<Vec<u8>>) {
@@ -385,9 +385,9 @@ impl Writes {
         self.batch.size_in_bytes()
     }
 
-    pub fn write(self, database: &Database) -> Result<(), StoreError> {
+    pub fn write(self, database: &Database) -> Result<()> {
         for (block, digest) in self.digests {
-            database.digests.insert(block, digest);
+            database.caches.digests.insert(block, digest);
         }
         if self.may_change_records { database.write(self.batch) } else { database.write_without_records(self.batch) }
     }
@@ -430,7 +430,7 @@ pub enum Retired {
 }
 
 impl Rows for Transaction<'_> {
-    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
+    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<()> {
         self.overlay.visit(family, key, visitor)
     }
 
@@ -438,12 +438,8 @@ impl Rows for Transaction<'_> {
         self.overlay.walk(family, range, direction)
     }
 
-    fn link_hints(&self) -> Option<&LinkHints> {
-        self.overlay.link_hints()
-    }
-
-    fn list_cache(&self) -> Option<&ListCache> {
-        self.overlay.list_cache()
+    fn caches(&self) -> Option<&SharedCaches> {
+        self.overlay.caches()
     }
 }
 

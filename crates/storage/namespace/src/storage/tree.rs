@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use types::{BLOCK_LENGTH_MAX, FileKind, Lin, Name, OperationError};
 
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::schema::keys::{EntryKey, ExtentKey, Key as _, KeyRange, LinkKey, XattrKey};
 use crate::schema::rows::{EntryRow, InodeRow, end_of, xattr_length};
 use crate::schema::tables::{Entries, Extents, Inodes, Links, Xattrs};
 use crate::storage::database::{Direction, Rows};
 use crate::storage::history::{
-    KeyAndVersion, ReadPoint, Scanned, Version, Versions, last_version, scan_versions, version, versions,
+    KeyAndVersion, ReadPoint, Scanned, Version, Versions, scan_versions, version, versions, versions_down,
 };
 
 /// Maximum path length in bytes (Linux `PATH_MAX`).
@@ -32,7 +32,7 @@ pub fn file(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<InodeRow, Fai
 }
 
 /// Looks up a directory entry.
-pub fn entry(rows: &dyn Rows, point: ReadPoint, key: &EntryKey) -> Result<Option<EntryRow>, StoreError> {
+pub fn entry(rows: &dyn Rows, point: ReadPoint, key: &EntryKey) -> Result<Option<EntryRow>> {
     Ok(version::<Entries>(rows, point, key)?.map(|version| version.row))
 }
 
@@ -43,13 +43,13 @@ pub fn existing_entry(rows: &dyn Rows, point: ReadPoint, key: &EntryKey) -> Resu
 }
 
 /// Iterates over an inode's links as (parent, name), ordered by parent.
-pub fn links(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> impl Iterator<Item = Result<(Lin, Name), StoreError>> {
-    let range = KeyRange::prefix(lin.encode());
+pub fn links(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> impl Iterator<Item = Result<(Lin, Name)>> {
+    let range = KeyRange::of(lin);
     versions::<Links>(rows, point, range).map(|row| row.map(|(LinkKey { parent, name, .. }, _)| (parent, name)))
 }
 
 /// Returns the parent of an inode's first link; `None` for the root and for unlinked inodes.
-pub fn parent(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<Option<Lin>, StoreError> {
+pub fn parent(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<Option<Lin>> {
     Ok(links(rows, point, lin).next().transpose()?.map(|(parent, _)| parent))
 }
 
@@ -60,31 +60,31 @@ pub fn parents(
     point: ReadPoint,
     lin: Lin,
     has_one_link: bool,
-) -> Result<impl Iterator<Item = Result<Lin, StoreError>>, StoreError> {
+) -> Result<impl Iterator<Item = Result<Lin>>> {
     let hinted = hinted_parent(rows, point, lin, has_one_link)?;
     let scanned = hinted.is_none().then(|| links(rows, point, lin)).into_iter().flatten();
     Ok(hinted.map(Ok).into_iter().chain(scanned.map(|link| link.map(|(parent, _)| parent))))
 }
 
 /// Like [`parent`], for an inode that is known to be a directory. Leaves a hint for the next call.
-pub fn parent_of_directory(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<Option<Lin>, StoreError> {
+pub fn parent_of_directory(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<Option<Lin>> {
     if let Some(parent) = hinted_parent(rows, point, lin, true)? {
         return Ok(Some(parent));
     }
     let Some((parent, name)) = links(rows, point, lin).next().transpose()? else { return Ok(None) };
-    if let Some(hints) = rows.link_hints() {
-        hints.insert(LinkKey { lin, parent, name }, FileKind::Directory);
+    if let Some(caches) = rows.caches() {
+        caches.links.insert(LinkKey { lin, parent, name }, FileKind::Directory);
     }
     Ok(Some(parent))
 }
 
-fn hinted_parent(rows: &dyn Rows, point: ReadPoint, lin: Lin, has_one_link: bool) -> Result<Option<Lin>, StoreError> {
-    let Some(link) = rows.link_hints().and_then(|hints| hints.get(lin, has_one_link)) else { return Ok(None) };
+fn hinted_parent(rows: &dyn Rows, point: ReadPoint, lin: Lin, has_one_link: bool) -> Result<Option<Lin>> {
+    let Some(link) = rows.caches().and_then(|caches| caches.links.get(lin, has_one_link)) else { return Ok(None) };
     Ok(version::<Links>(rows, point, &link)?.map(|_| link.parent))
 }
 
 /// Returns the path components from the root to a directory, or `None` if they exceed `PATH_MAX`.
-pub fn path_components(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<Option<Vec<Name>>, StoreError> {
+pub fn path_components(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<Option<Vec<Name>>> {
     let mut names = Vec::new();
     let mut length = 0;
     let mut above = lin;
@@ -101,23 +101,14 @@ pub fn path_components(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<Op
 }
 
 /// Iterates over the extents that overlap `from.offset..end`, including orphans.
-pub fn stored_extents(
-    rows: &dyn Rows,
-    point: ReadPoint,
-    from: ExtentKey,
-    end: u64,
-) -> Result<Versions<'_, Extents>, StoreError> {
+pub fn stored_extents(rows: &dyn Rows, point: ReadPoint, from: ExtentKey, end: u64) -> Result<Versions<'_, Extents>> {
     let first = extent_across(rows, point, from)?.map_or(from, |(key, _)| key);
     let end = ExtentKey { offset: end.max(first.offset), ..from };
     Ok(versions::<Extents>(rows, point, KeyRange::all().from(&first).until(&end)))
 }
 
 /// Returns the extent, possibly an orphan, that starts before an offset and ends after it.
-pub fn extent_across(
-    rows: &dyn Rows,
-    point: ReadPoint,
-    at: ExtentKey,
-) -> Result<Option<KeyAndVersion<Extents>>, StoreError> {
+pub fn extent_across(rows: &dyn Rows, point: ReadPoint, at: ExtentKey) -> Result<Option<KeyAndVersion<Extents>>> {
     if at.offset == 0 {
         return Ok(None);
     }
@@ -125,7 +116,7 @@ pub fn extent_across(
     let first = ExtentKey { offset: at.offset.saturating_sub(BLOCK_LENGTH_MAX.into()), ..at };
     let before = KeyRange { start: first.encode(), end: Some(at.encode()) };
     let reaches = |(key, version): &KeyAndVersion<Extents>| end_of(key.offset, &version.row) > at.offset;
-    Ok(last_version::<Extents>(rows, point, before)?.filter(reaches))
+    Ok(versions_down::<Extents>(rows, point, before).next().transpose()?.filter(reaches))
 }
 
 /// Iterates over all extent rows from an offset on, visible or not, so that the caller can bound its work. Returns
@@ -135,8 +126,8 @@ pub fn scan_extents(
     point: ReadPoint,
     from: ExtentKey,
     limit: usize,
-) -> Result<Option<impl Iterator<Item = Scanned<Extents>>>, StoreError> {
-    let content = KeyRange::prefix(from.content.encode());
+) -> Result<Option<impl Iterator<Item = Scanned<Extents>>>> {
+    let content = KeyRange::of(from.content);
     let mut before = scan_versions::<Extents>(rows, point, content.clone().until(&from), Direction::Reverse);
     let mut first = from;
     for scanned in 1.. {
@@ -157,13 +148,13 @@ pub fn scan_extents(
 }
 
 /// Iterates over an inode's extended attributes in name order.
-pub fn xattrs(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreError>> {
-    let range = KeyRange::prefix(lin.encode());
+pub fn xattrs(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> impl Iterator<Item = Result<(Bytes, Bytes)>> {
+    let range = KeyRange::of(lin);
     versions::<Xattrs>(rows, point, range).map(|row| row.map(|(XattrKey { name, .. }, version)| (name, version.row)))
 }
 
 /// Counts an inode's extended attributes, and sums their lengths.
-pub fn xattr_totals(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<(u32, u64), StoreError> {
+pub fn xattr_totals(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<(u32, u64)> {
     xattrs(rows, point, lin).try_fold((0, 0), |(count, length), xattr| {
         xattr.map(|(name, value)| (count + 1, length + xattr_length(&name, &value)))
     })

@@ -15,11 +15,10 @@ use types::{
 
 use super::pools::{check_group_count, existing_pool, push_replica, take_replica};
 use crate::blocks::replicas::{ReplicaPresence, queued_repairs};
-use crate::error::{Failure, StoreError, no_record, out_of_range};
+use crate::error::{Failure, Result, no_record, out_of_range};
 use crate::schema::keys::GroupBlockKey;
 use crate::schema::tables::{GroupBlocks, Pgs};
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Transaction};
 
 /// Maximum blocks scanned per step.
 const BLOCKS_MAX: u32 = 10_000;
@@ -92,7 +91,7 @@ pub fn backfill_step(tx: &mut Transaction<'_>, groups: &[PgId], blocks_max: u32)
 }
 
 /// Does a group's pending work, decrementing `budget` for each block.
-fn advance(tx: &mut Transaction<'_>, pg: PgId, budget: &mut usize) -> Result<(), StoreError> {
+fn advance(tx: &mut Transaction<'_>, pg: PgId, budget: &mut usize) -> Result<()> {
     let Some(mut group) = tx.row::<Pgs>(&pg)? else { return Ok(()) };
     let usage = tx.group_usage(pg)?;
     for node in usage.former_members(&group) {
@@ -108,7 +107,7 @@ fn advance(tx: &mut Transaction<'_>, pg: PgId, budget: &mut usize) -> Result<(),
 }
 
 /// Removes the repair rows of a node that has left the group.
-fn forget_repairs(tx: &mut Transaction<'_>, pg: PgId, node: NodeId, budget: &mut usize) -> Result<(), StoreError> {
+fn forget_repairs(tx: &mut Transaction<'_>, pg: PgId, node: NodeId, budget: &mut usize) -> Result<()> {
     let blocks = queued_repairs(&*tx, node, pg).take(*budget).collect::<Result<Vec<BlockId>, _>>()?;
     *budget -= blocks.len();
     blocks.into_iter().try_for_each(|block| tx.record_replica(block, node, ReplicaPresence::Present))
@@ -121,7 +120,7 @@ fn queue_missing(
     node: NodeId,
     mut backfill: Backfill,
     budget: &mut usize,
-) -> Result<(), StoreError> {
+) -> Result<()> {
     let (BackfillScan::UpTo(after), 1..) = (backfill.scan, *budget) else { return Ok(()) };
     let rest = GroupBlockKey::range(pg, after);
     let blocks = tx.rows::<GroupBlocks>(rest).take(*budget).collect::<Result<Vec<_>, _>>()?;
@@ -139,7 +138,7 @@ fn queue_missing(
 }
 
 /// Activates a new replica that has every block, and removes the source of its move.
-fn activate_if_complete(tx: &mut Transaction<'_>, group: &mut PlacementGroup, node: NodeId) -> Result<(), StoreError> {
+fn activate_if_complete(tx: &mut Transaction<'_>, group: &mut PlacementGroup, node: NodeId) -> Result<()> {
     let mut usage = tx.group_usage(group.id)?;
     if !usage.can_activate(node) {
         return Ok(());

@@ -6,11 +6,9 @@ use types::{
 };
 
 use super::backfill;
-use crate::error::{Failure, StoreError, no_record, out_of_range};
-use crate::schema::keys::KeyRange;
+use crate::error::{Failure, Result, check_at_most, in_use, no_record, out_of_range};
 use crate::schema::tables::{GroupUsages, Nodes, Pgs, Pools};
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Transaction};
 
 /// Maximum replicas per placement group: the width of a [`types::ReplicaSet`].
 pub const REPLICAS_MAX: u8 = 16;
@@ -94,8 +92,7 @@ fn shrink(tx: &mut Transaction<'_>) -> Result<(), Failure> {
 
 fn delete(tx: &mut Transaction<'_>, id: PoolId) -> Result<(), Failure> {
     let pool = existing_pool(tx, id)?;
-    let name = pool.name();
-    let in_use = OperationError::InUse { what: RecordKind::Pool, name, by: UseKind::Data, user: String::new() };
+    let in_use = in_use(RecordKind::Pool, pool.name(), UseKind::Data);
     let is_target = pool.shards.is_some() && existing_pool(tx, pool.owner())?.conversion_target() == pool.shards;
     if id == PoolId::DEFAULT || is_target || crate::rules::names_pool(&*tx, id)? {
         return Err(in_use.into());
@@ -145,10 +142,7 @@ fn add_groups(tx: &mut Transaction<'_>, pool: PoolId, seen: u32, groups: &[Vec<N
 
 /// Rejects an operation that names too many placement groups.
 pub const fn check_group_count(groups: usize) -> Result<(), OperationError> {
-    if groups <= GROUPS_PER_OPERATION_MAX {
-        return Ok(());
-    }
-    Err(out_of_range(Quantity::Groups, groups, GROUPS_PER_OPERATION_MAX))
+    check_at_most(Quantity::Groups, groups, GROUPS_PER_OPERATION_MAX)
 }
 
 /// Appends a replica on an existing volume of a node outside the group.
@@ -187,11 +181,11 @@ fn replicated_pool(tx: &Transaction<'_>, id: PoolId) -> Result<Pool, Failure> {
     Ok(tx.row::<Pools>(&id)?.filter(|pool| pool.shards.is_none()).ok_or_else(|| no_record(RecordKind::Pool, id))?)
 }
 
-pub fn all_pools(tx: &Transaction<'_>) -> Result<Vec<Pool>, StoreError> {
-    tx.rows::<Pools>(KeyRange::all()).map(|row| row.map(|(_, pool)| pool)).collect()
+pub fn all_pools(tx: &Transaction<'_>) -> Result<Vec<Pool>> {
+    tx.all::<Pools>().map(|row| row.map(|(_, pool)| pool)).collect()
 }
 
-fn groups_of(tx: &Transaction<'_>, pool: PoolId) -> Result<Vec<PgId>, StoreError> {
-    let groups = tx.rows::<Pgs>(KeyRange::all()).collect::<Result<Vec<_>, _>>()?;
+fn groups_of(tx: &Transaction<'_>, pool: PoolId) -> Result<Vec<PgId>> {
+    let groups = tx.all::<Pgs>().collect::<Result<Vec<_>, _>>()?;
     Ok(groups.into_iter().filter(|(_, group)| group.pool == pool).map(|(id, _)| id).collect())
 }

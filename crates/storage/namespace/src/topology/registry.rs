@@ -7,11 +7,10 @@ use types::{
 
 use super::pools::GROUPS_MAX;
 use crate::error::{Failure, no_record, out_of_range};
-use crate::schema::keys::{KeyRange, NameKey, Named};
+use crate::schema::keys::{NameKey, Named};
 use crate::schema::tables::{Names, Nodes, Pgs, Pools};
 use crate::schema::validate::check_record_name;
-use crate::storage::read::Read as _;
-use crate::storage::transaction::Transaction;
+use crate::storage::{Read as _, Transaction};
 
 /// Registers a node, or returns the existing node with the same key.
 ///
@@ -74,7 +73,7 @@ pub fn remove_volume(tx: &mut Transaction<'_>, id: NodeId, volume: VolumeId) -> 
 }
 
 fn require_no_replicas(tx: &Transaction<'_>, node: NodeId, volumes: &[VolumeId]) -> Result<(), Failure> {
-    for row in tx.rows::<Pgs>(KeyRange::all()) {
+    for row in tx.all::<Pgs>() {
         let (pg, group) = row?;
         if group.replica_of(node).is_some_and(|replica| volumes.contains(&replica.volume)) {
             return Err(OperationError::HasReplica { pg, node }.into());
@@ -85,7 +84,7 @@ fn require_no_replicas(tx: &Transaction<'_>, node: NodeId, volumes: &[VolumeId])
 
 /// Returns the requested name, with the node ID appended until no other node has it.
 fn unique_name(tx: &Transaction<'_>, id: NodeId, requested: &str) -> Result<String, Failure> {
-    let nodes = tx.rows::<Nodes>(KeyRange::all()).collect::<Result<Vec<_>, _>>()?;
+    let nodes = tx.all::<Nodes>().collect::<Result<Vec<_>, _>>()?;
     let mut name = if Node::is_valid_name(requested) { requested } else { "node" }.to_owned();
     while nodes.iter().any(|(_, node)| node.id != id && node.name == name) {
         name = format!("{name}-{id}");
@@ -95,7 +94,7 @@ fn unique_name(tx: &Transaction<'_>, id: NodeId, requested: &str) -> Result<Stri
 
 /// Creates the first pool. No-op if a pool exists.
 pub fn form_pool(tx: &mut Transaction<'_>, replicas: u16, groups: u32, nodes: &[NodeId]) -> Result<Outcome, Failure> {
-    if tx.rows::<Pools>(KeyRange::all()).next().transpose()?.is_some() {
+    if tx.all::<Pools>().next().transpose()?.is_some() {
         return Ok(Outcome::Done);
     }
     let mut members = nodes.iter().map(|&id| existing(tx, id)).collect::<Result<Vec<_>, _>>()?;
@@ -104,7 +103,7 @@ pub fn form_pool(tx: &mut Transaction<'_>, replicas: u16, groups: u32, nodes: &[
     check_pool(replicas, groups, &members)?;
     let pool = Pool::new(PoolId::DEFAULT, replicas);
     (tx.progress.last_ids.pool, tx.progress.last_ids.group) = (pool.id.0, groups);
-    let is_declustered = tx.format_level()? >= Feature::DiskRecords.level();
+    let is_declustered = tx.has_feature(Feature::DiskRecords)?;
     for group in placement::spread(&pool, groups, &members, is_declustered) {
         tx.put::<Pgs>(&group.id, &group);
     }
@@ -120,13 +119,11 @@ fn check_pool(replicas: u16, groups: u32, members: &[Node]) -> Result<(), Operat
     if groups == 0 || groups as usize > GROUPS_MAX {
         return Err(out_of_range(Quantity::PlacementGroups, groups as usize, GROUPS_MAX));
     }
-    match members.iter().find(|node| node.volumes.is_empty()) {
-        Some(node) => Err(no_record(RecordKind::VolumeOfNode, node.id)),
-        None => Ok(()),
-    }
+    let without_volume = members.iter().find(|node| node.volumes.is_empty());
+    without_volume.map_or(Ok(()), |node| Err(no_record(RecordKind::VolumeOfNode, node.id)))
 }
 
-fn existing(tx: &Transaction<'_>, id: NodeId) -> Result<Node, Failure> {
+pub fn existing(tx: &Transaction<'_>, id: NodeId) -> Result<Node, Failure> {
     Ok(tx.row::<Nodes>(&id)?.ok_or(OperationError::NoNode { node: id })?)
 }
 

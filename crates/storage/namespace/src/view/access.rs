@@ -4,17 +4,15 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use types::{AccessLists, Acl, Lin, OperationError, Permissions, Record as _, Subject};
+use types::{AccessLists, Acl, Lin, OperationError, Permissions, Subject};
 
 use super::View;
 use crate::access::{AliasScope, Guard, Need, Protected, is_beneath};
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result, unless_rejected};
 use crate::schema::keys::RecordKey;
 use crate::schema::rows::FinalPermissions;
 use crate::schema::tables::Records;
-use crate::storage::list_cache::access_lists;
-use crate::storage::read::Read as _;
-use crate::storage::tree;
+use crate::storage::{Read as _, access_lists, tree};
 
 /// Authorization, at the head or at the view's snapshot.
 impl View {
@@ -47,10 +45,8 @@ impl View {
     pub fn permits(&self, subject: &Subject, lin: Lin, wanted: Permissions) -> Result<bool, Failure> {
         let cost = Cell::default();
         let guard = Guard::new(&*self.rows, self.point, subject, &cost)?;
-        let Protected { attributes, acl } = match guard.authorize(lin, Need::Attributes) {
-            Err(Failure::Rejected(_)) => return Ok(false),
-            inode => inode?,
-        };
+        let reached = unless_rejected(guard.authorize(lin, Need::Attributes))?;
+        let Some(Protected { attributes, acl }) = reached else { return Ok(false) };
         Ok(subject.credentials.may(&attributes, acl.as_ref(), wanted) && guard.limit(&attributes)?.contains(wanted))
     }
 
@@ -76,15 +72,10 @@ impl View {
         if acl.alias().is_none() {
             return Ok(acl);
         }
-        let (lists, cost) = (&*self.access_lists()?, &Cell::default());
-        let scope = AliasScope {
-            rows: &*self.rows,
-            point: self.point,
-            lists,
-            cost,
-            root: Lin::ROOT,
-            known: RefCell::default(),
-        };
+        let rows = &*self.rows;
+        let lists = &*self.access_lists()?;
+        let cost = &Cell::default();
+        let scope = AliasScope { rows, point: self.point, lists, cost, root: Lin::ROOT, known: RefCell::default() };
         scope.confine(&self.attributes(lin)?, acl)
     }
 
@@ -94,13 +85,13 @@ impl View {
     }
 
     /// Returns the access lists. Like all records, they are read at the head.
-    pub fn access_lists(&self) -> Result<Arc<AccessLists>, StoreError> {
+    pub fn access_lists(&self) -> Result<Arc<AccessLists>> {
         access_lists(&*self.rows)
     }
 
     /// Returns a number that grows with each change of the access lists, or 0 if there has been none.
-    pub fn access_version(&self) -> Result<u64, StoreError> {
-        let key = RecordKey { kind: AccessLists::KIND.to_owned(), name: AccessLists::NAME.to_owned() };
+    pub fn access_version(&self) -> Result<u64> {
+        let key = RecordKey::of::<AccessLists>(AccessLists::NAME);
         Ok(self.rows.row::<Records>(&key)?.map_or(0, |row| row.modified.0))
     }
 

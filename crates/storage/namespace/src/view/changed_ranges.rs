@@ -10,15 +10,13 @@ use types::{Lin, Revision, SnapshotId};
 
 use super::View;
 use super::tree::live_extents;
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::fs::truncate::Truncations;
 use crate::schema::family::Family;
 use crate::schema::keys::{ContentKey, ExtentKey, Key as _, KeyRange};
 use crate::schema::rows::{Body, end_of};
 use crate::schema::tables::{Deadlist, Extents, Snapshots};
-use crate::storage::history::{ReadPoint, version};
-use crate::storage::read::{Read as _, decode_key};
-use crate::storage::tree;
+use crate::storage::{Read as _, ReadPoint, decode_key, tree, version};
 
 /// Maximum dead extents per file, whose ranges take 16 MiB.
 const DEAD_EXTENTS_MAX: usize = 1 << 20;
@@ -63,12 +61,7 @@ impl View {
     }
 
     /// Returns the range of each extent that `base` sees and `to` does not, unless there are too many.
-    fn dead_ranges(
-        &self,
-        content: ContentKey,
-        base: Revision,
-        to: Revision,
-    ) -> Result<Option<Vec<Range<u64>>>, StoreError> {
+    fn dead_ranges(&self, content: ContentKey, base: Revision, to: Revision) -> Result<Option<Vec<Range<u64>>>> {
         let mut ranges = Vec::new();
         // This includes snapshots that are being deleted, whose entries have not all moved yet.
         for snapshot in self.rows.rows::<Snapshots>(KeyRange::all().from(&SnapshotId(base.0)).until(&SnapshotId(to.0)))

@@ -1,20 +1,22 @@
-//! Snapshot diffs.
+//! Snapshot diffs, by inode and by path.
 //!
 //! Every change to a LIN writes its inode, so a LIN differs between two snapshots exactly if they see different inode
 //! versions. The change index supplies the candidates: all LINs whose row is newer than the base. The cost is
 //! proportional to the changes, not to the size of the tree.
 
-use types::{Lin, OperationError, Principal, Quantity, Revision, SessionId, SnapshotId};
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use types::{Attributes, FileKind, Lin, Name, OperationError, Principal, Quantity, Revision, SessionId, SnapshotId};
 
 use super::View;
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result, StoreError};
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{ChangedKey, Key as _, KeyRange, next_key};
 use crate::schema::rows::ChangedRow;
 use crate::schema::tables::{Changes, Inodes, Links, Sessions};
 use crate::session::closed::{self, ClosedSession};
-use crate::storage::history::{ReadPoint, version, versions};
-use crate::storage::read::Read as _;
+use crate::storage::{Read as _, ReadPoint, version, versions};
 
 /// A LIN that differs between two snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,9 +69,22 @@ pub struct Writer {
     pub label: String,
 }
 
+/// A path that was added (only `new`), removed (only `old`), modified (both equal) or renamed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PathChange {
+    /// The path in the older snapshot.
+    pub old: Option<Bytes>,
+    /// The path in the newer snapshot.
+    pub new: Option<Bytes>,
+    /// The type of the inode.
+    pub kind: FileKind,
+}
+
+type Link = (Lin, Name);
+
 impl View {
     /// Returns the last writer of a file at the head, or `None` if the file is gone or no session wrote it.
-    pub fn writer(&self, lin: Lin) -> Result<Option<Writer>, StoreError> {
+    pub fn writer(&self, lin: Lin) -> Result<Option<Writer>> {
         let Some(inode) = version::<Inodes>(&*self.rows, ReadPoint::Head, &lin)? else { return Ok(None) };
         let row = self.rows.row::<Changes>(&ChangedKey { revision: inode.row.changed, lin })?.unwrap_or_default();
         let Some(session) = row.session else { return Ok(None) };
@@ -77,10 +92,8 @@ impl View {
             Some(open) => (open.owner, open.label),
             None => {
                 let closed = self.record::<ClosedSession>(&closed::slot(session))?.map(|stored| stored.value);
-                closed
-                    .filter(|closed| closed.id == session)
-                    .map(|closed| (closed.owner, closed.label))
-                    .unwrap_or_default()
+                let closed = closed.filter(|closed| closed.id == session);
+                closed.map(|closed| (closed.owner, closed.label)).unwrap_or_default()
             }
         };
         Ok(Some(Writer { session, uid: row.uid, owner, label }))
@@ -129,7 +142,7 @@ impl View {
         after: Option<ChangeCursor>,
         last: ChangeCursor,
         limit: usize,
-    ) -> Result<Vec<ChangeCursor>, StoreError> {
+    ) -> Result<Vec<ChangeCursor>> {
         let range = KeyRange { start: Vec::new(), end: Some(next_key(&last.0.encode())) };
         let range = range.after_cursor(after.map(|cursor| cursor.0));
         if range.is_empty() {
@@ -139,17 +152,12 @@ impl View {
     }
 
     /// Returns the parent of a directory and the revision that gave it its present name, unless it has none.
-    pub fn last_move(&self, directory: Lin) -> Result<Option<(Lin, Revision)>, StoreError> {
-        let link = versions::<Links>(&*self.rows, self.point, KeyRange::prefix(directory.encode())).next();
+    pub fn last_move(&self, directory: Lin) -> Result<Option<(Lin, Revision)>> {
+        let link = versions::<Links>(&*self.rows, self.point, KeyRange::of(directory)).next();
         Ok(link.transpose()?.map(|(key, version)| (key.parent, version.revision)))
     }
 
-    fn all_as_created(
-        &self,
-        to: Revision,
-        after: Option<ChangeCursor>,
-        limit: usize,
-    ) -> Result<ChangePage, StoreError> {
+    fn all_as_created(&self, to: Revision, after: Option<ChangeCursor>, limit: usize) -> Result<ChangePage> {
         let range = KeyRange::all().after_cursor(after.map(ChangeCursor::lin));
         let mut page = ChangePage::default();
         for row in versions::<Inodes>(&*self.rows, ReadPoint::At(to), range).take(limit) {
@@ -166,7 +174,7 @@ impl View {
         to: Revision,
         after: Option<ChangeCursor>,
         limit: usize,
-    ) -> Result<ChangePage, StoreError> {
+    ) -> Result<ChangePage> {
         let first = ChangedKey { revision: base.next(), lin: Lin(0) };
         let range = KeyRange::all().from(&first).after_cursor(after.map(|cursor| cursor.0));
         let mut page = ChangePage::default();
@@ -180,13 +188,8 @@ impl View {
     }
 
     /// Verifies a candidate from the index against the inode at both snapshots.
-    fn change_of(
-        &self,
-        ChangedKey { revision, lin }: ChangedKey,
-        row: ChangedRow,
-        base: Revision,
-        to: Revision,
-    ) -> Result<Option<Change>, StoreError> {
+    fn change_of(&self, key: ChangedKey, row: ChangedRow, base: Revision, to: Revision) -> Result<Option<Change>> {
+        let ChangedKey { revision, lin } = key;
         let birth =
             |at| Ok::<_, StoreError>(version::<Inodes>(&*self.rows, ReadPoint::At(at), &lin)?.map(|v| v.revision));
         let flags = ChangeFlags::from_bits(row.flags);
@@ -207,6 +210,75 @@ impl View {
             _ => flags,
         };
         Ok(Some(Change { lin, flags }))
+    }
+
+    /// Describes by path how an inode that [`View::changed_since`] reported differs between this view and `newer`. As in
+    /// `zfs diff`, a renamed directory is one change, whatever it contains.
+    pub fn path_changes(&self, newer: &Self, lin: Lin) -> Result<Vec<PathChange>, Failure> {
+        let (before, old_links) = self.with_links(lin)?;
+        let (after, new_links) = newer.with_links(lin)?;
+        let Some(kind) = before.as_ref().or(after.as_ref()).map(|attributes| attributes.kind) else {
+            return Ok(Vec::new());
+        };
+        let mut removed = old_links.difference(&new_links).map(|link| self.path_of(link));
+        let mut added = new_links.difference(&old_links).map(|link| newer.path_of(link));
+        let mut changes = Vec::new();
+        while let (old, new) = (removed.next().transpose()?, added.next().transpose()?)
+            && (old.is_some() || new.is_some())
+        {
+            changes.push(PathChange { old, new, kind });
+        }
+        if let (Some(before), Some(after)) = (before, after)
+            && (changes.is_empty() || self.differs_beyond_links(newer, &before, &after)?)
+        {
+            let root = (lin == Lin::ROOT).then(|| Ok(Bytes::from_static(b"/")));
+            for path in new_links.iter().map(|link| newer.path_of(link)).chain(root) {
+                let path = Some(path?);
+                changes.push(PathChange { old: path.clone(), new: path, kind });
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Returns the path of an inode's first link, or `<inode N>` if it has none.
+    pub(super) fn first_path(&self, lin: Lin) -> Result<Bytes, Failure> {
+        self.links(lin)?.first().map_or_else(|| Ok(format!("<inode {lin}>").into()), |link| self.path_of(link))
+    }
+
+    fn with_links(&self, lin: Lin) -> Result<(Option<Attributes>, BTreeSet<Link>), Failure> {
+        match self.attributes(lin) {
+            Ok(attributes) => Ok((Some(attributes), self.links(lin)?.into_iter().collect())),
+            Err(Failure::Rejected(OperationError::NoInode { .. })) => Ok((None, BTreeSet::new())),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns whether more has changed than a rename or link would change.
+    fn differs_beyond_links(&self, newer: &Self, before: &Attributes, after: &Attributes) -> Result<bool, Failure> {
+        let lin = before.lin;
+        if *after != (Attributes { nlink: after.nlink, ctime: after.ctime, revision: after.revision, ..before.clone() })
+            || self.content(lin)? != newer.content(lin)?
+            || self.xattrs(lin)? != newer.xattrs(lin)?
+        {
+            return Ok(true);
+        }
+        // A program may have overwritten data and then reset the modification time.
+        let mut offset = (before.kind == FileKind::File).then_some(0);
+        while let Some(start) = offset {
+            let old = self.list_extents(lin, start, 1024)?;
+            let new = newer.list_extents(lin, start, 1024)?;
+            if old.extents != new.extents {
+                return Ok(true);
+            }
+            offset = old.next.or(new.next);
+        }
+        Ok(false)
+    }
+
+    /// Returns the path of a link. A directory whose path exceeds `PATH_MAX` is named by its inode number.
+    fn path_of(&self, (parent, name): &Link) -> Result<Bytes, Failure> {
+        let directory = self.directory_path(*parent)?.unwrap_or_else(|| format!("<inode {parent}>").into());
+        Ok([directory.strip_suffix(b"/").unwrap_or(&directory), b"/", name.as_bytes()].concat().into())
     }
 }
 

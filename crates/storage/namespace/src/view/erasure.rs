@@ -6,13 +6,12 @@ use types::{BlockId, BlockLocation, Digest, ErasurePolicy, Lin, PgId, PoolId};
 
 use super::View;
 use crate::blocks::mappings::{Use, decoded};
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::family::Family;
-use crate::schema::keys::{Key as _, KeyRange, next_key};
+use crate::schema::keys::{KeyRange, next_key};
 use crate::schema::rows::BlockExtentRow;
 use crate::schema::tables::Pgs;
-use crate::storage::database::Rows as _;
-use crate::storage::read::Read as _;
+use crate::storage::{Read as _, Rows as _};
 
 /// The rows that one page reads.
 const PAGE_ROWS: usize = 1024;
@@ -43,7 +42,7 @@ pub struct ExtentSearch(KeyRange);
 impl ExtentSearch {
     /// Starts a search of one file, or of all.
     pub fn new(lin: Option<Lin>) -> Self {
-        Self(lin.map_or_else(KeyRange::all, |lin| KeyRange::prefix(lin.encode())))
+        Self(lin.map_or_else(KeyRange::all, KeyRange::of))
     }
 }
 
@@ -58,10 +57,7 @@ pub struct MovedPage {
 
 impl View {
     /// Returns the uncoded blocks in the next page of a search, possibly repeated, and the rest of the search.
-    pub fn uncoded_blocks(
-        &self,
-        search: ExtentSearch,
-    ) -> Result<(Vec<UncodedBlock>, Option<ExtentSearch>), StoreError> {
+    pub fn uncoded_blocks(&self, search: ExtentSearch) -> Result<(Vec<UncodedBlock>, Option<ExtentSearch>)> {
         let policies: BTreeMap<_, _> =
             self.pools()?.into_iter().filter_map(|pool| Some((pool.id, pool.erasure?))).collect();
         if policies.is_empty() {
@@ -79,26 +75,15 @@ impl View {
                 && let Some(&policy) = policies.get(&group.pool)
             {
                 let BlockExtentRow { block, digest, block_length: length, .. } = row;
-                found.push(UncodedBlock {
-                    lin: mapping.content.lin,
-                    block,
-                    digest,
-                    length,
-                    pg,
-                    pool: group.pool,
-                    policy,
-                });
+                let lin = mapping.content.lin;
+                found.push(UncodedBlock { lin, block, digest, length, pg, pool: group.pool, policy });
             }
         }
         Ok((found, rest))
     }
 
     /// Returns the blocks in the groups that `is_wanted` selects, among the next page of moved blocks after `after`.
-    pub fn moved_blocks(
-        &self,
-        after: Option<BlockId>,
-        is_wanted: impl Fn(PgId) -> bool,
-    ) -> Result<MovedPage, StoreError> {
+    pub fn moved_blocks(&self, after: Option<BlockId>, is_wanted: impl Fn(PgId) -> bool) -> Result<MovedPage> {
         let rows = self.moved(after, PAGE_ROWS)?;
         let mut page = MovedPage { blocks: Vec::new(), next: rows.get(PAGE_ROWS - 1).map(|(block, _)| *block) };
         for (block, location) in rows {

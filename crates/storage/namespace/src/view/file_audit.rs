@@ -5,13 +5,12 @@ use std::cmp::Reverse;
 use types::{Actor, FileAuditGap, FileEvent, FileEventFilter, Lin, Revision, SessionId, Timestamp};
 
 use super::View;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::file_audit::{self, block, shares, summary};
 use crate::schema::keys::{KeyRange, OpenKey, Stream, SummaryKey};
 use crate::schema::rows::{FileAuditRow, SummaryRow};
 use crate::schema::tables::{EventSummaries, Opens, SessionHandle};
-use crate::storage::database::Direction;
-use crate::storage::read::Read as _;
+use crate::storage::{Direction, Read as _};
 
 /// The most blocks of each stream that are unpacked for one page.
 const BLOCKS_PER_PAGE_MAX: usize = 1000;
@@ -54,7 +53,7 @@ pub struct OpenHandle {
 /// The file audit. Always read at the head.
 impl View {
     /// Returns the status of the file audit.
-    pub fn file_audit(&self) -> Result<FileAuditStatus, StoreError> {
+    pub fn file_audit(&self) -> Result<FileAuditStatus> {
         let FileAuditRow { bytes_max, complete_after, complete_since, is_pruned, changes, accesses, .. } =
             file_audit::current(&self.progress).with_widest_gap();
         let bytes = changes.bytes() + accesses.bytes();
@@ -62,7 +61,7 @@ impl View {
     }
 
     /// Returns which changes after a revision are missing, the newest gap first.
-    pub fn file_audit_gaps(&self, after: Revision) -> Result<Vec<FileAuditGap>, StoreError> {
+    pub fn file_audit_gaps(&self, after: Revision) -> Result<Vec<FileAuditGap>> {
         let FileAuditRow { complete_after, complete_since, share_gap, .. } = file_audit::current(&self.progress);
         let time = complete_since.unwrap_or_default();
         let mut gaps = vec![FileAuditGap { until: complete_after, time, path: "/".into(), actor: None }];
@@ -80,7 +79,7 @@ impl View {
         filter: &FileEventFilter,
         before: Option<Revision>,
         limit: usize,
-    ) -> Result<FileEventPage, StoreError> {
+    ) -> Result<FileEventPage> {
         let limit = limit.max(1);
         let mut events = Vec::new();
         let mut next = None;
@@ -106,7 +105,7 @@ impl View {
         filter: &FileEventFilter,
         before: Revision,
         limit: usize,
-    ) -> Result<FileEventPage, StoreError> {
+    ) -> Result<FileEventPage> {
         let counts = file_audit::current(&self.progress).counts(stream);
         let is_wanted = |event: &FileEvent| event.revision < before && filter.matches(event);
         let mut events = block::read_open(&*self.rows, stream, counts)?;
@@ -132,7 +131,7 @@ impl View {
         stream: Stream,
         pruned: Revision,
         before: Revision,
-    ) -> impl Iterator<Item = Result<(SummaryKey, SummaryRow), StoreError>> {
+    ) -> impl Iterator<Item = Result<(SummaryKey, SummaryRow)>> {
         let all = SummaryKey::after(stream, pruned);
         let boundary = SummaryKey { stream, last: before };
         let across = self.rows.rows::<EventSummaries>(all.clone().from(&boundary)).take(1);
@@ -142,7 +141,7 @@ impl View {
     }
 
     /// Returns up to `limit` changes, reads and denials after a revision, oldest first. It is empty at the end.
-    pub fn file_events_after(&self, after: Revision, limit: usize) -> Result<Vec<FileEvent>, StoreError> {
+    pub fn file_events_after(&self, after: Revision, limit: usize) -> Result<Vec<FileEvent>> {
         let mut events = self.stream_after(Stream::Changes, after, limit)?;
         events.extend(self.stream_after(Stream::Accesses, after, limit)?);
         events.sort_by_key(|event| event.revision);
@@ -151,7 +150,7 @@ impl View {
     }
 
     /// Returns a stream's first events after a revision: at least `limit`, or else all.
-    fn stream_after(&self, stream: Stream, after: Revision, limit: usize) -> Result<Vec<FileEvent>, StoreError> {
+    fn stream_after(&self, stream: Stream, after: Revision, limit: usize) -> Result<Vec<FileEvent>> {
         let counts = file_audit::current(&self.progress).counts(stream);
         let is_later = |event: &FileEvent| event.revision > after;
         let mut events = Vec::new();
@@ -169,7 +168,7 @@ impl View {
     }
 
     /// Returns up to `limit` open handles after the given one, ordered by inode and session.
-    pub fn open_handles(&self, after: Option<(Lin, SessionId)>, limit: usize) -> Result<Vec<OpenHandle>, StoreError> {
+    pub fn open_handles(&self, after: Option<(Lin, SessionId)>, limit: usize) -> Result<Vec<OpenHandle>> {
         let range = KeyRange::all().after_cursor(after.map(|(lin, session)| OpenKey { lin, session }));
         let handles = self.rows.rows::<Opens>(range).take(limit).map(|row| {
             let (open, _) = row?;

@@ -7,13 +7,11 @@ use types::{ErrorKind, FileKind, LeaseConflict, LeaseMode, Lin, Name, Recall, Re
 
 use super::View;
 use crate::access::{Accessor, check_targets};
-use crate::error::{Failure, StoreError};
-use crate::schema::keys::{Key as _, KeyRange, RecallKey};
+use crate::error::{Failure, Result};
+use crate::schema::keys::{KeyRange, RecallKey};
 use crate::schema::rows::{LeaseCounts, RecallRow};
 use crate::schema::tables::{Cooldowns, Leases, Recalls};
-use crate::storage::history::ReadPoint;
-use crate::storage::read::Read as _;
-use crate::storage::tree;
+use crate::storage::{Read as _, ReadPoint, tree};
 
 /// A session's lease on a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +65,7 @@ impl View {
     }
 
     /// Returns whether one of the conflicting leases is being recalled.
-    pub fn is_recalling(&self, conflict: &LeaseConflict) -> Result<bool, StoreError> {
+    pub fn is_recalling(&self, conflict: &LeaseConflict) -> Result<bool> {
         for &directory in &conflict.directories {
             let Some(lease) = self.rows.row::<Leases>(&directory)? else { continue };
             for session in lease.conflicting(conflict.requester, conflict.keep_shared) {
@@ -80,7 +78,7 @@ impl View {
     }
 
     /// Returns all leases on up to `limit` directories after `after`.
-    pub fn leases(&self, after: Lin, limit: usize) -> Result<Vec<Lease>, StoreError> {
+    pub fn leases(&self, after: Lin, limit: usize) -> Result<Vec<Lease>> {
         let mut leases = Vec::new();
         for row in self.rows.rows::<Leases>(KeyRange::all().after(&after)).take(limit) {
             let (directory, lease) = row?;
@@ -93,12 +91,12 @@ impl View {
     }
 
     /// Returns the sessions that may have buffered changes in `top` or below it. Reads every lease.
-    pub fn writers_below(&self, top: Lin) -> Result<BTreeSet<SessionId>, StoreError> {
+    pub fn writers_below(&self, top: Lin) -> Result<BTreeSet<SessionId>> {
         let mut writers = BTreeSet::new();
         if self.progress.leases.held.exclusive == 0 {
             return Ok(writers);
         }
-        for row in self.rows.rows::<Leases>(KeyRange::all()) {
+        for row in self.rows.all::<Leases>() {
             let (directory, lease) = row?;
             if lease.mode != LeaseMode::Exclusive || lease.holders.iter().all(|holder| writers.contains(holder)) {
                 continue;
@@ -136,8 +134,8 @@ impl View {
     }
 
     /// Iterates over the outstanding recalls of one session, or of all. A session's flush request comes first.
-    pub fn recalls(&self, session: Option<SessionId>) -> impl Iterator<Item = Result<OutstandingRecall, StoreError>> {
-        let range = session.map_or_else(KeyRange::all, |session| KeyRange::prefix(session.encode()));
+    pub fn recalls(&self, session: Option<SessionId>) -> impl Iterator<Item = Result<OutstandingRecall>> {
+        let range = session.map_or_else(KeyRange::all, KeyRange::of);
         // Most of the time the table holds only tombstones.
         let rows = (self.progress.leases.outstanding > 0).then(|| self.rows.rows::<Recalls>(range));
         rows.into_iter().flatten().map(|row| {
@@ -147,17 +145,15 @@ impl View {
     }
 
     /// Returns up to `limit` directories whose cooldown is over and can be deleted.
-    pub fn finished_cooldowns(&self, limit: usize) -> Result<Vec<Lin>, StoreError> {
-        let finished = self.rows.rows::<Cooldowns>(KeyRange::all()).filter_map(|row| {
-            row.and_then(|(directory, cooldown)| {
-                Ok(cooldown.is_over(&*self.rows, self.state_time())?.then_some(directory))
-            })
-            .transpose()
+    pub fn finished_cooldowns(&self, limit: usize) -> Result<Vec<Lin>> {
+        let finished = self.rows.all::<Cooldowns>().map(|row| {
+            let (directory, cooldown) = row?;
+            Ok(cooldown.is_over(&*self.rows, self.state_time())?.then_some(directory))
         });
-        finished.take(limit).collect()
+        finished.filter_map(Result::transpose).take(limit).collect()
     }
 
-    fn is_recalled(&self, session: SessionId, directory: Lin) -> Result<bool, StoreError> {
+    fn is_recalled(&self, session: SessionId, directory: Lin) -> Result<bool> {
         Ok(self.rows.row::<Recalls>(&RecallKey { session, directory: Some(directory) })?.is_some())
     }
 }

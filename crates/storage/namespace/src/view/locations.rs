@@ -7,11 +7,10 @@ use types::{BlockId, BlockLocation, CloudCopy, Lin, PublishedExtent, SiteId, Tie
 use super::View;
 use crate::blocks::location::location_of;
 use crate::blocks::mappings::decoded;
-use crate::error::{Failure, StoreError};
-use crate::schema::keys::{Key as _, KeyRange};
+use crate::error::{Failure, Result};
+use crate::schema::keys::KeyRange;
 use crate::schema::tables::{Extents, Locations, References, Table as _, Tiered, Versioned as _};
-use crate::storage::database::Rows as _;
-use crate::storage::read::Read as _;
+use crate::storage::{Read as _, Rows as _};
 
 /// The extents of the head, and of the history, that one [`CandidatePage`] covers.
 const PAGE_EXTENTS: usize = 20_000;
@@ -36,7 +35,7 @@ pub struct TieredPage {
 
 impl View {
     /// Returns the location of a block that extents name, or `None` if it is dead or unpublished.
-    pub fn block_location(&self, block: BlockId) -> Result<Option<BlockLocation>, StoreError> {
+    pub fn block_location(&self, block: BlockId) -> Result<Option<BlockLocation>> {
         location_of(&*self.rows, block)
     }
 
@@ -44,8 +43,8 @@ impl View {
     pub fn files_with_blocks(
         &self,
         after: Option<Lin>,
-        is_wanted: impl Fn(&BlockLocation) -> Result<bool, StoreError>,
-    ) -> Result<CandidatePage, StoreError> {
+        is_wanted: impl Fn(&BlockLocation) -> Result<bool>,
+    ) -> Result<CandidatePage> {
         let range = KeyRange::all().after_cursor(after);
         let mut files = BTreeSet::new();
         let mut next: Option<Lin> = None;
@@ -90,7 +89,7 @@ impl View {
     }
 
     /// Returns the tiered blocks among the next `limit` moved blocks after `after`.
-    pub fn tiered_blocks(&self, after: Option<BlockId>, limit: usize) -> Result<TieredPage, StoreError> {
+    pub fn tiered_blocks(&self, after: Option<BlockId>, limit: usize) -> Result<TieredPage> {
         let rows = self.moved(after, limit)?;
         let next = rows.last().map(|(block, _)| *block).filter(|_| rows.len() == limit);
         let blocks = rows.iter().filter_map(|(block, location)| Some((*block, location.cloud()?.clone()))).collect();
@@ -98,22 +97,18 @@ impl View {
     }
 
     /// Returns the locations of the next `limit` moved blocks after `after`.
-    pub(super) fn moved(
-        &self,
-        after: Option<BlockId>,
-        limit: usize,
-    ) -> Result<Vec<(BlockId, BlockLocation)>, StoreError> {
+    pub(super) fn moved(&self, after: Option<BlockId>, limit: usize) -> Result<Vec<(BlockId, BlockLocation)>> {
         self.rows.rows::<Locations>(KeyRange::all().after_cursor(after)).take(limit).collect()
     }
 
     /// Returns the usage of each site that has tiered blocks.
-    pub fn tiered_usage(&self) -> Result<BTreeMap<SiteId, TieredUsage>, StoreError> {
-        self.rows.rows::<Tiered>(KeyRange::all()).collect()
+    pub fn tiered_usage(&self) -> Result<BTreeMap<SiteId, TieredUsage>> {
+        self.rows.all::<Tiered>().collect()
     }
 
     /// Returns up to `limit` files that share a cloned block, in the head or in a snapshot; none if it was never cloned.
-    pub fn files_sharing(&self, block: BlockId, limit: usize) -> Result<Vec<Lin>, StoreError> {
-        let rows = self.rows.rows::<References>(KeyRange::prefix(block.encode())).take(limit);
+    pub fn files_sharing(&self, block: BlockId, limit: usize) -> Result<Vec<Lin>> {
+        let rows = self.rows.rows_of::<References>(block).take(limit);
         rows.map(|row| row.map(|(mapping, _)| mapping.content.lin)).collect()
     }
 }

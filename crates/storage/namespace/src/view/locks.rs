@@ -3,13 +3,11 @@
 use types::{HeldLock, Lin, Lock, LockKind, SessionId};
 
 use super::View;
-use crate::error::{Failure, StoreError};
-use crate::schema::keys::{Key as _, KeyRange, LockOwner};
+use crate::error::{Failure, Result};
+use crate::schema::keys::LockOwner;
 use crate::schema::tables::{Locked, Sessions};
 use crate::session::locks::{conflict, has_locks, held_lock, locks_on};
-use crate::storage::history::ReadPoint;
-use crate::storage::read::Read as _;
-use crate::storage::tree;
+use crate::storage::{Read as _, ReadPoint, tree};
 
 /// A lock with the label of its session.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,8 +48,8 @@ impl View {
     }
 
     /// Returns the files on which a session has taken locks, in ascending order. The locks may have lapsed.
-    pub fn locked_by(&self, session: SessionId) -> Result<Vec<Lin>, StoreError> {
-        let rows = self.rows.rows::<Locked>(KeyRange::prefix(session.encode()));
+    pub fn locked_by(&self, session: SessionId) -> Result<Vec<Lin>> {
+        let rows = self.rows.rows_of::<Locked>(session);
         let mut files = rows.map(|row| row.map(|(key, _)| key.lin)).collect::<Result<Vec<_>, _>>()?;
         files.dedup();
         Ok(files)

@@ -11,11 +11,10 @@ use types::{
 use super::View;
 use crate::blocks::mappings::decoded;
 use crate::blocks::replicas::queued_repairs;
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::schema::keys::KeyRange;
 use crate::schema::tables::{Extents, Table as _};
-use crate::storage::database::Rows as _;
-use crate::storage::tree;
+use crate::storage::{Rows as _, tree};
 
 /// The inodes that one page examines in every snapshot.
 const PAGE_FILES: usize = 128;
@@ -104,7 +103,7 @@ impl View {
         &self,
         volumes: &BTreeMap<VolumeId, NodeId>,
         uncopied: &BTreeMap<VolumeId, BTreeSet<BlockId>>,
-    ) -> Result<Losses, StoreError> {
+    ) -> Result<Losses> {
         let mut all = self.group_usage()?;
         let mut groups = BTreeMap::new();
         for group in self.placement_groups()? {
@@ -145,7 +144,7 @@ impl IncompleteGroup {
 impl Losses {
     /// Counts the lost blocks that have not been given up, in the groups that `is_wanted` selects. Examines the `limit`
     /// most urgent repairs of each member.
-    pub fn count(&self, is_wanted: impl Fn(PgId) -> bool, limit: usize) -> Result<LostCount, StoreError> {
+    pub fn count(&self, is_wanted: impl Fn(PgId) -> bool, limit: usize) -> Result<LostCount> {
         let mut count = LostCount::default();
         for (&pg, group) in self.groups.iter().filter(|(pg, _)| is_wanted(**pg)) {
             if !group.is_readable_without(&[]) {
@@ -209,14 +208,14 @@ impl Losses {
         Ok(page)
     }
 
-    fn is_lost(&self, pg: PgId, id: BlockId) -> Result<bool, StoreError> {
+    fn is_lost(&self, pg: PgId, id: BlockId) -> Result<bool> {
         let Some(group) = self.groups.get(&pg) else { return Ok(false) };
         let mut missing = self.view.nodes_missing(pg, id)?;
         missing.retain(|node| group.moving.get(node).is_none_or(|lacking| lacking.contains(&id)));
         Ok(!group.is_readable_without(&missing))
     }
 
-    fn is_lost_at(&self, location: &BlockLocation) -> Result<bool, StoreError> {
+    fn is_lost_at(&self, location: &BlockLocation) -> Result<bool> {
         match location {
             BlockLocation::Replicas { pg, id } => self.is_lost(*pg, *id),
             BlockLocation::Cloud(_) => Ok(false),

@@ -1,7 +1,6 @@
 //! Read-only queries on a consistent view of the state.
 
 mod access;
-mod allowances;
 mod audit;
 mod blocks;
 mod changed_ranges;
@@ -13,7 +12,6 @@ mod leases;
 mod locations;
 mod locks;
 mod losses;
-mod paths;
 mod quotas;
 mod records;
 mod registry;
@@ -25,15 +23,14 @@ mod space;
 mod tree;
 mod usage;
 
-pub use allowances::Allowance;
-pub use changes::{Change, ChangeCursor, ChangePage, Writer};
+pub use changes::{Change, ChangeCursor, ChangePage, PathChange, Writer};
 pub use erasure::{ExtentSearch, MovedPage, UncodedBlock};
 pub use file_audit::{FileAuditStatus, FileEventPage, OpenHandle};
 pub use leases::{Lease, OutstandingRecall};
 pub use locations::{CandidatePage, TieredPage};
 pub use locks::NamedLock;
 pub use losses::{Losses, LostCount, LostExtent, LostFile, LostPage, LostSample};
-pub use paths::PathChange;
+pub use quotas::Allowance;
 pub use registry::SessionState;
 pub use replicas::{Backlog, Repair, ReplicaCursor};
 pub use rules::{MisplacedBlock, PlacementWalk};
@@ -48,17 +45,14 @@ use std::sync::atomic::AtomicBool;
 use types::{ClusterRole, Lin, RecordKind, Revision, Snapshot, SnapshotId, SnapshotState, Timestamp};
 
 use crate::check::{self, CheckReport, Inconsistency};
-use crate::error::{Failure, StoreError, no_record};
+use crate::error::{Failure, Result, no_record};
 use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
 use crate::schema::rows::{ProgressRow, Usage};
 use crate::schema::tables::Snapshots;
 use crate::schema::time::TimeJump;
-use crate::storage::database::{Database, DbSnapshot, Rows as _};
 use crate::storage::hasher::RowHasher;
-use crate::storage::history::ReadPoint;
-use crate::storage::meta;
-use crate::storage::read::{Read as _, count};
+use crate::storage::{Database, DbSnapshot, Read as _, ReadPoint, Rows as _, count, meta};
 
 /// An immutable view of the store, at the head or at a snapshot.
 ///
@@ -73,7 +67,7 @@ pub struct View {
 }
 
 impl View {
-    pub(crate) fn new(database: &Arc<Database>) -> Result<Self, StoreError> {
+    pub(crate) fn new(database: &Arc<Database>) -> Result<Self> {
         let rows = Arc::new(DbSnapshot::new(database));
         let progress = Arc::new(meta::progress(&*rows)?);
         Ok(Self { rows, progress, point: ReadPoint::Head })
@@ -98,7 +92,7 @@ impl View {
     }
 
     /// Returns the cluster's role, unless it is a primary.
-    pub fn role(&self) -> Result<Option<ClusterRole>, StoreError> {
+    pub fn role(&self) -> Result<Option<ClusterRole>> {
         Ok(self.cached_record::<ClusterRole>(ClusterRole::NAME)?.map(|stored| stored.value))
     }
 
@@ -201,7 +195,7 @@ impl View {
     }
 
     /// Checks all invariants in FORMAT.md and returns the first 100 inconsistencies. Reads every row a few times.
-    pub fn check(&self) -> Result<Vec<Inconsistency>, StoreError> {
+    pub fn check(&self) -> Result<Vec<Inconsistency>> {
         check::check(&*self.rows)
     }
 
@@ -210,17 +204,17 @@ impl View {
     ///
     /// # Errors
     /// Fails if `cancelled` is set, or if the store cannot be read.
-    pub fn fsck(&self, cancelled: &AtomicBool) -> Result<CheckReport, StoreError> {
+    pub fn fsck(&self, cancelled: &AtomicBool) -> Result<CheckReport> {
         check::fsck(&*self.rows, cancelled)
     }
 
     /// Returns the row count of each family. Reads every row.
-    pub fn row_counts(&self) -> Result<Vec<(Family, u64)>, StoreError> {
+    pub fn row_counts(&self) -> Result<Vec<(Family, u64)>> {
         Family::ALL.into_iter().map(|family| Ok((family, count(self.rows.scan(family, KeyRange::all()))?))).collect()
     }
 
     /// Returns a hash of all rows, which is equal on all nodes at the same log index. Reads every row.
-    pub fn dump_digest(&self) -> Result<[u8; 32], StoreError> {
+    pub fn dump_digest(&self) -> Result<[u8; 32]> {
         let mut hasher = RowHasher::default();
         for family in Family::ALL {
             for row in self.rows.scan(family, KeyRange::all()) {

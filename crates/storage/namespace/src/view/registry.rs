@@ -13,15 +13,15 @@ use types::{
 use super::View;
 use crate::backup::minimum_retention::FormerMinimum;
 use crate::backup::policy;
-use crate::error::{Failure, StoreError, no_record};
-use crate::schema::keys::{JobObjectKey, Key, KeyRange, NameKey, Named};
+use crate::error::{Failure, Result, StoreError, no_record, unless_rejected};
+use crate::schema::keys::{JobObjectKey, KeyRange, Named};
 use crate::schema::rows::SessionRow;
 use crate::schema::tables::{
     JobObjects, Jobs, Locked, Names, Nodes, Pgs, Pins, Policies, Pools, SessionHandle, Sessions, Sites, Snapshots,
     Table,
 };
 use crate::snapshot;
-use crate::storage::read::Read as _;
+use crate::storage::Read as _;
 use crate::storage::record_cache::RECORD_FAMILIES;
 
 /// The state of a client session.
@@ -55,27 +55,17 @@ pub struct SessionState {
 
 impl SessionState {
     fn new(id: SessionId, row: SessionRow, ticks: u64) -> Self {
-        Self {
-            id,
-            has_expired: row.has_expired(ticks),
-            label: row.label,
-            low_water: row.low_water,
-            block_mark: row.block_mark,
-            locks: row.locks,
-            opened: row.opened,
-            log: row.leases.next,
-            used: row.used,
-            is_fenced: row.is_fenced,
-            owner: row.owner,
-            address: row.address,
-        }
+        let has_expired = row.has_expired(ticks);
+        let log = row.leases.next;
+        let SessionRow { label, low_water, block_mark, locks, opened, used, is_fenced, owner, address, .. } = row;
+        Self { id, label, low_water, block_mark, locks, opened, log, used, has_expired, is_fenced, owner, address }
     }
 }
 
 /// Cluster records. Always read at the head.
 impl View {
     /// Returns all nodes.
-    pub fn nodes(&self) -> Result<Vec<Node>, StoreError> {
+    pub fn nodes(&self) -> Result<Vec<Node>> {
         self.all::<Nodes>()
     }
 
@@ -90,23 +80,22 @@ impl View {
     }
 
     /// Returns the node whose key has this fingerprint.
-    pub fn node_by_fingerprint(&self, fingerprint: &str) -> Result<Option<Node>, StoreError> {
-        let key = NameKey { named: Named::Fingerprint, name: fingerprint.to_owned() };
-        let Some(id) = self.rows.row::<Names>(&key)? else { return Ok(None) };
+    pub fn node_by_fingerprint(&self, fingerprint: &str) -> Result<Option<Node>> {
+        let Some(id) = self.rows.row::<Names>(&Named::Fingerprint.key(fingerprint))? else { return Ok(None) };
         self.rows.row::<Nodes>(&NodeId(id))
     }
 
     /// Returns the labels of every registered node; the default for a node that has declared none.
-    pub fn node_labels(&self) -> Result<BTreeMap<NodeId, Labels>, StoreError> {
+    pub fn node_labels(&self) -> Result<BTreeMap<NodeId, Labels>> {
         self.record_of_each_node()
     }
 
     /// Returns the round trips that the registered nodes have published.
-    pub fn distances(&self) -> Result<Distances, StoreError> {
+    pub fn distances(&self) -> Result<Distances> {
         self.record_of_each_node::<RoundTrips>().map(Distances)
     }
 
-    fn record_of_each_node<R: Record + Default>(&self) -> Result<BTreeMap<NodeId, R>, StoreError> {
+    fn record_of_each_node<R: Record + Default>(&self) -> Result<BTreeMap<NodeId, R>> {
         let mut records = BTreeMap::new();
         for node in self.nodes()? {
             let stored = self.record::<R>(&node.id.to_string())?;
@@ -116,7 +105,7 @@ impl View {
     }
 
     /// Returns all pools.
-    pub fn pools(&self) -> Result<Vec<Pool>, StoreError> {
+    pub fn pools(&self) -> Result<Vec<Pool>> {
         self.all::<Pools>()
     }
 
@@ -126,7 +115,7 @@ impl View {
     }
 
     /// Returns all placement groups.
-    pub fn placement_groups(&self) -> Result<Vec<PlacementGroup>, StoreError> {
+    pub fn placement_groups(&self) -> Result<Vec<PlacementGroup>> {
         self.all::<Pgs>()
     }
 
@@ -136,7 +125,7 @@ impl View {
     }
 
     /// Returns all sites.
-    pub fn sites(&self) -> Result<Vec<Site>, StoreError> {
+    pub fn sites(&self) -> Result<Vec<Site>> {
         self.all::<Sites>()
     }
 
@@ -151,12 +140,12 @@ impl View {
     }
 
     /// Returns all policies.
-    pub fn policies(&self) -> Result<Vec<Policy>, StoreError> {
+    pub fn policies(&self) -> Result<Vec<Policy>> {
         self.all::<Policies>()
     }
 
     /// Returns the policies that use a site.
-    pub fn policies_at(&self, site: SiteId) -> Result<Vec<PolicyTarget>, StoreError> {
+    pub fn policies_at(&self, site: SiteId) -> Result<Vec<PolicyTarget>> {
         policy::at_site(&*self.rows, site)?.into_iter().map(|policy| self.with_minimum_retention(policy)).collect()
     }
 
@@ -165,40 +154,32 @@ impl View {
         Ok(self.with_minimum_retention(policy::existing_target(&*self.rows, id)?)?)
     }
 
-    fn with_minimum_retention(&self, policy: PolicyTarget) -> Result<PolicyTarget, StoreError> {
-        let name = &policy.spec.name;
-        Ok(PolicyTarget {
-            minimum: self.minimum_retention(name)?,
-            protected_after: self.protected_after(name)?,
-            ..policy
-        })
+    fn with_minimum_retention(&self, policy: PolicyTarget) -> Result<PolicyTarget> {
+        let minimum = self.minimum_retention(&policy.spec.name)?;
+        Ok(PolicyTarget { minimum, protected_after: self.protected_after(&policy.spec.name)?, ..policy })
     }
 
     /// Returns the time after which the backups of a policy, which may have been deleted, are within its minimum retention
     /// (docs/protocols/protection-backups.md#minimum-retention).
-    pub fn protected_after(&self, policy: &str) -> Result<Option<Timestamp>, StoreError> {
+    pub fn protected_after(&self, policy: &str) -> Result<Option<Timestamp>> {
         Ok(self.minimum_retention(policy)?.map(|period| {
             let now = self.time_excluding_jumps(period);
             Timestamp { seconds: now.seconds.saturating_sub_unsigned(period.as_secs()), ..now }
         }))
     }
 
-    fn minimum_retention(&self, policy: &str) -> Result<Option<Duration>, StoreError> {
+    fn minimum_retention(&self, policy: &str) -> Result<Option<Duration>> {
         let former =
             self.record::<FormerMinimum>(policy)?.and_then(|former| former.value.in_force(&self.progress.time));
         Ok(self.configured_minimum(policy)?.max(former))
     }
 
-    fn configured_minimum(&self, policy: &str) -> Result<Option<Duration>, StoreError> {
-        match self.policy_by_name(policy) {
-            Ok(policy) => Ok(policy.spec.keep_within),
-            Err(Failure::Rejected(_)) => Ok(None),
-            Err(Failure::Store(error)) => Err(error),
-        }
+    fn configured_minimum(&self, policy: &str) -> Result<Option<Duration>> {
+        Ok(unless_rejected(self.policy_by_name(policy))?.and_then(|policy| policy.spec.keep_within))
     }
 
     /// Returns the names of the policies whose minimum retention is about to fall, each with the earliest time of that.
-    pub fn falling_minimums(&self) -> Result<Vec<(String, Timestamp)>, StoreError> {
+    pub fn falling_minimums(&self) -> Result<Vec<(String, Timestamp)>> {
         let mut falling = Vec::new();
         for former in self.records::<FormerMinimum>()? {
             if former.value.in_force(&self.progress.time) > self.configured_minimum(&former.name)? {
@@ -219,12 +200,12 @@ impl View {
     }
 
     /// Iterates lazily over all jobs, oldest first.
-    pub fn jobs(&self) -> impl Iterator<Item = Result<Job, StoreError>> {
-        self.rows.rows::<Jobs>(KeyRange::all()).map(|row| row.map(|(_, job)| job))
+    pub fn jobs(&self) -> impl Iterator<Item = Result<Job>> {
+        self.rows.all::<Jobs>().map(|row| row.map(|(_, job)| job))
     }
 
     /// Returns the running jobs; at most one per policy and site.
-    pub fn open_jobs(&self) -> Result<Vec<Job>, StoreError> {
+    pub fn open_jobs(&self) -> Result<Vec<Job>> {
         let open =
             self.all::<Policies>()?.into_iter().flat_map(|policy| policy.targets).filter_map(|target| target.open_job);
         let jobs = open.map(|id| self.rows.row::<Jobs>(&id));
@@ -237,14 +218,14 @@ impl View {
     }
 
     /// Returns up to `limit` of a running or resumable job's upload objects in name order, starting after `after`.
-    pub fn job_objects(&self, job: JobId, after: Option<&str>, limit: usize) -> Result<Vec<ObjectReport>, StoreError> {
+    pub fn job_objects(&self, job: JobId, after: Option<&str>, limit: usize) -> Result<Vec<ObjectReport>> {
         let after = after.map(|name| JobObjectKey { job, name: name.to_owned() });
-        let rows = self.rows.rows::<JobObjects>(KeyRange::prefix(job.encode()).after_cursor(after));
+        let rows = self.rows.rows::<JobObjects>(KeyRange::of(job).after_cursor(after));
         rows.take(limit).map(|row| row.map(|(_, report)| report)).collect()
     }
 
     /// Returns the first ended job that still has object rows to delete.
-    pub fn job_pending_cleanup(&self) -> Result<Option<JobId>, StoreError> {
+    pub fn job_pending_cleanup(&self) -> Result<Option<JobId>> {
         for id in self.jobs_with_objects()? {
             match self.rows.row::<Jobs>(&id)? {
                 Some(job) if !job.is_finished() || self.is_resumable(&job)? => {}
@@ -256,7 +237,7 @@ impl View {
 
     /// Returns a site's failed and cancelled jobs whose objects the next jobs of their targets may reuse, oldest first
     /// (docs/protocols/protection-repository.md#resumed-backups).
-    pub fn resumable_jobs(&self, site: SiteId) -> Result<Vec<Job>, StoreError> {
+    pub fn resumable_jobs(&self, site: SiteId) -> Result<Vec<Job>> {
         let mut jobs = Vec::new();
         for id in self.jobs_with_objects()? {
             if let Some(job) = self.rows.row::<Jobs>(&id)?.filter(|job| job.site == site)
@@ -268,7 +249,7 @@ impl View {
         Ok(jobs)
     }
 
-    fn is_resumable(&self, job: &Job) -> Result<bool, StoreError> {
+    fn is_resumable(&self, job: &Job) -> Result<bool> {
         if !matches!(job.phase, JobPhase::Failed(_) | JobPhase::Cancelled) {
             return Ok(false);
         }
@@ -276,7 +257,7 @@ impl View {
         Ok(policy.is_some_and(|policy| policy.target(job.site).is_some_and(|target| target.base < Some(job.epoch))))
     }
 
-    fn jobs_with_objects(&self) -> Result<Vec<JobId>, StoreError> {
+    fn jobs_with_objects(&self) -> Result<Vec<JobId>> {
         let mut jobs = Vec::new();
         let mut range = KeyRange::all();
         while let Some((JobObjectKey { job, .. }, _)) = self.rows.rows::<JobObjects>(range).next().transpose()? {
@@ -288,29 +269,29 @@ impl View {
     }
 
     /// Returns whether the cluster's format level has a feature. The level only grows, so a stale view errs on the safe side.
-    pub fn has_feature(&self, feature: types::encoding::Feature) -> Result<bool, StoreError> {
-        Ok(crate::record::format_level(&*self.rows)? >= feature.level())
+    pub fn has_feature(&self, feature: types::encoding::Feature) -> Result<bool> {
+        self.rows.has_feature(feature)
     }
 
     /// Returns whether a cluster recovery is running (docs/protocols/protection-repository.md#repository-owner).
-    pub fn is_recovering(&self) -> Result<bool, StoreError> {
+    pub fn is_recovering(&self) -> Result<bool> {
         Ok(self.record::<types::ImportLock>(types::ImportLock::RECOVERY)?.is_some())
     }
 
     /// Returns all snapshots, including those being deleted, oldest first.
-    pub fn snapshots(&self) -> Result<Vec<Snapshot>, StoreError> {
+    pub fn snapshots(&self) -> Result<Vec<Snapshot>> {
         Ok(self.all::<Snapshots>()?.into_iter().map(|row| row.at(&self.progress.time)).collect())
     }
 
     /// Returns the measured time until the next snapshot lock ends, from the last `CountTime` operation.
-    pub fn next_lock_end(&self) -> Result<Option<Duration>, StoreError> {
+    pub fn next_lock_end(&self) -> Result<Option<Duration>> {
         let time = &self.progress.time;
         let locked = self.all::<Snapshots>()?.into_iter().filter(|row| row.is_locked(time));
         Ok(locked.map(|row| row.lock_end.saturating_sub(time.measured)).min())
     }
 
     /// Returns a snapshot that was released while it was locked, and can be deleted now.
-    pub fn snapshot_due_for_deletion(&self) -> Result<Option<SnapshotId>, StoreError> {
+    pub fn snapshot_due_for_deletion(&self) -> Result<Option<SnapshotId>> {
         let pinned = self.pin_counts()?;
         let due = self.all::<Snapshots>()?.into_iter().filter(|row| snapshot::is_due(row, &self.progress.time));
         Ok(due.map(|row| row.snapshot.id).find(|id| !pinned.contains_key(id)))
@@ -327,28 +308,28 @@ impl View {
     }
 
     /// Returns a session, or `None` if it was closed. An expired session remains until it is closed.
-    pub fn session(&self, id: SessionId) -> Result<Option<SessionState>, StoreError> {
+    pub fn session(&self, id: SessionId) -> Result<Option<SessionState>> {
         let row = self.rows.row::<Sessions>(&id)?;
         Ok(row.map(|row| SessionState::new(id, row, self.progress.ticks)))
     }
 
     /// Returns up to `limit` unclosed sessions, oldest first, starting after `after`.
-    pub fn sessions(&self, after: Option<SessionId>, limit: usize) -> Result<Vec<SessionState>, StoreError> {
+    pub fn sessions(&self, after: Option<SessionId>, limit: usize) -> Result<Vec<SessionState>> {
         let rows = self.rows.rows::<Sessions>(KeyRange::all().after_cursor(after)).take(limit);
         rows.map(|row| row.map(|(id, row)| SessionState::new(id, row, self.progress.ticks))).collect()
     }
 
     /// Returns the unclosed sessions that satisfy a condition, oldest first.
-    pub fn find_sessions(&self, is_match: impl Fn(&SessionState) -> bool) -> Result<Vec<SessionState>, StoreError> {
-        let rows = self.rows.rows::<Sessions>(KeyRange::all());
+    pub fn find_sessions(&self, is_match: impl Fn(&SessionState) -> bool) -> Result<Vec<SessionState>> {
+        let rows = self.rows.all::<Sessions>();
         let sessions = rows.map(|row| row.map(|(id, row)| SessionState::new(id, row, self.progress.ticks)));
         sessions.filter(|session| session.as_ref().map_or(true, &is_match)).collect()
     }
 
     /// Returns the number of live sessions that pin each pinned snapshot.
-    pub fn pin_counts(&self) -> Result<BTreeMap<SnapshotId, u32>, StoreError> {
+    pub fn pin_counts(&self) -> Result<BTreeMap<SnapshotId, u32>> {
         let mut pin_counts = BTreeMap::new();
-        for row in self.rows.rows::<Pins>(KeyRange::all()) {
+        for row in self.rows.all::<Pins>() {
             let (pin, _) = row?;
             let session = self.rows.row::<Sessions>(&pin.session)?;
             if session.is_some_and(|session| !session.has_expired(self.progress.ticks)) {
@@ -359,7 +340,7 @@ impl View {
     }
 
     /// Returns a closed session that still has handles or locks, if any.
-    pub fn session_pending_cleanup(&self) -> Result<Option<SessionId>, StoreError> {
+    pub fn session_pending_cleanup(&self) -> Result<Option<SessionId>> {
         match self.first_ended::<SessionHandle>(|held| held.session)? {
             Some(session) => Ok(Some(session)),
             None => self.first_ended::<Locked>(|locked| locked.session),
@@ -367,7 +348,7 @@ impl View {
     }
 
     /// Returns the first closed session with rows in a table whose keys start with the session id.
-    fn first_ended<T: Table>(&self, session: impl Fn(&T::Key) -> SessionId) -> Result<Option<SessionId>, StoreError> {
+    fn first_ended<T: Table>(&self, session: impl Fn(&T::Key) -> SessionId) -> Result<Option<SessionId>> {
         let mut rest = KeyRange::all();
         while let Some((key, _)) = self.rows.rows::<T>(rest.clone()).next().transpose()? {
             let session = session(&key);
@@ -380,8 +361,7 @@ impl View {
     }
 
     fn id_by_name(&self, named: Named, what: RecordKind, name: &str) -> Result<u64, Failure> {
-        let key = NameKey { named, name: name.to_owned() };
-        Ok(self.rows.row::<Names>(&key)?.ok_or_else(|| no_record(what, name))?)
+        Ok(self.rows.row::<Names>(&named.key(name))?.ok_or_else(|| no_record(what, name))?)
     }
 
     fn required<T: Table<Key: ToString>>(&self, what: RecordKind, key: &T::Key) -> Result<T::Row, Failure> {
@@ -389,8 +369,8 @@ impl View {
     }
 
     /// Loads an entire table. Only for small, admin-managed tables.
-    pub(super) fn all<T: Table<Row: Clone + Send + Sync + 'static>>(&self) -> Result<Vec<T::Row>, StoreError> {
-        let read = || self.rows.rows::<T>(KeyRange::all()).map(|row| row.map(|(_, row)| row));
+    pub(super) fn all<T: Table<Row: Clone + Send + Sync + 'static>>(&self) -> Result<Vec<T::Row>> {
+        let read = || self.rows.all::<T>().map(|row| row.map(|(_, row)| row));
         if !RECORD_FAMILIES.contains(&T::FAMILY) {
             return read().collect();
         }

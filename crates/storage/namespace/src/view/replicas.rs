@@ -8,12 +8,10 @@ use types::{BackfillScan, BlockId, FreedReplica, GroupUsage, NodeId, PgId, Place
 use super::View;
 use crate::blocks::replicas::queued_repairs;
 use crate::blocks::shards::assigned_block;
-use crate::error::StoreError;
-use crate::schema::keys::{
-    FreedKey, GroupBlockKey, Key as _, KeyRange, RepairKey, UnderReplicatedKey, under_replicated_prefix,
-};
+use crate::error::Result;
+use crate::schema::keys::{FreedKey, GroupBlockKey, KeyRange, RepairKey, UnderReplicatedKey};
 use crate::schema::tables::{Backlogs, Freed, GroupBlocks, GroupUsages, Pgs, Repairs, UnderReplicated};
-use crate::storage::read::Read as _;
+use crate::storage::Read as _;
 use crate::topology::pools::GROUPS_PER_OPERATION_MAX;
 
 /// A replica that a node must fetch. Ordered by urgency.
@@ -47,20 +45,15 @@ pub struct Backlog {
 
 impl View {
     /// Returns up to `limit` replicas that a node must delete, oldest first, starting after `after`.
-    pub fn freed(
-        &self,
-        node: NodeId,
-        after: Option<FreedReplica>,
-        limit: usize,
-    ) -> Result<Vec<FreedReplica>, StoreError> {
+    pub fn freed(&self, node: NodeId, after: Option<FreedReplica>, limit: usize) -> Result<Vec<FreedReplica>> {
         let after = after.map(|replica| FreedKey { node, replica });
-        let rows = self.rows.rows::<Freed>(KeyRange::prefix(node.encode()).after_cursor(after)).take(limit);
+        let rows = self.rows.rows::<Freed>(KeyRange::of(node).after_cursor(after)).take(limit);
         rows.map(|row| row.map(|(key, _)| key.replica)).collect()
     }
 
     /// Returns a drained or removed node with a non-empty deletion queue, and up to `limit` of its entries. Such a node may never
     /// acknowledge them; if it returns, it collects the blocks as orphans.
-    pub fn freed_on_replaced_node(&self, limit: usize) -> Result<Option<(NodeId, Vec<FreedReplica>)>, StoreError> {
+    pub fn freed_on_replaced_node(&self, limit: usize) -> Result<Option<(NodeId, Vec<FreedReplica>)>> {
         // Skip group members: scanning their queues would step over the tombstones of all acknowledged entries.
         let groups = self.placement_groups()?;
         let members: BTreeSet<NodeId> =
@@ -75,21 +68,16 @@ impl View {
     }
 
     /// Returns up to `limit` entries of a node's repair queue, most urgent first, starting after `after`.
-    pub fn repairs(&self, node: NodeId, after: Option<Repair>, limit: usize) -> Result<Vec<Repair>, StoreError> {
+    pub fn repairs(&self, node: NodeId, after: Option<Repair>, limit: usize) -> Result<Vec<Repair>> {
         let after = after.map(|Repair { replicas_left, pg, block }| RepairKey { node, replicas_left, pg, block });
-        let rows = self.rows.rows::<Repairs>(KeyRange::prefix(node.encode()).after_cursor(after)).take(limit);
+        let rows = self.rows.rows::<Repairs>(KeyRange::of(node).after_cursor(after)).take(limit);
         let repair = |RepairKey { replicas_left, pg, block, .. }| Repair { replicas_left, pg, block };
         rows.map(|row| row.map(|(key, _)| repair(key))).collect()
     }
 
     /// Returns the given blocks that the state expects on a node's volume. Replicas on a volume other than the assigned
     /// one are leftovers and do not count.
-    pub fn expected_replicas(
-        &self,
-        node: NodeId,
-        volume: VolumeId,
-        blocks: &[BlockId],
-    ) -> Result<Vec<BlockId>, StoreError> {
+    pub fn expected_replicas(&self, node: NodeId, volume: VolumeId, blocks: &[BlockId]) -> Result<Vec<BlockId>> {
         let mut used = Vec::new();
         for &block in blocks {
             let live = assigned_block(&*self.rows, block, |replica| replica.node == node)?;
@@ -106,15 +94,14 @@ impl View {
         volume: VolumeId,
         after: Option<ReplicaCursor>,
         limit: usize,
-    ) -> Result<(Vec<BlockId>, Option<ReplicaCursor>), StoreError> {
+    ) -> Result<(Vec<BlockId>, Option<ReplicaCursor>)> {
         let mut used = Vec::new();
         for row in self.rows.rows::<Pgs>(KeyRange::all().from(&after.map_or(PgId(0), |after| after.pg))) {
             let (pg, group) = row?;
             if group.replica_of(node).is_some_and(|member| member.volume == volume) {
                 let after = after.filter(|after| after.pg == pg).map(|after| after.block);
-                used.extend(
-                    self.group_blocks(pg, after, limit - used.len())?.into_iter().map(|(block, _)| (block, pg)),
-                );
+                let blocks = self.group_blocks(pg, after, limit - used.len())?;
+                used.extend(blocks.into_iter().map(|(block, _)| (block, pg)));
             }
             if used.len() == limit {
                 break;
@@ -125,7 +112,7 @@ impl View {
     }
 
     /// Returns the number of replicas and shards that a volume should have, without reading any. It is too high during a backfill.
-    pub fn expected_replica_count(&self, node: NodeId, volume: VolumeId) -> Result<u64, StoreError> {
+    pub fn expected_replica_count(&self, node: NodeId, volume: VolumeId) -> Result<u64> {
         let usage = self.group_usage()?;
         let mut groups = self.placement_groups()?;
         groups.retain(|group| group.replicas.iter().any(|replica| replica.volume == volume));
@@ -134,7 +121,7 @@ impl View {
     }
 
     /// Filters live blocks down to those expected on a node's volume, and returns the IDs that they have there.
-    fn expected(&self, node: NodeId, volume: VolumeId, used: Vec<(BlockId, PgId)>) -> Result<Vec<BlockId>, StoreError> {
+    fn expected(&self, node: NodeId, volume: VolumeId, used: Vec<(BlockId, PgId)>) -> Result<Vec<BlockId>> {
         let mut groups = BTreeMap::new();
         let mut expected = Vec::new();
         for (block, pg) in used {
@@ -160,7 +147,7 @@ impl View {
 
     /// Counts, up to `limit`, the blocks whose only replica is on `node`. A backfilling replica counts as empty until
     /// its scan completes.
-    pub fn sole_replicas(&self, node: NodeId, limit: usize) -> Result<u64, StoreError> {
+    pub fn sole_replicas(&self, node: NodeId, limit: usize) -> Result<u64> {
         let mut all = self.group_usage()?;
         let mut count = 0;
         for group in self.placement_groups()?.into_iter().filter(|group| group.replica_of(node).is_some()) {
@@ -191,7 +178,7 @@ impl View {
 
     /// Returns whether some block of a placement group cannot be read from `nodes`, judging by at most `limit` of the
     /// most urgent repairs. A backfilling replica counts as empty until its scan completes.
-    pub fn all_lack_a_block(&self, pg: PgId, nodes: &[NodeId], limit: usize) -> Result<bool, StoreError> {
+    pub fn all_lack_a_block(&self, pg: PgId, nodes: &[NodeId], limit: usize) -> Result<bool> {
         let usage = self.rows.row::<GroupUsages>(&pg)?.unwrap_or_default();
         let mut scanned = nodes.to_vec();
         scanned.retain(|node| usage.backfills.get(node).is_none_or(|backfill| backfill.scan == BackfillScan::Complete));
@@ -213,28 +200,23 @@ impl View {
     }
 
     /// Returns the usage of each placement group that has blocks or a backfill.
-    pub fn group_usage(&self) -> Result<BTreeMap<PgId, GroupUsage>, StoreError> {
-        self.rows.rows::<GroupUsages>(KeyRange::all()).collect()
+    pub fn group_usage(&self) -> Result<BTreeMap<PgId, GroupUsage>> {
+        self.rows.all::<GroupUsages>().collect()
     }
 
     /// Returns up to `limit` live blocks of a placement group with their lengths in bytes, starting after `after`.
-    pub fn group_blocks(
-        &self,
-        pg: PgId,
-        after: Option<BlockId>,
-        limit: usize,
-    ) -> Result<Vec<(BlockId, u32)>, StoreError> {
+    pub fn group_blocks(&self, pg: PgId, after: Option<BlockId>, limit: usize) -> Result<Vec<(BlockId, u32)>> {
         let rows = self.rows.rows::<GroupBlocks>(GroupBlockKey::range(pg, after)).take(limit);
         rows.map(|row| row.map(|(key, length)| (key.block, length))).collect()
     }
 
     /// Returns the length in bytes of a block before compression, or `None` if it is not a live block of the group.
-    pub fn block_length(&self, pg: PgId, block: BlockId) -> Result<Option<u32>, StoreError> {
+    pub fn block_length(&self, pg: PgId, block: BlockId) -> Result<Option<u32>> {
         self.rows.row::<GroupBlocks>(&GroupBlockKey { pg, block })
     }
 
     /// Returns the volumes that hold a replica, or whose replica is still being copied to another volume.
-    pub fn volumes_in_use(&self) -> Result<BTreeSet<VolumeId>, StoreError> {
+    pub fn volumes_in_use(&self) -> Result<BTreeSet<VolumeId>> {
         let groups = self.placement_groups()?;
         let usage = self.group_usage()?;
         let assigned = groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.volume);
@@ -243,18 +225,18 @@ impl View {
     }
 
     /// Returns the backlog of each node that has missing replicas.
-    pub fn backlogs(&self) -> Result<Vec<Backlog>, StoreError> {
-        let rows = self.rows.rows::<Backlogs>(KeyRange::all());
+    pub fn backlogs(&self) -> Result<Vec<Backlog>> {
+        let rows = self.rows.all::<Backlogs>();
         rows.map(|row| row.map(|(node, row)| Backlog { node, replicas: row.replicas, since: row.since })).collect()
     }
 
     /// Returns whether some node has lost replicas, and has not finished its repairs since.
-    pub fn has_lost_replicas(&self) -> Result<bool, StoreError> {
+    pub fn has_lost_replicas(&self) -> Result<bool> {
         Ok(self.all::<Backlogs>()?.iter().any(|backlog| backlog.has_losses))
     }
 
     /// Returns the number of replicas missing on a node.
-    pub fn missing_replicas(&self, node: NodeId) -> Result<u64, StoreError> {
+    pub fn missing_replicas(&self, node: NodeId) -> Result<u64> {
         Ok(self.rows.row::<Backlogs>(&node)?.map_or(0, |backlog| backlog.replicas))
     }
 
@@ -262,7 +244,7 @@ impl View {
     /// `backlog_max` repairs queued, a replica can be activated, or a former member has rows left.
     ///
     /// Those with the fewest queued repairs come first. One large group would otherwise fill a queue, and keep only one disk busy.
-    pub fn next_backfills(&self, backlog_max: u64) -> Result<Vec<PgId>, StoreError> {
+    pub fn next_backfills(&self, backlog_max: u64) -> Result<Vec<PgId>> {
         let mut ready = Vec::new();
         for (pg, usage) in self.group_usage()? {
             if (!usage.backfills.is_empty() || !usage.missing.is_empty())
@@ -278,7 +260,7 @@ impl View {
         Ok(ready.into_iter().map(|(.., pg)| pg).take(GROUPS_PER_OPERATION_MAX).collect())
     }
 
-    fn can_advance(&self, group: &PlacementGroup, usage: &GroupUsage, backlog_max: u64) -> Result<bool, StoreError> {
+    fn can_advance(&self, group: &PlacementGroup, usage: &GroupUsage, backlog_max: u64) -> Result<bool> {
         for (&node, backfill) in &usage.backfills {
             let can_scan = backfill.scan != BackfillScan::Complete && self.missing_replicas(node)? < backlog_max;
             if can_scan || usage.can_activate(node) {
@@ -289,8 +271,8 @@ impl View {
     }
 
     /// Returns the nodes that are missing their replica of a block.
-    pub fn nodes_missing(&self, pg: PgId, block: BlockId) -> Result<Vec<NodeId>, StoreError> {
-        let rows = self.rows.rows::<UnderReplicated>(KeyRange::prefix(under_replicated_prefix(pg, block)));
+    pub fn nodes_missing(&self, pg: PgId, block: BlockId) -> Result<Vec<NodeId>> {
+        let rows = self.rows.rows_of::<UnderReplicated>(GroupBlockKey { pg, block });
         rows.map(|row| row.map(|(key, _)| key.node)).collect()
     }
 }

@@ -4,14 +4,13 @@ use types::{BlockId, BlockLocation, Digest, FileKind, Lin, PgId, PoolId};
 
 use super::View;
 use crate::blocks::mappings::{Use, decoded};
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::rules::{Ancestry, InheritedRule, last_parent, parents, pool_for_new_blocks, pool_of};
 use crate::schema::family::Family;
-use crate::schema::keys::{Key as _, KeyRange, next_key};
+use crate::schema::keys::{KeyRange, next_key};
 use crate::schema::rows::{BlockExtentRow, EntryRow, Stamped};
 use crate::schema::tables::{Pgs, Pools, References};
-use crate::storage::database::{Pair, Rows as _};
-use crate::storage::read::{Read as _, decode_row};
+use crate::storage::{Pair, Read as _, Rows as _, decode_row};
 
 /// The rows that one step of a walk reads, roughly.
 const STEP_ROWS: usize = 4096;
@@ -77,34 +76,34 @@ impl PlacementWalk {
     }
 
     fn push(&mut self, lin: Lin, families: [Family; 2]) {
-        self.pending.extend(families.map(|family| PendingRows { lin, family, range: KeyRange::prefix(lin.encode()) }));
+        self.pending.extend(families.map(|family| PendingRows { lin, family, range: KeyRange::of(lin) }));
     }
 }
 
 /// Rules are always read at the head.
 impl View {
     /// Returns the rule that governs a file or directory, if any.
-    pub fn rule_for(&self, lin: Lin) -> Result<Option<InheritedRule>, StoreError> {
+    pub fn rule_for(&self, lin: Lin) -> Result<Option<InheritedRule>> {
         Ancestry::of(&*self.rows, lin)?.rule(&*self.rows)
     }
 
     /// Returns the pool for the new blocks of a file, or of the new files of a directory.
-    pub fn pool_for(&self, lin: Lin) -> Result<PoolId, StoreError> {
+    pub fn pool_for(&self, lin: Lin) -> Result<PoolId> {
         self.rule_for(lin).map(pool_for_new_blocks)
     }
 
     /// Returns the pool for new replicas of a block of a file, which may share it with clones under other rules.
-    pub fn pool_for_block(&self, lin: Lin, block: BlockId) -> Result<PoolId, StoreError> {
+    pub fn pool_for_block(&self, lin: Lin, block: BlockId) -> Result<PoolId> {
         self.rule_of_sharers(block)?.map_or_else(|| self.pool_for(lin), |rule| Ok(pool_for_new_blocks(Some(rule))))
     }
 
     /// Returns whether an inode has a name, now or in a snapshot.
-    pub fn is_named(&self, lin: Lin) -> Result<bool, StoreError> {
+    pub fn is_named(&self, lin: Lin) -> Result<bool> {
         Ok(lin == Lin::ROOT || !parents(&*self.rows, lin)?.is_empty() || last_parent(&*self.rows, lin)?.is_some())
     }
 
     /// Advances a walk by a bounded number of rows, and returns the misplaced blocks among them, possibly repeated.
-    pub fn misplaced_blocks(&self, walk: &mut PlacementWalk) -> Result<Vec<MisplacedBlock>, StoreError> {
+    pub fn misplaced_blocks(&self, walk: &mut PlacementWalk) -> Result<Vec<MisplacedBlock>> {
         let mut misplaced = Vec::new();
         let mut spent = 0;
         while spent < STEP_ROWS
@@ -125,7 +124,7 @@ impl View {
     }
 
     /// Adds the target of an entry to the walk. An old entry counts only if it is the last name of a deleted inode.
-    fn descend(&self, walk: &mut PlacementWalk, parent: Lin, family: Family, entry: Pair) -> Result<(), StoreError> {
+    fn descend(&self, walk: &mut PlacementWalk, parent: Lin, family: Family, entry: Pair) -> Result<()> {
         let Stamped { row: EntryRow { lin, kind }, .. } = decode_row::<Stamped<EntryRow>>(family, &entry.0, &entry.1)?;
         let rows = &*self.rows;
         let is_here =
@@ -144,7 +143,7 @@ impl View {
         lin: Lin,
         family: Family,
         page: Vec<Pair>,
-    ) -> Result<Vec<MisplacedBlock>, StoreError> {
+    ) -> Result<Vec<MisplacedBlock>> {
         let rule = self.rule_for(lin)?;
         let mut misplaced = Vec::new();
         for pair in page {
@@ -165,16 +164,16 @@ impl View {
     }
 
     /// A shard pool counts as part of its parent.
-    fn is_in_other_pool(&self, pg: PgId, pool: PoolId) -> Result<bool, StoreError> {
+    fn is_in_other_pool(&self, pg: PgId, pool: PoolId) -> Result<bool> {
         let Some(group) = self.rows.row::<Pgs>(&pg)? else { return Ok(false) };
         Ok(group.pool != pool && self.rows.row::<Pools>(&group.pool)?.is_none_or(|own| own.owner() != pool))
     }
 
     /// Returns the rule of the oldest directory among those that govern the clones of a block. All clones must agree on
     /// one, or the block would move back and forth.
-    fn rule_of_sharers(&self, block: BlockId) -> Result<Option<InheritedRule>, StoreError> {
+    fn rule_of_sharers(&self, block: BlockId) -> Result<Option<InheritedRule>> {
         let mut rules = Vec::new();
-        for row in self.rows.rows::<References>(KeyRange::prefix(block.encode())).take(SHARERS_MAX) {
+        for row in self.rows.rows_of::<References>(block).take(SHARERS_MAX) {
             rules.extend(self.rule_for(row?.0.content.lin)?);
         }
         Ok(rules.into_iter().min())

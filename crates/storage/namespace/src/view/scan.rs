@@ -5,13 +5,13 @@
 use bytes::Bytes;
 
 use super::View;
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
 use crate::schema::rows::LastConsistencyCheck;
-use crate::storage::database::{Direction, Pair};
 use crate::storage::hasher::RowHasher;
 use crate::storage::meta::{self, CONSISTENCY_CHECK_KEY};
+use crate::storage::{Direction, Pair};
 
 /// Rows per scan: a few milliseconds of work. At six scans a minute, ten million rows take three hours.
 const ROWS_MAX: u64 = 10_000;
@@ -31,7 +31,7 @@ pub struct Scan {
 
 impl View {
     /// Hashes a bounded number of rows. `from` is a family tag followed by a key, or empty for the first row.
-    pub fn scan(&self, from: &[u8]) -> Result<Scan, StoreError> {
+    pub fn scan(&self, from: &[u8]) -> Result<Scan> {
         let mut hasher = RowHasher::default();
         let mut rows = 0;
         let mut bytes = 0;
@@ -54,12 +54,12 @@ impl View {
     }
 
     /// Returns the most recently requested consistency check.
-    pub fn last_consistency_check(&self) -> Result<LastConsistencyCheck, StoreError> {
+    pub fn last_consistency_check(&self) -> Result<LastConsistencyCheck> {
         meta::last_consistency_check(&*self.rows)
     }
 
     /// Iterates over all families from a position on.
-    fn rows_from(&self, position: &[u8]) -> impl Iterator<Item = Result<(Family, Pair), StoreError>> {
+    fn rows_from(&self, position: &[u8]) -> impl Iterator<Item = Result<(Family, Pair)>> {
         let (first, key) = position.split_first().map_or((0, position), |(first, key)| (*first, key));
         let families = Family::ALL.into_iter().filter(move |family| family.tag() >= first);
         families.flat_map(move |family| {

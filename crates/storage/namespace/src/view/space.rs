@@ -10,14 +10,13 @@ use types::{PgId, Revision, SnapshotId};
 
 use super::View;
 use crate::blocks::mappings::{Use, decoded, uses};
-use crate::error::StoreError;
+use crate::error::Result;
 use crate::fs::truncate::Truncations;
-use crate::schema::keys::{Key as _, KeyRange, next_key};
+use crate::schema::keys::{KeyRange, next_key};
 use crate::schema::rows::FreedRow;
 use crate::schema::tables::{Deadlist, Extents, Freed, Orphans, Pgs, References, Table as _, Versioned as _};
 use crate::snapshot::live_ids;
-use crate::storage::database::Rows as _;
-use crate::storage::read::{Read as _, decode_row};
+use crate::storage::{Read as _, Rows as _, decode_row};
 
 /// The seeks that judge one extent cost about as much as reading this many rows.
 const ROWS_PER_EXTENT: usize = 10;
@@ -80,7 +79,7 @@ struct Step<'a> {
 
 impl View {
     /// Advances a walk by about `rows` rows.
-    pub fn advance_space_walk(&self, walk: &mut SpaceWalk, rows: usize) -> Result<(), StoreError> {
+    pub fn advance_space_walk(&self, walk: &mut SpaceWalk, rows: usize) -> Result<()> {
         let snapshots = live_ids(&*self.rows)?;
         let mut step = Step { view: self, walk, snapshots, bases: self.base_snapshots()?, rows_left: rows };
         while step.rows_left > 0 {
@@ -99,17 +98,17 @@ impl View {
     }
 
     /// Returns the base snapshots of all policies.
-    pub fn base_snapshots(&self) -> Result<BTreeSet<SnapshotId>, StoreError> {
+    pub fn base_snapshots(&self) -> Result<BTreeSet<SnapshotId>> {
         let targets = self.policies()?.into_iter().flat_map(|policy| policy.targets);
         Ok(targets.filter_map(|target| target.base_snapshot).collect())
     }
 
     /// Counts the rows that only `base` and older base snapshots hold, among the first `limit` on its deadlist.
-    pub fn rows_held_by_base(&self, base: SnapshotId, limit: usize) -> Result<usize, StoreError> {
+    pub fn rows_held_by_base(&self, base: SnapshotId, limit: usize) -> Result<usize> {
         let bases = self.base_snapshots()?;
         let older = live_ids(&*self.rows)?.into_iter().rfind(|id| *id < base && !bases.contains(id));
         let mut count = 0;
-        for row in self.rows.rows::<Deadlist>(KeyRange::prefix(base.encode())).take(limit) {
+        for row in self.rows.rows_of::<Deadlist>(base).take(limit) {
             let (dead, _) = row?;
             count += usize::from(older.is_none_or(|older| dead.birth.0 > older.0));
         }
@@ -123,13 +122,13 @@ impl Step<'_> {
     }
 
     /// Counts the extents that truncations of large files have left in the head.
-    fn count_orphans(&mut self) -> Result<(), StoreError> {
+    fn count_orphans(&mut self) -> Result<()> {
         let view = self.view;
         if view.progress.orphans == 0 {
             return Ok(());
         }
-        for row in view.rows.rows::<Orphans>(KeyRange::all()) {
-            self.count_extents(Extents::FAMILY, KeyRange::prefix(row?.0.content.encode()))?;
+        for row in view.rows.all::<Orphans>() {
+            self.count_extents(Extents::FAMILY, KeyRange::of(row?.0.content))?;
             if self.rows_left == 0 {
                 break;
             }
@@ -137,7 +136,7 @@ impl Step<'_> {
         Ok(())
     }
 
-    fn count_extents(&mut self, family: crate::Family, range: KeyRange) -> Result<(), StoreError> {
+    fn count_extents(&mut self, family: crate::Family, range: KeyRange) -> Result<()> {
         let range = self.walk.rest(range);
         if range.is_empty() {
             return Ok(());
@@ -162,9 +161,9 @@ impl Step<'_> {
 
     /// Returns snapshots that see the block of `extent`: all of them, or enough to show that there are several and that one is
     /// not a base. Returns `None` if a live file uses the block, or if `extent` is not its first use.
-    fn holders(&mut self, extent: &Use) -> Result<Option<BTreeSet<SnapshotId>>, StoreError> {
+    fn holders(&mut self, extent: &Use) -> Result<Option<BTreeSet<SnapshotId>>> {
         let rows = &*self.view.rows;
-        let references = rows.rows::<References>(KeyRange::prefix(extent.row.block.encode()));
+        let references = rows.rows_of::<References>(extent.row.block);
         let mut references = references.map(|row| row.map(|(mapping, _)| mapping)).peekable();
         let sole = references.peek().is_none().then_some(Ok(extent.mapping));
         let mut holders = None;
@@ -188,7 +187,7 @@ impl Step<'_> {
         Ok(holders)
     }
 
-    fn death(&self, extent: &Use) -> Result<Option<Revision>, StoreError> {
+    fn death(&self, extent: &Use) -> Result<Option<Revision>> {
         if extent.death.is_some() || self.view.progress.orphans == 0 {
             return Ok(extent.death);
         }
@@ -214,7 +213,7 @@ impl Step<'_> {
     }
 
     /// Counts each queued replica as its share of the block.
-    fn count_freed(&mut self) -> Result<(), StoreError> {
+    fn count_freed(&mut self) -> Result<()> {
         let rows = &*self.view.rows;
         let mut groups = BTreeMap::<PgId, u64>::new();
         for pair in rows.scan(Freed::FAMILY, self.walk.rest(KeyRange::all())) {

@@ -9,15 +9,12 @@ use types::{
 };
 
 use super::View;
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::fs::truncate::Truncations;
-use crate::schema::keys::{ContentKey, EntryKey, ExtentKey, Key as _, KeyRange, XattrKey};
+use crate::schema::keys::{ContentKey, EntryKey, ExtentKey, KeyRange, XattrKey};
 use crate::schema::rows::{Body, ExtentRow, Stamped, end_of};
 use crate::schema::tables::{Accesses, Entries, Extents, Inodes, Links, Opens, SessionHandle, Xattrs};
-use crate::storage::database::Rows;
-use crate::storage::history::{KeyAndVersion, ReadPoint, version, versions};
-use crate::storage::read::Read as _;
-use crate::storage::tree;
+use crate::storage::{KeyAndVersion, Read as _, ReadPoint, Rows, tree, version, versions};
 
 /// Tail bytes after which a page of extents ends.
 const TAILS_LENGTH_MAX: usize = 1 << 20;
@@ -117,7 +114,7 @@ impl View {
     }
 
     /// Returns when a file was last read, accurate to an hour, or `None` if no client has reported a read.
-    pub fn last_access(&self, lin: Lin) -> Result<Option<Timestamp>, StoreError> {
+    pub fn last_access(&self, lin: Lin) -> Result<Option<Timestamp>> {
         self.rows.row::<Accesses>(&lin)
     }
 
@@ -140,7 +137,7 @@ impl View {
     pub fn read_directory(&self, lin: Lin, after: Option<&Name>, limit: usize) -> Result<Vec<DirectoryEntry>, Failure> {
         tree::directory(&*self.rows, self.point, lin)?;
         let after = after.map(|name| EntryKey { parent: lin, name: name.clone() });
-        let range = KeyRange::prefix(lin.encode()).after_cursor(after);
+        let range = KeyRange::of(lin).after_cursor(after);
         let entries = versions::<Entries>(&*self.rows, self.point, range).take(limit).map(|row| {
             let (key, version) = row?;
             Ok(DirectoryEntry { name: key.name, lin: version.row.lin, kind: version.row.kind })
@@ -243,7 +240,7 @@ impl View {
         bytes_max: usize,
     ) -> Result<(Vec<(Bytes, Bytes)>, bool), Failure> {
         tree::inode(&*self.rows, self.point, lin)?;
-        let range = KeyRange::prefix(lin.encode()).after_cursor(after.map(|name| XattrKey { lin, name: name.clone() }));
+        let range = KeyRange::of(lin).after_cursor(after.map(|name| XattrKey { lin, name: name.clone() }));
         let mut page = Vec::new();
         let mut bytes = 0;
         for row in versions::<Xattrs>(&*self.rows, self.point, range) {
@@ -274,7 +271,7 @@ impl View {
     pub fn links_of(&self, &Attributes { lin, nlink, .. }: &Attributes) -> Result<Vec<(Lin, Name)>, Failure> {
         // Most inodes have one link, which is still current. Finding it saves the scan of the history.
         if nlink == 1 && self.point != ReadPoint::Head {
-            let first = versions::<Links>(&*self.rows, ReadPoint::Head, KeyRange::prefix(lin.encode())).next();
+            let first = versions::<Links>(&*self.rows, ReadPoint::Head, KeyRange::of(lin)).next();
             if let Some((key, _)) = first.transpose()?.filter(|(_, version)| version.revision <= self.revision()) {
                 return Ok(vec![(key.parent, key.name)]);
             }
@@ -284,12 +281,12 @@ impl View {
 
     /// Returns the revision since which all paths to an inode have been as they are: that of the newest of its links and
     /// of the links of the directories above it.
-    pub fn path_revision(&self, lin: Lin) -> Result<Revision, StoreError> {
+    pub fn path_revision(&self, lin: Lin) -> Result<Revision> {
         let mut newest = Revision::default();
         let mut seen = BTreeSet::new();
         let mut pending = vec![lin];
         while let Some(below) = pending.pop() {
-            for link in versions::<Links>(&*self.rows, self.point, KeyRange::prefix(below.encode())) {
+            for link in versions::<Links>(&*self.rows, self.point, KeyRange::of(below)) {
                 let (key, version) = link?;
                 newest = newest.max(version.revision);
                 if seen.insert(key.parent) {
@@ -301,14 +298,14 @@ impl View {
     }
 
     /// Returns the sessions that have an inode open. Always read at the head.
-    pub fn sessions_with_handle(&self, lin: Lin) -> Result<Vec<SessionId>, StoreError> {
-        let handles = self.rows.rows::<Opens>(KeyRange::prefix(lin.encode()));
+    pub fn sessions_with_handle(&self, lin: Lin) -> Result<Vec<SessionId>> {
+        let handles = self.rows.rows_of::<Opens>(lin);
         handles.map(|row| row.map(|(open, _)| open.session)).collect()
     }
 
     /// Returns the inodes that a session has open, which are at most 65,536. Always read at the head.
-    pub fn handles_of_session(&self, session: SessionId) -> Result<Vec<Lin>, StoreError> {
-        let handles = self.rows.rows::<SessionHandle>(KeyRange::prefix(session.encode()));
+    pub fn handles_of_session(&self, session: SessionId) -> Result<Vec<Lin>> {
+        let handles = self.rows.rows_of::<SessionHandle>(session);
         handles.map(|row| row.map(|(handle, _)| handle.lin)).collect()
     }
 
@@ -357,7 +354,7 @@ pub(super) fn live_extents(
     point: ReadPoint,
     from: ExtentKey,
     end: u64,
-) -> Result<impl Iterator<Item = Result<KeyAndVersion<Extents>, StoreError>>, StoreError> {
+) -> Result<impl Iterator<Item = Result<KeyAndVersion<Extents>>>> {
     let truncations = Truncations::of(rows, from.content)?;
     let alive = move |(key, version): &KeyAndVersion<Extents>| !truncations.hides(point, key.offset, version.revision);
     Ok(tree::stored_extents(rows, point, from, end)?.filter(move |row| row.as_ref().map_or(true, &alive)))

@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use types::{Account, FileKind, Lin, PlacementRule};
 
 use super::View;
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, Result};
 use crate::quota::enforcement::saturated;
 use crate::rules::LINKS_MAX;
-use crate::schema::keys::{EntryKey, Key as _, KeyRange};
+use crate::schema::keys::{EntryKey, KeyRange};
 use crate::schema::tables::{Entries, Usages};
-use crate::storage::history::{ReadPoint, versions};
-use crate::storage::read::Read as _;
-use crate::storage::tree;
+use crate::storage::{Read as _, ReadPoint, tree, versions};
 
 /// The entries read from one directory at a time.
 const PAGE_ENTRIES: usize = 256;
@@ -30,7 +28,7 @@ pub struct UsageWalk {
 impl UsageWalk {
     /// Starts at the directory of a rule, which need not exist any more.
     pub fn new(root: Lin) -> Self {
-        Self { root, pending: vec![KeyRange::prefix(root.encode())], bytes: BTreeMap::new() }
+        Self { root, pending: vec![KeyRange::of(root)], bytes: BTreeMap::new() }
     }
 
     /// Returns whether the whole tree has been visited.
@@ -42,7 +40,7 @@ impl UsageWalk {
 /// Usage is always read at the head.
 impl View {
     /// Returns the total file size of every UID that owns an inode, from the counters that quotas use.
-    pub fn bytes_by_owner(&self) -> Result<BTreeMap<u32, u64>, StoreError> {
+    pub fn bytes_by_owner(&self) -> Result<BTreeMap<u32, u64>> {
         let mut owners = BTreeMap::new();
         for row in self.rows.rows::<Usages>(KeyRange::all().from(&Account::User(0))) {
             if let (Account::User(uid), used) = row? {
@@ -69,7 +67,7 @@ impl View {
                 match version.row.kind {
                     FileKind::File => self.count_file(walk, &entry, lin)?,
                     FileKind::Directory if self.record::<PlacementRule>(&lin.to_string())?.is_none() => {
-                        walk.pending.push(KeyRange::prefix(lin.encode()));
+                        walk.pending.push(KeyRange::of(lin));
                     }
                     _ => {}
                 }
@@ -88,7 +86,7 @@ impl View {
     }
 
     /// A file with several links counts once: under the rule that governs it, at its first link below that rule.
-    fn is_counted_link(&self, root: Lin, entry: &EntryKey, lin: Lin) -> Result<bool, StoreError> {
+    fn is_counted_link(&self, root: Lin, entry: &EntryKey, lin: Lin) -> Result<bool> {
         let is_governed = |lin| self.rule_for(lin).map(|rule| rule.is_some_and(|rule| rule.directory == root));
         for link in tree::links(&*self.rows, ReadPoint::Head, lin).take(LINKS_MAX) {
             let (parent, name) = link?;

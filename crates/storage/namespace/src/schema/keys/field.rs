@@ -81,7 +81,20 @@ macro_rules! composite_key {
         }
     };
 }
-pub(super) use composite_key;
+
+/// Defines keys whose fields are stored in the order of their declaration, which is therefore part of the format.
+macro_rules! composite_keys {
+    ($($(#[$meta:meta])* pub struct $name:ident { $($(#[$doc:meta])* $vis:vis $field:ident: $type:ty,)+ })+) => {$(
+        $(#[$meta])*
+        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub struct $name {
+            $($(#[$doc])* $vis $field: $type,)+
+        }
+
+        composite_key!($name { $($field),+ });
+    )+};
+}
+pub(super) use {composite_key, composite_keys};
 
 composite_key!(BlockId { session, sequence });
 composite_key!(FreedReplica { since, block });

@@ -90,11 +90,7 @@ impl ShareKey {
 
 impl Key for ShareKey {
     fn encode(&self) -> Vec<u8> {
-        [Self::TAG, self.stream as u8]
-            .into_iter()
-            .chain(self.export.to_be_bytes())
-            .chain(self.user.to_be_bytes())
-            .collect()
+        [&[Self::TAG, self.stream as u8][..], &self.export.to_be_bytes(), &self.user.to_be_bytes()].concat()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {

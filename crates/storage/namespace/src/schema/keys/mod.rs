@@ -3,35 +3,26 @@
 //! Integers are big-endian, so that byte order matches numeric order. Names are NUL-terminated, so that no key is a
 //! prefix of another and a history key can be the head key followed by the birth revision.
 
-mod account;
+mod block;
 mod field;
 mod file_audit;
-mod handle;
-mod lease;
-mod lock;
-mod mapping;
-mod pin;
-mod quota_ancestor;
+mod quota;
 mod range;
-mod record;
-mod repair;
+mod session;
 
 use bytes::Bytes;
-use types::{BlockId, FreedReplica, JobId, Lin, Name, NodeId, PgId, Revision, SessionId, SnapshotId, TargetId};
+use types::{BlockId, FreedReplica, JobId, Lin, Name, NodeId, PgId, Record, Revision, SessionId, SnapshotId, TargetId};
 
-use self::field::{Field, KeyReader, composite_key};
+use self::field::{Field, KeyReader, composite_key, composite_keys};
 use crate::schema::family::Family;
 
+pub use block::{GroupBlockKey, MappingKey, RepairKey, repair_prefix};
 pub use file_audit::{EventBlockKey, FILE_AUDIT_START, ShareKey, SlotKey, Stream, SummaryKey};
-pub use handle::{OpenKey, SessionHandleKey};
-pub use lease::{RecallKey, SessionLeaseKey};
-pub use lock::{LockKey, LockOwner, LockedKey, locks_of_file};
-pub use mapping::MappingKey;
-pub use pin::PinKey;
-pub use quota_ancestor::QuotaAncestorKey;
+pub use quota::QuotaAncestorKey;
 pub use range::{KeyRange, next_key};
-pub use record::RecordKey;
-pub use repair::{GroupBlockKey, RepairKey, repair_prefix};
+pub use session::{
+    LockKey, LockOwner, LockedKey, OpenKey, PinKey, RecallKey, SessionHandleKey, SessionLeaseKey, locks_of_file,
+};
 
 /// A typed key with a canonical encoding.
 pub trait Key: Sized {
@@ -40,74 +31,116 @@ pub trait Key: Sized {
     fn decode(bytes: &[u8]) -> Option<Self>;
 }
 
-/// The key of a directory entry.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct EntryKey {
-    pub parent: Lin,
-    pub name: Name,
+composite_keys! {
+    /// The key of a directory entry.
+    pub struct EntryKey {
+        pub parent: Lin,
+        pub name: Name,
+    }
+
+    /// The key of a link: the reverse of a directory entry.
+    pub struct LinkKey {
+        pub lin: Lin,
+        pub parent: Lin,
+        pub name: Name,
+    }
+
+    /// One generation of a file's extents. Emptying a file starts a new generation and orphans the old one.
+    #[derive(Copy)]
+    pub struct ContentKey {
+        pub lin: Lin,
+        /// The revision that started this generation.
+        pub since: Revision,
+    }
+
+    /// The key of an extent.
+    #[derive(Copy)]
+    pub struct ExtentKey {
+        pub content: ContentKey,
+        /// The extent's offset in the file.
+        pub offset: u64,
+    }
+
+    /// The key of a truncation whose extents await deletion.
+    #[derive(Copy)]
+    pub struct OrphanKey {
+        pub content: ContentKey,
+        /// The revision of the truncation.
+        pub death: Revision,
+    }
+
+    /// The key of an extended attribute.
+    pub struct XattrKey {
+        pub lin: Lin,
+        /// Contains no NUL bytes.
+        pub name: Bytes,
+    }
+
+    /// The key of a change index row.
+    #[derive(Copy)]
+    pub struct ChangedKey {
+        /// A revision at or before the LIN's last change, and after every snapshot that predates that change.
+        pub revision: Revision,
+        pub lin: Lin,
+    }
+
+    /// The key of a cached request result.
+    #[derive(Copy)]
+    pub struct CachedResultKey {
+        pub session: SessionId,
+        pub sequence: u64,
+    }
+
+    /// A slot for an NFS client's removal or rename. These keys follow those of all sessions' results.
+    #[derive(Copy)]
+    pub struct RemovalKey {
+        tag: u8,
+        /// A hash of the client's address.
+        client: u8,
+        slot: u32,
+    }
+
+    /// The key of a missing replica.
+    #[derive(Copy)]
+    pub struct UnderReplicatedKey {
+        pub pg: PgId,
+        pub block: BlockId,
+        pub node: NodeId,
+    }
+
+    /// The key of a replica that a node must delete.
+    #[derive(Copy)]
+    pub struct FreedKey {
+        pub node: NodeId,
+        pub replica: FreedReplica,
+    }
+
+    /// The key of an upload object reported for a job.
+    pub struct JobObjectKey {
+        pub job: JobId,
+        /// The object's name in the repository.
+        pub name: String,
+    }
+
+    /// Indexes jobs by policy and site.
+    #[derive(Copy)]
+    pub struct PolicyJobKey {
+        pub target: TargetId,
+        pub job: JobId,
+    }
+
+    /// The key of the name index.
+    pub struct NameKey {
+        pub named: Named,
+        pub name: String,
+    }
+
+    /// A record's kind and name. Neither contains NUL.
+    pub struct RecordKey {
+        pub kind: String,
+        pub name: String,
+    }
 }
-
-composite_key!(EntryKey { parent, name });
-
-/// The key of a link: the reverse of a directory entry.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LinkKey {
-    pub lin: Lin,
-    pub parent: Lin,
-    pub name: Name,
-}
-
-composite_key!(LinkKey { lin, parent, name });
-
-/// One generation of a file's extents. Emptying a file starts a new generation and orphans the old one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ContentKey {
-    pub lin: Lin,
-    /// The revision that started this generation.
-    pub since: Revision,
-}
-
-composite_key!(ContentKey { lin, since });
-
-/// The key of an extent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ExtentKey {
-    pub content: ContentKey,
-    /// The extent's offset in the file.
-    pub offset: u64,
-}
-
-composite_key!(ExtentKey { content, offset });
-
-/// The key of a truncation whose extents await deletion.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct OrphanKey {
-    pub content: ContentKey,
-    /// The revision of the truncation.
-    pub death: Revision,
-}
-
-composite_key!(OrphanKey { content, death });
-
-/// The key of an extended attribute.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct XattrKey {
-    pub lin: Lin,
-    /// Contains no NUL bytes.
-    pub name: Bytes,
-}
-
-composite_key!(XattrKey { lin, name });
-
-/// The key of a change index row.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ChangedKey {
-    /// A revision at or before the LIN's last change, and after every snapshot that predates that change.
-    pub revision: Revision,
-    pub lin: Lin,
-}
-
-composite_key!(ChangedKey { revision, lin });
 
 /// A deadlist entry: a row that is retained only for snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,11 +157,7 @@ pub struct DeadKey {
 
 impl Key for DeadKey {
     fn encode(&self) -> Vec<u8> {
-        let mut bytes = self.snapshot.encode();
-        bytes.push(self.family.tag());
-        bytes.extend_from_slice(&self.key);
-        bytes.extend_from_slice(&self.birth.0.to_be_bytes());
-        bytes
+        [&self.snapshot.0.to_be_bytes()[..], &[self.family.tag()], &self.key, &self.birth.0.to_be_bytes()].concat()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
@@ -141,24 +170,6 @@ impl Key for DeadKey {
     }
 }
 
-/// The key of a cached request result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CachedResultKey {
-    pub session: SessionId,
-    pub sequence: u64,
-}
-
-composite_key!(CachedResultKey { session, sequence });
-
-/// A slot for an NFS client's removal or rename. These keys follow those of all sessions' results.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RemovalKey {
-    tag: u8,
-    /// A hash of the client's address.
-    client: u8,
-    slot: u32,
-}
-
 impl RemovalKey {
     pub const FIRST: Self = Self::new(0, 0);
 
@@ -166,58 +177,6 @@ impl RemovalKey {
         Self { tag: 0xF0, client, slot }
     }
 }
-
-composite_key!(RemovalKey { tag, client, slot });
-
-/// The key of a missing replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct UnderReplicatedKey {
-    pub pg: PgId,
-    pub block: BlockId,
-    pub node: NodeId,
-}
-
-composite_key!(UnderReplicatedKey { pg, block, node });
-
-/// Returns the key prefix of a block's missing replicas.
-pub fn under_replicated_prefix(pg: PgId, block: BlockId) -> Vec<u8> {
-    GroupBlockKey { pg, block }.encode()
-}
-
-/// The key of a replica that a node must delete.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct FreedKey {
-    pub node: NodeId,
-    pub replica: FreedReplica,
-}
-
-composite_key!(FreedKey { node, replica });
-
-/// The key of an upload object reported for a job.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct JobObjectKey {
-    pub job: JobId,
-    /// The object's name in the repository.
-    pub name: String,
-}
-
-composite_key!(JobObjectKey { job, name });
-
-/// Indexes jobs by policy and site.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PolicyJobKey {
-    pub target: TargetId,
-    pub job: JobId,
-}
-
-impl PolicyJobKey {
-    /// Returns the keys of a target's jobs.
-    pub fn of(target: TargetId) -> KeyRange {
-        KeyRange::prefix(target.encode())
-    }
-}
-
-composite_key!(PolicyJobKey { target, job });
 
 /// The kind of record that a name index row refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -233,6 +192,12 @@ pub enum Named {
     Request = b'r',
 }
 
+impl Named {
+    pub fn key(self, name: &str) -> NameKey {
+        NameKey { named: self, name: name.to_owned() }
+    }
+}
+
 impl Field for Named {
     fn put(&self, key: &mut Vec<u8>) {
         key.push(*self as u8);
@@ -240,20 +205,21 @@ impl Field for Named {
 
     fn take(reader: &mut KeyReader<'_>) -> Option<Self> {
         let [letter] = reader.bytes()?;
-        [Self::Snapshot, Self::Site, Self::Policy, Self::Fingerprint, Self::Request]
-            .into_iter()
-            .find(|named| *named as u8 == letter)
+        let all = [Self::Snapshot, Self::Site, Self::Policy, Self::Fingerprint, Self::Request];
+        all.into_iter().find(|named| *named as u8 == letter)
     }
 }
 
-/// The key of the name index.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct NameKey {
-    pub named: Named,
-    pub name: String,
-}
+impl RecordKey {
+    pub fn of<R: Record>(name: impl Into<String>) -> Self {
+        Self { kind: R::KIND.to_owned(), name: name.into() }
+    }
 
-composite_key!(NameKey { named, name });
+    /// Returns the keys of a kind whose names start with `prefix`.
+    pub fn range(kind: &str, prefix: &str) -> KeyRange {
+        KeyRange::prefix(format!("{kind}\0{prefix}"))
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -22,6 +22,11 @@ impl KeyRange {
         Self { start, end }
     }
 
+    /// Returns the range of keys whose first fields are `prefix`.
+    pub fn of(prefix: impl Key) -> Self {
+        Self::prefix(prefix.encode())
+    }
+
     /// Narrows the range to start at `key`.
     pub fn from(mut self, key: &impl Key) -> Self {
         self.start = self.start.max(key.encode());

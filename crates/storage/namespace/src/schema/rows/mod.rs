@@ -177,21 +177,8 @@ impl InodeRow {
 
     /// Returns the attributes of the version that `revision` wrote.
     pub const fn attributes(&self, lin: Lin, revision: Revision) -> Attributes {
-        Attributes {
-            lin,
-            kind: self.kind,
-            mode: self.mode,
-            uid: self.uid,
-            gid: self.gid,
-            nlink: self.nlink,
-            size: self.size,
-            allocated: self.size,
-            atime: self.atime,
-            mtime: self.mtime,
-            ctime: self.ctime,
-            revision,
-            xattrs: self.xattrs,
-        }
+        let Self { kind, mode, uid, gid, nlink, size, atime, mtime, ctime, xattrs, .. } = *self;
+        Attributes { lin, kind, mode, uid, gid, nlink, size, allocated: size, atime, mtime, ctime, revision, xattrs }
     }
 }
 
@@ -275,29 +262,14 @@ pub struct BlockExtentRow {
 impl BlockExtentRow {
     /// Converts an extent to a row; its file offset goes in the key.
     pub const fn new(extent: &Extent, block_born: Revision) -> Self {
-        Self {
-            length: extent.length,
-            block: extent.block,
-            block_offset: extent.block_offset,
-            block_length: extent.block_length,
-            digest: extent.digest,
-            pg: extent.pg,
-            block_born,
-        }
+        let Extent { length, block, block_offset, block_length, digest, pg, .. } = *extent;
+        Self { length, block, block_offset, block_length, digest, pg, block_born }
     }
 
     /// Converts the row to an extent at a file offset.
     pub const fn at(&self, offset: u64) -> PublishedExtent {
-        let extent = Extent {
-            offset,
-            length: self.length,
-            block: self.block,
-            block_offset: self.block_offset,
-            block_length: self.block_length,
-            digest: self.digest,
-            pg: self.pg,
-        };
-        PublishedExtent { extent, block_born: self.block_born }
+        let Self { length, block, block_offset, block_length, digest, pg, block_born } = *self;
+        PublishedExtent { extent: Extent { offset, length, block, block_offset, block_length, digest, pg }, block_born }
     }
 }
 

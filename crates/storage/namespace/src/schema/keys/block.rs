@@ -1,21 +1,38 @@
-//! Block mapping keys.
+//! The keys of block mappings, repair and backfill.
 
-use types::{BLOCK_LENGTH_MAX, BlockId};
+use types::{BLOCK_LENGTH_MAX, BlockId, NodeId, PgId};
 
-use super::{ContentKey, ExtentKey, Field, Key, KeyRange, KeyReader, composite_key};
+use super::{ContentKey, ExtentKey, Field, KeyRange, KeyReader, UnderReplicatedKey, composite_key, composite_keys};
 use crate::schema::rows::BlockExtentRow;
 
-/// A mapping of a block into a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct MappingKey {
-    pub block: BlockId,
-    pub content: ContentKey,
-    /// The file offset of the block's first byte plus `BLOCK_LENGTH_MAX`. The bias keeps it non-negative when a file
-    /// starts with the end of a block.
-    pub start: u64,
-}
+composite_keys! {
+    /// A mapping of a block into a file.
+    #[derive(Copy)]
+    pub struct MappingKey {
+        pub block: BlockId,
+        pub content: ContentKey,
+        /// The file offset of the block's first byte plus `BLOCK_LENGTH_MAX`. The bias keeps it non-negative when a file
+        /// starts with the end of a block.
+        pub start: u64,
+    }
 
-composite_key!(MappingKey { block, content, start });
+    /// A live block in the index of its placement group.
+    #[derive(Copy)]
+    pub struct GroupBlockKey {
+        pub pg: PgId,
+        pub block: BlockId,
+    }
+
+    /// A missing replica in a node's repair queue, most urgent first.
+    #[derive(Copy)]
+    pub struct RepairKey {
+        pub node: NodeId,
+        /// The number of replicas on other nodes.
+        pub replicas_left: u8,
+        pub pg: PgId,
+        pub block: BlockId,
+    }
+}
 
 impl MappingKey {
     /// Returns the mapping that an extent uses.
@@ -31,8 +48,27 @@ impl MappingKey {
             let offset = shifted.saturating_sub(BLOCK_LENGTH_MAX.into());
             ExtentKey { content: self.content, offset }
         };
-        KeyRange::prefix(self.content.encode()).from(&key(self.start)).until(&key(end))
+        KeyRange::of(self.content).from(&key(self.start)).until(&key(end))
     }
+}
+
+impl GroupBlockKey {
+    /// Returns the range of a group's blocks, starting after `after`.
+    pub fn range(pg: PgId, after: Option<BlockId>) -> KeyRange {
+        KeyRange::of(pg).after_cursor(after.map(|block| Self { pg, block }))
+    }
+}
+
+impl RepairKey {
+    /// Returns the key in the by-block index.
+    pub const fn reversed(self) -> UnderReplicatedKey {
+        UnderReplicatedKey { pg: self.pg, block: self.block, node: self.node }
+    }
+}
+
+/// Returns the key prefix of a node's repairs in one group with a given number of replicas left.
+pub fn repair_prefix(node: NodeId, replicas_left: u8, pg: PgId) -> Vec<u8> {
+    [&node.0.to_be_bytes()[..], &[replicas_left], &pg.0.to_be_bytes()].concat()
 }
 
 #[cfg(test)]
@@ -40,6 +76,7 @@ mod tests {
     use types::{Digest, Lin, PgId, Revision, SessionId};
 
     use super::*;
+    use crate::schema::keys::Key as _;
 
     const LENGTH: u32 = 100;
 
@@ -88,5 +125,15 @@ mod tests {
                 assert!(contains(start) && start.checked_sub(1).is_none_or(|before| !contains(before)));
             }
         }
+    }
+
+    #[test]
+    fn keys_sort_by_fewest_replicas_and_round_trip() {
+        let block = |sequence| BlockId { session: SessionId(7), sequence };
+        let key =
+            |replicas_left, sequence| RepairKey { node: NodeId(3), replicas_left, pg: PgId(9), block: block(sequence) };
+        assert!(key(1, 5).encode() < key(2, 4).encode());
+        assert_eq!(RepairKey::decode(&key(1, 5).encode()), Some(key(1, 5)));
+        assert_eq!(RepairKey::decode(&key(1, 5).encode()[1..]), None);
     }
 }
