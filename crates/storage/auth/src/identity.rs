@@ -138,19 +138,14 @@ fn is_same_path(one: &Path, other: &Path) -> bool {
     absolute(one) == absolute(other)
 }
 
-/// A node's identity file.
-#[derive(Clone, Debug)]
+/// A node's identity file, in the data directory `dir`.
+#[derive(Clone, Debug, derive_more::Constructor)]
 pub struct IdentityFile {
     files: Files,
     dir: PathBuf,
 }
 
 impl IdentityFile {
-    /// Refers to the identity file in the data directory `dir`.
-    pub const fn new(files: Files, dir: PathBuf) -> Self {
-        Self { files, dir }
-    }
-
     /// Reads the identity, or returns `None` if the file does not exist.
     pub fn read(&self) -> Result<Option<Identity>, IdentityError> {
         let path = self.dir.join(IDENTITY_FILE);

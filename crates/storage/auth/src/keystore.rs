@@ -346,7 +346,7 @@ impl Keystore {
 
     fn secret<const LENGTH: usize>(&self, name: &str) -> Result<Option<Secret<LENGTH>>, KeystoreError> {
         let Some(text) = self.text(name)? else { return Ok(None) };
-        let malformed = |reason: String| KeystoreError::Malformed { path: self.dir.join(name), reason };
+        let malformed = |reason: String| self.malformed(name, &reason);
         let (header, digits) = text.expose().trim_end().split_once(' ').unwrap_or_default();
         if header != SECRET_HEADER {
             return Err(malformed(format!("expected header {SECRET_HEADER:?}")));

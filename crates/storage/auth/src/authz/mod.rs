@@ -202,18 +202,14 @@ fn network_caller(listener: &Listener, peer: Option<&PeerCertificate>, clock: &C
             let claim = Claim { name, role: *role, issued, key, not_after: principal.not_after };
             let wall = clock.wall();
             let now = Timestamp { seconds: wall.seconds, nanoseconds: wall.nanoseconds };
-            match revocations.check(&claim, *cluster, now) {
-                Ok(generation) => {
-                    Ok(Caller::User { name: name.clone(), role: *role, generation, address: peer.address })
+            let generation = revocations.check(&claim, *cluster, now).map_err(|refusal| {
+                let mut status = Status::permission_denied(format!("the certificate of user {name:?} {refusal}"));
+                if matches!(refusal, Refusal::Unregistered | Refusal::Ended | Refusal::NotRenewed) {
+                    status.metadata_mut().insert(PROVISIONAL_HEADER, MetadataValue::from_static("true"));
                 }
-                Err(refusal) => {
-                    let mut status = Status::permission_denied(format!("the certificate of user {name:?} {refusal}"));
-                    if matches!(refusal, Refusal::Unregistered | Refusal::Ended | Refusal::NotRenewed) {
-                        status.metadata_mut().insert(PROVISIONAL_HEADER, MetadataValue::from_static("true"));
-                    }
-                    Err(status)
-                }
-            }
+                status
+            })?;
+            Ok(Caller::User { name: name.clone(), role: *role, generation, address: peer.address })
         }
     }
 }

@@ -85,12 +85,8 @@ impl FromStr for Token {
             return Err(malformed("address is missing or too long"));
         }
         let address = std::str::from_utf8(address).map_err(|_| malformed("address is not UTF-8"))?;
-        Ok(Self {
-            cluster: ClusterId(Uuid::from_bytes(*cluster)),
-            address: address.to_owned(),
-            authority_pin: *pin,
-            secret: Secret::new(*secret),
-        })
+        let cluster = ClusterId(Uuid::from_bytes(*cluster));
+        Ok(Self { cluster, address: address.to_owned(), authority_pin: *pin, secret: Secret::new(*secret) })
     }
 }
 

@@ -8,6 +8,7 @@ use rustls::pki_types::CertificateDer;
 use time::{Duration, OffsetDateTime};
 use types::{ClusterId, NodeId, Timestamp, User, UserRole};
 
+use super::error::{generating, malformed};
 use super::{Credentials, NextRoot, NodeKey, PkiError, Principal, Role, Roots, cluster_name, node_name, sha256};
 use crate::SecretText;
 
@@ -83,25 +84,19 @@ impl Authority {
     pub fn successor(&self, rotation: u64, now: Timestamp) -> Result<(Self, NextRoot), PkiError> {
         let mut params = root_params(self.cluster, &format!("authority-{rotation}"), now)?;
         // Unlike a node's certificate, a link is never renewed. If this clock is ahead, the link must still be valid for all others.
-        params.not_before = params.not_before.min(self.not_before()?);
+        let not_before = super::principal::parse(&self.certificate.der)?.validity().not_before;
+        params.not_before = params.not_before.min(not_before.to_datetime());
         let successor = Self::self_signed(self.cluster, params.clone())?;
         params.use_authority_key_identifier_extension = true;
-        let link = params
-            .signed_by(successor.issuer.key(), &self.issuer)
-            .map_err(|source| PkiError::Generate { what: "the CA certificate", source })?;
+        let link = params.signed_by(successor.issuer.key(), &self.issuer).map_err(generating("the CA certificate"))?;
         let next =
             NextRoot { certificate: successor.certificate.pem.clone(), link: super::certificate_pem(link.der()) };
         Ok((successor, next))
     }
 
-    fn not_before(&self) -> Result<OffsetDateTime, PkiError> {
-        Ok(super::principal::parse(&self.certificate.der)?.validity().not_before.to_datetime())
-    }
-
     fn self_signed(cluster: ClusterId, params: CertificateParams) -> Result<Self, PkiError> {
         let key = NodeKey::generate()?.into_pair();
-        let certificate =
-            params.self_signed(&key).map_err(|source| PkiError::Generate { what: "the CA certificate", source })?;
+        let certificate = params.self_signed(&key).map_err(generating("the CA certificate"))?;
         let certificate = AuthorityCertificate::from_der(certificate.der())?;
         Ok(Self { cluster, certificate, issuer: Issuer::new(params, key) })
     }
@@ -112,8 +107,8 @@ impl Authority {
         if super::KeyFingerprint::of_certificate(&certificate.der)? != key.fingerprint() {
             return Err(PkiError::KeyMismatch { what: "the CA certificate" });
         }
-        let issuer = Issuer::from_ca_cert_der(&certificate.der, key.into_pair())
-            .map_err(|source| PkiError::Generate { what: "the CA issuer", source })?;
+        let issuer =
+            Issuer::from_ca_cert_der(&certificate.der, key.into_pair()).map_err(generating("the CA issuer"))?;
         Ok(Self { cluster, certificate, issuer })
     }
 
@@ -175,9 +170,7 @@ impl Authority {
         params.not_before = validity.not_before.to_datetime();
         params.not_after = validity.not_after.to_datetime();
         params.subject_alt_names = vec![dns_name(cluster_name(self.cluster))?];
-        let certificate = params
-            .signed_by(key.pair(), &self.issuer)
-            .map_err(|source| PkiError::Generate { what: "a certificate", source })?;
+        let certificate = params.signed_by(key.pair(), &self.issuer).map_err(generating("a certificate"))?;
         Credentials::of_chain(certificate.pem() + &roots.chain_pem(), &key)
     }
 
@@ -198,10 +191,7 @@ impl Authority {
             params.subject_alt_names =
                 vec![dns_name(cluster_name(self.cluster))?, dns_name(node_name(self.cluster, *node))?];
         }
-        params
-            .signed_by(public_key, &self.issuer)
-            .map(|certificate| certificate.pem())
-            .map_err(|source| PkiError::Generate { what: "a certificate", source })
+        Ok(params.signed_by(public_key, &self.issuer).map_err(generating("a certificate"))?.pem())
     }
 }
 
@@ -224,28 +214,11 @@ fn leaf_params(subject: DistinguishedName, purpose: ExtendedKeyUsagePurpose) -> 
     params
 }
 
-/// Certifies the key of a node's request with the key of another node, and returns the certificate in PEM.
-pub(super) fn sign_introduction(
-    cluster: ClusterId,
-    node: NodeId,
-    request: &str,
-    introducer: &NodeKey,
-) -> Result<String, PkiError> {
-    let mut params = CertificateParams::default();
-    let (unit, name) = Principal::subject_of(&Role::Node(node));
-    params.distinguished_name = subject(cluster, &unit, &name);
-    params
-        .signed_by(&parse_request(request)?.public_key, &Issuer::new(CertificateParams::default(), introducer.pair()))
-        .map(|certificate| certificate.pem())
-        .map_err(|source| PkiError::Generate { what: "an introduction", source })
+pub(super) fn parse_request(request: &str) -> Result<CertificateSigningRequestParams, PkiError> {
+    CertificateSigningRequestParams::from_pem(request).map_err(malformed("signing request"))
 }
 
-fn parse_request(request: &str) -> Result<CertificateSigningRequestParams, PkiError> {
-    CertificateSigningRequestParams::from_pem(request)
-        .map_err(|source| PkiError::Malformed { what: "signing request", reason: source.to_string() })
-}
-
-fn subject(cluster: ClusterId, unit: &str, name: &str) -> DistinguishedName {
+pub(super) fn subject(cluster: ClusterId, unit: &str, name: &str) -> DistinguishedName {
     let mut subject = DistinguishedName::new();
     subject.push(DnType::OrganizationName, cluster.to_string());
     subject.push(DnType::OrganizationalUnitName, unit);
@@ -254,7 +227,7 @@ fn subject(cluster: ClusterId, unit: &str, name: &str) -> DistinguishedName {
 }
 
 fn dns_name(name: String) -> Result<SanType, PkiError> {
-    name.try_into().map(SanType::DnsName).map_err(|source| PkiError::Generate { what: "a DNS name", source })
+    name.try_into().map(SanType::DnsName).map_err(generating("a DNS name"))
 }
 
 fn validity(now: Timestamp, lifetime: Duration) -> Result<(OffsetDateTime, OffsetDateTime), PkiError> {

@@ -44,3 +44,11 @@ impl PkiError {
         }
     }
 }
+
+pub(super) fn generating(what: &'static str) -> impl FnOnce(rcgen::Error) -> PkiError {
+    move |source| PkiError::Generate { what, source }
+}
+
+pub(super) fn malformed<E: ToString>(what: &'static str) -> impl FnOnce(E) -> PkiError {
+    move |error| PkiError::Malformed { what, reason: error.to_string() }
+}

@@ -4,10 +4,13 @@
 //! A node presents its introduction after its chain, followed by that of its introducer, and so on. Each supplies the
 //! public key that verifies the one before. The last is any certificate for the key of the last introducer.
 
+use rcgen::{CertificateParams, Issuer};
 use ring::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use rustls::pki_types::CertificateDer;
 use types::{ClusterId, NodeId};
 
+use super::authority::{parse_request, subject};
+use super::error::generating;
 use super::principal::parse;
 use super::{Credentials, KeyFingerprint, NodeKey, PkiError, Principal, Role, certificate_pem, certificates_of_pem};
 
@@ -27,7 +30,12 @@ pub fn introduce(
         earlier.push(introducer.certificate()?);
     }
     let key = NodeKey::from_pem(&introducer.key_pem)?;
-    let first = super::authority::sign_introduction(cluster, node, request, &key)?;
+    let mut params = CertificateParams::default();
+    let (unit, name) = Principal::subject_of(&Role::Node(node));
+    params.distinguished_name = subject(cluster, &unit, &name);
+    let issuer = Issuer::new(CertificateParams::default(), key.pair());
+    let signed = params.signed_by(&parse_request(request)?.public_key, &issuer);
+    let first = signed.map_err(generating("an introduction"))?.pem();
     Ok(std::iter::once(first).chain(earlier.iter().take(LENGTH_MAX - 1).map(|der| certificate_pem(der))).collect())
 }
 

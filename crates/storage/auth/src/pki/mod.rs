@@ -27,6 +27,8 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use types::{ClusterId, NodeId};
 
+use self::error::malformed;
+
 /// Returns the DNS name in every node's certificate, for clients that accept any node.
 pub fn cluster_name(cluster: ClusterId) -> String {
     format!("{cluster}.holdfast")
@@ -58,15 +60,12 @@ fn certificate_pem(der: &[u8]) -> String {
 
 /// Parses the first certificate in `pem`.
 fn certificate_of_pem(pem: &str) -> Result<CertificateDer<'static>, PkiError> {
-    CertificateDer::from_pem_slice(pem.as_bytes())
-        .map_err(|error| PkiError::Malformed { what: "certificate", reason: error.to_string() })
+    CertificateDer::from_pem_slice(pem.as_bytes()).map_err(malformed("certificate"))
 }
 
 /// Parses all certificates in `pem`.
 fn certificates_of_pem(pem: &str) -> Result<Vec<CertificateDer<'static>>, PkiError> {
-    CertificateDer::pem_slice_iter(pem.as_bytes())
-        .collect::<Result<_, _>>()
-        .map_err(|error| PkiError::Malformed { what: "certificate", reason: error.to_string() })
+    CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(malformed("certificate"))
 }
 
 pub(crate) fn sha256(bytes: &[u8]) -> [u8; 32] {

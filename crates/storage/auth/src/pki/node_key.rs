@@ -2,6 +2,7 @@
 
 use rcgen::{CertificateParams, KeyPair, PublicKeyData};
 
+use super::error::{generating, malformed};
 use super::{PkiError, sha256};
 use crate::SecretText;
 
@@ -40,14 +41,12 @@ pub struct NodeKey(KeyPair);
 impl NodeKey {
     /// Generates a key pair.
     pub fn generate() -> Result<Self, PkiError> {
-        KeyPair::generate().map(Self).map_err(|source| PkiError::Generate { what: "a key pair", source })
+        KeyPair::generate().map(Self).map_err(generating("a key pair"))
     }
 
     /// Parses a PKCS#8 PEM private key.
     pub fn from_pem(pem: &SecretText) -> Result<Self, PkiError> {
-        KeyPair::from_pem(pem.expose())
-            .map(Self)
-            .map_err(|source| PkiError::Malformed { what: "private key", reason: source.to_string() })
+        KeyPair::from_pem(pem.expose()).map(Self).map_err(malformed("private key"))
     }
 
     /// Returns the private key in PKCS#8 PEM.
@@ -62,10 +61,8 @@ impl NodeKey {
 
     /// Creates a certificate signing request (PKCS#10, PEM). It contains no names, because the CA assigns them.
     pub fn signing_request(&self) -> Result<String, PkiError> {
-        CertificateParams::default()
-            .serialize_request(&self.0)
-            .and_then(|request| request.pem())
-            .map_err(|source| PkiError::Generate { what: "a signing request", source })
+        let request = CertificateParams::default().serialize_request(&self.0);
+        request.and_then(|request| request.pem()).map_err(generating("a signing request"))
     }
 
     pub(super) const fn pair(&self) -> &KeyPair {

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::Record;
 
+use super::error::malformed;
 use super::{AuthorityCertificate, PkiError};
 
 /// The rotations that a node or client can miss. `webpki` follows at most six intermediate certificates.
@@ -51,7 +52,7 @@ impl Roots {
 
     /// Parses the output of [`Self::to_toml`].
     pub fn from_toml(text: &str) -> Result<Self, PkiError> {
-        toml::from_str(text).map_err(|error| PkiError::Malformed { what: "list of roots", reason: error.to_string() })
+        toml::from_str(text).map_err(malformed("list of roots"))
     }
 
     /// Returns the form in which nodes store the roots.

@@ -151,9 +151,8 @@ impl Acceptor {
                     let queues = queues.clone();
                     let shutdown = shutdown.clone();
                     tasks.spawn("handshake", OnError::Log, async move {
-                        shutdown
-                            .unless_cancelled(slot.unless_evicted(Box::pin(this.establish(stream, peer.ip(), &queues))))
-                            .await;
+                        let establishing = Box::pin(this.establish(stream, peer.ip(), &queues));
+                        shutdown.unless_cancelled(slot.unless_evicted(establishing)).await;
                     });
                     // Evicted connections close, and new ones proceed, only when their tasks run.
                     tokio::task::yield_now().await;
@@ -319,7 +318,7 @@ impl TlsConnection {
 
     /// Fails if the connection has been evicted, its lease has expired or the peer has lost its access. Otherwise registers the
     /// task to be woken then.
-    fn check_lease(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+    fn checked_stream(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut TlsStream<BufferedStream>>> {
         if self.end.as_mut().is_some_and(|end| end.poll_unpin(context).is_ready()) {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the peer's certificate is no longer valid"));
         }
@@ -328,31 +327,25 @@ impl TlsConnection {
         if is_evicted {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "too many connections"));
         }
-        let Some(lease) = &mut self.lease else { return Ok(()) };
-        let is_expired = lease.expiry.as_mut().is_none_or(|expiry| expiry.poll_unpin(context).is_ready());
-        if !is_expired {
-            return Ok(());
+        if let Some(lease) = &mut self.lease
+            && lease.expiry.as_mut().is_none_or(|expiry| expiry.poll_unpin(context).is_ready())
+        {
+            lease.expiry = None;
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "unauthenticated connection timed out"));
         }
-        lease.expiry = None;
-        Err(io::Error::new(io::ErrorKind::TimedOut, "unauthenticated connection timed out"))
+        Ok(Pin::new(&mut self.stream))
     }
 }
 
 impl AsyncRead for TlsConnection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        self.check_lease(context)?;
-        Pin::new(&mut self.stream).poll_read(context, buffer)
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().checked_stream(context)?.poll_read(context, buffer)
     }
 }
 
 impl AsyncWrite for TlsConnection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.check_lease(context)?;
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        self.checked_stream(context)?.poll_write(context, bytes)
     }
 
     fn poll_write_vectored(
@@ -360,8 +353,7 @@ impl AsyncWrite for TlsConnection {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.check_lease(context)?;
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+        self.checked_stream(context)?.poll_write_vectored(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -369,13 +361,11 @@ impl AsyncWrite for TlsConnection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.check_lease(context)?;
-        Pin::new(&mut self.stream).poll_flush(context)
+        self.checked_stream(context)?.poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.check_lease(context)?;
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        self.checked_stream(context)?.poll_shutdown(context)
     }
 }
 

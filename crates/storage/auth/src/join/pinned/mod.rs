@@ -27,7 +27,6 @@ pub enum PinnedError {
         /// The address in the token.
         address: String,
         /// The connection error.
-        #[source]
         source: runtime::net::NetError,
     },
     /// The server failed certificate verification.
@@ -36,7 +35,6 @@ pub enum PinnedError {
         /// The address in the token.
         address: String,
         /// The handshake error.
-        #[source]
         source: std::io::Error,
     },
     /// The cluster ID is not usable as a TLS server name.
@@ -72,9 +70,8 @@ pub async fn fetch_authority(
 ) -> Result<AuthorityCertificate, PinnedError> {
     let name = ServerName::try_from(cluster_name(cluster))?;
     let connector = TlsConnector::from(Arc::new(pinned_config(pin)?));
-    let stream = runtime::net::connect(address)
-        .await
-        .map_err(|source| PinnedError::Unreachable { address: address.to_owned(), source })?;
+    let unreachable = |source| PinnedError::Unreachable { address: address.to_owned(), source };
+    let stream = runtime::net::connect(address).await.map_err(unreachable)?;
     let untrusted = |source| PinnedError::Untrusted { address: address.to_owned(), source };
     let stream = connector.connect(name, stream).await.map_err(untrusted)?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
