@@ -9,7 +9,6 @@
 
 mod classes;
 mod exclusion;
-mod locations;
 mod map;
 mod plan;
 mod redundancy;
@@ -19,10 +18,9 @@ mod topology;
 
 pub use classes::Classes;
 pub use exclusion::excluded_members;
-pub use locations::LocationRisk;
 pub use map::{Group, PlacementKey, PlacementMap};
 pub use plan::{DrainError, Plan};
-pub use redundancy::Redundancy;
+pub use redundancy::{LocationRisk, Redundancy};
 pub use sites::{FailureDomain, SiteConflict, choose_sites};
 pub use spread::spread;
 pub use topology::{Disposition, Shortfall, Space, Topology, Volume};

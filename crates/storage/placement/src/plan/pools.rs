@@ -25,11 +25,8 @@ pub fn grow(projection: &mut Projection<'_>) {
         };
         let replicas = topology.eligible_nodes(&pool.constraint).min(wanted);
         let operation = if replicas > usize::from(pool.replicas) {
-            u16::try_from(replicas).ok().map(|replicas| PoolOperation::SetReplicas {
-                pool: pool.id,
-                replicas,
-                fixed: false,
-            })
+            let replicas = u16::try_from(replicas).ok();
+            replicas.map(|replicas| PoolOperation::SetReplicas { pool: pool.id, replicas, fixed: false })
         } else {
             new_groups(projection, pool)
         };

@@ -64,15 +64,8 @@ impl<'v> ReplicaSlot<'v> {
         let current = group.current.replicas.iter().map(|replica| replica.node);
         let leaving = current.filter(|node| group.replicas.iter().all(|replica| replica.node != *node)).collect();
         let from = from.map(|from| from.volume);
-        Self {
-            pool: group.pool,
-            bytes: group.usage.live.bytes,
-            from,
-            others,
-            leaving,
-            seed: group.current.id.0.into(),
-            prefers_ssd: group.is_for_small_files,
-        }
+        let ProjectedGroup { pool, usage, is_for_small_files: prefers_ssd, .. } = *group;
+        Self { pool, bytes: usage.live.bytes, from, others, leaving, seed: group.current.id.0.into(), prefers_ssd }
     }
 }
 

@@ -222,9 +222,8 @@ pub fn evacuate_all<'a>(projection: &mut Projection<'a>, volumes: &[VolumeId]) -
 
 /// Returns whether an optional move may change the group: it is healthy, and nothing else is changing it.
 pub fn is_movable(projection: &Projection<'_>, group: &ProjectedGroup<'_>) -> bool {
-    let is_working = |replica: &NodeVolume| {
-        projection.topology.volumes.get(&replica.volume).is_some_and(|volume| volume.is_target())
-    };
+    let volumes = &projection.topology.volumes;
+    let is_working = |replica: &NodeVolume| volumes.get(&replica.volume).is_some_and(|volume| volume.is_target());
     is_settled(group) && !projection.is_changed(group) && group.replicas.iter().all(is_working)
 }
 
