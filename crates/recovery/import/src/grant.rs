@@ -23,7 +23,6 @@ const LOAD_ATTEMPTS: u32 = 100;
 const LOAD_PAUSE: Duration = Duration::from_millis(25);
 
 /// A repository's private key and its site's credentials.
-#[derive(Clone)]
 pub struct Grant {
     pub private: PrivateKey,
     pub credentials: Credentials,
@@ -51,8 +50,11 @@ struct Encoded {
 
 impl Grant {
     pub fn encode(&self) -> Vec<u8> {
-        let Self { private, credentials, fallbacks } = self.clone();
-        let encoded = Encoded { private_key: *private.expose(), credentials, fallbacks };
+        let encoded = Encoded {
+            private_key: *self.private.expose(),
+            credentials: self.credentials.clone(),
+            fallbacks: self.fallbacks.clone(),
+        };
         serde_json::to_vec(&encoded).expect("a grant serializes to JSON")
     }
 
@@ -65,8 +67,9 @@ impl Grant {
     pub async fn load(context: &ImportContext, id: u64) -> Result<Self> {
         for attempt in 0..LOAD_ATTEMPTS {
             let keystore = context.keystore.clone();
-            let json = blocking(move || keystore.grant(id)).await?;
-            if let Some(grant) = json.and_then(|json| Self::decode(json.expose())) {
+            if let Some(grant) =
+                blocking(move || keystore.grant(id)).await?.and_then(|json| Self::decode(json.expose()))
+            {
                 return Ok(grant);
             }
             match attempt % 10 {
@@ -110,11 +113,12 @@ impl Grant {
 
     /// Returns the other repositories, which are opened when a block is first lost.
     pub fn fallbacks(&self, clock: &Clock) -> Vec<Fallback> {
-        let on_demand = |access: Access| {
+        let on_demand = |access: &Access| {
+            let access = access.clone();
             let clock = clock.clone();
             Fallback::on_demand(move || Box::pin(access.clone().open(clock.clone(), false)))
         };
-        self.fallbacks.iter().cloned().map(on_demand).collect()
+        self.fallbacks.iter().map(on_demand).collect()
     }
 }
 

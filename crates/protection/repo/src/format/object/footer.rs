@@ -190,6 +190,7 @@ impl<R: Row> FooterCursor<R> {
     }
 }
 
+/// The footer directory: an index of an object's slots, pages and references.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Directory {
     /// Indexed by slot number.
