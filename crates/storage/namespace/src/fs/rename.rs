@@ -10,7 +10,7 @@ use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{EntryKey, XattrKey};
 use crate::schema::rows::EntryRow;
 use crate::schema::tables::Xattrs;
-use crate::storage::{ReadPoint, Rows as _, Transaction, tree, version};
+use crate::storage::{Read as _, ReadPoint, Transaction, tree, version};
 
 /// A directory entry with its key.
 struct Dentry {
