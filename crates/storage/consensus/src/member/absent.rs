@@ -60,10 +60,11 @@ impl AbsentMembers {
     /// Returns the size up to which a log that now has `bytes` is kept. A longer one would cost more to send than the state, or
     /// take more than a quarter of the space that would be free without it.
     async fn bytes_max(&self, bytes: u64) -> Result<u64, StateError> {
-        let member = Arc::clone(&self.member);
+        let Options { dir, reserve_bytes, retention, .. } = self.member.options.clone();
+        let files = self.member.files.clone();
+        let store = self.member.store.clone();
         blocking(move || {
-            let LocalMember { options: Options { dir, reserve_bytes, retention, .. }, files, store, .. } = &*member;
-            let room = files.free_space(dir)?.free.saturating_add(bytes).saturating_sub(*reserve_bytes);
+            let room = files.free_space(&dir)?.free.saturating_add(bytes).saturating_sub(reserve_bytes);
             Ok(store.bytes()?.max(retention.log_bytes).min(room / 4))
         })
         .await

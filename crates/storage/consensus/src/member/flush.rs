@@ -20,22 +20,27 @@ impl LocalMember {
         loop {
             self.clock.sleep(INTERVAL).await;
             let is_alone = self.status().voters().eq([self.options.node]);
-            let member = Arc::clone(&self);
             // A damaged store is never compacted, so its tables would pile up.
             if is_alone
                 && self.store.damage().is_none()
-                && let Err(error) = blocking(move || member.flush_if_room()).await
+                && let Err(error) = self.flush_if_room().await
             {
                 tracing::warn!(%error, "cannot flush the state store");
             }
         }
     }
 
-    fn flush_if_room(&self) -> Result<(), StateError> {
-        // RocksDB refuses all writes after a flush that ran out of space.
-        if self.files.free_space(&self.options.dir)?.free > self.options.reserve_bytes {
-            self.store.flush()?;
-        }
-        Ok(())
+    async fn flush_if_room(&self) -> Result<(), StateError> {
+        let options = self.options.clone();
+        let files = self.files.clone();
+        let store = self.store.clone();
+        blocking(move || {
+            // RocksDB refuses all writes after a flush that ran out of space.
+            if files.free_space(&options.dir)?.free > options.reserve_bytes {
+                store.flush()?;
+            }
+            Ok(())
+        })
+        .await
     }
 }

@@ -242,10 +242,12 @@ impl LocalMember {
             () = self.catch_up() => {}
             _ = join(self.campaign_with_partner(), self.advise()) => {}
         }
-        let member = Arc::clone(self);
+        let store = self.store.clone();
+        let files = self.files.clone();
+        let dir = self.options.dir.clone();
         let record = move || {
-            member.store.flush()?;
-            Ok::<_, ConsensusError>(Incomplete::remove(&member.files, &member.options.dir)?)
+            store.flush()?;
+            Ok::<_, ConsensusError>(Incomplete::remove(&files, &dir)?)
         };
         match blocking(record).await {
             Ok(()) => tracing::info!("the repair is complete: this node has caught up"),

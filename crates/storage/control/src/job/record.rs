@@ -268,9 +268,9 @@ where
         let is_open = job.ended.is_none();
         let later = || jobs.iter().filter(|later| !is_open && later.value.supersedes(job));
         let is_dismissed = job.is_dismissed || later().any(|later| later.value.is_dismissed);
-        let superseded = later().map(|later| later.modified).min();
+        let superseded = || later().map(|later| later.modified).min();
         let is_unfinished = (is_open || job.has_failed()) && !is_dismissed;
-        is_unfinished.then(|| Unfinished { value: job.parameters.clone(), is_open, superseded })
+        is_unfinished.then(|| Unfinished { value: job.parameters.clone(), is_open, superseded: superseded() })
     };
     Ok(jobs.iter().filter_map(|stored| describe(&stored.value)).collect())
 }
