@@ -26,12 +26,10 @@ mod session;
 
 pub use admin::mount_commands::{MountCommands, SmbShare};
 pub use admin::quotas::NamedQuota;
-pub use admin::verification::LostBlocks;
+pub use admin::repositories::LostBlocks;
 pub use blocks::fetch::block_extents;
-pub use connection::background::Pending;
-pub use connection::{Client, Options};
-pub use error::ClientError;
-pub use error::path::PathError;
+pub use connection::{Client, Options, Pending};
+pub use error::{ClientError, PathError};
 pub use file::random_access::ExtentMap;
 pub use file::reader::{FileReader, Piece};
 pub use file::small::{SMALL_FILE_LENGTH_MAX, SmallFile};
@@ -47,3 +45,5 @@ pub use namespace::path::{FilePath, LastLink, printable};
 pub use placement::PlacementKey;
 pub use session::directory_leases::{Recalls, ReplayedChange};
 pub use session::{CHANGES_MAX, ChangeResult, Session, attributes_of};
+
+use error::Result;

@@ -1,32 +1,38 @@
-//! Exports and users.
+//! Exports, their users, and the floating addresses that serve them.
 
 use types::UserRole;
 use wire::{Numbered as _, v1};
 
-use crate::{Client, ClientError};
+use crate::{Client, Result};
 
 impl Client {
     /// Creates a one-time login link to the console of the connected node.
     ///
     /// # Errors
     /// `Denied` if `role` exceeds the caller's; `Conflict` if the console is disabled.
-    pub async fn console_link(&self, role: Option<UserRole>) -> Result<v1::ConsoleLink, ClientError> {
+    pub async fn console_link(&self, role: Option<UserRole>) -> Result<v1::ConsoleLink> {
         let request = v1::CreateLinkRequest { role: role.map_or(0, UserRole::number) };
         // Retrying is safe: a link from a lost response is never disclosed, and expires.
         call!(self, "create a console link", console.create_link(request)).await
     }
 
     /// Lists the exports by name.
-    pub async fn exports(&self) -> Result<Vec<v1::Export>, ClientError> {
+    pub async fn exports(&self) -> Result<Vec<v1::Export>> {
         Ok(all_pages!(self, "list the exports", exports.list(ListExportsRequest).exports).exports)
     }
 
     /// Lists the users by name, including revoked ones.
-    pub async fn users(&self) -> Result<Vec<v1::User>, ClientError> {
+    pub async fn users(&self) -> Result<Vec<v1::User>> {
         Ok(all_pages!(self, "list the users", users.list(ListUsersRequest).users).users)
     }
 
     rpcs! {
+        /// Creates a floating address.
+        create_address(CreateAddressRequest) -> Address = addresses.create, "create the address", Call, or_locally;
+        /// Changes a floating address.
+        update_address(UpdateAddressRequest) -> Address = addresses.update, "change the address", Call, or_locally;
+        /// Lists all floating addresses.
+        floating_addresses() -> Vec<v1::Address> = addresses.list(ListFloatingAddressesRequest).addresses, "list the addresses";
         /// Exports a directory.
         create_export(CreateExportRequest) -> Export = exports.create, "create the export";
         /// Changes the settings of an export.
@@ -51,5 +57,7 @@ impl Client {
         rotate_authority(RotateAuthorityRequest) -> Job = cluster.rotate_authority, "rotate the CA";
         /// Raises the cluster's format level, which cannot be undone.
         raise_format_level(RaiseFormatLevelRequest) -> RaiseFormatLevelResponse = cluster.raise_format_level, "upgrade the cluster";
+        /// Deletes a floating address.
+        delete_address(DeleteAddressRequest) -> DeleteAddressResponse = addresses.delete, "delete the address";
     }
 }

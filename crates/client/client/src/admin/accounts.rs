@@ -1,21 +1,21 @@
-//! Accounts and groups.
+//! Accounts and groups, and the Active Directory domain that supplies some of them.
 
 use std::collections::BTreeMap;
 
 use wire::v1;
 
-use crate::{Client, ClientError};
+use crate::{Client, Result};
 
 impl Client {
     /// Lists all accounts whose names contain `filter`.
-    pub async fn all_accounts(&self, filter: &str) -> Result<Vec<v1::UserAccount>, ClientError> {
+    pub async fn all_accounts(&self, filter: &str) -> Result<Vec<v1::UserAccount>> {
         let filter = v1::ListAccountsRequest { filter: filter.to_owned(), ..Default::default() };
         let action = "list the accounts";
         Ok(all_pages!(self, action, accounts.list_accounts(ListAccountsRequest { ..filter }).accounts).accounts)
     }
 
     /// Lists all groups whose names contain `filter`.
-    pub async fn all_groups(&self, filter: &str) -> Result<Vec<v1::Group>, ClientError> {
+    pub async fn all_groups(&self, filter: &str) -> Result<Vec<v1::Group>> {
         let filter = v1::ListAccountsRequest { filter: filter.to_owned(), ..Default::default() };
         let action = "list the groups";
         Ok(all_pages!(self, action, accounts.list_groups(ListAccountsRequest { ..filter }).groups).groups)
@@ -23,7 +23,7 @@ impl Client {
 
     /// Lists every way in that a user has. It adds items of the kind `link`, and a `session` for each other connection on
     /// which the user's UID has files open, to those of `Accounts.GetAccess`.
-    pub async fn user_access(&self, name: &str) -> Result<Vec<v1::AccessItem>, ClientError> {
+    pub async fn user_access(&self, name: &str) -> Result<Vec<v1::AccessItem>> {
         let request = v1::AccountName { name: name.to_owned() };
         let v1::AccountAccess { uid, principals, mut items } = self.get_access(request).await?;
         let mut connections = BTreeMap::new();
@@ -46,6 +46,8 @@ impl Client {
     }
 
     rpcs! {
+        /// Joins an Active Directory domain.
+        join_domain(JoinDomainRequest) -> SmbDomain = smb.join_domain, "join the domain", Long, or_locally;
         /// Returns the part of [`Self::user_access`] that follows from the accounts.
         get_access(AccountName) -> AccountAccess = accounts.get_access, "list the access of the user";
         /// Creates a local account.
@@ -74,5 +76,11 @@ impl Client {
         get_sign_in_policy(GetSignInPolicyRequest) -> SignInPolicy = accounts.get_sign_in_policy, "get the sign-in policy";
         /// Sets what the console demands at a sign-in.
         set_sign_in_policy(SignInPolicy) -> SignInPolicy = accounts.set_sign_in_policy, "set the sign-in policy";
+        /// Returns the Active Directory domain.
+        smb_domain(GetDomainRequest) -> SmbDomain = smb.get_domain, "get the domain";
+        /// Leaves the Active Directory domain.
+        leave_domain(LeaveDomainRequest) -> LeaveDomainResponse = smb.leave_domain, "leave the domain";
+        /// Copies the domain's users and groups now.
+        refresh_domain(GetDomainRequest) -> SmbDomain = smb.refresh_domain, "refresh the domain's accounts", Long;
     }
 }

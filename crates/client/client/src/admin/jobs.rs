@@ -5,24 +5,24 @@ use std::time::Duration;
 
 use wire::{JobName, v1};
 
-use crate::{Client, ClientError};
+use crate::{Client, Result};
 
 /// The delay before reconnecting to a job's stream, so that a node that is shutting down has time to exit.
 const WATCH_PAUSE: Duration = Duration::from_millis(500);
 
 impl Client {
     /// Returns a job.
-    pub async fn job(&self, name: &JobName) -> Result<v1::Job, ClientError> {
+    pub async fn job(&self, name: &JobName) -> Result<v1::Job> {
         call!(self, "get the job", jobs.get(v1::GetJobRequest { name: name.to_string() })).await
     }
 
     /// Lists all jobs that `request` selects, newest first.
-    pub async fn jobs(&self, request: v1::ListJobsRequest) -> Result<Vec<v1::Job>, ClientError> {
+    pub async fn jobs(&self, request: v1::ListJobsRequest) -> Result<Vec<v1::Job>> {
         Ok(all_pages!(self, "list the jobs", jobs.list(ListJobsRequest { ..request }).jobs).jobs)
     }
 
     /// Lists the jobs that have not ended, or have problems.
-    pub async fn unresolved_jobs(&self) -> Result<Vec<v1::Job>, ClientError> {
+    pub async fn unresolved_jobs(&self) -> Result<Vec<v1::Job>> {
         self.jobs(v1::ListJobsRequest { unresolved: true, ..v1::ListJobsRequest::default() }).await
     }
 
@@ -32,7 +32,7 @@ impl Client {
         &self,
         name: &JobName,
         mut show: impl FnMut(&v1::Job) -> ControlFlow<()>,
-    ) -> Result<v1::Job, ClientError> {
+    ) -> Result<v1::Job> {
         loop {
             let mut states =
                 call!(self, "follow the job", jobs.watch(v1::WatchJobRequest { name: name.to_string() })).await?;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use types::shell_word;
 use wire::v1;
 
-use crate::{Client, ClientError};
+use crate::{Client, Result};
 
 /// The ways to mount an export at `/mnt/NAME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl MountCommands {
 
 impl Client {
     /// Returns each `HOST:PORT` that serves NFS. Floating addresses come first, because they outlive a node.
-    pub async fn nfs_servers(&self) -> Result<Vec<String>, ClientError> {
+    pub async fn nfs_servers(&self) -> Result<Vec<String>> {
         let nodes = self.status().await?.nodes;
         let floating = self.floating_addresses().await?.into_iter().filter_map(|address| {
             let holder =

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use types::ErrorKind;
 use wire::v1;
 
-use crate::{Client, ClientError, printable};
+use crate::{Client, Result, printable};
 
 impl Client {
     rpcs! {
@@ -43,7 +43,7 @@ impl Client {
 
     /// Ends the SMB connections that have lost access to an open file since [`Self::refused_open_files`] returned `before`.
     /// Those in `before` are only named, because they may be a file admin's, or come through another export.
-    pub async fn disconnect_refused(&self, path: Bytes, before: &[v1::OpenFile]) -> Result<(), ClientError> {
+    pub async fn disconnect_refused(&self, path: Bytes, before: &[v1::OpenFile]) -> Result<()> {
         let mut ended = BTreeSet::new();
         for v1::OpenFile { id, path, actor, .. } in self.refused_open_files(path).await {
             let user = printable(actor.unwrap_or_default().user.as_bytes());

@@ -4,7 +4,7 @@ use types::{Constraint, Lin, NodeId, SnapshotId};
 use wire::{Connection, v1};
 
 use crate::connection::router::TimeoutClass;
-use crate::{Client, ClientError};
+use crate::{Client, Result};
 
 impl Client {
     /// Sets or replaces a directory's placement rule. Existing data moves in the background.
@@ -16,13 +16,13 @@ impl Client {
         directory: Lin,
         constraint: Constraint,
         best_effort: bool,
-    ) -> Result<v1::PlacementRule, ClientError> {
+    ) -> Result<v1::PlacementRule> {
         let request = v1::SetRuleRequest { directory: directory.0, constraint: Some(constraint.into()), best_effort };
         call!(self, "set the placement rule", placement.set_rule(request)).await
     }
 
     /// Lists the placement rules by path.
-    pub async fn rules(&self) -> Result<Vec<v1::PlacementRule>, ClientError> {
+    pub async fn rules(&self) -> Result<Vec<v1::PlacementRule>> {
         let mut rules =
             all_pages!(self, "list the placement rules", placement.list_rules(ListRulesRequest).rules).rules;
         rules.sort_by(|one, other| one.path.cmp(&other.path));
@@ -33,7 +33,7 @@ impl Client {
     ///
     /// # Errors
     /// `NotFound` if the inode does not exist; `Denied` for a user in the client role.
-    pub async fn explain(&self, lin: Lin, snapshot: Option<SnapshotId>) -> Result<v1::Explanation, ClientError> {
+    pub async fn explain(&self, lin: Lin, snapshot: Option<SnapshotId>) -> Result<v1::Explanation> {
         let request = v1::ExplainRequest { lin: lin.0, snapshot: snapshot.map(SnapshotId::get) };
         call!(self, "explain the placement", placement.explain(request)).await
     }
@@ -42,11 +42,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if no peer can measure it.
-    pub async fn diagnose_member(
-        &self,
-        node: Option<NodeId>,
-        labels: v1::NodeLabels,
-    ) -> Result<v1::DiagnosisReport, ClientError> {
+    pub async fn diagnose_member(&self, node: Option<NodeId>, labels: v1::NodeLabels) -> Result<v1::DiagnosisReport> {
         let request = v1::DiagnoseMemberRequest { node: node.map(NodeId::get), labels: Some(labels) };
         let send = |to: Connection| async move { to.diagnosis().diagnose_member(request).await };
         self.router().attempt_within(TimeoutClass::Long, "diagnose the node", send).await
@@ -56,11 +52,7 @@ impl Client {
     ///
     /// # Errors
     /// `Denied` if the token is used or unknown; `Conflict` if the node already belongs to a cluster.
-    pub async fn diagnose_candidate(
-        &self,
-        token: String,
-        labels: v1::NodeLabels,
-    ) -> Result<v1::DiagnosisReport, ClientError> {
+    pub async fn diagnose_candidate(&self, token: String, labels: v1::NodeLabels) -> Result<v1::DiagnosisReport> {
         let request = v1::DiagnoseCandidateRequest { token, labels: Some(labels) };
         let send = |to: Connection| async move { to.diagnosis().diagnose_candidate(request).await };
         self.router().attempt_within(TimeoutClass::Long, "diagnose the node", send).await

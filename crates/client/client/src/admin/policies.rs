@@ -1,56 +1,97 @@
-//! Calls of the `Policies` service.
+//! Backup policies and snapshot schedules.
 
-use types::{Policy, PolicyId, PolicySpec, Revision};
+use types::{Policy, PolicyId, PolicySpec, Revision, SnapshotSchedule};
 use wire::{each, v1};
 
 use super::checked;
-use crate::{Client, ClientError};
+use crate::{Client, Result};
 
 impl Client {
     /// Creates a policy. Fails with `AlreadyExists` if the name is in use.
-    pub async fn create_policy(&self, spec: PolicySpec) -> Result<Policy, ClientError> {
+    pub async fn create_policy(&self, spec: PolicySpec) -> Result<Policy> {
         let action = "create the policy";
         let request = v1::CreatePolicyRequest { spec: Some(spec.into()), ..Default::default() };
         checked(action, call!(self, action, policies.create(request)).await?.try_into())
     }
 
     /// Returns a policy by name.
-    pub async fn policy(&self, name: &str) -> Result<Policy, ClientError> {
+    pub async fn policy(&self, name: &str) -> Result<Policy> {
         let action = "get the policy";
         checked(action, call!(self, action, policies.get(v1::GetPolicyRequest { name: name.into() })).await?.try_into())
     }
 
     /// Lists all policies in order of creation.
-    pub async fn policies(&self) -> Result<Vec<Policy>, ClientError> {
+    pub async fn policies(&self) -> Result<Vec<Policy>> {
         let action = "list the policies";
-        let response = all_pages!(self, action, policies.list(ListPoliciesRequest).policies);
-        checked(action, each(response.policies))
+        checked(action, each(all_pages!(self, action, policies.list(ListPoliciesRequest).policies).policies))
     }
 
     /// Replaces all settings of the policy with the same name.
     ///
     /// # Errors
     /// `Conflict` if its [`Policy::modified`] is no longer `modified`, or if it loses a site where a job is running.
-    pub async fn update_policy(&self, spec: PolicySpec, modified: Revision) -> Result<Policy, ClientError> {
+    pub async fn update_policy(&self, spec: PolicySpec, modified: Revision) -> Result<Policy> {
         self.update_policy_fields(spec, "*", modified.to_string()).await
     }
 
     /// Pauses or resumes a policy, and changes nothing else.
-    pub async fn pause_policy(&self, name: &str, paused: bool) -> Result<Policy, ClientError> {
+    pub async fn pause_policy(&self, name: &str, paused: bool) -> Result<Policy> {
         let mut spec = PolicySpec { name: name.to_owned(), ..PolicySpec::default() };
         spec.schedule.paused = paused;
         self.update_policy_fields(spec, "schedule.paused", String::new()).await
     }
 
-    async fn update_policy_fields(&self, spec: PolicySpec, path: &str, etag: String) -> Result<Policy, ClientError> {
+    async fn update_policy_fields(&self, spec: PolicySpec, path: &str, etag: String) -> Result<Policy> {
         let action = "update the policy";
         let request = v1::UpdatePolicyRequest { spec: Some(spec.into()), update_mask: Some(wire::mask(&[path])), etag };
         checked(action, call!(self, action, policies.update(request)).await?.try_into())
     }
 
     /// Deletes a policy and keeps its backups. Fails with `Conflict` if it has a running job.
-    pub async fn delete_policy(&self, policy: PolicyId) -> Result<(), ClientError> {
+    pub async fn delete_policy(&self, policy: PolicyId) -> Result<()> {
         let request = v1::DeletePolicyRequest { policy: policy.0 };
         call!(self, "delete the policy", policies.delete(request)).await.map(drop)
+    }
+
+    /// Creates a snapshot schedule.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if the name is taken; `InvalidRequest` for a bad expression or time zone.
+    pub async fn create_snapshot_schedule(&self, schedule: SnapshotSchedule) -> Result<()> {
+        let request = v1::CreateScheduleRequest { schedule: Some(schedule.into()), ..Default::default() };
+        call!(self, "create the snapshot schedule", schedules.create(request)).await.map(drop)
+    }
+
+    /// Returns a snapshot schedule by name.
+    pub async fn snapshot_schedule(&self, name: &str) -> Result<SnapshotSchedule> {
+        let action = "get the snapshot schedule";
+        let request = v1::GetScheduleRequest { name: name.into() };
+        checked(action, call!(self, action, schedules.get(request)).await?.try_into())
+    }
+
+    /// Replaces all settings of the snapshot schedule with the same name.
+    ///
+    /// # Errors
+    /// `Conflict` if it has been changed since [`SnapshotSchedule::modified`].
+    pub async fn update_snapshot_schedule(&self, schedule: SnapshotSchedule) -> Result<()> {
+        let request =
+            v1::UpdateScheduleRequest { schedule: Some(schedule.into()), update_mask: Some(wire::mask(&["*"])) };
+        call!(self, "update the snapshot schedule", schedules.update(request)).await.map(drop)
+    }
+
+    /// Lists the snapshot schedules by name.
+    pub async fn snapshot_schedules(&self) -> Result<Vec<SnapshotSchedule>> {
+        let action = "list the snapshot schedules";
+        checked(action, each(all_pages!(self, action, schedules.list(ListSchedulesRequest).schedules).schedules))
+    }
+
+    rpcs! {
+        /// Returns the health, last success and next run of every policy and snapshot schedule.
+        schedule_status() -> v1::ScheduleStatusResponse = schedules.status(ScheduleStatusRequest), "read the status of schedules";
+        /// Deletes a snapshot schedule and keeps its snapshots.
+        ///
+        /// # Errors
+        /// `NotFound` if there is no such schedule.
+        delete_snapshot_schedule(DeleteScheduleRequest) -> DeleteScheduleResponse = schedules.delete, "delete the snapshot schedule";
     }
 }

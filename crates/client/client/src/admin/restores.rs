@@ -4,32 +4,16 @@ use types::SnapshotId;
 use wire::v1;
 
 use crate::file::restore_paths::check_destination;
-use crate::{Client, ClientError, FilePath};
+use crate::{Client, FilePath, Result};
 
 impl Client {
-    /// Starts a restore job, or returns an equal one that is running.
-    ///
-    /// # Errors
-    /// `Conflict` if a recovery's cluster is not empty; `AlreadyExists` if the destination of a path exists.
-    pub async fn start_restore(&self, request: v1::StartRestoreRequest) -> Result<v1::Job, ClientError> {
-        call_or_locally!(self, "start the restore", restores.start(request), Long).await
-    }
-
-    /// Starts the promotion of a standby, or makes a demoted cluster writable again.
-    ///
-    /// # Errors
-    /// `Conflict` if the cluster is the primary or cannot reach the newest recovery point; `Denied` if it cannot write to the site.
-    pub async fn promote(&self, request: v1::PromoteRequest) -> Result<v1::PromoteResponse, ClientError> {
-        call_or_locally!(self, "promote the cluster", restores.promote(request), Long).await
-    }
-
     /// Makes a standby discard the changes of its test, and follow again. Returns its job.
     ///
     /// # Errors
     /// `Conflict` if the cluster is not a standby, or is being promoted.
-    pub async fn end_test(&self) -> Result<v1::Job, ClientError> {
+    pub async fn end_test(&self) -> Result<v1::Job> {
         let request = v1::EndTestRequest {};
-        call_or_locally!(self, "end the test", restores.end_test(request), Long).await
+        call!(self, "end the test", restores.end_test(request), Long, or_locally).await
     }
 
     /// Starts a job that makes `path` equal to its version in a snapshot. `options` has the other fields of the request.
@@ -42,7 +26,7 @@ impl Client {
         snapshot: SnapshotId,
         path: &FilePath,
         options: v1::StartRollbackRequest,
-    ) -> Result<v1::Job, ClientError> {
+    ) -> Result<v1::Job> {
         // A mistyped path should not leave a failed job behind.
         self.find_in_snapshot(path, snapshot).await?;
         let (action, path) = match (options.changed_by.as_str(), options.changed_from.as_str()) {
@@ -64,7 +48,7 @@ impl Client {
         snapshot: SnapshotId,
         source: &FilePath,
         destination: &FilePath,
-    ) -> Result<v1::Job, ClientError> {
+    ) -> Result<v1::Job> {
         // The job checks again, but a mistyped path should not leave a failed job behind.
         self.find_in_snapshot(source, snapshot).await?;
         check_destination(self, destination).await?;
@@ -77,6 +61,16 @@ impl Client {
     }
 
     rpcs! {
+        /// Starts a restore job, or returns an equal one that is running.
+        ///
+        /// # Errors
+        /// `Conflict` if a recovery's cluster is not empty; `AlreadyExists` if the destination of a path exists.
+        start_restore(StartRestoreRequest) -> Job = restores.start, "start the restore", Long, or_locally;
+        /// Starts the promotion of a standby, or makes a demoted cluster writable again.
+        ///
+        /// # Errors
+        /// `Conflict` if the cluster is the primary or cannot reach the newest recovery point; `Denied` if it cannot write to the site.
+        promote(PromoteRequest) -> PromoteResponse = restores.promote, "promote the cluster", Long, or_locally;
         /// Makes the primary read-only.
         ///
         /// # Errors

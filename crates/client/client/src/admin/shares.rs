@@ -2,16 +2,16 @@
 
 use wire::v1;
 
-use crate::{Client, ClientError};
+use crate::{Client, Result};
 
 impl Client {
     /// Lists the share links that the caller may manage, newest first.
-    pub async fn shares(&self) -> Result<Vec<v1::Share>, ClientError> {
+    pub async fn shares(&self) -> Result<Vec<v1::Share>> {
         Ok(all_pages!(self, "list the share links", shares.list(ListSharesRequest).shares).shares)
     }
 
     /// Lists the sponsor slots, the most viewed first.
-    pub async fn slots(&self) -> Result<v1::ListSlotsResponse, ClientError> {
+    pub async fn slots(&self) -> Result<v1::ListSlotsResponse> {
         let mut list = all_pages!(self, "list the slots", shares.list_slots(ListSlotsRequest).slots);
         list.slots.sort_by_key(|slot| std::cmp::Reverse(slot.total.unwrap_or_default().views));
         Ok(list)

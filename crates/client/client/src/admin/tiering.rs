@@ -4,37 +4,28 @@ use bytes::Bytes;
 use types::{Lin, SnapshotId};
 use wire::v1;
 
-use crate::{Client, ClientError};
+use crate::rpc::{Pages, pages};
+use crate::{Client, Result};
 
 impl Client {
     /// Starts to list the object keys that the nodes lack for some files. A batch may be empty.
-    pub async fn missing_keys(
-        &self,
-        request: v1::ListMissingKeysRequest,
-    ) -> Result<impl futures::Stream<Item = Result<Vec<Bytes>, ClientError>> + use<>, ClientError> {
+    pub async fn missing_keys(&self, request: v1::ListMissingKeysRequest) -> Result<Pages<Bytes>> {
         let action = "list the keys that tiering needs";
-        let pages = call!(self, action, tiering.list_missing_keys(request), Long);
-        Ok(futures::StreamExt::map(pages.await?, move |page| match page {
-            Ok(page) => Ok(page.keys),
-            Err(status) => Err(ClientError::Rejected { action, failure: status.into() }),
-        }))
-    }
-
-    /// Returns the tiered data of each site, and the problems of tiering policies.
-    pub async fn tiering_status(&self) -> Result<v1::TieringStatus, ClientError> {
-        call!(self, "read the status of tiering", tiering.status(v1::TieringStatusRequest {})).await
+        Ok(pages(action, call!(self, action, tiering.list_missing_keys(request), Long).await?, |page| page.keys))
     }
 
     /// Returns how much of a file is tiered, and whether it is pinned.
     ///
     /// # Errors
     /// `NotFound` if the file does not exist.
-    pub async fn file_tiering(&self, lin: Lin, snapshot: Option<SnapshotId>) -> Result<v1::FileTiering, ClientError> {
+    pub async fn file_tiering(&self, lin: Lin, snapshot: Option<SnapshotId>) -> Result<v1::FileTiering> {
         let request = v1::DescribeTieringRequest { lin: lin.0, snapshot: snapshot.map(SnapshotId::get) };
         call!(self, "locate the file's data", tiering.describe(request), Transfer).await
     }
 
     rpcs! {
+        /// Returns the tiered data of each site, and the problems of tiering policies.
+        tiering_status() -> v1::TieringStatus = tiering.status(TieringStatusRequest), "read the status of tiering";
         /// Creates the tiering key of a site unless it has one, or replaces it.
         prepare_tiering_key(PrepareTieringKeyRequest) -> PrepareTieringKeyResponse = tiering.prepare_key, "prepare the tiering key";
         /// Stores object keys that are wrapped to the tiering key.

@@ -12,7 +12,7 @@ use crate::blocks::publish::Unpublished;
 use crate::blocks::put::EncodedBlock;
 use crate::connection::router::TimeoutClass;
 use crate::error::{check_count, served};
-use crate::{Client, ClientError, PlacementKey, Session};
+use crate::{Client, ClientError, PlacementKey, Result, Session};
 
 /// The number of blocks requested per RPC. The node may return fewer to bound the response size.
 const REQUEST_IDS: usize = 1024;
@@ -88,7 +88,7 @@ impl Client {
         parts: &[BlockPart],
         pg: PgId,
         used_by: Option<&BlockUse>,
-    ) -> Result<BTreeMap<BlockId, Fetched>, ClientError> {
+    ) -> Result<BTreeMap<BlockId, Fetched>> {
         let mut blocks = BTreeMap::new();
         let mut pending = parts;
         while !pending.is_empty() {
@@ -118,15 +118,12 @@ pub fn block_extents<'a>(extents: impl IntoIterator<Item = &'a FileExtent>) -> i
     extents.into_iter().filter_map(|extent| if let FileExtent::Block(extent) = extent { Some(extent) } else { None })
 }
 
-fn fetched(expected: BlockId, block: v1::StoredBlock) -> Result<Fetched, ClientError> {
+fn fetched(expected: BlockId, block: v1::StoredBlock) -> Result<Fetched> {
     let missing = |field| ClientError::missing(FETCH, field);
     let found = BlockId::from(block.id.ok_or_else(|| missing("id"))?);
     let digest = Digest(block.digest.as_ref().try_into().map_err(|_| missing("digest"))?);
-    if found == expected {
-        Ok(Fetched { digest, stored: block.stored })
-    } else {
-        Err(ClientError::WrongBlock { found, expected })
-    }
+    let fetched = Fetched { digest, stored: block.stored };
+    if found == expected { Ok(fetched) } else { Err(ClientError::WrongBlock { found, expected }) }
 }
 
 impl Session {
@@ -138,7 +135,7 @@ impl Session {
         failure: &Failure,
         round: u32,
         key: impl Fn(u64) -> PlacementKey,
-    ) -> Result<Vec<Unpublished>, ClientError> {
+    ) -> Result<Vec<Unpublished>> {
         let client = self.client();
         let placement = client.router().retry("list the placement groups", || client.placement()).await?;
         let is_stale =
@@ -177,7 +174,7 @@ impl Session {
         blocks: Vec<Unpublished>,
         first: u32,
         key: &impl Fn(u64) -> PlacementKey,
-    ) -> Result<Vec<Unpublished>, ClientError> {
+    ) -> Result<Vec<Unpublished>> {
         let mut groups = BTreeMap::<PgId, Vec<BlockPart>>::new();
         for extent in blocks.iter().map(|block| &block.new.extent) {
             groups.entry(extent.pg).or_default().push(extent.block.into());
@@ -188,11 +185,9 @@ impl Session {
         }
         let extents: Vec<_> =
             blocks.iter().map(|block| (block.new.extent.clone(), key(block.new.extent.offset))).collect();
-        let verify = move || {
-            extents.into_iter().map(|(extent, key)| read_back(&extent, key, &stored)).collect::<Result<Vec<_>, _>>()
-        };
-        let encoded = blocking(verify).await?;
-        self.put_encoded(encoded, first).await
+        let verify = move || extents.into_iter().map(|(extent, key)| read_back(&extent, key, &stored)).collect();
+        let encoded: Result<_> = blocking(verify).await;
+        self.put_encoded(encoded?, first).await
     }
 }
 
@@ -216,11 +211,7 @@ impl Cause {
 }
 
 /// Verifies the checksums of a fetched block and prepares it for storing again.
-fn read_back(
-    extent: &Extent,
-    key: PlacementKey,
-    stored: &BTreeMap<BlockId, Fetched>,
-) -> Result<EncodedBlock, ClientError> {
+fn read_back(extent: &Extent, key: PlacementKey, stored: &BTreeMap<BlockId, Fetched>) -> Result<EncodedBlock> {
     let &Extent { offset, block, digest, pg, block_length: length, .. } = extent;
     let missing = ClientError::WrongBlock { found: BlockId::default(), expected: block };
     let stored = stored.get(&block).ok_or(missing)?.stored.clone();

@@ -51,12 +51,8 @@ pub fn pack(chunks: Vec<Piece>, key: impl Fn(u64) -> PlacementKey) -> (Vec<Plain
     let mut open_length = 0;
     for chunk in chunks {
         let is_short = |piece: &Piece| piece.bytes.len() < CHUNK_LENGTH_MIN;
-        let fits = |first: &Piece| {
-            is_short(first)
-                && is_short(&chunk)
-                && open_length < CHUNK_LENGTH_AVERAGE
-                && key(first.offset) == key(chunk.offset)
-        };
+        let has_room = is_short(&chunk) && open_length < CHUNK_LENGTH_AVERAGE;
+        let fits = |first: &Piece| has_room && is_short(first) && key(first.offset) == key(chunk.offset);
         if open.first().is_some_and(|first| !fits(first)) {
             groups.push(mem::take(&mut open));
             open_length = 0;

@@ -10,7 +10,7 @@ use wire::{ErrorCode, Failure};
 
 use crate::connection::placement::is_stale_placement;
 use crate::session::block_ids::{ReportMark, Reserved};
-use crate::{ClientError, PlacementKey, Session};
+use crate::{ClientError, PlacementKey, Result, Session};
 
 /// How often blocks are stored again because a placement group changed before they were published.
 const PUTS_AGAIN_MAX: u32 = 8;
@@ -35,38 +35,22 @@ pub enum Remedy {
     WaitForOlder,
 }
 
-impl Remedy {
-    fn for_failure(failure: &Failure) -> Option<Self> {
-        match failure.code {
-            _ if is_stale_placement(failure) => Some(Self::PutAgain),
-            ErrorCode::TooFewReplicas => Some(Self::PutAgain),
-            ErrorCode::SessionFull => Some(Self::WaitForOlder),
-            _ => None,
-        }
-    }
-}
-
 /// The retry budget of one publication.
 #[derive(Debug, Default)]
 pub struct PublishRetries {
-    puts_again: u32,
+    /// How often the blocks have been stored again.
+    pub puts_again: u32,
     waits: u32,
 }
 
 impl PublishRetries {
     /// Returns the recovery action for a rejection, or `None` if it is final.
     pub fn remedy(&self, session: &Session, failure: &Failure) -> Option<Remedy> {
-        let remedy = Remedy::for_failure(failure)?;
-        let may_retry = match remedy {
-            Remedy::PutAgain => self.puts_again < PUTS_AGAIN_MAX,
-            Remedy::WaitForOlder => PAUSE * self.waits < session.client().router().retry_timeout(),
-        };
-        may_retry.then_some(remedy)
-    }
-
-    /// Returns how often the blocks have been stored again.
-    pub const fn puts_again(&self) -> u32 {
-        self.puts_again
+        if is_stale_placement(failure) || failure.code == ErrorCode::TooFewReplicas {
+            return (self.puts_again < PUTS_AGAIN_MAX).then_some(Remedy::PutAgain);
+        }
+        let may_wait = PAUSE * self.waits < session.client().router().limits.retry_timeout;
+        (failure.code == ErrorCode::SessionFull && may_wait).then_some(Remedy::WaitForOlder)
     }
 
     /// Prepares for the next attempt.
@@ -94,11 +78,29 @@ impl Session {
     pub async fn publish(
         &self,
         action: &'static str,
-        extents: Vec<Unpublished>,
+        mut extents: Vec<Unpublished>,
         change: impl Fn(Vec<NewExtent>) -> Change,
         key: impl Fn(u64) -> PlacementKey,
-    ) -> Result<Outcome, ClientError> {
-        let published = self.publish_with_retries(action, extents, change, key).await;
+    ) -> Result<Outcome> {
+        // This owns the extents, so that they no longer hold the mark down when it is reported.
+        let attempts = async move {
+            let mut retries = PublishRetries::default();
+            loop {
+                let new = extents.iter().map(|extent| extent.new.clone()).collect();
+                let failure = match self.execute_one(action, change(new)).await {
+                    Err(ClientError::Rejected { failure, .. }) => failure,
+                    result => return result,
+                };
+                let Some(remedy) = retries.remedy(self, &failure) else {
+                    return Err(ClientError::Rejected { action, failure });
+                };
+                retries.prepare(self, remedy).await;
+                if remedy == Remedy::PutAgain {
+                    extents = self.put_again(extents, &failure, retries.puts_again, &key).await?;
+                }
+            }
+        };
+        let published = attempts.await;
         self.report_published().await;
         published.inspect_err(|_| self.release_abandoned())
     }
@@ -107,29 +109,5 @@ impl Session {
     /// dropping a [`crate::StagedUpdate`]. It rarely sends a request.
     pub async fn report_published(&self) {
         self.raise_block_mark(ReportMark::Lazily).await;
-    }
-
-    async fn publish_with_retries(
-        &self,
-        action: &'static str,
-        mut extents: Vec<Unpublished>,
-        change: impl Fn(Vec<NewExtent>) -> Change,
-        key: impl Fn(u64) -> PlacementKey,
-    ) -> Result<Outcome, ClientError> {
-        let mut retries = PublishRetries::default();
-        loop {
-            let new = extents.iter().map(|extent| extent.new.clone()).collect();
-            let failure = match self.execute_one(action, change(new)).await {
-                Err(ClientError::Rejected { failure, .. }) => failure,
-                result => return result,
-            };
-            let Some(remedy) = retries.remedy(self, &failure) else {
-                return Err(ClientError::Rejected { action, failure });
-            };
-            retries.prepare(self, remedy).await;
-            if remedy == Remedy::PutAgain {
-                extents = self.put_again(extents, &failure, retries.puts_again(), &key).await?;
-            }
-        }
     }
 }

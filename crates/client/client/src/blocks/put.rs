@@ -21,7 +21,7 @@ use crate::connection::placement::is_stale_placement;
 use crate::connection::router::TimeoutClass;
 use crate::connection::uploads::UploadSize;
 use crate::session::block_ids::{ReportMark, Reserved};
-use crate::{ClientError, Piece, PlacementKey, Session};
+use crate::{ClientError, Piece, PlacementKey, Result, Session};
 
 /// The number of placement groups to try before reporting that the cluster is full.
 const GROUPS_TRIED: u32 = 4;
@@ -64,17 +64,13 @@ pub struct EncodedBlock {
 
 impl Session {
     /// Encodes and stores blocks. Returns their extents, in order, ready to publish.
-    pub(crate) async fn put_blocks(&self, blocks: Vec<PlainBlock>) -> Result<Vec<Unpublished>, ClientError> {
+    pub(crate) async fn put_blocks(&self, blocks: Vec<PlainBlock>) -> Result<Vec<Unpublished>> {
         self.put_encoded(blocking(move || encode(blocks)).await, 0).await
     }
 
     /// Stores encoded blocks, starting `first` groups after each block's preferred placement group.
     #[runtime::boxed]
-    pub(crate) async fn put_encoded(
-        &self,
-        blocks: Vec<EncodedBlock>,
-        first: u32,
-    ) -> Result<Vec<Unpublished>, ClientError> {
+    pub(crate) async fn put_encoded(&self, blocks: Vec<EncodedBlock>, first: u32) -> Result<Vec<Unpublished>> {
         let client = self.client();
         let keys: Vec<PlacementKey> = blocks.iter().map(|block| block.key).collect();
         let chosen = client.router().retry("list the placement groups", || client.choose_groups(&keys, first)).await?;
@@ -92,11 +88,7 @@ impl Session {
     }
 
     /// Stores a batch of blocks in one placement group, moving the whole batch to another group on failure.
-    async fn put_request(
-        &self,
-        blocks: Vec<(usize, EncodedBlock)>,
-        first: u32,
-    ) -> Result<Vec<(usize, Unpublished)>, ClientError> {
+    async fn put_request(&self, blocks: Vec<(usize, EncodedBlock)>, first: u32) -> Result<Vec<(usize, Unpublished)>> {
         let (indices, blocks): (Vec<_>, Vec<_>) = blocks.into_iter().unzip();
         let size = UploadSize {
             plain: blocks.iter().map(|block: &EncodedBlock| u64::from(block.length)).sum(),
@@ -108,7 +100,7 @@ impl Session {
         let mut refusals = 0;
         let mut retries = self.client().router().retries(PUT);
         loop {
-            let response = batch.send_with_fallback(first.saturating_add(retries.number())).await;
+            let response = batch.send_with_fallback(first.saturating_add(retries.number)).await;
             match response.inspect_err(|_| upload.fail()) {
                 Ok(acknowledged) => {
                     upload.finish(indices.len());
@@ -145,25 +137,23 @@ struct PutBatch<'a> {
 
 impl PutBatch<'_> {
     /// Falls back to other placement groups, on other disks if there are any, when one is out of space.
-    async fn send_with_fallback(&mut self, mut attempt: u32) -> Result<ReplicaSet, ClientError> {
+    async fn send_with_fallback(&mut self, mut attempt: u32) -> Result<ReplicaSet> {
         let mut response = self.replicate(attempt).await;
         let mut full = Vec::new();
         for _ in 1..GROUPS_TRIED {
-            match response {
-                Err(error) if error.kind() == ErrorKind::NoSpace => {
-                    self.session.release_abandoned();
-                    full.extend(self.to.as_ref().map(|(group, _)| group.id));
-                    let placement = Box::pin(self.session.client().placement()).await?;
-                    attempt = attempt.saturating_add(placement.attempts_to_avoid(&full).unwrap_or(1));
-                    response = self.replicate(attempt).await;
-                }
-                response => return response,
+            if !response.as_ref().is_err_and(|error| error.kind() == ErrorKind::NoSpace) {
+                break;
             }
+            self.session.release_abandoned();
+            full.extend(self.to.as_ref().map(|(group, _)| group.id));
+            let placement = Box::pin(self.session.client().placement()).await?;
+            attempt = attempt.saturating_add(placement.attempts_to_avoid(&full).unwrap_or(1));
+            response = self.replicate(attempt).await;
         }
         response
     }
 
-    async fn replicate(&mut self, attempt: u32) -> Result<ReplicaSet, ClientError> {
+    async fn replicate(&mut self, attempt: u32) -> Result<ReplicaSet> {
         let client = self.session.client();
         let keys: Vec<PlacementKey> = self.blocks.iter().map(|block| block.key).collect();
         let group = client.choose_common_group(&keys, attempt).await?;

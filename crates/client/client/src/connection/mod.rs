@@ -1,6 +1,5 @@
-//! The connection to a cluster: endpoint failover, retries and the cached placement map.
+//! The connection to a cluster: endpoint failover, retries, the cached placement map and background requests.
 
-pub(crate) mod background;
 pub(crate) mod placement;
 pub(crate) mod router;
 pub(crate) mod uploads;
@@ -9,12 +8,13 @@ mod watchdog;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use runtime::{Clock, Seed, Tasks};
-use wire::{Endpoint, ErrorCode, v1};
+use runtime::{Clock, OnError, Seed, Tasks};
+use tokio::sync::oneshot;
+use wire::{Endpoint, ErrorCode, Requester, v1};
 
 use crate::connection::placement::PlacementTable;
 use crate::connection::router::{Limits, Router};
-use crate::{Attachment, ClientError};
+use crate::{Attachment, ClientError, Result};
 
 /// The configuration of a [`Client`].
 #[derive(Clone, Debug)]
@@ -36,14 +36,8 @@ pub struct Options {
 impl Options {
     /// Returns defaults for interactive use, with a retry timeout of 30 seconds.
     pub fn new(endpoints: Vec<Endpoint>, tasks: Tasks) -> Self {
-        Self {
-            endpoints,
-            retry_timeout: Duration::from_secs(30),
-            no_quorum_timeout: None,
-            clock: Clock::real(),
-            seed: Seed::from_os(),
-            tasks,
-        }
+        let retry_timeout = Duration::from_secs(30);
+        Self { endpoints, retry_timeout, no_quorum_timeout: None, clock: Clock::real(), seed: Seed::from_os(), tasks }
     }
 }
 
@@ -69,20 +63,15 @@ impl Client {
     /// # Errors
     /// Returns the last endpoint's [`ClientError::Connect`] if none is reachable.
     #[runtime::boxed]
-    pub async fn connect(options: Options) -> Result<Self, ClientError> {
+    pub async fn connect(options: Options) -> Result<Self> {
         let Options { endpoints, retry_timeout, no_quorum_timeout, clock, seed, tasks } = options;
         let no_quorum_timeout = no_quorum_timeout.unwrap_or(retry_timeout);
         let limits = Limits { no_quorum_timeout, ..Limits::with_retry_timeout(retry_timeout) };
         let router = Router::new(endpoints, limits, clock.clone(), seed);
         router.connect_nearest().await?;
-        let shared = Shared {
-            router,
-            placement: PlacementTable::default(),
-            attachment: OnceLock::new(),
-            local_socket: OnceLock::new(),
-            clock,
-            tasks,
-        };
+        let placement = PlacementTable::default();
+        let shared =
+            Shared { router, placement, attachment: OnceLock::new(), local_socket: OnceLock::new(), clock, tasks };
         Ok(Self { shared: Arc::new(shared) })
     }
 
@@ -103,7 +92,7 @@ impl Client {
     }
 
     /// Returns a client of the local socket if `result` is such a refusal, and the socket leads to the same cluster.
-    pub(crate) async fn local_fallback<T>(&self, result: &Result<T, ClientError>) -> Option<Self> {
+    pub(crate) async fn local_fallback<T>(&self, result: &Result<T>) -> Option<Self> {
         if !matches!(result, Err(ClientError::Rejected { failure, .. }) if failure.code == ErrorCode::Confined) {
             return None;
         }
@@ -124,11 +113,35 @@ impl Client {
     }
 
     /// Returns the addresses of all nodes. Needs no quorum.
-    pub async fn node_addresses(&self) -> Result<v1::ListAddressesResponse, ClientError> {
+    pub async fn node_addresses(&self) -> Result<v1::ListAddressesResponse> {
         call!(self, "list the addresses of the nodes", cluster.list_addresses(v1::ListAddressesRequest {})).await
     }
 
     pub(crate) fn router(&self) -> &Router {
         &self.shared.router
+    }
+}
+
+/// A handle to the result of a background task.
+pub struct Pending<T>(oneshot::Receiver<T>);
+
+impl<T: Send + 'static> Pending<T> {
+    /// Spawns the task, which works for the current [`Requester`].
+    pub fn start(tasks: &Tasks, name: &str, work: impl Future<Output = T> + Send + 'static) -> Self {
+        let (sender, receiver) = oneshot::channel();
+        let work = Requester::propagate(work);
+        tasks.spawn(name, OnError::Log, async move {
+            // The receiver is gone if the caller no longer needs the result.
+            let _ = sender.send(work.await);
+        });
+        Self(receiver)
+    }
+
+    /// Waits for the result.
+    ///
+    /// # Errors
+    /// [`ClientError::Interrupted`] if the task was cancelled.
+    pub async fn finish(self) -> Result<T> {
+        self.0.await.map_err(|_| ClientError::Interrupted)
     }
 }

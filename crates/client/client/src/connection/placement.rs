@@ -12,7 +12,7 @@ use wire::{ErrorCode, Failure, each, v1};
 
 use crate::connection::router::TimeoutClass;
 use crate::error::{check_count, checked};
-use crate::{Client, ClientError};
+use crate::{Client, ClientError, Result};
 
 const CACHED_POOLS_MAX: usize = 16_384;
 const LINS_PER_CALL: usize = 1024;
@@ -44,7 +44,7 @@ impl PlacementTable {
 
 impl Client {
     /// Returns the placement map, fetching it if it is not cached.
-    pub(crate) async fn placement(&self) -> Result<Arc<PlacementMap>, ClientError> {
+    pub(crate) async fn placement(&self) -> Result<Arc<PlacementMap>> {
         if let Some(cached) = self.shared.placement.cached.lock().clone() {
             return Ok(cached);
         }
@@ -58,13 +58,14 @@ impl Client {
 
     /// Attempts a block transfer with a node of the placement group, which saves the current node from forwarding it.
     /// Returns `None` if the current node should make it.
-    pub(crate) async fn transfer_directly<T, Fut>(
+    pub(crate) async fn transfer_directly<T, F, Fut>(
         &self,
         pg: PgId,
         action: &'static str,
-        send: impl FnOnce(wire::Connection) -> Fut,
-    ) -> Option<Result<T, ClientError>>
+        send: F,
+    ) -> Option<Result<T>>
     where
+        F: FnOnce(wire::Connection) -> Fut,
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     {
         if self.router().endpoint_count() <= SMALL_CLUSTER_NODES {
@@ -87,7 +88,7 @@ impl Client {
     }
 
     /// Returns the group for each key, in the pool that the rule of its owner assigns.
-    pub(crate) async fn choose_groups(&self, keys: &[PlacementKey], attempt: u32) -> Result<Vec<Group>, ClientError> {
+    pub(crate) async fn choose_groups(&self, keys: &[PlacementKey], attempt: u32) -> Result<Vec<Group>> {
         let placement = self.placement().await?;
         let pools = match placement.only_pool() {
             Some(_) => BTreeMap::new(),
@@ -102,14 +103,14 @@ impl Client {
 
     /// Returns one group for keys that were in the same pool. If the rule of some has been suspended since, the others
     /// must not follow them into the default pool.
-    pub(crate) async fn choose_common_group(&self, keys: &[PlacementKey], attempt: u32) -> Result<Group, ClientError> {
+    pub(crate) async fn choose_common_group(&self, keys: &[PlacementKey], attempt: u32) -> Result<Group> {
         let groups = self.choose_groups(keys, attempt).await?;
         let placement = self.placement().await?;
         let governed = groups.iter().find(|group| !placement.is_in_default_pool(**group));
         governed.or(groups.first()).copied().ok_or(ClientError::NoPlacement)
     }
 
-    async fn pools_of(&self, owners: BTreeSet<Lin>) -> Result<BTreeMap<Lin, PoolId>, ClientError> {
+    async fn pools_of(&self, owners: BTreeSet<Lin>) -> Result<BTreeMap<Lin, PoolId>> {
         let action = "look up the placement rules";
         let cache = &self.shared.placement.pools;
         let cached = |lin: &Lin| Some((*lin, *cache.lock().get(lin)?));
@@ -130,7 +131,7 @@ impl Client {
         Ok(pools)
     }
 
-    async fn fetch_placement(&self) -> Result<PlacementMap, ClientError> {
+    async fn fetch_placement(&self) -> Result<PlacementMap> {
         let action = "list the placement groups";
         let send =
             |to: wire::Connection| async move { to.namespace().placement_groups(v1::PlacementGroupsRequest {}).await };

@@ -7,7 +7,6 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -17,14 +16,13 @@ use runtime::host::fault_point;
 use runtime::{Clock, Seed};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 use tracing::debug;
 use wire::{ConnectError, Connection, Endpoint, ErrorCode, Failure, RequestId, Requester};
 
-use crate::ClientError;
 use crate::connection::uploads::Uploads;
 use crate::connection::watchdog::Watchdog;
+use crate::{ClientError, Result};
 
 /// The initial backoff. It doubles up to the duration of a leader election.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -94,7 +92,7 @@ impl Limits {
 pub struct Router {
     /// Only ever appended to, so that indexes stay valid.
     endpoints: Mutex<Arc<Vec<Endpoint>>>,
-    limits: Limits,
+    pub limits: Limits,
     clock: Clock,
     seed: Seed,
     current: Mutex<Current>,
@@ -127,19 +125,15 @@ enum Direct {
 
 impl Router {
     pub fn new(endpoints: Vec<Endpoint>, limits: Limits, clock: Clock, seed: Seed) -> Self {
-        let current = Mutex::new(Current { failovers: Failovers(0), endpoint: 0, connection: None });
-        let watchdog = Watchdog::new(clock.clone());
-        let uploads = Uploads::new(clock.clone());
-        let endpoints = Mutex::new(Arc::new(endpoints));
         Self {
-            endpoints,
+            endpoints: Mutex::new(Arc::new(endpoints)),
             limits,
+            watchdog: Watchdog::new(clock.clone()),
+            uploads: Uploads::new(clock.clone()),
             clock,
             seed,
-            current,
+            current: Mutex::new(Current { failovers: Failovers(0), endpoint: 0, connection: None }),
             direct: Mutex::default(),
-            watchdog,
-            uploads,
             requester: OnceLock::new(),
             reading_session: Mutex::default(),
             on_warning: OnceLock::new(),
@@ -182,13 +176,9 @@ impl Router {
         Requester::current().or_else(|| self.requester.get().cloned())
     }
 
-    pub const fn retry_timeout(&self) -> Duration {
-        self.limits.retry_timeout
-    }
-
     /// Connects to the nearest endpoint, by racing the handshakes as in RFC 8305. The first endpoint has a head start,
     /// and each of the others must be several times faster to win, so a nearby cluster costs one handshake.
-    pub async fn connect_nearest(&self) -> Result<(), ClientError> {
+    pub async fn connect_nearest(&self) -> Result<()> {
         let first_failed = &watch::Sender::new(false);
         let untrusted = &OnceLock::new();
         let attempt = |(index, endpoint): (usize, &Endpoint)| {
@@ -230,9 +220,9 @@ impl Router {
     }
 
     /// Connects to the first reachable endpoint, trying each once.
-    pub async fn connect_any(&self) -> Result<(), ClientError> {
+    pub async fn connect_any(&self) -> Result<()> {
         let mut last = None;
-        for _ in 0..self.endpoints().len() {
+        for _ in 0..self.endpoint_count() {
             let failovers = self.failovers();
             let endpoint = self.current.lock().endpoint;
             tokio::select! {
@@ -249,7 +239,7 @@ impl Router {
     }
 
     /// Sends a request that is safe to retry, until it succeeds, fails permanently or the retry timeout expires.
-    pub async fn call<T, F, Fut>(&self, action: &'static str, send: F) -> Result<T, ClientError>
+    pub async fn call<T, F, Fut>(&self, action: &'static str, send: F) -> Result<T>
     where
         T: Send + 'static,
         F: Fn(Connection) -> Fut + Send + Sync,
@@ -259,12 +249,7 @@ impl Router {
     }
 
     /// Like [`Router::call`], with a different per-attempt timeout.
-    pub async fn call_within<T, F, Fut>(
-        &self,
-        class: TimeoutClass,
-        action: &'static str,
-        send: F,
-    ) -> Result<T, ClientError>
+    pub async fn call_within<T, F, Fut>(&self, class: TimeoutClass, action: &'static str, send: F) -> Result<T>
     where
         T: Send + 'static,
         F: Fn(Connection) -> Fut + Send + Sync,
@@ -281,7 +266,7 @@ impl Router {
         class: TimeoutClass,
         action: &'static str,
         send: &'a (dyn Fn(Connection) -> BoxFuture<'b, Result<Response<AnyMessage>, Status>> + Sync),
-    ) -> BoxFuture<'a, Result<AnyMessage, ClientError>> {
+    ) -> BoxFuture<'a, Result<AnyMessage>> {
         // All attempts share one request ID, for log correlation and deduplication.
         let id = RequestId::current().unwrap_or_else(|| RequestId::new(self.seed.u64(), 1));
         let attempt = move || self.attempt_within(class, action, send);
@@ -289,9 +274,9 @@ impl Router {
     }
 
     /// Retries `attempt` on transient errors until the retry timeout expires.
-    pub async fn retry<T, Fut>(&self, action: &'static str, attempt: impl Fn() -> Fut) -> Result<T, ClientError>
+    pub async fn retry<T, Fut>(&self, action: &'static str, attempt: impl Fn() -> Fut) -> Result<T>
     where
-        Fut: Future<Output = Result<T, ClientError>>,
+        Fut: Future<Output = Result<T>>,
     {
         let mut retries = self.retries(action);
         loop {
@@ -305,20 +290,13 @@ impl Router {
     /// Returns the retry state for a caller that runs its own retry loop.
     pub fn retries(&self, action: &'static str) -> Retries<'_> {
         let deadline = self.clock.now() + self.limits.retry_timeout;
-        Retries {
-            router: self,
-            action,
-            failovers: self.failovers(),
-            deadline,
-            backoff: BACKOFF_MIN,
-            number: 0,
-            lease_waits: 0,
-            answer: None,
-        }
+        let failovers = self.failovers();
+        let backoff = BACKOFF_MIN;
+        Retries { router: self, action, failovers, deadline, backoff, number: 0, lease_waits: 0, answer: None }
     }
 
     /// Sends a request at most once, to the first reachable endpoint.
-    pub async fn call_once<T, F, Fut>(&self, action: &'static str, send: F) -> Result<T, ClientError>
+    pub async fn call_once<T, F, Fut>(&self, action: &'static str, send: F) -> Result<T>
     where
         F: FnOnce(Connection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
@@ -327,20 +305,14 @@ impl Router {
         let failovers = self.failovers();
         let response = self.attempt_within(TimeoutClass::Long, action, send).await.map_err(ClientError::or_unknown);
         // Do not make the next request wait for the same node.
-        response.inspect_err(|error| {
-            if matches!(error, ClientError::OutcomeUnknown { .. }) {
-                self.fail_over(failovers);
-            }
-        })
+        if matches!(response, Err(ClientError::OutcomeUnknown { .. })) {
+            self.fail_over(failovers);
+        }
+        response
     }
 
     /// Makes a single attempt, without retries or failover.
-    pub async fn attempt_within<T, F, Fut>(
-        &self,
-        class: TimeoutClass,
-        action: &'static str,
-        send: F,
-    ) -> Result<T, ClientError>
+    pub async fn attempt_within<T, F, Fut>(&self, class: TimeoutClass, action: &'static str, send: F) -> Result<T>
     where
         F: FnOnce(Connection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
@@ -354,9 +326,10 @@ impl Router {
                 if fault_point("lost-response") {
                     response = Err(Status::unavailable("the connection broke before the response arrived"));
                 }
-                let response = response.inspect(|response| self.pass_warnings(response.metadata()));
-                let response = response.map(Response::into_inner);
-                response.map_err(|status| ClientError::Rejected { action, failure: Failure::from(status) })
+                if let (Ok(response), Some(handle)) = (&response, self.on_warning.get()) {
+                    wire::warning::received(response.metadata()).for_each(handle);
+                }
+                response.map(Response::into_inner).map_err(|status| ClientError::rejected(action, status))
             };
             tokio::select! {
                 biased;
@@ -382,12 +355,6 @@ impl Router {
         let grace = self.uploads.grace();
         self.clock.sleep(grace).await;
         limit + grace
-    }
-
-    fn pass_warnings(&self, metadata: &MetadataMap) {
-        if let Some(handle) = self.on_warning.get() {
-            wire::warning::received(metadata).for_each(handle);
-        }
     }
 
     /// Attempts a block transfer with the first usable endpoint among `addresses`. Returns `None` if the current node
@@ -442,7 +409,7 @@ impl Router {
         }
     }
 
-    async fn connection(&self) -> Result<Connection, ClientError> {
+    async fn connection(&self) -> Result<Connection> {
         let endpoint = {
             let current = self.current.lock();
             if let Some(connection) = &current.connection {
@@ -462,7 +429,7 @@ impl Router {
     /// Switches to the next endpoint, unless a concurrent failure already did. A single endpoint keeps its channel,
     /// which reconnects by itself.
     fn fail_over(&self, failed: Failovers) {
-        let count = self.endpoints().len();
+        let count = self.endpoint_count();
         let mut current = self.current.lock();
         if count > 1 && current.failovers == failed {
             current.failovers = Failovers(failed.0 + 1);
@@ -490,23 +457,19 @@ pub struct Retries<'a> {
     failovers: Failovers,
     deadline: Instant,
     backoff: Duration,
-    number: u32,
+    /// The number of the attempt, starting at 0.
+    pub number: u32,
     lease_waits: u32,
     /// The last transient error that a node answered with, and the number of that attempt.
     answer: Option<(u32, ClientError)>,
 }
 
 impl Retries<'_> {
-    /// Returns the attempt number, starting at 0.
-    pub const fn number(&self) -> u32 {
-        self.number
-    }
-
     /// Fails over and backs off after a transient error, or if only another node can serve the request.
     ///
     /// # Errors
     /// Returns `error` if it is permanent or the retry timeout has expired.
-    pub async fn retry_if_transient(&mut self, error: ClientError) -> Result<(), ClientError> {
+    pub async fn retry_if_transient(&mut self, error: ClientError) -> Result<()> {
         // The node is healthy, so this neither fails over nor counts against the retry timeout.
         if error.code() == ErrorCode::Leased && self.lease_waits < LEASE_WAITS_MAX {
             self.lease_waits += 1;
@@ -517,7 +480,7 @@ impl Retries<'_> {
             let limit = self.router.clock.now().checked_add(self.router.limits.no_quorum_timeout);
             self.deadline = self.deadline.min(limit.unwrap_or(self.deadline));
         }
-        let has_others = (self.number as usize + 1) < self.router.endpoints().len();
+        let has_others = (self.number as usize + 1) < self.router.endpoint_count();
         let needs_voter = has_others && error.code() == ErrorCode::NotAuthority;
         if error.is_transient() || needs_voter { self.retry_after(error).await } else { Err(error) }
     }
@@ -527,13 +490,13 @@ impl Retries<'_> {
     /// # Errors
     /// Returns `error` if the retry timeout has expired, unless a node hung and others have not been tried yet. In place
     /// of a transport error, returns what another node answered in the last round.
-    pub async fn retry_after(&mut self, error: ClientError) -> Result<(), ClientError> {
+    pub async fn retry_after(&mut self, error: ClientError) -> Result<()> {
         let router = self.router;
         let expired = router.clock.now() + self.backoff >= self.deadline;
-        let others_left = (self.number as usize + 1) < router.endpoints().len();
+        let others_left = (self.number as usize + 1) < router.endpoint_count();
         let timed_out = matches!(error, ClientError::Timeout { .. });
         if expired && !(timed_out && others_left) {
-            let is_recent = |number: u32| ((self.number - number) as usize) < router.endpoints().len();
+            let is_recent = |number: u32| ((self.number - number) as usize) < router.endpoint_count();
             let answer = self.answer.take().filter(|(number, _)| error.is_unanswered() && is_recent(*number));
             return Err(answer.map_or(error, |(_, answer)| answer));
         }

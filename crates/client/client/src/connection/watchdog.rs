@@ -93,10 +93,8 @@ impl Watchdog {
                 });
             }
         }
-        match probes.next().await {
-            Some(alternative) => alternative,
-            None => pending().await,
-        }
+        let Some(alternative) = probes.next().await else { return pending().await };
+        alternative
     }
 
     /// Waits until a node answers a read. A permanent rejection, such as for the caller's role, is an answer too.

@@ -7,11 +7,10 @@
 
 use bytes::Bytes;
 use types::{Append, Change, Content, ErrorKind, FileExtent, Lin, NewExtent, Outcome, TAIL_LENGTH_MAX};
-use wire::{ErrorCode, Failure, InvalidMessage};
+use wire::{ErrorCode, InvalidMessage};
 
 use crate::blocks::put::plain_blocks;
-use crate::namespace::Parts;
-use crate::{ClientError, PlacementKey, Session, attributes_of};
+use crate::{ClientError, Parts, PlacementKey, Result, Session, attributes_of};
 
 const APPEND: &str = "append to the file";
 /// The number of tail flushes after which a contended small append is written as a block instead.
@@ -23,7 +22,7 @@ impl Session {
     /// # Errors
     /// `NotFound` if the file does not exist; `InvalidRequest` if it is not a regular file.
     #[runtime::boxed]
-    pub async fn append(&self, lin: Lin, bytes: Bytes) -> Result<u64, ClientError> {
+    pub async fn append(&self, lin: Lin, bytes: Bytes) -> Result<u64> {
         let length = bytes.len() as u64;
         if let Some(appended) = self.append_to_tail(lin, &bytes).await? {
             return append_offset(appended, length);
@@ -34,13 +33,14 @@ impl Session {
     }
 
     /// Appends to the file's tail, flushing it if necessary. Returns `None` if the bytes must go to a block instead.
-    async fn append_to_tail(&self, lin: Lin, bytes: &Bytes) -> Result<Option<Outcome>, ClientError> {
+    async fn append_to_tail(&self, lin: Lin, bytes: &Bytes) -> Result<Option<Outcome>> {
         let attempts = if bytes.len() < TAIL_LENGTH_MAX { FLUSHES_MAX } else { 0 };
         for _ in 0..attempts {
             let append = Change::Append(Append { lin, content: Content::Inline(bytes.clone()), mtime: None });
             match self.execute_one(APPEND, append).await {
                 Err(ClientError::Rejected { failure, .. }) if failure.code == ErrorCode::TailFull => {
-                    match self.flush_tails(lin, first_tail(&failure)?).await {
+                    let from = failure.fields.get("from").and_then(|from| from.parse().ok());
+                    match self.flush_tails(lin, from.ok_or(ClientError::missing(APPEND, "from"))?).await {
                         Ok(0) => break,
                         // Flushing reads the tail, which the writer of a write-only file may not do.
                         Err(error) if error.kind() == ErrorKind::Denied => break,
@@ -54,7 +54,7 @@ impl Session {
         Ok(None)
     }
 
-    async fn append_blocks(&self, lin: Lin, bytes: Bytes) -> Result<Outcome, ClientError> {
+    async fn append_blocks(&self, lin: Lin, bytes: Bytes) -> Result<Outcome> {
         // The size is only a placement hint, so it may be stale.
         let end = self.client().describe(lin, Parts::default(), None).await?.attributes.size;
         let key = |offset: u64| PlacementKey::of_file(lin, end.saturating_add(offset));
@@ -65,7 +65,7 @@ impl Session {
 
     /// Flushes the tails at or after `from` to blocks, skipping any that change concurrently. Returns how many were
     /// found.
-    async fn flush_tails(&self, lin: Lin, from: u64) -> Result<usize, ClientError> {
+    async fn flush_tails(&self, lin: Lin, from: u64) -> Result<usize> {
         let page = self.client().list_extents(lin, from, None).await?;
         let tails: Vec<_> = page.extents.into_iter().filter(|extent| matches!(extent, FileExtent::Tail(_))).collect();
         let count = tails.len();
@@ -77,14 +77,8 @@ impl Session {
     }
 }
 
-/// Extracts the offset to flush from a `tail_full` error.
-fn first_tail(full: &Failure) -> Result<u64, ClientError> {
-    let missing = ClientError::missing(APPEND, "from");
-    full.fields.get("from").and_then(|from| from.parse().ok()).ok_or(missing)
-}
-
 /// Computes the offset of the appended bytes from the new file size.
-fn append_offset(appended: Outcome, length: u64) -> Result<u64, ClientError> {
+fn append_offset(appended: Outcome, length: u64) -> Result<u64> {
     let size = attributes_of(APPEND, appended)?.size;
     let source = InvalidMessage::Range { field: "size", value: size };
     size.checked_sub(length).ok_or(ClientError::InvalidResponse { action: APPEND, source })

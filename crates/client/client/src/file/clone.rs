@@ -12,7 +12,7 @@ use types::{
 use wire::ErrorCode;
 
 use crate::file::temporary::TemporaryFile;
-use crate::{ClientError, ExtentPage, Parts, Session};
+use crate::{ClientError, ExtentPage, Parts, Result, Session};
 
 const CLONE: &str = "clone the file";
 /// The number of attempts to clone a file that is being modified. Clone a busy file from a snapshot instead.
@@ -28,7 +28,7 @@ impl Session {
     /// `NotFound` if a file does not exist; `InvalidRequest` if one is not a regular file or the range cannot be
     /// cloned. A prefix of the range may have been cloned by then.
     #[runtime::boxed]
-    pub async fn clone_range(&self, mut clone: CloneRange) -> Result<(), ClientError> {
+    pub async fn clone_range(&self, mut clone: CloneRange) -> Result<()> {
         while clone.length > 0 {
             let done = match self.execute_one(CLONE, Change::Clone(clone.clone())).await {
                 Ok(Outcome::Remaining(remaining)) if remaining < clone.length => clone.length - remaining,
@@ -45,7 +45,7 @@ impl Session {
     }
 
     /// Copies up to one tail's length from the start of the range, and returns the number of bytes copied.
-    async fn copy_prefix(&self, clone: &CloneRange) -> Result<u64, ClientError> {
+    async fn copy_prefix(&self, clone: &CloneRange) -> Result<u64> {
         let length = clone.length.min(TAIL_LENGTH_MAX as u64);
         let start = clone.from_offset;
         let mut reader = self.client().read_range(clone.from, clone.snapshot, start..start + length).await?;
@@ -69,15 +69,13 @@ impl Session {
     /// name is in use and `replace` is not set; [`ClientError::CloneConflict`] if the source changed during every
     /// attempt.
     #[runtime::boxed]
-    pub async fn clone_file(
-        &self,
-        from: Lin,
-        snapshot: Option<SnapshotId>,
-        target: Create,
-    ) -> Result<Attributes, ClientError> {
+    pub async fn clone_file(&self, from: Lin, snapshot: Option<SnapshotId>, target: Create) -> Result<Attributes> {
         for _ in 0..ATTEMPTS_MAX {
             let clone = TemporaryFile::create(self, &target).await?;
-            let created = self.clone_into(&clone, from, snapshot).await;
+            let created = match self.clone_whole(from, snapshot, clone.lin).await {
+                Ok(Some(length)) => clone.commit(length).await.map(Some),
+                failed => failed.map(|_| None),
+            };
             if !matches!(created, Ok(Some(_))) {
                 clone.remove().await;
             }
@@ -88,35 +86,19 @@ impl Session {
         Err(ClientError::CloneConflict { lin: from })
     }
 
-    /// Fills the temporary file and renames it into place. Returns `None` if the source changed meanwhile.
-    async fn clone_into(
-        &self,
-        clone: &TemporaryFile,
-        from: Lin,
-        snapshot: Option<SnapshotId>,
-    ) -> Result<Option<Attributes>, ClientError> {
-        let length = match snapshot {
-            Some(snapshot) => Some(self.clone_from_snapshot(from, snapshot, clone.lin()).await?),
-            None => self.clone_live(from, clone.lin()).await?,
-        };
-        match length {
-            Some(length) => clone.commit(length).await.map(Some),
-            None => Ok(None),
-        }
-    }
-
-    /// Clones a whole file from a snapshot, and returns its length.
-    async fn clone_from_snapshot(&self, from: Lin, snapshot: SnapshotId, to: Lin) -> Result<u64, ClientError> {
+    /// Clones a whole file and returns its length, or `None` if it changed meanwhile.
+    async fn clone_whole(&self, from: Lin, snapshot: Option<SnapshotId>, to: Lin) -> Result<Option<u64>> {
+        let Some(snapshot) = snapshot else { return self.clone_live(from, to).await };
         let source = self.client().describe(from, Parts::default(), Some(snapshot)).await?.attributes;
         if source.kind != FileKind::File {
             return Err(ClientError::NotAFile { lin: from });
         }
         self.clone_range(CloneRange { snapshot: Some(snapshot), ..whole(from, to, source.size) }).await?;
-        Ok(source.size)
+        Ok(Some(source.size))
     }
 
     /// Clones a whole live file and returns its length, or `None` if it changed meanwhile.
-    async fn clone_live(&self, from: Lin, to: Lin) -> Result<Option<u64>, ClientError> {
+    async fn clone_live(&self, from: Lin, to: Lin) -> Result<Option<u64>> {
         let ExtentPage { size, changed, .. } = self.client().list_extents(from, PAST_END, None).await?;
         let Some(rest) = self.clone_first_step(whole(from, to, size)).await? else { return Ok(Some(size)) };
         let cloned = self.clone_range(rest).await;
@@ -132,7 +114,7 @@ impl Session {
 
     /// Clones as much as one operation can. Returns the remaining range, or `None` if the whole file was cloned
     /// atomically.
-    async fn clone_first_step(&self, whole: CloneRange) -> Result<Option<CloneRange>, ClientError> {
+    async fn clone_first_step(&self, whole: CloneRange) -> Result<Option<CloneRange>> {
         // An empty append returns the file size without changing anything. It is a cheap operation, so it is applied
         // immediately after the clone, with nothing in between.
         let length = Change::Append(Append { lin: whole.from, content: Content::Empty, mtime: None });

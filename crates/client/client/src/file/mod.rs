@@ -3,12 +3,10 @@
 pub(crate) mod append;
 pub(crate) mod clone;
 pub(crate) mod merge;
-pub(crate) mod overwrite;
 pub(crate) mod random_access;
 pub(crate) mod reader;
 pub(crate) mod restore_paths;
 pub(crate) mod small;
-pub(crate) mod sparse;
 pub(crate) mod temporary;
 pub(crate) mod update;
 pub(crate) mod writer;

@@ -1,9 +1,17 @@
-//! Positioned reads, for callers that do their own caching.
+//! Positioned reads and writes, seeking, hole punching and truncation, without caching or buffering.
 
 use bytes::Bytes;
-use types::{Extent, FileExtent, Lin, Revision, SnapshotId, Tail};
+use types::{
+    AttributeChanges, Change, Clearing, Content, Extent, FileExtent, Lin, NewExtent, Outcome, Revision, Seek,
+    SnapshotId, Tail, Timestamp,
+};
+use wire::v1::seek_file_response::Found;
+use wire::{Numbered as _, v1};
 
-use crate::{Client, ClientError, Parts, StoredContent};
+use crate::blocks::put::plain_blocks;
+use crate::{Client, ClientError, Parts, PlacementKey, Result, Session, StoredContent};
+
+const WRITE: &str = "write to the file";
 
 /// The location of a file's data from some offset on. Ranges that no extent covers are holes.
 #[derive(Clone, Debug)]
@@ -19,7 +27,7 @@ impl Client {
     ///
     /// # Errors
     /// `NotFound` if the file does not exist, `InvalidRequest` if it is not a regular file.
-    pub async fn extent_map(&self, lin: Lin, offset: u64, at: Option<SnapshotId>) -> Result<ExtentMap, ClientError> {
+    pub async fn extent_map(&self, lin: Lin, offset: u64, at: Option<SnapshotId>) -> Result<ExtentMap> {
         if offset > 0 {
             let page = self.list_extents(lin, offset, at).await?;
             // The listing omits inline content.
@@ -40,9 +48,88 @@ impl Client {
     /// # Errors
     /// [`wire::ErrorCode::NoBlock`] if the block has been garbage-collected: list the extents again.
     /// `Corrupt` if verification fails.
-    pub async fn read_extent(&self, lin: Lin, at: Option<SnapshotId>, extent: Extent) -> Result<Bytes, ClientError> {
+    pub async fn read_extent(&self, lin: Lin, at: Option<SnapshotId>, extent: Extent) -> Result<Bytes> {
         let offset = extent.offset;
         let piece = self.fetch(lin, at, vec![FileExtent::Block(extent)]).await?.pop();
         piece.map(|piece| piece.bytes).ok_or(ClientError::BadExtent { lin, offset })
+    }
+
+    /// Finds the next data or hole at or after `offset`. Returns `None` where `lseek(2)` would fail with `ENXIO`.
+    ///
+    /// # Errors
+    /// `NotFound` if the file does not exist; `InvalidRequest` if it is not a regular file.
+    pub async fn seek(
+        &self,
+        lin: Lin,
+        mut offset: u64,
+        what: Seek,
+        snapshot: Option<SnapshotId>,
+    ) -> Result<Option<u64>> {
+        let action = "seek in the file";
+        let snapshot = snapshot.map(SnapshotId::get);
+        loop {
+            let request = v1::SeekFileRequest { lin: lin.0, offset, what: what.number(), snapshot };
+            match call!(self, action, namespace.seek_file(request)).await?.found {
+                Some(Found::At(found)) => return Ok(Some(found)),
+                Some(Found::NotFound(_)) => return Ok(None),
+                Some(Found::ResumeAt(next)) if next > offset => offset = next,
+                _ => return Err(ClientError::missing(action, "found")),
+            }
+        }
+    }
+}
+
+impl Session {
+    /// Writes up to a few MiB atomically at `offset`, like `pwrite(2)`. Writing past the end leaves a hole. Without
+    /// `mtime`, the cluster chooses the modification time.
+    ///
+    /// # Errors
+    /// `NotFound` if the file does not exist; `InvalidRequest` if it is not a regular file.
+    pub async fn write_at(&self, lin: Lin, offset: u64, bytes: Bytes, mtime: Option<Timestamp>) -> Result<()> {
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        let key = |offset| PlacementKey::of_file(lin, offset);
+        let end = offset.saturating_add(bytes.len() as u64);
+        let extents = self.put_blocks(plain_blocks(offset, &bytes, self.gear_seed(), key)).await?;
+        let write = |new: Vec<NewExtent>| Change::Write { lin, content: Content::Extents(new), mtime };
+        self.publish(WRITE, extents, write, key).await?;
+        self.merge_around(lin, offset..end).await;
+        Ok(())
+    }
+
+    /// Punches a hole, using several operations for a large range.
+    ///
+    /// # Errors
+    /// `NotFound` if the file does not exist; `InvalidRequest` if it is not a regular file or the range exceeds the
+    /// maximum file size.
+    pub async fn clear_range(&self, lin: Lin, offset: u64, length: u64, clearing: Clearing) -> Result<()> {
+        let action = "punch the hole";
+        let end = offset.saturating_add(length);
+        let mut remaining = length;
+        loop {
+            let clear = Change::ClearRange { lin, offset: end - remaining, length: remaining, clearing, mtime: None };
+            match self.execute_one(action, clear).await? {
+                Outcome::Remaining(0) => break,
+                Outcome::Remaining(now) if now < remaining => remaining = now,
+                _ => return Err(ClientError::missing(action, "remaining")),
+            }
+        }
+        self.merge_around(lin, offset..end).await;
+        Ok(())
+    }
+
+    /// Sets a file's length, like `truncate(2)`. Growing it leaves a hole.
+    ///
+    /// # Errors
+    /// `NotFound` if the file does not exist; `InvalidRequest` if it is not a regular file or the length exceeds the
+    /// maximum file size.
+    pub async fn truncate(&self, lin: Lin, length: u64) -> Result<()> {
+        let changes = AttributeChanges { size: Some(length), ..AttributeChanges::default() };
+        self.execute_one("truncate the file", Change::SetAttributes { lin, changes }).await?;
+        if length > 0 {
+            self.merge_around(lin, length..length).await;
+        }
+        Ok(())
     }
 }

@@ -15,10 +15,7 @@ use types::{BlockId, BlockPart, BlockRange, Extent, FileExtent, FileKind, Lin, R
 use wire::ErrorCode;
 
 use crate::blocks::fetch::{BlockUse, Fetched, block_extents};
-use crate::connection::background::Pending;
-use crate::namespace::Parts;
-use crate::namespace::inode::StoredContent;
-use crate::{Client, ClientError, Inode};
+use crate::{Client, ClientError, Inode, Parts, Pending, Result, StoredContent};
 
 /// The uncompressed bytes fetched per RPC.
 const FETCH_LENGTH: u64 = 8 << 20;
@@ -91,7 +88,7 @@ pub struct FileReader {
 struct Fetch {
     /// The file offset of its first piece.
     from: u64,
-    pieces: Pending<Result<Vec<Piece>, ClientError>>,
+    pieces: Pending<Result<Vec<Piece>>>,
 }
 
 impl Client {
@@ -99,9 +96,8 @@ impl Client {
     ///
     /// # Errors
     /// `NotFound` if the file does not exist; `InvalidRequest` if it is not a regular file.
-    pub async fn read_file(&self, lin: Lin, snapshot: Option<SnapshotId>) -> Result<FileReader, ClientError> {
-        let parts = Parts { xattrs: false, content: true };
-        let inode = self.describe(lin, parts, snapshot).await?;
+    pub async fn read_file(&self, lin: Lin, snapshot: Option<SnapshotId>) -> Result<FileReader> {
+        let inode = self.describe(lin, Parts { xattrs: false, content: true }, snapshot).await?;
         self.read_inode(inode, snapshot)
     }
 
@@ -109,7 +105,7 @@ impl Client {
     ///
     /// # Errors
     /// `InvalidRequest` if it is not a regular file.
-    pub fn read_inode(&self, inode: Inode, snapshot: Option<SnapshotId>) -> Result<FileReader, ClientError> {
+    pub fn read_inode(&self, inode: Inode, snapshot: Option<SnapshotId>) -> Result<FileReader> {
         let Inode { attributes, content, .. } = inode;
         if attributes.kind != FileKind::File {
             return Err(ClientError::NotAFile { lin: attributes.lin });
@@ -134,7 +130,7 @@ impl Client {
         lin: Lin,
         snapshot: Option<SnapshotId>,
         range: Range<u64>,
-    ) -> Result<FileReader, ClientError> {
+    ) -> Result<FileReader> {
         let page = self.list_extents(lin, range.start, snapshot).await?;
         if page.since == Revision::default() || page.size < range.end {
             return Err(ClientError::FileChanged { lin });
@@ -146,29 +142,29 @@ impl Client {
 }
 
 impl FileReader {
-    /// Creates a reader that stops at `end` and has no extents yet.
-    fn empty(client: &Client, lin: Lin, snapshot: Option<SnapshotId>, end: u64) -> Self {
+    /// Creates a reader that stops at `size` and has no extents yet.
+    fn empty(client: &Client, lin: Lin, snapshot: Option<SnapshotId>, size: u64) -> Self {
         let relists_max = if snapshot.is_none() { RELISTS_MAX } else { 0 };
-        let empty = Self::from_extents(client, lin, Vec::new());
-        Self { snapshot, size: end, relists_left: relists_max, relists_max, ..empty }
+        Self {
+            client: client.clone(),
+            lin,
+            snapshot,
+            size,
+            since: Revision::default(),
+            ready: VecDeque::new(),
+            fetches: VecDeque::new(),
+            extents: VecDeque::new(),
+            next_offset: None,
+            announced: 0,
+            relists_left: relists_max,
+            relists_max,
+        }
     }
 
     /// Creates a reader over exactly these extents.
     pub(crate) fn from_extents(client: &Client, lin: Lin, extents: Vec<FileExtent>) -> Self {
-        Self {
-            client: client.clone(),
-            lin,
-            snapshot: None,
-            size: extents.last().map_or(0, FileExtent::end),
-            since: Revision::default(),
-            ready: VecDeque::new(),
-            fetches: VecDeque::new(),
-            extents: extents.into(),
-            next_offset: None,
-            announced: 0,
-            relists_left: 0,
-            relists_max: 0,
-        }
+        let size = extents.last().map_or(0, FileExtent::end);
+        Self { extents: extents.into(), relists_left: 0, relists_max: 0, ..Self::empty(client, lin, None, size) }
     }
 
     /// Restricts the reader to a range of the file. Must be called before the first read.
@@ -192,7 +188,7 @@ impl FileReader {
     /// # Errors
     /// Fails if a block is unavailable or damaged, or if the file was truncated during the read.
     #[runtime::boxed]
-    pub async fn next(&mut self) -> Result<Option<Piece>, ClientError> {
+    pub async fn next(&mut self) -> Result<Option<Piece>> {
         loop {
             if let Some(piece) = self.ready.pop_front() {
                 return Ok(Some(piece));
@@ -216,7 +212,7 @@ impl FileReader {
         self.next_offset = Some(from);
     }
 
-    async fn fetch_ahead(&mut self) -> Result<(), ClientError> {
+    async fn fetch_ahead(&mut self) -> Result<()> {
         while self.fetches.len() < FETCHES_IN_FLIGHT {
             if self.extents.is_empty() {
                 let Some(offset) = self.next_offset.take() else { break };
@@ -233,8 +229,7 @@ impl FileReader {
             let batch = self.next_batch();
             let Some(from) = batch.first().map(FileExtent::offset) else { break };
             let client = self.client.clone();
-            let lin = self.lin;
-            let snapshot = self.snapshot;
+            let Self { lin, snapshot, .. } = *self;
             let fetch = async move { client.fetch(lin, snapshot, batch).await };
             let pieces = Pending::start(&self.client.shared.tasks, "fetch blocks", fetch);
             self.fetches.push_back(Fetch { from, pieces });
@@ -282,7 +277,7 @@ impl Client {
         lin: Lin,
         snapshot: Option<SnapshotId>,
         extents: Vec<FileExtent>,
-    ) -> Result<Vec<Piece>, ClientError> {
+    ) -> Result<Vec<Piece>> {
         let parts: Vec<_> = ranges_to_fetch(&extents).into_iter().map(|(id, range)| BlockPart { id, range }).collect();
         let group = block_extents(&extents).next().map(|extent| extent.pg);
         let offsets = block_extents(&extents).map(|extent| (extent.block, extent.offset)).collect();
@@ -319,7 +314,7 @@ fn ranges_to_fetch(extents: &[FileExtent]) -> BTreeMap<BlockId, Option<BlockRang
 }
 
 /// Decodes the data of each extent. The extents of a block share one decompression.
-fn decode(lin: Lin, extents: Vec<FileExtent>, blocks: &BTreeMap<BlockId, Fetched>) -> Result<Vec<Piece>, ClientError> {
+fn decode(lin: Lin, extents: Vec<FileExtent>, blocks: &BTreeMap<BlockId, Fetched>) -> Result<Vec<Piece>> {
     let ranges = ranges_to_fetch(&extents);
     let mut pieces = Vec::with_capacity(extents.len());
     let mut decoded = BTreeMap::new();
@@ -334,7 +329,7 @@ fn decode(lin: Lin, extents: Vec<FileExtent>, blocks: &BTreeMap<BlockId, Fetched
         let part = ranges.get(&extent.block).copied().flatten();
         let plain = match decoded.entry(extent.block) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(unknown) => unknown.insert(decode_block(lin, &extent, part, blocks)?),
+            Entry::Vacant(unknown) => unknown.insert(decode_block(lin, &extent, part, blocks.get(&extent.block))?),
         };
         pieces.push(Piece { offset: extent.offset, bytes: range(lin, &extent, part, plain)? });
     }
@@ -342,14 +337,9 @@ fn decode(lin: Lin, extents: Vec<FileExtent>, blocks: &BTreeMap<BlockId, Fetched
 }
 
 /// Verifies and decompresses an extent's block, or the given range of it.
-fn decode_block(
-    lin: Lin,
-    extent: &Extent,
-    part: Option<BlockRange>,
-    blocks: &BTreeMap<BlockId, Fetched>,
-) -> Result<Bytes, ClientError> {
+fn decode_block(lin: Lin, extent: &Extent, part: Option<BlockRange>, fetched: Option<&Fetched>) -> Result<Bytes> {
     let missing = ClientError::WrongBlock { found: BlockId::default(), expected: extent.block };
-    let Fetched { digest, stored } = blocks.get(&extent.block).ok_or(missing)?;
+    let Fetched { digest, stored } = fetched.ok_or(missing)?;
     let damaged = |source| ClientError::Damaged { lin, block: extent.block, pg: extent.pg, source };
     match part {
         // An excerpt cannot be hashed, so compare the digest that the node reports for the block.
@@ -361,7 +351,7 @@ fn decode_block(
     }
 }
 
-fn range(lin: Lin, extent: &Extent, part: Option<BlockRange>, plain: &Bytes) -> Result<Bytes, ClientError> {
+fn range(lin: Lin, extent: &Extent, part: Option<BlockRange>, plain: &Bytes) -> Result<Bytes> {
     let begin = (extent.block_offset - part.map_or(0, |part| part.offset)) as usize;
     let end = begin.saturating_add(extent.length as usize);
     if begin >= end || end > plain.len() {
@@ -442,7 +432,7 @@ mod tests {
         let wrong = block::encode(b"wrong").unwrap();
         let extent = extent(0, 5, right.digest);
         let part = Some(BlockRange { offset: 1, length: 2 });
-        let open = |encoded| decode_block(Lin(1), &extent, part, &BTreeMap::from([(extent.block, fetched(encoded))]));
+        let open = |encoded| decode_block(Lin(1), &extent, part, Some(&fetched(encoded)));
         assert_eq!(open(&right).unwrap(), "ig");
         assert!(matches!(open(&wrong), Err(ClientError::Damaged { .. })));
     }

@@ -6,7 +6,7 @@
 use types::{Attributes, ErrorKind, FileKind, Lin, Name, SnapshotId};
 use wire::{ErrorCode, Failure};
 
-use crate::{Client, ClientError, FilePath, PathError};
+use crate::{Client, ClientError, FilePath, PathError, Result};
 
 /// A real entry of this name would hide the directory's snapshots from mounts.
 const SNAPSHOT_DIRECTORY: &str = ".snapshot";
@@ -45,7 +45,7 @@ impl Client {
         parent: Lin,
         name: &Name,
         snapshot: Option<SnapshotId>,
-    ) -> Result<Option<Attributes>, ClientError> {
+    ) -> Result<Option<Attributes>> {
         match self.lookup(parent, std::slice::from_ref(name), snapshot).await {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             // The first result is the starting directory.
@@ -54,7 +54,7 @@ impl Client {
     }
 
     /// Returns the inode at `path` in a snapshot. Only the final component may be a symbolic link.
-    pub async fn find_in_snapshot(&self, path: &FilePath, snapshot: SnapshotId) -> Result<Lin, ClientError> {
+    pub async fn find_in_snapshot(&self, path: &FilePath, snapshot: SnapshotId) -> Result<Lin> {
         let names = names(path)?;
         let mut lin = self.root_directory();
         for (index, name) in names.iter().enumerate() {
@@ -71,7 +71,7 @@ impl Client {
 }
 
 /// Fails if `path` exists, or could not be created.
-pub(crate) async fn check_destination(client: &Client, path: &FilePath) -> Result<(), ClientError> {
+pub(crate) async fn check_destination(client: &Client, path: &FilePath) -> Result<()> {
     let (names, name) = path.split_destination()?;
     let mut parent = client.root_directory();
     for (index, name) in names.iter().enumerate() {
@@ -84,10 +84,7 @@ pub(crate) async fn check_destination(client: &Client, path: &FilePath) -> Resul
     }
     let message =
         format!("{path} already exists: restore to a new path, or replace it with `holdfast snapshot rollback`");
-    Err(ClientError::Rejected {
-        action: "restore",
-        failure: Failure::new(ErrorKind::AlreadyExists, ErrorCode::Exists, message),
-    })
+    Err(ClientError::rejected("restore", Failure::new(ErrorKind::AlreadyExists, ErrorCode::Exists, message)))
 }
 
 fn names(path: &FilePath) -> Result<Vec<Name>, PathError> {

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use types::{Change, Content, Create, FileKind, INLINE_LENGTH_MAX, Lin, Name, NewInode};
 
 use crate::blocks::publish::{PublishRetries, Remedy, Unpublished};
 use crate::blocks::put::{PlainBlock, plain_blocks};
-use crate::{ChangeResult, ClientError, Piece, PlacementKey, Session};
+use crate::{ChangeResult, Piece, PlacementKey, Result, Session};
 
 /// Files of this size or larger should be streamed with a [`crate::FileWriter`]. Smaller ones are placed by directory.
 pub const SMALL_FILE_LENGTH_MAX: u64 = 1 << 20;
@@ -41,7 +40,7 @@ impl Session {
     /// # Errors
     /// Fails if blocks cannot be stored or the outcome is unknown.
     #[runtime::boxed]
-    pub async fn create_small_files(&self, files: Vec<SmallFile>) -> Result<Vec<ChangeResult>, ClientError> {
+    pub async fn create_small_files(&self, files: Vec<SmallFile>) -> Result<Vec<ChangeResult>> {
         let mut results: Vec<Option<ChangeResult>> = files.iter().map(|_| None).collect();
         let files = files.into_iter().enumerate();
         let mut remaining: Vec<_> = files.map(|(index, file)| PendingFile { index, file, extents: None }).collect();
@@ -70,7 +69,7 @@ impl Session {
     }
 
     /// Stores the blocks of the files that are not prepared yet.
-    async fn prepare(&self, files: &mut [PendingFile]) -> Result<(), ClientError> {
+    async fn prepare(&self, files: &mut [PendingFile]) -> Result<()> {
         let mut blocks = Vec::new();
         let mut counts = Vec::new();
         let mut unprepared: Vec<_> = files.iter_mut().filter(|pending| pending.extents.is_none()).collect();
@@ -121,25 +120,27 @@ impl SmallFile {
         if self.inode.kind != FileKind::File {
             return self.inode.content.clone();
         }
-        match self.is_inline() && !self.pieces.is_empty() {
-            true => Content::Inline(assemble_inline(&self.pieces, self.inode.size)),
-            false => Content::Empty,
-        }
+        if self.is_inline() { inline_content(&self.pieces, self.inode.size) } else { Content::Empty }
     }
 }
 
-/// Assembles inline content, filling holes with zeros.
-pub fn assemble_inline(pieces: &[Piece], size: u64) -> Bytes {
+/// Returns the content of a file that is short enough to be stored in its inode, filling holes with zeros.
+pub fn inline_content(pieces: &[Piece], size: u64) -> Content {
+    if pieces.is_empty() {
+        return Content::Empty;
+    }
     let mut whole = vec![0; usize::try_from(size).unwrap_or(INLINE_LENGTH_MAX).min(INLINE_LENGTH_MAX)];
     for piece in pieces {
         let target = whole.iter_mut().skip(usize::try_from(piece.offset).unwrap_or(usize::MAX));
         target.zip(&piece.bytes).for_each(|(to, from)| *to = *from);
     }
-    whole.into()
+    Content::Inline(whole.into())
 }
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     fn file(size: u64, pieces: Vec<Piece>) -> SmallFile {

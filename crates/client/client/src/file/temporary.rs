@@ -11,7 +11,7 @@ use types::{
     XattrMode,
 };
 
-use crate::{ChangeResult, ClientError, Session, attributes_of};
+use crate::{ChangeResult, ClientError, Result, Session, attributes_of};
 
 /// The start of all temporary names.
 pub const TEMPORARY_PREFIX: &str = ".holdfast-put-";
@@ -33,13 +33,13 @@ pub fn is_temporary(name: &Name) -> bool {
 pub struct TemporaryFile {
     session: Session,
     target: Create,
-    lin: Lin,
+    pub lin: Lin,
     name: Name,
 }
 
 impl TemporaryFile {
     /// Creates an empty file with mode 0600 in the target's directory.
-    pub async fn create(session: &Session, target: &Create) -> Result<Self, ClientError> {
+    pub async fn create(session: &Session, target: &Create) -> Result<Self> {
         let name = temporary_name(session.block_ids().reserve().id());
         let inode = NewInode { mode: 0o600, content: Content::Empty, size: 0, ..target.inode.clone() };
         let create = Create::new(target.parent, name.clone(), inode);
@@ -47,13 +47,9 @@ impl TemporaryFile {
         Ok(Self { session: session.clone(), target: target.clone(), lin: created.lin, name })
     }
 
-    pub const fn lin(&self) -> Lin {
-        self.lin
-    }
-
     /// Sets the final size and attributes, restores the capabilities that writes removed, and renames the file into
     /// place. The rename is a separate request, because a rejected change does not stop the rest of its batch.
-    pub async fn commit(&self, size: u64) -> Result<Attributes, ClientError> {
+    pub async fn commit(&self, size: u64) -> Result<Attributes> {
         let Create { parent, name, inode, replace, .. } = &self.target;
         let changes = AttributeChanges {
             mode: Some(inode.mode),
@@ -87,7 +83,7 @@ impl Session {
     /// # Errors
     /// Fails if the outcome is unknown. A rejection is returned in the inner result and leaves the existing entry
     /// intact.
-    pub async fn link_replacing(&self, lin: Lin, parent: Lin, name: Name) -> Result<ChangeResult, ClientError> {
+    pub async fn link_replacing(&self, lin: Lin, parent: Lin, name: Name) -> Result<ChangeResult> {
         let temporary = temporary_name(self.block_ids().reserve().id());
         let link = Change::Link { lin, parent, name: temporary.clone() };
         let rename = Change::rename((parent, temporary.clone()), (parent, name), RenameMode::Replace);

@@ -9,15 +9,14 @@ use block::{Chunker, ChunkerOptions};
 use bytes::Bytes;
 use runtime::blocking_unless;
 use types::{
-    AttributeChanges, Attributes, Change, Content, FileExtent, INLINE_LENGTH_MAX, Lin, NewExtent, Outcome, Tail,
-    Timestamp,
+    AttributeChanges, Attributes, Change, Content, FileExtent, INLINE_LENGTH_MAX, Lin, NewExtent, Tail, Timestamp,
 };
 use wire::{ErrorCode, Failure};
 
 use crate::blocks::pack::{Layout, chunk_pieces, pack};
 use crate::blocks::publish::{PublishRetries, Remedy, Unpublished};
 use crate::blocks::put::encode;
-use crate::{ClientError, Piece, PlacementKey, SMALL_FILE_LENGTH_MAX, Session};
+use crate::{ClientError, Piece, PlacementKey, Result, SMALL_FILE_LENGTH_MAX, Session, attributes_of};
 
 /// The maximum number of ranges in one update. One change may replace 65,536 extents, and each range may trim a tail that
 /// counts as 17 of them.
@@ -82,13 +81,11 @@ enum Chunking {
 impl FileUpdate {
     /// Returns how many of its bytes are stored in the namespace, until [`Session::defragment`] moves them.
     pub fn patch_length(&self) -> usize {
-        match self.form_without_blocks() {
-            Some(Form::Patch) => self.length(),
-            _ => 0,
-        }
+        if matches!(self.form_without_blocks(), Some(Form::Patch)) { self.length() } else { 0 }
     }
 
-    fn length(&self) -> usize {
+    /// Returns the number of bytes in its ranges.
+    pub fn length(&self) -> usize {
         self.ranges.iter().map(|range| range.bytes.len()).sum()
     }
 
@@ -151,7 +148,7 @@ impl Session {
     ///
     /// # Errors
     /// `NoSpace`, or no placement group has a quorum.
-    pub async fn stage(&self, updates: Vec<FileUpdate>) -> Result<Vec<StagedUpdate>, ClientError> {
+    pub async fn stage(&self, updates: Vec<FileUpdate>) -> Result<Vec<StagedUpdate>> {
         self.stage_with(updates, Chunking::Needed).await
     }
 
@@ -168,14 +165,14 @@ impl Session {
     ///
     /// # Errors
     /// As for [`Session::stage`].
-    pub async fn stage_chunks(&self, update: FileUpdate) -> Result<StagedUpdate, ClientError> {
+    pub async fn stage_chunks(&self, update: FileUpdate) -> Result<StagedUpdate> {
         let is_chunked = update.ranges.iter().all(|range| range.bytes.len() <= block::CHUNK_LENGTH_MAX);
         let chunking = if is_chunked { Chunking::Done } else { Chunking::Needed };
         let staged = self.stage_with(vec![update], chunking).await?.pop();
         staged.ok_or(ClientError::ResponseCount { action: WRITE, found: 0, expected: 1 })
     }
 
-    async fn stage_with(&self, updates: Vec<FileUpdate>, chunking: Chunking) -> Result<Vec<StagedUpdate>, ClientError> {
+    async fn stage_with(&self, updates: Vec<FileUpdate>, chunking: Chunking) -> Result<Vec<StagedUpdate>> {
         let in_blocks = updates.iter().filter(|update| update.form_without_blocks().is_none()).cloned().collect();
         let mut stored = self.store(in_blocks, chunking, 0).await?.into_iter();
         let staged = |update: FileUpdate| {
@@ -187,7 +184,7 @@ impl Session {
 
     /// Stores each update in blocks, starting `first` groups after its preferred placement group.
     #[runtime::boxed]
-    async fn store(&self, updates: Vec<FileUpdate>, chunking: Chunking, first: u32) -> Result<Vec<Form>, ClientError> {
+    async fn store(&self, updates: Vec<FileUpdate>, chunking: Chunking, first: u32) -> Result<Vec<Form>> {
         if updates.is_empty() {
             return Ok(Vec::new());
         }
@@ -213,7 +210,7 @@ impl Session {
     ///
     /// # Errors
     /// As for [`Session::stage`]. The update keeps its data.
-    pub async fn repair(&self, staged: &mut StagedUpdate, failure: &Failure) -> Result<bool, ClientError> {
+    pub async fn repair(&self, staged: &mut StagedUpdate, failure: &Failure) -> Result<bool> {
         let first = match staged.form {
             // Another client has already made the file longer.
             Form::Inline(_) if failure.code == ErrorCode::RangeChanged => 0,
@@ -226,10 +223,10 @@ impl Session {
                     return Ok(true);
                 }
                 // Retry the same group if only its version changed; use the next group if it lacks a quorum.
-                if failure.code == ErrorCode::TooFewReplicas { staged.retries.puts_again() } else { 0 }
+                if failure.code == ErrorCode::TooFewReplicas { staged.retries.puts_again } else { 0 }
             }
         };
-        if failure.code == ErrorCode::WrongPool && staged.retries.puts_again() > 1 {
+        if failure.code == ErrorCode::WrongPool && staged.retries.puts_again > 1 {
             // The file has left the directory in which it was created.
             staged.update.created_in = None;
         }
@@ -243,14 +240,14 @@ impl Session {
     ///
     /// # Errors
     /// `NotFound`, `OverQuota` or `NoSpace`; no data is written then.
-    pub async fn publish_update(&self, mut staged: StagedUpdate) -> Result<Published, ClientError> {
+    pub async fn publish_update(&self, mut staged: StagedUpdate) -> Result<Published> {
         let published = self.publish_staged(&mut staged).await;
         drop(staged);
         self.report_published().await;
         published
     }
 
-    async fn publish_staged(&self, staged: &mut StagedUpdate) -> Result<Published, ClientError> {
+    async fn publish_staged(&self, staged: &mut StagedUpdate) -> Result<Published> {
         let lin = staged.update.lin;
         let set_attributes = staged.update.attributes.clone().map(|changes| Change::SetAttributes { lin, changes });
         loop {
@@ -261,10 +258,9 @@ impl Session {
                 continue;
             }
             let outcomes: Result<Vec<_>, _> = results.into_iter().collect();
-            return match outcomes.map_err(|failure| ClientError::Rejected { action: WRITE, failure })?.pop() {
-                Some(Outcome::Inode(attributes)) => Ok(Published { attributes, extents: staged.extents() }),
-                _ => Err(ClientError::missing(WRITE, "inode")),
-            };
+            let last = outcomes.map_err(|failure| ClientError::rejected(WRITE, failure))?.pop();
+            let attributes = attributes_of(WRITE, last.ok_or(ClientError::missing(WRITE, "inode"))?)?;
+            return Ok(Published { attributes, extents: staged.extents() });
         }
     }
 }

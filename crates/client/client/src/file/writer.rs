@@ -12,14 +12,13 @@ use std::mem;
 
 use block::{Chunker, ChunkerOptions};
 use bytes::Bytes;
-use types::{Attributes, Change, Content, Create, INLINE_LENGTH_MAX, NewExtent};
+use types::{Attributes, Change, Content, Create, INLINE_LENGTH_MAX};
 
 use crate::blocks::publish::Unpublished;
 use crate::blocks::put::PlainBlock;
-use crate::connection::background::Pending;
-use crate::file::small::{SMALL_FILE_LENGTH_MAX, assemble_inline};
+use crate::file::small::{SMALL_FILE_LENGTH_MAX, inline_content};
 use crate::file::temporary::TemporaryFile;
-use crate::{ClientError, Piece, PlacementKey, Session, attributes_of};
+use crate::{Pending, Piece, PlacementKey, Result, Session, attributes_of};
 
 /// The uncompressed bytes per batch.
 const PUT_LENGTH: usize = 8 << 20;
@@ -46,7 +45,7 @@ pub struct FileWriter {
     chunk_offset: u64,
     pieces: Vec<Piece>,
     pieces_length: usize,
-    puts: VecDeque<Pending<Result<Vec<Unpublished>, ClientError>>>,
+    puts: VecDeque<Pending<Result<Vec<Unpublished>>>>,
     extents: Vec<Unpublished>,
     /// The temporary file, once one is needed.
     temporary: Option<TemporaryFile>,
@@ -79,7 +78,7 @@ impl FileWriter {
     ///
     /// # Errors
     /// Fails if earlier data could not be stored.
-    pub async fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), ClientError> {
+    pub async fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {
         if offset != self.position {
             self.flush_chunker();
             (self.position, self.chunk_offset) = (offset, offset);
@@ -103,7 +102,7 @@ impl FileWriter {
     ///
     /// # Errors
     /// Fails if blocks could not be stored or the cluster rejects the file, in which case it is not created.
-    pub async fn finish(mut self) -> Result<Attributes, ClientError> {
+    pub async fn finish(mut self) -> Result<Attributes> {
         let finished = self.finish_inner().await;
         if finished.is_err() {
             self.abandon().await;
@@ -123,14 +122,11 @@ impl FileWriter {
         session.report_published().await;
     }
 
-    async fn finish_inner(&mut self) -> Result<Attributes, ClientError> {
+    async fn finish_inner(&mut self) -> Result<Attributes> {
         self.flush_chunker();
         let untouched = self.puts.is_empty() && self.extents.is_empty() && self.temporary.is_none();
         if untouched && self.size <= INLINE_LENGTH_MAX as u64 {
-            let content = match self.pieces.is_empty() {
-                true => Content::Empty,
-                false => Content::Inline(assemble_inline(&self.pieces, self.size)),
-            };
+            let content = inline_content(&self.pieces, self.size);
             return attributes_of(WRITE, self.session.execute_one(WRITE, self.create(content)).await?);
         }
         self.is_small = untouched && self.size < SMALL_FILE_LENGTH_MAX;
@@ -143,20 +139,14 @@ impl FileWriter {
         if self.temporary.is_some() {
             self.publish_step().await?;
         }
-        match &self.temporary {
-            None => {
-                let extents = mem::take(&mut self.extents);
-                let create = |new: Vec<NewExtent>| {
-                    self.create(if new.is_empty() { Content::Empty } else { Content::Extents(new) })
-                };
-                attributes_of(WRITE, self.session.publish(WRITE, extents, create, |offset| self.key(offset)).await?)
-            }
-            Some(temporary) => {
-                let attributes = temporary.commit(self.size).await?;
-                self.temporary = None;
-                Ok(attributes)
-            }
+        if let Some(temporary) = &self.temporary {
+            let attributes = temporary.commit(self.size).await?;
+            self.temporary = None;
+            return Ok(attributes);
         }
+        let extents = mem::take(&mut self.extents);
+        let create = |new: Vec<_>| self.create(if new.is_empty() { Content::Empty } else { Content::Extents(new) });
+        attributes_of(WRITE, self.session.publish(WRITE, extents, create, |offset| self.key(offset)).await?)
     }
 
     /// Flushes the chunker at a hole or at the end of the file.
@@ -176,7 +166,7 @@ impl FileWriter {
     }
 
     /// Starts storing the buffered chunks, first waiting for a batch if too many are in flight.
-    async fn put(&mut self) -> Result<(), ClientError> {
+    async fn put(&mut self) -> Result<()> {
         if self.puts.len() >= PUTS_IN_FLIGHT {
             self.collect().await?;
         }
@@ -198,7 +188,7 @@ impl FileWriter {
     }
 
     /// Waits for the oldest batch, and publishes to the temporary file once enough extents have accumulated.
-    async fn collect(&mut self) -> Result<(), ClientError> {
+    async fn collect(&mut self) -> Result<()> {
         let Some(put) = self.puts.pop_front() else { return Ok(()) };
         self.extents.extend(put.finish().await??);
         if self.extents.len() >= EXTENTS_PER_CHANGE {
@@ -214,10 +204,10 @@ impl FileWriter {
     }
 
     /// Publishes the accumulated extents to the temporary file, creating it if necessary.
-    async fn publish_step(&mut self) -> Result<(), ClientError> {
+    async fn publish_step(&mut self) -> Result<()> {
         let lin = match &self.temporary {
-            Some(temporary) => temporary.lin(),
-            None => self.temporary.insert(TemporaryFile::create(&self.session, &self.target).await?).lin(),
+            Some(temporary) => temporary.lin,
+            None => self.temporary.insert(TemporaryFile::create(&self.session, &self.target).await?).lin,
         };
         let extents = mem::take(&mut self.extents);
         if !extents.is_empty() {

@@ -4,7 +4,7 @@ use types::{Credentials, Lin, Snapshot};
 use wire::{Requester, each, v1};
 
 use crate::error::checked;
-use crate::{Client, ClientError};
+use crate::{Client, ClientError, Result};
 
 /// An export, as the cluster describes it to one of its clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl Client {
     ///
     /// # Errors
     /// `NotFound` if the export does not exist; `Denied` if the client may not access it.
-    pub async fn attach(&self, requester: Requester) -> Result<&Attachment, ClientError> {
+    pub async fn attach(&self, requester: Requester) -> Result<&Attachment> {
         let name = &self.router().requester.get_or_init(|| requester).export;
         let attachment = self.describe_export(name).await?;
         Ok(self.shared.attachment.get_or_init(|| attachment))
@@ -73,11 +73,9 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Self::attach`].
-    pub async fn current_attachment(&self) -> Result<Option<Attachment>, ClientError> {
-        match self.attachment() {
-            Some(attached) => self.describe_export(&attached.name).await.map(Some),
-            None => Ok(None),
-        }
+    pub async fn current_attachment(&self) -> Result<Option<Attachment>> {
+        let Some(attached) = self.attachment() else { return Ok(None) };
+        self.describe_export(&attached.name).await.map(Some)
     }
 
     /// Returns the directory at which paths start.
@@ -89,35 +87,25 @@ impl Client {
     /// unrestricted. Without an attachment, squashing is not accounted for.
     pub fn credentials(&self) -> Option<Credentials> {
         let asserted = self.router().current_requester().filter(Requester::is_confined)?.credentials;
-        Some(match self.attachment() {
-            Some(attached) => attached.effective(asserted),
-            None => asserted,
-        })
+        let Some(attached) = self.attachment() else { return Some(asserted) };
+        Some(attached.effective(asserted))
     }
 
     /// Lists the snapshots that clients of an export may read.
-    pub async fn visible_snapshots(&self) -> Result<Vec<Snapshot>, ClientError> {
+    pub async fn visible_snapshots(&self) -> Result<Vec<Snapshot>> {
         let action = "list the snapshots";
         let response = call!(self, action, exports.visible_snapshots(v1::VisibleSnapshotsRequest {})).await?;
         checked(action, each(response.snapshots))
     }
 
-    async fn describe_export(&self, name: &str) -> Result<Attachment, ClientError> {
+    async fn describe_export(&self, name: &str) -> Result<Attachment> {
         let action = "access the export";
         let v1::AttachResponse { root, read_only, root_squash, run_as, cluster, addresses, blocked_uids, audit_reads } =
             call!(self, action, exports.attach(v1::AttachRequest {})).await?;
         let invalid = |_| ClientError::missing(action, "run_as");
         let run_as = run_as.as_deref().map(str::parse::<Credentials>).transpose().map_err(invalid)?;
-        Ok(Attachment {
-            name: name.to_owned(),
-            root: Lin(root),
-            read_only,
-            cluster,
-            addresses,
-            audit_reads,
-            root_squash,
-            run_as,
-            blocked_uids,
-        })
+        let name = name.to_owned();
+        let root = Lin(root);
+        Ok(Attachment { name, root, read_only, cluster, addresses, audit_reads, root_squash, run_as, blocked_uids })
     }
 }

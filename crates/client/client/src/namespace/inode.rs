@@ -91,22 +91,21 @@ pub struct Described {
 
 pub fn described(result: v1::DescribeResult) -> Result<Result<Described, Failure>, InvalidMessage> {
     use v1::describe_result::Result as WireResult;
-    Ok(match result.result.ok_or(InvalidMessage::Missing { field: "result" })? {
-        WireResult::Error(error) => Err(error.try_into()?),
-        WireResult::Inode(inode) => {
-            let attributes = inode.attributes.ok_or(InvalidMessage::Missing { field: "attributes" })?;
-            let more_xattrs = inode.more_xattrs;
-            let inode = Inode {
-                attributes: attributes.try_into()?,
-                target: inode.target,
-                device: inode.device.map(Into::into),
-                xattrs: inode.xattrs.into_iter().map(Into::into).collect(),
-                last_access: inode.last_access.map(|time| Timestamp { seconds: time.seconds, nanoseconds: 0 }),
-                content: inode.content.map(content).transpose()?,
-            };
-            Ok(Described { inode, more_xattrs })
-        }
-    })
+    let inode = match result.result.ok_or(InvalidMessage::Missing { field: "result" })? {
+        WireResult::Error(error) => return Ok(Err(error.try_into()?)),
+        WireResult::Inode(inode) => inode,
+    };
+    let attributes = inode.attributes.ok_or(InvalidMessage::Missing { field: "attributes" })?;
+    let more_xattrs = inode.more_xattrs;
+    let inode = Inode {
+        attributes: attributes.try_into()?,
+        target: inode.target,
+        device: inode.device.map(Into::into),
+        xattrs: inode.xattrs.into_iter().map(Into::into).collect(),
+        last_access: inode.last_access.map(|time| Timestamp { seconds: time.seconds, nanoseconds: 0 }),
+        content: inode.content.map(content).transpose()?,
+    };
+    Ok(Ok(Described { inode, more_xattrs }))
 }
 
 fn content(content: v1::StoredContent) -> Result<StoredContent, InvalidMessage> {
@@ -122,10 +121,6 @@ fn content(content: v1::StoredContent) -> Result<StoredContent, InvalidMessage> 
 
 pub fn entry(entry: v1::DirectoryEntry) -> Result<Entry, InvalidMessage> {
     let name = Name::new(entry.name).map_err(|source| InvalidMessage::Name { field: "entry.name", source })?;
-    Ok(Entry {
-        name,
-        lin: Lin(entry.lin),
-        kind: FileKind::from_number("entry.kind", entry.kind)?,
-        attributes: entry.attributes.map(Attributes::try_from).transpose()?,
-    })
+    let kind = FileKind::from_number("entry.kind", entry.kind)?;
+    Ok(Entry { name, lin: Lin(entry.lin), kind, attributes: entry.attributes.map(Attributes::try_from).transpose()? })
 }

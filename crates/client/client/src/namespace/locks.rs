@@ -1,10 +1,10 @@
-//! Advisory locks on files.
+//! What a session holds: advisory locks on files, and pins of snapshots.
 
-use types::{Change, HeldLock, Lin, Lock};
+use types::{Change, HeldLock, Lin, Lock, SnapshotId};
 use wire::{InvalidMessage, v1};
 
 use crate::error::checked;
-use crate::{Client, ClientError, Session};
+use crate::{Client, Result, Session};
 
 /// A lock and the label of the session that holds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl Session {
     /// # Errors
     /// `Conflict` if there are too many locks or, with the code `locked`, if another lock conflicts; see
     /// [`Session::conflicting_lock`].
-    pub async fn lock(&self, lin: Lin, lock: Lock) -> Result<(), ClientError> {
+    pub async fn lock(&self, lin: Lin, lock: Lock) -> Result<()> {
         self.execute_one("lock the file", Change::Lock { lin, lock }).await.map(drop)
     }
 
@@ -35,11 +35,25 @@ impl Session {
     ///
     /// # Errors
     /// `NotFound` if the file does not exist.
-    pub async fn conflicting_lock(&self, lin: Lin, wanted: Lock) -> Result<Option<HeldLock>, ClientError> {
+    pub async fn conflicting_lock(&self, lin: Lin, wanted: Lock) -> Result<Option<HeldLock>> {
         let action = "test the lock";
         let request = v1::TestLockRequest { lin: lin.0, session: self.id().0, lock: Some(wanted.into()) };
         let held = call!(self.client(), action, namespace.test_lock(request)).await?.conflict;
         checked(action, held.map(HeldLock::try_from).transpose())
+    }
+
+    /// Prevents deletion of a snapshot until the session unpins it or ends. Pinning is idempotent.
+    ///
+    /// # Errors
+    /// `NotFound` if the snapshot does not exist or is being deleted; `Conflict` if the session has too many pins.
+    pub async fn pin_snapshot(&self, snapshot: SnapshotId, label: &str) -> Result<()> {
+        let pin = Change::PinSnapshot { snapshot, label: label.to_owned() };
+        self.execute_one("pin the snapshot", pin).await.map(drop)
+    }
+
+    /// Removes the session's pin from a snapshot.
+    pub async fn unpin_snapshot(&self, snapshot: SnapshotId) -> Result<()> {
+        self.execute_one("unpin the snapshot", Change::UnpinSnapshot { snapshot }).await.map(drop)
     }
 }
 
@@ -48,13 +62,10 @@ impl Client {
     ///
     /// # Errors
     /// `NotFound` if the inode does not exist.
-    pub async fn locks(&self, lin: Lin) -> Result<Vec<NamedLock>, ClientError> {
+    pub async fn locks(&self, lin: Lin) -> Result<Vec<NamedLock>> {
         let action = "list the locks";
-        let request = v1::ListLocksRequest { lin: lin.0 };
-        checked(
-            action,
-            call!(self, action, namespace.list_locks(request)).await?.locks.into_iter().map(named).collect(),
-        )
+        let locks = call!(self, action, namespace.list_locks(v1::ListLocksRequest { lin: lin.0 })).await?.locks;
+        checked(action, locks.into_iter().map(named).collect())
     }
 }
 

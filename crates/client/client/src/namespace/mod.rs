@@ -7,7 +7,6 @@ pub(crate) mod inode;
 pub(crate) mod locks;
 pub(crate) mod metadata;
 pub(crate) mod path;
-pub(crate) mod pins;
 
 use bytes::Bytes;
 use types::{Attributes, Lin, Name, Revision, SnapshotId};
@@ -15,7 +14,8 @@ use wire::{Failure, each, v1};
 
 use crate::error::{check_count, checked, served};
 use crate::namespace::inode::{Described, described, entry};
-use crate::{Client, ClientError, Entry, ExtentPage, Inode, StatFs};
+use crate::rpc::{Pages, pages};
+use crate::{Client, ClientError, Entry, ExtentPage, Inode, Result, StatFs};
 
 /// Directory entries per RPC, at about 100 bytes each.
 const DIRECTORY_PAGE: u32 = 1024;
@@ -38,18 +38,10 @@ impl Client {
     /// # Errors
     /// `NotFound` if an entry does not exist.
     #[runtime::boxed]
-    pub async fn lookup(
-        &self,
-        start: Lin,
-        names: &[Name],
-        snapshot: Option<SnapshotId>,
-    ) -> Result<Vec<Attributes>, ClientError> {
+    pub async fn lookup(&self, start: Lin, names: &[Name], snapshot: Option<SnapshotId>) -> Result<Vec<Attributes>> {
         let action = "look up";
-        let request = v1::LookupRequest {
-            start: start.0,
-            names: names.iter().map(Name::to_bytes).collect(),
-            snapshot: snapshot.map(SnapshotId::get),
-        };
+        let names = names.iter().map(Name::to_bytes).collect();
+        let request = v1::LookupRequest { start: start.0, names, snapshot: snapshot.map(SnapshotId::get) };
         checked(action, each(call!(self, action, namespace.lookup(request)).await?.steps))
     }
 
@@ -58,7 +50,7 @@ impl Client {
     /// # Errors
     /// `NotFound` if it does not exist.
     #[runtime::boxed]
-    pub async fn describe(&self, lin: Lin, parts: Parts, at: Option<SnapshotId>) -> Result<Inode, ClientError> {
+    pub async fn describe(&self, lin: Lin, parts: Parts, at: Option<SnapshotId>) -> Result<Inode> {
         only_inode(self.describe_all(&[lin], parts, at).await?)
     }
 
@@ -67,7 +59,7 @@ impl Client {
     ///
     /// # Errors
     /// `NotFound` if the inode does not exist.
-    pub async fn describe_committed(&self, lin: Lin) -> Result<Inode, ClientError> {
+    pub async fn describe_committed(&self, lin: Lin) -> Result<Inode> {
         let lins = vec![lin.get()];
         let request = v1::DescribeRequest { lins, with_xattrs: true, directories_may_lag: true, ..Default::default() };
         only_inode(self.describe_each(request).await?)
@@ -81,7 +73,7 @@ impl Client {
         lins: &[Lin],
         parts: Parts,
         snapshot: Option<SnapshotId>,
-    ) -> Result<Vec<Result<Inode, Failure>>, ClientError> {
+    ) -> Result<Vec<Result<Inode, Failure>>> {
         let request = v1::DescribeRequest {
             lins: lins.iter().map(|lin| lin.get()).collect(),
             snapshot: snapshot.map(SnapshotId::get),
@@ -92,7 +84,7 @@ impl Client {
         self.describe_each(request).await
     }
 
-    async fn describe_each(&self, mut rest: v1::DescribeRequest) -> Result<Vec<Result<Inode, Failure>>, ClientError> {
+    async fn describe_each(&self, mut rest: v1::DescribeRequest) -> Result<Vec<Result<Inode, Failure>>> {
         let mut inodes = Vec::with_capacity(rest.lins.len());
         while !rest.lins.is_empty() {
             let page = self.describe_page(&rest).await?;
@@ -109,10 +101,7 @@ impl Client {
 
     /// Reads a non-empty prefix of the requested inodes.
     #[runtime::boxed]
-    async fn describe_page(
-        &self,
-        request: &v1::DescribeRequest,
-    ) -> Result<Vec<Result<Described, Failure>>, ClientError> {
+    async fn describe_page(&self, request: &v1::DescribeRequest) -> Result<Vec<Result<Described, Failure>>> {
         let action = "stat";
         let response = call!(self, action, namespace.describe(request.clone())).await?;
         check_count(action, response.results.len(), served(action, &request.lins, response.remaining)?.len())?;
@@ -120,11 +109,8 @@ impl Client {
     }
 
     /// Fetches any extended attributes that did not fit in the first response.
-    async fn with_all_xattrs(
-        &self,
-        Described { mut inode, mut more_xattrs }: Described,
-        snapshot: Option<u64>,
-    ) -> Result<Result<Inode, Failure>, ClientError> {
+    async fn with_all_xattrs(&self, first: Described, snapshot: Option<u64>) -> Result<Result<Inode, Failure>> {
+        let Described { mut inode, mut more_xattrs } = first;
         while more_xattrs {
             let after = inode.xattrs.last().map(|(name, _)| name.clone()).unwrap_or_default();
             let request = v1::DescribeRequest {
@@ -156,7 +142,7 @@ impl Client {
         lin: Lin,
         after: Option<&Name>,
         snapshot: Option<SnapshotId>,
-    ) -> Result<(Vec<Entry>, bool), ClientError> {
+    ) -> Result<(Vec<Entry>, bool)> {
         self.read_entries(lin, after, DIRECTORY_PAGE, snapshot).await
     }
 
@@ -170,15 +156,11 @@ impl Client {
         after: Option<&Name>,
         limit: u32,
         snapshot: Option<SnapshotId>,
-    ) -> Result<(Vec<Entry>, bool), ClientError> {
+    ) -> Result<(Vec<Entry>, bool)> {
         let action = "list the directory";
-        let request = v1::ReadDirectoryRequest {
-            lin: lin.0,
-            after: after.map(Name::to_bytes).unwrap_or_default(),
-            limit,
-            snapshot: snapshot.map(SnapshotId::get),
-            with_attributes: true,
-        };
+        let after = after.map(Name::to_bytes).unwrap_or_default();
+        let snapshot = snapshot.map(SnapshotId::get);
+        let request = v1::ReadDirectoryRequest { lin: lin.0, after, limit, snapshot, with_attributes: true };
         let page = call!(self, action, namespace.read_directory(request)).await?;
         if page.more && page.entries.is_empty() {
             return Err(ClientError::ResponseCount { action, found: 0, expected: limit as usize });
@@ -190,12 +172,7 @@ impl Client {
     ///
     /// # Errors
     /// `NotFound` if the file does not exist.
-    pub async fn list_extents(
-        &self,
-        lin: Lin,
-        offset: u64,
-        snapshot: Option<SnapshotId>,
-    ) -> Result<ExtentPage, ClientError> {
+    pub async fn list_extents(&self, lin: Lin, offset: u64, snapshot: Option<SnapshotId>) -> Result<ExtentPage> {
         self.list_extents_up_to(lin, offset, EXTENT_PAGE, snapshot).await
     }
 
@@ -210,62 +187,43 @@ impl Client {
         offset: u64,
         limit: u32,
         snapshot: Option<SnapshotId>,
-    ) -> Result<ExtentPage, ClientError> {
+    ) -> Result<ExtentPage> {
         let action = "list the extents";
         let request = v1::ListExtentsRequest { lin: lin.0, offset, limit, snapshot: snapshot.map(SnapshotId::get) };
-        let page = call!(self, action, namespace.list_extents(request)).await?;
-        Ok(ExtentPage {
-            extents: checked(action, each(page.extents))?,
-            next_offset: page.next_offset,
-            changed: Revision(page.changed),
-            size: page.size,
-            since: Revision(page.since),
-        })
+        let v1::ListExtentsResponse { extents, next_offset, changed, size, since, .. } =
+            call!(self, action, namespace.list_extents(request)).await?;
+        let extents = checked(action, each(extents))?;
+        Ok(ExtentPage { extents, next_offset, changed: Revision(changed), size, since: Revision(since) })
     }
 
     /// Returns the links to an inode, each as its directory and its name.
     ///
     /// # Errors
     /// `NotFound` if the inode does not exist.
-    pub async fn links(&self, lin: Lin, snapshot: Option<SnapshotId>) -> Result<Vec<(Lin, Bytes)>, ClientError> {
+    pub async fn links(&self, lin: Lin, snapshot: Option<SnapshotId>) -> Result<Vec<(Lin, Bytes)>> {
         let request = v1::ListLinksRequest { lin: lin.0, snapshot: snapshot.map(SnapshotId::get) };
         let links = call!(self, "list the links", namespace.list_links(request)).await?.links;
         Ok(links.into_iter().map(|link| (Lin(link.parent), link.name)).collect())
     }
 
     /// Returns the usage of each entry of a directory, in pages, as the cluster sums it.
-    pub async fn disk_usage(
-        &self,
-        directory: Lin,
-        snapshot: Option<SnapshotId>,
-    ) -> Result<impl futures::Stream<Item = Result<Vec<v1::EntryUsage>, ClientError>> + use<>, ClientError> {
+    pub async fn disk_usage(&self, directory: Lin, snapshot: Option<SnapshotId>) -> Result<Pages<v1::EntryUsage>> {
         let action = "sum the usage";
         let request = v1::DiskUsageRequest { directory: directory.0, snapshot: snapshot.map(SnapshotId::get) };
-        let pages = call!(self, action, namespace.disk_usage(request)).await?;
-        Ok(futures::StreamExt::map(pages, move |page| match page {
-            Ok(page) => Ok(page.entries),
-            Err(status) => Err(ClientError::Rejected { action, failure: status.into() }),
-        }))
+        Ok(pages(action, call!(self, action, namespace.disk_usage(request)).await?, |page| page.entries))
     }
 
     /// Returns the capacity and usage of the file system, or of the tightest quota that covers `directory`.
-    pub async fn stat_fs(&self, directory: Option<Lin>) -> Result<StatFs, ClientError> {
+    pub async fn stat_fs(&self, directory: Option<Lin>) -> Result<StatFs> {
         let request = v1::StatFsRequest { directory: directory.map(Lin::get) };
-        let response = call!(self, "get file system usage", namespace.stat_fs(request)).await?;
-        Ok(StatFs {
-            capacity_bytes: response.capacity_bytes,
-            available_bytes: response.available_bytes,
-            used_bytes: response.used_bytes,
-            inodes: response.inodes,
-            quota: response.quota.map(Lin),
-        })
+        let v1::StatFsResponse { capacity_bytes, available_bytes, used_bytes, inodes, quota, .. } =
+            call!(self, "get file system usage", namespace.stat_fs(request)).await?;
+        Ok(StatFs { capacity_bytes, available_bytes, used_bytes, inodes, quota: quota.map(Lin) })
     }
 }
 
-fn only_inode(mut results: Vec<Result<Inode, Failure>>) -> Result<Inode, ClientError> {
+fn only_inode(mut results: Vec<Result<Inode, Failure>>) -> Result<Inode> {
     let action = "stat";
-    results
-        .pop()
-        .ok_or(ClientError::missing(action, "results"))?
-        .map_err(|failure| ClientError::Rejected { action, failure })
+    let result = results.pop().ok_or(ClientError::missing(action, "results"))?;
+    result.map_err(|failure| ClientError::Rejected { action, failure })
 }

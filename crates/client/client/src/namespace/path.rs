@@ -5,9 +5,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use types::{Attributes, ErrorKind, FileKind, Lin, Name, SnapshotId};
 
-use crate::error::path::{LINKS_MAX, PATH_LENGTH_MAX};
-use crate::namespace::Parts;
-use crate::{Client, ClientError, PathError};
+use crate::error::{LINKS_MAX, PATH_LENGTH_MAX};
+use crate::{Client, ClientError, Parts, PathError, Result};
 
 /// The maximum number of names per lookup RPC.
 const NAMES_MAX: usize = 1024;
@@ -97,26 +96,19 @@ impl FilePath {
 
     /// Returns the steps without a trailing [`Step::Stay`].
     fn components(&self) -> &[Step] {
-        match self.steps.split_last() {
-            Some((Step::Stay, components)) => components,
-            _ => &self.steps,
-        }
+        self.steps.strip_suffix(&[Step::Stay]).unwrap_or(&self.steps)
     }
 
     /// Returns the final name, or `None` if the path is the root or ends in `..`.
     pub fn last(&self) -> Option<&Name> {
-        match self.components().last() {
-            Some(Step::Down(name)) => Some(name),
-            _ => None,
-        }
+        if let Some(Step::Down(name)) = self.components().last() { Some(name) } else { None }
     }
 
     /// Returns each ancestor below the root, followed by the path itself.
     pub fn prefixes(&self) -> Vec<Self> {
         let components = self.components();
-        (1..=components.len())
-            .map(|length| Self::from_steps(components.iter().take(length).cloned().collect()))
-            .collect()
+        let prefix = |length| Self::from_steps(components.iter().take(length).cloned().collect());
+        (1..=components.len()).map(prefix).collect()
     }
 
     /// Returns the path with a leading `/` and without empty or `.` components.
@@ -138,12 +130,10 @@ impl FilePath {
     }
 
     fn parent(&self) -> Result<(Self, Name), PathError> {
-        match self.components().split_last() {
-            Some((Step::Down(name), above)) => {
-                Ok((Self { bytes: self.bytes.clone(), steps: above.to_vec() }, name.clone()))
-            }
-            _ => Err(PathError::Root { path: self.to_string() }),
-        }
+        let Some((Step::Down(name), above)) = self.components().split_last() else {
+            return Err(PathError::Root { path: self.to_string() });
+        };
+        Ok((Self { bytes: self.bytes.clone(), steps: above.to_vec() }, name.clone()))
     }
 }
 
@@ -157,14 +147,12 @@ pub fn printable(bytes: &[u8]) -> String {
 
 fn steps(bytes: &[u8]) -> Result<Vec<Step>, PathError> {
     let mut steps = Vec::new();
+    let bad = |source| PathError::Name { path: printable(bytes), source };
     for part in bytes.split(|&byte| byte == b'/') {
         match part {
             b"" | b"." => {}
             b".." => steps.push(Step::Up),
-            _ => {
-                let bad = |source| PathError::Name { path: printable(bytes), source };
-                steps.push(Step::Down(Name::new(part.to_vec()).map_err(bad)?));
-            }
+            _ => steps.push(Step::Down(Name::new(part.to_vec()).map_err(bad)?)),
         }
     }
     // The root and `..` are always directories, so only a name needs the check.
@@ -180,26 +168,21 @@ impl Client {
     ///
     /// # Errors
     /// Returns a [`PathError`] if the path cannot be resolved, or the error of a failed RPC.
-    pub async fn resolve(
-        &self,
-        path: &FilePath,
-        last: LastLink,
-        snapshot: Option<SnapshotId>,
-    ) -> Result<Attributes, ClientError> {
+    pub async fn resolve(&self, path: &FilePath, last: LastLink, snapshot: Option<SnapshotId>) -> Result<Attributes> {
         let root = self.describe(self.root_directory(), Parts::default(), snapshot).await?.attributes;
         let mut walk = Walk::new(path, root);
         while let Some(link) = walk.next(self, last, snapshot).await? {
             let target = self.describe(link.lin, Parts::default(), snapshot).await?.target;
             walk.follow(&target)?;
         }
-        walk.end()
+        walk.current().cloned()
     }
 
     /// Resolves a path's parent directory, and returns it with the final name, which need not exist.
     ///
     /// # Errors
     /// As for [`Client::resolve`], and [`PathError::Root`] if there is no final name.
-    pub async fn resolve_parent(&self, path: &FilePath) -> Result<(Attributes, Name), ClientError> {
+    pub async fn resolve_parent(&self, path: &FilePath) -> Result<(Attributes, Name)> {
         let (parent, name) = path.parent()?;
         let attributes = self.resolve(&parent, LastLink::Follow, None).await?;
         if attributes.kind != FileKind::Directory {
@@ -215,7 +198,7 @@ impl Client {
     /// # Errors
     /// As for [`Client::resolve_parent`]. Also fails if the entry does not exist, or has a trailing `/` and is not a
     /// directory.
-    pub async fn resolve_entry(&self, path: &FilePath) -> Result<(Lin, Name, Attributes), ClientError> {
+    pub async fn resolve_entry(&self, path: &FilePath) -> Result<(Lin, Name, Attributes)> {
         let (Attributes { lin: parent, .. }, name) = self.resolve_parent(path).await?;
         let found = self.find_entry(parent, &name, None).await?;
         let missing = || PathError::NotFound { path: path.to_string(), missing: name.to_string() };
@@ -249,7 +232,7 @@ impl<'a> Walk<'a> {
         client: &Client,
         last: LastLink,
         snapshot: Option<SnapshotId>,
-    ) -> Result<Option<Attributes>, ClientError> {
+    ) -> Result<Option<Attributes>> {
         while !self.pending.is_empty() {
             if self.step_locally()? {
                 continue;
@@ -281,13 +264,15 @@ impl<'a> Walk<'a> {
     }
 
     /// Consumes the next step if it needs no lookup. Every step requires a directory (POSIX.1, section 4.13).
-    fn step_locally(&mut self) -> Result<bool, ClientError> {
+    fn step_locally(&mut self) -> Result<bool> {
         if self.current()?.kind != FileKind::Directory {
-            return Err(self.not_directory());
+            let name = self.name.as_ref().map(Name::to_string).unwrap_or_default();
+            return Err(PathError::NotDirectory { path: self.path.to_string(), name }.into());
         }
         match self.pending.front() {
-            Some(Step::Up) => self.up(),
-            Some(Step::Stay) => {}
+            // The root is its own parent.
+            Some(Step::Up) if self.stack.len() > 1 => drop(self.stack.pop()),
+            Some(Step::Up | Step::Stay) => {}
             Some(Step::Down(_)) | None => return Ok(false),
         }
         self.pending.pop_front();
@@ -295,7 +280,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Prepends a symbolic link's target to the remaining steps.
-    fn follow(&mut self, target: &[u8]) -> Result<(), ClientError> {
+    fn follow(&mut self, target: &[u8]) -> Result<()> {
         self.links += 1;
         if self.links > LINKS_MAX {
             return Err(PathError::TooManyLinks { path: self.path.to_string() }.into());
@@ -309,17 +294,6 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    fn end(mut self) -> Result<Attributes, ClientError> {
-        self.stack.pop().ok_or_else(|| self.not_found(String::new()))
-    }
-
-    fn up(&mut self) {
-        // The root is its own parent.
-        if self.stack.len() > 1 {
-            self.stack.pop();
-        }
-    }
-
     /// Returns the next consecutive names, up to the limit of one RPC.
     fn next_names(&self) -> Vec<Name> {
         let names = self.pending.iter().map_while(|step| match step {
@@ -329,17 +303,12 @@ impl<'a> Walk<'a> {
         names.take(NAMES_MAX).collect()
     }
 
-    fn current(&self) -> Result<&Attributes, ClientError> {
+    fn current(&self) -> Result<&Attributes> {
         self.stack.last().ok_or_else(|| self.not_found(String::new()))
     }
 
     fn not_found(&self, missing: String) -> ClientError {
         PathError::NotFound { path: self.path.to_string(), missing }.into()
-    }
-
-    fn not_directory(&self) -> ClientError {
-        let name = self.name.as_ref().map(Name::to_string).unwrap_or_default();
-        PathError::NotDirectory { path: self.path.to_string(), name }.into()
     }
 }
 

@@ -69,10 +69,8 @@ impl Drop for Reserved {
 
 impl BlockIds {
     pub fn new(session: SessionId) -> Arc<Self> {
-        Arc::new(Self {
-            session,
-            numbers: Mutex::new(Numbers { next: 1, reserved: BTreeSet::new(), reported: 1, failed_below: None }),
-        })
+        let numbers = Numbers { next: 1, reserved: BTreeSet::new(), reported: 1, failed_below: None };
+        Arc::new(Self { session, numbers: Mutex::new(numbers) })
     }
 
     /// Reserves the next ID.
@@ -91,10 +89,7 @@ impl BlockIds {
     /// Returns the mark if it is due to be reported.
     pub fn mark_to_report(&self, when: ReportMark) -> Option<u64> {
         let numbers = self.numbers.lock();
-        let step = match when {
-            ReportMark::Lazily => MARK_STEP,
-            ReportMark::Now => 1,
-        };
+        let step = if when == ReportMark::Now { 1 } else { MARK_STEP };
         let mark = numbers.mark();
         (mark >= numbers.reported.saturating_add(step)).then_some(mark)
     }

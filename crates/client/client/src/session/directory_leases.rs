@@ -13,7 +13,7 @@ use wire::{ErrorCode, InvalidMessage, v1};
 
 use crate::connection::uploads::UploadSize;
 use crate::error::{check_count, checked};
-use crate::{ChangeResult, Client, ClientError, Session};
+use crate::{ChangeResult, Client, ClientError, Result, Session};
 
 /// The answer to [`Session::poll_recalls`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl Session {
         requesters: Vec<v1::LogRequester>,
         position: LogPosition,
         changes: Vec<(Timestamp, Change)>,
-    ) -> Result<Vec<ChangeResult>, ClientError> {
+    ) -> Result<Vec<ChangeResult>> {
         let plain = |(time, change)| ReplayedChange { time, change, precondition: None };
         self.send_log(requesters, position, changes.into_iter().map(plain).collect()).await
     }
@@ -79,7 +79,7 @@ impl Session {
         &self,
         position: LogPosition,
         changes: Vec<ReplayedChange>,
-    ) -> Result<Vec<ChangeResult>, ClientError> {
+    ) -> Result<Vec<ChangeResult>> {
         self.send_log(Vec::new(), position, changes).await
     }
 
@@ -88,17 +88,12 @@ impl Session {
         requesters: Vec<v1::LogRequester>,
         position: LogPosition,
         changes: Vec<ReplayedChange>,
-    ) -> Result<Vec<ChangeResult>, ClientError> {
+    ) -> Result<Vec<ChangeResult>> {
         let action = "apply logged changes";
         let changes = checked(action, changes.into_iter().map(ReplayedChange::into_message).collect())?;
-        let request = v1::ApplyLogRequest {
-            session: self.id().0,
-            epoch: position.epoch,
-            index: position.index,
-            changes,
-            uses_allowances: true,
-            requesters,
-        };
+        let session = self.id().0;
+        let LogPosition { epoch, index } = position;
+        let request = v1::ApplyLogRequest { session, epoch, index, changes, uses_allowances: true, requesters };
         let send = send_data!(request);
         let sent = self.shared.lease.now();
         let length = request.encoded_len() as u64;
@@ -122,7 +117,7 @@ impl Session {
     /// Gives up all leases, and ends an `epoch` of `previous` unless it has already ended. `previous` is this session, or an
     /// expired one that it replaces. This session takes over the reserved LINs, and can then replay the changes that the
     /// epoch has not applied.
-    pub async fn resume_log(&self, previous: SessionId, epoch: u64) -> Result<ResumedLog, ClientError> {
+    pub async fn resume_log(&self, previous: SessionId, epoch: u64) -> Result<ResumedLog> {
         let request = v1::ResetLeasesRequest { session: self.id().0, epoch, previous_session: Some(previous.0) };
         let response = call!(self.client(), "resume the change log", leases.reset(request)).await;
         let v1::ResetLeasesResponse { epoch, applied, detects_contests } =
@@ -131,7 +126,7 @@ impl Session {
     }
 
     /// Returns the outstanding recalls, waiting up to a second for one. The answer is no older than the call.
-    pub async fn poll_recalls(&self) -> Result<Recalls, ClientError> {
+    pub async fn poll_recalls(&self) -> Result<Recalls> {
         let request = v1::PollRecallsRequest { session: self.id().0 };
         let response = call!(self.client(), "poll for recalls", leases.poll_recalls(request)).await;
         let v1::PollRecallsResponse { epoch, recalls, access_version } =
@@ -144,11 +139,7 @@ impl Session {
     ///
     /// # Errors
     /// `NotFound` if the place does not exist.
-    pub async fn request_allowance(
-        &self,
-        generation: u64,
-        place: Option<Place>,
-    ) -> Result<v1::HeadroomResponse, ClientError> {
+    pub async fn request_allowance(&self, generation: u64, place: Option<Place>) -> Result<v1::HeadroomResponse> {
         let Place { lin, owner, wanted } = place.unwrap_or_else(|| Place {
             lin: self.client().root_directory(),
             owner: FileOwner { uid: 0, gid: 0 },
@@ -172,7 +163,7 @@ impl Session {
     }
 
     /// Returns the allowance that precedes `generation`, all of whose changes must have been committed.
-    pub async fn release_allowance(&self, generation: u64) -> Result<(), ClientError> {
+    pub async fn release_allowance(&self, generation: u64) -> Result<()> {
         let allowance = v1::AllowanceRequest { session: self.id().0, generation, release: true, ..Default::default() };
         let lin = self.client().root_directory().0;
         let request = v1::HeadroomRequest { lin, allowance: Some(allowance), ..Default::default() };
@@ -200,7 +191,7 @@ impl Client {
     ///
     /// # Errors
     /// `NotFound` if the inode does not exist.
-    pub async fn headroom(&self, lin: Lin, owner: FileOwner) -> Result<Headroom, ClientError> {
+    pub async fn headroom(&self, lin: Lin, owner: FileOwner) -> Result<Headroom> {
         let request = v1::HeadroomRequest { lin: lin.0, uid: owner.uid, gid: owner.gid, allowance: None };
         let v1::HeadroomResponse { bytes, inodes, .. } =
             call!(self, "get the free space", leases.headroom(request)).await?;
@@ -208,12 +199,12 @@ impl Client {
     }
 
     /// Tells the cluster that a mount has rescued changes or had conflicts, which raises an alert.
-    pub async fn report_loss(&self, report: v1::ReportLossRequest) -> Result<(), ClientError> {
+    pub async fn report_loss(&self, report: v1::ReportLossRequest) -> Result<()> {
         call!(self, "report the lost changes", leases.report_loss(report)).await.map(drop)
     }
 
     /// Returns whether the alert that [`Self::report_loss`] has raised for a mount has been dismissed.
-    pub async fn is_loss_dismissed(&self, mount: String) -> Result<bool, ClientError> {
+    pub async fn is_loss_dismissed(&self, mount: String) -> Result<bool> {
         let query = v1::ReportLossRequest { queried_mount: mount, ..Default::default() };
         Ok(call!(self, "ask about the lost changes", leases.report_loss(query)).await?.dismissed)
     }
@@ -222,7 +213,7 @@ impl Client {
     ///
     /// # Errors
     /// `Denied` unless the client is an administrator.
-    pub async fn leases(&self) -> Result<Vec<v1::Lease>, ClientError> {
+    pub async fn leases(&self) -> Result<Vec<v1::Lease>> {
         let mut leases: Vec<v1::Lease> = Vec::new();
         loop {
             let request = v1::ListLeasesRequest { after: leases.last().map_or(0, |lease| lease.directory) };

@@ -23,7 +23,7 @@ use crate::error::{check_count, checked};
 use crate::session::batch::{Batch, batches};
 use crate::session::block_ids::{BlockIds, ReportMark};
 use crate::session::lease::Lease;
-use crate::{Client, ClientError};
+use crate::{Client, ClientError, Result};
 
 /// The maximum number of changes per request; a fraction of the result window, so that requests can overlap.
 pub const CHANGES_MAX: usize = 256;
@@ -120,7 +120,7 @@ impl Shared {
     }
 
     /// Reports a block mark, which also renews the lease.
-    async fn report_block_mark(&self, mark: u64) -> Result<(), ClientError> {
+    async fn report_block_mark(&self, mark: u64) -> Result<()> {
         let request = v1::RaiseBlockMarkRequest { session: self.id.0, mark };
         let sent = self.lease.now();
         call!(self.client, "renew the session", namespace.raise_block_mark(request)).await?;
@@ -142,11 +142,11 @@ impl Client {
     /// # Errors
     /// Fails if no node responds or the cluster is still bootstrapping.
     #[runtime::boxed]
-    pub async fn open_session(&self, label: &str) -> Result<Session, ClientError> {
+    pub async fn open_session(&self, label: &str) -> Result<Session> {
         let request = v1::OpenSessionRequest { label: label.to_owned(), format_level: types::encoding::FORMAT_LEVEL };
         let opened = call!(self, "open a session", namespace.open_session(request)).await?;
         let lease = opened.lease.and_then(|lease| Duration::try_from(lease).ok()).unwrap_or_default();
-        let shared = Shared {
+        let shared = Arc::new(Shared {
             client: self.clone(),
             id: SessionId(opened.session),
             gear_seed: opened.gear_seed,
@@ -157,8 +157,7 @@ impl Client {
             requests: Semaphore::new(REQUESTS_IN_FLIGHT),
             lease: Arc::new(Lease::new(self.shared.clock.clone(), lease)),
             ended: self.shared.tasks.shutdown().child(),
-        };
-        let shared = Arc::new(shared);
+        });
         let keep_alive = keep_alive(Arc::downgrade(&shared), shared.ended.clone());
         self.shared.tasks.spawn("session", OnError::Log, keep_alive);
         Ok(Session { shared })
@@ -168,7 +167,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Session::execute_one`].
-    pub async fn execute_keyed(&self, key: RequestKey, change: Change) -> Result<Outcome, ClientError> {
+    pub async fn execute_keyed(&self, key: RequestKey, change: Change) -> Result<Outcome> {
         let action = EXECUTE;
         let change = Some(checked(action, v1::Change::try_from(change))?);
         let changes = vec![v1::NumberedChange { sequence: key.sequence, change }];
@@ -232,7 +231,7 @@ impl Session {
     /// # Errors
     /// Fails if no node responds within the retry timeout, in which case the outcome is unknown.
     #[runtime::boxed]
-    pub async fn execute(&self, changes: Vec<Change>) -> Result<Vec<ChangeResult>, ClientError> {
+    pub async fn execute(&self, changes: Vec<Change>) -> Result<Vec<ChangeResult>> {
         let mut results = Vec::with_capacity(changes.len());
         for batch in checked(EXECUTE, batches(changes))? {
             match batch {
@@ -247,23 +246,23 @@ impl Session {
     ///
     /// # Errors
     /// As for [`Session::execute`], and if the change is rejected.
-    pub async fn execute_one(&self, action: &'static str, change: Change) -> Result<Outcome, ClientError> {
+    pub async fn execute_one(&self, action: &'static str, change: Change) -> Result<Outcome> {
         self.execute_all(action, vec![change]).await
     }
 
     /// Like [`Session::execute_one`], for a change that returns the attributes of an inode.
-    pub async fn execute_on_inode(&self, action: &'static str, change: Change) -> Result<Attributes, ClientError> {
+    pub async fn execute_on_inode(&self, action: &'static str, change: Change) -> Result<Attributes> {
         attributes_of(action, self.execute_one(action, change).await?)
     }
 
     /// Like [`Session::execute`], but fails if any change is rejected. Returns the outcome of the first.
-    pub async fn execute_all(&self, action: &'static str, changes: Vec<Change>) -> Result<Outcome, ClientError> {
+    pub async fn execute_all(&self, action: &'static str, changes: Vec<Change>) -> Result<Outcome> {
         let outcomes: Result<Vec<_>, _> = self.execute(changes).await?.into_iter().collect();
         let outcomes = outcomes.map_err(|failure| ClientError::Rejected { action, failure })?;
         outcomes.into_iter().next().ok_or(ClientError::missing(action, "results"))
     }
 
-    async fn execute_batch(&self, changes: Vec<v1::Change>) -> Result<Vec<ChangeResult>, ClientError> {
+    async fn execute_batch(&self, changes: Vec<v1::Change>) -> Result<Vec<ChangeResult>> {
         let action = EXECUTE;
         let shared = &*self.shared;
         let count = changes.len();
@@ -292,7 +291,7 @@ impl Session {
     }
 
     /// Closes the session.
-    pub async fn close(self) -> Result<(), ClientError> {
+    pub async fn close(self) -> Result<()> {
         self.shared.ended.cancel();
         let request = v1::CloseSessionRequest { session: self.id().0 };
         call!(self.client(), "close the session", namespace.close_session(request)).await.map(drop)
@@ -300,7 +299,7 @@ impl Session {
 }
 
 /// Returns the attributes in the outcome of a change that creates or modifies an inode.
-pub fn attributes_of(action: &'static str, outcome: Outcome) -> Result<Attributes, ClientError> {
+pub fn attributes_of(action: &'static str, outcome: Outcome) -> Result<Attributes> {
     let Outcome::Inode(attributes) = outcome else { return Err(ClientError::missing(action, "inode")) };
     Ok(attributes)
 }

@@ -21,7 +21,7 @@ use self::plan::{Listing, WINDOW_EXTENTS_MAX, WINDOW_LENGTH, window_of};
 use crate::blocks::pack::{chunk_pieces, concatenate, pack};
 use crate::blocks::put::encode;
 use crate::file::reader::FileReader;
-use crate::{ClientError, Piece, PlacementKey, Session};
+use crate::{ClientError, Piece, PlacementKey, Result, Session};
 
 /// Written ranges closer than this share a listing, in bytes.
 const LISTING_GAP_MAX: u64 = 8 << 20;
@@ -56,12 +56,7 @@ impl Session {
     }
 
     /// Defragments the first of `spans` with one rewrite, and leaves the remainder there.
-    async fn defragment_round(
-        &self,
-        lin: Lin,
-        written: &[Range<u64>],
-        spans: &mut VecDeque<Range<u64>>,
-    ) -> Result<(), ClientError> {
+    async fn defragment_round(&self, lin: Lin, written: &[Range<u64>], spans: &mut VecDeque<Range<u64>>) -> Result<()> {
         let mut moves: Vec<FileExtent> = Vec::new();
         let mut as_of = None;
         let mut listed = 0;
@@ -96,7 +91,7 @@ impl Session {
     }
 
     /// Lists the extents of a span, or of its start if there are very many. Also returns the file's revision before.
-    async fn list_span(&self, lin: Lin, span: Range<u64>) -> Result<(Listing, Revision), ClientError> {
+    async fn list_span(&self, lin: Lin, span: Range<u64>) -> Result<(Listing, Revision)> {
         let mut listing = Listing { extents: Vec::new(), range: span.start..span.start };
         let mut as_of = None;
         loop {
@@ -116,7 +111,7 @@ impl Session {
     }
 
     /// Moves sorted extents to new blocks, except the parts that have changed since revision `as_of`.
-    pub(crate) async fn rewrite(&self, lin: Lin, as_of: Revision, extents: Vec<FileExtent>) -> Result<(), ClientError> {
+    pub(crate) async fn rewrite(&self, lin: Lin, as_of: Revision, extents: Vec<FileExtent>) -> Result<()> {
         let (Some(first), Some(last)) = (extents.first(), extents.last()) else { return Ok(()) };
         let offset = first.offset();
         let length = last.end() - offset;

@@ -6,6 +6,8 @@ use std::ops::Range;
 use block::CHUNK_LENGTH_MIN;
 use types::{BlockId, Extent, FileExtent};
 
+use crate::block_extents;
+
 /// Fragmentation is measured in aligned windows of this size.
 pub const WINDOW_LENGTH: u64 = 1 << 20;
 /// A window with more adjacent extents than this is merged. It takes about 90 random writes of 4 KiB to get there, so
@@ -53,12 +55,8 @@ impl Listing {
         let is_complete = self.range == (0..u64::MAX);
         let borders: BTreeSet<u64> = written.iter().flat_map(|range| [range.start, range.end]).collect();
         let mut blocks = BTreeMap::<BlockId, Vec<&Extent>>::new();
-        for extent in &self.extents {
-            if let FileExtent::Block(extent) = extent
-                && extent.block_length >= RECLAIM_LENGTH_MIN
-            {
-                blocks.entry(extent.block).or_default().push(extent);
-            }
+        for extent in block_extents(&self.extents).filter(|extent| extent.block_length >= RECLAIM_LENGTH_MIN) {
+            blocks.entry(extent.block).or_default().push(extent);
         }
         let is_cut = |extent: &&Extent| borders.contains(&extent.offset) || borders.contains(&end_of(extent));
         let is_sparse = |extents: &[&Extent]| {
