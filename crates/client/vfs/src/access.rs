@@ -4,7 +4,6 @@
 //! best effort. Changes need no tracking here, because the cluster records them in `ctime` and its change index.
 
 use std::mem;
-use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -15,7 +14,7 @@ use types::{Change, Lin};
 use crate::Vfs;
 
 const RESOLUTION: Duration = Duration::from_secs(3600);
-const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+pub const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of files that are remembered as reported, and that may wait for a report.
 const FILES_MAX: usize = 65_536;
 
@@ -42,13 +41,6 @@ impl AccessTracker {
 }
 
 impl Vfs {
-    pub(crate) async fn report_reads_periodically(self: Arc<Self>) {
-        loop {
-            self.clock.sleep(REPORT_INTERVAL).await;
-            self.report_reads().await;
-        }
-    }
-
     pub(crate) async fn report_reads(&self) {
         let files = mem::take(&mut *self.accesses.queue.lock());
         if files.is_empty() {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use types::{Acl, Change, Credentials, ErrorKind, Grant, Permissions};
 use wire::{Requester, v1};
 
-use crate::{CACHE_TTL, Node, Result, Vfs, View};
+use crate::{CACHE_TTL, Node, Result, Vfs};
 
 /// The most users whose limits are cached. On overflow they are all dropped.
 const LIMITS_MAX: usize = 4096;
@@ -46,13 +46,6 @@ impl KnownLists {
     pub fn forget_limits(&mut self) {
         self.limits.clear();
     }
-
-    fn new(response: &v1::ResolveAccessResponse) -> Self {
-        let decode =
-            |alias: &v1::AccessListAlias| Acl::decode(&alias.acl).map(|acl| (alias.gid, acl.grants(acl.mode())));
-        let aliases = response.aliases.iter().filter_map(decode).collect();
-        Self { version: response.version, is_enforced: response.is_enforced, aliases, limits: HashMap::new() }
-    }
 }
 
 impl Vfs {
@@ -81,7 +74,11 @@ impl Vfs {
         };
         let mut known = self.access_lists.lock();
         if response.version > known.version {
-            *known = KnownLists::new(&response);
+            let decode =
+                |alias: &v1::AccessListAlias| Acl::decode(&alias.acl).map(|acl| (alias.gid, acl.grants(acl.mode())));
+            let aliases = response.aliases.iter().filter_map(decode).collect();
+            let v1::ResolveAccessResponse { version, is_enforced, .. } = response;
+            *known = KnownLists { version, is_enforced, aliases, limits: HashMap::new() };
         }
         if let Some(visitor) = visitor.filter(|_| response.version == known.version) {
             if known.limits.len() >= LIMITS_MAX {
@@ -138,7 +135,7 @@ impl Vfs {
     /// `EACCES`.
     pub async fn check_limit(&self, node: Node, wanted: Permissions) -> Result<()> {
         let Some(who) = self.credentials() else { return Ok(()) };
-        let snapshot = if let View::Snapshot(id) = node.view { Some(id.0) } else { None };
+        let snapshot = node.snapshot().map(|id| id.0);
         if snapshot.is_none() {
             // A change of a list waits only for the SMB servers and the holders of leases.
             let is_current =

@@ -27,7 +27,7 @@ const OPEN_TTL: Duration = Duration::from_secs(10);
 const REFUSAL_TTL: Duration = Duration::from_secs(1);
 /// Shares of quotas that have not been used for this long are returned.
 const IDLE_MAX: Duration = Duration::from_secs(1);
-const RELEASE_INTERVAL: Duration = Duration::from_millis(250);
+pub const RELEASE_INTERVAL: Duration = Duration::from_millis(250);
 const PLACES_MAX: usize = 4096;
 /// The client stops at half of an allowance. The rest is for the buffers that are yet to be logged.
 const BYTES_MAX: u64 = ALLOWANCE_BYTES / 2;
@@ -91,13 +91,10 @@ enum Phase {
     /// No change may be accepted before the next generation.
     #[default]
     Closed,
-    Open {
-        confirmed_until: Instant,
-    },
+    /// Changes may be accepted.
+    Open { confirmed_until: Instant },
     /// The cluster has refused an allowance.
-    Refused {
-        until: Instant,
-    },
+    Refused { until: Instant },
 }
 
 /// What the cluster has granted at a place.
@@ -168,10 +165,9 @@ impl State {
 
     /// Decides whether a change may be accepted, and counts it. Returns `None` if the cluster must be asked.
     fn take(&mut self, place: Option<Place>, records: u64, now: Instant) -> Option<bool> {
+        let has_room = records.saturating_sub(self.first_record) < RECORDS_MAX;
         let confirmed_until = match self.phase {
-            Phase::Open { confirmed_until } if records.saturating_sub(self.first_record) < RECORDS_MAX => {
-                confirmed_until
-            }
+            Phase::Open { confirmed_until } if has_room => confirmed_until,
             Phase::Refused { until } if now < until => return Some(false),
             _ => return None,
         };
@@ -297,10 +293,7 @@ impl Vfs {
     }
 
     async fn obtain(&self, place: Option<Place>) -> bool {
-        match self.take(place) {
-            Some(is_covered) => is_covered,
-            None => Box::pin(self.negotiate(place)).await,
-        }
+        if let Some(is_covered) = self.take(place) { is_covered } else { Box::pin(self.negotiate(place)).await }
     }
 
     async fn negotiate(&self, place: Option<Place>) -> bool {
@@ -390,14 +383,11 @@ impl Vfs {
     }
 
     /// Returns an allowance whose shares of quotas are idle, or whose terms are outdated.
-    pub(crate) async fn release_allowance_periodically(self: Arc<Self>) {
-        loop {
-            self.clock.sleep(RELEASE_INTERVAL).await;
-            let _renewal = self.allowance.renewal.lock().await;
-            let is_due = self.allowance.state.lock().release_at.is_some_and(|due| due <= self.clock.now());
-            if is_due {
-                self.release_allowance().await;
-            }
+    pub(crate) async fn release_allowance_if_due(self: Arc<Self>) {
+        let _renewal = self.allowance.renewal.lock().await;
+        let is_due = self.allowance.state.lock().release_at.is_some_and(|due| due <= self.clock.now());
+        if is_due {
+            self.release_allowance().await;
         }
     }
 }

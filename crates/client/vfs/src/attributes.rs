@@ -95,10 +95,7 @@ impl Vfs {
     }
 
     pub(crate) async fn stat_of(&self, node: Node, mut attributes: Attributes) -> Result<Stat> {
-        let device = match attributes.kind.is_device() {
-            true => self.details(node, &attributes).await?.device,
-            false => None,
-        };
+        let device = if attributes.kind.is_device() { self.details(node, &attributes).await?.device } else { None };
         if node.view == View::SnapshotList {
             attributes = Attributes { mode: 0o555, nlink: 2, size: 0, ..attributes };
         }
@@ -206,18 +203,16 @@ impl Vfs {
     /// Discards the cached attributes and extents of an inode.
     pub(crate) fn invalidate(&self, lin: Lin) {
         self.invalidate_attributes(lin);
-        self.extents.invalidate(lin);
+        self.extents.remove(Node::head(lin));
     }
 
     pub(crate) fn cached_details(&self, node: Node, attributes: &Attributes) -> Option<Arc<Details>> {
         self.details.get(&node).filter(|(version, _)| *version == self.version(attributes)).map(|(_, details)| details)
     }
 
-    pub(crate) async fn details(&self, node: Node, attributes: &Attributes) -> Result<Arc<Details>> {
-        match self.cached_details(node, attributes) {
-            Some(details) => Ok(details),
-            None => self.fetch_details(node).await,
-        }
+    async fn details(&self, node: Node, attributes: &Attributes) -> Result<Arc<Details>> {
+        let Some(cached) = self.cached_details(node, attributes) else { return self.fetch_details(node).await };
+        Ok(cached)
     }
 
     pub(crate) async fn fetch_details(&self, node: Node) -> Result<Arc<Details>> {
@@ -273,10 +268,7 @@ impl Vfs {
         if is_emptied {
             self.local.lock().losses.forget(lin);
         }
-        match attributes {
-            Some(attributes) => self.stat_of(node, attributes).await,
-            None => self.stat(node).await,
-        }
+        if let Some(attributes) = attributes { self.stat_of(node, attributes).await } else { self.stat(node).await }
     }
 
     /// Leaves the ACL to the cluster, because the cached one may have entries that another client has just removed. Below format
@@ -285,10 +277,8 @@ impl Vfs {
         self.commit_attributes(lin, tenure, changes).await?;
         let inode = self.fetch_inode(Node::head(lin), false).await?;
         let mode = inode.attributes.mode & 0o777;
-        match acl_among(&inode.xattrs, Acl::ACCESS).filter(|acl| acl.mode() != mode) {
-            Some(acl) => self.store_xattr(lin, Acl::ACCESS, Some(acl.with_mode(mode).encode())).await,
-            None => Ok(()),
-        }
+        let Some(acl) = acl_among(&inode.xattrs, Acl::ACCESS).filter(|acl| acl.mode() != mode) else { return Ok(()) };
+        self.store_xattr(lin, Acl::ACCESS, Some(acl.with_mode(mode).encode())).await
     }
 
     pub(crate) async fn log_attributes(
@@ -301,10 +291,9 @@ impl Vfs {
         let owner = FileOwner { uid: changes.uid.unwrap_or(current.uid), gid: changes.gid.unwrap_or(current.gid) };
         let names = u64::from(current.nlink.saturating_sub(1)) * NAME_CHARGE;
         let bytes = if current.kind == FileKind::Directory { 0 } else { current.size + names };
+        let changes_owner = owner != current.owner();
         // The charge for extended attributes is not known here.
-        if owner != current.owner()
-            && (current.xattrs > 0 || !self.reserve(lin, owner, Headroom { bytes, inodes: 1 }).await)
-        {
+        if changes_owner && (current.xattrs > 0 || !self.reserve(lin, owner, Headroom { bytes, inodes: 1 }).await) {
             return None;
         }
         // Windows sets the size of a copy before it writes the data.
@@ -352,11 +341,8 @@ impl Vfs {
     /// # Errors
     /// As [`Self::set_attributes`].
     pub async fn set_attributes_buffered(&self, node: Node, changes: AttributeChanges) -> Result<Stat> {
-        if self.buffer_attributes(node, &changes) {
-            self.stat(node).await
-        } else {
-            self.set_attributes(node, changes).await
-        }
+        let is_buffered = self.buffer_attributes(node, &changes);
+        if is_buffered { self.stat(node).await } else { self.set_attributes(node, changes).await }
     }
 
     /// Buffers a change if it cannot fail and commutes with writes. Returns whether it did.

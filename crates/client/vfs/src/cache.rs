@@ -34,14 +34,10 @@ const RECENT_LOOKUPS_MAX: usize = 1024;
 #[derive(Clone, Copy, Debug)]
 pub struct Stamp {
     sequence: u64,
-    time: Instant,
+    pub(crate) time: Instant,
 }
 
 impl Stamp {
-    pub(crate) const fn time(self) -> Instant {
-        self.time
-    }
-
     /// Returns whether this stamp was taken before `event`, which [`Invalidations::advance`] returned.
     pub(crate) const fn precedes(self, event: Self) -> bool {
         self.sequence < event.sequence

@@ -10,6 +10,9 @@ use crate::{Job, Node, Requester, Result, SNAPSHOT_DIRECTORY, Stat, Vfs, View};
 
 const PAGE_ENTRIES: u32 = 1024;
 
+/// Consecutive entries of a directory, and whether more follow.
+pub type Listing = (Vec<DirectoryEntry>, bool);
+
 /// The state of one open directory stream. It holds a single page of entries at a time.
 pub struct DirectoryReader {
     node: Node,
@@ -130,7 +133,7 @@ impl Vfs {
     /// # Errors
     /// `ENOTDIR`, or `ESTALE` if the directory has been deleted.
     #[runtime::boxed]
-    pub async fn list(&self, directory: Node, after: Option<&Name>, limit: u32) -> Result<(Vec<DirectoryEntry>, bool)> {
+    pub async fn list(&self, directory: Node, after: Option<&Name>, limit: u32) -> Result<Listing> {
         if directory.view == View::SnapshotList {
             return Ok((self.list_snapshots(directory.lin, after).await?, false));
         }
@@ -172,12 +175,7 @@ impl Vfs {
         Ok(next.first().is_none_or(|entry| entry.name.as_bytes() > SNAPSHOT_ALIAS))
     }
 
-    async fn list_stored(
-        &self,
-        directory: Node,
-        after: Option<&Name>,
-        limit: u32,
-    ) -> Result<(Vec<DirectoryEntry>, bool)> {
+    async fn list_stored(&self, directory: Node, after: Option<&Name>, limit: u32) -> Result<Listing> {
         if let Ok(lin) = directory.writable()
             && self.acquire(lin, LeaseMode::Shared).await
             && self.is_permitted(lin, Permissions::READ).await
@@ -195,7 +193,7 @@ impl Vfs {
     }
 
     /// Returns a page of a leased directory, if its entries and their attributes are all cached.
-    fn cached_page(&self, lin: Lin, after: Option<&Name>, limit: usize) -> Option<(Vec<DirectoryEntry>, bool)> {
+    fn cached_page(&self, lin: Lin, after: Option<&Name>, limit: usize) -> Option<Listing> {
         let local = self.leases()?;
         let directory = local.tree.directory(lin).filter(|directory| directory.listed == Listed::Everything)?;
         let mut entries = Vec::new();
@@ -212,12 +210,7 @@ impl Vfs {
     }
 
     /// Fetches a page of a listing, and caches it if the directory is leased.
-    pub(crate) async fn fetch_page(
-        &self,
-        directory: Node,
-        after: Option<&Name>,
-        limit: u32,
-    ) -> Result<(Vec<DirectoryEntry>, bool)> {
+    pub(crate) async fn fetch_page(&self, directory: Node, after: Option<&Name>, limit: u32) -> Result<Listing> {
         let is_leased = directory.view == View::Head && self.local.lock().tree.directory(directory.lin).is_some();
         let stamp = self.attributes.stamp();
         let own_attributes = async {
@@ -280,10 +273,8 @@ impl Vfs {
     async fn enter_snapshot(&self, directory: Lin, snapshot: SnapshotId) -> Result<Stat> {
         let node = Node { lin: directory, view: View::Snapshot(snapshot) };
         // The cache may hold what a request for another user or export has found.
-        let attributes = match Requester::confining() {
-            Some(_) => self.current_attributes(node).await,
-            None => self.attributes(node).await,
-        };
+        let is_confined = Requester::confining().is_some();
+        let attributes = if is_confined { self.current_attributes(node).await } else { self.attributes(node).await };
         match attributes {
             Err(error) if error.0 == Errno::STALE => Err(Errno::NOENT.into()),
             attributes => self.stat_of(node, attributes?).await,

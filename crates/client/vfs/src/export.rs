@@ -100,21 +100,17 @@ impl Vfs {
         }
         let file = self.current_attributes(node).await?;
         let acl = self.access_acl(node).await?;
-        if effective.data_permissions(&file, acl.as_ref()).contains(wanted) {
-            Ok(())
-        } else {
-            Err(Errno::ACCESS.into())
-        }
+        let granted = effective.data_permissions(&file, acl.as_ref());
+        if granted.contains(wanted) { Ok(()) } else { Err(Errno::ACCESS.into()) }
     }
 
     /// Fails with `EACCES` if the current task's user is known to be blocked. The cluster would refuse that user's logged
     /// changes, which would then have to be rescued.
     pub(crate) fn ensure_unblocked(&self) -> Result<()> {
         let Some(Requester { credentials, .. }) = Requester::confining() else { return Ok(()) };
+        let blocks_user = |export: &Attachment| export.blocks(&credentials);
         // The settings are current only while the leases are being renewed. Nothing is logged otherwise.
-        let is_blocked = self
-            .leases()
-            .is_some_and(|local| local.attachment.as_ref().is_some_and(|export| export.blocks(&credentials)));
+        let is_blocked = self.leases().is_some_and(|local| local.attachment.as_ref().is_some_and(blocks_user));
         if is_blocked { Err(Errno::ACCESS.into()) } else { Ok(()) }
     }
 

@@ -33,17 +33,16 @@ mod lease;
 mod log;
 mod namespace;
 mod node;
-mod prefetch;
 mod program;
 mod server;
 mod session;
-mod unmount;
 mod windows_acl;
 mod xattr;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use client::Client;
 use parking_lot::Mutex;
@@ -56,7 +55,7 @@ use types::{FileKind, Lin, Snapshot, Timestamp};
 pub use attributes::{Stat, Version};
 pub use cache::{CACHE_TTL, Stamp};
 pub use client::StatFs;
-pub use directory::{DirectoryEntry, DirectoryReader};
+pub use directory::{DirectoryEntry, DirectoryReader, Listing};
 pub use error::{Error, Result};
 pub use fail_stop::check_rescue_directory;
 pub use file::{Fallocate, FileHandle, OpenMode, WriteMode};
@@ -65,8 +64,7 @@ pub use lease::client_caches::BreakLeases;
 pub use namespace::{NewFile, Renamed};
 pub use node::{Node, SNAPSHOT_DIRECTORY, View};
 pub use program::{Job, Program};
-pub use session::MOUNT_LABEL;
-pub use unmount::Backlog;
+pub use session::{Backlog, MOUNT_LABEL};
 pub use windows_acl::{AclUpdate, FileAcls, WINDOWS_ACL, WindowsAcls};
 pub use wire::{Relay, RequestId, Requester};
 
@@ -81,8 +79,8 @@ use crate::file::{BlockCache, ExtentCache, Fragments, LockShares, OpenFile};
 use crate::lease::Local;
 use crate::lease::client_caches::ClientCaches;
 use crate::log::Signals;
-use crate::prefetch::ListedFiles;
 use crate::session::Sessions;
+use crate::xattr::ListedFiles;
 
 /// One client's view of the file system. Caches and write buffers together stay below about 400 MiB.
 ///
@@ -172,15 +170,15 @@ impl Vfs {
         if front_end.strongest_lease().is_some() {
             vfs.refresh_access_lists().await?;
         }
-        vfs.spawn_until_shutdown("allowance", Self::release_allowance_periodically);
-        vfs.spawn_until_shutdown("change log", Self::send_log);
-        vfs.spawn_until_shutdown("write-back", Self::write_back_periodically);
-        vfs.spawn_until_shutdown("defragment", Self::defragment_in_background);
-        vfs.spawn_until_shutdown("open handles", Self::update_handles_periodically);
-        vfs.spawn_until_shutdown("report reads", Self::report_reads_periodically);
-        vfs.spawn_until_shutdown("keepalive", Self::keep_alive);
+        vfs.repeat("allowance", allowance::RELEASE_INTERVAL, Self::release_allowance_if_due);
+        vfs.spawn_until_shutdown("change log", vfs.shared().send_log());
+        vfs.repeat("write-back", file::WRITE_BACK_INTERVAL, Self::write_back_old_buffers);
+        vfs.spawn_until_shutdown("defragment", vfs.shared().defragment_in_background());
+        vfs.repeat("open handles", file::HANDLE_UPDATE_INTERVAL, |vfs| async move { vfs.register_open_files() });
+        vfs.repeat("report reads", access::REPORT_INTERVAL, |vfs| async move { vfs.report_reads().await });
+        vfs.repeat("keepalive", types::LOCK_LEASE / 5, Self::keep_alive);
         if front_end.strongest_lease().is_some() {
-            vfs.spawn_until_shutdown("recalls", Self::answer_recalls);
+            vfs.spawn_until_shutdown("recalls", vfs.shared().answer_recalls());
         }
         Ok(vfs)
     }
@@ -190,9 +188,20 @@ impl Vfs {
         self.this.upgrade().expect("a `Vfs` exists only in its `Arc`")
     }
 
-    fn spawn_until_shutdown<F: Future<Output = ()> + Send + 'static>(&self, name: &str, task: fn(Arc<Self>) -> F) {
+    /// Runs `round` after each `pause`, until shutdown.
+    fn repeat<F: Future<Output = ()> + Send + 'static>(&self, name: &str, pause: Duration, round: fn(Arc<Self>) -> F) {
+        let vfs = self.shared();
+        self.spawn_until_shutdown(name, async move {
+            loop {
+                vfs.clock.sleep(pause).await;
+                round(Arc::clone(&vfs)).await;
+            }
+        });
+    }
+
+    fn spawn_until_shutdown(&self, name: &str, task: impl Future<Output = ()> + Send + 'static) {
         let shutdown = self.tasks.shutdown();
-        let task = Box::pin(task(self.shared()));
+        let task = Box::pin(task);
         self.tasks.spawn(name, OnError::Log, async move { shutdown.unless_cancelled(task).await.unwrap_or(()) });
     }
 
@@ -205,7 +214,7 @@ impl Vfs {
         self.sessions.begin_close();
         let is_committed = !self.has_uncommitted();
         let flushed = self.flush_all().await;
-        let discarded = self.local.lock().losses.first().map_or(Ok(()), Err);
+        let discarded = self.local.lock().losses.first.map_or(Ok(()), Err);
         self.rescue_and_report(fail_stop::FINAL_REPORT_WAIT).await;
         self.report_reads().await;
         let closed = self.sessions.close().await;

@@ -14,7 +14,7 @@ use types::{
 use crate::allowance::charge_of;
 use crate::attributes::{Details, SET_GID};
 use crate::cache::Stamp;
-use crate::lease::tree::{Entry, Listed};
+use crate::lease::tree::{Directory, Entry, Listed};
 use crate::node::SNAPSHOT_DIRECTORY;
 use crate::{Job, Node, Result, Stat, Vfs, View};
 
@@ -56,17 +56,8 @@ pub struct Renamed {
 impl NewFile {
     /// Describes a file without a umask, target or device number.
     pub const fn new(kind: FileKind, mode: u32, creator: FileOwner) -> Self {
-        Self {
-            kind,
-            mode,
-            umask: 0,
-            creator,
-            target: Bytes::new(),
-            device: None,
-            atime: None,
-            mtime: None,
-            is_exclusive: false,
-        }
+        let target = Bytes::new();
+        Self { kind, mode, umask: 0, creator, target, device: None, atime: None, mtime: None, is_exclusive: false }
     }
 
     /// Applies the umask, and the directory's set-group-ID bit and encoded default ACL.
@@ -149,9 +140,8 @@ impl Vfs {
 
     async fn leased_entry(&self, parent: Node, name: &Name) -> Entry {
         let Ok(directory) = parent.writable() else { return Entry::Unknown };
-        if !self.acquire(directory, LeaseMode::Shared).await
-            || !self.is_permitted(directory, Permissions::EXECUTE).await
-        {
+        let is_leased = self.acquire(directory, LeaseMode::Shared).await;
+        if !is_leased || !self.is_permitted(directory, Permissions::EXECUTE).await {
             return Entry::Unknown;
         }
         let entry = self.cached_entry(directory, name);
@@ -169,22 +159,17 @@ impl Vfs {
 
     async fn fetch_entry(&self, parent: Node, name: &Name) -> Result<Stat> {
         // Under a lease, any name that the log affects is cached.
-        if !self.leases().is_some_and(|local| {
-            local.tree.directory(parent.lin).is_some_and(|known| known.entry(name) == Entry::Unknown)
-        }) {
+        let is_unknown = |known: &Directory| known.entry(name) == Entry::Unknown;
+        if !self.leases().is_some_and(|local| local.tree.directory(parent.lin).is_some_and(is_unknown)) {
             self.drain_changes_to(parent.lin).await?;
         }
         let stamp = self.attributes.stamp();
         let result = self.client.lookup(parent.lin, std::slice::from_ref(name), parent.snapshot()).await;
-        let [directory, attributes] = match result.map_err(crate::Error::from) {
-            Ok(steps) => <[_; 2]>::try_from(steps).map_err(|_| Errno::NOTDIR)?,
-            Err(error) => {
-                if error.0 == Errno::NOENT {
-                    self.learn_entry(parent, name, Entry::Absent, stamp);
-                }
-                return Err(error);
-            }
-        };
+        let steps = result.map_err(crate::Error::from);
+        if steps.as_ref().is_err_and(|error| error.0 == Errno::NOENT) {
+            self.learn_entry(parent, name, Entry::Absent, stamp);
+        }
+        let [directory, attributes] = <[_; 2]>::try_from(steps?).map_err(|_| Errno::NOTDIR)?;
         self.learn_entry(parent, name, Entry::Present { lin: attributes.lin, kind: attributes.kind }, stamp);
         self.remember(parent, &directory, stamp);
         self.stat_from(parent.view, attributes, stamp).await
@@ -253,9 +238,7 @@ impl Vfs {
             who.prepare_inode(&directory, &mut create.inode).ok()?;
         }
         let owner = FileOwner { uid: create.inode.uid, gid: create.inode.gid };
-        if !self.reserve(directory.lin, owner, charge_of(&create.inode)).await {
-            return None;
-        }
+        self.reserve(directory.lin, owner, charge_of(&create.inode)).await.then_some(())?;
         let inode = create.inode.clone();
         let attributes = self.log_claim(&Change::Create(create), claimant)?.attributes?;
         Some(self.created(attributes, inode))
@@ -346,9 +329,7 @@ impl Vfs {
     }
 
     async fn log_link(&self, change: &Change, lin: Lin, parent: Lin, name: &Name) -> Option<()> {
-        if self.leases()?.tree.covered(lin)?.directory != parent {
-            return None;
-        }
+        self.leases()?.tree.covered(lin).filter(|file| file.directory == parent)?;
         self.own_directory(parent).await?;
         let file = self.own(lin).await?;
         self.load_entry(parent, name).await.ok()?;
@@ -373,10 +354,8 @@ impl Vfs {
         self.commit_possible_copies(removed).await?;
         let _unlinking = removed.map(|lin| self.prepare_unlink(lin));
         let change = Change::Remove { parent, name: name.clone(), expect };
-        if self.own_entry(parent, removed).await
-            && self.check_tenure(tenure).is_ok()
-            && self.log_change(&change).is_some()
-        {
+        let is_owned = self.own_entry(parent, removed).await;
+        if is_owned && self.check_tenure(tenure).is_ok() && self.log_change(&change).is_some() {
             return Ok(());
         }
         let sent = self.attributes.stamp();
@@ -423,11 +402,8 @@ impl Vfs {
         let _unlinking = target.filter(|_| mode == RenameMode::Replace).map(|lin| self.prepare_unlink(lin));
         let rename = Rename { from_parent, from_name: from.1, to_parent, to_name: to.1, mode };
         let change = Change::Rename(rename.clone());
-        if self.own_entry(from_parent, source).await
-            && self.own_entry(to_parent, target).await
-            && self.check_tenure(tenure).is_ok()
-            && self.log_change(&change).is_some()
-        {
+        let is_owned = self.own_entry(from_parent, source).await && self.own_entry(to_parent, target).await;
+        if is_owned && self.check_tenure(tenure).is_ok() && self.log_change(&change).is_some() {
             source.inspect(|lin| self.note_parent(*lin, to.0));
             return Ok(Renamed { source, target });
         }
@@ -438,8 +414,9 @@ impl Vfs {
         }
         // An open file may be leaving the protection of a lease.
         source.into_iter().chain(target).for_each(|lin| self.register_if_open(lin));
-        let may_move_directory =
-            source.is_none() || source.into_iter().chain(target).any(|lin| self.may_be_directory(lin));
+        let may_be_directory =
+            |lin| self.cached_attributes(Node::head(lin)).is_none_or(|inode| inode.kind == FileKind::Directory);
+        let may_move_directory = source.is_none() || source.into_iter().chain(target).any(may_be_directory);
         let sent = self.attributes.stamp();
         let result = self.commit(tenure, "rename the file", change).await;
         let entry = result.as_ref().map(|_| Entry::Unknown).map_err(|error| *error);
@@ -464,10 +441,6 @@ impl Vfs {
         result.map(|_| Renamed { source, target })
     }
 
-    fn may_be_directory(&self, lin: Lin) -> bool {
-        self.cached_attributes(Node::head(lin)).is_none_or(|inode| inode.kind == FileKind::Directory)
-    }
-
     /// Forgets the lease of a directory that has been removed synchronously, if there is one.
     fn forget_directory(&self, lin: Lin) {
         let mut local = self.local.lock();
@@ -478,11 +451,8 @@ impl Vfs {
 
     /// Tries to make sure that the removal or addition of an entry can be logged, and returns whether it can.
     async fn own_entry(&self, parent: Lin, existing: Option<Lin>) -> bool {
-        self.own_directory(parent).await.is_some()
-            && match existing {
-                Some(lin) => self.own(lin).await.is_some(),
-                None => true,
-            }
+        let owns_parent = self.own_directory(parent).await.is_some();
+        if let Some(lin) = existing { owns_parent && self.own(lin).await.is_some() } else { owns_parent }
     }
 
     /// Returns the inode behind a name that is about to change. Without a lease, the front end's own lookup usually tells.
@@ -508,16 +478,11 @@ impl Vfs {
             let created = if let Entry::Present { lin, .. } = entry { Some(lin) } else { None };
             local.lost_names.regain(parent, name, created);
         }
+        let entry = result.unwrap_or(Entry::Unknown);
         match result {
             // The change may yet be applied.
             Err(error) if error.0 == Errno::IO => local.forget_lease(parent),
-            _ => local.tree.replace_entry(
-                parent,
-                name,
-                result.unwrap_or(Entry::Unknown),
-                sent,
-                self.attributes.advance(),
-            ),
+            _ => local.tree.replace_entry(parent, name, entry, sent, self.attributes.advance()),
         }
     }
 }

@@ -37,14 +37,11 @@ impl Node {
     }
 
     pub(crate) const fn snapshot(self) -> Option<SnapshotId> {
-        match self.view {
-            View::Snapshot(id) => Some(id),
-            View::Head | View::SnapshotList => None,
-        }
+        if let View::Snapshot(id) = self.view { Some(id) } else { None }
     }
 
     /// Returns the LIN, or `EROFS` outside the live file system.
-    pub(crate) fn writable(self) -> Result<Lin> {
+    pub fn writable(self) -> Result<Lin> {
         if self.view == View::Head { Ok(self.lin) } else { Err(Errno::ROFS.into()) }
     }
 }

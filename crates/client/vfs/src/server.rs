@@ -50,7 +50,7 @@ impl Vfs {
     /// That of the change, or the one with which the cluster has refused a change of the same user meanwhile. `EIO` if the
     /// cluster is unreachable, or if a replay has met a conflict.
     pub async fn durably<T>(&self, target: Option<Node>, change: impl Future<Output = Result<T>>) -> Result<T> {
-        let before = self.local.lock().losses.count();
+        let before = self.local.lock().losses.count;
         let result = change.await?;
         let user = Requester::current().as_ref().and_then(Requester::user);
         if target.is_some_and(|node| self.is_new_file(node, user) || self.temporary.contains_key(&node.lin)) {
@@ -65,7 +65,7 @@ impl Vfs {
     /// # Errors
     /// As [`Self::create`].
     pub async fn create_temporary(&self, parent: Node, name: Name, new: NewFile) -> Result<Stat> {
-        let losses = self.local.lock().losses.count();
+        let losses = self.local.lock().losses.count;
         let stat = self.create(parent, name, new).await?;
         self.temporary.insert(stat.node.lin, losses);
         Ok(stat)

@@ -1,9 +1,10 @@
-//! The cluster session, replaced transparently when its lease expires.
+//! The cluster session, replaced transparently when its lease expires, and the final flush before its end.
 //!
 //! A lease expires when the client has been suspended or partitioned for too long. Open files remain usable by LIN in the
 //! new session, but locks must be reclaimed; see [`crate::file::GrantedLocks`] and [`Tenure`].
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use client::{Client, ClientError, Session};
 use parking_lot::Mutex;
@@ -13,6 +14,8 @@ use types::{Change, LOCK_LEASE, Outcome, SessionId};
 use wire::ErrorCode;
 
 use crate::{Program, Result, Vfs};
+
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The start of the label of a mount's session.
 pub const MOUNT_LABEL: &str = "mount on ";
@@ -40,6 +43,11 @@ impl Tenure {
         Self { locked_in, conflicts: self.conflicts.min(other.conflicts), opened_in, is_fenced }
     }
 }
+
+/// An operation that is under way in a session.
+pub trait Request<T>: Future<Output = Result<T, ClientError>> {}
+
+impl<T, F: Future<Output = Result<T, ClientError>>> Request<T> for F {}
 
 pub struct Sessions {
     label: String,
@@ -73,10 +81,7 @@ impl Sessions {
     }
 
     /// Runs an operation, and once more in a new session if the cluster rejects it because the session has expired.
-    pub async fn run<T, F>(&self, operation: impl Fn(Session) -> F) -> Result<T>
-    where
-        F: Future<Output = Result<T, ClientError>>,
-    {
+    pub async fn run<T, F: Request<T>>(&self, operation: impl Fn(Session) -> F) -> Result<T> {
         let session = self.current();
         let started = self.clock.now();
         match Box::pin(operation(session.clone())).await {
@@ -175,19 +180,13 @@ impl Vfs {
     }
 
     /// Runs a synchronous change, once the changes that precede it have been committed.
-    pub(crate) async fn after_log<T, F>(&self, operation: impl Fn(Session) -> F) -> Result<T>
-    where
-        F: Future<Output = Result<T, ClientError>>,
-    {
+    pub(crate) async fn after_log<T, F: Request<T>>(&self, operation: impl Fn(Session) -> F) -> Result<T> {
         self.drain_log_before_change().await?;
         self.sessions.run(operation).await
     }
 
     /// Like [`Self::after_log`], but fails with `EIO` instead of making the change after `tenure` has ended.
-    pub(crate) async fn within<T, F>(&self, tenure: Tenure, operation: impl Fn(Session) -> F) -> Result<T>
-    where
-        F: Future<Output = Result<T, ClientError>>,
-    {
+    pub(crate) async fn within<T, F: Request<T>>(&self, tenure: Tenure, operation: impl Fn(Session) -> F) -> Result<T> {
         let attempt = move |session| {
             let request = self.check_tenure(tenure).map(|()| Box::pin(operation(session)));
             async move {
@@ -205,4 +204,48 @@ impl Vfs {
         let change = &change;
         self.within(tenure, |session| async move { session.execute_one(action, change.clone()).await }).await
     }
+
+    /// Refuses further changes, and waits until none that was accepted is uncommitted. It outlasts any outage, so the caller
+    /// decides by the [`Self::backlog`] when to give up. [`Self::shutdown`] then reports any loss. Cancel-safe.
+    pub async fn commit_all(&self) {
+        self.sessions.begin_close();
+        while self.has_uncommitted() {
+            // A failure is either retried, or recorded as a loss.
+            let _ = self.flush_all().await;
+            if self.has_uncommitted() {
+                self.clock.sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+
+    pub(crate) fn has_uncommitted(&self) -> bool {
+        // Buffers move to the log, so they are checked first.
+        let has_buffers = self.open_files.lock().values().any(|file| file.pending().is_some());
+        has_buffers || !self.local.lock().log.is_clean()
+    }
+
+    /// Returns what remains to be committed.
+    pub fn backlog(&self) -> Backlog {
+        let stored_blocks = self.client.stored_blocks();
+        let buffered = self.dirty_bytes.load(Ordering::SeqCst);
+        let local = self.local.lock();
+        let changes = local.log.appended() - local.log.completed();
+        Backlog { changes, bytes: (buffered + local.log.uncommitted_bytes()) as u64, stored_blocks }
+    }
+
+    /// Returns how long the uploads in flight may take on a slow link, without any change of the backlog.
+    pub fn upload_grace(&self) -> Duration {
+        self.client.upload_grace()
+    }
+}
+
+/// What a client has accepted but not committed. It differs from an earlier value if there has been progress.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Backlog {
+    /// The records in the change log.
+    pub changes: u64,
+    /// The bytes of file data, in the log and in buffers.
+    pub bytes: u64,
+    /// How many blocks have been stored so far. A large write stores many before it commits.
+    pub stored_blocks: u64,
 }

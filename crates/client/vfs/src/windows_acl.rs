@@ -165,12 +165,7 @@ impl Vfs {
     /// The mode comes last and only after the rest, because its group bits would widen the old ACL. Until then the stored Windows
     /// ACL does not agree with the inode, and is not shown.
     async fn store_acls(&self, lin: Lin, file: &FileAcls, update: &AclUpdate, value: Bytes) -> Result<()> {
-        let set = |name: &'static [u8], value: Bytes| Change::SetXattr {
-            lin,
-            name: Bytes::from_static(name),
-            value,
-            mode: XattrMode::Any,
-        };
+        let set = |name, value| Change::SetXattr { lin, name: Bytes::from_static(name), value, mode: XattrMode::Any };
         let default = match &update.default {
             Some(acl) => Some(set(Acl::DEFAULT, acl.encode())),
             None => file.default.as_ref().map(|_| Change::RemoveXattr { lin, name: Bytes::from_static(Acl::DEFAULT) }),

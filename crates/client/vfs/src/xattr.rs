@@ -1,13 +1,25 @@
 //! Extended attributes, including those that store ACLs.
+//!
+//! Those of listed files are prefetched, because Samba reads them for each entry that it sends to a client. A listing alone fetches
+//! nothing, because Samba also lists a directory to search it for a name.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use client::Parts;
+use parking_lot::Mutex;
 use rustix::io::Errno;
-use types::{Acl, AttributeChanges, Attributes, Change, Credentials, Lin, XattrMode};
+use types::{Acl, AttributeChanges, Attributes, Change, Credentials, FileKind, Lin, XattrMode};
 
 use crate::attributes::{Details, SET_GID, acl_among};
-use crate::{Node, Result, Vfs, View};
+use crate::{DirectoryEntry, Node, Result, Vfs, View};
+
+/// The files in one request.
+const GROUP_FILES: usize = 128;
+const GROUPS_MAX: usize = 128;
+/// Files with more extended attributes are left out, which bounds the size of a response.
+const XATTRS_PER_FILE_MAX: u32 = 8;
 
 impl Vfs {
     /// Returns the names and values of all extended attributes.
@@ -28,12 +40,11 @@ impl Vfs {
         if self.cached_details(node, &attributes).is_none() {
             Box::pin(self.prefetch_xattrs(node)).await;
         }
+        // Whether they may be read in a snapshot also depends on today's permissions.
+        let is_readable =
+            |details: &Details| node.view == View::Head && self.would_fetch_the_same(&attributes, details);
         match self.cached_details(node, &attributes) {
-            Some(details) if is_public => Ok(Some(details)),
-            // Whether they may be read in a snapshot also depends on today's permissions.
-            Some(details) if node.view == View::Head && self.would_fetch_the_same(&attributes, &details) => {
-                Ok(Some(details))
-            }
+            Some(details) if is_public || is_readable(&details) => Ok(Some(details)),
             _ => self.fetch_details(node).await.map(Some),
         }
     }
@@ -53,9 +64,8 @@ impl Vfs {
     /// `ESTALE` if the inode has been deleted.
     pub async fn find_xattr(&self, node: Node, name: &[u8]) -> Result<Option<Bytes>> {
         let is_public = name.starts_with(b"system.") || name.starts_with(b"security.");
-        let details = self.xattrs_of(node, is_public).await?;
-        Ok(details
-            .and_then(|details| details.xattrs.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone())))
+        let Some(details) = self.xattrs_of(node, is_public).await? else { return Ok(None) };
+        Ok(details.xattrs.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone()))
     }
 
     /// Returns an inode's access ACL, if it has one.
@@ -146,5 +156,51 @@ impl Vfs {
         let result = self.commit(self.tenure(), "change an extended attribute", change).await;
         self.invalidate_attributes(lin);
         result.map(drop)
+    }
+
+    /// Remembers the files of a listing whose extended attributes are not cached. Reading those of a subdirectory could recall
+    /// another client's lease.
+    pub(crate) fn note_listed(&self, entries: &[DirectoryEntry]) {
+        let is_wanted = |DirectoryEntry { node, attributes, .. }: &&DirectoryEntry| {
+            attributes.kind == FileKind::File
+                && (1..=XATTRS_PER_FILE_MAX).contains(&attributes.xattrs)
+                && self.cached_details(*node, attributes).is_none()
+        };
+        if self.is_smb_server() {
+            self.listed.add(&entries.iter().filter(is_wanted).map(|entry| entry.node).collect::<Vec<_>>());
+        }
+    }
+
+    /// Caches the extended attributes of a listed file and of its neighbours. The caller's own request reports any error.
+    async fn prefetch_xattrs(&self, file: Node) {
+        let Some(group) = self.listed.take_group_of(file) else { return };
+        let lins: Vec<_> = group.iter().map(|node| node.lin).collect();
+        let stamp = self.attributes.stamp();
+        let describe = self.client.describe_all(&lins, Parts { xattrs: true, content: false }, file.snapshot());
+        for inode in Box::pin(describe).await.into_iter().flatten().flatten() {
+            let node = Node { lin: inode.attributes.lin, ..file };
+            if let Some(current) = self.remember(node, &inode.attributes, stamp) {
+                self.remember_details(node, self.version(&current), &inode, stamp);
+            }
+        }
+    }
+}
+
+/// Groups of neighbours from the latest listings, oldest first.
+#[derive(Default)]
+pub struct ListedFiles(Mutex<VecDeque<Vec<Node>>>);
+
+impl ListedFiles {
+    fn add(&self, files: &[Node]) {
+        let mut groups = self.0.lock();
+        groups.extend(files.chunks(GROUP_FILES).map(<[Node]>::to_vec));
+        let excess = groups.len().saturating_sub(GROUPS_MAX);
+        groups.drain(..excess);
+    }
+
+    fn take_group_of(&self, file: Node) -> Option<Vec<Node>> {
+        let mut groups = self.0.lock();
+        let index = groups.iter().rposition(|group| group.contains(&file))?;
+        groups.remove(index)
     }
 }

@@ -137,7 +137,7 @@ impl Vfs {
     pub async fn rescue_uncommitted(&self) {
         let Some(stop) = self.fail_stop.get() else { return };
         self.sessions.begin_close();
-        self.abandon_log();
+        self.signals.abandoned.cancel();
         let rescued = async {
             while self.drain_log().await.is_err() {}
             self.rescue_buffers(&Cause::new(crate::log::ABANDONED));
@@ -349,10 +349,8 @@ impl Vfs {
         let Some(stop) = self.fail_stop.get() else { return false };
         let reported = stop.state.borrow().reported;
         let is_current = |state: &State| {
-            state.report.conflict_count > 0
-                && state.version == reported
-                && state.incidents.is_empty()
-                && !state.is_saving
+            let is_saved = state.incidents.is_empty() && !state.is_saving;
+            state.report.conflict_count > 0 && state.version == reported && is_saved
         };
         let may_ask = is_current(&stop.state.borrow());
         if !may_ask || !Box::pin(self.client.is_loss_dismissed(stop.mount.clone())).await.unwrap_or(false) {

@@ -48,18 +48,13 @@ pub fn check_rescue_directory(path: &Path) -> io::Result<()> {
 /// Creates and removes a subdirectory, because the permissions do not tell what root can do.
 fn check_writable(directory: &Path) -> io::Result<()> {
     let probe = directory.join(format!(".holdfast-probe-{}", std::process::id()));
-    match rustix::fs::mkdir(&probe, Mode::RWXU) {
-        // A process in another PID namespace may use the same name.
-        Ok(()) | Err(Errno::EXIST) => {
-            let _ = rustix::fs::rmdir(&probe);
-            Ok(())
-        }
-        Err(error) => {
-            let message =
-                format!("cannot write in {}: {error}; specify another with --rescue-dir", directory.display());
-            Err(io::Error::new(error.kind(), message))
-        }
+    // A process in another PID namespace may use the same name.
+    if let Some(error) = rustix::fs::mkdir(&probe, Mode::RWXU).err().filter(|error| *error != Errno::EXIST) {
+        let message = format!("cannot write in {}: {error}; specify another with --rescue-dir", directory.display());
+        return Err(io::Error::new(error.kind(), message));
     }
+    let _ = rustix::fs::rmdir(&probe);
+    Ok(())
 }
 
 /// Creates a directory and its ancestors. Root rescues the files of all users, so its umask must not keep them out.
@@ -134,7 +129,7 @@ impl Writer {
             },
             Body::Change(_) => return Ok(None),
         };
-        let lin = entry.change.record.affected.first().copied().unwrap_or_default();
+        let lin = entry.change.record.lin();
         let place = self.place_of(lin, &entry.path)?;
         let file = self.open(&place, empties)?;
         for Piece { offset, bytes } in pieces {

@@ -54,6 +54,7 @@ impl Span {
 /// Disjoint spans by offset. Nothing is known about the gaps between them.
 #[derive(Debug, Default)]
 struct FileMap {
+    version: Version,
     spans: BTreeMap<u64, Span>,
     bytes: usize,
 }
@@ -112,21 +113,16 @@ impl FileMap {
     }
 }
 
-struct Versioned {
-    version: Version,
-    map: FileMap,
-}
-
 #[derive(Clone)]
 struct MapSize;
 
-impl Weighter<Node, Versioned> for MapSize {
-    fn weight(&self, _: &Node, file: &Versioned) -> u64 {
-        (MAP_BYTES + file.map.bytes) as u64
+impl Weighter<Node, FileMap> for MapSize {
+    fn weight(&self, _: &Node, file: &FileMap) -> u64 {
+        (MAP_BYTES + file.bytes) as u64
     }
 }
 
-type Maps = Cache<Node, Versioned, MapSize>;
+type Maps = Cache<Node, FileMap, MapSize>;
 
 pub struct ExtentCache {
     files: Mutex<Maps>,
@@ -149,10 +145,9 @@ impl ExtentCache {
 
     /// Appends the known extents at the start of `range` to `parts`, and returns the offset up to which they are known.
     pub fn collect(&self, node: Node, version: Version, range: Range<u64>, parts: &mut Vec<FileExtent>) -> u64 {
-        match self.files.lock().get(&node).filter(|file| file.version == version) {
-            Some(file) => file.map.collect(range, parts),
-            None => range.start,
-        }
+        let files = self.files.lock();
+        let file = files.get(&node).filter(|file| file.version == version);
+        file.map_or(range.start, |file| file.collect(range, parts))
     }
 
     /// Caches all extents in `range`, unless the file has been written since they were requested at `sent`.
@@ -193,10 +188,6 @@ impl ExtentCache {
         update(&mut files, Node::head(lin), version, |map| map.assign(0, Span::Hole { end: u64::MAX }));
     }
 
-    pub fn invalidate(&self, lin: Lin) {
-        self.remove(Node::head(lin));
-    }
-
     pub fn remove(&self, node: Node) {
         let mut files = self.files.lock();
         self.invalidations.invalidate(node.lin);
@@ -206,10 +197,10 @@ impl ExtentCache {
 
 fn update(files: &mut Maps, node: Node, version: Version, change: impl FnOnce(&mut FileMap)) {
     let cached = files.remove(&node).map(|(_, file)| file);
-    let usable = cached.filter(|file| file.version == version && file.map.bytes < MAP_BYTES_MAX);
-    let mut map = usable.map(|file| file.map).unwrap_or_default();
+    let usable = cached.filter(|file| file.version == version && file.bytes < MAP_BYTES_MAX);
+    let mut map = usable.unwrap_or_else(|| FileMap { version, ..FileMap::default() });
     change(&mut map);
-    files.insert(node, Versioned { version, map });
+    files.insert(node, map);
 }
 
 #[cfg(test)]

@@ -65,7 +65,7 @@ impl Vfs {
         for record in records_of(batch.update.clone(), batch.writer.clone()) {
             match stored.take() {
                 Some(stored) => local.log.push_stored(Record { time, ..record }, stored, self.clock.now()),
-                None => self.append_for(local, record.requester, record.body, time, record.affected),
+                None => self.append_record(local, Record { time, ..record }),
             }
         }
     }
@@ -88,16 +88,6 @@ impl Vfs {
         state.last_bypassing = batch.number;
         state.is_leased = false;
         Ok(true)
-    }
-
-    /// Waits for a batch that is in the log. An outage does not fail it, because the log outlasts that.
-    pub(super) async fn wait_for_logged_batch(
-        &self,
-        lin: Lin,
-        published: Option<oneshot::Receiver<Published>>,
-    ) -> Option<Published> {
-        self.drain_changes_to(lin).await.ok()?;
-        published?.try_recv().ok()
     }
 
     /// Fails the logged batch that waits for `report`, and with it only its file. Returns `false` if it no longer waits: its

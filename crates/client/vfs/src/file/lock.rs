@@ -81,10 +81,8 @@ impl Vfs {
         if !is_known() && self.drain_changes_to(lin).await.is_ok() {
             let stamp = self.attributes.stamp();
             let session = self.sessions.id();
-            if Box::pin(self.client.locks(lin))
-                .await
-                .is_ok_and(|locks| locks.iter().all(|lock| lock.held.session == session))
-            {
+            let locks = Box::pin(self.client.locks(lin)).await;
+            if locks.is_ok_and(|locks| locks.iter().all(|lock| lock.held.session == session)) {
                 self.local.lock().tree.learn_no_foreign_locks(lin, stamp);
             }
         }

@@ -1,12 +1,13 @@
-//! The locks that programs hold. This module does no I/O.
+//! The locks that programs hold, and those that the cluster has granted. This module does no I/O.
 //!
 //! Local users share the limits of one session. A user may hold no more locks than remain free, which leaves room for the next user.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use types::{Lin, LockKind, LockMode, LockRange};
+use types::{Change, Lin, Lock, LockKind, LockMode, LockRange, SessionId, Timestamp};
 
-use crate::Program;
+use crate::log::queue::{Body, Record};
+use crate::{Program, Requester};
 
 /// The cluster's limits for a session, and for a file.
 const LOCKS_MAX: usize = 65_536;
@@ -46,9 +47,9 @@ impl Held {
 }
 
 /// A holder's locks, as the offsets at which the mode changes. Adjacent locks of one mode are one lock, as in the cluster.
-pub type Modes = BTreeMap<u64, Option<LockMode>>;
+type Modes = BTreeMap<u64, Option<LockMode>>;
 
-pub fn set_mode(modes: &mut Modes, range: LockRange, mode: Option<LockMode>) {
+fn set_mode(modes: &mut Modes, range: LockRange, mode: Option<LockMode>) {
     let before = modes.range(..range.start).next_back().and_then(|(_, mode)| *mode);
     let after = modes.range(..=range.end).next_back().and_then(|(_, mode)| *mode);
     modes.retain(|offset, _| !(range.start..=range.end).contains(offset));
@@ -134,16 +135,61 @@ impl LockShares {
 
     /// Returns a holder's locks after a change, or `None` if it unlocks without having any.
     fn after(&self, holder: Holder, range: LockRange, claim: Option<Claim>) -> Option<Held> {
-        let first = claim.map(|Claim { user, handle, .. }| Held {
-            user,
-            handle,
-            program: Program::current(),
-            modes: Modes::new(),
-        });
+        let program = Program::current();
+        let first = claim.map(|Claim { user, handle, .. }| Held { user, handle, program, modes: Modes::new() });
         let mut held = self.holders.get(&holder).cloned().or(first)?;
         held.handle = claim.map_or(held.handle, |claim| claim.handle);
         set_mode(&mut held.modes, range, claim.map(|claim| claim.mode));
         Some(held)
+    }
+}
+
+/// The locks that the cluster has granted, which lag behind those of programs by the change log.
+///
+/// They end with their session. A replay in the next one therefore *reclaims* them before it sends the log that they protect.
+pub struct GrantedLocks {
+    /// The session that has them. It differs from the current one until a replay has reclaimed or lost each of them.
+    pub session: SessionId,
+    holders: BTreeMap<Holder, (Option<Requester>, Modes)>,
+}
+
+impl GrantedLocks {
+    /// The sequence number of a record that reclaims a lock. It precedes the whole log.
+    pub const RECLAIM: u64 = 0;
+
+    pub const fn new(session: SessionId) -> Self {
+        Self { session, holders: BTreeMap::new() }
+    }
+
+    /// Learns from a change that the cluster has applied.
+    pub fn learn(&mut self, change: &Change, requester: Option<&Requester>) {
+        let (holder, range, mode) = match *change {
+            Change::Lock { lin, lock: Lock { kind, owner, range, mode } } => {
+                (Holder { lin, kind, owner }, range, Some(mode))
+            }
+            Change::Unlock { lin, kind, owner, range } => (Holder { lin, kind, owner }, range, None),
+            _ => return,
+        };
+        let (_, modes) = self.holders.entry(holder).or_insert_with(|| (requester.cloned(), Modes::new()));
+        set_mode(modes, range, mode);
+        if modes.is_empty() {
+            self.holders.remove(&holder);
+        }
+    }
+
+    /// Forgets all locks, and returns the records that reclaim them.
+    pub fn take_reclaims(&mut self, time: Timestamp) -> Vec<Record> {
+        let mut records = Vec::new();
+        for (Holder { lin, kind, owner }, (requester, modes)) in std::mem::take(&mut self.holders) {
+            for ((&start, &mode), &end) in modes.iter().zip(modes.keys().skip(1)) {
+                let Some(mode) = mode else { continue };
+                let lock = Lock { kind, owner, range: LockRange { start, end }, mode };
+                let body = Body::Change(Change::Lock { lin, lock });
+                let record = Record::new(body, time, requester.clone(), vec![lin]);
+                records.push(Record { sequence: Self::RECLAIM, ..record });
+            }
+        }
+        records
     }
 }
 

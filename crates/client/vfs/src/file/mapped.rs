@@ -6,21 +6,27 @@
 //!
 //! Buffered writes whose [tenure](crate::session::Tenure) has ended take the same way to a conflict copy. So do those that the client
 //! of a file server has cached.
+//!
+//! If such a client has not answered the break of its [lease](crate::lease::client_caches) in time, the server notes the state of
+//! the file and gives way. The client's next write waits until the server has its lease again. If another session has changed the
+//! file by then, or holds a lock on it, the writes go to a conflict copy.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::{FileUpdate, Piece, Session};
 use rustix::io::Errno;
-use types::{AttributeChanges, Change, Lin};
+use types::{AttributeChanges, Attributes, Change, LeaseMode, Lin};
 
-use super::overdue::Overdue;
 use super::write_back::records_of;
-use super::{FileHandle, OpenFile, WriteMode};
+use super::{FileHandle, OpenFile, OpenMode, WriteMode};
 use crate::fail_stop::Cause;
 use crate::log::NO_CHANGE;
-use crate::log::queue::Body;
+use crate::log::queue::{Body, Record};
 use crate::{Node, Requester, Result, Vfs};
+
+/// A recall waits this long for the writes that have been accepted.
+const FLUSH_WAIT_MAX: Duration = Duration::from_millis(1500);
 
 /// Together, these outlast the deadline of a recall, during which a lease may be neither valid nor revoked.
 const ATTEMPTS_MAX: u32 = 60;
@@ -30,8 +36,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub struct Mappings {
     /// Whether a handle has been opened for writing.
-    pub(super) is_writable: bool,
-    pub(super) overdue: Option<Overdue>,
+    is_writable: bool,
+    overdue: Option<Overdue>,
     /// How many replays have found that another client has changed the file.
     conflicts: u64,
     /// The value of `conflicts` when pages were last kept out of the file.
@@ -189,16 +195,11 @@ impl Vfs {
             state.mappings.diverted = state.mappings.conflicts;
             state.mappings.copy.take()
         };
-        let copy = match existing {
-            Some(copy) => copy,
-            None => Box::pin(self.create_conflict_copy(file.lin)).await?,
-        };
+        let copy = if let Some(copy) = existing { copy } else { Box::pin(self.create_conflict_copy(file.lin)).await? };
         let update = &FileUpdate { lin: copy, created_in: None, ..update.clone() };
         let commit = |session: Session| async move {
-            match session.stage(vec![update.clone()]).await?.pop() {
-                Some(staged) => session.publish_update(staged).await.map(drop),
-                None => Ok(()),
-            }
+            let Some(staged) = session.stage(vec![update.clone()]).await?.pop() else { return Ok(()) };
+            session.publish_update(staged).await.map(drop)
         };
         let result = self.after_log(commit).await;
         self.invalidate(copy);
@@ -223,7 +224,8 @@ impl Vfs {
                 // Keeps the previous record from absorbing the probe.
                 self.append_control(&mut local, NO_CHANGE);
                 let probe = Change::SetAttributes { lin: file.lin, changes: AttributeChanges::default() };
-                self.append_for(&mut local, file.opener.clone(), Body::Change(probe), self.now(), vec![file.lin]);
+                let record = Record::new(Body::Change(probe), self.now(), file.opener.clone(), vec![file.lin]);
+                self.append_record(&mut local, record);
             }
         }
     }
@@ -236,4 +238,65 @@ impl Vfs {
             file.writes.lock().mappings.note_conflict(copy);
         }
     }
+
+    /// Holds back the further writes of the clients that may have cached some.
+    pub(crate) async fn suspend_cached_writes(&self, lin: Lin) {
+        let Some(file) = self.open_file(Node::head(lin)) else { return };
+        {
+            let mappings = &mut file.writes.lock().mappings;
+            if !mappings.is_writable || mappings.overdue.is_some() {
+                return;
+            }
+            mappings.overdue = Some(Overdue::Flushing);
+        }
+        let flush = async {
+            self.write_back(&file).await.ok()?;
+            Some(self.fetch_inode(Node::head(lin), false).await.ok()?.attributes)
+        };
+        let attributes = self.clock.timeout(FLUSH_WAIT_MAX, Box::pin(flush)).await.ok().flatten();
+        file.writes.lock().mappings.overdue = Some(Overdue::Flushed(attributes));
+    }
+
+    /// Protects the cache of the client that is opening a file, if it may have one.
+    pub(super) async fn prepare_client_cache(&self, file: &OpenFile, mode: OpenMode) {
+        if self.may_cache(Requester::current().as_ref()) {
+            // A client's lease covers its earlier handles too.
+            let may_write = mode == OpenMode::Write || file.writes.lock().mappings.is_writable;
+            self.protect_client_cache(file.lin, if may_write { LeaseMode::Exclusive } else { LeaseMode::Shared }).await;
+            self.resume_cached_writes(file.lin).await;
+        }
+    }
+
+    /// Ends the suspension of a file's writes, if there is one, and decides where those of its present handles belong.
+    pub(crate) async fn resume_cached_writes(&self, lin: Lin) {
+        let Some(file) = self.open_file(Node::head(lin)) else { return };
+        let before = match &file.writes.lock().mappings.overdue {
+            Some(Overdue::Flushed(attributes)) => attributes.clone(),
+            _ => return,
+        };
+        Box::pin(self.protect_client_cache(lin, LeaseMode::Exclusive)).await;
+        let is_untouched = Requester::scope_of(None, Box::pin(self.is_untouched(before))).await.unwrap_or(false);
+        let mappings = &mut file.writes.lock().mappings;
+        // A concurrent write may have decided first.
+        if mappings.overdue.take_if(|it| matches!(it, Overdue::Flushed(_))).is_some() && !is_untouched {
+            mappings.note_conflict(None);
+        }
+    }
+
+    /// The revision would not do, because Samba changes extended attributes by itself.
+    async fn is_untouched(&self, before: Option<Attributes>) -> Result<bool> {
+        let Some(before) = before else { return Ok(false) };
+        let now = self.fetch_inode(Node::head(before.lin), false).await?.attributes;
+        let locks = self.client.locks(before.lin).await?;
+        let is_locked = locks.iter().any(|lock| lock.held.session != self.sessions.id());
+        Ok(now.mtime == before.mtime && now.size == before.size && now.nlink > 0 && !is_locked)
+    }
+}
+
+/// The state of a file whose cached writes are suspended.
+enum Overdue {
+    /// The earlier writes are being committed.
+    Flushing,
+    /// The attributes that they have left. If those are unknown, the file counts as changed.
+    Flushed(Option<Attributes>),
 }

@@ -9,12 +9,10 @@
 mod buffer;
 mod extents;
 mod fragments;
-mod granted_locks;
 mod leased;
 mod lock;
 mod lock_shares;
 mod mapped;
-mod overdue;
 mod range;
 mod read;
 mod stateless;
@@ -30,23 +28,22 @@ use client::StoredContent;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::sync::watch;
-use types::{Attributes, Change, INLINE_LENGTH_MAX, LOCK_LEASE, Lin, Name, SessionId};
+use types::{Attributes, Change, INLINE_LENGTH_MAX, Lin, Name, SessionId};
 
 pub use extents::ExtentCache;
 pub use fragments::Fragments;
-pub use granted_locks::GrantedLocks;
-pub use lock_shares::LockShares;
+pub use lock_shares::{GrantedLocks, LockShares};
 pub use range::Fallocate;
 pub use read::BlockCache;
 pub use write::{Pending, WriteMode};
-pub use write_back::Purpose;
+pub use write_back::{Purpose, WRITE_BACK_INTERVAL};
 
 use self::write::WriteState;
-use crate::log::queue::Body;
+use crate::log::queue::{Body, Record};
 use crate::{Job, NewFile, Node, Program, Requester, Result, Stat, Vfs};
 
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(1);
-const HANDLE_UPDATE_INTERVAL: Duration = Duration::from_millis(500);
+pub const HANDLE_UPDATE_INTERVAL: Duration = Duration::from_millis(500);
 /// The cluster allows 65,536 registered files, some of which may be idle.
 const OPEN_FILES_MAX: usize = 65_536;
 
@@ -128,18 +125,15 @@ pub struct FileHandle {
 
 impl FileHandle {
     fn new(node: Node, file: Option<Arc<OpenFile>>) -> Self {
-        let failures_at_open = file.as_ref().map_or(0, |file| file.writes.lock().failures);
-        let id = file.as_ref().map_or(0, |file| file.next_handle_id.fetch_add(1, Ordering::Relaxed));
-        let opener = Requester::current();
         Self {
-            id,
+            failures_at_open: file.as_ref().map_or(0, |file| file.writes.lock().failures),
+            id: file.as_ref().map_or(0, |file| file.next_handle_id.fetch_add(1, Ordering::Relaxed)),
             node,
             file,
-            failures_at_open,
             conflicts_at_open: None,
             opened_in: None,
             reads: Mutex::default(),
-            opener,
+            opener: Requester::current(),
             program: Program::current(),
             job: Job::current(),
             inline: None,
@@ -215,20 +209,17 @@ impl Vfs {
             self.allowance.forget_file(lin, attributes.owner());
             self.stat_after(pending, node, attributes).await
         };
-        match opened.await {
-            Ok(stat) => {
-                // A replay that the open has waited for concerns only the earlier handles.
-                handle.failures_at_open = file.writes.lock().failures;
-                if mode == OpenMode::Write {
-                    self.allow_writes(&mut handle);
-                }
-                Ok((stat, handle))
-            }
-            Err(error) => {
-                self.release(&handle).await;
-                Err(error)
-            }
+        let opened = opened.await;
+        if opened.is_err() {
+            self.release(&handle).await;
         }
+        let stat = opened?;
+        // A replay that the open has waited for concerns only the earlier handles.
+        handle.failures_at_open = file.writes.lock().failures;
+        if mode == OpenMode::Write {
+            self.allow_writes(&mut handle);
+        }
+        Ok((stat, handle))
     }
 
     /// Returns a file's attributes, if nobody can delete it without this client registering it first.
@@ -320,7 +311,7 @@ impl Vfs {
         let mut registered_in = file.registered_in.lock();
         if registered_in.replace(session) != Some(session) {
             let open = Body::Change(Change::OpenHandle { lin: file.lin });
-            self.append_for(&mut self.local.lock(), file.opener.clone(), open, self.now(), Vec::new());
+            self.append_record(&mut self.local.lock(), Record::new(open, self.now(), file.opener.clone(), Vec::new()));
         }
     }
 
@@ -356,27 +347,17 @@ impl Vfs {
         });
     }
 
-    pub(crate) async fn update_handles_periodically(self: Arc<Self>) {
-        loop {
-            self.clock.sleep(HANDLE_UPDATE_INTERVAL).await;
-            self.register_open_files();
-        }
-    }
-
     /// Renews the lock lease while any lock is held. Also registers the files that are open under leases, because the cluster
     /// keeps unregistered ones only for some minutes after a revocation.
     pub(crate) async fn keep_alive(self: Arc<Self>) {
-        loop {
-            self.clock.sleep(LOCK_LEASE / 5).await;
-            let files: Vec<_> = self.open_files.lock().keys().copied().collect();
-            files.into_iter().for_each(|lin| self.register_if_open(lin));
-            if !self.lock_shares.lock().is_empty() {
-                // A change without effect. A failure has been logged, and is retried in the next round.
-                let renew = |session: client::Session| async move {
-                    session.execute_one("renew the locks", Change::CloseHandle { lin: Lin::ROOT }).await
-                };
-                let _ = self.sessions.run(renew).await;
-            }
+        let files: Vec<_> = self.open_files.lock().keys().copied().collect();
+        files.into_iter().for_each(|lin| self.register_if_open(lin));
+        if !self.lock_shares.lock().is_empty() {
+            // A change without effect. A failure has been logged, and is retried in the next round.
+            let renew = |session: client::Session| async move {
+                session.execute_one("renew the locks", Change::CloseHandle { lin: Lin::ROOT }).await
+            };
+            let _ = self.sessions.run(renew).await;
         }
     }
 

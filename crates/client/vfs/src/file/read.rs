@@ -132,10 +132,7 @@ impl Vfs {
     /// `EIO` if no intact replica is reachable.
     #[runtime::boxed]
     pub async fn read(&self, handle: &FileHandle, offset: u64, length: u32) -> Result<Vec<Bytes>> {
-        let result = match self.stat(handle.node).await {
-            Ok(stat) => self.read_version(handle, &stat, offset, length).await,
-            Err(error) => Err(error),
-        };
+        let result = async { self.read_version(handle, &self.stat(handle.node).await?, offset, length).await }.await;
         match (result, &handle.inline) {
             // Another client has deleted the file before the cluster learned that it is open.
             (Err(error), Some(bytes)) if error.0 == Errno::STALE => {

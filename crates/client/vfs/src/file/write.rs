@@ -152,10 +152,7 @@ impl WriteState {
 
     /// Returns the range that a write covers in a file whose committed size is `size`.
     fn range_of(&self, mode: WriteMode, length: usize, size: u64) -> Result<Range<u64>> {
-        let start = match mode {
-            WriteMode::At(offset) => offset,
-            WriteMode::Append | WriteMode::AppendPart => self.end().unwrap_or(size),
-        };
+        let start = if let WriteMode::At(offset) = mode { offset } else { self.end().unwrap_or(size) };
         let end = start.saturating_add(length as u64);
         if end > i64::MAX.unsigned_abs() { Err(Errno::FBIG.into()) } else { Ok(start..end) }
     }
@@ -177,10 +174,8 @@ impl OpenFile {
     /// The change is lost if the writes fail, so this is limited to a new file, which then has no data to expose.
     pub fn buffer_attributes(&self, changes: &AttributeChanges, now: Timestamp) -> bool {
         let mut state = self.writes.lock();
-        let can_buffer = state.created_in.is_some()
-            && state.buffer.bytes() > 0
-            && !state.appending
-            && state.writer == Requester::current();
+        let has_positioned_writes = state.buffer.bytes() > 0 && !state.appending;
+        let can_buffer = state.created_in.is_some() && has_positioned_writes && state.writer == Requester::current();
         if can_buffer {
             state.attributes = Some(combine(&state.attributes.take().unwrap_or_default(), changes));
             state.mtime = changes.mtime.unwrap_or(state.mtime);

@@ -31,9 +31,11 @@ const LOGGED_RANGES_MAX: usize = 64;
 const EARLY_RANGES_MAX: usize = 16;
 /// A buffer is committed once its first write is this old.
 const BUFFER_AGE_MAX: Duration = Duration::from_millis(750);
-const WRITE_BACK_INTERVAL: Duration = Duration::from_millis(250);
+pub const WRITE_BACK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the rest of a partial append may take to arrive.
 const APPEND_PART_DELAY: Duration = Duration::from_millis(100);
+
+type Report = oneshot::Sender<Result<()>>;
 
 /// Why a buffer is written back.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -69,10 +71,6 @@ impl Batch {
     pub const fn is_accepted(&self) -> bool {
         self.write_through.is_none()
     }
-
-    fn bytes(&self) -> usize {
-        self.update.ranges.iter().map(|piece| piece.bytes.len()).sum()
-    }
 }
 
 /// Returns the records that have the effect of an update.
@@ -80,15 +78,7 @@ pub(super) fn records_of(mut update: FileUpdate, requester: Option<Requester>) -
     let lin = update.lin;
     let time = update.mtime;
     let attributes = update.attributes.take().map(|changes| Body::Change(Change::SetAttributes { lin, changes }));
-    let record = |body| Record {
-        sequence: 0,
-        body,
-        time,
-        requester: requester.clone(),
-        affected: vec![lin],
-        is_append: false,
-        claimant: None,
-    };
+    let record = |body| Record::new(body, time, requester.clone(), vec![lin]);
     std::iter::once(Body::Write(update)).chain(attributes).map(record).collect()
 }
 
@@ -192,12 +182,8 @@ impl Vfs {
 
     /// Returns whether this client has removed a file's last name. No other can open it, so its writes meet no conflict.
     async fn is_nameless(&self, file: &OpenFile) -> bool {
-        file.is_unlinked_here()
-            && self
-                .client
-                .describe(file.lin, Parts::default(), None)
-                .await
-                .is_ok_and(|inode| inode.attributes.nlink == 0)
+        let describe = || self.client.describe(file.lin, Parts::default(), None);
+        file.is_unlinked_here() && describe().await.is_ok_and(|inode| inode.attributes.nlink == 0)
     }
 
     /// Returns the error that has cost a file some writes, unless that loss has been returned before.
@@ -336,21 +322,12 @@ impl Vfs {
         let tail = |piece: &Piece| FileExtent::Tail(Tail { offset: piece.offset, bytes: piece.bytes.clone() });
         self.extents.write(lin, version, &update.ranges.iter().map(tail).collect::<Vec<_>>());
         let body = Body::Write(FileUpdate { attributes: None, ..update.clone() });
-        let requester = state.writer.clone();
-        let write = Record {
-            sequence: 0,
-            body,
-            time,
-            requester,
-            affected: vec![lin],
-            is_append: state.appending,
-            claimant: None,
-        };
-        self.append_record(&mut local, write);
+        let record = |body| Record::new(body, time, state.writer.clone(), vec![lin]);
+        self.append_record(&mut local, Record { is_append: state.appending, ..record(body) });
         if let Some(changes) = update.attributes.take() {
             let change = Change::SetAttributes { lin, changes };
             local.tree.apply(&change, time);
-            self.append_for(&mut local, state.writer.clone(), Body::Change(change), time, vec![lin]);
+            self.append_record(&mut local, record(Body::Change(change)));
         }
         Some(())
     }
@@ -387,13 +364,7 @@ impl Vfs {
     }
 
     /// Commits a batch in the background. If that fails and nobody takes the result, see [`Self::fail_batch`].
-    fn start_batch(
-        &self,
-        file: &Arc<OpenFile>,
-        state: &mut WriteState,
-        batch: Batch,
-        report: Option<oneshot::Sender<Result<()>>>,
-    ) {
+    fn start_batch(&self, file: &Arc<OpenFile>, state: &mut WriteState, batch: Batch, report: Option<Report>) {
         let batch = Arc::new(batch);
         state.in_flight.push_back(Arc::clone(&batch));
         let vfs = self.shared();
@@ -410,7 +381,7 @@ impl Vfs {
                 vfs.invalidate(file.lin);
             }
             state.in_flight.pop_front();
-            vfs.dirty_bytes.fetch_sub(batch.bytes(), Ordering::SeqCst);
+            vfs.dirty_bytes.fetch_sub(batch.update.length(), Ordering::SeqCst);
             match (result.map(drop), report) {
                 (result, Some(report)) => drop(report.send(result)),
                 (Err(error), None) if state.failures == batch.failures && !state.is_logged(&batch) => {
@@ -425,7 +396,7 @@ impl Vfs {
     /// Deals with a batch that could not be committed, and with the file's later writes. A mount rescues them. A gateway drops
     /// them, as the Linux page cache does. The file's handles report the error.
     pub(super) fn fail_batch(&self, file: &OpenFile, state: &mut WriteState, batch: &Batch, error: Error) {
-        tracing::error!(lin = %file.lin, bytes = batch.bytes(), %error, "write-back failed");
+        tracing::error!(lin = %file.lin, bytes = batch.update.length(), %error, "write-back failed");
         let mut records = records_of(batch.update.clone(), batch.writer.clone());
         records.extend(self.take_uncommitted(file.lin, state, error));
         self.discard_cached_data();
@@ -497,7 +468,8 @@ impl Vfs {
         let may_bypass = if logged.is_some() { Ok(false) } else { self.bypass_log(file, batch).await };
         let published = match (may_bypass, staged) {
             (Err(error), _) => return Ok(Err(error)),
-            (Ok(false), _) => self.wait_for_logged_batch(file.lin, logged).await,
+            // An outage does not fail a batch that is in the log, because the log outlasts that.
+            (Ok(false), _) => self.drain_changes_to(file.lin).await.ok().and_then(|()| logged?.try_recv().ok()),
             (Ok(true), _) if self.has_lost_tenure(file) && !Box::pin(self.is_nameless(file)).await => {
                 return Ok(Box::pin(self.divert_batch(file, &batch.update)).await.map(|()| None));
             }
@@ -540,26 +512,21 @@ impl Vfs {
 
     pub(crate) async fn flush_all_for(&self, purpose: Purpose) -> Result<()> {
         let files: Vec<_> = self.open_files.lock().values().filter(|file| file.pending().is_some()).cloned().collect();
-        let written =
-            futures::future::join_all(files.iter().map(|file| self.write_back_for(file, purpose)).collect::<Vec<_>>())
-                .await;
+        let writes: Vec<_> = files.iter().map(|file| self.write_back_for(file, purpose)).collect();
+        let written = futures::future::join_all(writes).await;
         let drained = self.drain_log().await;
         written.into_iter().collect::<Result<()>>().and(drained)
     }
 
-    pub(crate) async fn write_back_periodically(self: Arc<Self>) {
-        loop {
-            self.clock.sleep(WRITE_BACK_INTERVAL).await;
-            let files: Vec<_> = self.open_files.lock().values().cloned().collect();
-            let now = self.clock.now();
-            for file in files {
-                let mut state = file.writes.lock();
-                let is_old = state.first_write.is_some_and(|first| first + BUFFER_AGE_MAX <= now);
-                let is_partial =
-                    state.expects_more && state.last_write.is_some_and(|last| now < last + APPEND_PART_DELAY);
-                if is_old && !is_partial && state.in_flight.is_empty() {
-                    self.start_write_back(&file, &mut state, Purpose::Flush);
-                }
+    pub(crate) async fn write_back_old_buffers(self: Arc<Self>) {
+        let files: Vec<_> = self.open_files.lock().values().cloned().collect();
+        let now = self.clock.now();
+        for file in files {
+            let mut state = file.writes.lock();
+            let is_old = state.first_write.is_some_and(|first| first + BUFFER_AGE_MAX <= now);
+            let is_partial = state.expects_more && state.last_write.is_some_and(|last| now < last + APPEND_PART_DELAY);
+            if is_old && !is_partial && state.in_flight.is_empty() {
+                self.start_write_back(&file, &mut state, Purpose::Flush);
             }
         }
     }

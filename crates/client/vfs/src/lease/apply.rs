@@ -1,18 +1,20 @@
 //! Applies changes to the leased tree, as the cluster will once they have been sent.
 //!
 //! A change is applied only if exclusive leases cover all that it touches and its success is certain. Anything else, including
-//! every error, is left to the cluster. The caller checks [permissions](super::permissions) and the allowance.
+//! every error, is left to the cluster. The caller checks [permissions](LeasedTree::authorize) and the allowance.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use types::{
-    AttributeChanges, Attributes, Change, Create, FileKind, LEASED_LINKS_MAX, LeaseMode, Lin, Lock, LockKind,
-    LockRange, Name, Removal, Rename, RenameMode, Revision, SPARSE_SIZE_MIN, SYMLINK_LENGTH_MAX, Timestamp,
-    XATTR_CAPABILITY,
+    Acl, AttributeChanges, Attributes, Change, Create, Credentials, FileKind, Headroom, LEASED_LINKS_MAX, LeaseMode,
+    Lin, Lock, LockKind, LockRange, Name, Removal, Rename, RenameMode, Revision, SPARSE_SIZE_MIN, SYMLINK_LENGTH_MAX,
+    Timestamp, XATTR_CAPABILITY, XATTR_NAME_LENGTH_MAX, XATTR_VALUE_LENGTH_MAX, XATTRS_MAX, XattrMode, xattr_length,
 };
 
 use super::tree::{Covered, Directory, Entry, LeasedTree, Listed};
-use crate::attributes::SET_ID;
+use crate::attributes::{Details, SET_ID};
+use crate::{Node, Vfs};
 
 /// Only the cluster knows a directory's depth, which it limits. Every so many levels, it gets to check.
 const DEPTH_MAX: u32 = 64;
@@ -224,14 +226,12 @@ impl LeasedTree {
 
     fn set_attributes(&mut self, lin: Lin, changes: &AttributeChanges, now: Timestamp) -> Option<Vec<Lin>> {
         let current = self.owned(lin)?;
-        let drops_privileges = changes.size.is_some() || changes.uid.is_some() || changes.gid.is_some();
+        let sets_size_or_owner = changes.size.is_some() || changes.uid.is_some() || changes.gid.is_some();
+        let drops_privileges = sets_size_or_owner && self.may_lose_privileges(current);
         // The holes are known only if no data remains. The allowance keeps the size far below the limit.
         let is_simple_size =
             changes.size.is_none_or(|size| size.min(current.size) == 0 && current.kind == FileKind::File);
-        if !is_simple_size
-            || !are_valid([changes.atime, changes.mtime])
-            || (drops_privileges && self.may_lose_privileges(current))
-        {
+        if !is_simple_size || !are_valid([changes.atime, changes.mtime]) || drops_privileges {
             return None;
         }
         let inode = self.attributes_mut(lin)?;
@@ -244,8 +244,98 @@ impl LeasedTree {
         inode.ctime = now;
         Some(vec![lin])
     }
+
+    /// Gives a change the owner and mode that `who` is entitled to set. Returns `None` unless the cluster is certain to permit
+    /// it, by the same rules of [`Credentials`]. `acl_of` returns an inode's access ACL, or `None` if that is unknown.
+    pub fn authorize(
+        &self,
+        who: &Credentials,
+        change: &mut Change,
+        acl_of: impl Fn(&Attributes) -> Option<Option<Acl>>,
+        now: Timestamp,
+    ) -> Option<()> {
+        let change_entry = |parent: Lin, name: &Name| {
+            let directory = self.attributes(parent)?;
+            let existing = match self.entry(parent, name) {
+                Entry::Present { lin, .. } => Some(self.attributes(lin)?),
+                Entry::Absent => None,
+                Entry::Unknown => return None,
+            };
+            who.check_entry_change(directory, acl_of(directory)?.as_ref(), existing).ok()
+        };
+        match change {
+            Change::Create(create) => {
+                change_entry(create.parent, &create.name)?;
+                who.prepare_inode(self.attributes(create.parent)?, &mut create.inode).ok()
+            }
+            Change::Link { lin, parent, name } => {
+                let file = self.attributes(*lin)?;
+                who.check_link(file, acl_of(file)?.as_ref()).ok().and(change_entry(*parent, name))
+            }
+            Change::Remove { parent, name, .. } => change_entry(*parent, name),
+            Change::Rename(rename) => {
+                change_entry(rename.from_parent, &rename.from_name).and(change_entry(rename.to_parent, &rename.to_name))
+            }
+            Change::SetAttributes { lin, changes } => {
+                // Whether anyone else may set a time depends on the leader's clock when the change arrives.
+                let sets_time = changes.atime.or(changes.mtime).is_some();
+                let file = self.attributes(*lin).filter(|file| !sets_time || who.owns(file))?;
+                who.prepare_attributes(file, acl_of(file)?.as_ref(), changes, now).ok()
+            }
+            Change::SetXattr { lin, name, value, .. } => {
+                let file = self.attributes(*lin)?;
+                who.check_xattr_change(file, acl_of(file)?.as_ref(), name, Some(value)).ok()
+            }
+            Change::Lock { lin, .. } => {
+                let file = self.attributes(*lin)?;
+                who.may_open(file, acl_of(file)?.as_ref()).then_some(())
+            }
+            Change::Unlock { .. } => Some(()),
+            _ => None,
+        }
+    }
 }
 
 fn are_valid(times: [Option<Timestamp>; 2]) -> bool {
     times.iter().flatten().all(|time| time.nanoseconds < 1_000_000_000)
+}
+
+impl Vfs {
+    /// Logs a change that sets an extended attribute, if it can be. A file server sets some on every new file.
+    pub(crate) async fn log_xattr(&self, change: &Change) -> Option<()> {
+        let Change::SetXattr { lin, name, value, .. } = change else { return None };
+        let is_valid = (1..=XATTR_NAME_LENGTH_MAX).contains(&name.len())
+            && !name.contains(&0)
+            && value.len() <= XATTR_VALUE_LENGTH_MAX;
+        if !self.is_smb_server() || !is_valid || name == XATTR_CAPABILITY.as_bytes() {
+            return None;
+        }
+        let inode = self.own(*lin).await?;
+        self.xattrs_of(Node::head(*lin), true).await.ok()?;
+        let fits = self.reserve(*lin, inode.owner(), Headroom { bytes: xattr_length(name, value), inodes: 0 }).await;
+        fits.then(|| self.log_change(change))?.map(drop)
+    }
+
+    /// Like [`LeasedTree::apply`], and also sets an extended attribute, if all of the inode's others are cached.
+    pub(super) fn apply(&self, tree: &mut LeasedTree, change: &Change, now: Timestamp) -> Option<Vec<Lin>> {
+        let Change::SetXattr { lin, ref name, ref value, mode } = *change else { return tree.apply(change, now) };
+        let node = Node::head(lin);
+        let inode = tree.owned(lin).filter(|inode| matches!(inode.kind, FileKind::File | FileKind::Directory))?;
+        let mut xattrs = if inode.xattrs == 0 { Vec::new() } else { self.cached_details(node, inode)?.xattrs.clone() };
+        if xattrs.len() != inode.xattrs as usize || xattrs.len() >= XATTRS_MAX {
+            return None;
+        }
+        match (xattrs.iter_mut().find(|(key, _)| key == name), mode) {
+            (Some(_), XattrMode::Create) | (None, XattrMode::Replace) => return None,
+            (Some(old), _) => *old = (name.clone(), value.clone()),
+            (None, _) => xattrs.push((name.clone(), value.clone())),
+        }
+        let inode = tree.attributes_mut(lin)?;
+        inode.xattrs = u32::try_from(xattrs.len()).ok()?;
+        inode.ctime = now;
+        // The cache refuses an entry that is too large, and must not keep the old one then.
+        self.details.remove(&node);
+        self.details.insert(node, (self.version(inode), Arc::new(Details { xattrs, ..Details::default() })));
+        Some(vec![lin])
+    }
 }

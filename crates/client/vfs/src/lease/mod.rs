@@ -11,12 +11,10 @@
 mod agreement_tests;
 mod apply;
 pub mod client_caches;
-mod permissions;
 mod recall;
 #[cfg(test)]
 pub mod tests;
 pub mod tree;
-mod xattr;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::ops::Range;
@@ -195,7 +193,7 @@ impl Local {
                     if granted.contains(directory) {
                         self.tree.grant(*directory, *mode, now);
                     } else {
-                        self.refuse(*directory, *mode, now.time());
+                        self.refuse(*directory, *mode, now.time);
                     }
                 }
             }
@@ -258,10 +256,6 @@ impl Local {
     fn next_lin(&mut self) -> Option<Lin> {
         self.lins.pop_front_if(|range| range.is_empty());
         self.lins.front_mut()?.next().map(Lin)
-    }
-
-    fn reserved_lins(&self) -> u64 {
-        self.lins.iter().map(|range| range.end - range.start).sum()
     }
 }
 
@@ -373,7 +367,8 @@ impl Vfs {
     }
 
     fn reserve_lins(&self, local: &mut Local) {
-        if local.reserving.is_none() && local.reserved_lins() < u64::from(LINS_PER_RESERVATION) / 2 {
+        let reserved: u64 = local.lins.iter().map(|range| range.end - range.start).sum();
+        if local.reserving.is_none() && reserved < u64::from(LINS_PER_RESERVATION) / 2 {
             local.reserving = Some(self.append_control(local, Change::ReserveLins { count: LINS_PER_RESERVATION }));
         }
     }
@@ -406,16 +401,9 @@ impl Vfs {
             inode.atime.get_or_insert(time);
             inode.mtime.get_or_insert(time);
         }
-        let affected = match &change {
-            Change::SetXattr { lin, name, value, mode } => {
-                self.apply_xattr(&mut local.tree, *lin, (name.clone(), value.clone()), *mode, time)?
-            }
-            change => local.tree.apply(change, time)?,
-        };
+        let affected = self.apply(&mut local.tree, &change, time)?;
         let attributes = affected.first().and_then(|lin| local.tree.attributes(*lin)).cloned();
-        let body = Body::Change(change);
-        let requester = Requester::current();
-        let record = Record { sequence: 0, body, time, requester, affected, is_append: false, claimant };
+        let record = Record { claimant, ..Record::new(Body::Change(change), time, Requester::current(), affected) };
         self.append_record(&mut local, record);
         Some(Logged { attributes })
     }

@@ -134,7 +134,7 @@ fn file_with_a_link_elsewhere_is_not_changed_locally() {
 #[test]
 fn grant_that_a_recall_has_overtaken_is_ignored() {
     let stamps = stamps();
-    let now = stamps.stamp().time();
+    let now = stamps.stamp().time;
     let mut local = Local::new(SessionId(1), None, now);
     let mode = LeaseMode::Exclusive;
     local.requests.insert(DIRECTORY, Request { sequence: 1, mode, deadline: now + Duration::from_secs(1) });
@@ -206,7 +206,7 @@ fn released_lease_leaves_nothing_cached() {
 #[test]
 fn refused_lease_is_requested_again_later_or_in_a_weaker_mode() {
     let refused = stamps().advance();
-    let now = refused.time();
+    let now = refused.time;
     let mut local = Local::new(SessionId(1), None, now);
     let mode = LeaseMode::Exclusive;
     local.requests.insert(DIRECTORY, Request { sequence: 1, mode, deadline: now });
@@ -220,7 +220,7 @@ fn refused_lease_is_requested_again_later_or_in_a_weaker_mode() {
 #[test]
 fn reserved_lins_are_used_in_order_and_lost_with_the_leases() {
     let now = stamps().advance();
-    let mut local = Local::new(SessionId(1), None, now.time());
+    let mut local = Local::new(SessionId(1), None, now.time);
     for first in [100, 200] {
         local.learn_outcome(1, &Change::ReserveLins { count: 2 }, &Outcome::Lin(Lin(first)), now);
     }

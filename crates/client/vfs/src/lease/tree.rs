@@ -166,8 +166,8 @@ impl LeasedTree {
             entries: BTreeMap::new(),
             origin: lin,
             depth: 0,
-            last_used: since.time(),
-            names_expire: since.time(),
+            last_used: since.time,
+            names_expire: since.time,
             extent_misses: 0,
         });
         directory.mode = directory.mode.max(mode);
@@ -365,10 +365,8 @@ impl LeasedTree {
     /// Records that no other session has locks on a file, according to a request that was sent at `sent`.
     pub fn learn_no_foreign_locks(&mut self, lin: Lin, sent: Stamp) {
         let is_leased = self.covered(lin).is_some_and(|covered| self.accepts(covered.directory, sent));
-        if is_leased
-            && self.is_exclusive(lin)
-            && let Some(covered) = self.inodes.get_mut(&lin)
-        {
+        let is_owned = is_leased && self.is_exclusive(lin);
+        if is_owned && let Some(covered) = self.inodes.get_mut(&lin) {
             covered.has_no_foreign_locks = true;
         }
     }

@@ -11,7 +11,6 @@
 
 #[cfg(debug_assertions)]
 mod gate;
-mod outgoing;
 pub mod queue;
 mod replay;
 mod sender;
@@ -23,7 +22,7 @@ use std::collections::{HashMap, HashSet};
 use runtime::Shutdown;
 use rustix::io::Errno;
 use tokio::sync::{Notify, watch};
-use types::{Change, Lin, Timestamp};
+use types::{Change, Lin};
 use wire::Requester;
 
 use self::queue::{Body, Record};
@@ -43,7 +42,7 @@ pub struct Signals {
     has_work: Notify,
     progress: watch::Sender<Progress>,
     /// Makes the sender rescue the log instead of sending it.
-    abandoned: Shutdown,
+    pub abandoned: Shutdown,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -59,14 +58,14 @@ struct Progress {
 #[derive(Default)]
 pub struct Losses {
     /// The first error, which the exit status reports.
-    first: Option<Error>,
+    pub first: Option<Error>,
     /// For each user who has lost a change, the error that the user's next `fsync` of any file reports.
     unreported: HashMap<Option<u32>, Error>,
     inodes: HashMap<Lin, Loss>,
     /// The files whose next `fsync` fails, because what was written under their names is in conflict copies.
     diverted: HashSet<Lin>,
     /// The number of all losses.
-    count: u64,
+    pub count: u64,
     /// Each user's latest error, with the value that `count` had before it.
     latest: HashMap<Option<u32>, (u64, Error)>,
 }
@@ -108,17 +107,9 @@ impl Losses {
         self.count += 1;
     }
 
-    pub const fn count(&self) -> u64 {
-        self.count
-    }
-
     /// Returns the error of a user's latest loss, unless that is among the first `count`.
     pub fn of_user_since(&self, user: Option<u32>, count: u64) -> Option<Error> {
         self.latest.get(&user).filter(|(before, _)| *before >= count).map(|(_, error)| *error)
-    }
-
-    pub const fn first(&self) -> Option<Error> {
-        self.first
     }
 
     /// Returns the error for a user's `fsync` of an inode. A loss is reported once to its user, and once for its inode.
@@ -169,27 +160,7 @@ impl Losses {
 }
 
 impl Vfs {
-    /// Appends a change that has been applied to the leased tree at `time`.
-    pub(crate) fn append(&self, local: &mut Local, body: Body, time: Timestamp, affected: Vec<Lin>) {
-        self.append_for(local, Requester::current(), body, time, affected);
-    }
-
-    /// Like [`Self::append`], in the name of another requester than the current one.
-    pub(crate) fn append_for(
-        &self,
-        local: &mut Local,
-        requester: Option<Requester>,
-        body: Body,
-        time: Timestamp,
-        affected: Vec<Lin>,
-    ) {
-        self.append_record(
-            local,
-            Record { sequence: 0, body, time, requester, affected, is_append: false, claimant: None },
-        );
-    }
-
-    /// Appends a record, ignoring its sequence number.
+    /// Appends a record whose change has been applied to the leased tree, ignoring its sequence number.
     pub(crate) fn append_record(&self, local: &mut Local, record: Record) {
         record.affected.iter().for_each(|lin| self.attributes.invalidate(*lin));
         if let Some(link) = record.added_link() {
@@ -199,10 +170,9 @@ impl Vfs {
         local.log.set_window(self.client.upload_window());
         let was_idle = local.log.age().is_none();
         let time = record.time;
+        let last = local.log.push(record, self.clock.now());
         // A create that absorbs a later change happens at the time of that change.
-        if let Some(Record { body: Body::Change(Change::Create(create)), .. }) =
-            local.log.push(record, self.clock.now())
-        {
+        if let Some(Record { body: Body::Change(Change::Create(create)), .. }) = last {
             local.tree.touch(create.parent, time);
         }
         if was_idle || local.log.is_urgent() {
@@ -212,13 +182,8 @@ impl Vfs {
 
     /// Appends a change that affects no inode, and returns its sequence number.
     pub(crate) fn append_control(&self, local: &mut Local, change: Change) -> u64 {
-        self.append(local, Body::Change(change), self.now(), Vec::new());
+        self.append_record(local, Record::new(Body::Change(change), self.now(), Requester::current(), Vec::new()));
         local.log.appended()
-    }
-
-    /// Has the log rescued instead of sent, from now on.
-    pub(crate) fn abandon_log(&self) {
-        self.signals.abandoned.cancel();
     }
 
     /// Has the log sent up to a record without the usual delay.
@@ -280,7 +245,7 @@ impl Vfs {
     /// Makes all logged changes durable, for an `fsync` of an inode. A sync covers all earlier changes of its user, and none
     /// succeeds once the mount has stopped.
     pub(crate) async fn sync_log(&self, lin: Lin) -> Result<()> {
-        let before = self.local.lock().losses.count();
+        let before = self.local.lock().losses.count;
         let drained = self.drain_changes().await;
         let is_diverted = self.local.lock().losses.diverted.contains(&lin);
         if is_diverted && drained.is_ok() {

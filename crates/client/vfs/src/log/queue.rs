@@ -57,6 +57,11 @@ pub struct Link {
 }
 
 impl Record {
+    /// Returns a record that has no sequence number yet.
+    pub const fn new(body: Body, time: Timestamp, requester: Option<Requester>, affected: Vec<Lin>) -> Self {
+        Self { sequence: 0, body, time, requester, affected, is_append: false, claimant: None }
+    }
+
     /// Returns the inode that it concerns, or 0 if it affects none.
     pub fn lin(&self) -> Lin {
         self.affected.first().copied().unwrap_or(Lin(0))
@@ -93,7 +98,7 @@ impl Record {
     /// Returns an upper bound on the bytes that vary in size, apart from names.
     pub fn bytes(&self) -> usize {
         match &self.body {
-            Body::Write(update) => update.ranges.iter().map(|piece| piece.bytes.len()).sum(),
+            Body::Write(update) => update.length(),
             Body::Change(Change::Create(Create { inode, .. })) => {
                 let xattrs: usize = inode.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
                 inode.size as usize + inode.target.len() + xattrs

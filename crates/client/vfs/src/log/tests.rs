@@ -131,5 +131,5 @@ fn loss_is_reported_once_to_its_user_and_once_for_each_inode() {
     assert_eq!(losses.of(FILE), Some(error), "the file must not replace another yet");
     assert_eq!(losses.report(FILE, Some(1001)), None);
     assert_eq!(losses.of(FILE), None);
-    assert_eq!(losses.first(), Some(error));
+    assert_eq!(losses.first, Some(error));
 }

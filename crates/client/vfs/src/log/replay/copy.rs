@@ -9,6 +9,7 @@ use types::{
 use wire::{ErrorCode, Requester};
 
 use super::COLLISIONS_MAX;
+use super::guard::unless_refused;
 use super::plan::{Kind, conflict_name, make_private};
 use crate::fail_stop::{Location, utc_label};
 use crate::lease::tree::Entry;
@@ -143,28 +144,20 @@ impl super::Replay {
     /// What cannot be copied, such as a directory, is protected under its old name instead.
     async fn copy_to_destination(&mut self, first: Record) -> Result<(), ClientError> {
         let Some(Link { parent, name }) = first.added_link() else { return Ok(()) };
-        let mut new = match self.vfs.describe_copy(&self.session, first.lin()).await {
-            Ok(new) if new.source.is_some() => new,
-            Err(error) if is_transient(&error) => return Err(error),
-            _ => return Ok(()),
-        };
+        let new = unless_refused(self.vfs.describe_copy(&self.session, first.lin()).await)?;
+        let Some(mut new) = new.filter(|new| new.source.is_some()) else { return Ok(()) };
         let origin = Link { parent: new.create.parent, name: std::mem::replace(&mut new.create.name, name) };
         new.create.parent = parent;
         // The file's directory may protect what another client has written since.
         if self.plan.saves_privately || origin.parent != parent {
             make_private(&mut new.create.inode);
         }
-        match new.make(&self.session, *self.copy_time.get_or_insert(self.vfs.now())).await {
-            Ok((copy, link)) => self.vfs.report_conflict(Location::new(copy, Some(link), first.requester), ""),
-            Err(error) if is_transient(&error) => return Err(error),
-            Err(_) => self.vfs.local.lock().lost_names.protect(origin),
+        match unless_refused(new.make(&self.session, *self.copy_time.get_or_insert(self.vfs.now())).await)? {
+            Some((copy, link)) => self.vfs.report_conflict(Location::new(copy, Some(link), first.requester), ""),
+            None => self.vfs.local.lock().lost_names.protect(origin),
         }
         Ok(())
     }
-}
-
-pub fn is_transient(error: &ClientError) -> bool {
-    error.kind() == ErrorKind::Unavailable || error.code() == ErrorCode::NoSession
 }
 
 /// Returns the host and the time, for conflict names.

@@ -1,11 +1,10 @@
 //! What a replay does for the programs that are still running, and believe that nothing has happened.
 
 use client::{ClientError, Parts};
-use types::{AttributeChanges, Change, Lin};
-use wire::Requester;
+use types::{AttributeChanges, Change, ErrorKind, Lin};
+use wire::{ErrorCode, Requester};
 
 use super::Replay;
-use super::copy::is_transient;
 use crate::directory::OpenDirectory;
 use crate::fail_stop::{Location, Names};
 use crate::lease::tree::LeasedTree;
@@ -86,6 +85,9 @@ impl Replay {
 }
 
 /// Turns an error that another attempt would repeat into `None`.
-fn unless_refused<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
-    result.map(Some).or_else(|error| if is_transient(&error) { Err(error) } else { Ok(None) })
+pub fn unless_refused<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::Unavailable || error.code() == ErrorCode::NoSession => Err(error),
+        result => Ok(result.ok()),
+    }
 }

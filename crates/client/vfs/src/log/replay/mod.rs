@@ -25,9 +25,8 @@ use wire::{ErrorCode, Failure, Requester};
 use self::copy::{conflict_tag, into_append, redirect};
 use self::guard::Place;
 use self::plan::{Action, Alias, Kind, Plan, make_private};
-use super::outgoing::{Outgoing, stage};
 use super::queue::{Body, Link, Record};
-use super::sender::{ACTION, RETRY_DELAY};
+use super::sender::{ACTION, Outgoing, RETRY_DELAY, stage};
 use crate::fail_stop::{Cause, LOST_LOCK, Location, Unapplied};
 use crate::file::GrantedLocks;
 use crate::lease::Epoch;
@@ -50,8 +49,9 @@ struct RequestFailure {
     concerns_first: bool,
 }
 
-impl RequestFailure {
-    const fn of_first(error: ClientError) -> Self {
+/// Any request but the one that carries several steps is made for the first.
+impl From<ClientError> for RequestFailure {
+    fn from(error: ClientError) -> Self {
         Self { error, concerns_first: true }
     }
 }
@@ -212,11 +212,7 @@ impl Replay {
         match error.kind() {
             _ if matches!(error.code(), ErrorCode::NoSession | ErrorCode::LogFenced) => return None,
             ErrorKind::Unavailable => self.vfs.report_progress(Some(Errno::IO.into())),
-            ErrorKind::NoSpace => {
-                if now >= *self.full_since.get_or_insert(now) + FULL_WAIT {
-                    return concerns_first.then_some(error);
-                }
-            }
+            ErrorKind::NoSpace if now < *self.full_since.get_or_insert(now) + FULL_WAIT => {}
             _ => return concerns_first.then_some(error),
         }
         tracing::warn!(%error, "cannot replay changes; retrying");
@@ -225,7 +221,7 @@ impl Replay {
     }
 
     async fn send_all(&mut self) -> Result<(), RequestFailure> {
-        Box::pin(self.find_moves()).await.map_err(RequestFailure::of_first)?;
+        Box::pin(self.find_moves()).await?;
         loop {
             self.complete_before(self.steps.front().map(|step| step.record.sequence));
             let Some(Outgoing { record, .. }) = self.steps.front() else { return Ok(()) };
@@ -233,18 +229,13 @@ impl Replay {
             let action = self.plan.action(record);
             match action {
                 Action::Send => Requester::scope_of(requester, Box::pin(self.send())).await?,
-                Action::Copy => {
-                    Requester::scope_of(requester, Box::pin(self.copy())).await.map_err(RequestFailure::of_first)?
-                }
+                Action::Copy => Requester::scope_of(requester, Box::pin(self.copy())).await?,
                 // A server's client is told that its call has failed.
                 Action::Skip if record.added_link().is_some() && self.vfs.can_rescue() => {
-                    Requester::scope_of(requester, Box::pin(self.skip_move()))
-                        .await
-                        .map_err(RequestFailure::of_first)?
+                    Requester::scope_of(requester, Box::pin(self.skip_move())).await?
                 }
                 Action::Skip if Kind::of(record) == Kind::Permissions => {
-                    let restriction = Box::pin(self.restrict(record.lin()));
-                    Requester::scope_of(requester, restriction).await.map_err(RequestFailure::of_first)?;
+                    Requester::scope_of(requester, Box::pin(self.restrict(record.lin()))).await?;
                     self.settle(action);
                 }
                 _ => self.settle(action),
@@ -258,15 +249,15 @@ impl Replay {
             && let Some(link) = record.added_link()
         {
             let user = record.user();
-            Box::pin(self.find_winner(record, &link)).await.map_err(RequestFailure::of_first)?;
-            Box::pin(self.directory_for(link.parent, user)).await.map_err(RequestFailure::of_first)?;
+            Box::pin(self.find_winner(record, &link)).await?;
+            Box::pin(self.directory_for(link.parent, user)).await?;
         }
         let count = self.request_length();
         let staged = stage(&self.session, &mut self.steps, count).await;
         // The records before a write that cannot be staged go first. They may create its file or directory.
         let changes: Vec<_> = self.steps.iter().take(count).map_while(|step| self.change_of(step)).collect();
         if changes.is_empty() {
-            return staged.map_err(RequestFailure::of_first);
+            return Ok(staged?);
         }
         let concerns_first = changes.len() == 1;
         let results = self.session.replay_logged(self.position, changes).await;
@@ -279,11 +270,11 @@ impl Replay {
         };
         if let Some(Outgoing { staged: Some(update), .. }) = self.steps.front_mut()
             && !is_conflict(&failure)
-            && self.session.repair(update, &failure).await.map_err(RequestFailure::of_first)?
+            && self.session.repair(update, &failure).await?
         {
             return Ok(());
         }
-        Err(RequestFailure::of_first(ClientError::Rejected { action: ACTION, failure }))
+        Err(ClientError::Rejected { action: ACTION, failure }.into())
     }
 
     /// Returns how many of the first steps can share a request. A late one goes alone, because it decides the names of the next.
