@@ -141,10 +141,8 @@ impl Mount {
         let config =
             config(&MountOptions { source, read_only: true, allow_other, suid: false, dev: false }, allow_other);
         let filesystem = Backups::new(repository, backups, allow_other, tasks.clone());
-        let mounted = mount_point(path).and_then(|path| {
-            let session = fuser::Session::new(filesystem, &path, &config)?;
-            Self::serve(session, path, tasks)
-        });
+        let serve = |path: PathBuf| Self::serve(fuser::Session::new(filesystem, &path, &config)?, path, tasks);
+        let mounted = mount_point(path).and_then(serve);
         mounted.map_err(|source| MountError { path: path.to_owned(), source })
     }
 
@@ -180,20 +178,15 @@ impl Mount {
     /// would drop that when this process exits. A long outage or `interruption` ends the wait for it. Not cancel-safe.
     pub async fn detach(&mut self, interruption: impl Future<Output = ()> + Send) {
         // After `umount -l`, the path may belong to the next mount.
-        if device_of(&self.path) == self.device {
-            self.unmount_lazily();
-        }
-        if let Some(filesystem) = &self.filesystem {
-            Box::pin(filesystem.write_back_mappings(interruption)).await;
-        }
-    }
-
-    fn unmount_lazily(&mut self) {
-        // Only root may call `umount2`; for other users the library runs `fusermount3 -u -z`.
-        if rustix::mount::unmount(&self.path, UnmountFlags::DETACH).is_err()
+        if device_of(&self.path) == self.device
+// Only root may call `umount2`; for other users the library runs `fusermount3 -u -z`.
+            && rustix::mount::unmount(&self.path, UnmountFlags::DETACH).is_err()
             && let Err(error) = self.unmounter.unmount()
         {
             tracing::error!(path = %self.path.display(), %error, "cannot unmount");
+        }
+        if let Some(filesystem) = &self.filesystem {
+            Box::pin(filesystem.write_back_mappings(interruption)).await;
         }
     }
 }

@@ -27,7 +27,7 @@ const CHECKS_WITHOUT_CONTACT: u32 = 15;
 
 /// A request that is about to run.
 pub(super) struct Call {
-    state: Arc<State>,
+    pub(super) state: Arc<State>,
     id: RequestId,
     thread: u32,
     program: Program,
@@ -38,7 +38,8 @@ pub(super) struct Call {
     is_refused: bool,
     /// The error for an interrupted request.
     interrupted: Errno,
-    signal: Shutdown,
+    /// Cancelled as soon as the calling process receives a signal.
+    pub(super) signal: Shutdown,
 }
 
 impl Filesystem {
@@ -81,11 +82,10 @@ impl Filesystem {
     /// sets Windows ACLs as root once it has checked them, and lets others than the owner set times. It reaches no inode but
     /// those that a confined request has found.
     pub(super) fn caller_or_server(&self, request: &fuser::Request) -> Call {
-        if self.is_server_itself(request) {
-            self.call(request, self.relay(request).map(Requester::attributed))
-        } else {
-            self.caller(request)
+        if !self.is_server_itself(request) {
+            return self.caller(request);
         }
+        self.call(request, self.relay(request).map(Requester::attributed))
     }
 
     /// A client that a file server lets act as root keeps its own group, which is never 0.
@@ -124,9 +124,8 @@ impl Filesystem {
     }
 
     fn call(&self, request: &fuser::Request, requester: Option<Requester>) -> Call {
-        let state = Arc::clone(&self.0);
         Call {
-            state,
+            state: Arc::clone(&self.0),
             id: request.request_id(),
             thread: request.pid(),
             program: self.program(Process::of(request)),
@@ -152,15 +151,6 @@ impl Call {
             relay.uid = clients.account(self.thread);
         }
         self
-    }
-
-    pub(super) fn state(&self) -> Arc<State> {
-        Arc::clone(&self.state)
-    }
-
-    /// Returns a token that is cancelled as soon as the calling process receives a signal.
-    pub(super) fn signal(&self) -> Shutdown {
-        self.signal.clone()
     }
 
     /// Runs a function that does not wait.

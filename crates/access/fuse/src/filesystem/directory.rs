@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
 
-use fuser::{FileAttr, FileType, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
+use fuser::{FileAttr, FileHandle, FileType, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
 use rustix::io::Errno;
 use types::Name;
 use vfs::{CACHE_TTL, DirectoryEntry, DirectoryReader, Result};
@@ -43,7 +43,7 @@ impl State {
     pub(super) async fn list(
         &self,
         ino: INodeNo,
-        handle: fuser::FileHandle,
+        handle: FileHandle,
         offset: u64,
         limit: usize,
     ) -> Result<Listing<DirectoryEntry>> {
@@ -67,7 +67,7 @@ impl State {
     pub(super) async fn list_plus(
         &self,
         ino: INodeNo,
-        handle: fuser::FileHandle,
+        handle: FileHandle,
         offset: u64,
         limit: usize,
     ) -> Result<Listing<Found>> {

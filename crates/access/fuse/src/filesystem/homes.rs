@@ -13,7 +13,7 @@ use types::{Acl, Create, FileKind, Name, NewInode, Protocol};
 use vfs::{Node, Relay, Requester, Result, Stat};
 
 use super::call::Process;
-use super::{Found, State};
+use super::{Lookup, State};
 use crate::convert;
 
 const PRIVATE: u32 = 0o700;
@@ -27,7 +27,7 @@ impl State {
     }
 
     /// Like [`Self::lookup`], in the share's root. It creates the caller's own home if that is missing.
-    pub(super) async fn lookup_home(&self, caller: Process, name: &OsStr) -> Result<Result<Found, Duration>> {
+    pub(super) async fn lookup_home(&self, caller: Process, name: &OsStr) -> Result<Lookup> {
         let root = self.node(INodeNo::ROOT)?;
         let name = convert::name(name)?;
         let stat = match self.vfs.lookup(root, &name).await {

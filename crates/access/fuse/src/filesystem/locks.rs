@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use fuser::{FileHandle, INodeNo, ReplyEmpty, ReplyLock, Request};
+use fuser::{FileHandle, INodeNo, ReplyEmpty, Request};
 use runtime::{Clock, Shutdown};
 use rustix::io::Errno;
 use types::Lock;
@@ -21,6 +21,8 @@ const POLL_MAX: Duration = Duration::from_millis(100);
 /// A request to acquire or release a lock.
 #[derive(Clone, Copy)]
 pub(super) struct LockChange {
+    pub ino: INodeNo,
+    pub fh: FileHandle,
     pub lock: Lock,
     /// As in `fcntl(2)`.
     pub lock_type: i32,
@@ -28,16 +30,10 @@ pub(super) struct LockChange {
 }
 
 impl Filesystem {
-    pub(super) fn change_lock(
-        &self,
-        request: &Request,
-        ino: INodeNo,
-        fh: FileHandle,
-        LockChange { lock, lock_type, wait }: LockChange,
-        reply: ReplyEmpty,
-    ) {
+    pub(super) fn change_lock(&self, request: &Request, change: LockChange, reply: ReplyEmpty) {
+        let LockChange { ino, fh, lock, lock_type, wait } = change;
         let call = self.opener(request, fh);
-        let signal = wait.then(|| call.signal());
+        let signal = wait.then(|| call.signal.clone());
         let user = request.uid().unwrap_or(u32::MAX);
         serve!(call, reply, |fs| {
             let file = fs.files.get(fh)?;
@@ -45,14 +41,6 @@ impl Filesystem {
                 convert::F_UNLCK => fs.vfs.unlock(&file.handle, lock.kind, lock.owner, lock.range).await,
                 _ => fs.lock(ino, &file, lock, user, signal).await,
             }
-        });
-    }
-
-    pub(super) fn test_lock(&self, request: &Request, ino: INodeNo, fh: FileHandle, lock: Lock, reply: ReplyLock) {
-        serve!(self.opener(request, fh), reply, |fs| fs.conflicting_lock(ino, fh, lock).await, |conflict| {
-            let (start, end, lock_type) = conflict.map_or((0, 0, convert::F_UNLCK), convert::lock_reply);
-            // The holder may be on another machine, so there is no process id to report.
-            reply.locked(start, end, lock_type, 0);
         });
     }
 }
@@ -67,6 +55,11 @@ impl State {
             }
             Clock::real().sleep(Duration::from_millis(1)).await;
         }
+    }
+
+    pub(super) async fn conflicting_lock(&self, ino: INodeNo, fh: FileHandle, lock: Lock) -> Result<Option<Lock>> {
+        self.wait_for_releases(ino).await;
+        self.vfs.conflicting_lock(&self.files.get(fh)?.handle, lock).await
     }
 
     /// Acquires a lock for a local user. With a `signal`, it waits for the lock, and fails with `EINTR` once that is cancelled.
@@ -85,10 +78,5 @@ impl State {
             _ => self.invalidate(ino, Stale::AttributesAndPages).await,
         }
         Ok(())
-    }
-
-    async fn conflicting_lock(&self, ino: INodeNo, fh: FileHandle, lock: Lock) -> Result<Option<Lock>> {
-        self.wait_for_releases(ino).await;
-        self.vfs.conflicting_lock(&self.files.get(fh)?.handle, lock).await
     }
 }

@@ -8,7 +8,6 @@ mod inodes;
 mod locks;
 mod mappings;
 mod open;
-mod real_name;
 mod recycle;
 mod reply;
 mod requests;
@@ -24,14 +23,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use fuser::{FileAttr, Generation, INodeNo, Notifier, RequestId};
+use fuser::{FileAttr, FileHandle, Generation, INodeNo, Notifier, RequestId};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use runtime::{Clock, OnError, Shutdown, Tasks};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 use types::{AttributeChanges, Export, FileKind, Name, RenameMode};
-use vfs::{DirectoryReader, FileHandle, NewFile, Node, Result, Stat, StatFs, Vfs, WriteMode};
+use vfs::{DirectoryReader, NewFile, Node, Result, Stat, StatFs, Vfs, WriteMode};
 
 use self::call::{Process, RecentGroups};
 use self::inodes::{KernelInodes, Location, Stale};
@@ -91,24 +90,24 @@ impl<T> Handles<T> {
         Self { next: AtomicU64::new(1), open: Mutex::default() }
     }
 
-    pub fn insert(&self, value: T) -> fuser::FileHandle {
+    pub fn insert(&self, value: T) -> FileHandle {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         self.open.lock().insert(number, Arc::new(value));
-        fuser::FileHandle(number)
+        FileHandle(number)
     }
 
-    pub fn get(&self, handle: fuser::FileHandle) -> Result<Arc<T>> {
+    pub fn get(&self, handle: FileHandle) -> Result<Arc<T>> {
         Ok(self.open.lock().get(&handle.0).cloned().ok_or(Errno::BADF)?)
     }
 
-    pub fn remove(&self, handle: fuser::FileHandle) -> Result<Arc<T>> {
+    pub fn remove(&self, handle: FileHandle) -> Result<Arc<T>> {
         Ok(self.open.lock().remove(&handle.0).ok_or(Errno::BADF)?)
     }
 }
 
 /// An open file description, with the flags that it was opened with.
 struct OpenFile {
-    handle: FileHandle,
+    handle: vfs::FileHandle,
     flags: OFlags,
     /// Whether it is meant for writing only or for reading once, and the kernel keeps the page cache coherent with I/O that bypasses
     /// it, as Linux 6.6 and later do.
@@ -139,6 +138,9 @@ impl OpenFile {
         }
     }
 }
+
+/// The entry for a name, or how long its absence may be cached.
+type Lookup = Result<Found, Duration>;
 
 /// A name's inode, as the kernel may cache it.
 struct Found {
@@ -218,8 +220,10 @@ impl State {
         }
     }
 
-    /// Returns the entry for a name, or how long its absence may be cached.
-    async fn lookup(self: &Arc<Self>, thread: u32, parent: INodeNo, name: &OsStr) -> Result<Result<Found, Duration>> {
+    async fn lookup(self: &Arc<Self>, caller: Process, parent: INodeNo, name: &OsStr, is_home: bool) -> Result<Lookup> {
+        if is_home {
+            return Box::pin(self.lookup_home(caller, name)).await;
+        }
         let parent = self.node(parent)?;
         // `open_by_handle_at` and the kernel's NFS server look these up.
         let node = match name.as_bytes() {
@@ -227,17 +231,15 @@ impl State {
             b".." => Box::pin(self.vfs.parent(parent)).await?,
             _ => {
                 let name = convert::name(name)?;
-                return match self.lookup_for(thread, parent, &name).await.map_err(in_removed_directory) {
+                return match self.lookup_for(caller.thread, parent, &name).await.map_err(in_removed_directory) {
                     Ok(stat) => {
                         self.drop_former_entry(&stat, parent).await;
                         self.found(parent, &name, stat).await.map(Ok)
                     }
+                    Err(error) if error.0 != Errno::NOENT => Err(error),
                     // The kernel would not notice that another spelling is created.
-                    Err(error) if error.0 == Errno::NOENT && !self.other_spellings(&name).is_empty() => {
-                        Ok(Err(Duration::ZERO))
-                    }
-                    Err(error) if error.0 == Errno::NOENT => Ok(Err(self.vfs.name_ttl(parent, &name, None))),
-                    Err(error) => Err(error),
+                    Err(_) if !self.other_spellings(&name).is_empty() => Ok(Err(Duration::ZERO)),
+                    Err(_) => Ok(Err(self.vfs.name_ttl(parent, &name, None))),
                 };
             }
         };
@@ -250,10 +252,8 @@ impl State {
     async fn drop_former_entry(&self, stat: &Stat, parent: Node) {
         let Ok(ino) = self.numbers.number(stat.node) else { return };
         let Some(former) = self.inodes.location(ino).filter(|former| former.parent != parent) else { return };
-        let (Some(notifier), Ok(former_parent)) = (self.notifier.get().cloned(), self.numbers.number(former.parent))
-        else {
-            return;
-        };
+        let Ok(former_parent) = self.numbers.number(former.parent) else { return };
+        let Some(notifier) = self.notifier.get().cloned() else { return };
         let invalidate = move || notifier.inval_entry(former_parent, OsStr::from_bytes(former.name.as_bytes()));
         // The caller may hold the lock that this needs. The kernel's second attempt then finds the entry gone.
         let _ = Clock::real().timeout(INVALIDATION_WAIT_MAX, runtime::blocking(invalidate)).await;
@@ -300,10 +300,8 @@ impl State {
         // This waits for the directory, which the rename still has locked. It fails only if the name is no longer cached.
         self.tasks.spawn_blocking("expire a name", OnError::Log, move || {
             let name = OsStr::from_bytes(name.as_bytes());
-            if notifier
-                .expire_entry(parent, name)
-                .is_err_and(|error| error.raw_os_error() != Some(Errno::NOENT.raw_os_error()))
-            {
+            let expired = notifier.expire_entry(parent, name);
+            if expired.is_err_and(|error| error.raw_os_error() != Some(Errno::NOENT.raw_os_error())) {
                 let _ = notifier.inval_entry(parent, name);
             }
         });
@@ -325,13 +323,19 @@ impl State {
             self.invalidate(self.numbers.number(node)?, Stale::Attributes).await;
         }
         self.vfs.write(&file.handle, mode, data).await?;
-        if syncs {
-            self.vfs.sync(&file.handle).await?;
-        }
-        Ok(())
+        if syncs { self.vfs.sync(&file.handle).await } else { Ok(()) }
     }
 
-    async fn release(&self, ino: INodeNo, handle: fuser::FileHandle) -> Result<()> {
+    async fn clone_range(&self, from: (FileHandle, u64), to: (FileHandle, u64), length: u64) -> Result<u64> {
+        let source = &self.files.get(from.0)?.handle;
+        let target = &self.files.get(to.0)?.handle;
+        if let Some((clients, client)) = self.clients.as_ref().zip(source.opener().and_then(|opener| opener.relay)) {
+            clients.note_copy(client, source.node().lin);
+        }
+        self.vfs.clone_range((source, from.1), (target, to.1), length).await
+    }
+
+    async fn release(&self, ino: INodeNo, handle: FileHandle) -> Result<()> {
         if let Ok(file) = self.files.remove(handle) {
             self.inodes.release(ino, file.is_writer());
             self.vfs.release(&file.handle).await;
@@ -362,7 +366,7 @@ impl State {
         }
     }
 
-    async fn get_attributes(&self, ino: INodeNo, handle: Option<fuser::FileHandle>) -> Result<FileAttr> {
+    async fn get_attributes(&self, ino: INodeNo, handle: Option<FileHandle>) -> Result<FileAttr> {
         // A request with a handle is only the kernel's revalidation before a read. Samba keeps the times of open files itself.
         if handle.is_none() && !self.is_for_server {
             self.vfs.settle_times(self.node(ino)?).await;
@@ -385,15 +389,14 @@ impl State {
     async fn set_attributes(
         &self,
         ino: INodeNo,
-        handle: Option<fuser::FileHandle>,
+        handle: Option<FileHandle>,
         mut changes: AttributeChanges,
         caller: Process,
         clears_set_id: bool,
     ) -> Result<FileAttr> {
         let node = self.node(ino)?;
         if self.keep_group(node, &mut changes, caller).await? {
-            let stat = self.stat(ino).await?;
-            return self.report(ino, &stat).await;
+            return self.report(ino, &self.stat(ino).await?).await;
         }
         // The kernel announces `fallocate` and `copy_file_range` on a privileged file with an empty request, for which it has
         // checked no permission: `chown(file, -1, -1)` looks the same.

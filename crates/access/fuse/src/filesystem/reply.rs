@@ -17,7 +17,7 @@ const FREE_INODES: u64 = 1 << 30;
 macro_rules! serve {
     ($call:expr, $reply:ident, |$state:ident| $operation:expr, |$value:pat_param| $respond:expr) => {{
         let call = $call;
-        let $state = call.state();
+        let $state = std::sync::Arc::clone(&call.state);
         #[allow(unused_variables, reason = "only some responses need the state")]
         call.run(async move { $operation }, move |$state, result: vfs::Result<_>| match result {
             Ok($value) => $respond,

@@ -61,19 +61,11 @@ impl fuser::Filesystem for Filesystem {
         let is_home = self.0.has_homes_in(parent);
         // Samba examines the directory of a share as root.
         let call = if is_home { self.caller_or_server(request) } else { self.caller(request) };
-        serve!(
-            call,
-            reply,
-            |fs| match is_home {
-                true => Box::pin(fs.lookup_home(caller, &name)).await,
-                false => fs.lookup(caller.thread, parent, &name).await,
-            },
-            |result| match result {
-                Ok(found) => entry(fs, &found, reply),
-                Err(Duration::ZERO) => reply.error(fuser::Errno::ENOENT),
-                Err(ttl) => reply.entry(&ttl, &convert::NEGATIVE_ENTRY, GENERATION),
-            }
-        );
+        serve!(call, reply, |fs| fs.lookup(caller, parent, &name, is_home).await, |result| match result {
+            Ok(found) => entry(fs, &found, reply),
+            Err(Duration::ZERO) => reply.error(fuser::Errno::ENOENT),
+            Err(ttl) => reply.entry(&ttl, &convert::NEGATIVE_ENTRY, GENERATION),
+        });
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
@@ -115,9 +107,7 @@ impl fuser::Filesystem for Filesystem {
                 let set = Box::pin(fs.set_attributes(ino, fh, changes, caller, clears_set_id));
                 fs.change(Some(fs.node(ino)?), set).await
             },
-            |attr| {
-                reply.attr(&CACHE_TTL, &attr);
-            }
+            |attr| reply.attr(&CACHE_TTL, &attr)
         );
     }
 
@@ -426,7 +416,12 @@ impl fuser::Filesystem for Filesystem {
         _: u32,
         reply: ReplyLock,
     ) {
-        self.test_lock(request, ino, fh, convert::lock(owner, start, end, lock_type), reply);
+        let lock = convert::lock(owner, start, end, lock_type);
+        serve!(self.opener(request, fh), reply, |fs| fs.conflicting_lock(ino, fh, lock).await, |conflict| {
+            let (start, end, lock_type) = conflict.map_or((0, 0, convert::F_UNLCK), convert::lock_reply);
+            // The holder may be on another machine, so there is no process id to report.
+            reply.locked(start, end, lock_type, 0);
+        });
     }
 
     fn setlk(
@@ -443,7 +438,7 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyEmpty,
     ) {
         let lock = convert::lock(owner, start, end, lock_type);
-        self.change_lock(request, ino, fh, LockChange { lock, lock_type, wait }, reply);
+        self.change_lock(request, LockChange { ino, fh, lock, lock_type, wait }, reply);
     }
 
     fn flock(
@@ -458,7 +453,7 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyEmpty,
     ) {
         let lock = Lock { kind: LockKind::Whole, ..convert::lock(owner, 0, u64::MAX, lock_type) };
-        self.change_lock(request, ino, fh, LockChange { lock, lock_type, wait }, reply);
+        self.change_lock(request, LockChange { ino, fh, lock, lock_type, wait }, reply);
     }
 
     fn fallocate(
@@ -502,24 +497,11 @@ impl fuser::Filesystem for Filesystem {
         _: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        serve!(
-            self.opener(request, to).changing(),
-            reply,
-            |fs| {
-                let source = fs.files.get(from)?;
-                let target = fs.files.get(to)?;
-                if let Some((clients, client)) =
-                    fs.clients.as_ref().zip(source.handle.opener().and_then(|opener| opener.relay))
-                {
-                    clients.note_copy(client, source.handle.node().lin);
-                }
-                fs.vfs.clone_range((&source.handle, from_offset), (&target.handle, to_offset), length).await
-            },
-            |copied| {
-                fs.inodes.extend(to_ino, to_offset.saturating_add(copied));
-                reply.written(copied as u32);
-            }
-        );
+        let call = self.opener(request, to).changing();
+        serve!(call, reply, |fs| fs.clone_range((from, from_offset), (to, to_offset), length).await, |copied| {
+            fs.inodes.extend(to_ino, to_offset.saturating_add(copied));
+            reply.written(copied as u32);
+        });
     }
 }
 

@@ -2,6 +2,7 @@
 //! spellings of names.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 
 use bytes::Bytes;
 use fuser::INodeNo;
@@ -13,6 +14,10 @@ use vfs::{NewFile, Node, Relay, Requester, Result, View, WINDOWS_ACL};
 use super::State;
 use super::call::Process;
 use super::inodes::Stale;
+
+/// Samba's `glusterfs_fuse` module reads this extended attribute of a directory, with a name appended, to learn the case in which
+/// that is stored. Samba would otherwise read the whole directory whenever it misses a name, as it does before every creation.
+const REAL_NAME_PREFIX: &str = "glusterfs.get_real_filename:";
 
 /// Samba creates everything writable for all, and relies on the Windows ACL. A default ACL overrides this umask.
 const UMASK: u32 = 0o002;
@@ -69,9 +74,8 @@ impl State {
     /// Checks the access lists for the client, if any, on whose behalf a file server acts by its own authority.
     async fn check_client(&self, node: Node, wanted: Permissions) -> Result<()> {
         let relay = Requester::current().and_then(|requester| requester.relay).filter(|relay| !relay.is_confined);
-        let (Some(relay @ Relay { uid: Some(uid), .. }), Some(export)) = (relay, self.export.clone()) else {
-            return Ok(());
-        };
+        let Some(relay @ Relay { uid: Some(uid), .. }) = relay else { return Ok(()) };
+        let Some(export) = self.export.clone() else { return Ok(()) };
         let credentials = self.groups.of_account(uid);
         let client = Requester { export, credentials, relay: Some(Relay { is_confined: true, ..relay }), caller: None };
         client.scope(Box::pin(self.vfs.check_limit(node, wanted))).await
@@ -141,19 +145,37 @@ impl State {
         }
         Ok(name.clone())
     }
+
+    /// Returns the name that a request for an extended attribute asks about, if it has the [`REAL_NAME_PREFIX`].
+    pub(super) fn asked_name(&self, attribute: &OsStr) -> Option<String> {
+        attribute.to_str()?.strip_prefix(REAL_NAME_PREFIX).filter(|_| self.is_for_server).map(str::to_owned)
+    }
+
+    /// Returns the stored name as a C string. `EOPNOTSUPP` makes Samba read the directory; it takes any other error for absence.
+    pub(super) async fn real_name(&self, directory: INodeNo, name: &str) -> Result<Vec<u8>> {
+        // `catia` does not translate its substitutes in this request.
+        if name.contains(|letter| ('\u{f020}'..='\u{f027}').contains(&letter)) {
+            return Err(Errno::OPNOTSUPP.into());
+        }
+        match self.vfs.find_ignoring_case(self.node(directory)?, name).await {
+            Ok(None) => Err(Errno::NODATA.into()),
+            // Beyond ASCII, Samba pairs fewer letters than Unicode does, so it must decide itself.
+            Ok(Some(found)) if found.as_bytes().eq_ignore_ascii_case(name.as_bytes()) => {
+                Ok([found.as_bytes(), b"\0"].concat())
+            }
+            _ => Err(Errno::OPNOTSUPP.into()),
+        }
+    }
 }
 
 /// Clients send composed characters (NFC), and Macs have stored decomposed ones (NFD) through other protocols.
 fn other_spellings(name: &str) -> BTreeSet<String> {
     let composed = ComposingNormalizerBorrowed::new_nfc().normalize(name);
     let decomposed = DecomposingNormalizerBorrowed::new_nfd().normalize(name);
+    // Release 0.2.0 stored a name as Macs send it.
+    let private_use = |form: &str| form.chars().map(private_use_letter).collect();
     let forms = [name, &*composed, &*decomposed].into_iter();
     forms.flat_map(|form| [form.to_owned(), private_use(form)]).filter(|spelling| spelling != name).collect()
-}
-
-/// Returns a name as Macs send it. Release 0.2.0 stored it like that.
-fn private_use(name: &str) -> String {
-    name.chars().map(private_use_letter).collect()
 }
 
 fn private_use_letter(letter: char) -> char {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fuser::{Errno, FileAttr, Generation, INodeNo, ReplyDirectoryPlus};
+use fuser::{Errno, FileAttr, FileHandle, Generation, INodeNo, ReplyDirectoryPlus};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use repo::{Backup, BackupInfo, EntryRow, InodeRecord, RepoError, Repository, RowStream};
@@ -29,7 +29,7 @@ const LIN_MASK: u64 = (1 << LIN_BITS) - 1;
 /// Backups whose tables stay open.
 const OPEN_BACKUPS_MAX: usize = 4;
 
-type Result<T> = std::result::Result<T, Errno>;
+type Result<T, E = Errno> = std::result::Result<T, E>;
 
 #[derive(Clone)]
 pub struct Backups(Arc<State>);
@@ -151,14 +151,13 @@ impl State {
     /// Reads from the tables of an inode's backup, again if they have been pruned.
     async fn query<T, F>(&self, ino: INodeNo, read: impl Fn(Backup, Lin) -> F) -> Result<T>
     where
-        F: Future<Output = std::result::Result<T, RepoError>>,
+        F: Future<Output = Result<T, RepoError>>,
     {
         let (backup, lin) = self.locate(ino)?;
-        let error = match Box::pin(read(backup, lin)).await {
+        match Box::pin(read(backup, lin)).await {
             Ok(value) => return Ok(value),
-            Err(error) => error,
-        };
-        self.recover(ino, error).await?;
+            Err(error) => self.recover(ino, error).await?,
+        }
         let (backup, lin) = self.locate(ino)?;
         Box::pin(read(backup, lin)).await.map_err(io_error)
     }
@@ -176,12 +175,10 @@ impl State {
         Ok(convert::file_attr(ino, &inode.attributes(Lin(ino.0 & LIN_MASK)), inode.device()))
     }
 
-    async fn lookup(&self, parent: INodeNo, name: Result<Name>) -> Result<FileAttr> {
-        let name = name?;
+    async fn lookup(&self, parent: INodeNo, name: &Name) -> Result<FileAttr> {
         if let Some(top) = self.top.get(&parent.0) {
-            return self.attr(*top.entries.get(&name).ok_or(Errno::ENOENT)?).await;
+            return self.attr(*top.entries.get(name).ok_or(Errno::ENOENT)?).await;
         }
-        let name = &name;
         let row = self.query(parent, move |backup, lin| async move { backup.entry(lin, name).await }).await?;
         let entry = row.and_then(|row| row.entry);
         self.attr(sibling(parent, entry.ok_or(Errno::ENOENT)?.lin)?).await
@@ -193,19 +190,18 @@ impl State {
         Ok(Arc::new(FileReader::open(&backup, lin, size, &self.blocks).map_err(io_error)?))
     }
 
-    async fn open(&self, ino: INodeNo) -> Result<fuser::FileHandle> {
+    async fn open(&self, ino: INodeNo) -> Result<FileHandle> {
         let reader = self.reader(ino).await?;
         Ok(self.files.insert(Mutex::new(reader)))
     }
 
-    async fn read(&self, ino: INodeNo, handle: fuser::FileHandle, offset: u64, length: u32) -> Result<Vec<u8>> {
+    async fn read(&self, ino: INodeNo, handle: FileHandle, offset: u64, length: u32) -> Result<Vec<u8>> {
         let file = self.files.get(handle).map_err(convert::errno)?;
         let reader = Arc::clone(&*file.lock());
-        let error = match reader.read(offset, length).await {
+        match reader.read(offset, length).await {
             Ok(bytes) => return Ok(bytes),
-            Err(error) => error,
-        };
-        self.recover(ino, error).await?;
+            Err(error) => self.recover(ino, error).await?,
+        }
         let reader = self.reader(ino).await?;
         *file.lock() = Arc::clone(&reader);
         reader.read(offset, length).await.map_err(io_error)
@@ -223,20 +219,12 @@ impl State {
         Ok(Cursor { offset: 0, next: Some((Bytes::from_static(b"."), ino)), known: known.into_iter(), rows })
     }
 
-    async fn list(
-        &self,
-        ino: INodeNo,
-        handle: fuser::FileHandle,
-        offset: u64,
-        reply: &mut ReplyDirectoryPlus,
-    ) -> Result<()> {
+    async fn list(&self, ino: INodeNo, handle: FileHandle, offset: u64, reply: &mut ReplyDirectoryPlus) -> Result<()> {
         let directory = self.directories.get(handle).map_err(convert::errno)?;
         let mut saved = directory.lock().await;
         // Taken, so that a failed request does not leave a cursor that has skipped entries.
-        let mut cursor = match saved.take().filter(|cursor| cursor.offset <= offset) {
-            Some(cursor) => cursor,
-            None => self.rewind(ino).await?,
-        };
+        let usable = saved.take().filter(|cursor| cursor.offset <= offset);
+        let mut cursor = if let Some(cursor) = usable { cursor } else { self.rewind(ino).await? };
         while let Some((name, child)) = cursor.next.clone() {
             if cursor.offset >= offset {
                 let attr = self.attr(child).await?;

@@ -8,6 +8,7 @@ use fuser::{
     Errno, FileHandle, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, ReplyAttr,
     ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyXattr, Request,
 };
+use repo::InodeRecord;
 use runtime::OnError;
 
 use super::{Backups, Result, State, TTL};
@@ -40,7 +41,7 @@ impl fuser::Filesystem for Backups {
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let name = convert::name(name).map_err(convert::errno);
-        serve!(self, reply, |fs| fs.lookup(parent, name).await, |attr| reply.entry(&TTL, &attr, Generation(0)));
+        serve!(self, reply, |fs| fs.lookup(parent, &name?).await, |attr| reply.entry(&TTL, &attr, Generation(0)));
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
@@ -102,18 +103,13 @@ impl fuser::Filesystem for Backups {
 
     fn getxattr(&self, _: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let name = convert::bytes(name);
-        serve!(
-            self,
-            reply,
-            |fs| fs.inode(ino).await?.xattrs.into_iter().find(|(key, _)| *key == name).ok_or(Errno::ENODATA),
-            |(_, value)| xattr(reply, &value, size)
-        );
+        let find =
+            move |inode: InodeRecord| inode.xattrs.into_iter().find(|(key, _)| *key == name).ok_or(Errno::ENODATA);
+        serve!(self, reply, |fs| find(fs.inode(ino).await?), |(_, value)| xattr(reply, &value, size));
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let is_root = request.uid() == Some(0);
-        serve!(self, reply, |fs| fs.inode(ino).await, |inode| {
-            xattr_names(reply, &inode.xattrs, is_root, size);
-        });
+        serve!(self, reply, |fs| fs.inode(ino).await, |inode| xattr_names(reply, &inode.xattrs, is_root, size));
     }
 }
