@@ -25,20 +25,15 @@ const RELEASES_PER_PROPOSAL: usize = 256;
 const WINDOW: u64 = 1024;
 
 /// Why an operation of a [`ClientSession`] failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::From)]
 pub enum SessionError {
     /// The session has expired, or another node has resumed it.
     Lost,
     /// Another owner holds this conflicting lock.
     Locked(Lock),
     /// Any other reason. After `EAGAIN`, the outcome is unknown.
+    #[from]
     Failed(Error),
-}
-
-impl From<Error> for SessionError {
-    fn from(error: Error) -> Self {
-        Self::Failed(error)
-    }
 }
 
 /// A client's session. While it holds locks, it must be used at least every [`types::LOCK_LEASE`].
@@ -81,10 +76,8 @@ impl Gateway {
     /// Opens a session for a client.
     pub async fn open_session(&self, label: &str) -> Result<ClientSession> {
         let open = || self.state.propose_for(OWNER, Operation::OpenSession { label: label.to_owned() });
-        match retry(&self.options.clock, open).await? {
-            Outcome::Session(id) => Ok(self.client_session(id, 1)),
-            _ => Err(Errno::IO.into()),
-        }
+        let Outcome::Session(id) = retry(&self.options.clock, open).await? else { return Err(Errno::IO.into()) };
+        Ok(self.client_session(id, 1))
     }
 
     /// Returns the live sessions of clients whose labels start with `prefix`, oldest first.
@@ -92,7 +85,8 @@ impl Gateway {
         let is_match = move |session: &SessionState| {
             session.owner == Some(OWNER) && !session.has_expired && session.label.starts_with(&prefix)
         };
-        self.read(move |view| Ok(view.find_sessions(&is_match)?)).await
+        self.catch_up().await?;
+        self.state.read_local(move |view| view.find_sessions(&is_match)).await.map_err(errno)
     }
 
     /// Takes over a session from the node that has used it so far.
@@ -104,10 +98,9 @@ impl Gateway {
     }
 
     fn client_session(&self, id: SessionId, next_sequence: u64) -> ClientSession {
-        let clock = self.options.clock.clone();
         ClientSession {
             state: self.state.clone(),
-            clock,
+            clock: self.options.clock.clone(),
             id,
             next_sequence,
             releases: VecDeque::new(),

@@ -40,13 +40,8 @@ pub struct AddressLease {
 
 impl AddressLease {
     fn new(clock: Clock) -> Self {
-        Self {
-            until: Arc::default(),
-            ended: Shutdown::default(),
-            clock,
-            connections: Arc::default(),
-            _connection: None,
-        }
+        let ended = Shutdown::default();
+        Self { until: Arc::default(), ended, clock, connections: Arc::default(), _connection: None }
     }
 
     /// Returns a clone that, for as long as it exists, has a connection recorded for the next holder to reset.
@@ -71,10 +66,8 @@ impl AddressLease {
 
     /// Runs `work` until it finishes, or until the lease, if there is one, ends.
     pub async fn unless_ended<T>(lease: Option<&Self>, work: impl Future<Output = T>) -> Option<T> {
-        match lease {
-            Some(lease) => lease.ended.unless_cancelled(work).await,
-            None => Some(work.await),
-        }
+        let Some(lease) = lease else { return Some(work.await) };
+        lease.ended.unless_cancelled(work).await
     }
 
     /// Runs a call that has arrived on a connection with this lease.
@@ -137,10 +130,8 @@ impl Gateway {
             let client = SocketAddr::new(peer.ip().to_canonical(), peer.port());
             return Ok(Some(lease.for_connection((local.port(), client))));
         }
-        match self.state.peek(|view| view.record::<FloatingAddress>(&ip.to_string())).map_err(crate::errno)? {
-            Some(_) => Err(Errno::ADDRNOTAVAIL.into()),
-            None => Ok(None),
-        }
+        let floating = self.state.peek(|view| view.record::<FloatingAddress>(&ip.to_string())).map_err(crate::errno)?;
+        if floating.is_some() { Err(Errno::ADDRNOTAVAIL.into()) } else { Ok(None) }
     }
 }
 

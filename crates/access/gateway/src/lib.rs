@@ -83,7 +83,8 @@ impl Gateway {
     /// # Errors
     /// `EAGAIN` or `EIO`.
     pub async fn exports(&self) -> Result<Vec<Export>> {
-        let exports = self.read(|view| Ok(view.records::<Export>()?)).await?;
+        self.catch_up().await?;
+        let exports = self.state.read_local(|view| view.records::<Export>()).await.map_err(errno)?;
         Ok(exports.into_iter().map(|stored| stored.value).collect())
     }
 
@@ -200,10 +201,8 @@ impl Gateway {
 
     /// Commits all buffered writes. Those that fail are dropped, and change the write verifier.
     pub async fn flush(&self) {
-        let files = self.files.lock().await.clone();
-        if let Some(files) = files {
-            let _ = files.vfs.flush_all().await;
-        }
+        let Some(files) = self.files.lock().await.clone() else { return };
+        let _ = files.vfs.flush_all().await;
     }
 
     /// Returns whether this node knows that a client's session has ended.
@@ -213,11 +212,8 @@ impl Gateway {
 
     /// Commits buffered writes and closes the session.
     pub async fn shutdown(&self) -> Result<()> {
-        let files = self.files.lock().await.clone();
-        match files {
-            Some(files) => files.vfs.shutdown().await,
-            None => Ok(()),
-        }
+        let Some(files) = self.files.lock().await.clone() else { return Ok(()) };
+        files.vfs.shutdown().await
     }
 
     /// Returns the options with which a client reaches this node.
@@ -230,23 +226,13 @@ impl Gateway {
         let tasks = self.tasks().child("session");
         let stop = CancelOnDrop(tasks.shutdown());
         let client = Client::connect(Options { tasks: tasks.clone(), ..self.options.clone() }).await?;
-        let vfs =
-            Vfs::new(client.clone(), session_label(self.state.node), FrontEnd::NfsServer, clock.clone(), tasks.clone())
-                .await?;
+        let label = session_label(self.state.node);
+        let vfs = Vfs::new(client.clone(), label, FrontEnd::NfsServer, clock.clone(), tasks.clone()).await?;
         vfs.forbid_new_sessions();
         let files = Arc::new(OpenFiles::new(vfs, client, clock.clone(), seed.u64(), stop));
         let closing = OpenFiles::close_idle_periodically(Arc::downgrade(&files), clock.clone(), tasks.shutdown());
         tasks.spawn("idle files", OnError::Log, closing);
         Ok(files)
-    }
-
-    /// Reads the current state. Afterwards the local state is current too.
-    async fn read<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(namespace::View) -> Result<T, ClusterError> + Send + 'static,
-    ) -> Result<T> {
-        self.catch_up().await?;
-        self.state.read_local(read).await.map_err(errno)
     }
 
     /// Makes the local state current, which [`Access`] relies on.
@@ -261,10 +247,7 @@ impl Gateway {
 }
 
 /// Repeats a request while the cluster is unavailable.
-async fn retry<T, F>(clock: &Clock, mut request: impl FnMut() -> F) -> Result<T>
-where
-    F: Future<Output = Result<T, ClusterError>>,
-{
+async fn retry<T, F: Future<Output = Result<T, ClusterError>>>(clock: &Clock, request: impl Fn() -> F) -> Result<T> {
     let deadline = clock.now() + RETRY_TIMEOUT;
     loop {
         match Box::pin(request()).await.map_err(errno) {

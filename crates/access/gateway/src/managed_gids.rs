@@ -46,12 +46,8 @@ pub struct ManagedGids {
 
 impl ManagedGids {
     pub fn new(clock: Clock) -> Self {
-        Self {
-            clock,
-            lookup: Arc::new(nss_groups),
-            lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
-            users: Mutex::default(),
-        }
+        let lookups = Arc::new(Semaphore::new(LOOKUPS_MAX));
+        Self { clock, lookup: Arc::new(nss_groups), lookups, users: Mutex::default() }
     }
 
     /// Returns a user's groups; none if the host does not know the user.

@@ -17,7 +17,7 @@ use types::{
     Acl, Actor, AttributeChanges, Create, Credentials, FileAccess, FileAuditor, FileKind, Lin, Name, Permissions,
     Removal, RenameMode, Subject,
 };
-use vfs::{DirectoryEntry, Error, NewFile, Node, Result, SNAPSHOT_DIRECTORY, Stat, Vfs, View, WriteMode};
+use vfs::{Error, Listing, NewFile, Node, Result, SNAPSHOT_DIRECTORY, Stat, Vfs, View, WriteMode};
 use wire::Requester;
 
 use self::reads::Rows;
@@ -168,27 +168,18 @@ impl Access {
     }
 
     /// Returns up to `limit` entries of a directory from [`Self::open_directory`], and whether more follow.
-    pub async fn list(
-        &self,
-        directory: &Stat,
-        after: Option<&Name>,
-        limit: u32,
-    ) -> Result<(Vec<DirectoryEntry>, bool)> {
+    pub async fn list(&self, directory: &Stat, after: Option<&Name>, limit: u32) -> Result<Listing> {
         self.vfs().list(directory.node, after, limit).await
     }
 
     /// Reads up to `length` bytes of a regular file, and returns them in parts, with attributes that are no newer.
     pub async fn read(&self, node: Node, offset: u64, length: u32) -> Result<(Stat, Vec<Bytes>)> {
         let stat = regular_file(self.stat_for(node, Need::Read).await?)?;
-        let data = match stat.attributes.size.saturating_sub(offset).min(length.into()) {
-            0 => Vec::new(),
-            length => {
-                if offset == 0 {
-                    self.load_content(&stat).await?;
-                }
-                self.files.read(&stat, offset, length as u32).await?
-            }
-        };
+        let length = stat.attributes.size.saturating_sub(offset).min(length.into()) as u32;
+        if offset == 0 && length > 0 {
+            self.load_content(&stat).await?;
+        }
+        let data = if length == 0 { Vec::new() } else { self.files.read(&stat, offset, length).await? };
         if self.caller.audits_reads {
             self.audit(node, false);
         }
@@ -252,9 +243,7 @@ impl Access {
 
     async fn prepare_create(&self, parent: Node, name: Bytes, new: NewFile) -> Result<Create> {
         let name = new_name(name)?;
-        if parent.view != View::Head {
-            return Err(Errno::ROFS.into());
-        }
+        parent.writable()?;
         let (directory, default_acl) = self.with_acl(parent, Acl::DEFAULT).await?;
         Ok(new.into_create(&directory, default_acl, name))
     }
@@ -312,9 +301,7 @@ impl Access {
 
     /// Returns the current attributes of a regular file that the caller may write.
     pub async fn writable_file(&self, node: Node) -> Result<Stat> {
-        if node.view != View::Head {
-            return Err(Errno::ROFS.into());
-        }
+        node.writable()?;
         regular_file(self.stat_for(node, Need::Write).await?)
     }
 

@@ -15,10 +15,7 @@ use crate::{errno, retry};
 const EXTENTS_MAX: usize = 256;
 
 /// A read of the state, which may be repeated on a newer view.
-pub(super) trait Query<T>:
-    FnOnce(namespace::View) -> Result<T, Failure> + Clone + Send + Sync + 'static
-{
-}
+pub trait Query<T>: FnOnce(namespace::View) -> Result<T, Failure> + Clone + Send + Sync + 'static {}
 
 impl<T, F: FnOnce(namespace::View) -> Result<T, Failure> + Clone + Send + Sync + 'static> Query<T> for F {}
 
@@ -68,10 +65,8 @@ impl Access {
     pub(super) async fn with_acl(&self, node: Node, name: &'static [u8]) -> Result<(Attributes, Option<Bytes>)> {
         self.read_state(node, Rows::OfInode, move |view| {
             let attributes = view.attributes(node.lin)?;
-            let acl = match attributes.xattrs {
-                0 => None,
-                _ => control::optional(view.xattr(node.lin, &Bytes::from_static(name)))?,
-            };
+            let acl =
+                if attributes.xattrs == 0 { None } else { control::optional(view.xattr(node.lin, &name.into()))? };
             Ok((attributes, acl))
         })
         .await
@@ -114,10 +109,8 @@ impl Access {
         if !self.files.has_caught_up(node) {
             self.files.catch_up(&self.state).await?;
         }
-        let local = match rows == Rows::OfInode && self.is_in_use(node) {
-            true => self.state.peek(read.clone()),
-            false => self.state.read_local(read.clone()).await,
-        };
+        let is_cached = rows == Rows::OfInode && self.is_in_use(node);
+        let local = if is_cached { self.state.peek(read.clone()) } else { self.state.read_local(read.clone()).await };
         let result = match local.map_err(errno) {
             Err(Error(Errno::STALE | Errno::AGAIN)) => {
                 let latest = || self.state.read_leased(read.clone());
