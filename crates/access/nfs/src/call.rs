@@ -1,7 +1,5 @@
 //! The procedures of NFS, MOUNT (both RFC 1813) and the portmapper (RFC 1833), with their arguments.
 
-use std::ops::RangeInclusive;
-
 use bytes::Bytes;
 use nfs3_types::mount::{self, MOUNT_PROGRAM};
 use nfs3_types::nfs3::{self, NFS_PROGRAM, createhow3, mknoddata3, sattr3, sattrguard3, stable_how};
@@ -61,7 +59,12 @@ pub enum Procedure {
 
 impl Call {
     pub fn decode(program: u32, version: u32, procedure: u32, input: &mut Decoder) -> Result<Self, Rejection> {
-        let supported = supported_versions(program).ok_or(Rejection::Program)?;
+        let supported = match program {
+            nfs3::PROGRAM => nfs3::VERSION..=v4::VERSION,
+            mount::PROGRAM => MOUNT_VERSION_MIN..=mount::VERSION,
+            portmap::PROGRAM => crate::portmap::VERSIONS,
+            _ => return Err(Rejection::Program),
+        };
         if !supported.contains(&version) {
             return Err(Rejection::ProgramVersion { low: *supported.start(), high: *supported.end() });
         }
@@ -105,15 +108,6 @@ impl Call {
             Self::Compound(compound) => compound.reply_bytes(),
             _ => 0,
         }
-    }
-}
-
-const fn supported_versions(program: u32) -> Option<RangeInclusive<u32>> {
-    match program {
-        nfs3::PROGRAM => Some(nfs3::VERSION..=v4::VERSION),
-        mount::PROGRAM => Some(MOUNT_VERSION_MIN..=mount::VERSION),
-        portmap::PROGRAM => Some(crate::portmap::VERSIONS),
-        _ => None,
     }
 }
 
@@ -179,22 +173,10 @@ impl Procedure {
     pub const fn attributes_in_failure(&self) -> usize {
         match self {
             Self::GetAttr => 0,
-            Self::Lookup { .. }
-            | Self::Access { .. }
-            | Self::ReadLink
-            | Self::Read { .. }
-            | Self::ReadDir { .. }
-            | Self::FsStat
-            | Self::FsInfo
-            | Self::PathConf => 1,
-            Self::SetAttr { .. }
-            | Self::Write { .. }
-            | Self::Create { .. }
-            | Self::MkDir { .. }
-            | Self::Symlink { .. }
-            | Self::MkNod { .. }
-            | Self::Remove { .. }
-            | Self::Commit => 2,
+            Self::Lookup { .. } | Self::Access { .. } | Self::ReadLink | Self::Read { .. } | Self::ReadDir { .. } => 1,
+            Self::FsStat | Self::FsInfo | Self::PathConf => 1,
+            Self::SetAttr { .. } | Self::Write { .. } | Self::Commit | Self::Remove { .. } => 2,
+            Self::Create { .. } | Self::MkDir { .. } | Self::Symlink { .. } | Self::MkNod { .. } => 2,
             Self::Link { .. } => 3,
             Self::Rename { .. } => 4,
         }

@@ -39,7 +39,7 @@ const CALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub struct Connection {
-    server: Arc<Server>,
+    pub server: Arc<Server>,
     pub client: SocketAddr,
     /// The address that the client has connected to.
     pub local: SocketAddr,
@@ -117,7 +117,8 @@ impl Connection {
             }
             let record = clock.timeout(RECORD_TIMEOUT, reader.read_record(self)).await.map_err(io::Error::other)??;
             if let Some(xid) = rpc::reply_xid(&record) {
-                self.finish_callback(xid, record);
+                // A reply that comes too late is dropped.
+                let _ = self.callbacks.lock().remove(&xid).map(|sender| sender.send(record));
                 continue;
             }
             let record_bytes = record.len();
@@ -169,13 +170,6 @@ impl Connection {
         let reply = self.server.clock.timeout(CALLBACK_TIMEOUT, receiver).await;
         self.callbacks.lock().remove(&xid);
         reply.ok()?.ok()
-    }
-
-    /// A reply that comes too late is dropped.
-    fn finish_callback(&self, xid: u32, reply: Bytes) {
-        if let Some(sender) = self.callbacks.lock().remove(&xid) {
-            let _ = sender.send(reply);
-        }
     }
 
     /// Closes the connection if no export admits the client any longer. Its next one is not admitted, and so stays open for

@@ -74,10 +74,7 @@ pub fn timestamp(time: nfstime3) -> Timestamp {
 }
 
 pub fn option<T: Pack + Unpack>(value: Nfs3Option<T>) -> Option<T> {
-    match value {
-        Nfs3Option::Some(value) => Some(value),
-        Nfs3Option::None => None,
-    }
+    if let Nfs3Option::Some(value) = value { Some(value) } else { None }
 }
 
 pub fn attribute_changes(attributes: &sattr3, now: Timestamp) -> AttributeChanges {

@@ -5,7 +5,7 @@
 //! | `connection` | record marking, and the limits on connections, memory and time |
 //! | `rpc`, `call` | decoding of untrusted calls |
 //! | `refusals` | the log of clients that an export does not admit |
-//! | `duplicates`, `removals` | the duplicate request cache, and the IDs by which the cluster recognizes a repeated removal |
+//! | `duplicates` | the duplicate request cache, and the IDs by which the cluster recognizes a repeated removal |
 //! | `handle`, `cookie` | file handles and directory cookies, which are valid on every node and across restarts |
 //! | `mount`, `procedures` | the two protocols of version 3, translated into calls on a [`Gateway`] |
 //! | `portmap` | the portmapper on port 111, or the registration with the host's |
@@ -31,7 +31,6 @@ mod mount;
 mod portmap;
 mod procedures;
 mod refusals;
-mod removals;
 mod rpc;
 mod v4;
 
@@ -42,6 +41,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use gateway::Gateway;
 use nfs3_types::nfs3::nfsstat3;
+use nfs3_types::xdr_codec::List;
 use parking_lot::Mutex;
 use runtime::limits::LimitMetrics;
 use runtime::metrics::Counter;
@@ -55,12 +55,11 @@ use self::call::{Call, Procedure};
 use self::connection::Connection;
 use self::convert::{Result, Status};
 use self::cookie::Cookies;
-use self::duplicates::DuplicateCache;
+use self::duplicates::{DuplicateCache, RemovalCall, Removals};
 use self::fifo_cache::FifoCache;
 use self::handle::Handles;
 use self::procedures::Context;
 use self::refusals::RefusalLog;
-use self::removals::{RemovalCall, Removals};
 use self::rpc::Request;
 
 /// The largest `READ` or `WRITE`, in bytes.
@@ -120,15 +119,15 @@ impl Server {
             Call::Null => Bytes::new(),
             Call::Portmap(query) => query.answer(connection.local),
             Call::Mount { path } => self.mount(client, credentials, &path).await,
-            Call::ListMounts => mount::empty_list(),
+            Call::ListMounts => rpc::encode(&List::<u32>::default()),
             Call::ListExports => self.list_exports(client).await,
-            Call::Compound(compound) => Box::pin(v4::execute(self, connection, credentials, compound)).await,
+            Call::Compound(compound) => Box::pin(v4::execute(connection, credentials, compound)).await,
             Call::Nfs { handle, procedure } => {
                 let absent_attributes = procedure.attributes_in_failure();
                 let key = (!procedure.is_idempotent())
                     .then(|| duplicates::key(client.ip(), xid, &credentials, &encoded_call));
                 let removal = matches!(procedure, Procedure::Remove { .. } | Procedure::Rename { .. })
-                    .then(|| self.removals.begin(client.ip(), &credentials, &encoded_call, &xid.to_be_bytes()));
+                    .then(|| self.removals.begin(client.ip(), credentials.uid, &encoded_call, &xid.to_be_bytes()));
                 let execute = Box::pin(self.execute_nfs(client, credentials, &handle, procedure, key));
                 let result = RemovalCall::scope(removal.as_ref(), 0, execute).await;
                 self.removals.finish(removal, result == Err(Status::RETRY));
@@ -157,10 +156,7 @@ impl Server {
                 result => result,
             }
         });
-        match key {
-            Some(key) => self.duplicates.execute_once(key, execute).await,
-            None => execute.await,
-        }
+        if let Some(key) = key { self.duplicates.execute_once(key, execute).await } else { execute.await }
     }
 
     /// Checks that an export admits a client, and turns the credentials of its call into a caller.

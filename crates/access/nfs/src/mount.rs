@@ -79,7 +79,3 @@ pub fn innermost_export<'a>(
     });
     containing.min_by_key(|(export, rest)| (export.check_nfs(client).is_err(), rest.len()))
 }
-
-pub fn empty_list() -> Bytes {
-    encode(&List::<u32>::default())
-}

@@ -27,17 +27,13 @@ pub struct Request {
     pub encoded_call: Bytes,
 }
 
-/// Why a call is not executed.
+/// Why a call is not executed. `low` and `high` are the supported versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rejection {
     RpcVersion,
     Credentials,
     Program,
-    /// With the supported versions.
-    ProgramVersion {
-        low: u32,
-        high: u32,
-    },
+    ProgramVersion { low: u32, high: u32 },
     Procedure,
     Garbage,
 }
@@ -152,7 +148,8 @@ pub fn append_opaque(output: &mut Vec<u8>, parts: &[Bytes]) {
 
 /// Reads XDR (RFC 4506). `nfs3_types` allocates whatever length the input claims, so it decodes only types without one.
 pub struct Decoder {
-    rest: Bytes,
+    /// The input that has not been read.
+    pub rest: Bytes,
     /// The length of the whole input, in bytes.
     length: usize,
 }
@@ -160,11 +157,6 @@ pub struct Decoder {
 impl Decoder {
     pub fn new(input: Bytes) -> Self {
         Self { length: input.len(), rest: input }
-    }
-
-    /// Returns the input that has not been read.
-    pub const fn rest(&self) -> &Bytes {
-        &self.rest
     }
 
     /// Reads a value that contains no variable-length data.

@@ -68,13 +68,7 @@ impl Listeners {
         let mut sockets = BTreeMap::<SocketAddr, Shutdown>::new();
         loop {
             if let Ok(mut addresses) = runtime::blocking(move || addresses_of(listen)).await {
-                sockets.retain(|address, closed| {
-                    let is_present = addresses.remove(address);
-                    if !is_present {
-                        closed.cancel();
-                    }
-                    is_present
-                });
+                sockets.extract_if(.., |address, _| !addresses.remove(address)).for_each(|(_, closed)| closed.cancel());
                 for address in addresses {
                     sockets.extend(self.open_socket(address).await.map(|closed| (address, closed)));
                 }

@@ -48,10 +48,8 @@ impl Context<'_> {
         if let Some(mode) = changes.mode.filter(|_| completes_exclusive_create(&file.attributes, &changes)) {
             changes.mode = Some(Box::pin(self.access.inherited_mode(file.node, mode)).await?);
         }
-        match changes == AttributeChanges::default() {
-            true => Ok(file.clone()),
-            false => Ok(self.access.set_attributes(file.node, changes).await?),
-        }
+        let is_empty = changes == AttributeChanges::default();
+        Ok(if is_empty { file.clone() } else { self.access.set_attributes(file.node, changes).await? })
     }
 
     pub(super) async fn check_access(&self, node: Node, requested: u32) -> Result<ACCESS3resok> {

@@ -19,6 +19,8 @@ const PLUS_ENTRY_BYTES_MIN: u32 = ENTRY_BYTES_MIN + 88 + 40;
 /// Entries per read while searching for a cookie's stem.
 const SCAN_ENTRIES: u32 = 4096;
 
+/// Consecutive entries with their cookies, and whether they are the last.
+type Page = (Vec<(DirectoryEntry, u64)>, bool);
 /// An entry, and its origin unless it is `.` or `..`.
 type Listed = (entry3<'static>, Option<DirectoryEntry>);
 
@@ -61,11 +63,9 @@ impl Context<'_> {
 
     /// Returns about `limit` entries that follow a cookie, and whether they are the last.
     async fn list(&self, directory: &Stat, cookie: u64, limit: u32) -> Result<(Vec<Listed>, bool)> {
-        let entry = |name: &[u8], node, cookie| entry3 {
-            fileid: self.server.handles.file_id(node),
-            name: name.to_vec().into(),
-            cookie,
-        };
+        let handles = &self.server.handles;
+        let entry =
+            |name: &[u8], node, cookie| entry3 { fileid: handles.file_id(node), name: name.to_vec().into(), cookie };
         let mut listed = Vec::new();
         if cookie == cookie::START {
             listed.push((entry(b".", directory.node, cookie::DOT), None));
@@ -80,13 +80,8 @@ impl Context<'_> {
         Ok((listed, is_last))
     }
 
-    /// Like [`Self::list`], without `.` and `..`. Returns each entry with its cookie.
-    pub async fn entries_after(
-        &self,
-        directory: &Stat,
-        cookie: u64,
-        limit: u32,
-    ) -> Result<(Vec<(DirectoryEntry, u64)>, bool)> {
+    /// Like [`Self::list`], without `.` and `..`.
+    pub async fn entries_after(&self, directory: &Stat, cookie: u64, limit: u32) -> Result<Page> {
         let after = match cookie {
             cookie::START | cookie::DOT | cookie::DOT_DOT => None,
             cookie::END => return Ok((Vec::new(), true)),

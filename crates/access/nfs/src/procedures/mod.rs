@@ -98,6 +98,7 @@ impl Context<'_> {
 
     fn attributes(&self, stat @ Stat { node, attributes, device, .. }: &Stat) -> fattr3 {
         let (mtime, ctime) = self.times(stat);
+        let device = device.unwrap_or_default();
         fattr3 {
             type_: file_type(attributes.kind),
             mode: attributes.mode,
@@ -106,9 +107,7 @@ impl Context<'_> {
             gid: attributes.gid,
             size: attributes.size,
             used: attributes.allocated,
-            rdev: device
-                .map(|device| specdata3 { specdata1: device.major, specdata2: device.minor })
-                .unwrap_or_default(),
+            rdev: specdata3 { specdata1: device.major, specdata2: device.minor },
             fsid: self.export_id,
             fileid: self.server.handles.file_id(*node),
             atime: nfs_time(attributes.atime),

@@ -108,16 +108,15 @@ impl Description {
 
     /// Returns the supported attributes among `wanted`, and their encoded values.
     pub fn encode(&self, wanted: Bitmap, minor_version: u32) -> (Bitmap, Vec<u8>) {
-        let mask = wanted.intersection(supported(minor_version)).without(Bitmap::of(WRITE_ONLY));
+        let supported = supported(minor_version);
+        let mask = wanted.intersection(supported).without(Bitmap::of(WRITE_ONLY));
         let file = &self.attributes;
         let usage = |figure: fn(StatFs) -> u64| self.usage.map_or(0, figure);
         let mut output = Encoder::default();
         for number in mask.numbers() {
             match number {
-                SUPPORTED_ATTRS => output.bitmap(supported(minor_version)),
-                SUPPATTR_EXCLCREAT => {
-                    output.bitmap(Bitmap::of(OF_EXCLUSIVE_CREATE).intersection(supported(minor_version)))
-                }
+                SUPPORTED_ATTRS => output.bitmap(supported),
+                SUPPATTR_EXCLCREAT => output.bitmap(Bitmap::of(OF_EXCLUSIVE_CREATE).intersection(supported)),
                 // The numbers are those of version 3.
                 TYPE => output.u32(file_type(file.kind) as u32),
                 // Handles are persistent.
@@ -202,7 +201,7 @@ impl NewAttributes {
         if umask.is_some_and(|umask| umask > 0o777) {
             return Err(Status::INVAL);
         }
-        if values.rest().is_empty() { Ok(Self { mask, given, umask }) } else { Err(Status::BADXDR) }
+        if values.rest.is_empty() { Ok(Self { mask, given, umask }) } else { Err(Status::BADXDR) }
     }
 
     pub const fn has_client_time(&self) -> bool {
@@ -211,11 +210,9 @@ impl NewAttributes {
 
     pub fn changes(&self, now: Timestamp) -> AttributeChanges {
         let time = |number, given: Option<Timestamp>| self.mask.contains(number).then(|| given.unwrap_or(now));
-        AttributeChanges {
-            atime: time(TIME_ACCESS_SET, self.given.atime),
-            mtime: time(TIME_MODIFY_SET, self.given.mtime),
-            ..self.given.clone()
-        }
+        let atime = time(TIME_ACCESS_SET, self.given.atime);
+        let mtime = time(TIME_MODIFY_SET, self.given.mtime);
+        AttributeChanges { atime, mtime, ..self.given.clone() }
     }
 
     /// Replaces the guess of [`Context::new_file_with`] by the mode and umask that the client has sent, if it has.

@@ -125,12 +125,10 @@ impl BackChannel {
     async fn notify_unblocked(&self, waiters: Vec<Arc<Waiter>>) -> Option<()> {
         let wanted = waiters.iter().map(|waiter| (waiter.lin, waiter.wanted)).collect();
         let conflicts = self.gateway.have_conflicts(wanted).await.ok()?;
-        for (waiter, has_conflict) in waiters.into_iter().zip(conflicts) {
-            if !has_conflict {
-                self.notify(&waiter).await?;
-                // The client may already have been denied again, and that waiter must stay.
-                self.state.lock().waiters.retain(|other| !Arc::ptr_eq(other, &waiter));
-            }
+        for (waiter, _) in waiters.into_iter().zip(conflicts).filter(|(_, has_conflict)| !has_conflict) {
+            self.notify(&waiter).await?;
+            // The client may already have been denied again, and that waiter must stay.
+            self.state.lock().waiters.retain(|other| !Arc::ptr_eq(other, &waiter));
         }
         Some(())
     }

@@ -207,15 +207,13 @@ impl Client {
     /// Releases everything that the client holds. If the cluster is unavailable, the session expires instead.
     pub async fn end(&self) {
         self.is_lost.store(true, Ordering::SeqCst);
-        let session = self.session.lock().await.take();
-        if let Some(session) = session {
-            // No write may land after the locks have ended.
-            if self.files.lock().may_have_locks() {
-                self.gateway.flush().await;
-            }
-            let result = session.close().await;
-            tracing::debug!(client = self.label, ?result, "closed the session of an NFS client");
+        let Some(session) = self.session.lock().await.take() else { return };
+        // No write may land after the locks have ended.
+        if self.files.lock().may_have_locks() {
+            self.gateway.flush().await;
         }
+        let result = session.close().await;
+        tracing::debug!(client = self.label, ?result, "closed the session of an NFS client");
     }
 
     pub fn now(&self) -> Instant {
@@ -323,10 +321,8 @@ impl ClientGuard<'_> {
 
     /// Returns the files that are open in the cluster, each with its locks.
     pub async fn files_in_cluster(&self) -> Result<Vec<(Lin, Vec<Lock>)>> {
-        match self.session.as_ref() {
-            Some(session) => Ok(session.files().await?),
-            None => Ok(Vec::new()),
-        }
+        let Some(session) = self.session.as_ref() else { return Ok(Vec::new()) };
+        Ok(session.files().await?)
     }
 
     /// Records that a lock owner has reclaimed a range.
@@ -380,10 +376,8 @@ impl ClientGuard<'_> {
             SessionError::Failed(error) => error.into(),
             SessionError::Locked(_) => Status::DELAY,
             SessionError::Lost => {
-                tracing::info!(
-                    client = self.client.label,
-                    "an NFS client's state has expired or moved to another node"
-                );
+                let client = &self.client.label;
+                tracing::info!(client, "an NFS client's state has expired or moved to another node");
                 self.abandon();
                 Status::DELAY
             }

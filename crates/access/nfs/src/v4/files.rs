@@ -36,11 +36,10 @@ impl Share {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
+    /// An open file.
     Open(Share),
     /// The locks that an owner has acquired through an open.
-    Locks {
-        open: StateKey,
-    },
+    Locks { open: StateKey },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -54,10 +53,7 @@ pub struct FileState {
 
 impl FileState {
     pub const fn share(&self) -> Option<Share> {
-        match self.kind {
-            Kind::Open(share) => Some(share),
-            Kind::Locks { .. } => None,
-        }
+        if let Kind::Open(share) = self.kind { Some(share) } else { None }
     }
 
     /// Returns whether the cluster may have a lock for this state.

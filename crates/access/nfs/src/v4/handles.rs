@@ -27,10 +27,7 @@ pub enum Due {
 
 impl Due {
     fn select(self, files: &BTreeMap<Lin, Instant>) -> impl Iterator<Item = Lin> {
-        let candidates = match self {
-            Self::At(_) => files.range(..),
-            Self::File(lin) => files.range(lin..=lin),
-        };
+        let candidates = if let Self::File(lin) = self { files.range(lin..=lin) } else { files.range(..) };
         let is_early = move |since| matches!(self, Self::At(now) if now < since + DELAY);
         candidates.filter(move |(_, since)| !is_early(**since)).map(|(lin, _)| *lin)
     }

@@ -33,11 +33,8 @@ pub struct Route {
 
 impl Route {
     pub fn new(peer: SocketAddr, local: SocketAddr) -> Self {
-        Self {
-            peer: peer.ip().to_canonical(),
-            has_privileged_port: peer.port() < FIRST_UNPRIVILEGED_PORT,
-            local: local.ip().to_canonical(),
-        }
+        let has_privileged_port = peer.port() < FIRST_UNPRIVILEGED_PORT;
+        Self { peer: peer.ip().to_canonical(), has_privileged_port, local: local.ip().to_canonical() }
     }
 }
 
@@ -162,9 +159,8 @@ impl Registry {
         record.created = Some(wanted);
         record.renew(now);
         let identity = record.identity;
-        self.remove_if(|other| {
-            other.is_of(&identity) && other.created.is_some() && other.client.id != wanted.key.client
-        });
+        let id = wanted.key.client;
+        self.remove_if(|other| other.is_of(&identity) && other.created.is_some() && other.client.id != id);
         Ok(wanted)
     }
 
@@ -211,9 +207,8 @@ impl Registry {
     }
 
     fn confirmed(&self, identity: &Identity) -> Option<&Record> {
-        self.records
-            .values()
-            .find(|record| record.is_of(identity) && record.created.is_some() && !record.client.is_lost())
+        let mut own = self.records.values().filter(|record| record.is_of(identity));
+        own.find(|record| record.created.is_some() && !record.client.is_lost())
     }
 
     fn record(&mut self, route: Route, id: u64) -> Option<&mut Record> {

@@ -66,12 +66,9 @@ impl Channel {
     /// Checks the size of a reply, including its RPC header.
     pub const fn check_reply(&self, bytes: usize, must_cache: bool) -> Result<()> {
         if bytes > self.reply_bytes as usize {
-            Err(Status::REP_TOO_BIG)
-        } else if must_cache && bytes > self.cached_bytes as usize {
-            Err(Status::REP_TOO_BIG_TO_CACHE)
-        } else {
-            Ok(())
+            return Err(Status::REP_TOO_BIG);
         }
+        if must_cache && bytes > self.cached_bytes as usize { Err(Status::REP_TOO_BIG_TO_CACHE) } else { Ok(()) }
     }
 
     pub fn encode(&self, output: &mut Encoder) {
@@ -117,12 +114,8 @@ pub enum Admission {
 
 impl Session {
     pub fn new(key: SessionKey, channel: Channel) -> Self {
-        Self {
-            key,
-            channel,
-            back_channel: OnceLock::new(),
-            slots: Mutex::new(vec![Slot::default(); channel.slots as usize]),
-        }
+        let slots = Mutex::new(vec![Slot::default(); channel.slots as usize]);
+        Self { key, channel, back_channel: OnceLock::new(), slots }
     }
 
     pub fn begin(&self, sequence: Sequence, fingerprint: u64) -> Result<Admission> {

@@ -49,7 +49,7 @@ impl Encoder {
     }
 
     /// Writes `change_info4`. Other clients may have changed the object in between, so it never claims to be atomic.
-    pub fn change_info(&mut self, before: u64, after: u64) -> &mut Self {
+    pub fn change_info(&mut self, (before, after): (u64, u64)) -> &mut Self {
         self.bool(false).u64(before).u64(after)
     }
 
@@ -131,8 +131,4 @@ impl StateId {
     pub const READ_BYPASS: Self = Self { sequence: u32::MAX, other: (u32::MAX, u64::MAX) };
     pub const CURRENT: Self = Self { sequence: 1, other: (0, 0) };
     pub const INVALID: Self = Self { sequence: u32::MAX, other: (0, 0) };
-
-    pub fn decode(input: &mut Decoder) -> Result<Self> {
-        Ok(Self { sequence: input.fixed()?, other: (input.fixed()?, input.fixed()?) })
-    }
 }

@@ -1,15 +1,19 @@
-//! Reading, comparing and setting attributes, and `ACCESS`.
+//! Reading, comparing and setting attributes, also extended ones (RFC 8276), and `ACCESS`.
 
 use bytes::Bytes;
 use nfs3_types::nfs3::{ACCESS3_LOOKUP, ACCESS3_MODIFY, ACCESS3_READ};
+use types::XattrMode;
 
-use super::{Compound, Object};
+use super::{Compound, Object, changes_since};
 use crate::v4::attributes::{
     Description, MODE_UMASK, NewAttributes, OF_USAGE, RDATTR_ERROR, SIZE, WRITE_ONLY, supported,
 };
 use crate::v4::files::WRITE;
 use crate::v4::status::{Result, Status};
-use crate::v4::xdr::{Bitmap, StateId};
+use crate::v4::xdr::{Bitmap, Encoder, StateId};
+
+/// The bytes of a listing of extended attributes besides their names: cookie, count and end-of-file flag.
+const LISTING_BYTES: usize = 8 + 4 + 4;
 
 const ACCESS_OF_4_1: u32 = 0x3f;
 const ACCESS_XATTR_READ: u32 = 0x40;
@@ -83,6 +87,48 @@ impl Compound<'_> {
         }
         self.stat = Some(context.change_attributes(&before, new.changes(context.access.vfs().now())).await?);
         self.output.bitmap(new.mask);
+        Ok(())
+    }
+
+    pub(super) async fn get_xattr(&mut self, name: Bytes) -> Result<()> {
+        let (context, node) = self.inode(Status::NOTSUPP)?;
+        let xattrs = context.access.user_xattrs(node).await?;
+        let (_, value) = xattrs.iter().find(|(key, _)| *key == name).ok_or(Status::NOXATTR)?;
+        self.output.opaque(value);
+        Ok(())
+    }
+
+    /// The cookie is the number of names that have been listed.
+    pub(super) async fn list_xattrs(&mut self, cookie: u64, count: u32) -> Result<()> {
+        let (context, node) = self.inode(Status::NOTSUPP)?;
+        let xattrs = context.access.user_xattrs(node).await?;
+        let rest = xattrs.get(cookie as usize..).ok_or(Status::BAD_COOKIE)?;
+        let mut names = Encoder::default();
+        let mut listed = 0;
+        for (name, _) in rest {
+            let start = names.len();
+            if LISTING_BYTES + names.opaque(name.strip_prefix(b"user.").unwrap_or(name)).len() > count as usize {
+                names.0.truncate(start);
+                break;
+            }
+            listed += 1;
+        }
+        if listed == 0 && !rest.is_empty() {
+            return Err(Status::TOOSMALL);
+        }
+        self.output.u64(cookie + listed as u64).u32(listed as u32).raw(&names.0).bool(listed == rest.len());
+        Ok(())
+    }
+
+    /// Sets an extended attribute, or removes it if there is no new value.
+    pub(super) async fn change_xattr(&mut self, name: Bytes, new: Option<(Bytes, XattrMode)>) -> Result<()> {
+        let (context, node) = self.inode(Status::ROFS)?;
+        let before = context.access.stat(node).await?;
+        match new {
+            Some((value, mode)) => context.access.set_xattr(node, name, value, mode).await?,
+            None => context.access.remove_xattr(node, name).await?,
+        }
+        self.output.change_info(changes_since(&context, &before).await);
         Ok(())
     }
 }

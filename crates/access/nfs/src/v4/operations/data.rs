@@ -5,7 +5,7 @@ use types::Seek;
 use vfs::Fallocate;
 
 use super::open::is_denied;
-use super::{Compound, Cursor};
+use super::{Compound, Cursor, Inode};
 use crate::procedures::write_error;
 use crate::rpc::append_opaque;
 use crate::v4::files::{READ, WRITE};
@@ -13,15 +13,16 @@ use crate::v4::status::{Result, Status};
 use crate::v4::xdr::StateId;
 
 impl Compound<'_> {
-    /// Checks that a state ID allows `access` to a file. An open for writing may also read, to fill partial pages.
-    pub(super) async fn authorize_io(&self, cursor: &Cursor<'_>, id: StateId, access: u8) -> Result<()> {
+    /// Checks that a state ID allows `access` to a file, and returns that. An open for writing may also read, to fill partial pages.
+    pub(super) async fn authorize_io<'a>(&self, cursor: &Cursor<'a>, id: StateId, access: u8) -> Result<Inode<'a>> {
         let (context, node) = cursor.inode(Status::ISDIR)?;
         let id = cursor.resolve(id)?;
         if id == StateId::READ_BYPASS && access == READ {
-            return Ok(());
+            return Ok((context, node));
         }
         if id == StateId::ANONYMOUS || id == StateId::READ_BYPASS {
-            return if is_denied(&context, node, access, None).await? { Err(Status::LOCKED) } else { Ok(()) };
+            let is_locked = is_denied(&context, node, access, None).await?;
+            return if is_locked { Err(Status::LOCKED) } else { Ok((context, node)) };
         }
         let client = self.client()?;
         let share = {
@@ -33,12 +34,11 @@ impl Compound<'_> {
             READ if !is_denied(&context, node, READ, client.session_id().map(|id| (id, None))).await? => {}
             _ => return Err(Status::OPENMODE),
         }
-        client.confirm_locks().await
+        client.confirm_locks().await.map(|()| (context, node))
     }
 
     pub(super) async fn read(&mut self, state: StateId, offset: u64, count: u32) -> Result<()> {
-        self.authorize_io(self.cursor()?, state, READ).await?;
-        let (context, node) = self.inode(Status::ISDIR)?;
+        let (context, node) = self.authorize_io(self.cursor()?, state, READ).await?;
         if count > 0 && self.room() == 0 {
             return Err(Status::REP_TOO_BIG);
         }
@@ -53,8 +53,7 @@ impl Compound<'_> {
     pub(super) async fn write(&mut self, state: StateId, offset: u64, is_stable: bool, data: Bytes) -> Result<()> {
         const UNSTABLE: u32 = 0;
         const FILE_SYNC: u32 = 2;
-        self.authorize_io(self.cursor()?, state, WRITE).await?;
-        let (context, node) = self.inode(Status::ISDIR)?;
+        let (context, node) = self.authorize_io(self.cursor()?, state, WRITE).await?;
         let (_, verifier) = context.access.write(node, offset, &data, is_stable).await.map_err(write_error)?;
         self.stat = context.access.stat_unchecked(node).await.ok();
         self.output.u32(data.len() as u32).u32(if is_stable { FILE_SYNC } else { UNSTABLE }).u64(verifier);
@@ -70,8 +69,7 @@ impl Compound<'_> {
 
     /// `ALLOCATE` and `DEALLOCATE`.
     pub(super) async fn fallocate(&mut self, state: StateId, offset: u64, length: u64, mode: Fallocate) -> Result<()> {
-        self.authorize_io(self.cursor()?, state, WRITE).await?;
-        let (context, node) = self.inode(Status::ISDIR)?;
+        let (context, node) = self.authorize_io(self.cursor()?, state, WRITE).await?;
         if length == 0 || offset.checked_add(length).is_none() {
             return Err(Status::INVAL);
         }
@@ -79,8 +77,7 @@ impl Compound<'_> {
     }
 
     pub(super) async fn seek(&mut self, state: StateId, offset: u64, what: Seek) -> Result<()> {
-        self.authorize_io(self.cursor()?, state, READ).await?;
-        let (context, node) = self.inode(Status::ISDIR)?;
+        let (context, node) = self.authorize_io(self.cursor()?, state, READ).await?;
         let (found, size) = context.access.seek(node, offset, what).await?;
         self.output.bool(found >= size).u64(found);
         Ok(())

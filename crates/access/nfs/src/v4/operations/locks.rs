@@ -31,11 +31,14 @@ impl Compound<'_> {
             (false, false) => return Err(Status::GRACE),
             _ => {}
         }
-        let owner = new_owner.map_or(given.owner, |name| self.remember_lock_owner(name));
+        let owner = new_owner.as_ref().map_or(given.owner, |name| self.lock_owner(name));
+        if let Some(name) = new_owner {
+            self.server.v4.lock_owner_names.lock().get_or_insert_with(owner, || name);
+        }
         let lock = Lock { kind: LockKind::Range, owner, range, mode };
         // Snapshots are immutable, so locks in them always succeed.
         let is_live = node.view == View::Head;
-        if is_reclaim && is_live && !covers(&own_locks(&context, node, client.session_id(), owner).await?, range) {
+        if is_reclaim && is_live && !holds(&context, node, client.session_id(), lock).await? {
             return Err(Status::RECLAIM_BAD);
         }
         let kind = if given.share().is_some() { Kind::Locks { open: given.id.other } } else { given.kind };
@@ -153,12 +156,6 @@ impl Compound<'_> {
         self.server.v4.hash("lock owner", &[owner])
     }
 
-    fn remember_lock_owner(&self, name: Bytes) -> u64 {
-        let owner = self.lock_owner(&name);
-        self.server.v4.lock_owner_names.lock().get_or_insert_with(owner, || name);
-        owner
-    }
-
     /// Appends `LOCK4denied`. It does not reveal the holder.
     fn deny(&mut self, Lock { range, mode, .. }: Lock) -> Status {
         let length = if range.end == u64::MAX { u64::MAX } else { range.end - range.start };
@@ -168,19 +165,11 @@ impl Compound<'_> {
     }
 }
 
-/// Returns the ranges that an owner has locked, in ascending order.
-async fn own_locks(
-    context: &Context<'_>,
-    node: Node,
-    session: Option<SessionId>,
-    owner: u64,
-) -> Result<Vec<LockRange>> {
+/// Returns whether the owner of a lock has locked all of its range already, in any mode.
+async fn holds(context: &Context<'_>, node: Node, session: Option<SessionId>, lock: Lock) -> Result<bool> {
     let held = context.access.locks(node).await?.into_iter().map(|named| named.held);
     let own = held.filter(|held| Some(held.session) == session && held.lock.kind == LockKind::Range);
-    Ok(own.filter(|held| held.lock.owner == owner).map(|held| held.lock.range).collect())
-}
-
-fn covers(ascending: &[LockRange], range: LockRange) -> bool {
-    let extend = |reached: u64, held: &LockRange| if held.start <= reached { reached.max(held.end) } else { reached };
-    ascending.iter().fold(range.start, extend) >= range.end
+    let ascending = own.filter(|held| held.lock.owner == lock.owner).map(|held| held.lock.range);
+    let extend = |reached: u64, held: LockRange| if held.start <= reached { reached.max(held.end) } else { reached };
+    Ok(ascending.fold(lock.range.start, extend) >= lock.range.end)
 }

@@ -8,7 +8,6 @@ mod names;
 mod open;
 mod pseudo;
 mod sessions;
-mod xattrs;
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -26,12 +25,14 @@ use super::session::Session;
 use super::status::{Result, Status};
 use super::xdr::{Bitmap, Encoder, StateId};
 use crate::connection::Connection;
+use crate::duplicates::RemovalCall;
 use crate::procedures::Context;
-use crate::removals::RemovalCall;
 use crate::{OUTAGE_MIN, Server};
 
 /// The size of an accepted reply's header, which counts towards the limits of a session.
 const RPC_HEADER_BYTES: usize = 24;
+
+type Inode<'a> = (Arc<Context<'a>>, Node);
 
 /// What a file handle refers to.
 #[derive(Clone)]
@@ -59,7 +60,6 @@ struct Compound<'a> {
     server: &'a Server,
     connection: &'a Arc<Connection>,
     peer: SocketAddr,
-    local: SocketAddr,
     credentials: Credentials,
     /// Without its operations.
     request: Request,
@@ -74,12 +74,8 @@ struct Compound<'a> {
 }
 
 /// Executes a request that has arrived on `connection`, and returns the encoded results.
-pub async fn execute(
-    server: &Server,
-    connection: &Arc<Connection>,
-    credentials: Credentials,
-    mut request: Request,
-) -> Bytes {
+pub async fn execute(connection: &Arc<Connection>, credentials: Credentials, mut request: Request) -> Bytes {
+    let server = &*connection.server;
     let operations = std::mem::take(&mut request.operations);
     let mut output = Encoder::default();
     output.u32(0).opaque(&request.tag).u32(0);
@@ -89,13 +85,12 @@ pub async fn execute(
         return output.0.into();
     }
     let removal = transmission_of_removal(&operations).map(|transmission| {
-        server.removals.begin(connection.client.ip(), &credentials, &request.fingerprint, &transmission)
+        server.removals.begin(connection.client.ip(), credentials.uid, &request.fingerprint, &transmission)
     });
     let mut compound = Compound {
         server,
         connection,
         peer: connection.client,
-        local: connection.local,
         credentials,
         request,
         slot: None,
@@ -140,7 +135,7 @@ impl<'a> Compound<'a> {
     async fn step(&mut self, index: u32, code: u32, operation: Operation) -> Status {
         let start = self.output.u32(code).u32(0).len();
         let started = self.server.clock.now();
-        let result = match self.check_position(index, &operation) {
+        let result = match self.check_position(index, code, &operation) {
             Ok(()) => self.dispatch(operation).await.and_then(|()| self.check_reply_size()),
             refused => refused,
         };
@@ -160,15 +155,9 @@ impl<'a> Compound<'a> {
         status
     }
 
-    fn check_position(&self, index: u32, operation: &Operation) -> Result<()> {
-        let needs_no_session = matches!(
-            operation,
-            Operation::ExchangeId { .. }
-                | Operation::CreateSession { .. }
-                | Operation::BindConnection { .. }
-                | Operation::DestroySession { .. }
-                | Operation::DestroyClient { .. }
-        );
+    fn check_position(&self, index: u32, code: u32, operation: &Operation) -> Result<()> {
+        let needs_no_session = matches!(code, opcode::EXCHANGE_ID | opcode::DESTROY_CLIENTID)
+            || matches!(code, opcode::CREATE_SESSION | opcode::BIND_CONN_TO_SESSION | opcode::DESTROY_SESSION);
         match operation {
             Operation::Invalid(_) => Ok(()),
             Operation::Sequence(_) if index == 0 => Ok(()),
@@ -201,6 +190,7 @@ impl<'a> Compound<'a> {
         if !matches!(operation, O::GetHandle | O::SaveHandle | O::GetAttributes { .. } | O::Access { .. }) {
             self.stat = None;
         }
+        let registry = &self.server.v4.registry;
         let done = |result| Box::pin(std::future::ready(result));
         match operation {
             O::Invalid(status) => done(Err(status)),
@@ -210,20 +200,16 @@ impl<'a> Compound<'a> {
                 Box::pin(self.create_session(client, sequence, fore, back, callback))
             }
             O::BindConnection { session, direction } => done(self.bind_connection(session, direction)),
-            O::DestroySession { session } => {
-                done(self.server.v4.registry.lock().destroy_session(self.route(), session))
-            }
-            O::DestroyClient { client } => done(self.server.v4.registry.lock().destroy_client(self.route(), client)),
+            O::DestroySession { session } => done(registry.lock().destroy_session(self.route(), session)),
+            O::DestroyClient { client } => done(registry.lock().destroy_client(self.route(), client)),
             O::Sequence(sequence) => done(self.sequence(sequence)),
             O::ReclaimComplete { is_one_file_system: true } => done(self.object().map(drop)),
             O::ReclaimComplete { .. } => Box::pin(self.reclaim_complete()),
 
-            O::PutRootHandle => Box::pin(self.put_root_handle()),
+            O::PutRootHandle => Box::pin(self.go_to(Path::new())),
             O::PutHandle { handle } => Box::pin(self.put_handle(handle)),
             O::GetHandle => done(self.get_handle()),
-            O::SaveHandle => {
-                done(self.current.clone().map(|cursor| self.saved = Some(cursor)).ok_or(Status::NOFILEHANDLE))
-            }
+            O::SaveHandle => done(self.cursor().cloned().map(|cursor| self.saved = Some(cursor))),
             O::RestoreHandle => {
                 done(self.saved.clone().map(|cursor| self.current = Some(cursor)).ok_or(Status::NOFILEHANDLE))
             }
@@ -284,7 +270,7 @@ impl<'a> Compound<'a> {
     }
 
     /// Returns the current inode, or `in_pseudo` in the pseudo file system.
-    fn inode(&self, in_pseudo: Status) -> Result<(Arc<Context<'a>>, Node)> {
+    fn inode(&self, in_pseudo: Status) -> Result<Inode<'a>> {
         self.cursor()?.inode(in_pseudo)
     }
 
@@ -303,20 +289,15 @@ impl<'a> Compound<'a> {
 
     /// Returns the attributes of the current inode.
     async fn current_stat(&mut self, context: &Context<'_>, node: Node) -> Result<Stat> {
-        let stat = match self.stat.take() {
-            Some(stat) => stat,
-            None => context.access.stat(node).await?,
-        };
+        let stat = if let Some(stat) = self.stat.take() { stat } else { context.access.stat(node).await? };
         Ok(self.stat.insert(stat).clone())
     }
 }
 
 impl<'a> Cursor<'a> {
-    fn inode(&self, in_pseudo: Status) -> Result<(Arc<Context<'a>>, Node)> {
-        match &self.object {
-            Object::Inode(context, node) => Ok((Arc::clone(context), *node)),
-            Object::Pseudo(_) => Err(in_pseudo),
-        }
+    fn inode(&self, in_pseudo: Status) -> Result<Inode<'a>> {
+        let Object::Inode(context, node) = &self.object else { return Err(in_pseudo) };
+        Ok((Arc::clone(context), *node))
     }
 
     /// Replaces the special ID that stands for the current one.
@@ -335,12 +316,10 @@ async fn directory_stat(context: &Context<'_>, node: Node) -> Result<Stat> {
     }
 }
 
-/// Returns the change attribute after a change that has succeeded, and so must not fail.
-async fn change_after(context: &Context<'_>, before: &Stat) -> u64 {
-    match context.access.stat_unchecked(before.node).await {
-        Ok(after) => change(&after),
-        Err(_) => change(before).wrapping_add(1),
-    }
+/// Returns the change attribute before and after a change that has succeeded, and so must not fail.
+async fn changes_since(context: &Context<'_>, before: &Stat) -> (u64, u64) {
+    let after = context.access.stat_unchecked(before.node).await;
+    (change(before), after.map_or(change(before).wrapping_add(1), |after| change(&after)))
 }
 
 const fn change(stat: &Stat) -> u64 {

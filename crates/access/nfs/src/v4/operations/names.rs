@@ -7,7 +7,7 @@ use rustix::io::Errno;
 use types::{FileKind, Removal};
 use vfs::{NewFile, Node};
 
-use super::{Compound, Object, change, change_after, directory_stat};
+use super::{Compound, Object, changes_since, directory_stat};
 use crate::procedures::Context;
 use crate::v4::attributes::SIZE;
 use crate::v4::request::Create;
@@ -20,10 +20,8 @@ impl<'a> Compound<'a> {
         let before = directory_stat(&context, directory).await?;
         let file = new.with_umask(context.new_file_with(kind, &new.changes(context.access.vfs().now())));
         let stat = context.access.create(directory, name, NewFile { target, device, ..file }).await?;
-        let after = change_after(&context, &before).await;
-        self.output
-            .change_info(change(&before), after)
-            .bitmap(new.set_at_creation(&context).without(Bitmap::of(&[SIZE])));
+        self.output.change_info(changes_since(&context, &before).await);
+        self.output.bitmap(new.set_at_creation(&context).without(Bitmap::of(&[SIZE])));
         self.set_current(Object::Inode(context, stat.node), Some(stat));
         Ok(())
     }
@@ -35,8 +33,7 @@ impl<'a> Compound<'a> {
             return Err(Status::ISDIR);
         }
         context.access.link(file, directory, name).await?;
-        let after = change_after(&context, &before).await;
-        self.output.change_info(change(&before), after);
+        self.output.change_info(changes_since(&context, &before).await);
         Ok(())
     }
 
@@ -51,14 +48,11 @@ impl<'a> Compound<'a> {
         if let Some(removed) = &removed {
             self.server.v4.prepare_unlink(removed.node.lin).await;
         }
-        let expect = match removed.map(|removed| removed.attributes.kind) {
-            Some(FileKind::Directory) => Removal::Directory,
-            _ => Removal::NotDirectory,
-        };
+        let is_directory = removed.is_some_and(|removed| removed.attributes.kind == FileKind::Directory);
+        let expect = if is_directory { Removal::Directory } else { Removal::NotDirectory };
         self.client()?.confirm_locks().await?;
         context.access.remove(directory, name, expect).await?;
-        let after = change_after(&context, &before).await;
-        self.output.change_info(change(&before), after);
+        self.output.change_info(changes_since(&context, &before).await);
         Ok(())
     }
 
@@ -69,8 +63,7 @@ impl<'a> Compound<'a> {
         self.client()?.confirm_locks().await?;
         context.access.rename((source, from), (target, to)).await?;
         for before in &directories {
-            let after = change_after(&context, before).await;
-            self.output.change_info(change(before), after);
+            self.output.change_info(changes_since(&context, before).await);
         }
         Ok(())
     }

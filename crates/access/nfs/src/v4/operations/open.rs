@@ -12,7 +12,7 @@ use nfs3_types::nfs3::createverf3;
 use types::{AttributeChanges, Change, FileKind, Lin, Lock, LockKind, LockMode, LockRange, Permissions, SessionId};
 use vfs::{Node, Stat, View};
 
-use super::{Compound, Object, change, change_after, directory_stat};
+use super::{Compound, Object, change, changes_since, directory_stat};
 use crate::procedures::{Context, verifier_times};
 use crate::v4::attributes::{NewAttributes, SIZE, TIME_ACCESS, TIME_MODIFY};
 use crate::v4::client::{Client, ClientGuard, LABEL_PREFIX};
@@ -45,14 +45,8 @@ struct Target {
 
 impl Target {
     fn existing(stat: Stat) -> Self {
-        Self {
-            stat,
-            is_created: false,
-            opened_by: None,
-            directory_changes: (0, 0),
-            size: None,
-            attributes_set: Bitmap::default(),
-        }
+        let attributes_set = Bitmap::default();
+        Self { stat, is_created: false, opened_by: None, directory_changes: (0, 0), size: None, attributes_set }
     }
 }
 
@@ -92,25 +86,18 @@ impl Compound<'_> {
             target.opened_by = open_handle(&client, &context, &target.stat).await.map_err(retry)?;
         }
         let owner = self.server.v4.hash("open owner", &[&owner]) & !DENY_BITS;
-        let id = Box::pin(self.add_open(&client, &context, &mut target, owner, share)).await?;
+        let id = Box::pin(self.add_open(&context, &mut target, owner, share)).await?;
         self.set_current(Object::Inode(context, node), Some(target.stat));
         self.return_state(id);
-        let (before, after) = target.directory_changes;
         let flags = self.locking_flags();
-        self.output.change_info(before, after).u32(flags).bitmap(target.attributes_set);
+        self.output.change_info(target.directory_changes).u32(flags).bitmap(target.attributes_set);
         self.decline_delegation(wanted_delegation);
         Ok(())
     }
 
     /// Adds or upgrades the open of an owner, or else leaves its state as it was.
-    async fn add_open(
-        &self,
-        client: &Client,
-        context: &Context<'_>,
-        target: &mut Target,
-        owner: u64,
-        share: Share,
-    ) -> Result<StateId> {
+    async fn add_open(&self, context: &Context<'_>, target: &mut Target, owner: u64, share: Share) -> Result<StateId> {
+        let client = &*self.client()?;
         let node = target.stat.node;
         let guard = client.lock().await?;
         let previous = client.files.lock().of(node).find(|state| state.owner == owner && state.share().is_some());
@@ -123,7 +110,7 @@ impl Compound<'_> {
         client.files.lock().update(state);
         let opened = async {
             if node.view == View::Head {
-                register(guard, context, state, target.opened_by).await?;
+                register(guard, context, state, target).await?;
                 self.check_reservations(client, context, state).await?;
             }
             // Only an open that no reservation denies may truncate.
@@ -150,13 +137,9 @@ impl Compound<'_> {
         let node = state.node;
         let share = state.share().unwrap_or_default();
         let own = client.session_id().map(|session| (session, Some(state.owner)));
-        if is_denied(context, node, share.access, own).await? {
-            return Err(Status::SHARE_DENIED);
-        }
-        if share.deny != 0 && self.access_of_others(context, &state).await? & share.deny != 0 {
-            return Err(Status::SHARE_DENIED);
-        }
-        Ok(())
+        let has_conflict = is_denied(context, node, share.access, own).await?
+            || (share.deny != 0 && self.access_of_others(context, &state).await? & share.deny != 0);
+        if has_conflict { Err(Status::SHARE_DENIED) } else { Ok(()) }
     }
 
     /// Returns the modes in which others have a file open. A handle does not tell its mode, so unless it belongs to a client of
@@ -279,14 +262,9 @@ impl Compound<'_> {
     }
 }
 
-/// Commits the reservation of an open, and its handle unless the request `opened_by` has done so.
-async fn register(
-    mut guard: ClientGuard<'_>,
-    context: &Context<'_>,
-    open: FileState,
-    opened_by: Option<u64>,
-) -> Result<()> {
-    if let Some(sequence) = opened_by {
+/// Commits the reservation of an open, and its handle unless the request [`Target::opened_by`] has done so.
+async fn register(mut guard: ClientGuard<'_>, context: &Context<'_>, open: FileState, target: &Target) -> Result<()> {
+    if let Some(sequence) = target.opened_by {
         guard.adopt_handle(open.node.lin, sequence);
     }
     guard.ensure_handle(&context.access, open.node).await?;
@@ -331,7 +309,7 @@ async fn find_or_create(
                 Ok((stat, sequence)) => {
                     client.handles.lock().close_unless_held(stat.node.lin, client.now());
                     let opened_by = Some(sequence);
-                    let directory_changes = (change(&before), change_after(context, &before).await);
+                    let directory_changes = changes_since(context, &before).await;
                     return Ok(Target { stat, is_created: true, opened_by, directory_changes, size, attributes_set });
                 }
                 Err(Status::EXIST) => context.access.lookup(directory, name).await?,
@@ -393,13 +371,11 @@ async fn check_reclaim(guard: &mut ClientGuard<'_>, context: &Context<'_>, node:
     if context.access.openers(node).await?.contains(&session) { Ok(()) } else { Err(Status::RECLAIM_BAD) }
 }
 
-/// Returns whether a reservation denies `access`. `own` exempts those of a session: of one open owner, or else of all.
-pub async fn is_denied(
-    context: &Context<'_>,
-    node: Node,
-    access: u8,
-    own: Option<(SessionId, Option<u64>)>,
-) -> Result<bool> {
+/// The reservations of a session: those of one open owner, or else all.
+type Exempt = (SessionId, Option<u64>);
+
+/// Returns whether a reservation other than `own` denies `access`.
+pub async fn is_denied(context: &Context<'_>, node: Node, access: u8, own: Option<Exempt>) -> Result<bool> {
     Ok(context.access.locks(node).await?.iter().any(|named| {
         let lock = named.held.lock;
         let is_own = own.is_some_and(|(session, owner)| {

@@ -72,30 +72,23 @@ impl<'a> Compound<'a> {
         Err(Status::NOENT)
     }
 
-    async fn go_to(&mut self, path: Path) -> Result<()> {
+    pub(super) async fn go_to(&mut self, path: Path) -> Result<()> {
         let (object, stat) = self.resolve(path).await?;
         self.set_current(object, stat);
         Ok(())
     }
 
-    pub(super) async fn put_root_handle(&mut self) -> Result<()> {
-        self.go_to(Path::new()).await
-    }
-
     pub(super) async fn put_handle(&mut self, handle: Bytes) -> Result<()> {
-        let object = match <[u8; 8]>::try_from(&handle[..]) {
-            Ok(id) => {
-                let paths: Vec<_> = self.exports().await?.iter().map(path_of).collect();
-                let ancestors = paths.iter().flat_map(|path| (1..path.len()).filter_map(|length| path.get(..length)));
-                let found = ancestors.chain([&[][..]]).find(|path| self.pseudo_id(path).to_be_bytes() == id);
-                Object::Pseudo(found.ok_or(Status::STALE)?.to_vec())
-            }
-            Err(_) => {
-                let (export_id, node) = self.server.handles.decode(&handle)?;
-                let context = self.enter(&self.server.find_export(export_id).await?).await?;
-                context.ensure_current(&handle, node).await?;
-                Object::Inode(context, node)
-            }
+        let object = if let Ok(id) = <[u8; 8]>::try_from(&handle[..]) {
+            let paths: Vec<_> = self.exports().await?.iter().map(path_of).collect();
+            let ancestors = paths.iter().flat_map(|path| (1..path.len()).filter_map(|length| path.get(..length)));
+            let found = ancestors.chain([&[][..]]).find(|path| self.pseudo_id(path).to_be_bytes() == id);
+            Object::Pseudo(found.ok_or(Status::STALE)?.to_vec())
+        } else {
+            let (export_id, node) = self.server.handles.decode(&handle)?;
+            let context = self.enter(&self.server.find_export(export_id).await?).await?;
+            context.ensure_current(&handle, node).await?;
+            Object::Inode(context, node)
         };
         self.set_current(object, None);
         Ok(())

@@ -15,7 +15,7 @@ use crate::v4::status::{Result, Status};
 
 impl Compound<'_> {
     pub(super) fn route(&self) -> Route {
-        Route::new(self.peer, self.local)
+        Route::new(self.peer, self.connection.local)
     }
 
     pub(super) async fn exchange_id(&mut self, verifier: u64, owner: Bytes, is_update: bool) -> Result<()> {
@@ -35,7 +35,7 @@ impl Compound<'_> {
             let account = state.state_ids.account(&user, route.peer.into());
             let instance =
                 state.hash("instance", &[&[route.has_privileged_port.into()], &verifier.to_be_bytes(), &owner]);
-            Ok((Client::new(Arc::clone(&state.gateway), account, route.peer, self.local, instance), charge))
+            Ok((Client::new(Arc::clone(&state.gateway), account, route.peer, self.connection.local, instance), charge))
         };
         let registration = match is_update {
             true => state.registry.lock().update(&identity)?,
@@ -44,7 +44,7 @@ impl Compound<'_> {
         let flags = USE_NON_PNFS | if registration.is_confirmed { CONFIRMED } else { 0 };
         // Clients would merge the state of addresses with the same owner. They reclaim state only within the same scope.
         let server_owner =
-            state.hash("server", &[route.local.to_string().as_bytes(), &self.local.port().to_be_bytes()]);
+            state.hash("server", &[route.local.to_string().as_bytes(), &self.connection.local.port().to_be_bytes()]);
         let scope = state.hash("scope", &[]);
         let state_protection = 0;
         let minor_id = 0;

@@ -32,7 +32,7 @@ const FINGERPRINT_BYTES: usize = 1024;
 
 impl Request {
     pub fn decode(input: &mut Decoder) -> Result<Self, Rejection> {
-        let bytes = input.rest().len();
+        let bytes = input.rest.len();
         let tag = short_opaque(input)?;
         let minor_version = input.fixed()?;
         let count = input.fixed::<u32>()?;
@@ -46,7 +46,7 @@ impl Request {
             }
             operations.push((code, Operation::decode(code, minor_version, input).unwrap_or_else(Operation::Invalid)));
             if index == 0 {
-                fingerprint = input.rest().slice(..input.rest().len().min(FINGERPRINT_BYTES));
+                fingerprint = input.rest.slice(..input.rest.len().min(FINGERPRINT_BYTES));
             }
             if let Some((_, Operation::Invalid(_))) = operations.last() {
                 break;
@@ -64,7 +64,7 @@ impl Operation {
             opcode::ACCESS => Self::Access { requested: input.fixed()? },
             opcode::CLOSE => {
                 skip_word(input)?;
-                Self::Close { state: StateId::decode(input)? }
+                Self::Close { state: state_id(input)? }
             }
             opcode::COMMIT => {
                 // The whole file is committed, whatever the range.
@@ -83,7 +83,7 @@ impl Operation {
             opcode::LOCKU => {
                 lock_mode(input.fixed()?)?;
                 skip_word(input)?;
-                Self::Unlock { state: StateId::decode(input)?, range: lock_range(input)? }
+                Self::Unlock { state: state_id(input)?, range: lock_range(input)? }
             }
             opcode::LOOKUP => Self::Lookup { name: name(input)? },
             opcode::LOOKUPP => Self::LookupParent,
@@ -92,12 +92,9 @@ impl Operation {
                 values: input.opaque()?,
                 expects_same: code == opcode::VERIFY,
             },
-            opcode::OPEN => {
-                skip_word(input)?;
-                Self::Open(decode_open(input)?)
-            }
+            opcode::OPEN => Self::Open(decode_open(input)?),
             opcode::OPEN_DOWNGRADE => {
-                let state = StateId::decode(input)?;
+                let state = state_id(input)?;
                 skip_word(input)?;
                 Self::Downgrade { state, share: Share::new(input.fixed()?, input.fixed()?)? }
             }
@@ -105,7 +102,7 @@ impl Operation {
             // The public file handle is the root.
             opcode::PUTPUBFH | opcode::PUTROOTFH => Self::PutRootHandle,
             opcode::READ => Self::Read {
-                state: StateId::decode(input)?,
+                state: state_id(input)?,
                 offset: input.fixed()?,
                 count: TRANSFER_BYTES_MAX.min(input.fixed()?),
             },
@@ -123,11 +120,9 @@ impl Operation {
             opcode::RESTOREFH => Self::RestoreHandle,
             opcode::SAVEFH => Self::SaveHandle,
             opcode::SECINFO => Self::SecurityInfo { name: name(input)? },
-            opcode::SETATTR => {
-                Self::SetAttributes { state: StateId::decode(input)?, new: NewAttributes::decode(input)? }
-            }
+            opcode::SETATTR => Self::SetAttributes { state: state_id(input)?, new: NewAttributes::decode(input)? },
             opcode::WRITE => Self::Write {
-                state: StateId::decode(input)?,
+                state: state_id(input)?,
                 offset: input.fixed()?,
                 is_stable: choice(input, &[false, true, true])?,
                 data: input.opaque()?,
@@ -136,7 +131,7 @@ impl Operation {
             opcode::EXCHANGE_ID => decode_exchange_id(minor_version, input)?,
             opcode::CREATE_SESSION => decode_create_session(input)?,
             opcode::DESTROY_SESSION => Self::DestroySession { session: SessionKey::decode(input)? },
-            opcode::FREE_STATEID => Self::FreeStateId { state: StateId::decode(input)? },
+            opcode::FREE_STATEID => Self::FreeStateId { state: state_id(input)? },
             opcode::SECINFO_NO_NAME => Self::SecurityInfoNoName { of_parent: input.fixed()? },
             opcode::SEQUENCE => {
                 let session = SessionKey::decode(input)?;
@@ -145,22 +140,22 @@ impl Operation {
                 let _highest_slot = input.fixed::<u32>()?;
                 Self::Sequence(Sequence { session, number, slot, must_cache: input.fixed()? })
             }
-            opcode::TEST_STATEID => Self::TestStateIds { states: array(input, TESTED_IDS_MAX, StateId::decode)? },
+            opcode::TEST_STATEID => Self::TestStateIds { states: array(input, TESTED_IDS_MAX, state_id)? },
             opcode::DESTROY_CLIENTID => Self::DestroyClient { client: input.fixed()? },
             opcode::RECLAIM_COMPLETE => Self::ReclaimComplete { is_one_file_system: input.fixed()? },
             opcode::ALLOCATE | opcode::DEALLOCATE => Self::Fallocate {
-                state: StateId::decode(input)?,
+                state: state_id(input)?,
                 offset: input.fixed()?,
                 length: input.fixed()?,
                 mode: if code == opcode::ALLOCATE { Fallocate::Extend } else { Fallocate::Clear(Clearing::KeepLength) },
             },
             opcode::SEEK => Self::Seek {
-                state: StateId::decode(input)?,
+                state: state_id(input)?,
                 offset: input.fixed()?,
                 what: choice(input, &[Seek::Data, Seek::Hole]).map_err(|_| Status::UNION_NOTSUPP)?,
             },
             opcode::CLONE => Self::Clone {
-                states: [StateId::decode(input)?, StateId::decode(input)?],
+                states: [state_id(input)?, state_id(input)?],
                 offsets: [input.fixed()?, input.fixed()?],
                 length: input.fixed()?,
             },
@@ -220,11 +215,9 @@ fn decode_create_session(input: &mut Decoder) -> Result<Operation> {
     if flags & !DEFINED_FLAGS != 0 {
         return Err(Status::INVAL);
     }
-    let callback = credentials.filter(|_| back.operations >= back_channel::OPERATIONS).map(|credentials| Callback {
-        program,
-        credentials,
-        binds_connection: flags & CONN_BACK_CHAN != 0,
-    });
+    let binds_connection = flags & CONN_BACK_CHAN != 0;
+    let credentials = credentials.filter(|_| back.operations >= back_channel::OPERATIONS);
+    let callback = credentials.map(|credentials| Callback { program, credentials, binds_connection });
     Ok(Operation::CreateSession { client, sequence, fore, back, callback })
 }
 
@@ -236,9 +229,9 @@ fn callback_credentials(input: &mut Decoder) -> Result<Option<Bytes>> {
     match input.fixed()? {
         AUTH_NONE => Ok(Some(Bytes::from_static(&NO_AUTHENTICATION))),
         AUTH_SYS => {
-            let mut body = input.rest().clone();
+            let mut body = input.rest.clone();
             decode_auth_sys(input)?;
-            body.truncate(body.len() - input.rest().len());
+            body.truncate(body.len() - input.rest.len());
             let mut credentials = Encoder::default();
             credentials.u32(AUTH_SYS).opaque(&body);
             Ok((body.len() <= AUTH_BYTES_MAX).then(|| credentials.0.into()))
@@ -297,6 +290,7 @@ fn decode_open(input: &mut Decoder) -> Result<Open> {
     const CLAIM_FH: u32 = 4;
     const CLAIM_DELEG_CUR_FH: u32 = 5;
     const CLAIM_DELEG_PREV_FH: u32 = 6;
+    let _owner_sequence = input.fixed::<u32>()?;
     let access = input.fixed::<u32>()?;
     let share = Share::new(access, input.fixed()?)?;
     let owner = owner(input)?;
@@ -347,16 +341,10 @@ fn decode_lock(input: &mut Decoder) -> Result<Lock> {
     let range = lock_range(input)?;
     let has_new_owner = input.fixed::<bool>()?;
     let _open_sequence = has_new_owner.then(|| input.fixed::<u32>()).transpose()?;
-    let state = StateId::decode(input)?;
+    let state = state_id(input)?;
     let _lock_sequence = input.fixed::<u32>()?;
-    Ok(Lock {
-        mode,
-        is_blocking,
-        is_reclaim,
-        range,
-        state,
-        new_owner: has_new_owner.then(|| owner(input)).transpose()?,
-    })
+    let new_owner = has_new_owner.then(|| owner(input)).transpose()?;
+    Ok(Lock { mode, is_blocking, is_reclaim, range, state, new_owner })
 }
 
 const fn lock_mode(kind: u32) -> Result<LockMode> {
@@ -369,11 +357,13 @@ const fn lock_mode(kind: u32) -> Result<LockMode> {
 
 fn lock_range(input: &mut Decoder) -> Result<LockRange> {
     let start = input.fixed::<u64>()?;
-    let end = match input.fixed()? {
-        u64::MAX => Some(u64::MAX),
-        length => start.checked_add(length),
-    };
+    let length = input.fixed()?;
+    let end = if length == u64::MAX { Some(u64::MAX) } else { start.checked_add(length) };
     end.filter(|end| start < *end).map(|end| LockRange { start, end }).ok_or(Status::INVAL)
+}
+
+fn state_id(input: &mut Decoder) -> Result<StateId> {
+    Ok(StateId { sequence: input.fixed()?, other: (input.fixed()?, input.fixed()?) })
 }
 
 /// Reads an open or lock owner. Its client is that of the session.
