@@ -6,7 +6,7 @@ use control::StateError;
 use namespace::{Failure, View};
 use parking_lot::Mutex;
 use policy::schedule::utc;
-use types::{FileKind, Health, Lin, Revision, Timestamp};
+use types::{FileKind, Health, Lin, Revision, Timestamp, rounded_bytes};
 use wire::{AlertCode, v1};
 
 use crate::exposure::{Detail, ExposureCache};
@@ -102,7 +102,7 @@ fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
             alerts.push(AlertCode::KitOutdated.alert(&site.name, summary));
         }
         let space = SiteSpace::of(view, site.id)?;
-        alerts.extend(space.alerts(&site.name, history.held_space()));
+        alerts.extend(space.alerts(&site.name, history.next_purge));
         alerts.extend(SiteUpkeep::of(view, site.id)?.alerts(&site.name, view.state_time()));
         let verification = Verification::of(view, &site)?;
         alerts.extend(verification.lock_alert(&site.name));
@@ -226,17 +226,13 @@ fn of_uncovered_files(view: &View, roots: &[String]) -> Result<Option<v1::Alert>
         }
     }
     let bound = if budget == 0 { "at least " } else { "" };
+    let size = rounded_bytes(bytes);
     let summary = match (example, pending.back()) {
         (None, None) => return Ok(None),
         _ if roots.is_empty() => {
-            format!("No backup policies: {} in no policy.", types::rounded_bytes(view.usage().bytes))
+            format!("No backup policies: {} in no policy.", rounded_bytes(view.usage().bytes))
         }
-        (Some(example), _) => {
-            format!(
-                "Files in no policy: {bound}{files}, with {bound}{}, such as {example}.",
-                types::rounded_bytes(bytes)
-            )
-        }
+        (Some(example), _) => format!("Files in no policy: {bound}{files}, with {bound}{size}, such as {example}."),
         // The directories that were not read may contain files.
         (None, Some((_, example))) => format!("Directories in no policy: at least {directories}, such as {example}."),
     };

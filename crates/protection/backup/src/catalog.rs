@@ -153,20 +153,15 @@ async fn page(backup: &Backup, request: &v1::BrowseRequest) -> Result<Option<v1:
         let unreadable = backup.info().unreadable.contains(&lin);
         Ok::<_, RepoError>(v1::CatalogEntry { name, attributes, target, unreadable })
     };
-    Ok(Some(v1::BrowseResponse {
-        backup: Some(describe(backup.info())),
-        found: Some(entry((Bytes::new(), found.lin))?),
-        entries: listed.into_iter().map(entry).collect::<Result<_, _>>()?,
-        next,
-    }))
+    let found = Some(entry((Bytes::new(), found.lin))?);
+    let entries = listed.into_iter().map(entry).collect::<Result<_, _>>()?;
+    Ok(Some(v1::BrowseResponse { backup: Some(describe(backup.info())), found, entries, next }))
 }
 
 async fn inodes(backup: &Backup, lins: BTreeSet<Lin>) -> Result<BTreeMap<Lin, InodeRecord>, RepoError> {
     let lins = Vec::from_iter(lins);
-    let mut lookups = Vec::new();
-    for nearby in lins.chunk_by(|first, second| second.0 - first.0 <= NEARBY_LINS) {
-        lookups.push(Box::pin(inodes_in_sequence(backup.clone(), nearby.to_vec())));
-    }
+    let groups = lins.chunk_by(|first, second| second.0 - first.0 <= NEARBY_LINS);
+    let lookups = Vec::from_iter(groups.map(|nearby| Box::pin(inodes_in_sequence(backup.clone(), nearby.to_vec()))));
     let found: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_MAX).try_concat().await?;
     Ok(found.into_iter().collect())
 }

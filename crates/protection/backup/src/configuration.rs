@@ -432,11 +432,8 @@ fn pools(view: &View) -> Result<Vec<SavedPool>, Failure> {
     let with_rules = |pool: Pool| {
         let own = rules.iter().filter(|rule| rule.value.pool == pool.id);
         let best_effort = own.clone().filter(|rule| rule.value.best_effort).filter_map(|rule| rule.name.parse().ok());
-        SavedPool {
-            best_effort: best_effort.collect(),
-            directories: own.filter_map(|rule| rule.name.parse().ok()).collect(),
-            pool,
-        }
+        let directories = own.filter_map(|rule| rule.name.parse().ok()).collect();
+        SavedPool { best_effort: best_effort.collect(), directories, pool }
     };
     Ok(view.pools()?.into_iter().filter(|pool| pool.shards.is_none()).map(with_rules).collect())
 }

@@ -4,15 +4,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use control::State;
 use control::job::Jobs;
 use control::secrets::SharedSecret;
+use control::{State, StateError};
 use futures::future::BoxFuture;
-use repo::WriterKeys;
+use repo::{Writer, WriterKeys};
 use runtime::{Clock, Files, Seed};
 use site::{Site, SiteError};
 use thiserror::Error;
-use types::{ErrorKind, Extent, Incarnation, NodeId, RepositoryId, Timestamp};
+use types::{
+    Change, Epoch, ErrorKind, Extent, Fence, Incarnation, NodeId, Operation, RepositoryId, SnapshotId, Timestamp,
+};
 
 use crate::rpc::{PeerError, Work};
 use crate::{Activity, BackupMetrics, Meter, Traffic};
@@ -134,6 +136,19 @@ impl BackupContext {
     /// Returns the handle that starts jobs on this node.
     pub(crate) fn jobs(&self) -> Jobs {
         Jobs { node: self.node, state: Arc::clone(&self.state), clock: self.clock.clone() }
+    }
+
+    /// Returns the name of an object that this process writes to a site.
+    pub(crate) const fn writer(&self, site: &types::Site, epoch: Epoch, fence: Fence, sequence: u64) -> Writer {
+        Writer { generation: site.generation, epoch, fence, node: self.node, incarnation: self.incarnation, sequence }
+    }
+
+    /// Deletes a snapshot, unless it is gone already, or in use, as when an administrator is reading it.
+    pub(crate) async fn delete_snapshot(&self, snapshot: SnapshotId) -> Result<(), StateError> {
+        match self.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot })).await {
+            Ok(_) | Err(StateError::Rejected(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns the wall clock time, which schedules use (docs/protocols/storage-cluster.md#cluster-time).

@@ -14,12 +14,12 @@ use runtime::Clock;
 use types::{FileKind, Lin, PolicyTarget, Revision, TargetId, Timestamp};
 use wire::v1;
 
+use crate::BackupContext;
 use crate::continuous::{Journal, Point, active_policies};
-use crate::plan::{Item, Membership, is_within};
+use crate::plan::{Item, Membership, Result, is_within};
 use crate::run::worker::diff::{Differ, Difference};
 use crate::sites::Verification;
 use crate::sites::bandwidth::timetable;
-use crate::{BackupContext, PlanError};
 
 /// Changed inodes that are examined. Beyond them, the counts are lower bounds.
 const CHANGES_MAX: usize = 10_000;
@@ -31,7 +31,7 @@ const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 const EXPORT_PAUSE_FACTOR: u32 = 50;
 
 /// Returns the exposure of every policy at each site that it uses, at the wall clock time `now`. Blocks.
-pub fn exposures(view: &View, now: Timestamp) -> Result<Vec<v1::Exposure>, PlanError> {
+pub fn exposures(view: &View, now: Timestamp) -> Result<Vec<v1::Exposure>> {
     ExposureCache::default().exposures(view, now, Detail::Counts)
 }
 
@@ -53,11 +53,11 @@ type Inputs = (Revision, PolicyTarget, Option<Point>, Detail);
 
 impl ExposureCache {
     /// Like [`exposures`], but reads no file if none has changed since the last call.
-    pub fn exposures(&self, view: &View, now: Timestamp, detail: Detail) -> Result<Vec<v1::Exposure>, PlanError> {
+    pub fn exposures(&self, view: &View, now: Timestamp, detail: Detail) -> Result<Vec<v1::Exposure>> {
         let mut policies = active_policies(view)?;
         policies.sort_by_key(|policy| (policy.spec.name.clone(), policy.target.site));
         self.0.lock().retain(|target, _| policies.iter().any(|policy| policy.target_id() == *target));
-        let changes = |policy: &PolicyTarget, point: Option<&Point>| -> Result<Changes, PlanError> {
+        let changes = |policy: &PolicyTarget, point: Option<&Point>| -> Result<Changes> {
             let inputs = (view.last_change(), policy.clone(), point.cloned(), detail);
             if let Some((_, changes)) = self.0.lock().get(&policy.target_id()).filter(|(before, _)| *before == inputs) {
                 return Ok(*changes);
@@ -71,12 +71,7 @@ impl ExposureCache {
 }
 
 /// Returns the exposure of the part of a set that is at or below `top`. Blocks.
-pub(crate) fn exposure(
-    view: &View,
-    policy: &PolicyTarget,
-    top: Lin,
-    now: Timestamp,
-) -> Result<v1::Exposure, PlanError> {
+pub(crate) fn exposure(view: &View, policy: &PolicyTarget, top: Lin, now: Timestamp) -> Result<v1::Exposure> {
     describe(view, policy, now, |point| Changes::since(view, policy, point, top, Detail::Counts))
 }
 
@@ -85,8 +80,8 @@ fn describe(
     view: &View,
     policy: &PolicyTarget,
     now: Timestamp,
-    changes_since: impl FnOnce(Option<&Point>) -> Result<Changes, PlanError>,
-) -> Result<v1::Exposure, PlanError> {
+    changes_since: impl FnOnce(Option<&Point>) -> Result<Changes>,
+) -> Result<v1::Exposure> {
     let journal = Journal::of(view, policy.target_id())?;
     let site = view.site(policy.target.site)?;
     let position = journal.ahead_of_base(view, policy);
@@ -100,15 +95,13 @@ fn describe(
     let period = policy.spec.continuous.filter(|_| !site.is_read_only());
     let before = |period: Duration| Timestamp { seconds: now.seconds.saturating_sub_unsigned(period.as_secs()), ..now };
     let bound = period.and_then(|period| journal.unprotected_since.or(Some(before(period))));
-    let since = changes
-        .oldest
-        .map(|oldest| taken.map_or(oldest, |taken| taken.max(bound.map_or(taken, |bound| bound.min(oldest)))));
+    let earliest = |oldest| taken.map_or(oldest, |taken| taken.max(bound.map_or(taken, |bound| bound.min(oldest))));
+    let since = changes.oldest.map(earliest);
     let seconds = since.map_or(0, |since| now.seconds_after(since));
 
+    let advice = || format!("run `holdfast backup run {}`", policy.spec.name);
     let problem = period.and_then(|period| match (&journal.failure, &point) {
-        (_, None) => {
-            Some(format!("continuous protection needs a backup: run `holdfast backup run {}`", policy.spec.name))
-        }
+        (_, None) => Some(format!("continuous protection needs a backup: {}", advice())),
         (Some(failure), _) => Some(format!("cannot write the journal to site {}: {failure}", site.name)),
         (_, Some(point)) if position.is_some() && !point.unreadable.is_empty() => {
             Some(format!("the journal lacks extents that the cluster cannot read: {}", point.unreadable.len()))
@@ -122,8 +115,7 @@ fn describe(
         }
     });
     let is_lost = taken.is_none() && Verification::of(view, &site)?.lost_policies.contains(&policy.spec.name);
-    let lost =
-        || format!("site {} has lost all its backups: run `holdfast backup run {}`", site.name, policy.spec.name);
+    let lost = || format!("site {} has lost all its backups: {}", site.name, advice());
     let problem = is_lost.then(lost).or(problem);
     let interval = position.and_then(|position| position.last).map(|(interval, _)| interval.time);
     Ok(v1::Exposure {
@@ -153,13 +145,7 @@ struct Changes {
 }
 
 impl Changes {
-    fn since(
-        view: &View,
-        policy: &PolicyTarget,
-        point: Option<&Point>,
-        top: Lin,
-        detail: Detail,
-    ) -> Result<Self, PlanError> {
+    fn since(view: &View, policy: &PolicyTarget, point: Option<&Point>, top: Lin, detail: Detail) -> Result<Self> {
         let base = point.map(|point| view.at(point.snapshot)).transpose()?;
         let before = base.clone().zip(point).map(|(base, point)| Membership::new(base, &point.definition));
         let mut differ = Differ::new(Membership::new(view.clone(), &policy.spec.definition)?, before.transpose()?, &[]);

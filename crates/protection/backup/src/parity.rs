@@ -44,7 +44,7 @@ struct Check {
 }
 
 /// What the result of a check depends on.
-#[derive(PartialEq)]
+#[derive(Default, PartialEq)]
 struct Inputs {
     /// The groups of the shard pools that need a backup; empty if they have no blocks.
     groups: BTreeSet<PgId>,
@@ -120,12 +120,9 @@ impl Task for ParityMonitor {
         if self.last.as_ref().is_some_and(|last| !last.is_outdated(&inputs, started)) {
             return Ok(INTERVAL);
         }
-        let mut result = None;
-        if inputs.blocks > 0 {
-            result = Some(ParityBackup { problem: self.check(&inputs, clock).await? });
-        }
-        let has_problem = result.as_ref().is_some_and(|result| result.problem.is_some());
-        Box::pin(self.save(result)).await?;
+        let problem = if inputs.blocks > 0 { self.check(&inputs, clock).await? } else { None };
+        let has_problem = problem.is_some();
+        Box::pin(self.save((inputs.blocks > 0).then_some(ParityBackup { problem }))).await?;
         self.last = Some(Check { inputs, ended: clock.now(), has_problem });
         Ok(INTERVAL)
     }
@@ -142,16 +139,15 @@ impl Inputs {
     fn read(view: &View) -> Result<Self, namespace::Failure> {
         let pools = view.pools()?;
         let needing: Vec<_> = pools.iter().filter(|pool| pool.needs_backup(&pools)).map(|pool| pool.id).collect();
-        let none = Self { groups: BTreeSet::new(), sets: Vec::new(), revisions: Vec::new(), blocks: 0 };
         if needing.is_empty() {
-            return Ok(none);
+            return Ok(Self::default());
         }
         let groups = view.placement_groups()?.into_iter().filter(|group| needing.contains(&group.pool));
         let groups: BTreeSet<PgId> = groups.map(|group| group.id).collect();
         let usage = view.group_usage()?;
         let blocks: u64 = groups.iter().filter_map(|pg| usage.get(pg)).map(|usage| usage.live.blocks).sum();
         if blocks == 0 {
-            return Ok(none);
+            return Ok(Self::default());
         }
         let targets = verified_targets(view)?;
         let backups = targets.iter().filter_map(Target::last_snapshot).map(|snapshot| Revision(snapshot.0));

@@ -124,9 +124,8 @@ pub(crate) fn apply(
             continue;
         }
         // A rebuild gives old backups new epochs.
-        if let Some(oldest) =
-            anchors(policy, &newest_first(&backups, policy)).into_iter().chain(policy.target.base).min()
-        {
+        let anchors = anchors(policy, &newest_first(&backups, policy));
+        if let Some(oldest) = anchors.into_iter().chain(policy.target.base).min() {
             manifest.expire_journals(&policy.spec.name, oldest, now);
         }
     }
@@ -148,10 +147,8 @@ pub(super) fn decide(backups: &[BackupInfo], policies: &[PolicyTarget]) -> Vec<D
         let mut reasons = reasons.remove(&backup.epoch).unwrap_or_default();
         reasons.extend(backup.held.then_some(Reason::Held));
         reasons.extend(policies.iter().all(|policy| policy.spec.name != backup.policy).then_some(Reason::NoPolicy));
-        let epoch = backup.epoch;
-        let time = backup.snapshot_time;
-        let bytes_uploaded = backup.totals.bytes_uploaded;
-        Decision { epoch, policy: backup.policy.clone(), time, bytes_uploaded, reasons }
+        let BackupInfo { epoch, snapshot_time: time, totals, .. } = *backup;
+        Decision { epoch, policy: backup.policy.clone(), time, bytes_uploaded: totals.bytes_uploaded, reasons }
     };
     backups.iter().map(decision).collect()
 }
@@ -171,35 +168,30 @@ fn anchors(policy: &PolicyTarget, all: &[&BackupInfo]) -> Vec<Epoch> {
 }
 
 fn kept_by(policy: &PolicyTarget, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {
-    let (partial, complete): (Vec<&BackupInfo>, Vec<&BackupInfo>) =
-        all.iter().partition(|backup| !backup.unreadable.is_empty());
+    let (partial, complete): (Vec<&BackupInfo>, _) = all.iter().partition(|backup| !backup.unreadable.is_empty());
     let mut kept = Vec::new();
     let retention = policy.spec.retention;
     match schedule::time_zone(policy.spec.schedule.timezone.as_deref()) {
         Ok(zone) if policy.spec.has_retention_rules() => {
             let select = |backups: &[&BackupInfo]| -> Vec<(Epoch, Reason)> {
                 let items: Vec<_> = backups.iter().map(|backup| (backup.snapshot_time, backup.circumstances)).collect();
-                let selected = backups.iter().zip(schedule::keeping_rules(retention, &zone, &items));
-                selected
-                    .flat_map(|(backup, names)| names.into_iter().map(|name| (backup.epoch, Reason::Rule(name))))
-                    .collect()
+                let selected =
+                    backups.iter().map(|backup| backup.epoch).zip(schedule::keeping_rules(retention, &zone, &items));
+                let names = selected.flat_map(|(epoch, names)| std::iter::repeat(epoch).zip(names));
+                names.map(|(epoch, name)| (epoch, Reason::Rule(name))).collect()
             };
             // A partial backup never takes the place of a complete one.
             kept.extend(select(&complete));
-            kept.extend(
-                select(all).into_iter().filter(|(epoch, _)| partial.iter().any(|backup| backup.epoch == *epoch)),
-            );
+            let is_partial = |epoch| partial.iter().any(|backup| backup.epoch == epoch);
+            kept.extend(select(all).into_iter().filter(|(epoch, _)| is_partial(*epoch)));
         }
         _ => kept.extend(all.iter().map(|backup| (backup.epoch, Reason::NoRules))),
     }
     // Like the other rules, this one lets nothing expire while backups fail.
     let newest = complete.iter().find(|backup| !backup.circumstances.is_by_operator).or(complete.last());
+    let end = newest.filter(|newest| !newest.circumstances.is_time_uncertain).map(|newest| newest.snapshot_time);
     for backup in all {
-        let is_recent = |period| {
-            newest.is_none_or(|newest| {
-                newest.circumstances.is_time_uncertain || backup.snapshot_time.plus(period) > newest.snapshot_time
-            })
-        };
+        let is_recent = |period| end.is_none_or(|end| backup.snapshot_time.plus(period) > end);
         if policy.protected_after.is_some_and(|time| backup.snapshot_time > time) {
             kept.push((backup.epoch, Reason::Minimum));
         } else if policy.spec.keep_within.is_some_and(is_recent) {

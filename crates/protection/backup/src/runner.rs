@@ -14,13 +14,13 @@ use namespace::View;
 use runtime::{Clock, Tasks};
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
-use types::{Epoch, Fence, Job, JobId, JobOperation, JobPhase, NodeId};
+use types::{Epoch, Fence, Job, JobId, JobPhase, NodeId};
 
 use crate::jobs::{Prune, Rebuilder, Verify};
 use crate::ransomware::{Incidents, ProfileCache};
 use crate::rpc::{Work, WorkerId};
 use crate::run::coordinator::{
-    Coordinator, CoordinatorError, Dispatchers, Successor, fail_over_commit, fail_over_site, find_successor, transfer,
+    Coordinator, CoordinatorError, Dispatchers, handle_start_failure, replace_coordinator, transfer_without_keys,
 };
 use crate::run::dedup::IndexCache;
 use crate::run::worker::{CoordinatorClient, Worker, WorkerError};
@@ -83,17 +83,13 @@ impl Runner {
 
     /// Creates the context of the node's rebuilds.
     pub fn rebuilder(&self) -> Rebuilder {
-        Rebuilder::new(self.maintainer().doing(Activity::Rebuild))
+        Rebuilder { maintainer: self.maintainer().doing(Activity::Rebuild), keys: Arc::default() }
     }
 
     /// Returns the runner for the node's other jobs, with the kinds that this crate schedules registered.
     pub fn job_runner(&self) -> job::Runner {
-        let options = RunnerOptions {
-            poll: self.options.poll,
-            progress: self.options.progress,
-            restart_pause: self.options.restart_pause,
-            offline_grace: self.options.coordinator_grace,
-        };
+        let Options { poll, progress, restart_pause, coordinator_grace, .. } = self.options;
+        let options = RunnerOptions { poll, progress, restart_pause, offline_grace: coordinator_grace };
         let peers = Arc::clone(&self.context.peers);
         job::Runner::new(self.context.jobs(), options, move |node| peers.is_alive(node))
             .register::<Prune>(self.maintainer().doing(Activity::Prune))
@@ -112,10 +108,8 @@ impl Runner {
         tasks.spawn("withdrawals", UploadTask { context: self.context.clone(), options: self.options, uploaders });
         tasks.spawn("exposure", exposure::Exporter { context: self.context.clone(), cache: Arc::default() });
         tasks.spawn("site-space", SpaceMonitor { context: self.context.clone(), sites: tasks.supervisor(pause) });
-        tasks.spawn(
-            "object-lock",
-            ObjectLockTask { maintainer: self.maintainer().doing(Activity::Locks), sites: tasks.supervisor(pause) },
-        );
+        let maintainer = self.maintainer().doing(Activity::Locks);
+        tasks.spawn("object-lock", ObjectLockTask { maintainer, sites: tasks.supervisor(pause) });
         tasks.spawn("site-usage", UsageTask(self.context.clone()));
         let backups = BackupTask {
             runner: self,
@@ -130,10 +124,10 @@ impl Runner {
     }
 
     async fn coordinate(self, job: Job) -> Result<(), CoordinatorError> {
-        let Self { context, options, dispatchers, maintainer, .. } = self;
-        let context = context.doing(Activity::Backup(job.id));
+        let maintainer = self.maintainer.doing(Activity::Backup(job.id));
+        let context = maintainer.context.clone();
         info!(job = %job.id, fence = %job.fence, phase = job.phase_name(), "coordinating backup job");
-        match Coordinator::new(context.clone(), options, dispatchers, &job, maintainer.sequence).await {
+        match Coordinator::new(maintainer, self.dispatchers, &job).await {
             Ok(coordinator) => coordinator.run(job).await,
             Err(CoordinatorError::Open(OpenError::NoKeys { .. })) => transfer_without_keys(&context, &job).await,
             Err(error) => handle_start_failure(&context, &job, error).await,
@@ -233,56 +227,4 @@ impl BackupTask {
             }
         }
     }
-}
-
-async fn replace_coordinator(context: &BackupContext, job: &Job) -> Result<(), CoordinatorError> {
-    match find_successor(context, job).await? {
-        Successor::Node(successor) => {
-            transfer(context, job, successor).await?;
-            warn!(job = %job.id, lost = %job.coordinator, coordinator = %successor, "reassigned an offline node's job");
-        }
-        Successor::Offline | Successor::None => {
-            warn!(job = %job.id, lost = %job.coordinator, "coordinator is offline, and no live node has the keys");
-        }
-    }
-    Ok(())
-}
-
-/// Transfers a job for which this node has no keys. If no node can take it yet, the runner retries after a pause.
-async fn transfer_without_keys(context: &BackupContext, job: &Job) -> Result<(), CoordinatorError> {
-    match find_successor(context, job).await? {
-        // The keys have arrived in the meantime.
-        Successor::Node(successor) if successor == context.node => Ok(()),
-        Successor::Node(successor) => {
-            transfer(context, job, successor).await?;
-            info!(job = %job.id, coordinator = %successor, "no keys for the job; transferred it");
-            Ok(())
-        }
-        Successor::Offline => {
-            warn!(job = %job.id, "waiting for a node that has the repository's keys");
-            Ok(())
-        }
-        Successor::None => {
-            handle_start_failure(context, job, CoordinatorError::NoKeysAnywhere { site: job.site }).await
-        }
-    }
-}
-
-/// Handles a coordinator that could not start. Fails the job, unless the cluster is unavailable, the commit is prepared
-/// (and so must complete, docs/protocols/protection-repository.md#commit-protocol), or another node can use the site.
-async fn handle_start_failure(
-    context: &BackupContext,
-    job: &Job,
-    error: CoordinatorError,
-) -> Result<(), CoordinatorError> {
-    if error.is_cluster_unavailable() {
-        return Err(error);
-    }
-    if matches!(job.phase, JobPhase::Committing(_)) {
-        return fail_over_commit(context, job, error).await;
-    }
-    let Some(error) = fail_over_site(context, job, error).await? else { return Ok(()) };
-    let fail = JobOperation::Fail { job: job.id, fence: job.fence, reason: error.to_string() };
-    context.state.propose(fail).await?;
-    Err(error)
 }

@@ -10,16 +10,12 @@ use std::time::Duration;
 use control::{By, StateError, Supervisor, Task};
 use namespace::{Failure, View};
 use repo::Repository;
-use repo::names::Writer;
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
 use types::{Action, AuditRecord, Epoch, Fence, Generation, Policy, Principal, Record, Revision, Site, SiteId};
 use wire::{AlertCode, v1};
 
-use crate::configuration::Configuration;
-use crate::context::BackupContext;
-use crate::options::Options;
-use crate::sites::maintenance::MaintenanceError;
+use crate::{BackupContext, Configuration, MaintenanceError, Options};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Each of a user's withdrawals since a site's last backup delays his next by [`POLL_INTERVAL`], up to this. Otherwise he could
@@ -170,10 +166,7 @@ impl Uploader {
         if !matches!(early, Some(Ok(_))) {
             state.update(&name, By::NODE, |saved: &mut SavedWithdrawals| saved.overdue = Some(withdrawal)).await?;
         }
-        let uploaded = match early {
-            Some(result) => result?,
-            None => upload.await?,
-        };
+        let uploaded = if let Some(result) = early { result? } else { upload.await? };
         let done = SavedWithdrawals { backup: Some(self.to.backup), uploaded, overdue: None };
         state.update(&name, By::NODE, |saved: &mut SavedWithdrawals| *saved = done).await?;
         Ok(uploaded)
@@ -182,7 +175,7 @@ impl Uploader {
     /// Returns the revision of the configuration that it has uploaded.
     async fn upload(&self) -> Result<Revision, MaintenanceError> {
         let to = &self.to;
-        let BackupContext { cluster, node, incarnation, state, seed, .. } = &self.context;
+        let BackupContext { cluster, state, seed, .. } = &self.context;
         let open = Box::pin(self.context.repositories(&self.options).open(&to.site)).await?;
         let mut configuration = state.read(|view| Configuration::current(&view)).await?;
         configuration.cluster = Some(*cluster);
@@ -193,14 +186,7 @@ impl Uploader {
         if epoch == UNKNOWN_EPOCH {
             epoch = Box::pin(repository.clone().list()).await?.backups().first().map_or(epoch, |newest| newest.epoch);
         }
-        let writer = Writer {
-            generation: to.site.generation,
-            epoch,
-            fence: Fence(0),
-            node: *node,
-            incarnation: *incarnation,
-            sequence: configuration.revision.0,
-        };
+        let writer = self.context.writer(&to.site, epoch, Fence(0), configuration.revision.0);
         Box::pin(repository.write_state(writer, seed, &plain)).await?;
         Ok(configuration.revision)
     }

@@ -11,13 +11,11 @@ mod patch;
 pub mod schedule;
 mod timetable;
 mod units;
-mod validate;
 mod values;
 
-pub use backup::{PolicyPatch, SchedulePatch};
+pub use backup::{PolicyError, PolicyPatch, SchedulePatch, validate};
 pub use export::ExportPatch;
 pub use patch::{CHECKED, Negated, Opposite, Setting};
 pub use timetable::Timetable;
 pub use units::{exact_bytes, exact_duration, exact_quota, parse_bytes, parse_duration, parse_quota, parse_rate};
-pub use validate::{PolicyError, validate};
 pub use values::{Name, Pattern, Period, QuotaSize, RootPath, Size, fingerprint, parse_networks};

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use clap::ValueEnum as _;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use types::{Distinct, Network};
 
@@ -93,17 +93,19 @@ macro_rules! patch {
 pub(crate) use patch;
 
 /// A field of a patch, which changes a setting that is stored as an `F`. Its default changes nothing.
-pub(crate) trait Change<F>: Sized {
+pub(crate) trait Change<F: Serialize>: Sized {
     fn apply(self, field: &mut F);
 
     fn parse(text: &str) -> Result<Self, String>;
 
     fn text(field: &F) -> String;
 
-    fn json(field: &F) -> Value;
+    fn json(field: &F) -> Value {
+        json!(field)
+    }
 }
 
-pub(crate) fn replace<C: Change<F>, F>(field: &mut F, default: F, text: &str) -> Result<(), String> {
+pub(crate) fn replace<C: Change<F>, F: Serialize>(field: &mut F, default: F, text: &str) -> Result<(), String> {
     let change = C::parse(text)?;
     *field = default;
     change.apply(field);
@@ -149,10 +151,6 @@ impl<T: Typed<Stored = String>> Change<Vec<String>> for Vec<T> {
     fn text(field: &Vec<String>) -> String {
         field.join("\n")
     }
-
-    fn json(field: &Vec<String>) -> Value {
-        json!(field)
-    }
 }
 
 /// The count of a retention rule, which 0 removes.
@@ -186,10 +184,6 @@ impl Change<Self> for bool {
 
     fn text(field: &Self) -> String {
         if *field { CHECKED.to_owned() } else { String::new() }
-    }
-
-    fn json(field: &Self) -> Value {
-        json!(field)
     }
 }
 
@@ -231,10 +225,6 @@ impl Change<Self> for Vec<Network> {
     fn text(field: &Self) -> String {
         field.iter().map(Network::to_string).collect::<Vec<_>>().join(", ")
     }
-
-    fn json(field: &Self) -> Value {
-        json!(field)
-    }
 }
 
 impl Change<bool> for Option<bool> {
@@ -248,10 +238,6 @@ impl Change<bool> for Option<bool> {
 
     fn text(field: &bool) -> String {
         bool::text(field)
-    }
-
-    fn json(field: &bool) -> Value {
-        json!(field)
     }
 }
 

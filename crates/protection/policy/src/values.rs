@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use serde::{Deserialize, Deserializer, de};
+use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::{Value, json};
 use types::{Network, ParseNetworkError};
 
@@ -17,7 +17,7 @@ const PATH_LENGTH_MAX: usize = 4096;
 /// A value as people type it.
 pub trait Typed: FromStr<Err: ToString> {
     /// What the settings store.
-    type Stored;
+    type Stored: Serialize;
 
     /// Returns what to store, or `None` if the value selects the default.
     fn stored(self) -> Option<Self::Stored>;

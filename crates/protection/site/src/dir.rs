@@ -91,55 +91,12 @@ impl Dir {
         }
     }
 
-    async fn put(&self, name: &str, bytes: Bytes) -> Result<Put> {
-        let path = self.object_path(name)?;
-        self.check_mount().await?;
-        let put = match self.store.put_opts(&path, PutPayload::from(bytes), PutMode::Create.into()).await {
-            Ok(_) => Put::Created,
-            Err(StoreError::AlreadyExists { .. }) => {
-                self.sync_parent(name).await?;
-                Put::AlreadyExists
-            }
-            Err(cause) => return Err(self.map_error(Operation::Put, name, cause).await),
-        };
-        self.check_mount().await.map(|()| put)
-    }
-
     /// Syncs the directory entry of an object created by another writer.
     async fn sync_parent(&self, name: &str) -> Result<()> {
         let directory = self.path.join(name).parent().map_or_else(|| self.path.clone(), Path::to_owned);
         let files = self.files.clone();
         let synced = blocking(move || files.sync_dir(&directory)).await;
         synced.map_err(|cause| SiteError::store(&self.site, name, Operation::Put, cause))
-    }
-
-    async fn range(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
-        let path = self.object_path(name)?;
-        let out_of_range = |range| SiteError::OutOfRange { site: self.site.clone(), name: name.to_owned(), range };
-        if range.start >= range.end {
-            return Err(out_of_range(range));
-        }
-        let wanted = range.end - range.start;
-        match self.store.get_range(&path, range.clone()).await {
-            Ok(bytes) if bytes.len() as u64 == wanted => Ok(bytes),
-            Ok(_) => Err(out_of_range(range)),
-            Err(cause) => match self.size(name).await {
-                Ok(size) if size < range.end => Err(out_of_range(range)),
-                _ => Err(self.map_error(Operation::GetRange, name, cause).await),
-            },
-        }
-    }
-
-    async fn list_page(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
-        let directory = prefix.rsplit_once('/').map(|(directory, _)| self.object_path(directory)).transpose()?;
-        let root = self.path.clone();
-        let start = self.path.join(directory.unwrap_or_default().as_ref());
-        let name = prefix.to_owned();
-        let after = after.map(str::to_owned);
-        let wanted = move |found: &str| found.starts_with(&name) && Some(found) > after.as_deref();
-        let entries = blocking(move || first_files(&root, &start, wanted, limit)).await;
-        self.check_mount().await?;
-        entries.map_err(|cause| SiteError::store(&self.site, prefix, Operation::List, cause))
     }
 }
 
@@ -169,11 +126,8 @@ fn first_files(root: &Path, start: &Path, wanted: impl Fn(&str) -> bool, limit: 
             smallest.pop();
         }
     }
-    Ok(smallest
-        .into_sorted_vec()
-        .into_iter()
-        .map(|(name, size, modified)| Listed { name, size, modified, archived: false })
-        .collect())
+    let listed = |(name, size, modified)| Listed { name, size, modified, archived: false };
+    Ok(smallest.into_sorted_vec().into_iter().map(listed).collect())
 }
 
 impl Backend for Dir {
@@ -183,7 +137,19 @@ impl Backend for Dir {
     }
 
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
-        Box::pin(self.put(name, bytes))
+        Box::pin(async move {
+            let path = self.object_path(name)?;
+            self.check_mount().await?;
+            let put = match self.store.put_opts(&path, PutPayload::from(bytes), PutMode::Create.into()).await {
+                Ok(_) => Put::Created,
+                Err(StoreError::AlreadyExists { .. }) => {
+                    self.sync_parent(name).await?;
+                    Put::AlreadyExists
+                }
+                Err(cause) => return Err(self.map_error(Operation::Put, name, cause).await),
+            };
+            self.check_mount().await.map(|()| put)
+        })
     }
 
     fn overwrite<'a>(&'a self, name: &'a str, bytes: &'static [u8]) -> Reply<'a, ()> {
@@ -205,7 +171,22 @@ impl Backend for Dir {
     }
 
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
-        Box::pin(self.range(name, range))
+        Box::pin(async move {
+            let path = self.object_path(name)?;
+            let out_of_range = |range| SiteError::OutOfRange { site: self.site.clone(), name: name.to_owned(), range };
+            if range.start >= range.end {
+                return Err(out_of_range(range));
+            }
+            let wanted = range.end - range.start;
+            match self.store.get_range(&path, range.clone()).await {
+                Ok(bytes) if bytes.len() as u64 == wanted => Ok(bytes),
+                Ok(_) => Err(out_of_range(range)),
+                Err(cause) => match self.size(name).await {
+                    Ok(size) if size < range.end => Err(out_of_range(range)),
+                    _ => Err(self.map_error(Operation::GetRange, name, cause).await),
+                },
+            }
+        })
     }
 
     fn size<'a>(&'a self, name: &'a str) -> Reply<'a, u64> {
@@ -216,7 +197,17 @@ impl Backend for Dir {
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
-        Box::pin(self.list_page(prefix, after, limit))
+        Box::pin(async move {
+            let directory = prefix.rsplit_once('/').map(|(directory, _)| self.object_path(directory)).transpose()?;
+            let root = self.path.clone();
+            let start = self.path.join(directory.unwrap_or_default().as_ref());
+            let name = prefix.to_owned();
+            let after = after.map(str::to_owned);
+            let wanted = move |found: &str| found.starts_with(&name) && Some(found) > after.as_deref();
+            let entries = blocking(move || first_files(&root, &start, wanted, limit)).await;
+            self.check_mount().await?;
+            entries.map_err(|cause| SiteError::store(&self.site, prefix, Operation::List, cause))
+        })
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {

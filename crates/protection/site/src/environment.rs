@@ -85,11 +85,8 @@ impl Environment {
                 let find = |names: &[&str]| azure.first(names).or(self.variables.first(names));
                 settings.account =
                     settings.account.or(find(&["ACCOUNTNAME", "AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME"]));
-                settings.endpoint = settings.endpoint.or(find(&[
-                    "BLOBENDPOINT",
-                    "AZURE_STORAGE_SERVICE_ENDPOINT",
-                    "AZURE_STORAGE_ENDPOINT",
-                ]));
+                let endpoint = find(&["BLOBENDPOINT", "AZURE_STORAGE_SERVICE_ENDPOINT", "AZURE_STORAGE_ENDPOINT"]);
+                settings.endpoint = settings.endpoint.or(endpoint);
             }
             Provider::Google => {}
         }

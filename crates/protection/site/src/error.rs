@@ -13,12 +13,11 @@ const URL_FORMS: &str = "s3://bucket/prefix, az://container/prefix, gs://bucket/
 
 /// A type of request to a site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum Operation {
     /// Create an object.
-    #[display("put")]
     Put,
     /// Read an object.
-    #[display("get")]
     Get,
     /// Read a range of an object.
     #[display("get a range of")]
@@ -27,10 +26,8 @@ pub enum Operation {
     #[display("get the size of")]
     Size,
     /// List objects.
-    #[display("list")]
     List,
     /// Delete an object.
-    #[display("delete")]
     Delete,
     /// Get the retention of an object or a bucket.
     #[display("get the lock of")]
@@ -39,12 +36,13 @@ pub enum Operation {
     #[display("lock")]
     SetLock,
     /// Request the retrieval of an archived object.
-    #[display("thaw")]
     Thaw,
 }
 
 /// A result whose error is a [`SiteError`], unless it names another.
 pub(crate) type Result<T, E = SiteError> = std::result::Result<T, E>;
+
+type Cause = Box<dyn Error + Send + Sync>;
 
 /// An error from a site. Variants name the site and, where applicable, the object.
 #[derive(Debug, Error)]
@@ -66,7 +64,7 @@ pub enum SiteError {
     Dir {
         site: String,
         /// The cause. It is part of the message rather than the `source`, so that it is printed once.
-        cause: Box<dyn Error + Send + Sync>,
+        cause: Cause,
     },
     /// The path of a `file://` site no longer refers to the directory that was opened.
     #[error("the directory of site {site} was replaced: check that its file system is still mounted")]
@@ -117,7 +115,7 @@ pub enum SiteError {
         /// The request.
         operation: Operation,
         /// The cause. It is part of the message rather than the `source`, so that it is printed once.
-        cause: Box<dyn Error + Send + Sync>,
+        cause: Cause,
     },
     /// A request to an object store failed.
     #[error("cannot {operation} {name} at site {site}: {reason}")]
@@ -165,13 +163,8 @@ impl SiteError {
         Self::Config(message.into())
     }
 
-    pub(crate) fn store(
-        site: &str,
-        name: &str,
-        operation: Operation,
-        cause: impl Error + Send + Sync + 'static,
-    ) -> Self {
-        Self::Store { site: site.to_owned(), name: name.to_owned(), operation, cause: Box::new(cause) }
+    pub(crate) fn store(site: &str, name: &str, operation: Operation, cause: impl Into<Cause>) -> Self {
+        Self::Store { site: site.to_owned(), name: name.to_owned(), operation, cause: cause.into() }
     }
 
     /// Returns whether the site refused a write for lack of space.
@@ -205,20 +198,16 @@ fn access_advice(cause: &(dyn Error + 'static)) -> Option<&'static str> {
 
 /// Classifies an error by the OS error among its causes. Anything unrecognized is treated as transient.
 pub(crate) fn kind_of_cause(cause: &(dyn Error + 'static)) -> ErrorKind {
+    use io::ErrorKind::{AlreadyExists, FileTooLarge, InvalidFilename, IsADirectory, NotADirectory, Unsupported};
     let mut next = Some(cause);
     while let Some(error) = next {
         match error.downcast_ref::<io::Error>().map(io::Error::kind) {
             Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => return ErrorKind::NoSpace,
             Some(io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem) => return ErrorKind::Denied,
             Some(io::ErrorKind::NotFound) => return ErrorKind::NotFound,
-            Some(
-                io::ErrorKind::NotADirectory
-                | io::ErrorKind::IsADirectory
-                | io::ErrorKind::AlreadyExists
-                | io::ErrorKind::InvalidFilename
-                | io::ErrorKind::FileTooLarge
-                | io::ErrorKind::Unsupported,
-            ) => return ErrorKind::Conflict,
+            Some(NotADirectory | IsADirectory | AlreadyExists | InvalidFilename | FileTooLarge | Unsupported) => {
+                return ErrorKind::Conflict;
+            }
             _ if error.downcast_ref().is_some_and(is_symlink_loop) => return ErrorKind::Conflict,
             _ => next = error.source(),
         }

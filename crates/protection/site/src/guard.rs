@@ -1,15 +1,20 @@
 //! A backend decorator that refuses, delays or counts requests.
+//!
+//! Under a bandwidth limit, a request waits for its turn and then runs at full speed, so no timeout depends on the limit.
 
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use runtime::Clock;
 use types::ErrorKind;
 
 use crate::probe::PROBE_PREFIX;
-use crate::{
-    Backend, DefaultLock, Listed, Lock, Operation, Put, Recording, Reply, Result, Site, SiteError, ThawTier, Throttle,
-};
+use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Recording, Reply, Result, Site, SiteError, ThawTier};
 
 /// Why a request is not sent.
 #[derive(Debug)]
@@ -41,6 +46,11 @@ impl Site {
         Self::over(self.url(), Arc::new(Guard { checks_puts: true, ..Guard::of(self) }))
     }
 
+    /// Returns the same site, [throttled](Self::throttled) to `limit` bytes per second.
+    pub fn limited(&self, limit: NonZeroU64, clock: &Clock) -> Self {
+        self.throttled(FixedLimit { limit, pacer: Mutex::default(), clock: clock.clone() })
+    }
+
     /// Returns the same site, whose requests are counted. Apply it before [`Self::with_retries`], so that each attempt counts.
     pub fn recorded(&self, recording: &Recording) -> Self {
         Self::over(self.url(), Arc::new(Guard { recording: recording.clone(), ..Guard::of(self) }))
@@ -66,24 +76,14 @@ struct Guard {
 
 impl Guard {
     fn of(site: &Site) -> Self {
-        Self {
-            site: site.url().to_owned(),
-            inner: site.backend(),
-            veto: Box::new(|_| None),
-            checks_puts: false,
-            throttle: None,
-            recording: Recording::default(),
-        }
+        let veto = Box::new(|_| None);
+        let recording = Recording::default();
+        Self { site: site.url().to_owned(), inner: site.backend(), veto, checks_puts: false, throttle: None, recording }
     }
 
-    fn send<'a, T: 'a>(
-        &self,
-        operation: Operation,
-        name: &str,
-        request: impl FnOnce() -> Reply<'a, T>,
-    ) -> Reply<'a, T> {
+    fn send<'a, T: 'a>(&self, operation: Operation, name: &str, start: impl FnOnce() -> Reply<'a, T>) -> Reply<'a, T> {
         self.recording.count(operation);
-        let Some(Veto { kind, reason }) = (self.veto)(operation) else { return request() };
+        let Some(Veto { kind, reason }) = (self.veto)(operation) else { return start() };
         let error = SiteError::Request { site: self.site.clone(), name: name.to_owned(), operation, kind, reason };
         Box::pin(async move { Err(error) })
     }
@@ -134,10 +134,8 @@ impl Backend for Guard {
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
         let get = async move {
             self.admit(Operation::GetRange, name, range.end.saturating_sub(range.start)).await;
-            self.inner
-                .get_range(name, range)
-                .await
-                .inspect(|read| self.recording.0.lock().bytes_down += read.len() as u64)
+            let result = self.inner.get_range(name, range).await;
+            result.inspect(|read| self.recording.0.lock().bytes_down += read.len() as u64)
         };
         self.send(Operation::GetRange, name, || Box::pin(get))
     }
@@ -189,5 +187,44 @@ impl Backend for Guard {
 
     fn detects_stalls(&self) -> bool {
         self.inner.detects_stalls()
+    }
+}
+
+/// Maximum idle time credited to later transfers, so that time spent transferring does not lower the rate.
+const CREDIT_MAX: Duration = Duration::from_secs(1);
+
+/// Delays the puts and reads of a [throttled](Site::throttled) site.
+pub trait Throttle: Send + Sync + 'static {
+    /// Waits until `bytes` of the object `name` may be transferred.
+    fn admit<'a>(&'a self, operation: Operation, name: &'a str, bytes: u64) -> BoxFuture<'a, ()>;
+}
+
+/// Schedules the transfers that share a limit, first come first served.
+#[derive(Debug, Default)]
+pub struct Pacer {
+    /// When the last reservation is due.
+    due: Option<Instant>,
+}
+
+impl Pacer {
+    /// Returns how long to wait before transferring `bytes`, given a limit in bytes per second.
+    pub fn reserve(&mut self, bytes: u64, limit: NonZeroU64, clock: &Clock) -> Duration {
+        let now = clock.now().into_std();
+        let start = self.due.map_or(now, |due| due.max(now.checked_sub(CREDIT_MAX).unwrap_or(now)));
+        let due = start + Duration::from_micros(bytes.saturating_mul(1_000_000) / limit);
+        self.due.insert(due).saturating_duration_since(now)
+    }
+}
+
+struct FixedLimit {
+    limit: NonZeroU64,
+    pacer: Mutex<Pacer>,
+    clock: Clock,
+}
+
+impl Throttle for FixedLimit {
+    fn admit<'a>(&'a self, _: Operation, _: &'a str, bytes: u64) -> BoxFuture<'a, ()> {
+        let wait = self.pacer.lock().reserve(bytes, self.limit, &self.clock);
+        Box::pin(self.clock.sleep(wait))
     }
 }

@@ -34,48 +34,16 @@ impl Memory {
         let missing = || SiteError::NotFound { site: "memory".into(), name: name.to_owned() };
         self.objects.lock().get(name).cloned().ok_or_else(missing)
     }
-
-    fn put(&self, name: &str, bytes: Bytes) -> Put {
-        match self.objects.lock().entry(name.to_owned()) {
-            Entry::Occupied(_) => Put::AlreadyExists,
-            Entry::Vacant(entry) => {
-                entry.insert(bytes);
-                Put::Created
-            }
-        }
-    }
-
-    fn range(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
-        let bytes = self.find(name)?;
-        if range.start > range.end || range.end > bytes.len() as u64 {
-            return Err(SiteError::OutOfRange { site: "memory".into(), name: name.to_owned(), range });
-        }
-        let index = |offset| usize::try_from(offset).expect("offset is within the buffer");
-        Ok(bytes.slice(index(range.start)..index(range.end)))
-    }
-
-    fn list_page(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<Listed> {
-        let from = match after.filter(|after| *after >= prefix) {
-            Some(after) => Bound::Excluded(after),
-            None => Bound::Included(prefix),
-        };
-        let objects = self.objects.lock();
-        let found = objects.range::<str, _>((from, Bound::Unbounded));
-        let matching = found.take_while(|(name, _)| name.starts_with(prefix)).take(limit);
-        matching
-            .map(|(name, bytes)| Listed {
-                name: name.clone(),
-                size: bytes.len() as u64,
-                modified: None,
-                archived: false,
-            })
-            .collect()
-    }
 }
 
 impl Backend for Memory {
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
-        async move { Ok(self.put(name, bytes)) }.boxed()
+        Box::pin(async move {
+            let mut objects = self.objects.lock();
+            let Entry::Vacant(entry) = objects.entry(name.to_owned()) else { return Ok(Put::AlreadyExists) };
+            entry.insert(bytes);
+            Ok(Put::Created)
+        })
     }
 
     fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {
@@ -83,7 +51,14 @@ impl Backend for Memory {
     }
 
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
-        async move { self.range(name, range) }.boxed()
+        Box::pin(async move {
+            let bytes = self.find(name)?;
+            if range.start > range.end || range.end > bytes.len() as u64 {
+                return Err(SiteError::OutOfRange { site: "memory".into(), name: name.to_owned(), range });
+            }
+            let index = |offset| usize::try_from(offset).expect("offset is within the buffer");
+            Ok(bytes.slice(index(range.start)..index(range.end)))
+        })
     }
 
     fn size<'a>(&'a self, name: &'a str) -> Reply<'a, u64> {
@@ -91,14 +66,20 @@ impl Backend for Memory {
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
-        async move { Ok(self.list_page(prefix, after, limit)) }.boxed()
+        Box::pin(async move {
+            let from = match after.filter(|after| *after >= prefix) {
+                Some(after) => Bound::Excluded(after),
+                None => Bound::Included(prefix),
+            };
+            let objects = self.objects.lock();
+            let found = objects.range::<str, _>((from, Bound::Unbounded));
+            let matching = found.take_while(|(name, _)| name.starts_with(prefix)).take(limit);
+            let sizes = matching.map(|(name, bytes)| (name.clone(), bytes.len() as u64));
+            Ok(sizes.map(|(name, size)| Listed { name, size, modified: None, archived: false }).collect())
+        })
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
-        async move {
-            self.objects.lock().remove(name);
-            Ok(())
-        }
-        .boxed()
+        async move { self.replace(name, None) }.map(Ok).boxed()
     }
 }

@@ -103,12 +103,8 @@ pub fn read_certificates(path: &Path) -> Result<Vec<String>> {
 /// `s3://bucket/prefix?endpoint=https://host&region=eu`. Valid settings need no escaping. The proxy is left out,
 /// because it belongs to the cluster's network.
 pub fn to_kit_url(url: &str, settings: &SiteSettings) -> String {
-    let named = [
-        ("endpoint", &settings.endpoint),
-        ("region", &settings.region),
-        ("account", &settings.account),
-        ("checksum", &settings.checksum),
-    ];
+    let SiteSettings { endpoint, region, account, checksum, .. } = settings;
+    let named = [("endpoint", endpoint), ("region", region), ("account", account), ("checksum", checksum)];
     let named = named.into_iter().filter_map(|(key, value)| Some(format!("{key}={}", value.as_ref()?)));
     let query: Vec<_> = named.chain(settings.ca_certificates.iter().map(|ca| format!("ca={ca}"))).collect();
     if query.is_empty() { url.to_owned() } else { format!("{url}?{}", query.join("&")) }
@@ -118,6 +114,7 @@ pub fn to_kit_url(url: &str, settings: &SiteSettings) -> String {
 pub fn from_kit_url(url: &str) -> Result<(Location, SiteSettings)> {
     let (url, query) = url.split_once('?').filter(|_| !url.starts_with("file:")).unwrap_or((url, ""));
     let mut settings = SiteSettings::default();
+    let unknown = || SiteError::config("a repository URL takes only endpoint, region, account, checksum and ca");
     for parameter in query.split_terminator('&') {
         match parameter.split_once('=') {
             Some(("endpoint", value)) => settings.endpoint = Some(value.to_owned()),
@@ -125,11 +122,7 @@ pub fn from_kit_url(url: &str) -> Result<(Location, SiteSettings)> {
             Some(("account", value)) => settings.account = Some(value.to_owned()),
             Some(("checksum", value)) => settings.checksum = Some(value.to_owned()),
             Some(("ca", value)) => settings.ca_certificates.push(value.to_owned()),
-            _ => {
-                return Err(SiteError::config(
-                    "a repository URL takes only endpoint, region, account, checksum and ca",
-                ));
-            }
+            _ => return Err(unknown()),
         }
     }
     settings.allow_http = settings.endpoint.as_ref().is_some_and(|url| url.to_lowercase().starts_with("http:"));

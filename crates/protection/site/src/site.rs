@@ -9,7 +9,7 @@ use types::Timestamp;
 
 use crate::cloud::{Cloud, VersionsAt};
 use crate::retry::Retrying;
-use crate::{Backend, Config, Dir, Location, ProbeReport, Provider, Result, Retry, SiteError, probe};
+use crate::{Backend, Config, Dir, Location, Provider, Result, Retry, SiteError};
 
 /// The prefix of file data objects. Only these use the site's storage class; metadata uses the default class.
 pub const DATA_PREFIX: &str = "objects/";
@@ -118,11 +118,8 @@ impl Site {
     /// Adds retries to every request, and a `deadline` to each attempt unless the backend detects stalls itself.
     pub fn with_retries(&self, deadline: Duration, retry: Retry) -> Self {
         let site = Arc::clone(&self.url);
-        let inner = self.backend();
-        Self {
-            url: Arc::clone(&self.url),
-            backend: Arc::new(Retrying { site, inner, deadline, retry, contacted: false.into() }),
-        }
+        let backend = Arc::new(Retrying { site, inner: self.backend(), deadline, retry, contacted: false.into() });
+        Self { url: Arc::clone(&self.url), backend }
     }
 
     /// Returns the site's URL.
@@ -223,14 +220,5 @@ impl Site {
     /// Returns whether the store would keep this object as a noncurrent version if it were deleted.
     pub async fn is_versioned(&self, name: &str) -> Result<bool> {
         self.backend.is_versioned(name).await
-    }
-
-    /// Tests the [`Backend`] guarantees and the credentials' permissions, using the object `probe/<token>`. The object
-    /// remains if deletion is not permitted.
-    ///
-    /// # Errors
-    /// [`SiteError::Probe`] names the failed check, or a request failed.
-    pub async fn probe(&self, token: &str) -> Result<ProbeReport> {
-        probe::probe(self, token).await
     }
 }

@@ -19,7 +19,7 @@ use types::{FileKind, Lin, PolicySpec, SetDefinition, SetId, SiteId, SnapshotId,
 use crate::jobs::Recall;
 use crate::pins::Pins;
 use crate::policy::{AccessesReset, Scope, last_uses, moved};
-use crate::scan::{Filter, LocatedExtent, Scan};
+use crate::scan::{Batch, Filter, Scan};
 use crate::{Result, Tiering, Totals};
 
 /// Positions of the change index per page.
@@ -65,16 +65,10 @@ struct Conditions {
 impl Conditions {
     fn of(view: &View, scope: &Scope) -> Result<Self> {
         let jobs = job::list(view, view.state_time())?.into_iter();
-        Ok(Self {
-            definition: scope.definition.clone(),
-            sites: scope.sites.clone(),
-            sets: scope.sets.clone(),
-            pins: Pins::load(view)?,
-            recalls: jobs
-                .filter(|job| job.kind == Recall::NAME && job.end_time.is_some())
-                .map(|job| job.name)
-                .collect(),
-        })
+        let recalls = jobs.filter(|job| job.kind == Recall::NAME && job.end_time.is_some());
+        let recalls = recalls.map(|job| job.name).collect();
+        let definition = scope.definition.clone();
+        Ok(Self { definition, sites: scope.sites.clone(), sets: scope.sets.clone(), pins: Pins::load(view)?, recalls })
     }
 }
 
@@ -236,12 +230,10 @@ fn moved_directories(
     until: SnapshotId,
 ) -> Result<Vec<Lin>> {
     let Some(SnapshotId(since)) = since else { return Ok(Vec::new()) };
-    let new_parent = |directory: Lin| {
+    let new_parent = |directory: Lin| -> Result<_> {
         // A LIN is at most the revision that created it.
         let last_move = if directory.0 <= since { view.last_move(directory)? } else { None };
-        Ok::<_, ClusterError>(
-            last_move.filter(|(_, revision)| revision.0 > since && revision.0 <= until.0).map(|(parent, _)| parent),
-        )
+        Ok(last_move.filter(|(_, revision)| revision.0 > since && revision.0 <= until.0).map(|(parent, _)| parent))
     };
     let mut moved = Vec::new();
     for lin in page.iter().map(|position| position.lin()) {
@@ -263,10 +255,10 @@ fn has_kind(view: &View, lin: Lin, kind: FileKind) -> Result<bool> {
 /// is cold.
 fn cold_extents(
     view: &View,
-    mut batch: Vec<LocatedExtent>,
+    mut batch: Batch,
     age: Duration,
     changed_by: Timestamp,
-) -> Result<(Vec<LocatedExtent>, Option<Timestamp>)> {
+) -> Result<(Batch, Option<Timestamp>)> {
     let reset = view.record::<AccessesReset>(AccessesReset::NAME)?.map(|reset| reset.value.0);
     let mut cold = BTreeSet::new();
     let mut next_cold: Option<Timestamp> = None;

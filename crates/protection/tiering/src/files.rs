@@ -8,7 +8,7 @@ use types::{BlockId, ErrorKind, Extent, Lin, Revision, Site, SiteId, SnapshotId}
 use wire::{ErrorCode, Failure};
 
 use crate::pins::Pins;
-use crate::scan::{LocatedExtent, Scan};
+use crate::scan::{Batch, Scan};
 use crate::{Result, Tiering, Totals};
 
 impl Tiering {
@@ -27,12 +27,7 @@ impl Tiering {
     }
 
     /// Returns whether every block that is not pinned has been tiered.
-    pub(crate) async fn tier_batch(
-        &self,
-        sites: &[SiteId],
-        mut batch: Vec<LocatedExtent>,
-        progress: &Totals,
-    ) -> Result<bool> {
+    pub(crate) async fn tier_batch(&self, sites: &[SiteId], mut batch: Batch, progress: &Totals) -> Result<bool> {
         let mut seen = BTreeSet::new();
         batch.retain(|found| !found.is_tiered() && seen.insert(found.extent.block));
         if batch.is_empty() {
@@ -91,10 +86,8 @@ impl Locks {
         let locked = view.snapshots()?.into_iter().filter(|snapshot| snapshot.locked_until.is_some());
         // The ID of a site is the revision that added it.
         let since = |site: Site| (site.id, site.state.rerouted.max(Revision(site.id.0)));
-        Ok(Self {
-            snapshots: locked.map(|snapshot| snapshot.revision).collect(),
-            sites: view.sites()?.into_iter().map(since).collect(),
-        })
+        let snapshots = locked.map(|snapshot| snapshot.revision).collect();
+        Ok(Self { snapshots, sites: view.sites()?.into_iter().map(since).collect() })
     }
 
     fn withhold(&self, block: BlockId, site: SiteId) -> bool {
@@ -116,7 +109,7 @@ fn readable_sites(view: &View) -> Result<Vec<SiteId>> {
 }
 
 /// Returns the extents whose blocks are not pinned, and the bytes of the others.
-fn unpinned(view: &View, batch: Vec<LocatedExtent>) -> Result<(Vec<Extent>, u64)> {
+fn unpinned(view: &View, batch: Batch) -> Result<(Vec<Extent>, u64)> {
     let pins = Pins::load(view)?;
     let mut extents = Vec::new();
     let mut pinned_bytes = 0;

@@ -121,7 +121,8 @@ impl JobKind for Tier {
         progress.begin("scanning");
         progress.begin_transfer("tiering", tree.measure(tiering, false).await.map_err(Failure::from)?);
         let totals = Totals::default();
-        follow(Box::pin(tiering.tier(tree.root, tree.snapshot, &totals)), &totals, progress).await
+        let work = Box::pin(tiering.tier(tree.root, tree.snapshot, &totals));
+        Ok(follow(work, &totals, progress).await.map_err(Failure::from)?)
     }
 }
 
@@ -147,23 +148,17 @@ impl JobKind for Recall {
         Box::pin(tree.check_room(tiering, bytes)).await.map_err(Failure::from)?;
         progress.begin_transfer("recalling", bytes);
         let totals = Totals::default();
-        follow(Box::pin(tiering.recall(tree.root, tree.snapshot, &totals)), &totals, progress).await
+        let work = Box::pin(tiering.recall(tree.root, tree.snapshot, &totals));
+        Ok(follow(work, &totals, progress).await.map_err(Failure::from)?)
     }
 }
 
 /// Runs `work`, and reports its `totals` as the progress of the job.
-async fn follow(
-    mut work: BoxFuture<'_, Result<()>>,
-    totals: &Totals,
-    progress: &Progress,
-) -> Result<MoveReport, JobError> {
+async fn follow(mut work: BoxFuture<'_, Result<()>>, totals: &Totals, progress: &Progress) -> Result<MoveReport> {
     let mut updates = totals.subscribe();
     loop {
         tokio::select! {
-            result = &mut work => {
-                result.map_err(Failure::from)?;
-                return Ok(totals.borrow().clone());
-            }
+            result = &mut work => return result.map(|()| totals.borrow().clone()),
             _ = updates.changed() => {
                 let totals = updates.borrow();
                 progress.set_bytes(totals.moved_bytes + totals.pinned_bytes + totals.skipped_bytes);

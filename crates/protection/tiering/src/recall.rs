@@ -21,6 +21,9 @@ const GROUPS_TRIED: u32 = 8;
 /// Moved blocks read per page.
 const PAGE: usize = 256;
 
+/// The error for blocks that the sites have lost. It does not stop the recall of the others.
+type Damage = Option<ClusterError>;
+
 /// A tiered block, and the file position that decides its placement.
 struct RecallItem {
     block: BlockId,
@@ -100,7 +103,7 @@ impl Tiering {
     }
 
     /// Recalls every tiered block, into the pool of the root directory if no rule governs it. Sets `damage` if the sites have lost some.
-    pub async fn recall_remaining(&self, progress: &Totals, damage: &mut Option<ClusterError>) -> Result<()> {
+    pub async fn recall_remaining(&self, progress: &Totals, damage: &mut Damage) -> Result<()> {
         // Nothing leads from a block to its files, so the trees with rules come first.
         for rule in self.state.read(|view| view.records::<PlacementRule>()).await? {
             self.recall_governed(rule.name.parse().unwrap_or_default(), progress, damage).await?;
@@ -120,12 +123,7 @@ impl Tiering {
     }
 
     /// Recalls the blocks below a directory, including those that only snapshots have.
-    async fn recall_governed(
-        &self,
-        directory: Lin,
-        progress: &Totals,
-        damage: &mut Option<ClusterError>,
-    ) -> Result<()> {
+    async fn recall_governed(&self, directory: Lin, progress: &Totals, damage: &mut Damage) -> Result<()> {
         let mut walk = PlacementWalk::for_tiered_blocks(directory);
         while !walk.is_finished() {
             let step = move |view: View| view.misplaced_blocks(&mut walk).map(|found| (found, walk));
@@ -137,12 +135,7 @@ impl Tiering {
         Ok(())
     }
 
-    async fn recall_blocks(
-        &self,
-        items: Vec<RecallItem>,
-        progress: &Totals,
-        damage: &mut Option<ClusterError>,
-    ) -> Result<()> {
+    async fn recall_blocks(&self, items: Vec<RecallItem>, progress: &Totals, damage: &mut Damage) -> Result<()> {
         let batches = self.state.read_local(move |view| batches(&view, items)).await?;
         let recalls: Vec<_> = batches.into_iter().map(|batch| self.recall_batch(batch)).collect();
         let mut recalls = stream::iter(recalls).buffer_unordered(BATCHES_MAX);

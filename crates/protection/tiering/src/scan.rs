@@ -35,6 +35,9 @@ impl LocatedExtent {
     }
 }
 
+/// What one step of a [`Scan`] finds.
+pub type Batch = Vec<LocatedExtent>;
+
 /// Conditions on the files of a scan.
 #[derive(Clone, Debug)]
 pub struct Filter {
@@ -69,7 +72,7 @@ impl Scan {
     }
 
     /// Returns the next batch, which may be empty, or `None` at the end. An error ends the scan.
-    pub async fn next(&mut self, state: &dyn State) -> Result<Option<Vec<LocatedExtent>>> {
+    pub async fn next(&mut self, state: &dyn State) -> Result<Option<Batch>> {
         if self.is_finished() {
             return Ok(None);
         }
@@ -84,7 +87,7 @@ impl Scan {
     }
 
     /// Reads the next batch from a view of the head. Blocks.
-    pub fn batch(&mut self, head: &View) -> Result<Vec<LocatedExtent>> {
+    pub fn batch(&mut self, head: &View) -> Result<Batch> {
         let view = self.snapshot.map_or_else(|| Ok(head.clone()), |snapshot| head.at(snapshot))?;
         let mut batch = Vec::new();
         for _ in 0..BATCH_PAGES {
@@ -104,7 +107,7 @@ impl Scan {
         Ok(batch)
     }
 
-    fn list_extents(&mut self, view: &View, lin: Lin, from: u64, batch: &mut Vec<LocatedExtent>) -> Result<()> {
+    fn list_extents(&mut self, view: &View, lin: Lin, from: u64, batch: &mut Batch) -> Result<()> {
         let Some(page) = optional(view.list_extents(lin, from, PAGE))? else { return Ok(()) };
         let mut next = page.next;
         let mut bytes = 0;

@@ -54,6 +54,9 @@ enum Pass {
     Recovery,
 }
 
+/// When a pass is due, and why it last failed.
+type PassStatus = (Instant, Option<String>);
+
 /// What a pass keeps for the next.
 #[derive(Default)]
 struct Memory {
@@ -100,8 +103,7 @@ pub struct TieringTask {
     key_grace: Duration,
     tiered_bytes: Gauge,
     cached_bytes: Gauge,
-    /// When each pass is due, and why it last failed.
-    passes: BTreeMap<Pass, (Instant, Option<String>)>,
+    passes: BTreeMap<Pass, PassStatus>,
     memories: BTreeMap<Pass, Memory>,
     /// Since when the tiering key of each repository has been unneeded.
     unneeded: BTreeMap<String, Instant>,
@@ -192,19 +194,11 @@ impl TieringTask {
     }
 
     /// Runs a pass, and returns when the next is due and why this one failed.
-    async fn run(
-        &self,
-        pass: &Pass,
-        spec: &PolicySpec,
-        memory: &mut Memory,
-        clock: &Clock,
-    ) -> (Instant, Option<String>) {
+    async fn run(&self, pass: &Pass, spec: &PolicySpec, memory: &mut Memory, clock: &Clock) -> PassStatus {
         let started = clock.now();
         let (interval, result) = match pass {
             Pass::Age(_, age) => (age_interval(*age), self.tiering.tier_by_age(spec, *age, &mut memory.cursor).await),
-            Pass::Watermark(_, percent) => {
-                (WATERMARK_INTERVAL, self.enforce_watermark(spec, *percent, memory, clock).await)
-            }
+            Pass::Watermark(_, percent) => (WATERMARK_INTERVAL, self.tier_excess(spec, *percent, memory, clock).await),
             Pass::Pins => (PIN_INTERVAL, self.unless_fruitless(memory, self.recall_pinned()).await),
             Pass::Recovery => (RECOVERY_INTERVAL, Box::pin(self.give_up_private_keys()).await.map(|()| 0)),
         };
@@ -236,13 +230,7 @@ impl TieringTask {
         Ok(bytes)
     }
 
-    async fn enforce_watermark(
-        &self,
-        spec: &PolicySpec,
-        percent: u8,
-        memory: &mut Memory,
-        clock: &Clock,
-    ) -> Result<u64> {
+    async fn tier_excess(&self, spec: &PolicySpec, percent: u8, memory: &mut Memory, clock: &Clock) -> Result<u64> {
         let pools = self.tiering.state.read_local(|view| view.pools()).await?;
         let replicas = pools.first().map_or(1, |pool| u64::from(pool.replicas));
         let nodes = self.survey.nodes().await?;
@@ -252,11 +240,8 @@ impl TieringTask {
         }
         let bytes = self.unless_fruitless(memory, Box::pin(self.tiering.tier_coldest(spec, excess))).await?;
         // Until the nodes have deleted the replicas, the next pass would tier as much again.
-        let online: Vec<_> = nodes
-            .iter()
-            .filter(|status| status.reachable)
-            .filter_map(|status| Some(NodeId(status.node.as_ref()?.id)))
-            .collect();
+        let reachable = nodes.iter().filter(|status| status.reachable);
+        let online: Vec<_> = reachable.filter_map(|status| Some(NodeId(status.node.as_ref()?.id))).collect();
         let deadline = clock.now() + DELETION_TIMEOUT;
         while bytes > 0 && clock.now() < deadline {
             let online = online.clone();
@@ -279,8 +264,7 @@ impl TieringTask {
         for root in roots {
             result = result.and(self.tiering.recall(root, None, &progress).await);
         }
-        let bytes = progress.borrow().moved_bytes;
-        result.map(|()| bytes)
+        result.map(|()| progress.borrow().moved_bytes)
     }
 
     async fn record_accesses(&self, policies: &[PolicySpec]) -> Result<()> {
@@ -348,9 +332,8 @@ impl TieringTask {
             for key in granted {
                 let site = known.iter().find(|site| site.repository.to_string() == key.name).cloned();
                 let mut lins = Vec::new();
-                for spec in
-                    policies.iter().filter(|spec| site.as_ref().is_some_and(|site| spec.sites.contains(&site.id)))
-                {
+                let uses_site = |spec: &&PolicySpec| site.as_ref().is_some_and(|site| spec.sites.contains(&site.id));
+                for spec in policies.iter().filter(uses_site) {
                     lins.extend(roots(&view, spec)?);
                 }
                 sites.push((key.name, site, lins));
@@ -433,12 +416,10 @@ fn unneeded_keys(view: &View) -> Result<Vec<(types::Stored<TieringKey>, String)>
     let policies = tiering_policies(view)?;
     let mut unneeded = Vec::new();
     for key in view.records::<TieringKey>()? {
-        match sites.iter().find(|site| site.repository.to_string() == key.name) {
-            Some(site) if is_reading || policies.iter().any(|spec| spec.sites.contains(&site.id)) => {}
-            site => {
-                let name = site.map_or_else(|| key.name.clone(), |site| site.name.clone());
-                unneeded.push((key, name));
-            }
+        let site = sites.iter().find(|site| site.repository.to_string() == key.name);
+        if !site.is_some_and(|site| is_reading || policies.iter().any(|spec| spec.sites.contains(&site.id))) {
+            let name = site.map_or_else(|| key.name.clone(), |site| site.name.clone());
+            unneeded.push((key, name));
         }
     }
     Ok(unneeded)

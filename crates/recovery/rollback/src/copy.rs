@@ -21,6 +21,9 @@ use types::{
 
 use crate::Safeguards;
 
+/// A result whose error is a [`ClientError`], unless it names another.
+pub type Result<T, E = ClientError> = std::result::Result<T, E>;
+
 const RESTORE: &str = "restore";
 /// How many directory entries are read from the snapshot, and created, in one request.
 const PAGE: u32 = 256;
@@ -95,6 +98,27 @@ struct Item {
     has_blocks: bool,
 }
 
+impl Item {
+    fn new(inode: Inode, RestoreEntry { parent, name, replace, path, .. }: RestoreEntry) -> Self {
+        let Inode { attributes: source, target, device, xattrs, content, .. } = inode;
+        let Attributes { kind, mode, uid, gid, size, atime, mtime, .. } = source;
+        let (content, has_blocks) = match content {
+            Some(StoredContent::Inline(bytes)) => (Content::Inline(bytes), false),
+            Some(StoredContent::Extents { .. }) => (Content::Empty, size > 0),
+            None => (device.map_or(Content::Empty, Content::Device), false),
+        };
+        let size = if kind == FileKind::File { size } else { 0 };
+        let atime = Some(atime);
+        let mtime = Some(mtime);
+        let inode = NewInode { kind, mode, uid, gid, atime, mtime, target, xattrs, content, size };
+        Self { source, path, create: Create { replace, ..Create::new(parent, name, inode) }, has_blocks }
+    }
+
+    fn has_other_names(&self) -> bool {
+        self.source.kind != FileKind::Directory && self.source.nlink > 1
+    }
+}
+
 impl TreeCopy {
     /// Returns a copy with nothing to do yet, to which [`Self::add`] adds single entries. The caller must have pinned
     /// the snapshot.
@@ -129,7 +153,7 @@ impl TreeCopy {
         destination: &FilePath,
         resume: bool,
         safeguards: Option<Box<Safeguards>>,
-    ) -> Result<Self, ClientError> {
+    ) -> Result<Self> {
         let (parents, name) = destination.split_destination()?;
         session.pin_snapshot(snapshot, "restore").await?;
         let lin = session.client().find_in_snapshot(source, snapshot).await?;
@@ -146,7 +170,7 @@ impl TreeCopy {
     /// Creates the missing parent directories of `path`, whose components are `names`, like `mkdir -p`, and returns the
     /// innermost. A new directory is a copy of the one at the same path in the snapshot, if there is one. Symbolic links are not
     /// followed.
-    async fn create_parents(&mut self, path: &FilePath, names: &[Name]) -> Result<Lin, ClientError> {
+    async fn create_parents(&mut self, path: &FilePath, names: &[Name]) -> Result<Lin> {
         let session = self.session.clone();
         let client = session.client();
         let mut parent = client.root_directory();
@@ -180,7 +204,7 @@ impl TreeCopy {
     }
 
     /// Reads an inode of the snapshot, with the permissions that it gets in the place of the live inode `replaced`.
-    async fn describe(&mut self, lin: Lin, replaced: Option<Lin>, path: &FilePath) -> Result<Inode, ClientError> {
+    async fn describe(&mut self, lin: Lin, replaced: Option<Lin>, path: &FilePath) -> Result<Inode> {
         let parts = Parts { xattrs: true, content: true };
         let mut inode = self.session.client().describe(lin, parts, Some(self.snapshot)).await?;
         if let Some(safeguards) = &mut self.safeguards {
@@ -189,30 +213,7 @@ impl TreeCopy {
         }
         Ok(inode)
     }
-}
 
-impl Item {
-    fn new(inode: Inode, RestoreEntry { parent, name, replace, path, .. }: RestoreEntry) -> Self {
-        let Inode { attributes: source, target, device, xattrs, content, .. } = inode;
-        let Attributes { kind, mode, uid, gid, size, atime, mtime, .. } = source;
-        let (content, has_blocks) = match content {
-            Some(StoredContent::Inline(bytes)) => (Content::Inline(bytes), false),
-            Some(StoredContent::Extents { .. }) => (Content::Empty, size > 0),
-            None => (device.map_or(Content::Empty, Content::Device), false),
-        };
-        let size = if kind == FileKind::File { size } else { 0 };
-        let atime = Some(atime);
-        let mtime = Some(mtime);
-        let inode = NewInode { kind, mode, uid, gid, atime, mtime, target, xattrs, content, size };
-        Self { source, path, create: Create { replace, ..Create::new(parent, name, inode) }, has_blocks }
-    }
-
-    fn has_other_names(&self) -> bool {
-        self.source.kind != FileKind::Directory && self.source.nlink > 1
-    }
-}
-
-impl TreeCopy {
     /// Returns the counts and failures so far.
     pub const fn restored(&self) -> &Restored {
         &self.restored
@@ -223,7 +224,7 @@ impl TreeCopy {
     ///
     /// # Errors
     /// The cluster is unavailable or full. A problem with a single path is recorded in [`Self::restored`] instead.
-    pub async fn step(&mut self) -> Result<bool, ClientError> {
+    pub async fn step(&mut self) -> Result<bool> {
         let Some(mut directory) = self.pending.pop() else { return Ok(false) };
         if let Some(safeguards) = &mut self.safeguards {
             Box::pin(safeguards.attach(directory.source.lin, directory.copy)).await?;
@@ -251,7 +252,7 @@ impl TreeCopy {
     }
 
     /// Copies the given entries. Directories are created empty, and [`Self::step`] fills them.
-    pub(crate) async fn add(&mut self, entries: &[RestoreEntry]) -> Result<(), ClientError> {
+    pub(crate) async fn add(&mut self, entries: &[RestoreEntry]) -> Result<()> {
         for page in entries.chunks(PAGE as usize) {
             let lins: Vec<_> = page.iter().map(|entry| entry.source).collect();
             let parts = Parts { xattrs: true, content: true };
@@ -280,12 +281,7 @@ impl TreeCopy {
     }
 
     /// Gives the live directory `copy` the owner, mode, extended attributes and times of `source` in the snapshot.
-    pub(crate) async fn restore_metadata(
-        &mut self,
-        source: Lin,
-        copy: Lin,
-        path: &FilePath,
-    ) -> Result<(), ClientError> {
+    pub(crate) async fn restore_metadata(&mut self, source: Lin, copy: Lin, path: &FilePath) -> Result<()> {
         let saved = self.describe(source, Some(copy), path).await?;
         let parts = Parts { xattrs: true, content: false };
         let current = match self.session.client().describe(copy, parts, None).await {
@@ -297,15 +293,13 @@ impl TreeCopy {
         let mut changes = metadata_changes(&current.attributes, &current.xattrs, &wanted);
         let times = AttributeChanges { atime: Some(atime), mtime: Some(mtime), ..AttributeChanges::default() };
         changes.push(Change::SetAttributes { lin: copy, changes: times });
-        match self.session.execute(changes).await?.into_iter().find_map(Result::err) {
-            Some(failure) => self.fail(path, rejected(failure)),
-            None => Ok(()),
-        }
+        let failure = self.session.execute(changes).await?.into_iter().find_map(Result::err);
+        failure.map_or(Ok(()), |failure| self.fail(path, rejected(failure)))
     }
 
     /// Applies removals and renames, and records each rejected one as a failure of its path. An entry that no longer
     /// exists is not a failure.
-    pub(crate) async fn apply(&mut self, changes: Vec<(FilePath, Change)>) -> Result<(), ClientError> {
+    pub(crate) async fn apply(&mut self, changes: Vec<(FilePath, Change)>) -> Result<()> {
         let (paths, changes): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
         for (path, result) in paths.iter().zip(self.session.execute(changes).await?) {
             if let Some(failure) = result.err().filter(|failure| failure.kind != ErrorKind::NotFound) {
@@ -315,7 +309,7 @@ impl TreeCopy {
         Ok(())
     }
 
-    async fn create_all(&mut self, items: Vec<Item>) -> Result<(), ClientError> {
+    async fn create_all(&mut self, items: Vec<Item>) -> Result<()> {
         let (linked, single): (Vec<_>, Vec<_>) = items.into_iter().partition(Item::has_other_names);
         let (cloned, simple): (Vec<_>, Vec<_>) = single.into_iter().partition(|item| item.has_blocks);
 
@@ -338,7 +332,7 @@ impl TreeCopy {
 
     /// Removes the temporary files that an interrupted copy has left in a directory. A file with such a name stays if
     /// the snapshot has it too.
-    async fn remove_unfinished_files(&self, directory: &Directory) -> Result<(), ClientError> {
+    async fn remove_unfinished_files(&self, directory: &Directory) -> Result<()> {
         let client = self.session.client();
         let (entries, _) = client.read_entries(directory.copy, Some(&temporary_name("")), PAGE, None).await?;
         let names: Vec<_> = entries.into_iter().map(|entry| entry.name).take_while(is_temporary).collect();
@@ -353,7 +347,7 @@ impl TreeCopy {
 
     /// Creates the copy of an item and returns its inode, or returns the copy that an interrupted restore has already
     /// made.
-    fn create<'a>(&'a self, item: &'a Item) -> BoxFuture<'a, Result<Lin, ClientError>> {
+    fn create<'a>(&'a self, item: &'a Item) -> BoxFuture<'a, Result<Lin>> {
         Box::pin(async move {
             if let Some(copy) = self.earlier_copy(item).await? {
                 return Ok(copy);
@@ -368,7 +362,7 @@ impl TreeCopy {
 
     /// Passes on the `result` of creating an item, except that "already exists" becomes a success if the existing entry
     /// is the copy that an interrupted restore has made.
-    async fn or_earlier_copy(&self, item: &Item, result: Result<Lin, ClientError>) -> Result<Lin, ClientError> {
+    async fn or_earlier_copy(&self, item: &Item, result: Result<Lin>) -> Result<Lin> {
         if !result.as_ref().is_err_and(|error| error.kind() == ErrorKind::AlreadyExists) {
             return result;
         }
@@ -377,7 +371,7 @@ impl TreeCopy {
 
     /// When resuming, returns the copy of `item` that the interrupted restore has made. The attributes must match,
     /// because another client may have created a file of that name meanwhile.
-    async fn earlier_copy(&self, item: &Item) -> Result<Option<Lin>, ClientError> {
+    async fn earlier_copy(&self, item: &Item) -> Result<Option<Lin>> {
         if !self.resume {
             return Ok(None);
         }
@@ -395,7 +389,7 @@ impl TreeCopy {
     }
 
     /// Restores one name of a hard-linked file. The first name creates the copy, and the later ones link to it.
-    async fn link(&mut self, item: Item) -> Result<(), ClientError> {
+    async fn link(&mut self, item: Item) -> Result<()> {
         let source = item.source.lin;
         let Some((lin, left)) = self.links.remove(&source) else {
             let result = self.create(&item).await;
@@ -413,8 +407,7 @@ impl TreeCopy {
         } else {
             self.session.execute_one(RESTORE, Change::Link { lin, parent, name }).await
         };
-        let result = result.map(|_| lin);
-        match self.or_earlier_copy(&item, result).await {
+        match self.or_earlier_copy(&item, result.map(|_| lin)).await {
             Ok(_) => self.restored.counts.hard_links += 1,
             Err(error) => self.fail(&item.path, error)?,
         }
@@ -422,7 +415,7 @@ impl TreeCopy {
     }
 
     /// Gives a filled directory the times that it has in the snapshot, because creating its entries has changed them.
-    async fn restore_times(&mut self, Directory { source, copy, path, .. }: Directory) -> Result<(), ClientError> {
+    async fn restore_times(&mut self, Directory { source, copy, path, .. }: Directory) -> Result<()> {
         let changes =
             AttributeChanges { atime: Some(source.atime), mtime: Some(source.mtime), ..AttributeChanges::default() };
         let result = self.session.execute_one(RESTORE, Change::SetAttributes { lin: copy, changes }).await;
@@ -430,7 +423,7 @@ impl TreeCopy {
     }
 
     /// Counts the result of creating an item, and queues a new directory to be filled.
-    fn record(&mut self, Item { source, path, .. }: Item, result: Result<Lin, ClientError>) -> Result<(), ClientError> {
+    fn record(&mut self, Item { source, path, .. }: Item, result: Result<Lin>) -> Result<()> {
         let copy = match result {
             Ok(copy) => copy,
             Err(error) => return self.fail(&path, error),
@@ -452,7 +445,7 @@ impl TreeCopy {
 
     /// Records that one path has failed, so that the copy can go on. Returns the error instead if it would affect every
     /// path, such as an outage or a full cluster.
-    pub(crate) fn fail(&mut self, path: &FilePath, error: ClientError) -> Result<(), ClientError> {
+    pub(crate) fn fail(&mut self, path: &FilePath, error: ClientError) -> Result<()> {
         let is_general = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::NoSpace);
         if is_general || matches!(error, ClientError::SessionExpired { .. }) {
             return Err(error);

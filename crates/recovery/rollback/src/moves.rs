@@ -13,6 +13,7 @@ use namespace::View;
 use types::{AttributeChanges, Attributes, Change, Create, FileKind, Lin, Name, NewInode, Outcome, RenameMode};
 
 use crate::Safeguards;
+use crate::copy::Result;
 
 const MOVE: &str = "move the directory back";
 
@@ -45,7 +46,7 @@ struct Component {
 impl Mover<'_> {
     /// Moves the directory that the snapshot has at `path` back there. Its ancestors are moved back first, or created
     /// if they are gone.
-    pub async fn move_back(&mut self, path: &FilePath) -> Result<(), ClientError> {
+    pub async fn move_back(&mut self, path: &FilePath) -> Result<()> {
         let mut source = Lin::ROOT;
         let mut parent = Lin::ROOT;
         for name in path.prefixes().iter().filter_map(|prefix| prefix.last()) {
@@ -76,7 +77,7 @@ impl Mover<'_> {
 
     /// Makes sure that the entry `to` is a directory, and returns that directory. It is the snapshot's directory moved
     /// back, one that is already there, or a new one.
-    async fn place(&mut self, component: Component, to: (Lin, Name), path: &FilePath) -> Result<Lin, ClientError> {
+    async fn place(&mut self, component: Component, to: (Lin, Name), path: &FilePath) -> Result<Lin> {
         let Component { source, link, occupant, temporary } = component;
         let first = match occupant {
             Some((lin, _)) if lin == source => return Ok(lin),
@@ -108,7 +109,7 @@ impl Mover<'_> {
 
     /// Applies `change`, which must add the directory entry `first`, and then swaps that entry with `to` unless they
     /// are the same. Returns the outcome of `change`.
-    async fn add_and_swap(&self, change: Change, first: (Lin, Name), to: (Lin, Name)) -> Result<Outcome, ClientError> {
+    async fn add_and_swap(&self, change: Change, first: (Lin, Name), to: (Lin, Name)) -> Result<Outcome> {
         let swap = (first != to).then(|| Change::rename(first, to, RenameMode::Exchange));
         let changes = [change].into_iter().chain(swap).collect();
         self.session.execute_all(MOVE, changes).await

@@ -6,11 +6,14 @@ use control::job::Jobs;
 use import::in_place::undo_snapshot_name;
 use namespace::View;
 use runtime::Seed;
-use types::{ErrorKind, Principal, SnapshotId, UseKind, User, UserRole};
+use types::{ErrorKind, Principal, Snapshot, SnapshotId, UseKind, User, UserRole};
 use wire::{ErrorCode, Failure, invalid_setting, v1};
 
 use crate::undo::{ChangedBy, Gaps};
-use crate::{Result, Rollback, SnapshotRestore};
+use crate::{Rollback, SnapshotRestore};
+
+/// A result whose error is a [`Failure`], unless it names another.
+type Result<T, E = Failure> = std::result::Result<T, E>;
 
 /// Linux's `PATH_MAX`, which bounds the size of a job's record.
 const PATH_LENGTH_MAX: usize = 4096;
@@ -34,11 +37,7 @@ impl SnapshotRestorer {
     /// # Errors
     /// `Conflict` if the cluster is not the primary; `NotFound` if the snapshot does not exist; `InvalidRequest` if a path is
     /// too long.
-    pub async fn start_restore(
-        &self,
-        principal: Principal,
-        request: v1::StartFromSnapshotRequest,
-    ) -> Result<v1::Job, Failure> {
+    pub async fn start_restore(&self, principal: Principal, request: v1::StartFromSnapshotRequest) -> Result<v1::Job> {
         self.check_primary().await?;
         let restore = self.snapshot_restore(request).await?;
         self.jobs.start(principal, &restore).await
@@ -49,26 +48,15 @@ impl SnapshotRestorer {
     ///
     /// # Errors
     /// As for [`Self::start_restore`]. An undo also fails if the user is unknown, or the file audit has a gap after the snapshot.
-    pub async fn start_rollback(
-        &self,
-        principal: Principal,
-        request: v1::StartRollbackRequest,
-    ) -> Result<v1::Job, Failure> {
-        let v1::StartRollbackRequest { snapshot, path, dry_run, changed_by, changed_from, restore_permissions } =
-            request;
+    pub async fn start_rollback(&self, principal: Principal, request: v1::StartRollbackRequest) -> Result<v1::Job> {
+        let v1::StartRollbackRequest { snapshot, path, dry_run, restore_permissions, .. } = request.clone();
         self.check_primary().await?;
-        let selected = path.clone();
-        let select =
-            move |view: View| select_changes(&view, SnapshotId(snapshot), &selected, &changed_by, &changed_from);
-        let changed_by = self.state.read(select).await?;
+        let changed_by = self.state.read(move |view| select_changes(&view, &request)).await?;
         let in_place = v1::StartFromSnapshotRequest { snapshot, destination: path.clone(), path };
-        let rollback = Rollback {
-            restore: self.snapshot_restore(in_place).await?,
-            undo_snapshot: undo_snapshot_name("rollback", &self.seed),
-            dry_run,
-            changed_by,
-            restores_permissions: restore_permissions,
-        };
+        let restore = self.snapshot_restore(in_place).await?;
+        let undo_snapshot = undo_snapshot_name("rollback", &self.seed);
+        let rollback =
+            Rollback { restore, undo_snapshot, dry_run, changed_by, restores_permissions: restore_permissions };
         // Make mounts commit their buffered changes under the path. The job does so too, but only here can the caller
         // be warned of a mount that does not answer.
         self.state.flush_holders(rollback.holders()).await?;
@@ -76,7 +64,7 @@ impl SnapshotRestorer {
     }
 
     /// Fails on a standby or a demoted cluster, whose files are read-only.
-    async fn check_primary(&self) -> Result<(), Failure> {
+    async fn check_primary(&self) -> Result<()> {
         match self.state.read(|view| view.role()).await? {
             None | Some(types::ClusterRole::Testing { .. }) => Ok(()),
             Some(_) => Err(Failure::new(ErrorKind::Conflict, ErrorCode::Restore, UseKind::NotPrimary.to_string())),
@@ -84,19 +72,16 @@ impl SnapshotRestorer {
     }
 
     /// Validates a request and returns the parameters of its job.
-    async fn snapshot_restore(&self, request: v1::StartFromSnapshotRequest) -> Result<SnapshotRestore, Failure> {
+    async fn snapshot_restore(&self, request: v1::StartFromSnapshotRequest) -> Result<SnapshotRestore> {
         let v1::StartFromSnapshotRequest { snapshot, path, destination } = request;
         if path.len().max(destination.len()) > PATH_LENGTH_MAX {
             return Err(invalid_setting(format!("a path has at most {PATH_LENGTH_MAX} bytes")));
         }
-        let snapshot = self.state.read(move |view| view.snapshot(SnapshotId(snapshot))).await?;
-        Ok(SnapshotRestore {
-            snapshot: snapshot.id,
-            snapshot_name: snapshot.name,
-            path: path.into(),
-            destination: destination.into(),
-            session_label: format!("snapshot restore {:016x}", self.seed.u64()),
-        })
+        let Snapshot { id: snapshot, name: snapshot_name, .. } =
+            self.state.read(move |view| view.snapshot(SnapshotId(snapshot))).await?;
+        let session_label = format!("snapshot restore {:016x}", self.seed.u64());
+        let destination = destination.into();
+        Ok(SnapshotRestore { snapshot, snapshot_name, path: path.into(), destination, session_label })
     }
 }
 
@@ -104,14 +89,9 @@ impl SnapshotRestorer {
 /// rolls back everyone's changes. Performs blocking I/O.
 ///
 /// An unknown user is an error, because a mistyped name would otherwise look like a user who has changed nothing.
-fn select_changes(
-    view: &View,
-    snapshot: SnapshotId,
-    path: &[u8],
-    user: &str,
-    network: &str,
-) -> Result<Option<ChangedBy>> {
-    let given: Vec<_> = [user, network].into_iter().filter(|text| !text.is_empty()).collect();
+fn select_changes(view: &View, request: &v1::StartRollbackRequest) -> crate::Result<Option<ChangedBy>> {
+    let v1::StartRollbackRequest { snapshot, path, changed_by: user, changed_from: network, .. } = request;
+    let given: Vec<_> = [user.as_str(), network].into_iter().filter(|text| !text.is_empty()).collect();
     if given.is_empty() {
         return Ok(None);
     }
@@ -129,6 +109,6 @@ fn select_changes(
             None => filter.uid = Some(directory.require_uid(user)?),
         }
     }
-    Gaps::read(view, snapshot, path, &filter, None)?;
+    Gaps::read(view, SnapshotId(*snapshot), path, &filter, None)?;
     Ok(Some(ChangedBy { filter, description: given.join(" at ") }))
 }

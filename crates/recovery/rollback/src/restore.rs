@@ -36,6 +36,14 @@ pub struct SnapshotRestore {
     pub(crate) session_label: String,
 }
 
+/// What one attempt of a job works with.
+#[derive(Clone, Copy)]
+pub struct Attempt<'a> {
+    pub session: &'a Session,
+    pub state: &'a ReplicatedState,
+    pub progress: &'a Progress,
+}
+
 /// Closes the client session if the attempt is cancelled. An open session would keep the snapshot pinned until it
 /// expires.
 pub struct CloseOnDrop<'a>(Option<Session>, &'a Tasks);
@@ -76,14 +84,11 @@ impl JobKind for SnapshotRestore {
 
     async fn run(&self, restorer: &SnapshotRestorer, progress: &Progress) -> Result<RestoreJob, JobError> {
         let (session, guard) = Box::pin(self.open_session(restorer, progress)).await?;
-        let result = Box::pin(self.restore(&session, &restorer.state, progress)).await;
+        let result = Box::pin(self.restore(Attempt { session: &session, state: &restorer.state, progress })).await;
         guard.close().await;
         let (Restored { counts, failed, failures }, warnings) = result?;
-        let path = v1::RestorePath {
-            path: self.path.clone().into(),
-            destination: self.destination.clone().into(),
-            ..v1::RestorePath::default()
-        };
+        let destination = self.destination.clone().into();
+        let path = v1::RestorePath { path: self.path.clone().into(), destination, ..v1::RestorePath::default() };
         Ok(RestoreJob {
             url: format!("snapshot {}", self.snapshot_name),
             scope: Some(restore_job::Scope::Path(path)),
@@ -129,12 +134,8 @@ impl SnapshotRestore {
 
     /// Copies the tree. Returns the counts and failures, the notes on permissions, and a message for each export, quota or placement rule that
     /// was reattached to a directory restored at its original path.
-    async fn restore(
-        &self,
-        session: &Session,
-        state: &ReplicatedState,
-        progress: &Progress,
-    ) -> Result<(Restored, Vec<String>), JobError> {
+    async fn restore(&self, attempt: Attempt<'_>) -> Result<(Restored, Vec<String>), JobError> {
+        let Attempt { session, state, progress } = attempt;
         let parse = |path: &[u8]| FilePath::new(path.to_vec()).map_err(|error| job_error(error.into()));
         let source = parse(&self.path)?;
         let destination = parse(&self.destination)?;
@@ -169,26 +170,22 @@ async fn total_file_size(view: View, root: Lin) -> Result<u64, ClusterError> {
     let mut directories = vec![(root, None)];
     while let Some((directory, after)) = directories.pop() {
         let view = view.clone();
-        let (length, pending) = blocking(move || {
-            let mut length = 0_u64;
-            let mut pending = Vec::new();
+        let add_page = move || {
             if view.attributes(directory)?.kind != FileKind::Directory {
-                return Ok((length, pending));
+                return Ok((bytes, directories));
             }
             let entries = view.read_directory(directory, after.as_ref(), PAGE)?;
-            pending.extend(entries.get(PAGE - 1).map(|last| (directory, Some(last.name.clone()))));
+            directories.extend(entries.get(PAGE - 1).map(|last| (directory, Some(last.name.clone()))));
             for entry in entries {
                 match entry.kind {
-                    FileKind::Directory => pending.push((entry.lin, None)),
-                    FileKind::File => length = length.saturating_add(view.attributes(entry.lin)?.size),
+                    FileKind::Directory => directories.push((entry.lin, None)),
+                    FileKind::File => bytes = bytes.saturating_add(view.attributes(entry.lin)?.size),
                     _ => {}
                 }
             }
-            Ok::<_, ClusterError>((length, pending))
-        })
-        .await?;
-        bytes = bytes.saturating_add(length);
-        directories.extend(pending);
+            Ok::<_, ClusterError>((bytes, directories))
+        };
+        (bytes, directories) = blocking(add_page).await?;
     }
     Ok(bytes)
 }

@@ -23,7 +23,7 @@ use crate::SnapshotRestorer;
 use crate::comparison::{Comparison, Matching, Steps};
 use crate::copy::{Restored, TreeCopy};
 use crate::moves::{Mover, Moves};
-use crate::restore::{SnapshotRestore, job_error};
+use crate::restore::{Attempt, SnapshotRestore, job_error};
 use crate::safeguards::{Safeguards, present};
 use crate::settings::reattach;
 use crate::undo::{ChangedBy, Undo};
@@ -69,7 +69,7 @@ impl JobKind for Rollback {
 
     async fn run(&self, restorer: &SnapshotRestorer, progress: &Progress) -> Result<RollbackJob, JobError> {
         let (session, guard) = Box::pin(self.restore.open_session(restorer, progress)).await?;
-        let result = Box::pin(self.roll_back(&session, &restorer.state, progress)).await;
+        let result = Box::pin(self.roll_back(Attempt { session: &session, state: &restorer.state, progress })).await;
         guard.close().await;
         Ok(RollbackJob { restore_permissions: self.restores_permissions, ..result? })
     }
@@ -100,11 +100,10 @@ impl Versions {
     async fn compare_all(&self, matching: Matching) -> Result<Comparison, Failure> {
         let mut comparison = self.compare(matching).await?;
         loop {
-            let (rest, steps) = advance(comparison).await?;
-            if steps.is_none() {
-                return Ok(rest);
+            match advance(comparison).await? {
+                (rest, Some(_)) => comparison = rest,
+                (finished, None) => return Ok(finished),
             }
-            comparison = rest;
         }
     }
 }
@@ -122,12 +121,8 @@ impl Rollback {
         Holders::OnPaths(vec![self.restore.path.clone()])
     }
 
-    async fn roll_back(
-        &self,
-        session: &Session,
-        state: &ReplicatedState,
-        progress: &Progress,
-    ) -> Result<RollbackJob, JobError> {
+    async fn roll_back(&self, attempt: Attempt<'_>) -> Result<RollbackJob, JobError> {
+        let Attempt { session, state, progress } = attempt;
         let snapshot = self.restore.snapshot;
         let path = FilePath::new(self.restore.path.clone()).map_err(|error| job_error(error.into()))?;
         session.pin_snapshot(snapshot, "rollback").await.map_err(job_error)?;
@@ -150,31 +145,26 @@ impl Rollback {
         // undo snapshot.
         let is_idle = self.dry_run || (differences.is_empty() && !progress.is_repeated());
         let undo_snapshot = if is_idle { String::new() } else { self.undo_snapshot.clone() };
-        let report = RollbackJob {
-            snapshot: self.restore.snapshot_name.clone(),
-            changes: Some(differences.describe(&self.restore.path, self.dry_run, undo_snapshot)),
-            permission_notes,
-            ..RollbackJob::default()
-        };
+        let snapshot = self.restore.snapshot_name.clone();
+        let changes = Some(differences.describe(&self.restore.path, self.dry_run, undo_snapshot));
+        let mut report = RollbackJob { snapshot, changes, permission_notes, ..RollbackJob::default() };
         if self.dry_run {
             return Ok(report);
         }
 
-        let mut restored = Restored::default();
-        let mut reattached = Vec::new();
         if !is_idle {
             self.prepare(session, state).await?;
-            let applied = Box::pin(self.apply(versions, &moves, session, state, progress)).await;
+            let applied = Box::pin(self.apply(versions, &moves, attempt)).await;
             let copy = applied.map_err(|error| self.with_undo_snapshot(error))?;
-            restored = copy.restored().clone();
-            reattached.extend(copy.safeguards.into_iter().flat_map(|safeguards| safeguards.attached));
+            Restored { failed: report.failed, failures: report.failures, .. } = copy.restored().clone();
+            report.reattached.extend(copy.safeguards.into_iter().flat_map(|safeguards| safeguards.attached));
         }
         // Reattach exports, quotas and placement rules even if no file differs: an earlier job may have been cancelled
         // just before this step.
         let settings =
             Box::pin(reattach(state, Provenance::Snapshot(saved), &self.restore.path)).await.map_err(Failure::from)?;
-        reattached.extend(settings);
-        Ok(RollbackJob { failed: restored.failed, failures: restored.failures, reattached, ..report })
+        report.reattached.extend(settings);
+        Ok(report)
     }
 
     /// Prepares for the first change: exempts the session from quotas, since it adds files before it removes others,
@@ -182,10 +172,8 @@ impl Rollback {
     pub(crate) async fn prepare(&self, session: &Session, state: &ReplicatedState) -> Result<(), JobError> {
         // Mounts may have buffered more changes during the comparison, and the undo snapshot must include them.
         state.flush_holders(self.holders()).await.map_err(Failure::from)?;
-        state
-            .propose(Operation::Quota(QuotaOperation::Exempt { session: session.id() }))
-            .await
-            .map_err(Failure::from)?;
+        let exempt = Operation::Quota(QuotaOperation::Exempt { session: session.id() });
+        state.propose(exempt).await.map_err(Failure::from)?;
         let take = Operation::Change(Change::CreateSnapshot { name: self.undo_snapshot.clone() });
         match state.propose(take).await.map_err(Failure::from) {
             Err(failure) if failure.kind != ErrorKind::AlreadyExists => Err(failure.into()),
@@ -202,14 +190,8 @@ impl Rollback {
 
     /// Changes the live tree: moves directories back, restores entries, and then removes the extra ones. Returns the
     /// finished copy.
-    async fn apply(
-        &self,
-        mut versions: Versions,
-        moves: &Moves,
-        session: &Session,
-        state: &ReplicatedState,
-        progress: &Progress,
-    ) -> Result<TreeCopy, JobError> {
+    async fn apply(&self, mut versions: Versions, moves: &Moves, attempt: Attempt<'_>) -> Result<TreeCopy, JobError> {
+        let Attempt { session, state, progress } = attempt;
         let snapshot = self.restore.snapshot;
         let mut unmoved = Vec::new();
         let safeguards = Safeguards::new(state, &self.restore, self.restores_permissions).await;

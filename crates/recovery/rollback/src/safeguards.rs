@@ -13,7 +13,7 @@ use namespace::View;
 use types::{Lin, path_components};
 
 use crate::SnapshotRestore;
-use crate::copy::RestoreEntry;
+use crate::copy::{RestoreEntry, Result};
 use crate::settings::attach_lists;
 
 /// What a [`TreeCopy`](crate::TreeCopy) consults before it creates or fills anything.
@@ -35,11 +35,7 @@ pub fn present(saved: &View, live: View, may_widen: bool) -> Result<Present, Clu
 }
 
 impl Safeguards {
-    pub(crate) async fn new(
-        state: &ReplicatedState,
-        job: &SnapshotRestore,
-        may_widen: bool,
-    ) -> Result<Self, ClientError> {
+    pub(crate) async fn new(state: &ReplicatedState, job: &SnapshotRestore, may_widen: bool) -> Result<Self> {
         let is_elsewhere = path_components(&job.path).ne(path_components(&job.destination));
         let (own, snapshot, path) = (state.clone(), job.snapshot, job.path.clone());
         let read = move |live: View| -> Result<Self, ClusterError> {
@@ -53,7 +49,7 @@ impl Safeguards {
     }
 
     /// Decides on the permissions of the copies, by those that the files have at this moment.
-    pub(crate) async fn decide_all(&mut self, entries: &[RestoreEntry]) -> Result<Vec<Decision>, ClientError> {
+    pub(crate) async fn decide_all(&mut self, entries: &[RestoreEntry]) -> Result<Vec<Decision>> {
         let (saved, present, asked) = (self.saved.clone(), self.present.clone(), entries.to_vec());
         let read = move |live: View| -> Result<Vec<Decision>, namespace::Failure> {
             let present = Present { live, ..present };
@@ -71,12 +67,7 @@ impl Safeguards {
     }
 
     /// Like [`Self::decide_all`], for one inode that takes the place of `replaced`.
-    pub(crate) async fn decide(
-        &mut self,
-        source: Lin,
-        replaced: Option<Lin>,
-        path: &FilePath,
-    ) -> Result<Decision, ClientError> {
+    pub(crate) async fn decide(&mut self, source: Lin, replaced: Option<Lin>, path: &FilePath) -> Result<Decision> {
         let (saved, present) = (self.saved.clone(), self.present.clone());
         let read = move |live: View| Present { live, ..present }.decide_in(&saved, source, replaced);
         let decision = self.state.read(read).await.map_err(rejected)?;
@@ -85,7 +76,7 @@ impl Safeguards {
     }
 
     /// Gives their lists to the directories that are already in their places.
-    pub(crate) async fn attach_existing(&mut self) -> Result<(), ClientError> {
+    pub(crate) async fn attach_existing(&mut self) -> Result<()> {
         if !self.awaited.is_empty() {
             self.attached.extend(attach_lists(&self.state, &self.tree).await.map_err(rejected)?);
         }
@@ -93,7 +84,7 @@ impl Safeguards {
     }
 
     /// Gives the copy of a directory its list, if it has had one. The copy may still have a temporary name.
-    pub(crate) async fn attach(&mut self, source: Lin, copy: Lin) -> Result<(), ClientError> {
+    pub(crate) async fn attach(&mut self, source: Lin, copy: Lin) -> Result<()> {
         if let Some(removed) = self.awaited.remove(&source) {
             let provenance = Provenance::Copies(Arc::new(BTreeMap::from([(removed, copy)])));
             let tree = RestoredTree { path: Vec::new(), provenance };

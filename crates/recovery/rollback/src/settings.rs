@@ -3,7 +3,6 @@
 
 use cluster::ReplicatedState;
 use cluster::leases::Holders;
-use control::State;
 use import::{Provenance, RestoredTree};
 use namespace::View;
 use types::{Export, Stored};
@@ -17,8 +16,7 @@ use crate::Result;
 /// Returns a message for the user about each setting. It is safe to call again.
 pub async fn reattach(state: &ReplicatedState, provenance: Provenance, path: &[u8]) -> Result<Vec<String>> {
     let tree = RestoredTree { path: path.to_vec(), provenance };
-    let records: &(dyn State + 'static) = state;
-    let messages = Box::pin(tree.reattach(records)).await?;
+    let messages = Box::pin(tree.reattach(state)).await?;
     if !messages.is_empty() {
         state.flush_holders(Holders::OnPaths(vec![tree.path])).await?;
     }
@@ -27,8 +25,7 @@ pub async fn reattach(state: &ReplicatedState, provenance: Provenance, path: &[u
 
 /// Gives the directories of a tree that exist so far their access lists, and returns a message for each.
 pub async fn attach_lists(state: &ReplicatedState, tree: &RestoredTree) -> Result<Vec<String>> {
-    let records: &(dyn State + 'static) = state;
-    Ok(Box::pin(tree.attach_lists(records)).await?)
+    Ok(Box::pin(tree.attach_lists(state)).await?)
 }
 
 /// Returns an alert for each export whose directory has been removed. Performs blocking I/O.

@@ -30,9 +30,7 @@ use control::{StateError, Supervisor, Task};
 use futures::FutureExt as _;
 use namespace::{Failure, StoreError, View};
 use runtime::Clock;
-use types::{
-    Change, Condition, Operation, PolicyId, PolicyTarget, RecordUpdate, Snapshot, SnapshotId, SnapshotState, TargetId,
-};
+use types::{Condition, PolicyId, PolicyTarget, RecordUpdate, Snapshot, SnapshotId, SnapshotState, TargetId};
 
 use self::writer::Writer;
 use crate::{Activity, BackupContext, Maintainer};
@@ -118,11 +116,7 @@ async fn delete_snapshots(context: &BackupContext, target: TargetId, kept: &[Sna
     let prefix = snapshot_prefix(target);
     for snapshot in context.state.read(|view| view.snapshots()).await? {
         if snapshot.state == SnapshotState::Live && snapshot.name.starts_with(&prefix) && !kept.contains(&snapshot.id) {
-            match context.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot: snapshot.id })).await {
-                // It is gone already, or an administrator is reading it.
-                Ok(_) | Err(StateError::Rejected(_)) => {}
-                Err(error) => return Err(error),
-            }
+            context.delete_snapshot(snapshot.id).await?;
         }
     }
     Ok(())

@@ -6,9 +6,9 @@ use std::sync::atomic::AtomicU64;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use namespace::View;
 use parking_lot::Mutex;
-use repo::{JournalId, MemberCodec, ObjectSummary, RootRecord, SealedObject};
+use repo::{JournalId, MemberCodec, ObjectSummary, Repository, RootRecord, SealedObject};
 use site::Retry;
-use tokio::sync::mpsc;
+use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio_stream::wrappers::ReceiverStream;
 use types::encoding::{self, Feature};
 use types::{ErrorKind, PolicyTarget, SetDefinition, SnapshotId};
@@ -16,12 +16,15 @@ use types::{ErrorKind, PolicyTarget, SetDefinition, SnapshotId};
 use super::record::{Journal, Point, Prefix, Unfinished};
 use super::writer::JournalError;
 use crate::plan::{Membership, Piece, PlanError, Planner, Unit, UnitOptions, resolve_roots};
-use crate::run::worker::diff::{Differ, Difference};
+use crate::run::worker::diff::{Batch, Differ, Difference};
 use crate::run::worker::packer::{Loaded, Packed, Packer};
-use crate::run::worker::shared_blocks::SharedBlocks;
+use crate::run::worker::pipeline::SharedBlocks;
 use crate::run::worker::{WorkerError, pipeline};
-use crate::sites::OpenRepository;
+use crate::sites::{OpenRepository, SiteHead};
 use crate::{BackupContext, BlockReadError, Options};
+
+/// A result whose error is a [`JournalError`], unless it names another.
+type Result<T, E = JournalError> = std::result::Result<T, E>;
 
 /// Objects are smaller than those of backups, so that packing and several uploads overlap within one interval.
 const OBJECT_LENGTH_MAX: usize = 16 << 20;
@@ -86,9 +89,22 @@ impl Packing<'_> {
         Arc::new(Mutex::new(packer))
     }
 
+    /// Fails if the site has more than `length` entries of the journal, or commits that the cluster does not know
+    /// (docs/protocols/protection-repository.md#reverted-owner). Readers would ignore what this writer added.
+    pub async fn check_not_reverted(&self, length: u64) -> Result<()> {
+        let Self { connection: OpenRepository { record, site, keys, .. }, policy, journal, .. } = *self;
+        // The commits of another owner call for other advice.
+        repo::check_owner(site, record.repository, record.generation).await?;
+        SiteHead::new(&*self.context.state, record, site, keys).check_known::<JournalError>().await?;
+        if Repository::with_keys(site, record.repository, keys).has_entries_after(journal, length).await? {
+            return Err(JournalError::Ahead { policy: policy.spec.name.clone() });
+        }
+        Ok(())
+    }
+
     /// Uploads what has changed since `from`, and records its progress for later attempts. After an error, the packer must be
     /// discarded.
-    pub async fn run(&self, packer: &SharedPacker, from: &Point) -> Result<Uploaded, JournalError> {
+    pub async fn run(&self, packer: &SharedPacker, from: &Point) -> Result<Uploaded> {
         if self.progress.lock().packed == Unfinished::TOO_LARGE {
             return Err(JournalError::TooLarge { policy: self.policy.spec.name.clone() });
         }
@@ -128,7 +144,7 @@ impl Packing<'_> {
         }
     }
 
-    async fn pack(&self, packer: &SharedPacker, from: &Point) -> Result<Uploaded, JournalError> {
+    async fn pack(&self, packer: &SharedPacker, from: &Point) -> Result<Uploaded> {
         let to = self.progress.lock().to;
         let (found_sender, found) = runtime::producer_channel(1);
         let (packed_sender, packed) = mpsc::channel(1);
@@ -151,12 +167,7 @@ impl Packing<'_> {
     }
 
     /// Reads the blocks of the differences that are not uploaded yet, and fills objects.
-    async fn seal(
-        &self,
-        packer: &SharedPacker,
-        mut found: mpsc::Receiver<Vec<Difference>>,
-        sender: mpsc::Sender<Sealed>,
-    ) -> Result<(), JournalError> {
+    async fn seal(&self, packer: &SharedPacker, mut found: Receiver<Batch>, sender: Sender<Sealed>) -> Result<()> {
         let writer = self.journal.writer(self.context.node, self.context.incarnation);
         let shared_blocks = SharedBlocks::new(MemberCodec::Frames);
         let uploaded = self.progress.lock().packed;
@@ -221,7 +232,7 @@ impl Packing<'_> {
     }
 
     /// Uploads the objects, and adds them to the progress in packing order.
-    async fn upload(&self, sealed: mpsc::Receiver<Sealed>) -> Result<(), JournalError> {
+    async fn upload(&self, sealed: Receiver<Sealed>) -> Result<()> {
         let put = |sealed: Sealed| async move {
             if let Some(object) = &sealed.packed.object {
                 self.put(object, if sealed.is_alone { 0 } else { UPLOAD_RETRIES }).await?;
@@ -264,7 +275,7 @@ fn compare(
     to: SnapshotId,
     definition: SetDefinition,
     units: UnitOptions,
-    sender: &mpsc::Sender<Vec<Difference>>,
+    sender: &Sender<Batch>,
 ) -> Result<(Point, Vec<RootRecord>), WorkerError> {
     let now = view.at(to)?;
     let before = view.at(from.snapshot)?;

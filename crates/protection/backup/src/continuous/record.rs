@@ -7,7 +7,7 @@ use control::{By, StateError};
 use namespace::{StoreError, View};
 use repo::{Interval, JournalId, ObjectSummary};
 use serde::{Deserialize, Serialize};
-use types::{Lin, PolicyTarget, Record, SetDefinition, SnapshotId, TargetId, Timestamp};
+use types::{Lin, PolicyTarget, Record, SetDefinition, SnapshotId, Target, TargetId, Timestamp};
 
 use crate::BackupContext;
 
@@ -103,6 +103,11 @@ impl Unfinished {
     /// Stands in for the progress of an interval with more objects, which therefore cannot be resumed.
     pub const TOO_LARGE: Prefix = Prefix { length: u64::MAX, hash: [0; 32] };
 
+    /// Returns the progress of an interval of which nothing is uploaded yet.
+    pub fn new(journal: JournalId, from: SnapshotId, to: SnapshotId) -> Self {
+        Self { journal, from, to, objects: Vec::new(), packed: Prefix::default(), unreadable: Vec::new() }
+    }
+
     /// Returns what to record of this progress.
     pub fn recorded(&self) -> Option<Self> {
         if self.objects.len() > Self::OBJECTS_MAX {
@@ -115,12 +120,9 @@ impl Unfinished {
 impl Point {
     /// Returns the point of a policy's newest backup.
     pub fn of_base(policy: &PolicyTarget) -> Option<Self> {
-        Some(Self {
-            snapshot: policy.target.base_snapshot?,
-            definition: policy.target.base_definition.clone()?,
-            lins: policy.target.base_lins,
-            unreadable: policy.target.base_unreadable.clone(),
-        })
+        let Target { base_snapshot, base_lins: lins, ref base_unreadable, .. } = policy.target;
+        let definition = policy.target.base_definition.clone()?;
+        Some(Self { snapshot: base_snapshot?, definition, lins, unreadable: base_unreadable.clone() })
     }
 }
 
@@ -152,9 +154,7 @@ impl Journal {
     /// Returns the position, if it is a later recovery point than the policy's newest backup.
     pub fn ahead_of_base(&self, view: &View, policy: &PolicyTarget) -> Option<&Position> {
         let base = policy.target.last_snapshot()?;
-        self.position
-            .as_ref()
-            .filter(|position| position.point.snapshot > base && view.at(position.point.snapshot).is_ok())
+        self.position.as_ref().filter(|Position { point, .. }| point.snapshot > base && view.at(point.snapshot).is_ok())
     }
 
     /// Returns the position that the next interval continues. Without one, a new journal starts at the newest backup.

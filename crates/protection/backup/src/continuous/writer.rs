@@ -9,17 +9,18 @@ use control::StateError;
 use namespace::{Failure, View};
 use parking_lot::Mutex;
 use repo::names::Name;
-use repo::{Interval, JournalEntry, JournalId, RepoError, Repository};
+use repo::{Interval, JournalEntry, JournalId, RepoError};
 use site::Retry;
 use thiserror::Error;
 use types::encoding::Feature;
 use types::{Change, ErrorKind, Operation, Outcome, PolicyTarget, Snapshot, SnapshotId, TargetId, Timestamp};
 
 use super::pack::{Packing, SharedPacker, Uploaded};
-use super::record::{Journal, Point, Position, Prefix, Prepared, Unfinished};
+use super::record::{Journal, Point, Position, Prepared, Unfinished};
 use super::{delete_snapshots, snapshot_prefix};
 use crate::run::worker::WorkerError;
-use crate::sites::{OpenError, OpenRepository, Repositories, SiteHead, SiteSpace, promotion};
+use crate::sites::promotion::{self, Owner};
+use crate::sites::{OpenError, OpenRepository, Repositories, SiteSpace};
 use crate::{BackupContext, Options};
 
 /// Retries of a request. Few, so that `holdfast status` soon shows the failure.
@@ -93,6 +94,9 @@ pub(super) struct Writer {
     unchanged_at: Timestamp,
 }
 
+/// The position after an interval, and the name and bytes of its entry unless the set is unchanged.
+type Packed = (Position, Option<(String, Bytes)>);
+
 /// The replicated state at the start of an attempt.
 struct Observed {
     policy: PolicyTarget,
@@ -157,10 +161,7 @@ impl Writer {
             let _ = Journal::update(&self.context, self.target, record).await;
         }
         let is_undecided = matches!(error, JournalError::Repository(RepoError::Fenced { .. }))
-            && !matches!(
-                promotion::check_owner(&self.context, &self.options, self.target.site).await,
-                promotion::Owner::Other(_)
-            );
+            && !matches!(promotion::check_owner(&self.context, &self.options, self.target.site).await, Owner::Other(_));
         let factor = if error.is_transient() || is_undecided { 1 } else { PERMANENT_PAUSE_FACTOR };
         self.context.clock.sleep(self.options.restart_pause * factor).await;
     }
@@ -213,13 +214,8 @@ impl Writer {
         Ok(Some(period))
     }
 
-    /// Takes a snapshot and uploads its difference. Returns the new position, and its entry unless the set is unchanged.
-    async fn pack(
-        &mut self,
-        seen: &Observed,
-        from: &Point,
-        period: Duration,
-    ) -> Result<(Position, Option<(String, Bytes)>), JournalError> {
+    /// Takes a snapshot and uploads its difference.
+    async fn pack(&mut self, seen: &Observed, from: &Point, period: Duration) -> Result<Packed, JournalError> {
         let connection = Box::pin(self.connect(&seen.site)).await?;
         let snapshot = match &seen.unfinished {
             Some((_, snapshot)) => snapshot.clone(),
@@ -229,30 +225,17 @@ impl Writer {
         let anchor = seen.policy.target.base.unwrap_or_default();
         let new = JournalId { generation, anchor, revision: snapshot.revision.0 };
         let (journal, last) = seen.position.as_ref().map_or((new, None), |position| (position.journal, position.last));
-        let progress = Mutex::new(match &seen.unfinished {
+        let length = last.map_or(0, |(last, _)| last.number);
+        let progress = &Mutex::new(match &seen.unfinished {
             Some((unfinished, _)) if unfinished.journal == journal => unfinished.clone(),
-            _ => Unfinished {
-                journal,
-                from: from.snapshot,
-                to: snapshot.id,
-                objects: Vec::new(),
-                packed: Prefix::default(),
-                unreadable: Vec::new(),
-            },
+            _ => Unfinished::new(journal, from.snapshot, snapshot.id),
         });
-        let packing = Packing {
-            context: &self.context,
-            options: &self.options,
-            connection: &connection,
-            policy: &seen.policy,
-            journal,
-            progress: &progress,
-        };
+        let Self { context, options, .. } = self;
+        let packing = Packing { context, options, connection: &connection, policy: &seen.policy, journal, progress };
         let packer = match self.packer.take() {
             Some((id, packer)) if id == journal => packer,
             _ => {
-                let length = last.map_or(0, |(last, _)| last.number);
-                Box::pin(self.check_not_reverted(&connection, &seen.policy, journal, length)).await?;
+                Box::pin(packing.check_not_reverted(length)).await?;
                 packing.new_packer(Arc::clone(&self.sequence))
             }
         };
@@ -274,30 +257,11 @@ impl Writer {
             lins: point.lins,
             unreadable: point.unreadable.clone(),
         };
-        let interval =
-            Interval { journal, number: last.map_or(1, |(last, _)| last.number + 1), time: snapshot.created };
+        let interval = Interval { journal, number: length + 1, time: snapshot.created };
         let bytes = entry.seal(interval, seen.site.repository, &connection.keys, &self.context.seed)?;
         let last = Some((interval, *blake3::hash(&bytes).as_bytes()));
         let checksum = checksum.map(|earlier| earlier ^ entry.checksum());
         Ok((Position { journal, anchor, last, point, checksum }, Some((Name::Journal(interval).to_string(), bytes))))
-    }
-
-    /// Fails if the site has more than `length` entries of the journal, or commits that the cluster does not know
-    /// (docs/protocols/protection-repository.md#reverted-owner). Readers would ignore what this writer added.
-    async fn check_not_reverted(
-        &self,
-        OpenRepository { record, site, keys, .. }: &OpenRepository,
-        policy: &PolicyTarget,
-        journal: JournalId,
-        length: u64,
-    ) -> Result<(), JournalError> {
-        // The commits of another owner call for other advice.
-        repo::check_owner(site, record.repository, record.generation).await?;
-        SiteHead::new(&*self.context.state, record, site, keys).check_known::<JournalError>().await?;
-        if Repository::with_keys(site, record.repository, keys).has_entries_after(journal, length).await? {
-            return Err(JournalError::Ahead { policy: policy.spec.name.clone() });
-        }
-        Ok(())
     }
 
     /// Uploads a prepared entry and confirms it.
@@ -364,15 +328,11 @@ fn observe(view: &View, id: TargetId) -> Result<Observed, Failure> {
     let ahead = record.ahead_of_base(view, &policy).cloned();
     let position = record.resumable(view, &policy).cloned();
     let from = position.as_ref().map(|position| position.point.clone()).or_else(|| Point::of_base(&policy));
-    let unfinished = record
-        .unfinished
-        .clone()
-        .filter(|next| from.as_ref().is_some_and(|from| from.snapshot == next.from) && view.at(next.to).is_ok());
+    let start = from.as_ref().map(|from| from.snapshot);
+    let unfinished = record.unfinished.clone().filter(|next| start == Some(next.from) && view.at(next.to).is_ok());
     let unfinished = unfinished.map(|next| view.snapshot(next.to).map(|snapshot| (next, snapshot))).transpose()?;
-    let has_changes = match &from {
-        Some(from) => from.definition != policy.spec.definition || has_changed(view, from.snapshot)?,
-        None => false,
-    };
+    let differs = |from: &Point| Ok(from.definition != policy.spec.definition || has_changed(view, from.snapshot)?);
+    let has_changes = from.as_ref().map_or(Ok::<_, Failure>(false), differs)?;
     let site = view.site(policy.target.site)?;
     let time = view.state_time();
     Ok(Observed { policy, site, record, ahead, position, from, unfinished, has_changes, time })

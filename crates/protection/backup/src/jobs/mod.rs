@@ -22,11 +22,9 @@ pub fn describe_backups(view: &View, jobs: Vec<Job>, now: Timestamp) -> Result<V
 
 /// Makes the progress of a job show that its site's bandwidth timetable has paused it.
 pub fn describe_pause(view: &View, job: &mut v1::Job, now: Timestamp) {
-    let site = match (&job.progress, job.kind.as_str()) {
-        (Some(_), JobName::BACKUP) => {
-            job.unpack::<v1::BackupJob>().and_then(|job| view.site(types::SiteId(job.site)).ok())
-        }
-        (Some(_), Prune::NAME | Verify::NAME | Rebuild::NAME | Move::NAME) => view.site_by_name(&job.subject).ok(),
+    let site = match job.progress.as_ref().map(|_| job.kind.as_str()) {
+        Some(JobName::BACKUP) => job.unpack::<v1::BackupJob>().and_then(|job| view.site(types::SiteId(job.site)).ok()),
+        Some(Prune::NAME | Verify::NAME | Rebuild::NAME | Move::NAME) => view.site_by_name(&job.subject).ok(),
         _ => None,
     };
     let paused = site.map(|site| timetable(&site.settings)).filter(|limits| limits.limit_at(now) == Timetable::PAUSE);

@@ -12,7 +12,7 @@ use namespace::{Failure, View};
 use policy::exclude::Excludes;
 use types::{Attributes, FileKind, Job, Lin, Name, PolicyTarget, SetDefinition, Tail};
 
-use super::{Item, Piece, Pieces, PlanError};
+use super::{Item, Piece, Pieces, Result};
 
 /// Approximate memory limit of the scope cache, in bytes.
 const CACHE_BYTES_MAX: usize = 32 << 20;
@@ -96,13 +96,13 @@ impl Scope {
 
 impl Membership {
     /// Returns the job's set in its snapshot, and in its base snapshot under the definition used then.
-    pub fn of_job(view: &View, job: &Job, policy: &PolicyTarget) -> Result<(Self, Option<Self>), PlanError> {
+    pub fn of_job(view: &View, job: &Job, policy: &PolicyTarget) -> Result<(Self, Option<Self>)> {
         let base_definition = policy.target.base_definition.as_ref().unwrap_or(&job.definition);
         let base = job.base_snapshot.map(|base| Self::new(view.at(base)?, base_definition));
         Ok((Self::new(view.at(job.snapshot)?, &job.definition)?, base.transpose()?))
     }
 
-    pub(crate) fn new(view: View, definition: &SetDefinition) -> Result<Self, PlanError> {
+    pub(crate) fn new(view: View, definition: &SetDefinition) -> Result<Self> {
         let roots = definition.paths.iter().map(|path| path.trim_end_matches('/'));
         let ancestors = roots.clone().flat_map(|root| root.match_indices('/').filter_map(|(end, _)| root.get(..end)));
         Ok(Self {
@@ -287,7 +287,7 @@ fn is_cache(view: &View, directory: Lin) -> Result<bool, Failure> {
 }
 
 /// Returns those of `files` that a backup set includes. Blocks.
-pub fn members(view: &View, definition: &SetDefinition, files: Vec<Lin>) -> Result<Vec<Lin>, PlanError> {
+pub fn members(view: &View, definition: &SetDefinition, files: Vec<Lin>) -> Result<Vec<Lin>> {
     let mut set = Membership::new(view.clone(), definition)?;
     let mut members = Vec::new();
     for lin in files {
@@ -297,7 +297,7 @@ pub fn members(view: &View, definition: &SetDefinition, files: Vec<Lin>) -> Resu
 }
 
 /// Returns a warning for each policy that leaves out files, which its standby therefore lacks. Performs blocking I/O.
-pub fn left_out_files(view: &View) -> Result<Vec<String>, PlanError> {
+pub fn left_out_files(view: &View) -> Result<Vec<String>> {
     let mut warnings = Vec::new();
     for policy in view.policies()?.into_iter().filter(|policy| !policy.spec.schedule.paused) {
         let paths = Membership::new(view.clone(), &policy.spec.definition)?.left_out()?.join(", ");

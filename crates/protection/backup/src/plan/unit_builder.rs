@@ -58,21 +58,16 @@ impl UnitBuilder {
 
     /// Adds a nomination and returns the units that it completes.
     pub fn push(&mut self, nomination: &Nomination) -> Vec<Unit> {
-        let range_length = self.options.range_length.max(nomination.bytes.div_ceil(RANGES_MAX));
-        if nomination.bytes <= range_length {
-            let item = Item::whole(nomination.lin);
-            return self.add(item, nomination.bytes, &nomination.replicas).into_iter().collect();
+        let Nomination { lin, bytes, ref replicas } = *nomination;
+        let range_length = self.options.range_length.max(bytes.div_ceil(RANGES_MAX));
+        if bytes <= range_length {
+            return self.add(Item::whole(lin), bytes, replicas).into_iter().collect();
         }
-        let ranges = nomination.bytes.div_ceil(range_length);
-        (0..ranges)
-            .filter_map(|number| {
-                let from = number * range_length;
-                let last = number + 1 == ranges;
-                let length = if last { nomination.bytes - from } else { range_length };
-                let until = (!last).then(|| from + range_length);
-                self.add(Item { lin: nomination.lin, from, until }, length, &nomination.replicas)
-            })
-            .collect()
+        let add_range = |from: u64| {
+            let until = (bytes - from > range_length).then(|| from + range_length);
+            self.add(Item { lin, from, until }, until.unwrap_or(bytes) - from, replicas)
+        };
+        (0..bytes.div_ceil(range_length)).map(|number| number * range_length).filter_map(add_range).collect()
     }
 
     /// Like [`Self::push`], for a file of which only the metadata and the sorted, disjoint `changed` ranges can differ.
@@ -130,11 +125,8 @@ impl UnitBuilder {
     fn preferred(&self) -> Option<NodeId> {
         let stored = |node: &NodeId| self.bytes_by_node.get(node).copied().unwrap_or(0);
         let best = self.assigned.keys().map(stored).max()?;
-        self.assigned
-            .iter()
-            .filter(|(node, _)| stored(node) == best)
-            .min_by_key(|(_, assigned)| **assigned)
-            .map(|(node, _)| *node)
+        let candidates = self.assigned.iter().filter(|(node, _)| stored(node) == best);
+        candidates.min_by_key(|(_, assigned)| **assigned).map(|(node, _)| *node)
     }
 }
 

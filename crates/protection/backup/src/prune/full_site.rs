@@ -18,7 +18,7 @@ use control::job::Progress;
 use repo::{Amount, Head, Manifest, ObjectNumber, PruneOptions, SweepOptions, Writer};
 use types::{Epoch, JobPhase};
 
-use super::{Pruned, Purpose, sweep};
+use super::{Pruned, Pruner, Purpose, sweep};
 use crate::sites::maintenance::session::{ClaimedSite, Lock};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, Result, tiered};
 use crate::sites::upkeep::SavedReplacement;
@@ -27,6 +27,41 @@ use crate::sites::{SiteSpace, Verification, space};
 /// Unused objects that are deleted ahead of the commit. Raft lists them in about 200 KiB.
 const DISCARDED_MAX: usize = 10_000;
 
+impl Pruner<'_> {
+    /// Like [`Self::rewrite`], but first makes room, and adds what it deletes to `deleted`. Repacks only as much as
+    /// is likely to fit, and nothing if that fails too. The caller must have waited for running jobs.
+    pub async fn rewrite_full_site(&self, lock: &Lock<'_>, grace: Duration, deleted: &mut Amount) -> Result<Pruned> {
+        let Self { maintainer, purpose, progress } = *self;
+        let record = &lock.session.record;
+        let mut discarded = BTreeSet::new();
+        let mut repacks = !matches!(purpose, Purpose::Deletion(_));
+        loop {
+            progress.begin("making room");
+            *deleted += Box::pin(maintainer.make_room(lock, purpose, grace, &mut discarded)).await?;
+            let room = space::measure(&maintainer.context, record).await.map_or(deleted.bytes, |space| space.free);
+            // The other half is for the tables.
+            let options =
+                PruneOptions { repack_bytes_max: if repacks { room / 2 } else { 0 }, ..PruneOptions::default() };
+            let rewrite = async {
+                lock.complete_commit().await?;
+                self.rewrite(lock, options, None).await
+            };
+            match Box::pin(rewrite).await {
+                Ok(rewritten) => {
+                    let forget = |known: &mut Verification| known.lost.retain(|object| !discarded.contains(object));
+                    Verification::update(&maintainer.context, record, forget).await?;
+                    return Ok(rewritten);
+                }
+                Err(error) if error.is_site_full() && repacks => repacks = false,
+                Err(error) => {
+                    SiteSpace::note_refusal(&maintainer.context, record.id, error.refusal()).await;
+                    return Err(Box::pin(explain_held_space(lock.session, purpose, error)).await);
+                }
+            }
+        }
+    }
+}
+
 impl Maintainer {
     /// Makes room for the deletion of a backup. Without soft delete, that includes the data that no other backup needs.
     pub(super) async fn delete_from_full_site(&self, lock: &Lock<'_>, backup: Epoch) -> Result<()> {
@@ -34,51 +69,8 @@ impl Maintainer {
             Err(MaintenanceError::CommitDoesNotFit { .. }) => {}
             result => result?,
         }
-        let progress = Progress::default();
-        let mut deleted = Amount::default();
-        let grace = self.options.prune_grace;
-        Box::pin(self.rewrite_full_site(lock, Purpose::Deletion(backup), grace, &progress, &mut deleted))
-            .await
-            .map(drop)
-    }
-
-    /// Like [`Maintainer::rewrite`], but first makes room, and adds what it deletes to `deleted`. Repacks only as much as
-    /// is likely to fit, and nothing if that fails too. The caller must have waited for running jobs.
-    pub(super) async fn rewrite_full_site(
-        &self,
-        lock: &Lock<'_>,
-        purpose: Purpose,
-        grace: Duration,
-        progress: &Progress,
-        deleted: &mut Amount,
-    ) -> Result<Pruned> {
-        let record = &lock.session.record;
-        let mut discarded = BTreeSet::new();
-        let mut repacks = !matches!(purpose, Purpose::Deletion(_));
-        loop {
-            progress.begin("making room");
-            *deleted += Box::pin(self.make_room(lock, purpose, grace, &mut discarded)).await?;
-            let room = space::measure(&self.context, record).await.map_or(deleted.bytes, |space| space.free);
-            // The other half is for the tables.
-            let options =
-                PruneOptions { repack_bytes_max: if repacks { room / 2 } else { 0 }, ..PruneOptions::default() };
-            let rewrite = async {
-                lock.complete_commit().await?;
-                self.rewrite(lock, options, purpose, None, progress).await
-            };
-            match Box::pin(rewrite).await {
-                Ok(rewritten) => {
-                    let forget = |known: &mut Verification| known.lost.retain(|object| !discarded.contains(object));
-                    Verification::update(&self.context, record, forget).await?;
-                    return Ok(rewritten);
-                }
-                Err(error) if error.is_site_full() && repacks => repacks = false,
-                Err(error) => {
-                    SiteSpace::note_refusal(&self.context, record.id, error.refusal()).await;
-                    return Err(Box::pin(explain_held_space(lock.session, purpose, error)).await);
-                }
-            }
-        }
+        let pruner = Pruner { maintainer: self, purpose: Purpose::Deletion(backup), progress: &Progress::default() };
+        Box::pin(pruner.rewrite_full_site(lock, self.options.prune_grace, &mut Amount::default())).await.map(drop)
     }
 
     /// Forgets the half-deleted backups that are no longer listed. A failure only leaves their alert in force.

@@ -7,9 +7,7 @@
 
 mod full_site;
 mod job;
-mod local;
 mod prepare;
-mod task;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,10 +28,10 @@ use self::prepare::{Prepared, Repacker};
 use crate::Options;
 use crate::retention::{self, Decision, Reason, Suspension};
 use crate::sites::history::{Change, apply_soft_delete};
-use crate::sites::maintenance::session::{ClaimedSite, Lock};
+use crate::sites::maintenance::session::{ClaimedSite, Lock, ManifestChange};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, Result, tiered};
 use crate::sites::upkeep::{MarkSummary, SavedReplacement, SiteUpkeep};
-use crate::sites::{GrantedKey, SiteHead, SiteHistory, SiteSpace};
+use crate::sites::{GrantedKey, SiteHead, SiteHistory, SiteSpace, unfinished};
 
 /// An automatic prune rewrites the tables only to free at least this percentage of the live data, or of the objects.
 const AUTOMATIC_GAIN_PERCENT_MIN: u64 = 5;
@@ -74,15 +72,12 @@ impl Purpose {
             return Ok(Vec::new());
         }
         let now = apply_soft_delete(manifest, view, site.id)?;
-        match self {
-            Self::ManualPrune | Self::AutomaticPrune => {
-                return Ok(retention::apply(manifest, policies, &Suspension::of(view)?, now));
-            }
-            // An earlier attempt may have committed the deletion.
-            Self::Deletion(epoch) if manifest.backups.iter().any(|backup| backup.epoch == epoch) => {
-                Edit::Delete.apply(manifest, policies, &site.name, epoch, now)?;
-            }
-            Self::Deletion(_) | Self::Healing => {}
+        let Self::Deletion(epoch) = self else {
+            return Ok(retention::apply(manifest, policies, &Suspension::of(view)?, now));
+        };
+        // An earlier attempt may have committed the deletion.
+        if manifest.backups.iter().any(|backup| backup.epoch == epoch) {
+            delete(manifest, policies, epoch, now)?;
         }
         Ok(Vec::new())
     }
@@ -106,58 +101,14 @@ impl Maintainer {
     ///
     /// Dropping the future is safe at any point.
     pub async fn prune(&self, site: SiteId, grace: Duration) -> Result<Pruned> {
-        self.prune_for(Purpose::ManualPrune, site, grace, &Progress::default()).await
-    }
-
-    pub(crate) async fn prune_for(
-        &self,
-        purpose: Purpose,
-        site: SiteId,
-        grace: Duration,
-        progress: &Progress,
-    ) -> Result<Pruned> {
-        let prepared = Box::pin(self.prepare(site, PruneOptions::default(), purpose, progress)).await?;
-        let session = Box::pin(ClaimedSite::open(self, site)).await?;
-        let session = session.stopping_at_hold(&[Operation::Put, Operation::Delete]);
-        let lock = Box::pin(self.lock_when_idle(&session, progress)).await?;
-        let mut deleted = Amount::default();
-        let mut result =
-            Box::pin(self.rewrite(&lock, PruneOptions::default(), purpose, prepared.as_ref(), progress)).await;
-        if result.as_ref().is_err_and(MaintenanceError::is_site_full) {
-            result = Box::pin(self.rewrite_full_site(&lock, purpose, grace, progress, &mut deleted)).await;
-        }
-        Box::pin(self.forget_deleted(&lock)).await;
-        let is_held_back = crate::sites::unfinished::has_unfinished_uploads(&session.view().await?, site)?;
-        lock.release(result.is_ok() && !is_held_back).await?;
-        let pruned = result?;
-        Box::pin(tiered::update_addresses(&session)).await;
-        progress.begin("deleting");
-        let mut sweep = Box::pin(sweep(&session, grace, false)).await?;
-        sweep.deleted += deleted;
-        if sweep.deleted.objects > 0 {
-            SiteSpace::clear_refusal(&self.context, site).await;
-        }
-        // The prune's own commit is no reason for another mark.
-        let marked = prepared
-            .map(|Prepared { summary, .. }| MarkSummary { surplus_commits: summary.surplus_commits + 1, ..summary });
-        let note = |record: &mut SiteUpkeep| {
-            record.marked = marked;
-            record.add_sweep(&sweep);
-        };
-        SiteUpkeep::update(session.state(), site, note).await?;
-        if is_held_back {
-            let reason = "the site has the uploads of an unfinished backup, so this prune has released no space: find its policy \
-                          with `holdfast job list`, run that to its end or delete it, and prune again";
-            sweep.deferral.get_or_insert_with(|| reason.to_owned());
-        }
-        Ok(Pruned { sweep, ..pruned })
+        Pruner::new(self, Purpose::ManualPrune, &Progress::default()).prune(site, grace).await
     }
 
     /// Returns what [`Maintainer::prune`] would do, without changing anything.
     pub(crate) async fn prune_dry_run(&self, site: SiteId, grace: Duration) -> Result<Pruned> {
         let session = Box::pin(ClaimedSite::open(self, site)).await?.with_scratch("dry-run");
-        let (head, policies) = session.head().await?;
-        let options = self.prune_options(&session, head.as_ref(), &policies, PruneOptions::default()).await?;
+        let mut options = PruneOptions::default();
+        let (head, policies) = session.head_for_prune(&mut options).await?;
         let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
         let decisions =
             Purpose::ManualPrune.expire(&mut manifest, &policies, &session.record, &session.view().await?)?;
@@ -189,14 +140,13 @@ impl Maintainer {
     /// interrupts running backups. Expires and deletes nothing.
     pub async fn evacuate(&self, site: SiteId, damaged: BTreeSet<ObjectNumber>) -> Result<()> {
         let options = PruneOptions { damaged, unused_percent_max: None, ..PruneOptions::default() };
-        let prepared = Box::pin(self.prepare(site, options.clone(), Purpose::Healing, &Progress::default())).await?;
+        let pruner = Pruner { maintainer: self, purpose: Purpose::Healing, progress: &Progress::default() };
+        let prepared = Box::pin(pruner.prepare(site, options.clone())).await?;
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let mut result = Ok(());
         if prepared.as_ref().is_none_or(|prepared| prepared.needs_rewrite) {
             let lock = session.lock().await?;
-            let progress = Progress::default();
-            result =
-                Box::pin(self.rewrite(&lock, options, Purpose::Healing, prepared.as_ref(), &progress)).await.map(drop);
+            result = Box::pin(pruner.rewrite(&lock, options, prepared.as_ref())).await.map(drop);
             lock.release(false).await?;
         }
         Box::pin(tiered::update_addresses(&session)).await;
@@ -214,11 +164,8 @@ impl Maintainer {
         }
         let lock = session.lock().await?;
         let name = &session.record.name;
-        let change = |commit: &mut NewCommit<'_>, policies: &[PolicyTarget]| {
-            let now = commit.time();
-            edit.apply(&mut commit.manifest, policies, name, backup, now)
-        };
-        let mut result = Box::pin(lock.commit(CommitKind::Catalog, &change)).await;
+        let change: &ManifestChange<'_> = &|commit, policies| edit.apply(commit, policies, name, backup);
+        let mut result = Box::pin(lock.commit(CommitKind::Catalog, change)).await;
         if edit == Edit::Delete && result.as_ref().is_err_and(MaintenanceError::is_site_full) {
             result = Box::pin(self.delete_from_full_site(&lock, backup)).await;
         }
@@ -243,31 +190,71 @@ impl Maintainer {
         }
         Ok(())
     }
+}
 
-    /// Adds to `options` what the cluster knows about the site.
-    async fn prune_options(
-        &self,
-        session: &ClaimedSite,
-        head: Option<&Head>,
-        policies: &[PolicyTarget],
-        options: PruneOptions,
-    ) -> Result<PruneOptions, StateError> {
-        let site = session.record.id;
-        let pruned = head.and_then(Head::last_prune).map(|prune| prune.writer);
-        let replacements = session.state().read(move |view| SavedReplacement::usable(&view, site, pruned)).await?;
-        let second = tiered::second_recipient(session).await?;
-        Ok(PruneOptions { replacements, second, objects: self.object_options(policies), ..options })
+impl ClaimedSite {
+    /// Like [`Self::head`], and adds to `options` what the cluster knows about the site.
+    async fn head_for_prune(&self, options: &mut PruneOptions) -> Result<(Option<Head>, Vec<PolicyTarget>)> {
+        let (head, policies) = self.head().await?;
+        let site = self.record.id;
+        let pruned = head.as_ref().and_then(Head::last_prune).map(|prune| prune.writer);
+        options.replacements = self.state().read(move |view| SavedReplacement::usable(&view, site, pruned)).await?;
+        options.second = tiered::second_recipient(self).await?;
+        options.objects = self.maintainer.object_options(&policies);
+        Ok((head, policies))
+    }
+}
+
+/// One operation that rewrites the tables.
+#[derive(derive_more::Constructor)]
+struct Pruner<'a> {
+    maintainer: &'a Maintainer,
+    purpose: Purpose,
+    progress: &'a Progress,
+}
+
+impl Pruner<'_> {
+    async fn prune(&self, site: SiteId, grace: Duration) -> Result<Pruned> {
+        let Self { maintainer, progress, .. } = *self;
+        let prepared = Box::pin(self.prepare(site, PruneOptions::default())).await?;
+        let session = Box::pin(ClaimedSite::open(maintainer, site)).await?;
+        let session = session.stopping_at_hold(&[Operation::Put, Operation::Delete]);
+        let lock = Box::pin(maintainer.lock_when_idle(&session, progress)).await?;
+        let mut deleted = Amount::default();
+        let mut result = Box::pin(self.rewrite(&lock, PruneOptions::default(), prepared.as_ref())).await;
+        if result.as_ref().is_err_and(MaintenanceError::is_site_full) {
+            result = Box::pin(self.rewrite_full_site(&lock, grace, &mut deleted)).await;
+        }
+        Box::pin(maintainer.forget_deleted(&lock)).await;
+        let is_held_back = unfinished::has_unfinished_uploads(&session.view().await?, site)?;
+        lock.release(result.is_ok() && !is_held_back).await?;
+        let pruned = result?;
+        Box::pin(tiered::update_addresses(&session)).await;
+        progress.begin("deleting");
+        let mut sweep = Box::pin(sweep(&session, grace, false)).await?;
+        sweep.deleted += deleted;
+        if sweep.deleted.objects > 0 {
+            SiteSpace::clear_refusal(&maintainer.context, site).await;
+        }
+        // The prune's own commit is no reason for another mark.
+        let marked = prepared
+            .map(|Prepared { summary, .. }| MarkSummary { surplus_commits: summary.surplus_commits + 1, ..summary });
+        let note = |record: &mut SiteUpkeep| {
+            record.marked = marked;
+            record.add_sweep(&sweep);
+        };
+        SiteUpkeep::update(session.state(), site, note).await?;
+        if is_held_back {
+            let reason = "the site has the uploads of an unfinished backup, so this prune has released no space: find its policy \
+                          with `holdfast job list`, run that to its end or delete it, and prune again";
+            sweep.deferral.get_or_insert_with(|| reason.to_owned());
+        }
+        Ok(Pruned { sweep, ..pruned })
     }
 
     /// Marks, repacks unless that has been `prepared`, and commits. Sweeps nothing.
-    async fn rewrite(
-        &self,
-        lock: &Lock<'_>,
-        options: PruneOptions,
-        purpose: Purpose,
-        prepared: Option<&Prepared>,
-        progress: &Progress,
-    ) -> Result<Pruned> {
+    async fn rewrite(&self, lock: &Lock<'_>, mut options: PruneOptions, prepared: Option<&Prepared>) -> Result<Pruned> {
+        let Self { maintainer: Maintainer { context, .. }, purpose, progress } = *self;
         let session @ ClaimedSite { record, .. } = lock.session;
         progress.begin("waiting for backups");
         if purpose == Purpose::Healing {
@@ -275,8 +262,7 @@ impl Maintainer {
         }
         lock.wait_for_jobs().await?;
         progress.begin("marking");
-        let (head, policies) = session.head().await?;
-        let options = self.prune_options(session, head.as_ref(), &policies, options).await?;
+        let (head, policies) = session.head_for_prune(&mut options).await?;
         let is_pruned = head.as_ref().is_some_and(|head| head.commit.kind == CommitKind::Prune);
         let before = head.map(|head| head.manifest);
         let mut manifest = before.clone().unwrap_or_default();
@@ -287,21 +273,18 @@ impl Maintainer {
             Some(prepared) => PruneReport { bytes_live: prepared.summary.bytes_live, ..PruneReport::default() },
             None => {
                 let has_changed = !is_pruned || !decisions.iter().all(Decision::is_kept);
-                let tables = TableRewrite { lock, purpose, prepared, policies: &policies, has_changed, progress };
-                Box::pin(tables.run(self, &mut manifest, options)).await?
+                let tables = TableRewrite { pruner: self, lock, prepared, policies: &policies, has_changed };
+                Box::pin(tables.run(&mut manifest, options)).await?
             }
         };
         if purpose != Purpose::Healing || before.as_ref().is_some_and(|before| *before != manifest) {
             progress.begin("committing");
-            if purpose != Purpose::Healing
-                && !crate::sites::unfinished::awaits_resumption(&session.view().await?, record.id)?
-            {
+            if purpose != Purpose::Healing && !unfinished::awaits_resumption(&session.view().await?, record.id)? {
                 lock.forget_failed_jobs().await?;
             }
             let expiring =
                 if matches!(purpose, Purpose::ManualPrune | Purpose::AutomaticPrune) { &policies[..] } else { &[] };
-            SiteHistory::note(&self.context, record, Change { before: before.as_ref(), after: &manifest, expiring })
-                .await?;
+            SiteHistory::note(context, record, Change { before: before.as_ref(), after: &manifest, expiring }).await?;
             let replace = |commit: &mut NewCommit<'_>, _: &[PolicyTarget]| {
                 commit.manifest.clone_from(&manifest);
                 Ok(())
@@ -316,24 +299,17 @@ impl Maintainer {
 
 /// The mark that a commit relies on, and the tables that follow from it.
 struct TableRewrite<'a> {
+    pruner: &'a Pruner<'a>,
     lock: &'a Lock<'a>,
-    purpose: Purpose,
     prepared: Option<&'a Prepared>,
     policies: &'a [PolicyTarget],
     /// Whether anything has been committed or has expired since the last prune.
     has_changed: bool,
-    progress: &'a Progress,
 }
-
 impl TableRewrite<'_> {
     /// Gives `manifest` new tables, if they are worth writing.
-    async fn run(
-        self,
-        maintainer: &Maintainer,
-        manifest: &mut Manifest,
-        mut options: PruneOptions,
-    ) -> Result<PruneReport> {
-        let Self { lock, purpose, prepared, progress, .. } = self;
+    async fn run(self, manifest: &mut Manifest, mut options: PruneOptions) -> Result<PruneReport> {
+        let Self { pruner: &Pruner { maintainer, purpose, progress }, lock, prepared, .. } = self;
         let session = lock.session;
         // Since the first mark, a backup, a hold or tiering may have revived any block. So everything is marked again.
         let mut marked = manifest.clone();
@@ -382,14 +358,9 @@ async fn sweep(session: &ClaimedSite, grace: Duration, dry_run: bool) -> Result<
 }
 
 impl Edit {
-    fn apply(
-        self,
-        manifest: &mut Manifest,
-        policies: &[PolicyTarget],
-        site: &str,
-        epoch: Epoch,
-        now: Timestamp,
-    ) -> Result<()> {
+    fn apply(self, commit: &mut NewCommit<'_>, policies: &[PolicyTarget], site: &str, epoch: Epoch) -> Result<()> {
+        let now = commit.time();
+        let manifest = &mut commit.manifest;
         let Some(backup) = manifest.backups.iter_mut().find(|backup| backup.epoch == epoch) else {
             return Err(MaintenanceError::NoBackup { site: site.to_owned(), epoch });
         };
@@ -400,17 +371,19 @@ impl Edit {
             }
             Self::Release => backup.held = false,
             Self::Undelete => manifest.undelete(epoch),
-            Self::Delete => {
-                let retained: Vec<_> = manifest.retained().cloned().collect();
-                let decision =
-                    retention::decide(&retained, policies).into_iter().find(|decision| decision.epoch == epoch);
-                let reasons = decision.into_iter().flat_map(|decision| decision.reasons);
-                if let Some(reason) = reasons.filter(Reason::forbids_deletion).min() {
-                    return Err(MaintenanceError::Protected { epoch, reason });
-                }
-                manifest.delete(epoch, now);
-            }
+            Self::Delete => delete(manifest, policies, epoch, now)?,
         }
         Ok(())
     }
+}
+
+fn delete(manifest: &mut Manifest, policies: &[PolicyTarget], epoch: Epoch, now: Timestamp) -> Result<()> {
+    let retained: Vec<_> = manifest.retained().cloned().collect();
+    let decision = retention::decide(&retained, policies).into_iter().find(|decision| decision.epoch == epoch);
+    let reasons = decision.into_iter().flat_map(|decision| decision.reasons);
+    if let Some(reason) = reasons.filter(Reason::forbids_deletion).min() {
+        return Err(MaintenanceError::Protected { epoch, reason });
+    }
+    manifest.delete(epoch, now);
+    Ok(())
 }

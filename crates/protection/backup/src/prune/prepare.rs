@@ -3,20 +3,26 @@
 //! It only adds copies of blocks, and nothing relies on its mark. Each new object is uploaded and then recorded in Raft, so an
 //! interruption loses only the uploads in flight. A prune pauses while a backup runs, since they share the link.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use control::StateError;
 use control::job::Progress;
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use namespace::View;
-use repo::{Amount, Batch, Manifest, PruneOptions, PruneReport, Replacement, Writer};
+use repo::{
+    Amount, Batch, KeyedDigest, LocalBlock, LocalBlocks, Manifest, PruneOptions, PruneReport, Replacement, Writer,
+    WriterKeys,
+};
 use site::Operation;
 use types::encoding::Feature;
-use types::{PolicyTarget, SiteId};
+use types::{Lin, PolicyTarget, SiteId, SnapshotId};
 
-use super::local::ClusterBlocks;
-use super::{AUTOMATIC_GAIN_PERCENT_MIN, Purpose, is_worthwhile};
+use super::{AUTOMATIC_GAIN_PERCENT_MIN, Pruner, Purpose, is_worthwhile};
+use crate::BackupContext;
+use crate::plan::{Item, Piece, Pieces, piece_fingerprint};
 use crate::sites::SiteSpace;
 use crate::sites::maintenance::session::{ClaimedSite, Lock};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, Result, open_jobs_at, tiered};
@@ -57,44 +63,32 @@ struct Shared {
     bytes_uploaded: AtomicU64,
 }
 
-impl Maintainer {
+impl Pruner<'_> {
     /// Marks and repacks. Returns `None` if that must be done under the lock, because the site is full or the progress cannot be
     /// recorded.
-    pub(super) async fn prepare(
-        &self,
-        site: SiteId,
-        options: PruneOptions,
-        purpose: Purpose,
-        progress: &Progress,
-    ) -> Result<Option<Prepared>> {
-        if !self.context.state.read(|view| view.has_feature(Feature::SiteUpkeep)).await? {
+    pub(super) async fn prepare(&self, site: SiteId, options: PruneOptions) -> Result<Option<Prepared>> {
+        if !self.maintainer.context.state.read(|view| view.has_feature(Feature::SiteUpkeep)).await? {
             return Ok(None);
         }
-        let session = Box::pin(ClaimedSite::open(self, site)).await?;
-        let session = match purpose {
+        let session = Box::pin(ClaimedSite::open(self.maintainer, site)).await?;
+        let session = match self.purpose {
             Purpose::Healing => session.with_scratch("heal"),
             _ => session.with_scratch("repack").stopping_at_hold(&[Operation::Put]),
         };
-        match Box::pin(self.mark_and_repack(&session, options, purpose, progress)).await {
+        match Box::pin(self.mark_and_repack(&session, options)).await {
             Err(error) if error.is_site_full() => Ok(None),
             result => result.map(Some),
         }
     }
 
-    async fn mark_and_repack(
-        &self,
-        session: &ClaimedSite,
-        options: PruneOptions,
-        purpose: Purpose,
-        progress: &Progress,
-    ) -> Result<Prepared> {
+    async fn mark_and_repack(&self, session: &ClaimedSite, mut options: PruneOptions) -> Result<Prepared> {
+        let Self { maintainer, purpose, progress } = *self;
         // A new fencing token makes the names sort after every prune commit so far, and before the next.
         let lock = session.lock().await?;
         let writer = lock.writer();
         lock.release(false).await?;
         progress.begin("marking");
-        let (head, policies) = session.head().await?;
-        let options = self.prune_options(session, head.as_ref(), &policies, options).await?;
+        let (head, policies) = session.head_for_prune(&mut options).await?;
         let (commit, mut manifest) = head.map(|head| (head.commit.number, head.manifest)).unwrap_or_default();
         let view = session.view().await?;
         purpose.expire(&mut manifest, &policies, &session.record, &view)?;
@@ -110,24 +104,26 @@ impl Maintainer {
         let roots = Box::pin(tiered::roots(session, view)).await?;
         let prune = &Box::pin(repo::Prune::plan(session.resources(), &manifest, roots, options)).await?;
         if runtime::host::fault_point("slow-mark") {
-            self.context.clock.sleep(Duration::from_secs(12)).await;
+            maintainer.context.clock.sleep(Duration::from_secs(12)).await;
         }
         let planned = prune.report();
         prepared.summary =
             MarkSummary { bytes_live: planned.bytes_live, objects_live: planned.objects_live, ..summary };
-        if is_optional && !is_worthwhile(planned, &self.options) {
+        if is_optional && !is_worthwhile(planned, &maintainer.options) {
             return Ok(prepared);
         }
-        let repacker = Repacker { maintainer: self, session, prune, purpose, progress, writer, has_lock: false };
+        let repacker = Repacker { maintainer, session, prune, purpose, progress, writer, has_lock: false };
         let has_repacked = Box::pin(repacker.run(&policies)).await?.len() + prune.replacements().len() > 0;
         let unused_only = PruneReport { repacked: Amount::default(), bytes_uploaded: 0, ..*planned };
         prepared.needs_rewrite = match purpose {
             Purpose::Healing => has_repacked || prune.unused().values().any(|object| damaged.contains(object)),
-            _ => has_repacked || !is_optional || is_worthwhile(&unused_only, &self.options),
+            _ => has_repacked || !is_optional || is_worthwhile(&unused_only, &maintainer.options),
         };
         Ok(prepared)
     }
+}
 
+impl Maintainer {
     /// Takes the lock at a moment when no backup runs. Waiting with the lock would hold up all later backups.
     pub(super) async fn lock_when_idle<'a>(&self, session: &'a ClaimedSite, progress: &Progress) -> Result<Lock<'a>> {
         let site = session.record.id;
@@ -174,13 +170,12 @@ impl Repacker<'_> {
     pub async fn run(&self, policies: &[PolicyTarget]) -> Result<Vec<Replacement>> {
         let context = &self.maintainer.context;
         // A prune can download a block that it does not find. For healing, any snapshot may have the last copy.
-        let further = if self.purpose == Purpose::Healing {
-            context.state.read(|view| view.snapshots()).await?
-        } else {
-            Vec::new()
-        };
+        let is_healing = self.purpose == Purpose::Healing;
+        let further = if is_healing { context.state.read(|view| view.snapshots()).await? } else { Vec::new() };
+        let further = further.iter().map(|snapshot| snapshot.id).collect();
+        let bases = policies.iter().filter_map(|policy| policy.target.base_snapshot).collect();
         let shared = &Shared {
-            local: ClusterBlocks::new(context.clone(), self.session.keys.clone(), policies, &further),
+            local: ClusterBlocks { context: context.clone(), keys: self.session.keys.clone(), bases, further },
             sequence: AtomicU64::new(self.writer.sequence),
             bytes_uploaded: AtomicU64::new(self.prune.replacements().iter().map(|new| new.object.size).sum()),
         };
@@ -255,4 +250,42 @@ fn may_have_garbage(last: &MarkSummary, now: &MarkSummary) -> bool {
     now.surplus_commits != last.surplus_commits
         || now.bytes_tiered != last.bytes_tiered
         || now.objects_small >= last.objects_small + many
+}
+
+/// Looks in the base snapshots of a site's policies, which hold exactly their newest backups, in the live files, and then in
+/// further snapshots.
+struct ClusterBlocks {
+    context: BackupContext,
+    keys: WriterKeys,
+    bases: Vec<SnapshotId>,
+    /// Each of these costs a search for every block that has not been found before it.
+    further: Arc<[SnapshotId]>,
+}
+
+impl LocalBlocks for ClusterBlocks {
+    fn read(&self, lin: Lin, offset: u64, digest: KeyedDigest) -> BoxFuture<'_, Option<LocalBlock>> {
+        let state = self.context.state.clone();
+        let keys = self.keys.clone();
+        let bases = self.bases.clone();
+        let further = Arc::clone(&self.further);
+        let find = move || {
+            let live = state.view().ok()?;
+            let open = |snapshot: &SnapshotId| live.at(*snapshot).ok();
+            let views = bases.iter().filter_map(open).chain([live.clone()]).chain(further.iter().filter_map(open));
+            let mut pieces = views.filter_map(|view| piece_at(&view, lin, offset));
+            pieces.find(|piece| piece_fingerprint(piece, &keys).1 == digest)
+        };
+        Box::pin(async move {
+            match runtime::blocking(find).await? {
+                Piece::Tail(tail) => Some(LocalBlock::Inline(tail.bytes)),
+                Piece::Block(extent) => self.context.blocks.read(&extent).await.ok().map(LocalBlock::Stored),
+            }
+        })
+    }
+}
+
+/// Returns the piece that starts at `offset`. Any error means that the block has to be found elsewhere.
+fn piece_at(view: &View, lin: Lin, offset: u64) -> Option<Piece> {
+    let item = Item { from: offset, until: Some(offset.saturating_add(1)), ..Item::whole(lin) };
+    Pieces::new(view, item).ok()?.take().ok()?
 }

@@ -3,18 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use control::{CancelOnDrop, StateError};
+use control::CancelOnDrop;
 use namespace::{Failure, View};
 use parking_lot::Mutex;
 use types::{Lin, Snapshot, SnapshotId};
 
+use super::Result;
 use super::changes::{self, Comparison, Replacement};
 use super::sample::{Fingerprint, Sample, first_extents, has_data_only_in, read_profile};
 use super::signature::Profile;
-use crate::BlockSource;
+use crate::{BackupContext, BlockSource};
 
 /// Extents read per comparison. The next pass finds these in the cache, and reads further ones.
-const READS_MAX: usize = 512;
+pub const READS_MAX: usize = 512;
 const CACHED_PROFILES_MAX: usize = 200_000;
 /// A snapshot counts as clean after comparisons with this many before it, and with fewer and fewer of the older ones.
 const NEIGHBOURS: usize = 8;
@@ -26,38 +27,31 @@ pub struct ProfileCache(Arc<Mutex<BTreeMap<Fingerprint, Profile>>>);
 /// Compares snapshots, and remembers what it has read from blocks.
 pub struct Analyst {
     blocks: Arc<dyn BlockSource>,
+    view: View,
     cache: ProfileCache,
+    /// The extents that each comparison may read.
+    reads_max: usize,
+    reads_left: usize,
     /// Set when a block was not read, so that another comparison may find more.
     pub has_skipped: bool,
 }
 
 impl Analyst {
-    pub fn new(blocks: Arc<dyn BlockSource>, cache: ProfileCache) -> Self {
-        Self { blocks, cache, has_skipped: false }
+    pub fn new(context: &BackupContext, view: &View, cache: ProfileCache, reads_max: usize) -> Self {
+        let blocks = Arc::clone(&context.blocks);
+        Self { blocks, view: view.clone(), cache, reads_max, reads_left: reads_max, has_skipped: false }
     }
 
-    /// Returns the files whose data in `base` has been encrypted in `to`, or else at the head. Returns none,
-    /// and reads no block, if fewer than `wanted` were replaced.
-    pub async fn encrypted(
-        &mut self,
-        view: &View,
-        base: SnapshotId,
-        to: Option<SnapshotId>,
-        wanted: usize,
-    ) -> Result<Vec<Replacement>, StateError> {
-        Ok(self.compare(view, base, to, wanted, READS_MAX).await?.replaced)
+    /// Returns the files whose data in `base` has been encrypted in `to`.
+    pub async fn encrypted(&mut self, base: SnapshotId, to: SnapshotId) -> Result<Vec<Replacement>> {
+        Ok(self.compare(base, Some(to), 1).await?.replaced)
     }
 
-    /// Like [`Self::encrypted`], but reads up to `reads_left` extents, and also returns the files that it could not judge.
-    pub async fn compare(
-        &mut self,
-        view: &View,
-        base: SnapshotId,
-        to: Option<SnapshotId>,
-        wanted: usize,
-        mut reads_left: usize,
-    ) -> Result<Comparison, StateError> {
-        let view = view.clone();
+    /// Like [`Self::encrypted`], but also returns the files that it could not judge.
+    /// Without `to`, compares with the head. Finds none, and reads no block, if fewer than `wanted` were replaced.
+    pub async fn compare(&mut self, base: SnapshotId, to: Option<SnapshotId>, wanted: usize) -> Result<Comparison> {
+        self.reads_left = self.reads_max;
+        let view = self.view.clone();
         let cancel = CancelOnDrop::default();
         let stop = cancel.0.clone();
         let compare = move || {
@@ -74,13 +68,13 @@ impl Analyst {
         let mut encrypted = Vec::new();
         for replacement in replaced {
             let Replacement { original, file, before, after, is_signature_suspect, .. } = replacement;
-            let Some(after) = self.profile(&newer, file, after, &mut reads_left).await? else {
+            let Some(after) = self.profile(&newer, file, after).await? else {
                 unexamined.push(file);
                 continue;
             };
             let after = if is_signature_suspect { after.without_signature() } else { after };
             if after.may_be_ciphertext() {
-                match self.profile(&older, original, before, &mut reads_left).await? {
+                match self.profile(&older, original, before).await? {
                     Some(before) if after.is_encryption_of(before) => encrypted.push(replacement),
                     Some(_) => {}
                     None => unexamined.push(file),
@@ -91,22 +85,16 @@ impl Analyst {
     }
 
     /// Returns `None` if the file's blocks cannot be read in this comparison.
-    pub async fn profile(
-        &mut self,
-        view: &View,
-        lin: Lin,
-        sample: Sample,
-        reads_left: &mut usize,
-    ) -> Result<Option<Profile>, Failure> {
+    pub async fn profile(&mut self, view: &View, lin: Lin, sample: Sample) -> Result<Option<Profile>> {
         let fingerprint = match sample {
             Sample::Known(profile) => return Ok(Some(profile)),
             Sample::Stored(fingerprint) => fingerprint,
         };
         let mut profile = self.cache.0.lock().get(&fingerprint).copied();
-        if profile.is_none() && *reads_left > 0 {
+        if profile.is_none() && self.reads_left > 0 {
             let view = view.clone();
             let extents = runtime::blocking(move || first_extents(&view, lin)).await?;
-            *reads_left = reads_left.saturating_sub(extents.len());
+            self.reads_left = self.reads_left.saturating_sub(extents.len());
             profile = read_profile(&*self.blocks, &extents).await;
             self.cache.0.lock().extend(profile.map(|profile| (fingerprint, profile)));
         }
@@ -118,24 +106,23 @@ impl Analyst {
     /// it, because an attack may start slowly. `victims` are the files that were encrypted since the one at index `base`.
     pub async fn last_clean<'a>(
         &mut self,
-        view: &View,
         snapshots: &'a [Snapshot],
         base: usize,
         victims: &[Replacement],
-    ) -> Result<Option<&'a Snapshot>, StateError> {
-        let mut clean = self.bisect(view, snapshots, base, snapshots.len()).await?;
+    ) -> Result<Option<&'a Snapshot>> {
+        let mut clean = self.bisect(snapshots, base, snapshots.len()).await?;
         'search: while let Some(candidate) = snapshots.get(clean) {
             // The attack may be older than `base`, or have begun with newer files.
             for (index, older) in baselines(snapshots.get(..clean).unwrap_or_default(), NEIGHBOURS) {
-                if !self.encrypted(view, older.id, Some(candidate.id), 1).await?.is_empty() {
-                    clean = self.bisect(view, snapshots, index, clean).await?;
+                if !self.encrypted(older.id, candidate.id).await?.is_empty() {
+                    clean = self.bisect(snapshots, index, clean).await?;
                     continue 'search;
                 }
             }
             // The candidate may have caught a victim after its data was removed, but before the ciphertext was written.
             let originals = victims.iter().map(|victim| victim.original).collect();
             let Some(previous) = clean.checked_sub(1).and_then(|index| snapshots.get(index)) else { break };
-            if !has_data_only_in(view, previous.id, candidate.id, originals).await? {
+            if !has_data_only_in(&self.view, previous.id, candidate.id, originals).await? {
                 break;
             }
             clean -= 1;
@@ -144,19 +131,13 @@ impl Analyst {
     }
 
     /// Returns the last index below `end` up to which nothing of the snapshot at `base` has been encrypted.
-    async fn bisect(
-        &mut self,
-        view: &View,
-        snapshots: &[Snapshot],
-        base: usize,
-        mut end: usize,
-    ) -> Result<usize, StateError> {
+    async fn bisect(&mut self, snapshots: &[Snapshot], base: usize, mut end: usize) -> Result<usize> {
         let mut clean = base;
         while clean + 1 < end
             && let middle = clean.midpoint(end)
             && let (Some(from), Some(to)) = (snapshots.get(base), snapshots.get(middle))
         {
-            if self.encrypted(view, from.id, Some(to.id), 1).await?.is_empty() {
+            if self.encrypted(from.id, to.id).await?.is_empty() {
                 clean = middle;
             } else {
                 end = middle;

@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use namespace::{Failure, View};
+use namespace::View;
 use types::{Actor, FileAction, FileAuditGap, FileEvent, FileEventFilter, Lin, Protocol, Revision};
 
+use super::Result;
 use super::changes::Replacement;
 use super::suspects::personal_uid;
 
@@ -129,7 +130,7 @@ impl Search {
 
 /// Reads the events since the files were intact, up to the revision `last`. Returns the roles by the file that has the new
 /// data, except where everyone's events are missing.
-pub fn roles(view: &View, replaced: &[Replacement], last: Revision) -> Result<BTreeMap<Lin, Roles>, Failure> {
+pub fn roles(view: &View, replaced: &[Replacement], last: Revision) -> Result<BTreeMap<Lin, Roles>> {
     let gaps = view.file_audit_gaps(Revision::default())?;
     let mut search = Search::default();
     for &Replacement { original, file, base, .. } in replaced {
@@ -155,7 +156,7 @@ pub fn roles(view: &View, replaced: &[Replacement], last: Revision) -> Result<BT
 
 /// Returns who may have changed a file since the snapshot `older` without an event, or `None` if anyone may have. An attacker
 /// who floods the audit loses his own events, which must not leave another writer as the only one.
-fn unrecorded_writers(older: &View, file: Lin, gaps: &[FileAuditGap]) -> Result<Option<Vec<Actor>>, Failure> {
+fn unrecorded_writers(older: &View, file: Lin, gaps: &[FileAuditGap]) -> Result<Option<Vec<Actor>>> {
     let mut writers = Vec::new();
     for gap in gaps.iter().filter(|gap| gap.until > older.revision()) {
         let Some(actor) = &gap.actor else { return Ok(None) };

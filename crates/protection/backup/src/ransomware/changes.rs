@@ -5,10 +5,11 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use bytes::Bytes;
 use control::optional;
-use namespace::{ChangeFlags, Failure, View};
+use namespace::{ChangeFlags, View};
 use runtime::Shutdown;
 use types::{FileKind, Lin, Name, SnapshotId};
 
+use super::Result;
 use super::sample::Sample;
 use super::signature::{OVERHEAD_MAX, SAMPLE_LENGTH_MIN, has_length_of_ciphertext};
 
@@ -61,6 +62,9 @@ struct FairSample<T> {
     files: Vec<Sampled<T>>,
 }
 
+/// Files, each with its directory.
+type Entries = FairSample<(Lin, Entry)>;
+
 struct Sampled<T> {
     owner: u32,
     hash: u64,
@@ -101,17 +105,12 @@ impl<T> FairSample<T> {
 
 /// Returns the replacements between `base` and `to`, or else the head, that may be encryptions, in the order in which to
 /// examine them. The result is incomplete if `stop` is cancelled.
-pub fn replacements(
-    view: &View,
-    base: SnapshotId,
-    to: Option<SnapshotId>,
-    stop: &Shutdown,
-) -> Result<Comparison, Failure> {
+pub fn replacements(view: &View, base: SnapshotId, to: Option<SnapshotId>, stop: &Shutdown) -> Result<Comparison> {
     let older = view.at(base)?;
     let newer = to.map_or_else(|| Ok(view.clone()), |to| view.at(to))?;
     let diff = Diff { view, base, to, stop };
     let mut found = FairSample::new();
-    let mut compare = |original: Lin, file: Lin| -> Result<(), Failure> {
+    let mut compare = |original: Lin, file: Lin| -> Result<()> {
         if let Some(replacement) = replacement(base, &older, original, &newer, file)? {
             found.add(older.attributes(original)?.uid, original, replacement);
         }
@@ -155,9 +154,8 @@ struct Diff<'a> {
     to: Option<SnapshotId>,
     stop: &'a Shutdown,
 }
-
 impl Diff<'_> {
-    fn for_each(&self, mut visit: impl FnMut(Lin, ChangeFlags) -> Result<(), Failure>) -> Result<(), Failure> {
+    fn for_each(&self, mut visit: impl FnMut(Lin, ChangeFlags) -> Result<()>) -> Result<()> {
         let mut cursor = None;
         loop {
             let page = match self.to {
@@ -174,14 +172,14 @@ impl Diff<'_> {
 }
 
 /// An original that an SMB client deletes may only move to a recycle bin.
-fn is_in_recycle_bin(view: &View, lin: Lin) -> Result<bool, Failure> {
+fn is_in_recycle_bin(view: &View, lin: Lin) -> Result<bool> {
     let Some((directory, _)) = view.links(lin)?.pop() else { return Ok(false) };
     let path = view.directory_path(directory)?.unwrap_or_default();
     Ok(types::path_components(&path).any(|name| name == types::Export::RECYCLE_BINS.as_bytes()))
 }
 
 /// Returns the files that now have the names of removed ones. They need not be new: a rename may have put them there.
-fn successors(newer: &View, removed: &BTreeMap<Lin, Vec<Entry>>) -> Result<Vec<Lin>, Failure> {
+fn successors(newer: &View, removed: &BTreeMap<Lin, Vec<Entry>>) -> Result<Vec<Lin>> {
     let mut found = Vec::new();
     for (directory, entries) in removed {
         for name in entries.iter().filter_map(|entry| Name::new(entry.name.clone()).ok()) {
@@ -191,13 +189,7 @@ fn successors(newer: &View, removed: &BTreeMap<Lin, Vec<Entry>>) -> Result<Vec<L
     Ok(found)
 }
 
-fn replacement(
-    base: SnapshotId,
-    older: &View,
-    original: Lin,
-    newer: &View,
-    file: Lin,
-) -> Result<Option<Replacement>, Failure> {
+fn replacement(base: SnapshotId, older: &View, original: Lin, newer: &View, file: Lin) -> Result<Option<Replacement>> {
     let Some(after) = Sample::of(newer, file)? else { return Ok(None) };
     if matches!(after, Sample::Known(profile) if !profile.without_signature().may_be_ciphertext()) {
         return Ok(None);
@@ -208,12 +200,7 @@ fn replacement(
 }
 
 /// Adds a file with the first of its directories that is wanted, unless it is too short to judge.
-fn add_entry(
-    entries: &mut FairSample<(Lin, Entry)>,
-    view: &View,
-    lin: Lin,
-    is_wanted: impl Fn(Lin) -> bool,
-) -> Result<(), Failure> {
+fn add_entry(entries: &mut Entries, view: &View, lin: Lin, is_wanted: impl Fn(Lin) -> bool) -> Result<()> {
     let attributes = view.attributes(lin)?;
     if attributes.kind == FileKind::File
         && attributes.size >= SAMPLE_LENGTH_MIN as u64
@@ -225,7 +212,7 @@ fn add_entry(
 }
 
 /// Lists the files of each directory, oldest first.
-fn by_directory(entries: FairSample<(Lin, Entry)>) -> BTreeMap<Lin, Vec<Entry>> {
+fn by_directory(entries: Entries) -> BTreeMap<Lin, Vec<Entry>> {
     let mut entries = entries.finish();
     entries.sort_unstable_by_key(|(_, entry)| entry.lin);
     let mut directories = BTreeMap::<_, Vec<_>>::new();

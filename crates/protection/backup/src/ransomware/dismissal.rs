@@ -4,21 +4,18 @@
 //! updates the record. A crash in between leaves the incident open, and perhaps an unused snapshot.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use control::{By, StateError, optional};
 use namespace::{Failure, View};
-use types::{
-    Action, Change, ErrorKind, FileKind, Lin, Name, Operation, Outcome, Principal, SnapshotId, path_components,
-};
+use types::{Action, Change, ErrorKind, Lin, Name, Operation, Outcome, Principal, SnapshotId, path_components};
 use wire::{AlertCode, ErrorCode, invalid_setting};
 
 use super::analysis::{Analyst, ProfileCache, baselines};
 use super::evidence::printable;
 use super::incident::{Dismissal, Findings, Incident};
 use super::sample::Sample;
-use super::{Scene, comparable_snapshots};
+use super::{Result, Scene, comparable_snapshots};
 use crate::BackupContext;
 
 /// The dismissals that are remembered.
@@ -97,10 +94,10 @@ impl Incidents {
             Ok::<_, Failure>((lost_paths(&scene, &bases, &files)?, files, bases, scene))
         };
         let (lost, files, bases, scene) = self.context.state.read(read).await?;
-        let mut analyst = Analyst::new(Arc::clone(&self.context.blocks), self.profiles.clone());
+        let mut analyst = Analyst::new(&self.context, &scene.view, self.profiles.clone(), READS_MAX);
         let mut remaining = Remaining { lost, ..known_victims(&mut analyst, &files, scene.findings).await? };
         for base in bases {
-            let comparison = analyst.compare(&scene.view, base, at, 1, READS_MAX).await?;
+            let comparison = analyst.compare(base, at, 1).await?;
             remaining.encrypted.extend(comparison.replaced.iter().map(|replacement| replacement.file));
             remaining.unexamined.extend(comparison.unexamined);
         }
@@ -110,7 +107,7 @@ impl Incidents {
 }
 
 /// Returns the snapshots before `end` to compare with: the incident's, and a choice of those that are later or recent.
-fn bases(scene: &Scene, end: Option<SnapshotId>) -> Result<BTreeSet<SnapshotId>, Failure> {
+fn bases(scene: &Scene, end: Option<SnapshotId>) -> Result<BTreeSet<SnapshotId>> {
     let mut snapshots = comparable_snapshots(&scene.view)?;
     let name = scene.findings.incident.as_ref().map(|incident| incident.snapshot.clone());
     let locked = snapshots.iter().find(|snapshot| Some(printable(&snapshot.name)) == name).map(|snapshot| snapshot.id);
@@ -122,7 +119,7 @@ fn bases(scene: &Scene, end: Option<SnapshotId>) -> Result<BTreeSet<SnapshotId>,
 
 /// Returns the former paths of the victims whose ciphertext has been removed or emptied in `files`, with nothing in their place.
 /// The attacker may have copied it elsewhere.
-fn lost_paths(scene: &Scene, bases: &BTreeSet<SnapshotId>, files: &View) -> Result<BTreeSet<Vec<u8>>, Failure> {
+fn lost_paths(scene: &Scene, bases: &BTreeSet<SnapshotId>, files: &View) -> Result<BTreeSet<Vec<u8>>> {
     let mut lost = BTreeSet::new();
     let Some(incident) = &scene.findings.incident else { return Ok(lost) };
     for file in &incident.files {
@@ -140,18 +137,14 @@ fn lost_paths(scene: &Scene, bases: &BTreeSet<SnapshotId>, files: &View) -> Resu
     Ok(lost)
 }
 
-fn has_data_at(view: &View, path: &[u8]) -> Result<bool, Failure> {
-    let (mut lin, mut kind) = (Lin::ROOT, FileKind::Directory);
-    for name in path_components(path).filter_map(|name| Name::new(name.to_vec()).ok()) {
-        let found = if kind == FileKind::Directory { optional(view.lookup(lin, &name))? } else { None };
-        let Some(entry) = found else { return Ok(false) };
-        (lin, kind) = (entry.lin, entry.kind);
-    }
-    Ok(kind == FileKind::File && Sample::of(view, lin)?.is_some())
+fn has_data_at(view: &View, path: &[u8]) -> Result<bool> {
+    let names = Vec::from_iter(path_components(path).filter_map(|name| Name::new(name.to_vec()).ok()));
+    let Some(lin) = crate::plan::resolve(view, &names)? else { return Ok(false) };
+    Ok(Sample::of(view, lin)?.is_some())
 }
 
 /// Examines the files that were found earlier. No comparison finds those that have been moved, or that no snapshot has intact.
-async fn known_victims(analyst: &mut Analyst, view: &View, findings: Findings) -> Result<Remaining, Failure> {
+async fn known_victims(analyst: &mut Analyst, view: &View, findings: Findings) -> Result<Remaining> {
     let mut files = findings.incident.map(|incident| incident.files).unwrap_or_default();
     files.extend(findings.onsets.values().flat_map(|onset| &onset.victims).map(|victim| victim.file));
     let sampled = view.clone();
@@ -159,9 +152,8 @@ async fn known_victims(analyst: &mut Analyst, view: &View, findings: Findings) -
     let samples =
         runtime::blocking(move || files.into_iter().filter_map(sample).collect::<Result<Vec<_>, _>>()).await?;
     let mut remaining = Remaining::default();
-    let mut reads_left = READS_MAX;
     for (file, sample) in samples {
-        match analyst.profile(view, file, sample, &mut reads_left).await? {
+        match analyst.profile(view, file, sample).await? {
             Some(profile) => remaining.encrypted.extend(profile.is_unrecognizable().then_some(file)),
             None => remaining.unexamined.extend([file]),
         }
@@ -201,11 +193,7 @@ fn is_accepted(path: &[u8], accepted_paths: &[Bytes]) -> bool {
     })
 }
 
-fn unaccepted_paths(
-    view: &View,
-    files: &BTreeSet<Lin>,
-    accepted_paths: &[Bytes],
-) -> Result<BTreeSet<Vec<u8>>, Failure> {
+fn unaccepted_paths(view: &View, files: &BTreeSet<Lin>, accepted_paths: &[Bytes]) -> Result<BTreeSet<Vec<u8>>> {
     let mut paths = BTreeSet::from_iter(files.contains(&Lin::ROOT).then(|| b"/".to_vec()));
     for file in files {
         for (parent, name) in optional(view.links(*file))?.unwrap_or_default() {
@@ -226,9 +214,7 @@ fn list(paths: &BTreeSet<Vec<u8>>) -> String {
         if length > LISTED_LENGTH_MAX && !named.is_empty() {
             return format!("{} and {} more", named.join(", "), paths.len() - named.len());
         }
-        named.push(String::from_iter(
-            shown.char_indices().take_while(|(at, _)| *at < LISTED_LENGTH_MAX).map(|(_, letter)| letter),
-        ));
+        named.push(shown.split_at(shown.ceil_char_boundary(LISTED_LENGTH_MAX)).0.to_owned());
     }
     named.join(", ")
 }

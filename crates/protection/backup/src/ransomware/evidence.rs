@@ -4,10 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use namespace::{Failure, View, Writer};
+use namespace::{View, Writer};
 use serde::{Deserialize, Serialize};
-use types::{Actor, Directory, Export, Lin, SnapshotId, Timestamp};
+use types::{Actor, Directory, Export, Lin, SnapshotId, Timestamp, shell_word};
 
+use super::Result;
 use super::suspects::{user_argument, users};
 
 /// The most directories, and the most writers, that the alert names.
@@ -31,7 +32,7 @@ pub struct Victim {
 }
 
 /// What was encrypted, and by whom.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evidence {
     /// A lower bound.
     pub files: usize,
@@ -59,7 +60,7 @@ pub struct Suspect {
 
 impl Evidence {
     /// Describes files by their directory at the head, and by their writer. Blocks.
-    pub fn of(view: &View, victims: &[Victim]) -> Result<Self, Failure> {
+    pub fn of(view: &View, victims: &[Victim]) -> Result<Self> {
         let users = users(view)?;
         let directories = directories(view, victims)?;
         let common = common_directory(directories.keys());
@@ -91,7 +92,7 @@ impl Evidence {
     }
 
     /// Describes the files of each export by its name, and those in no export under `/`. Blocks.
-    pub fn by_export(view: &View, victims: &[Victim]) -> Result<BTreeMap<String, Self>, Failure> {
+    pub fn by_export(view: &View, victims: &[Victim]) -> Result<BTreeMap<String, Self>> {
         let mut exports = BTreeMap::<Lin, String>::new();
         let mut groups = BTreeMap::<String, Vec<Victim>>::new();
         for victim in victims {
@@ -115,16 +116,12 @@ impl Evidence {
         let Suspect { actor, user, .. } = self.suspects.first()?;
         let (block, filter) = if user.is_empty() {
             let address = actor.origin.address.filter(|_| actor.principal.is_none())?;
-            let export = types::shell_word(self.export.as_ref()?);
+            let export = shell_word(self.export.as_ref()?);
             (format!("export update {export} --block {address}"), format!("--changed-from {address}"))
         } else {
-            (format!("user block {}", types::shell_word(user)), format!("--changed-by {}", types::shell_word(user)))
+            (format!("user block {}", shell_word(user)), format!("--changed-by {}", shell_word(user)))
         };
-        let undo = format!(
-            "holdfast snapshot rollback {} {} {filter}",
-            types::shell_word(snapshot),
-            types::shell_word(&self.path)
-        );
+        let undo = format!("holdfast snapshot rollback {} {} {filter}", shell_word(snapshot), shell_word(&self.path));
         let caution = if user.is_empty() || (!actor.origin.is_verified && actor.principal.is_some()) {
             "These commands affect every user of that host. "
         } else if actor.origin.is_verified {
@@ -137,7 +134,7 @@ impl Evidence {
 }
 
 /// Counts the victims by the path of their directory.
-fn directories(view: &View, victims: &[Victim]) -> Result<BTreeMap<String, usize>, Failure> {
+fn directories(view: &View, victims: &[Victim]) -> Result<BTreeMap<String, usize>> {
     let mut by_lin = BTreeMap::<Lin, usize>::new();
     for victim in victims {
         if let Some((directory, _)) = control::optional(view.links(victim.file))?.unwrap_or_default().first() {
@@ -165,7 +162,7 @@ fn common_directory<'a>(mut paths: impl Iterator<Item = &'a String>) -> String {
 }
 
 /// Returns the present path and the name of the innermost export that contains a directory.
-fn enclosing_export(view: &View, directory: &str) -> Result<Option<(String, String)>, Failure> {
+fn enclosing_export(view: &View, directory: &str) -> Result<Option<(String, String)>> {
     let mut enclosing = Vec::new();
     for export in view.records::<Export>()? {
         if let Some(root) = control::optional(view.directory_path(export.value.root))?.flatten()

@@ -83,7 +83,7 @@ impl Onset {
 }
 
 /// A suspected attack.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incident {
     pub detected: Timestamp,
     pub evidence: Evidence,
@@ -166,13 +166,9 @@ impl Findings {
 
     /// Returns the alert of the incident, followed by those about its spread.
     pub fn alerts(self) -> Vec<v1::Alert> {
-        let Some(incident) = &self.incident else { return Vec::new() };
+        let Some(incident) = self.incident else { return Vec::new() };
         let spread = Vec::from_iter(incident.spread.iter().map(|(export, found)| incident.spread_alert(export, found)));
-        self.alert().into_iter().chain(spread).collect()
-    }
-
-    fn alert(self) -> Option<v1::Alert> {
-        let Incident { detected, evidence, snapshot, is_snapshot_clean, held, blocked, .. } = self.incident?;
+        let Incident { detected, evidence, snapshot, is_snapshot_clean, held, blocked, .. } = incident;
         let advice = evidence.advice(&snapshot).map(|advice| format!(" {advice}")).unwrap_or_default();
         let blocked = String::from_iter(blocked.iter().map(|target| format!(" Blocked {target}.")));
         let Evidence { files, directories, writers, .. } = evidence;
@@ -186,17 +182,15 @@ impl Findings {
         let summary = format!(
             "At least {files} files look encrypted, in {directories}. Written by {writers}.{blocked} {snapshot} {held}{advice}"
         );
-        Some(AlertCode::RansomwareSuspected.alert("", summary).since(Some(detected.into())))
+        let first = AlertCode::RansomwareSuspected.alert("", summary).since(Some(detected.into()));
+        [first].into_iter().chain(spread).collect()
     }
 }
 
 /// Returns the suspected attack that has not been dismissed, if there is one. Blocks.
 pub fn incident(view: &View) -> Result<Option<v1::Incident>, StoreError> {
-    let Some(Incident { detected, mut evidence, snapshot, is_snapshot_clean, spread, .. }) =
-        Findings::of(view)?.incident
-    else {
-        return Ok(None);
-    };
+    let Some(incident) = Findings::of(view)?.incident else { return Ok(None) };
+    let Incident { detected, mut evidence, snapshot, is_snapshot_clean, spread, .. } = incident;
     for found in spread.into_values() {
         evidence.path.clear();
         let is_new = |suspect: &Suspect| evidence.suspects.iter().all(|known| known.actor != suspect.actor);

@@ -17,7 +17,6 @@ pub(crate) mod signature;
 mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use control::{By, StateError, Task, TaskRunner};
@@ -26,12 +25,12 @@ use repo::{BackupInfo, Manifest};
 use runtime::Clock;
 use tracing::warn;
 use types::{
-    Action, AuditEvent, Change, ClusterId, Epoch, Job, Operation, OperationError, Revision, Site, SiteId, Snapshot,
-    SnapshotId, SnapshotState,
+    Action, AuditEvent, ClusterId, Epoch, Job, Operation, OperationError, Revision, Site, SiteId, Snapshot, SnapshotId,
+    SnapshotState,
 };
 
 pub use self::analysis::ProfileCache;
-use self::analysis::{Analyst, baselines};
+use self::analysis::{Analyst, READS_MAX, baselines};
 use self::attribution::Roles;
 use self::changes::Replacement;
 pub use self::dismissal::Incidents;
@@ -43,6 +42,9 @@ use crate::BackupContext;
 use crate::prune::Edit;
 use crate::sites::maintenance::session::ClaimedSite;
 use crate::sites::maintenance::{Maintainer, MaintenanceError};
+
+/// A result whose error is a [`Failure`], unless it names another.
+type Result<T, E = Failure> = std::result::Result<T, E>;
 
 /// The encrypted files that raise the alert. People encrypt a few by hand.
 const FILES_MIN: usize = 16;
@@ -60,14 +62,13 @@ const BACKUP_DELAY_MAX: Duration = Duration::from_mins(1);
 pub fn spawn(maintainer: Maintainer, profiles: ProfileCache, runner: &TaskRunner) {
     let Some(interval) = maintainer.options.ransomware_interval else { return };
     let context = maintainer.context.clone();
-    let analyst = Analyst::new(Arc::clone(&context.blocks), profiles);
-    runner.spawn("ransomware detection", DetectionTask { context, analyst, interval, examined: None });
+    runner.spawn("ransomware detection", DetectionTask { context, profiles, interval, examined: None });
     runner.spawn("ransomware holds", HoldTask { maintainer, interval });
 }
 
 struct DetectionTask {
     context: BackupContext,
-    analyst: Analyst,
+    profiles: ProfileCache,
     interval: Duration,
     /// The last change, the snapshots and the findings of the last pass, if it judged every sample.
     examined: Option<(Revision, Vec<Snapshot>, Findings)>,
@@ -83,22 +84,18 @@ impl Task for DetectionTask {
         let started = clock.now();
         let scene = self.context.state.read_local(Scene::of).await?;
         if let Some(snapshot) = scene.spare {
-            match self.context.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot })).await {
-                // It may be in use.
-                Ok(_) | Err(StateError::Rejected(_)) => {}
-                Err(error) => return Err(error),
-            }
+            self.context.delete_snapshot(snapshot).await?;
         }
         let inputs = Some((scene.view.last_change(), scene.snapshots.clone(), scene.findings.clone()));
         if self.examined == inputs {
             return Ok(self.interval);
         }
-        self.analyst.has_skipped = false;
-        for (base, replaced) in scene.compare(&mut self.analyst).await? {
+        let mut analyst = Analyst::new(&self.context, &scene.view, self.profiles.clone(), READS_MAX);
+        for (base, replaced) in scene.compare(&mut analyst).await? {
             let victims = scene.attribute(base, scene.view.revision(), &replaced).await?;
-            Box::pin(scene.report(&self.context, &mut self.analyst, base, &replaced, victims)).await?;
+            Box::pin(scene.report(&self.context, &mut analyst, base, &replaced, victims)).await?;
         }
-        self.examined = inputs.filter(|_| !self.analyst.has_skipped);
+        self.examined = inputs.filter(|_| !analyst.has_skipped);
         Ok(((clock.now() - started) * PAUSE_FACTOR).min(PAUSE_MAX).max(self.interval))
     }
 
@@ -161,7 +158,7 @@ impl Scene {
         let mut found = BTreeMap::<usize, Vec<Replacement>>::new();
         let mut newest = BTreeMap::new();
         for (index, base) in baselines(&self.snapshots, 1) {
-            let mut victims = analyst.encrypted(&self.view, base.id, None, wanted).await?;
+            let mut victims = analyst.compare(base.id, None, wanted).await?.replaced;
             // The newest snapshot that has a file intact clears those who wrote to it before.
             for victim in &mut victims {
                 *victim = newest.entry(victim.file).or_insert_with(|| victim.clone()).clone();
@@ -177,12 +174,7 @@ impl Scene {
     }
 
     /// Finds out who has encrypted files after the snapshot at index `base`, up to the revision `last`.
-    async fn attribute(
-        &self,
-        base: usize,
-        last: Revision,
-        replaced: &[Replacement],
-    ) -> Result<Vec<Victim>, StateError> {
+    async fn attribute(&self, base: usize, last: Revision, replaced: &[Replacement]) -> Result<Vec<Victim>> {
         let Some(&Snapshot { id: clean, .. }) = self.snapshots.get(base) else { return Ok(Vec::new()) };
         let view = self.view.clone();
         let wanted = replaced.to_vec();
@@ -212,7 +204,7 @@ impl Scene {
         let (evidence, by_export, victims) = runtime::blocking(describe).await?;
         let incident = match &self.findings.incident {
             Some(open) => open.clone(),
-            None => match analyst.last_clean(&self.view, &self.snapshots, base, replaced).await? {
+            None => match analyst.last_clean(&self.snapshots, base, replaced).await? {
                 Some(best) => {
                     let compared = self.snapshots.get(base).map(|snapshot| snapshot.id);
                     let earlier =
@@ -224,10 +216,8 @@ impl Scene {
         };
         let record = |findings: &mut Findings| {
             if findings.dismissals == self.findings.dismissals {
-                findings
-                    .incident
-                    .get_or_insert_with(|| incident.clone())
-                    .add(&victims, replaced, &evidence, &by_export);
+                let open = findings.incident.get_or_insert_with(|| incident.clone());
+                open.add(&victims, replaced, &evidence, &by_export);
             }
         };
         context.state.update(Findings::NAME, By::NODE, record).await?;
@@ -260,19 +250,13 @@ impl Scene {
             snapshot: printable(&snapshot.name),
             is_snapshot_clean: is_best_clean || older.is_some(),
             clean: if is_best_clean { best.id } else { clean },
-            sites: BTreeSet::new(),
-            held: Vec::new(),
-            blocked: Vec::new(),
-            files: BTreeSet::new(),
-            originals: BTreeMap::new(),
-            exports: BTreeSet::new(),
-            spread: BTreeMap::new(),
+            ..Incident::default()
         })
     }
 
     /// Returns whether comparing `best` with an older snapshot would have found the victims of earlier backups in it. That
     /// comparison says nothing about files that were created in between.
-    async fn vouches_for(&self, compared: Option<SnapshotId>, best: SnapshotId) -> Result<bool, Failure> {
+    async fn vouches_for(&self, compared: Option<SnapshotId>, best: SnapshotId) -> Result<bool> {
         let Some(compared) = compared else { return Ok(false) };
         let victims = self.findings.onsets.values().flat_map(|onset| &onset.victims);
         let files = Vec::from_iter(victims.filter(|victim| victim.clean < best).map(|victim| victim.file));
@@ -311,8 +295,8 @@ async fn examine(context: &BackupContext, job: &Job, base: SnapshotId) -> Result
     if previous.is_some_and(|onset| onset.latest >= job.snapshot) {
         return Ok(());
     }
-    let mut analyst = Analyst::new(Arc::clone(&context.blocks), ProfileCache::default());
-    let replaced = analyst.encrypted(&scene.view, base, Some(job.snapshot), 1).await?;
+    let mut analyst = Analyst::new(context, &scene.view, ProfileCache::default(), READS_MAX);
+    let replaced = analyst.encrypted(base, job.snapshot).await?;
     let new = scene.attribute(index, revision, &replaced).await?;
     let victims = Onset::combine(previous, new, scene.view.time_excluding_jumps(Onset::PERIOD));
     let onset = Onset::new(&victims, job.snapshot);
@@ -330,15 +314,10 @@ async fn examine(context: &BackupContext, job: &Job, base: SnapshotId) -> Result
 }
 
 /// Holds the last clean backups in the manifest of a new backup, whose retention might otherwise remove them first.
-pub fn hold_in_manifest(
-    view: &View,
-    cluster: ClusterId,
-    site: SiteId,
-    manifest: &mut Manifest,
-) -> Result<(), StoreError> {
+pub fn hold_in_manifest(view: &View, cluster: ClusterId, site: SiteId, manifest: &mut Manifest) -> Result<()> {
     let Findings { incident, dismissals, .. } = Findings::of(view)?;
     if let Some(incident) = incident.filter(|incident| !incident.sites.contains(&site)) {
-        let clean = last_clean_backups(&manifest.backups, cluster, incident.clean, &dismissals);
+        let clean = last_clean_backups(manifest, cluster, incident.clean, &dismissals);
         manifest.backups.iter_mut().for_each(|backup| backup.held |= clean.contains(&backup.epoch));
         clean.into_iter().for_each(|backup| manifest.undelete(backup));
     }
@@ -347,12 +326,8 @@ pub fn hold_in_manifest(
 
 /// Returns the newest backup of each policy that is no newer than the snapshot `clean`. Prefers those that were not made
 /// during an earlier incident, and then complete ones. If a slow attack has outlasted all of those, returns the oldest backup.
-fn last_clean_backups(
-    oldest_first: &[BackupInfo],
-    cluster: ClusterId,
-    clean: SnapshotId,
-    earlier: &[Dismissal],
-) -> Vec<Epoch> {
+fn last_clean_backups(manifest: &Manifest, cluster: ClusterId, clean: SnapshotId, earlier: &[Dismissal]) -> Vec<Epoch> {
+    let oldest_first = &manifest.backups;
     let is_clean =
         |backup: &&BackupInfo| backup.origin.is_none_or(|origin| origin.cluster != cluster || origin.snapshot <= clean);
     let mut backups: Vec<_> = oldest_first.iter().filter(is_clean).collect();
@@ -396,10 +371,10 @@ impl HoldTask {
     async fn hold(&self, site: &Site, clean: SnapshotId, earlier: &[Dismissal]) -> Result<(), MaintenanceError> {
         let context = &self.maintainer.context;
         let head = Box::pin(ClaimedSite::open(&self.maintainer, site.id)).await?.head().await?.0;
-        let backups = head.map(|head| head.manifest.backups).unwrap_or_default();
+        let manifest = head.map(|head| head.manifest).unwrap_or_default();
         let mut held = Vec::new();
-        for epoch in last_clean_backups(&backups, context.cluster, clean, earlier) {
-            if backups.iter().any(|backup| backup.epoch == epoch && !backup.held) {
+        for epoch in last_clean_backups(&manifest, context.cluster, clean, earlier) {
+            if manifest.backups.iter().any(|backup| backup.epoch == epoch && !backup.held) {
                 Box::pin(self.maintainer.edit(site.id, epoch, Edit::Hold)).await?;
             }
             let event = AuditEvent { action: Action::HoldBackup, resource: format!("{}: backup {epoch}", site.name) };

@@ -1,9 +1,10 @@
 //! Reads the start of a file, from the namespace or from its blocks.
 
 use control::optional;
-use namespace::{Failure, StoredContent, View};
+use namespace::{StoredContent, View};
 use types::{FileExtent, Lin, SnapshotId, Tail};
 
+use super::Result;
 use super::signature::{Compressibility, HEAD_LENGTH, Profile, SAMPLE_LENGTH_MIN};
 use crate::{BlockExcerpt, BlockSource};
 
@@ -24,7 +25,7 @@ pub enum Sample {
 
 impl Sample {
     /// Returns `None` if there is no such file, or too little data at its start.
-    pub fn of(view: &View, lin: Lin) -> Result<Option<Self>, Failure> {
+    pub fn of(view: &View, lin: Lin) -> Result<Option<Self>> {
         let extents = first_extents(view, lin)?;
         if extents.last().is_none_or(|last| last.end() < SAMPLE_LENGTH_MIN as u64) {
             return Ok(None);
@@ -39,12 +40,7 @@ impl Sample {
 }
 
 /// Returns whether any of `files` has a sample in the snapshot `with`, but none in `without`.
-pub async fn has_data_only_in(
-    view: &View,
-    with: SnapshotId,
-    without: SnapshotId,
-    files: Vec<Lin>,
-) -> Result<bool, Failure> {
+pub async fn has_data_only_in(view: &View, with: SnapshotId, without: SnapshotId, files: Vec<Lin>) -> Result<bool> {
     let view = view.clone();
     runtime::blocking(move || {
         let (with, without) = (view.at(with)?, view.at(without)?);
@@ -59,7 +55,7 @@ pub async fn has_data_only_in(
 }
 
 /// Returns the extents that hold the start of a file. Inline data becomes a tail.
-pub fn first_extents(view: &View, lin: Lin) -> Result<Vec<FileExtent>, Failure> {
+pub fn first_extents(view: &View, lin: Lin) -> Result<Vec<FileExtent>> {
     let mut extents = match optional(view.content(lin))? {
         Some(StoredContent::Inline(bytes)) => vec![FileExtent::Tail(Tail { offset: 0, bytes })],
         Some(StoredContent::Extents) => view.list_extents(lin, 0, EXTENTS_MAX)?.extents,

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use control::{By, State, StateError, optional};
-use namespace::{Failure, StoreError, View};
+use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
 use types::{
     Action, Actor, BlockedUser, Blocklist, Condition, Credentials, Directory, DirectoryRecords, Export, Network,
     Principal, Protocol, RecordUpdate, SmbDomain, Stored, Timestamp, User, UserRole,
 };
 
-use super::FILES_MIN;
 use super::evidence::Victim;
 use super::incident::Findings;
+use super::{FILES_MIN, Result};
 
 /// The most networks that an export may block.
 const NETWORKS_MAX: usize = 256;
@@ -89,7 +89,7 @@ struct Damage {
     exports: BTreeSet<String>,
 }
 
-fn damage(view: &View, victims: &[Victim]) -> Result<BTreeMap<Target, Damage>, Failure> {
+fn damage(view: &View, victims: &[Victim]) -> Result<BTreeMap<Target, Damage>> {
     let mut found = BTreeMap::<Target, Damage>::new();
     let mut exports = view.records::<Export>()?;
     exports.retain(|export| export.value.block_suspects);
@@ -125,26 +125,17 @@ pub async fn block(state: &(dyn State + 'static), victims: Vec<Victim>, now: Tim
 }
 
 /// Returns the update that blocks a target and notes that in the incident; an empty one if there is nothing to do.
-fn plan_block(
-    view: &View,
-    target: &Target,
-    exports: &BTreeSet<String>,
-    now: Timestamp,
-) -> Result<RecordUpdate, StoreError> {
+fn plan_block(view: &View, target: &Target, exports: &BTreeSet<String>, now: Timestamp) -> Result<RecordUpdate> {
     let stored = view.record::<Findings>(Findings::NAME)?;
     let condition = Condition::as_read(stored.as_ref());
     let mut findings = stored.map(|stored| stored.value).unwrap_or_default();
-    let update = match &mut findings.incident {
-        Some(incident) if !incident.blocked.contains(target) && !target.is_exempt(view)? => {
-            incident.blocked.push(target.clone());
-            match target {
-                Target::User { name, uid } => {
-                    block_user(view, BlockedUser { name: name.clone(), uid: *uid, since: now })?
-                }
-                Target::Address(address) => block_address(view, *address, exports)?,
-            }
-        }
-        _ => RecordUpdate::default(),
+    match &mut findings.incident {
+        Some(open) if !open.blocked.contains(target) && !target.is_exempt(view)? => open.blocked.push(target.clone()),
+        _ => return Ok(RecordUpdate::default()),
+    }
+    let update = match target {
+        Target::User { name, uid } => block_user(view, BlockedUser { name: name.clone(), uid: *uid, since: now })?,
+        Target::Address(address) => block_address(view, *address, exports)?,
     };
     Ok(if update.writes.is_empty() { update } else { update.put(Findings::NAME, &findings, condition) })
 }

@@ -3,7 +3,6 @@
 //! The scheduler keeps no state of its own: the leader polls the replicated state and proposes the runs that are due.
 //! Each proposal names the version of the state that it was based on, so a stale or duplicate one is ignored.
 
-mod metrics;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,13 +15,16 @@ use policy::schedule::{self, Timing};
 use runtime::{Clock, Metrics};
 use tokio::time::Instant;
 use types::{
-    Circumstances, NodeId, Operation, Retention, Schedule, ScheduleId, ScheduleOperation, ScheduledRun, ScheduledTask,
-    TargetId, Timestamp,
+    Circumstances, Health, NodeId, Operation, Retention, Schedule, ScheduleId, ScheduleOperation, ScheduledRun,
+    ScheduledTask, TargetId, Timestamp,
 };
 
-use self::metrics::ScheduleMetrics;
 pub use self::status::ScheduleStatus;
 use crate::continuous::stranded_policies;
+use crate::metrics::{Definition, Gauges};
+
+/// A result whose error is a [`StateError`], unless it names another.
+type Result<T, E = StateError> = std::result::Result<T, E>;
 
 /// Well below the shortest interval, one second.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -46,42 +48,35 @@ pub struct Scheduler {
     pub max_concurrent_jobs: usize,
 }
 
-/// One of the scheduler's loops. They are independent, so that slow metrics delay no run.
-enum Duty {
-    Runs { leading_since: Option<Instant> },
-    Metrics(ScheduleMetrics),
+struct SchedulerTask {
+    scheduler: Scheduler,
+    leading_since: Option<Instant>,
 }
-
-struct SchedulerTask(Scheduler, Duty);
 
 impl Task for SchedulerTask {
     type Error = StateError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, StateError> {
-        let Self(scheduler, duty) = self;
-        match duty {
-            Duty::Runs { leading_since } => {
-                let now = scheduler.clock.now();
-                *leading_since = scheduler.state.is_leader().then(|| leading_since.unwrap_or(now));
-                if let Some(since) = *leading_since {
-                    scheduler.start_due_runs(now < since + CONFIRMATION_WAIT).await?;
-                }
-                return Ok(POLL_INTERVAL);
-            }
-            Duty::Metrics(metrics) => metrics.set(&scheduler.read(ScheduleStatus::all).await?),
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
+        let Self { scheduler, leading_since } = self;
+        let now = scheduler.clock.now();
+        *leading_since = scheduler.state.is_leader().then(|| leading_since.unwrap_or(now));
+        if let Some(since) = *leading_since {
+            scheduler.start_due_runs(now < since + CONFIRMATION_WAIT).await?;
         }
-        Ok(REPORT_INTERVAL)
+        Ok(POLL_INTERVAL)
     }
 }
 
 impl Scheduler {
     /// Starts scheduling and metrics.
     pub fn spawn(self, runner: &TaskRunner, metrics: &Metrics) {
-        runner.spawn("scheduler", SchedulerTask(self.clone(), Duty::Runs { leading_since: None }));
-        runner.spawn("schedule metrics", SchedulerTask(self, Duty::Metrics(ScheduleMetrics::new(metrics))));
+        runner.spawn("scheduler", SchedulerTask { scheduler: self.clone(), leading_since: None });
+        let policies = Gauges::new(metrics, "backup", &[&COMMON[..], &BACKUP].concat());
+        let snapshots = Gauges::new(metrics, "snapshot", &COMMON);
+        runner.spawn("schedule metrics", MetricsTask { scheduler: self, policies, snapshots });
     }
 
-    async fn start_due_runs(&self, is_new_leader: bool) -> Result<(), StateError> {
+    async fn start_due_runs(&self, is_new_leader: bool) -> Result<()> {
         if is_new_leader && self.read(|view, now| Ok(view.may_be_outage(now))).await? {
             return Ok(());
         }
@@ -101,7 +96,7 @@ impl Scheduler {
     }
 
     /// Returns the runs to start now, longest waiting first, so that the job limit starves no policy.
-    fn due_runs(&self, view: &View, now: Timestamp) -> Result<Vec<(Schedule, ScheduledRun)>, StateError> {
+    fn due_runs(&self, view: &View, now: Timestamp) -> Result<Vec<(Schedule, ScheduledRun)>> {
         let restarts = journal_restarts(view, now)?;
         let with_due_time = |schedule: Schedule| {
             // Invalid settings are reported by the status.
@@ -139,19 +134,19 @@ impl Scheduler {
     /// Evaluates `read` on the locally applied state and the current time.
     async fn read<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&View, Timestamp) -> Result<T, StateError> + Send + 'static,
-    ) -> Result<T, StateError> {
+        read: impl FnOnce(&View, Timestamp) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         let now = wall_time(&self.clock);
         self.state.read_local(move |view| read(&view, now)).await
     }
 
-    async fn propose(&self, operation: ScheduleOperation) -> Result<(), StateError> {
+    async fn propose(&self, operation: ScheduleOperation) -> Result<()> {
         self.state.propose(Operation::Schedule(operation)).await.map(drop)
     }
 }
 
 /// Returns when to start the backups without which journals cannot go on.
-fn journal_restarts(view: &View, now: Timestamp) -> Result<BTreeMap<ScheduleId, Timestamp>, StateError> {
+fn journal_restarts(view: &View, now: Timestamp) -> Result<BTreeMap<ScheduleId, Timestamp>> {
     let mut restarts = BTreeMap::new();
     for (policy, base) in stranded_policies(view)? {
         let mut attempted = None;
@@ -165,12 +160,7 @@ fn journal_restarts(view: &View, now: Timestamp) -> Result<BTreeMap<ScheduleId, 
 }
 
 /// Names the next snapshot of a schedule and selects those that it displaces.
-fn snapshot_run(
-    view: &View,
-    schedule: &Schedule,
-    rules: Retention,
-    now: Timestamp,
-) -> Result<ScheduledRun, StateError> {
+fn snapshot_run(view: &View, schedule: &Schedule, rules: Retention, now: Timestamp) -> Result<ScheduledRun> {
     let zone = match schedule::time_zone(schedule.spec.timezone.as_deref()) {
         Ok(zone) => zone,
         Err(error) => return Ok(ScheduledRun::Rejected { reason: error.to_string() }),
@@ -189,4 +179,46 @@ fn snapshot_run(
         name: format!("{}-{}", schedule.name, schedule::utc(now).strftime("%Y%m%dT%H%M%SZ")),
         expired: snapshots.iter().zip(keep).filter(|(_, keep)| !keep).map(|(snapshot, _)| snapshot.id).collect(),
     })
+}
+
+/// Exported as `backup_NAME{policy}` and `snapshot_NAME{schedule}`.
+const COMMON: [Definition<ScheduleStatus>; 6] = [
+    ("healthy", "1 unless failed, partial, overdue, degraded or blocked", |of| Some((of.health == Health::Ok).into())),
+    ("overdue", "1 if a scheduled run is overdue", |of| Some(of.timing.overdue_since.is_some().into())),
+    ("paused", "1 if the schedule is paused", |of| Some(of.schedule.spec.paused.into())),
+    ("consecutive_failures", "Failed runs since the last success", |of| Some(of.consecutive_failures().into())),
+    ("next_run_timestamp_seconds", "Unix time of the next slot or retry", |of| Some(of.timing.next_run?.seconds)),
+    ("last_success_timestamp_seconds", "Unix time of the last success", |of| {
+        Some(of.schedule.state.last_success?.seconds)
+    }),
+];
+/// Exported as `backup_NAME{policy}` only.
+const BACKUP: [Definition<ScheduleStatus>; 3] = [
+    ("open_jobs", "Running jobs", |of| Some(of.running_job().is_some().into())),
+    ("newest_timestamp_seconds", "Unix time of the newest backup's snapshot", |of| {
+        Some(of.last_backup.as_ref()?.started.seconds)
+    }),
+    ("last_duration_seconds", "Duration of the job that made the newest backup", |of| {
+        of.last_backup.as_ref().and_then(|job| Some(job.finished?.seconds - job.started.seconds))
+    }),
+];
+
+/// Exports the gauges of all schedules, on every node. It is a task of its own, so that slow metrics delay no run.
+struct MetricsTask {
+    scheduler: Scheduler,
+    policies: Gauges<ScheduleStatus>,
+    snapshots: Gauges<ScheduleStatus>,
+}
+
+impl Task for MetricsTask {
+    type Error = StateError;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration> {
+        let all = self.scheduler.read(ScheduleStatus::all).await?;
+        for (gauges, label, is_policy) in [(&self.policies, "policy", true), (&self.snapshots, "schedule", false)] {
+            let statuses = all.iter().filter(|status| status.is_policy() == is_policy);
+            gauges.set(&statuses.map(|status| (vec![(label, status.schedule.name.clone())], status)).collect());
+        }
+        Ok(REPORT_INTERVAL)
+    }
 }

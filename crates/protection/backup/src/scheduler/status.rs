@@ -49,11 +49,8 @@ impl ScheduleStatus {
         let mut failed_sites = Vec::new();
         if let ScheduledTask::Backup { policy, .. } = schedule.task {
             let destinations = view.destinations(policy)?;
-            if destinations
-                .all
-                .iter()
-                .any(|to| to.target.open_job.is_some() && to.site.settings.bandwidth_limit.is_some())
-            {
+            let mut running = destinations.all.iter().filter(|to| to.target.open_job.is_some());
+            if running.any(|to| to.site.settings.bandwidth_limit.is_some()) {
                 cause = "; a backup is running under its site's bandwidth limit: see `holdfast job list`";
             }
             (blocked, shortfall) = (blocked.or(blocker(&destinations)), destinations.shortfall());
@@ -71,21 +68,16 @@ impl ScheduleStatus {
             }
         }
         let failure = schedule.state.failure.as_ref();
-        let partial = last_backup.as_ref().filter(|job| job.is_partial());
+        let partial = last_backup.as_ref().filter(|job| job.is_partial()).map(|job| {
+            format!("backup {} lacks unreadable files: see `holdfast job show backup-{}`", job.epoch, job.id)
+        });
+        let overdue = timing.overdue_since.map(|slot| format!("the run due at {} has not completed{cause}", utc(slot)));
         let by_severity = [
             (Health::Blocked, blocked),
             (Health::Degraded, shortfall),
             (Health::Failed, failure.map(|failure| format!("failed at {}: {}", utc(failure.at), failure.reason))),
-            (
-                Health::Overdue,
-                timing.overdue_since.map(|slot| format!("the run due at {} has not completed{cause}", utc(slot))),
-            ),
-            (
-                Health::Partial,
-                partial.map(|job| {
-                    format!("backup {} lacks unreadable files: see `holdfast job show backup-{}`", job.epoch, job.id)
-                }),
-            ),
+            (Health::Overdue, overdue),
+            (Health::Partial, partial),
         ];
         let (health, problem) = by_severity.into_iter().find(|(_, why)| why.is_some()).unwrap_or((Health::Ok, None));
         Ok(Self { schedule, timing, health, problem, last_backup, warnings, failed_sites })

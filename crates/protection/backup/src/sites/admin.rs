@@ -24,6 +24,9 @@ use super::revert::ProbedStore;
 use super::{OpenError, Repositories, SiteHistory, site_credentials};
 use crate::BackupContext;
 
+/// A result whose error is a [`Failure`], unless it names another.
+pub(super) type Result<T, E = Failure> = std::result::Result<T, E>;
+
 /// A key object has about 1 KiB; anything much longer is foreign.
 const KEY_OBJECT_LENGTH_MAX: u64 = 16 << 10;
 /// A probe is a handful of requests; slow stores take a second for each.
@@ -60,16 +63,13 @@ pub struct SiteUpdate {
 
 impl SiteAdmin {
     /// Assembles a repository's write keys and verifies them against the record's fingerprint.
-    pub fn writer_keys(record: &types::Site, metadata: &[u8], digest: &[u8]) -> Result<WriterKeys, Failure> {
+    pub fn writer_keys(record: &types::Site, metadata: &[u8], digest: &[u8]) -> Result<WriterKeys> {
         let key = |field, bytes: &[u8]| {
             let invalid = || InvalidMessage::Length { field, found: bytes.len(), expected: 32 };
             <[u8; 32]>::try_from(bytes).map(Secret::new).map_err(|_| invalid())
         };
-        let keys = WriterKeys {
-            data_public: record.data_key_public,
-            metadata: key("metadata_key", metadata)?,
-            digest: key("digest_key", digest)?,
-        };
+        let metadata = key("metadata_key", metadata)?;
+        let keys = WriterKeys { data_public: record.data_key_public, metadata, digest: key("digest_key", digest)? };
         if keys.fingerprint() != record.keys_fingerprint {
             let message = "the keys do not match the site's fingerprint";
             return Err(Failure::new(ErrorKind::InvalidRequest, ErrorCode::WrongKeys, message));
@@ -84,7 +84,7 @@ impl SiteAdmin {
         keys: &WriterKeys,
         credentials: Credentials,
         objects: Vec<(String, Bytes)>,
-    ) -> Result<types::Site, Failure> {
+    ) -> Result<types::Site> {
         self.check_limit(&record.settings).await?;
         // Fails before anything is written. The state machine makes the final check and recognizes retries.
         let sites = self.context().state.read(|view| view.sites()).await?;
@@ -97,8 +97,7 @@ impl SiteAdmin {
             return Err(occupied(&record.url));
         }
         if let Some((name, _)) = objects.iter().find(|(name, _)| !is_initial_object(name)) {
-            let message = format!("{name:?} is not one of the first objects of a repository");
-            return Err(invalid_setting(message));
+            return Err(invalid_setting(format!("{name:?} is not one of the first objects of a repository")));
         }
         // Read first: a store that ignores conditional writes would let us replace another repository's bootstrap.
         let site = self.open_unless_occupied(&record, credentials.clone()).await?;
@@ -117,7 +116,7 @@ impl SiteAdmin {
     }
 
     /// Changes a site, if it is usable afterwards.
-    pub async fn update(&self, id: SiteId, update: SiteUpdate) -> Result<types::Site, Failure> {
+    pub async fn update(&self, id: SiteId, update: SiteUpdate) -> Result<types::Site> {
         let SiteUpdate { organization, location, settings, credentials: given, modified } = update;
         let current = self.record(id).await?;
         let record = types::Site { organization, location, settings: Box::new(settings), ..current.clone() };
@@ -163,7 +162,7 @@ impl SiteAdmin {
         Ok(updated)
     }
 
-    pub(super) async fn check_limit(&self, settings: &SiteSettings) -> Result<(), Failure> {
+    pub(super) async fn check_limit(&self, settings: &SiteSettings) -> Result<()> {
         let SiteSettings { bandwidth_limit: limit, bandwidth_timezone: zone, .. } = settings;
         policy::Timetable::parse(limit.as_deref(), zone.as_deref()).map_err(invalid_setting)?;
         if limit.is_some() || zone.is_some() {
@@ -180,7 +179,7 @@ impl SiteAdmin {
     }
 
     /// Tests whether this node can use a site.
-    pub async fn test(&self, id: SiteId) -> Result<v1::SiteTest, Failure> {
+    pub async fn test(&self, id: SiteId) -> Result<v1::SiteTest> {
         let context = self.context();
         let record = self.record(id).await?;
         let has_keys = self.repositories().keys(&record).await.is_ok();
@@ -205,7 +204,7 @@ impl SiteAdmin {
     }
 
     /// Returns the bootstrap and key objects of a site and their mirrors, by name.
-    pub async fn key_objects(&self, id: SiteId) -> Result<Vec<(String, Bytes)>, Failure> {
+    pub async fn key_objects(&self, id: SiteId) -> Result<Vec<(String, Bytes)>> {
         let site = self.open(&self.record(id).await?).await?;
         let objects = self.in_time(read_key_objects(&site)).await?;
         let is_mirrored = |bytes: &Bytes| objects.iter().filter(|(_, other)| other == bytes).count() > 1;
@@ -227,14 +226,10 @@ impl SiteAdmin {
         self.context().state.read(move |view| view.site(id)).await
     }
 
-    async fn register(&self, registration: Registration) -> Result<types::Site, Failure> {
+    async fn register(&self, registration: Registration) -> Result<types::Site> {
         match self.context().state.submit(Some(self.principal.clone()), Operation::Register(registration)).await? {
             Outcome::Site(site) => Ok(site),
-            other => Err(Failure::new(
-                ErrorKind::Internal,
-                ErrorCode::Site,
-                format!("registering a site returned {other:?}"),
-            )),
+            other => Err(site_failure(ErrorKind::Internal, format!("registering a site returned {other:?}"))),
         }
     }
 
@@ -244,17 +239,13 @@ impl SiteAdmin {
         record: &types::Site,
         keys: &WriterKeys,
         credentials: &Credentials,
-    ) -> Result<Option<u64>, Failure> {
+    ) -> Result<Option<u64>> {
         self.keyring.distribute(SharedSecret::Repository(record.repository), keys.to_bytes().to_vec()).await?;
         self.store_credentials(credentials, &Credentials::default()).await
     }
 
     /// Distributes credentials under a new ID, unless they equal the current ones.
-    pub(super) async fn store_credentials(
-        &self,
-        new: &Credentials,
-        current: &Credentials,
-    ) -> Result<Option<u64>, Failure> {
+    pub(super) async fn store_credentials(&self, new: &Credentials, current: &Credentials) -> Result<Option<u64>> {
         if new == current {
             return Ok(None);
         }
@@ -269,7 +260,7 @@ impl SiteAdmin {
     }
 
     /// Opens a registered site.
-    pub(super) async fn open(&self, record: &types::Site) -> Result<Site, Failure> {
+    pub(super) async fn open(&self, record: &types::Site) -> Result<Site> {
         self.repositories().open_unchecked(record).await.map_err(|error| self.failure(error.kind(), &error))
     }
 
@@ -280,11 +271,7 @@ impl SiteAdmin {
     }
 
     /// Like [`Self::open_proposed`], but fails if the site holds another repository.
-    pub(super) async fn open_unless_occupied(
-        &self,
-        record: &types::Site,
-        credentials: Credentials,
-    ) -> Result<Site, Failure> {
+    pub(super) async fn open_unless_occupied(&self, record: &types::Site, credentials: Credentials) -> Result<Site> {
         let site = self.in_time(self.open_proposed(record, credentials)).await?;
         if self.in_time(holds_repository(&site, record)).await? == Some(false) {
             return Err(occupied(&record.url));
@@ -297,7 +284,7 @@ impl SiteAdmin {
     }
 
     /// Applies the probe timeout to site requests.
-    async fn in_time<T>(&self, requests: impl Future<Output = Result<T, SiteError>>) -> Result<T, Failure> {
+    async fn in_time<T>(&self, requests: impl Future<Output = Result<T, SiteError>>) -> Result<T> {
         let timeout =
             |_| self.failure(ErrorKind::Unavailable, &format!("the site did not respond within {PROBE_TIMEOUT:?}"));
         let result = self.context().clock.timeout(PROBE_TIMEOUT, Box::pin(requests)).await.map_err(timeout)?;
@@ -306,7 +293,7 @@ impl SiteAdmin {
 
     /// Names this node, since the others may well reach the site.
     fn failure(&self, kind: ErrorKind, error: &impl std::fmt::Display) -> Failure {
-        Failure::new(kind, ErrorCode::Site, format!("node {}: {error}", self.context().node))
+        site_failure(kind, format!("node {}: {error}", self.context().node))
     }
 }
 
@@ -318,11 +305,15 @@ pub(super) async fn connect(record: &types::Site, credentials: Credentials) -> R
     blocking(move || Site::connect(&location, move || Ok(config.clone()))).await
 }
 
+pub(super) fn site_failure(kind: ErrorKind, message: impl ToString) -> Failure {
+    Failure::new(kind, ErrorCode::Site, message.to_string())
+}
+
 fn occupied(url: &str) -> Failure {
     let message = format!(
         "{url} already holds a repository: `holdfast restore` can read it, but a new site needs an empty prefix"
     );
-    Failure::new(ErrorKind::Conflict, ErrorCode::Site, message)
+    site_failure(ErrorKind::Conflict, message)
 }
 
 /// Other names could plant commits in a repository, with the nodes' access to it.

@@ -14,10 +14,11 @@ use serde_json::{Value, json};
 use site::Credentials;
 use types::{
     Action, ClusterId, CommitReference, Condition, Epoch, ErrorKind, Generation, JobOperation, MaintenanceStep,
-    Operation, Record, RecordUpdate, SiteId, Timestamp,
+    Operation, Record, RecordUpdate, Site, SiteId, Timestamp,
 };
-use wire::{ErrorCode, Failure};
+use wire::Failure;
 
+use super::admin::{Result, site_failure};
 use super::{DivergentBackups, SiteAdmin, SiteHistory, promotion, revert};
 use crate::{Maintainer, MaintenanceError, Sites};
 
@@ -37,7 +38,7 @@ impl Record for PendingPromotion {
 
 impl PendingPromotion {
     /// Adds the record of a site to `update`.
-    pub fn mark(update: RecordUpdate, site: &types::Site, recovery_point: Option<Timestamp>) -> RecordUpdate {
+    pub fn mark(update: RecordUpdate, site: &Site, recovery_point: Option<Timestamp>) -> RecordUpdate {
         update.put(&site.id.to_string(), &Self { generation: site.generation, recovery_point }, Condition::Any)
     }
 
@@ -60,7 +61,7 @@ impl Maintainer {
                 commit.manifest.promotion = commit.manifest.promotion.max(promotion);
                 Ok(())
             };
-            Box::pin(self.commit_change(id, CommitKind::Adopt, &record)).await?;
+            Box::pin(self.commit_with(id, CommitKind::Adopt, &record)).await?;
         }
         if pending.is_some() {
             state.propose(RecordUpdate::default().delete::<PendingPromotion>(&id.to_string(), Condition::Any)).await?;
@@ -70,7 +71,7 @@ impl Maintainer {
 
     /// After a promotion, holds the backups that are newer than this cluster's recovery point, or whose journals are: the next ones
     /// lack their changes, and must not displace them. If it has changed a policy's retention too, holds all of that policy.
-    async fn hold_unseen(&self, site: &types::Site, repository: &Repository) -> Result<(), MaintenanceError> {
+    async fn hold_unseen(&self, site: &Site, repository: &Repository) -> Result<(), MaintenanceError> {
         let id = site.id;
         let read = move |view: View| Ok::<_, StateError>((PendingPromotion::of(&view, id)?, view.policies()?));
         let (Some(pending), policies) = self.context.state.read(read).await? else { return Ok(()) };
@@ -81,16 +82,9 @@ impl Maintainer {
             (Some(backup.number) > known && Some(backup.snapshot_time) > pending.recovery_point)
                 || tails.iter().any(|tail| tail.journal.anchor == backup.epoch)
         };
-        let Some(state) = repository.backups().iter().find(|backup| is_unseen(backup)).map(|backup| backup.state)
-        else {
-            return Ok(());
-        };
-        let saved: Value = match state {
-            Some(state) => {
-                serde_json::from_slice(&repository.read_state(state).await.unwrap_or_default()).unwrap_or_default()
-            }
-            None => Value::Null,
-        };
+        let Some(newest) = repository.backups().iter().find(|backup| is_unseen(backup)) else { return Ok(()) };
+        let json = if let Some(state) = newest.state { repository.read_state(state).await.ok() } else { None };
+        let saved: Value = json.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
         let rules = |spec: &Value| ["name", "retention", "keep_within"].map(|field| spec.get(field).cloned());
         let saved = saved.get("policies").and_then(Value::as_array);
         let saved = Vec::from_iter(saved.into_iter().flatten().filter_map(|policy| policy.get("spec")).map(rules));
@@ -120,20 +114,19 @@ impl Record for UnfencedSite {
 
 impl UnfencedSite {
     /// Returns the operation that stores the record for a site.
-    pub fn mark(site: &types::Site) -> Operation {
+    pub fn mark(site: &Site) -> Operation {
         let record = Self { site: site.id, generation: site.generation };
         RecordUpdate::default().put(&site.id.to_string(), &record, Condition::Any).into()
     }
 
     /// Writes the next generation's owner object, unless there is one. This takes no leader, so a node can do it before it
     /// serves anything. [`SiteAdmin::fence_former_members`] then adopts the repository under that generation.
-    pub async fn fence(self, view: View, sites: Arc<dyn Sites>, cluster: ClusterId) -> Result<(), Failure> {
+    pub async fn fence(self, view: View, sites: Arc<dyn Sites>, cluster: ClusterId) -> Result<()> {
         if self.generation == Generation::READ_ONLY {
             return Ok(());
         }
         let open = move || {
-            let record =
-                view.site(self.site).map_err(|error| Failure::new(error.kind(), ErrorCode::Site, error.to_string()))?;
+            let record = view.site(self.site).map_err(|error| site_failure(error.kind(), error))?;
             let site = sites.open(&record).map_err(|error| failed(error.into()))?;
             Ok::<_, Failure>((site, record.repository))
         };
@@ -149,10 +142,10 @@ impl UnfencedSite {
 
 impl SiteAdmin {
     /// Adopts this cluster's own repository under a new generation, and then deletes the record. Can be repeated.
-    pub async fn fence_former_members(&self, unfenced: UnfencedSite) -> Result<(), Failure> {
+    pub async fn fence_former_members(&self, unfenced: UnfencedSite) -> Result<()> {
         let state = &self.context().state;
         let sites = state.read(|view| view.sites()).await?;
-        let is_written = |site: &&types::Site| site.id == unfenced.site && unfenced.generation != Generation::READ_ONLY;
+        let is_written = |site: &&Site| site.id == unfenced.site && unfenced.generation != Generation::READ_ONLY;
         if let Some(record) = sites.iter().find(is_written) {
             Box::pin(self.supersede(record, unfenced.generation)).await?;
         }
@@ -161,7 +154,7 @@ impl SiteAdmin {
         Ok(())
     }
 
-    async fn supersede(&self, record: &types::Site, former: Generation) -> Result<(), Failure> {
+    async fn supersede(&self, record: &Site, former: Generation) -> Result<()> {
         let site = self.open(record).await?;
         match repo::check_owner(&site, record.repository, record.generation).await {
             // Another cluster has recovered from the repository, which has fenced the former members too.
@@ -171,7 +164,7 @@ impl SiteAdmin {
         }
         if record.generation == former {
             let keys = self.repositories().keys(record).await;
-            let keys = keys.map_err(|error| Failure::new(error.kind(), ErrorCode::Site, error.to_string()))?;
+            let keys = keys.map_err(|error| site_failure(error.kind(), error))?;
             let step = Box::pin(self.readopt(record, &site, &keys)).await?;
             let audit = RecordUpdate::default().audited(Action::AdoptSite, record.name.clone());
             self.context().state.submit(Some(self.principal.clone()), audit.into()).await?;
@@ -182,25 +175,19 @@ impl SiteAdmin {
 
     /// Adopts the repository of a site that a recovery has registered, that another cluster has adopted since, or that is
     /// newer than this cluster. The caller has recorded that in the audit log.
-    pub async fn adopt(
-        &self,
-        record: types::Site,
-        keys: &WriterKeys,
-        credentials: Credentials,
-    ) -> Result<types::Site, Failure> {
-        let step = if record.awaits_adoption() {
-            Box::pin(self.take_first(&record, keys, credentials)).await?
+    pub async fn adopt(&self, record: Site, keys: &WriterKeys, credentials: Credentials) -> Result<Site> {
+        if record.awaits_adoption() {
+            let step = Box::pin(self.take_first(&record, keys, credentials)).await?;
+            self.record_adoption(&record, step).await?;
         } else if let Some(step) = Box::pin(self.take_back(&record, keys)).await? {
-            step
+            self.record_adoption(&record, step).await?;
         } else {
             self.maintainer.commit_adoption(record.id, false).await?;
-            return Ok(self.record(record.id).await?);
-        };
-        self.record_adoption(&record, step).await?;
+        }
         Ok(self.record(record.id).await?)
     }
 
-    async fn record_adoption(&self, record: &types::Site, step: MaintenanceStep) -> Result<(), Failure> {
+    async fn record_adoption(&self, record: &Site, step: MaintenanceStep) -> Result<()> {
         // The step chooses the new set IDs before it raises the revision, so the repository may have them already.
         let renewal =
             matches!(step, MaintenanceStep::Readopt { last_set: Some(_), .. }).then_some(MaintenanceStep::DropBases);
@@ -218,7 +205,7 @@ impl SiteAdmin {
     ///
     /// # Errors
     /// The owner of `target` cannot be determined.
-    pub async fn check_owners(&self, target: SiteId) -> Result<Option<ClusterId>, Failure> {
+    pub async fn check_owners(&self, target: SiteId) -> Result<Option<ClusterId>> {
         let options = &self.maintainer.options.impatient();
         let state = &self.context().state;
         let sites = state.read(|view| view.sites()).await?;
@@ -233,13 +220,8 @@ impl SiteAdmin {
     }
 
     /// Fences the old owner, distributes the site's secrets, and returns the step that records both.
-    async fn take_first(
-        &self,
-        record: &types::Site,
-        keys: &WriterKeys,
-        credentials: Credentials,
-    ) -> Result<MaintenanceStep, Failure> {
-        let writable = types::Site { generation: Generation(1), ..record.clone() };
+    async fn take_first(&self, record: &Site, keys: &WriterKeys, credentials: Credentials) -> Result<MaintenanceStep> {
+        let writable = Site { generation: Generation(1), ..record.clone() };
         let site = self.open_unless_occupied(&writable, credentials.clone()).await?;
         Box::pin(self.check_not_empty(record, &site)).await?;
         let repository = Repository::with_keys(&site, record.repository, keys);
@@ -251,12 +233,12 @@ impl SiteAdmin {
     }
 
     /// Fails if a site has lost its repository. Only warns if there is another site, because a rebuild needs the adoption.
-    async fn check_not_empty(&self, record: &types::Site, site: &site::Site) -> Result<(), Failure> {
+    async fn check_not_empty(&self, record: &Site, site: &site::Site) -> Result<()> {
         let confirmed = Bootstrap::new(record.repository).confirm(site).await;
         if !matches!(confirmed, Err(RepoError::Missing { .. })) {
             return confirmed.map_err(failed);
         }
-        let types::Site { name, url, .. } = record;
+        let Site { name, url, .. } = record;
         if self.context().state.read(|view| view.sites()).await?.len() > 1 {
             wire::warning::add(&format!(
                 "{url} holds no repository, so backups to it fail until you run `holdfast site rebuild {name} --kit FILE`"
@@ -267,12 +249,12 @@ impl SiteAdmin {
             "{url} holds no repository: if it is lost for good, run `holdfast site add` with a new name, move the policies \
              there with `holdfast policy update --site`, and run `holdfast site remove {name}`"
         );
-        Err(Failure::new(ErrorKind::Conflict, ErrorCode::Site, message))
+        Err(site_failure(ErrorKind::Conflict, message))
     }
 
     /// If another cluster has adopted a site's repository, or a later image of this one has written to it, fences that writer,
     /// and returns the step that records it.
-    async fn take_back(&self, record: &types::Site, keys: &WriterKeys) -> Result<Option<MaintenanceStep>, Failure> {
+    async fn take_back(&self, record: &Site, keys: &WriterKeys) -> Result<Option<MaintenanceStep>> {
         let site = self.open(record).await?;
         match repo::check_owner(&site, record.repository, record.generation).await {
             Err(RepoError::Fenced { .. }) => {}
@@ -288,12 +270,7 @@ impl SiteAdmin {
     }
 
     /// Takes a generation above the site's current one, and returns the step that records it.
-    async fn readopt(
-        &self,
-        record: &types::Site,
-        site: &site::Site,
-        keys: &WriterKeys,
-    ) -> Result<MaintenanceStep, Failure> {
+    async fn readopt(&self, record: &Site, site: &site::Site, keys: &WriterKeys) -> Result<MaintenanceStep> {
         let repository = Repository::with_keys(site, record.repository, keys);
         let (generation, epoch, head) =
             take_over(repository.clone(), self.context().cluster, record.generation).await.map_err(failed)?;
@@ -332,7 +309,6 @@ async fn take_over(
     Ok((generation, epoch.unwrap_or_default(), head))
 }
 
-#[allow(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn failed(error: RepoError) -> Failure {
-    Failure::new(error.kind(), ErrorCode::Site, error.to_string())
+    site_failure(error.kind(), error)
 }

@@ -37,15 +37,14 @@ impl<'a> SiteHead<'a> {
     /// # Errors
     /// Only if trying again can help, because a prepared commit cannot be abandoned.
     pub async fn save<E: From<StateError> + From<RepoError>>(&self, ticket: &CommitTicket) -> Result<(), E> {
-        let reason = match Box::pin(HeadCopy::of(&self.repository, ticket)).await {
+        match Box::pin(HeadCopy::of(&self.repository, ticket)).await {
             Ok(copy) => {
                 let replace = |saved: &mut SavedCommit| saved.0.clone_from(&copy);
-                return Ok(Box::pin(self.state.update(&self.record_name(&ticket.commit), By::NODE, replace)).await?);
+                Box::pin(self.state.update(&self.record_name(&ticket.commit), By::NODE, replace)).await?;
             }
             Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error.into()),
-            Err(error) => error,
-        };
-        tracing::warn!(commit = %ticket.commit.name, error = %reason, "cannot save a copy of the commit");
+            Err(error) => tracing::warn!(commit = %ticket.commit.name, %error, "cannot save a copy of the commit"),
+        }
         Ok(())
     }
 
@@ -85,8 +84,7 @@ impl<'a> SiteHead<'a> {
         if !head.may_follow(newest) {
             return Ok(false);
         }
-        let record = self.record.clone();
-        let known = self.state.read(move |view| Verification::of(&view, &record)).await?;
+        let known = Verification::read(self.state, self.record).await?;
         Ok(known.lost_head == Some(head.commit.name().to_string()))
     }
 

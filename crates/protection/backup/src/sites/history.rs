@@ -20,6 +20,9 @@ use wire::{AlertCode, v1};
 use crate::BackupContext;
 use crate::retention::Suspension;
 
+/// A result whose error is a [`StateError`], unless it names another.
+type Result<T, E = StateError> = std::result::Result<T, E>;
+
 /// This many removals are a mass deletion, however many backups remain.
 const MASS_DELETION_MIN: usize = 10;
 /// A removal counts for its soft-delete period, but at least for this long.
@@ -28,7 +31,7 @@ const REMEMBERED_MIN: Duration = Duration::from_hours(24);
 const REMOVALS_MAX: usize = 1000;
 
 /// Brings a manifest up to date with the site's soft-delete setting, its pending holds, and cluster time, which it returns.
-pub(crate) fn apply_soft_delete(manifest: &mut Manifest, view: &View, site: SiteId) -> Result<Timestamp, StateError> {
+pub(crate) fn apply_soft_delete(manifest: &mut Manifest, view: &View, site: SiteId) -> Result<Timestamp> {
     let now = view.state_time();
     manifest.soft_delete.set_period(view.site(site)?.settings.soft_delete(), now);
     if Hold::widest(view)?.is_none() {
@@ -57,7 +60,7 @@ pub(crate) struct SiteHistory {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub left: Option<Box<Site>>,
     /// The end of the first soft-delete period that is running.
-    next_purge: Option<Timestamp>,
+    pub next_purge: Option<Timestamp>,
     /// The wait for a lower soft-delete period.
     lowering: Option<Deletion>,
     /// By policy name, the settings with which retention was last applied.
@@ -111,7 +114,7 @@ impl SiteHistory {
     }
 
     /// Records a change. If that fails, the change must not be committed.
-    pub async fn note(context: &BackupContext, site: &Site, change: Change<'_>) -> Result<(), StateError> {
+    pub async fn note(context: &BackupContext, site: &Site, change: Change<'_>) -> Result<()> {
         let view = context.state.latest().await?;
         let suspension = Suspension::of(&view)?;
         let update = |record: &mut Self| {
@@ -128,7 +131,7 @@ impl SiteHistory {
     }
 
     /// Records that a site is about to leave its address. If that fails, it must stay.
-    pub async fn note_departure(context: &BackupContext, site: &Site, needs_pointer: bool) -> Result<(), StateError> {
+    pub async fn note_departure(context: &BackupContext, site: &Site, needs_pointer: bool) -> Result<()> {
         let view = context.state.latest().await?;
         let service = site.settings.endpoint.as_ref().or(site.settings.account.as_ref());
         let address = service.map_or_else(|| site.url.clone(), |service| format!("{} at {service}", site.url));
@@ -144,17 +147,13 @@ impl SiteHistory {
     }
 
     /// Makes the site's next commit hold some backups, before it applies retention.
-    pub async fn request_holds(
-        context: &BackupContext,
-        site: SiteId,
-        backups: &BTreeSet<Epoch>,
-    ) -> Result<(), StateError> {
+    pub async fn request_holds(context: &BackupContext, site: SiteId, backups: &BTreeSet<Epoch>) -> Result<()> {
         let add = |record: &mut Self| record.pending_holds.extend(backups);
         Box::pin(context.state.update(&site.to_string(), By::NODE, add)).await
     }
 
     /// Records that a commit has brought a backup back.
-    pub async fn note_undeleted(context: &BackupContext, site: SiteId, backup: Epoch) -> Result<(), StateError> {
+    pub async fn note_undeleted(context: &BackupContext, site: SiteId, backup: Epoch) -> Result<()> {
         let forget = |record: &mut Self| _ = record.removals.remove(&backup);
         Box::pin(context.state.update(&site.to_string(), By::NODE, forget)).await
     }
@@ -294,11 +293,6 @@ impl SiteHistory {
     pub fn object_lock_alert(&self, site: &Site) -> Option<v1::Alert> {
         let summary = format!("Site {} has no Object Lock that its credentials can see.", site.name);
         (!self.has_object_lock && !site.is_read_only()).then(|| AlertCode::NoObjectLock.alert(&site.name, summary))
-    }
-
-    /// Says when deleted backups begin to release their space, if there are any.
-    pub fn held_space(&self) -> Option<String> {
-        self.next_purge.map(held_space)
     }
 }
 

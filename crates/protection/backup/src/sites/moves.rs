@@ -25,17 +25,16 @@ use serde::{Deserialize, Serialize};
 use site::settings::to_kit_url;
 use site::{Credentials, Site, SiteError};
 use types::encoding::Feature;
-use types::{Action, CommitReference, MaintenanceStep, SiteId, SiteState};
+use types::{Action, CommitReference, MaintenanceStep, SiteId, SiteSettings, SiteState};
 use wire::{Failure, invalid_setting, v1};
 
 use super::admin::{connect, expect_repository};
 use super::bandwidth::with_limit_of;
 use super::maintenance::session::{ClaimedSite, Lock};
-use super::maintenance::{Maintainer, MaintenanceError, tiered};
+use super::maintenance::{Maintainer, MaintenanceError, Result, tiered};
 use super::revert::{ProbedStore, is_ahead};
 use super::upkeep::SiteUpkeep;
 use super::{SiteAdmin, SiteHead, SiteHistory, SiteSpace, Verification, site_credentials};
-use crate::sites::maintenance::Result;
 use crate::{Activity, BackupContext};
 
 /// After this time without an answer, a place counts as unreachable.
@@ -94,12 +93,7 @@ impl SiteAdmin {
 
     /// Fails unless the new `settings` of a site lead to the same store, and raises the alert about them. If the old route is dead,
     /// only a proxy can be replaced without a move, or anything while there are no moves.
-    pub(super) async fn admit_route(
-        &self,
-        record: &types::Site,
-        settings: &types::SiteSettings,
-        new: &Site,
-    ) -> Result<()> {
+    pub(super) async fn admit_route(&self, record: &types::Site, settings: &SiteSettings, new: &Site) -> Result<()> {
         let context = self.context();
         let compare = async {
             let old = context.repositories(&self.maintainer.options.impatient()).open_site(record).await.ok()?;

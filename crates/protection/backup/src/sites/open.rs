@@ -96,11 +96,9 @@ pub struct OpenRepository {
 impl BackupContext {
     /// Returns an opener with the deadlines and retries of `options`.
     pub(crate) fn repositories(&self, options: &Options) -> Repositories {
-        Repositories {
-            context: Arc::new(self.clone()),
-            opening: (options.check_deadline, options.retry(&self.clock)),
-            requests: (options.request_deadline, options.retry(&self.clock)),
-        }
+        let opening = (options.check_deadline, options.retry(&self.clock));
+        let requests = (options.request_deadline, options.retry(&self.clock));
+        Repositories { context: Arc::new(self.clone()), opening, requests }
     }
 
     /// Probes a site and returns why this node cannot use it, or `None` if it can.
@@ -184,12 +182,8 @@ impl Repositories {
 
     async fn in_time<T>(&self, record: &types::Site, step: impl Future<Output = T>) -> Result<T, OpenError> {
         let (limit, _) = self.opening;
-        let timeout = |_| OpenError::Timeout {
-            site: record.name.clone(),
-            url: record.url.clone(),
-            node: self.context.node,
-            limit,
-        };
+        let node = self.context.node;
+        let timeout = |_| OpenError::Timeout { site: record.name.clone(), url: record.url.clone(), node, limit };
         self.context.clock.timeout(limit, step).await.map_err(timeout)
     }
 }

@@ -17,7 +17,7 @@ use types::{Action, ClusterId, ClusterRole, Condition, RecordUpdate, Site, SiteI
 use wire::{AlertCode, v1};
 
 use super::PendingPromotion;
-use super::maintenance::MaintenanceError;
+use super::maintenance::Result;
 use super::upkeep::SiteUpkeep;
 use crate::{BackupContext, Maintainer, Options};
 
@@ -58,11 +58,7 @@ pub(crate) async fn check_owner(context: &BackupContext, options: &Options, site
     })
 }
 
-pub(super) async fn find_owner(
-    context: &BackupContext,
-    options: &Options,
-    site: SiteId,
-) -> Result<Owner, MaintenanceError> {
+pub(super) async fn find_owner(context: &BackupContext, options: &Options, site: SiteId) -> Result<Owner> {
     let record = context.state.read(move |view| view.site(site)).await?;
     let open = context.repositories(&options.without_retries()).open(&record).await?;
     let owner = match repo::check_owner(&open.site, record.repository, record.generation).await {

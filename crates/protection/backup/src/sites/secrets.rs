@@ -277,13 +277,9 @@ impl Sites for Secrets {
 /// This node has not received them.
 pub fn site_credentials(keystore: &Keystore, record: &types::Site) -> Result<Credentials, SiteError> {
     let Some(id) = record.credentials else { return Ok(Credentials::default()) };
-    stored(keystore, id).ok_or_else(|| SiteError::NoCredentials {
-        site: record.url.clone(),
-        advice: format!(
-            "this node has not received them; if that persists, run `holdfast site update {}`",
-            record.name
-        ),
-    })
+    let name = &record.name;
+    let advice = || format!("this node has not received them; if that persists, run `holdfast site update {name}`");
+    stored(keystore, id).ok_or_else(|| SiteError::NoCredentials { site: record.url.clone(), advice: advice() })
 }
 
 /// Reads credentials. A damaged file counts as missing, so that it is fetched again. Blocks.

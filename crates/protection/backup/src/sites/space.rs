@@ -14,7 +14,7 @@ use repo::names::BOOTSTRAP_NAME;
 use runtime::{Clock, Space};
 use serde::{Deserialize, Serialize};
 use site::{Location, SiteError};
-use types::{Epoch, Record, Site, SiteId};
+use types::{Epoch, Record, Site, SiteId, Timestamp};
 use wire::{AlertCode, v1};
 
 use crate::{BackupContext, Maintainer};
@@ -53,9 +53,9 @@ impl SiteSpace {
     }
 
     /// A full directory is also nearly full, so that the warning does not clear when things get worse.
-    pub fn alerts(&self, site: &str, held_space: Option<String>) -> Vec<v1::Alert> {
+    pub fn alerts(&self, site: &str, next_purge: Option<Timestamp>) -> Vec<v1::Alert> {
         let no_space = (self.used_percent == Some(100)).then_some("its file system has no space left");
-        let held = held_space.map(|held| format!("; {held}")).unwrap_or_default();
+        let held = next_purge.map(|time| format!("; {}", super::history::held_space(time))).unwrap_or_default();
         let full = |reason| AlertCode::SiteFull.alert(site, format!("Site {site} is full: {reason}{held}."));
         let nearly_full = |percent| {
             AlertCode::SiteNearlyFull.alert(site, format!("The file system of site {site} is {percent}% full{held}."))

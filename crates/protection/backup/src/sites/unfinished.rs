@@ -19,9 +19,8 @@ pub(crate) fn unfinished_jobs(view: &View, site: SiteId) -> Result<Vec<Job>, Sto
 
 /// Returns whether the [unfinished jobs](unfinished_jobs) of a site have uploaded anything. Blocks.
 pub(crate) fn has_unfinished_uploads(view: &View, site: SiteId) -> Result<bool, StoreError> {
-    unfinished_jobs(view, site)?
-        .iter()
-        .try_fold(false, |has, job| Ok(has || !view.job_objects(job.id, None, 1)?.is_empty()))
+    let jobs = unfinished_jobs(view, site)?;
+    jobs.iter().try_fold(false, |has, job| Ok(has || !view.job_objects(job.id, None, 1)?.is_empty()))
 }
 
 /// Returns whether the next backups are likely to need what the failed jobs have uploaded, at a site that is not full

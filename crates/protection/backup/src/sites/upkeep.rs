@@ -7,8 +7,11 @@ use namespace::{StoreError, View};
 use repo::{LockCursor, Replacement, SweepReport, Writer};
 use serde::{Deserialize, Serialize};
 use types::encoding::Feature;
-use types::{Condition, Record, RecordUpdate, SiteId, Timestamp, rounded_bytes};
+use types::{Condition, Record, RecordUpdate, SiteId, Stored, Timestamp, rounded_bytes};
 use wire::{AlertCode, v1};
+
+/// A result whose error is a [`StateError`], unless it names another.
+type Result<T, E = StateError> = std::result::Result<T, E>;
 
 /// For how long backups may keep a due prune from running before that raises an alert.
 const KEPT_OUT_MAX: Duration = Duration::from_hours(7 * 24);
@@ -57,11 +60,7 @@ impl SiteUpkeep {
         Ok(view.record(&site.to_string())?.map(|stored| stored.value).unwrap_or_default())
     }
 
-    pub async fn update(
-        state: &dyn State,
-        site: SiteId,
-        change: impl Fn(&mut Self) + Send + Sync,
-    ) -> Result<(), StateError> {
+    pub async fn update(state: &dyn State, site: SiteId, change: impl Fn(&mut Self) + Send + Sync) -> Result<()> {
         if state.read_local(|view| view.has_feature(Feature::SiteUpkeep)).await? {
             Box::pin(state.update(&site.to_string(), By::NODE, change)).await?;
         }
@@ -106,7 +105,7 @@ impl Record for SavedReplacement {
 }
 
 impl SavedReplacement {
-    pub async fn save(state: &dyn State, site: SiteId, replacement: &Replacement) -> Result<(), StateError> {
+    pub async fn save(state: &dyn State, site: SiteId, replacement: &Replacement) -> Result<()> {
         let name = format!("{site}/{}", replacement.object.writer);
         state.propose(RecordUpdate::default().put(&name, &Self(replacement.clone()), Condition::Any)).await.map(drop)
     }
@@ -122,15 +121,13 @@ impl SavedReplacement {
     }
 
     /// Forgets all of them, and voids those before `before` that are still being uploaded. The caller must hold the lock.
-    pub async fn discard(state: &dyn State, site: SiteId, before: Writer) -> Result<(), StateError> {
+    pub async fn discard(state: &dyn State, site: SiteId, before: Writer) -> Result<()> {
         let saved = state.read(move |view| view.records_with_prefix::<Self>(&format!("{site}/"))).await?;
         let raise = |record: &mut SiteUpkeep| record.discarded_before = record.discarded_before.max(Some(before));
         SiteUpkeep::update(state, site, raise).await?;
         for page in saved.chunks(PAGE) {
-            let update = page
-                .iter()
-                .fold(RecordUpdate::default(), |update, old| update.delete::<Self>(&old.name, Condition::Any));
-            state.propose(update).await?;
+            let delete = |update: RecordUpdate, old: &Stored<Self>| update.delete::<Self>(&old.name, Condition::Any);
+            state.propose(page.iter().fold(RecordUpdate::default(), delete)).await?;
         }
         Ok(())
     }

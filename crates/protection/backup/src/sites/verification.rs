@@ -198,6 +198,12 @@ impl Verification {
         Ok(record)
     }
 
+    /// Like [`Self::of`], in a linearizable view.
+    pub(crate) async fn read(state: &dyn State, site: &types::Site) -> Result<Self, StateError> {
+        let site = site.clone();
+        state.read(move |view| Self::of(&view, &site)).await
+    }
+
     /// Returns whether a site's store verifies a checksum of each upload, so that an object which is present arrived intact.
     pub fn checks_uploads(site: &types::Site) -> bool {
         site.url.starts_with("s3://") && site.settings.checksum.as_deref() != Some("none")
@@ -329,12 +335,14 @@ impl Verification {
     /// Returns the record as the API presents it.
     pub fn status(&self, site: &types::Site) -> v1::SiteVerification {
         let time = |checkpoint: &Option<Checkpoint>| checkpoint.as_ref().map(|checkpoint| checkpoint.time.into());
-        let file = |file: &DamagedFile| v1::DamagedFile {
-            path: file.path.clone().into(),
-            policy: file.policy.clone(),
-            first_backup: file.first.0,
-            last_backup: file.last.0,
+        let file = |DamagedFile { path, policy, first, last, .. }| v1::DamagedFile {
+            path: path.into(),
+            policy,
+            first_backup: first.0,
+            last_backup: last.0,
         };
+        let drill =
+            |Drill { time, paths, bytes, failure }| v1::Drill { time: Some(time.into()), paths, bytes, failure };
         v1::SiteVerification {
             site: site.name.clone(),
             interval: Some(wire::duration_message(self.interval)),
@@ -344,14 +352,9 @@ impl Verification {
             next_run: self.next_run().map(Into::into),
             problems: self.problems(),
             lost_objects: self.lost.len() as u64,
-            damaged_files: self.damaged_files.iter().map(file).collect(),
+            damaged_files: self.damaged_files.iter().cloned().map(file).collect(),
             damaged_files_total: self.damaged_files_total,
-            drill: self.drill.clone().map(|Drill { time, paths, bytes, failure }| v1::Drill {
-                time: Some(time.into()),
-                paths,
-                bytes,
-                failure,
-            }),
+            drill: self.drill.clone().map(drill),
             drills_passed: self.drills_passed,
             drills_failed: self.drills_failed,
             accepts_presence: self.accepts_presence,

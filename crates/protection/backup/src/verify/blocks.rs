@@ -9,8 +9,8 @@ use tokio::sync::mpsc;
 use types::{BlockLocation, Digest, ErrorKind, Extent, FileKind, Lin, SiteId};
 use wire::v1;
 
-use crate::plan::{Descent, Item, Piece, Pieces, Visit, path_of, walk};
-use crate::sites::maintenance::Result;
+use crate::plan::{Descent, Item, Piece, Pieces, Result, Visit, path_of, walk};
+use crate::sites::maintenance;
 use crate::{BackupContext, Maintainer, PlanError};
 
 /// Concurrent block reads. Few, because clients use the same disks.
@@ -24,19 +24,16 @@ pub async fn find_lost_blocks(
     root: Lin,
     quick: bool,
     lost: &mpsc::Sender<Result<v1::LostBlock, tonic::Status>>,
-) -> Result<(), PlanError> {
+) -> Result<()> {
     let (sender, mut extents) = runtime::producer_channel(READS_MAX);
     let walked = view.clone();
     let list = runtime::blocking(move || walk(&walked, root, |view, file| send_extents(view, file, quick, &sender)));
     let read = async move {
         let mut batch = Vec::new();
         while extents.recv_many(&mut batch, READS_MAX).await > 0 {
-            let mut reads = Vec::new();
-            for (lin, extent) in std::mem::take(&mut batch) {
-                reads.push(lost_block(context, view.clone(), lin, extent));
-            }
-            for block in try_join_all(reads).await? {
-                let Some(block) = block else { continue };
+            let read = |(lin, extent)| lost_block(context, view.clone(), lin, extent);
+            let reads = Vec::from_iter(batch.drain(..).map(read));
+            for block in try_join_all(reads).await?.into_iter().flatten() {
                 lost.send(Ok(block)).await.map_err(|_| PlanError::Stopped)?;
             }
         }
@@ -46,17 +43,12 @@ pub async fn find_lost_blocks(
 }
 
 /// Reads an extent's block, and describes it if that fails.
-async fn lost_block(
-    context: &BackupContext,
-    view: View,
-    lin: Lin,
-    extent: Extent,
-) -> Result<Option<v1::LostBlock>, PlanError> {
+async fn lost_block(context: &BackupContext, view: View, lin: Lin, extent: Extent) -> Result<Option<v1::LostBlock>> {
     // A block that is not found has been freed since the walk began.
     if !context.blocks.read(&extent).await.is_err_and(|error| error.kind != ErrorKind::NotFound) {
         return Ok(None);
     }
-    let describe = move || -> Result<_, PlanError> {
+    let describe = move || -> Result<_> {
         let extent = extent_to_heal(&view, lin, extent)?;
         Ok(Some(v1::LostBlock { path: path_of(&view, lin)?.into(), extent: Some(extent.into()) }))
     };
@@ -89,12 +81,7 @@ fn may_be_lost(view: &View, extent: &Extent, quick: bool) -> Result<bool, StoreE
     })
 }
 
-fn send_extents(
-    view: &View,
-    file: &Visit,
-    quick: bool,
-    sender: &mpsc::Sender<(Lin, Extent)>,
-) -> Result<Descent, PlanError> {
+fn send_extents(view: &View, file: &Visit, quick: bool, sender: &mpsc::Sender<(Lin, Extent)>) -> Result<Descent> {
     if sender.is_closed() {
         return Err(PlanError::Stopped);
     }
@@ -122,19 +109,15 @@ impl Maintainer {
     ///
     /// # Errors
     /// The site cannot be read.
-    pub async fn blocks_at(&self, site: SiteId, wanted: &BTreeSet<Digest>) -> Result<BTreeSet<Digest>> {
+    pub async fn blocks_at(&self, site: SiteId, wanted: &BTreeSet<Digest>) -> maintenance::Result<BTreeSet<Digest>> {
         let target = self.target(site).await?;
-        let mut found = BTreeSet::new();
         if target.site.state.head.is_none() {
-            return Ok(found);
+            return Ok(BTreeSet::new());
         }
         let inventory = Box::pin(self.inventory(&target.site)).await?;
         let keyed: BTreeSet<_> = wanted.iter().map(|digest| inventory.keys().keyed(digest)).collect();
-        for (digest, copies) in Box::pin(inventory.find_blocks(&keyed)).await? {
-            if copies.iter().any(|copy| !target.record.lost.contains(&copy.location.object)) {
-                found.insert(inventory.keys().unkeyed(&digest));
-            }
-        }
-        Ok(found)
+        let mut found = Box::pin(inventory.find_blocks(&keyed)).await?;
+        found.retain(|_, copies| copies.iter().any(|copy| !target.record.lost.contains(&copy.location.object)));
+        Ok(found.keys().map(|digest| inventory.keys().unkeyed(digest)).collect())
     }
 }

@@ -7,7 +7,7 @@
 //! 3. Their blocks are uploaded again from local replicas, and the new locations are committed.
 //! 4. The result is recorded in Raft ([`Verification`]), with the files that remain damaged.
 //!
-//! A crash after step 2 leaves the record marked as suspect, and the [`schedule`] repeats the verification.
+//! A crash after step 2 leaves the record marked as suspect, and the [`VerificationTask`] repeats the verification.
 //!
 //! [`blocks`] serves the opposite direction, and [`protection`] reports on single paths.
 
@@ -15,25 +15,29 @@ mod blocks;
 mod job;
 mod protection;
 mod scan;
-mod schedule;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use control::StateError;
 use control::job::Progress;
+use control::{StateError, Task, TaskRunner};
+use namespace::{StoreError, View};
 use repo::mirror::Damage;
 use repo::{CommitKind, Corrupt, DamagedFiles, Interval, Inventory, ObjectNumber};
-use types::{SiteId, TargetId};
-use wire::v1;
+use runtime::{Clock, Metrics};
+use types::{Site, SiteId, TargetId};
+use wire::{Failure, v1};
 
 pub use self::blocks::{encode_block, extent_to_heal, find_lost_blocks};
 pub use self::job::Verify;
 pub(crate) use self::job::job_error;
-pub use self::protection::{describe_path, resolve};
+pub use self::protection::describe_path;
 use self::scan::{Findings, Scan};
 use crate::continuous::Journal;
-use crate::sites::maintenance::Result;
-use crate::sites::verification::Checkpoint;
+use crate::metrics::{Definition, Gauges};
+pub use crate::plan::resolve;
+use crate::sites::maintenance::{Result, tiered};
+use crate::sites::verification::{Checkpoint, RETRY_DELAY};
 pub use crate::sites::verification::{Drill, ReadData, Verification};
 use crate::sites::{OpenRepository, SiteHead};
 use crate::{Maintainer, MaintenanceError};
@@ -45,7 +49,7 @@ const LOST_MAX: usize = 100_000;
 
 /// A site's state at one moment.
 struct Target {
-    site: types::Site,
+    site: Site,
     record: Verification,
     checkpoint: Checkpoint,
     /// The last confirmed interval of each policy's current journal.
@@ -82,8 +86,7 @@ impl Maintainer {
         // No backup need use a tiered block, so its object may be missing from `lost`.
         let view = self.context.state.latest().await?;
         let suspects = found.lost.keys().copied().collect();
-        let (objects, lost_tiered_bytes) =
-            crate::sites::maintenance::tiered::tiered_in(view, target.site.id, &suspects).await?;
+        let (objects, lost_tiered_bytes) = tiered::tiered_in(view, target.site.id, &suspects).await?;
         lost.extend(objects);
         let unrepaired = found.metadata.iter().filter(|damage| !damage.is_repaired).take(NAMED_MAX);
         let unrepaired: Vec<_> = unrepaired.map(ToString::to_string).collect();
@@ -111,7 +114,7 @@ impl Maintainer {
     }
 
     /// Rewrites the newest commit if the site has lost it, or supersedes it if its corrupt copies cannot be deleted.
-    async fn heal_head(&self, record: &types::Site) -> Result<Option<Damage>> {
+    async fn heal_head(&self, record: &Site) -> Result<Option<Damage>> {
         let Some(commit) = &record.state.head else { return Ok(None) };
         let OpenRepository { site, keys, .. } = self.context.repositories(&self.options).open(record).await?;
         let head = SiteHead::new(&*self.context.state, record, &site, &keys);
@@ -175,8 +178,7 @@ impl Maintainer {
         if lost.is_empty() {
             return Ok(DamagedFiles::default());
         }
-        let site = &target.site;
-        let record = &target.record;
+        let Target { site, record, .. } = target;
         if record.suspected.is_none() && lost.is_subset(&record.lost) {
             // Healing rewrites all tables, and has already failed to find this data. Only current files can have returned.
             let damaged = Box::pin(self.damaged_files(site.id, &lost)).await?;
@@ -202,7 +204,7 @@ impl Maintainer {
 
     async fn target(&self, id: SiteId) -> Result<Target, StateError> {
         let time = self.context.now();
-        let read = move |view: namespace::View| {
+        let read = move |view: View| {
             let site = view.site(id)?;
             let policies = view.policies_at(id)?;
             let mut tails = Vec::new();
@@ -215,21 +217,85 @@ impl Maintainer {
             }
             let backups =
                 policies.into_iter().filter_map(|policy| Some((policy.spec.name, policy.target.base?))).collect();
-            Ok::<_, StateError>(Target {
-                record: Verification::of(&view, &site)?,
-                site,
-                checkpoint: Checkpoint { time, backups },
-                tails,
-                checksums,
-            })
+            let record = Verification::of(&view, &site)?;
+            Ok::<_, StateError>(Target { record, site, checkpoint: Checkpoint { time, backups }, tails, checksums })
         };
         self.context.state.read(read).await
     }
 
-    async fn inventory(&self, record: &types::Site) -> Result<Inventory> {
+    async fn inventory(&self, record: &Site) -> Result<Inventory> {
         let OpenRepository { site, keys, .. } = self.context.repositories(&self.options).open(record).await?;
         repo::check_owner(&site, record.repository, record.generation).await?;
         let head = record.state.head.as_ref().map(|head| head.name.as_str());
         Ok(Inventory::open(&site, record.repository, &keys, head).await?)
+    }
+}
+
+/// How often the records are read.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// How long a verification waits for a disk that is away. Then it fails, since the disk may be lost.
+const ABSENCE_MAX: Duration = Duration::from_hours(35 * 24);
+
+/// Exported as `repository_NAME{site}`.
+const GAUGES: [Definition<Verification>; 9] = [
+    ("healthy", "1 unless a verification or drill failed or left damage", |of| Some(of.problems().is_empty().into())),
+    ("lost_objects", "Missing or corrupt data objects that backups reference", |of| of.lost.len().try_into().ok()),
+    ("damaged_files", "Files that some backup cannot restore", |of| of.damaged_files_total.try_into().ok()),
+    ("verified_timestamp_seconds", "Unix time of the last verification", |of| Some(of.verified.as_ref()?.time.seconds)),
+    ("data_read_timestamp_seconds", "Unix time since which all data has been read", |of| {
+        Some(of.data_read.as_ref()?.time.seconds)
+    }),
+    ("drill_passed", "1 if the last restore drill passed", |of| Some(of.drill.as_ref()?.failure.is_none().into())),
+    ("drill_timestamp_seconds", "Unix time of the last restore drill", |of| Some(of.drill.as_ref()?.time.seconds)),
+    ("drills_passed", "Restore drills that have passed", |of| of.drills_passed.try_into().ok()),
+    ("drills_failed", "Restore drills that have failed", |of| of.drills_failed.try_into().ok()),
+];
+
+/// Starts the verifications that are due, on the leader, and exports their results as metrics, on every node.
+struct VerificationTask {
+    maintainer: Maintainer,
+    gauges: Gauges<Verification>,
+}
+
+impl Task for VerificationTask {
+    type Error = Failure;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, Failure> {
+        let read = |view: View| -> Result<Vec<_>, StoreError> {
+            view.sites()?.into_iter().map(|site| Verification::of(&view, &site).map(|record| (site, record))).collect()
+        };
+        let records = self.maintainer.context.state.read_local(read).await?;
+        self.gauges.set(&records.iter().map(|(site, record)| (vec![("site", site.name.clone())], record)).collect());
+        self.maintainer.start_due(records).await?;
+        Ok(INTERVAL)
+    }
+}
+
+impl Maintainer {
+    /// Starts the background task of verification.
+    pub fn schedule_verifications(self, runner: &TaskRunner, metrics: &Metrics) {
+        let gauges = Gauges::new(metrics, "repository", &GAUGES);
+        runner.spawn("verification", VerificationTask { maintainer: self, gauges });
+    }
+
+    async fn start_due(&self, records: Vec<(Site, Verification)>) -> Result<(), Failure> {
+        for (site, record) in records {
+            let now = self.context.now();
+            if !self.context.state.is_leader() || site.state.head.is_none() || site.is_read_only() {
+                continue;
+            }
+            // A later time comes from a clock that was ahead.
+            let latest_due = now.plus(record.period()).plus(namespace::TIME_SLACK);
+            if record.first_seen.is_none() {
+                Verification::update(&self.context, &site, |record| record.first_seen = Some(now)).await?;
+            } else if record.next_run().is_some_and(|due| due <= now || due > latest_due) {
+                if record.next_run().is_some_and(|due| now < due.plus(ABSENCE_MAX)) && self.is_away(&site).await {
+                    continue;
+                }
+                let job = Verify::new(&site, record.scheduled_read(now));
+                self.context.jobs().start_scheduled(&job, record.period().min(RETRY_DELAY)).await?;
+            }
+        }
+        Ok(())
     }
 }

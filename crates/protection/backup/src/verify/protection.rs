@@ -3,24 +3,22 @@
 //! A policy's base snapshot is exactly what its newest backup holds, so comparing the path there with the path now shows
 //! whether it is backed up and whether it has changed.
 
-use control::optional;
 use namespace::{Failure, View};
 use repo::DamagedFiles;
 use types::{FileKind, Lin, Name, PolicyTarget, Timestamp};
-use wire::v1;
 use wire::v1::path_protection::State;
+use wire::v1::{self, PathBackup, PathProtection};
 
-use crate::PlanError;
 use crate::continuous::Journal;
 use crate::exposure::exposure;
-use crate::plan::{Membership, is_within};
+use crate::plan::{Membership, Result, is_within, resolve, resolve_if};
 use crate::sites::verification::{Checkpoint, Verification};
 
 /// Change index rows read per page.
 const PAGE: usize = 1024;
 
 /// Describes the protection of a path, given as its components, at the wall clock `time`. Blocks.
-pub fn describe_path(view: &View, path: &[Name], time: Timestamp) -> Result<v1::DescribePathResponse, PlanError> {
+pub fn describe_path(view: &View, path: &[Name], time: Timestamp) -> Result<v1::DescribePathResponse> {
     let mut policies = Vec::new();
     for policy in view.policies()? {
         for at in policy.spec.sites.iter().filter_map(|site| policy.at(*site)) {
@@ -30,39 +28,12 @@ pub fn describe_path(view: &View, path: &[Name], time: Timestamp) -> Result<v1::
     Ok(v1::DescribePathResponse { exists: resolve(view, path)?.is_some(), policies })
 }
 
-/// Resolves a path without following symbolic links.
-pub fn resolve(view: &View, path: &[Name]) -> Result<Option<Lin>, Failure> {
-    resolve_if(view, path, |_, _, _| Ok(true))
-}
-
-fn resolve_if(
-    view: &View,
-    path: &[Name],
-    mut accept: impl FnMut(Lin, &Name, Lin) -> Result<bool, Failure>,
-) -> Result<Option<Lin>, Failure> {
-    let mut lin = Lin::ROOT;
-    let mut kind = FileKind::Directory;
-    for name in path {
-        let entry = if kind == FileKind::Directory { optional(view.lookup(lin, name))? } else { None };
-        match entry {
-            Some(entry) if accept(lin, name, entry.lin)? => (lin, kind) = (entry.lin, entry.kind),
-            _ => return Ok(None),
-        }
-    }
-    Ok(Some(lin))
-}
-
 /// Resolves a path within a backup set.
 fn member(set: &mut Membership, path: &[Name]) -> Result<Option<Lin>, Failure> {
     resolve_if(&set.view().clone(), path, |parent, name, lin| set.contains_entry(parent, name, lin))
 }
 
-fn protection(
-    view: &View,
-    policy: &PolicyTarget,
-    path: &[Name],
-    time: Timestamp,
-) -> Result<Option<v1::PathProtection>, PlanError> {
+fn protection(view: &View, policy: &PolicyTarget, path: &[Name], time: Timestamp) -> Result<Option<PathProtection>> {
     let mut now = Membership::new(view.clone(), &policy.spec.definition)?;
     let selected = member(&mut now, path)?;
     let saved = saved(view, policy, path)?;
@@ -85,25 +56,20 @@ fn protection(
         }
         state => state,
     };
-    let snapshot = base.map(|(_, snapshot)| view.snapshot(snapshot)).transpose()?;
+    let taken = base.map(|(_, snapshot)| view.snapshot(snapshot)).transpose()?.map(|snapshot| snapshot.created.into());
     let checked = |checkpoint: Option<Checkpoint>| {
         let checkpoint = checkpoint.filter(|_| base.is_some())?;
-        Some(v1::PathBackup {
-            backup: checkpoint.backups.get(&policy.spec.name)?.0,
-            time: Some(checkpoint.time.into()),
-        })
+        Some(PathBackup { backup: checkpoint.backups.get(&policy.spec.name)?.0, time: Some(checkpoint.time.into()) })
     };
     let names: Vec<&[u8]> = path.iter().map(Name::as_bytes).collect();
     let is_below = |root: &String| names.starts_with(&Vec::from_iter(types::path_components(root.as_bytes())));
-    Ok(Some(v1::PathProtection {
+    Ok(Some(PathProtection {
         policy: policy.spec.name.clone(),
         site: site.name,
         url: site.url,
         state: state.into(),
         partly: selected.is_some() && !policy.spec.definition.paths.iter().any(is_below),
-        backup: base
-            .zip(snapshot)
-            .map(|((epoch, _), snapshot)| v1::PathBackup { backup: epoch.0, time: Some(snapshot.created.into()) }),
+        backup: base.map(|(epoch, _)| PathBackup { backup: epoch.0, time: taken }),
         verified: checked(record.verified),
         data_read: checked(record.data_read),
         exposure,
@@ -112,7 +78,7 @@ fn protection(
 
 /// Returns whether the newest interval of the policy's journal has the inode `lin` at the path, and nothing below it is
 /// unreadable.
-fn is_journaled(view: &View, policy: &PolicyTarget, path: &[Name], lin: Option<Lin>) -> Result<bool, PlanError> {
+fn is_journaled(view: &View, policy: &PolicyTarget, path: &[Name], lin: Option<Lin>) -> Result<bool> {
     let journal = Journal::of(view, policy.target_id())?;
     let (Some(position), Some(lin)) = (journal.ahead_of_base(view, policy), lin) else { return Ok(false) };
     let mut set = Membership::new(view.at(position.point.snapshot)?, &position.point.definition)?;
@@ -125,7 +91,7 @@ fn is_journaled(view: &View, policy: &PolicyTarget, path: &[Name], lin: Option<L
 }
 
 /// Returns the snapshot of the policy's newest backup and the path's inode, if that backup contains the path.
-fn saved(view: &View, policy: &PolicyTarget, path: &[Name]) -> Result<Option<(View, Lin)>, PlanError> {
+fn saved(view: &View, policy: &PolicyTarget, path: &[Name]) -> Result<Option<(View, Lin)>> {
     let Some((snapshot, definition)) = policy.target.base_snapshot.zip(policy.target.base_definition.as_ref()) else {
         return Ok(None);
     };

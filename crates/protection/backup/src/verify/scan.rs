@@ -20,6 +20,9 @@ use crate::BackupContext;
 use crate::sites::maintenance::open_jobs_at;
 use crate::sites::verification::{Checkpoint, Pass, ReadData, Verification};
 
+/// A result whose error is a [`RepoError`], unless it names another.
+type Result<T, E = RepoError> = std::result::Result<T, E>;
+
 /// Objects read concurrently, each 8 MiB at a time.
 const READS_MAX: usize = 4;
 /// Metadata and journal entries each have their own budget: as much as was asked for data, plus this many bytes.
@@ -50,11 +53,8 @@ pub(super) struct Findings {
 impl Findings {
     /// Returns whether all remaining damage was already on record.
     pub fn is_known(&self, record: &Verification) -> bool {
-        self.lost.keys().all(|object| record.lost.contains(object))
-            && self
-                .metadata
-                .iter()
-                .all(|damage| damage.is_repaired || record.damaged_metadata.contains(&damage.to_string()))
+        let is_known = |damage: &Damage| damage.is_repaired || record.damaged_metadata.contains(&damage.to_string());
+        self.lost.keys().all(|object| record.lost.contains(object)) && self.metadata.iter().all(is_known)
     }
 
     /// Returns the report, given the objects that could not be healed.
@@ -80,7 +80,7 @@ pub(super) struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    pub async fn run(self, read: ReadData) -> Result<Findings, RepoError> {
+    pub async fn run(self, read: ReadData) -> Result<Findings> {
         self.progress.begin("checking metadata");
         let record = &self.target.record;
         let budget = read.of(2 * self.inventory.runs().iter().map(|run| run.size).sum::<u64>());
@@ -98,7 +98,7 @@ impl Scan<'_> {
         Ok(found)
     }
 
-    async fn objects(&self, read: ReadData, found: &mut Findings) -> Result<(), RepoError> {
+    async fn objects(&self, read: ReadData, found: &mut Findings) -> Result<()> {
         self.progress.begin("listing objects");
         let listing = Box::pin(self.inventory.list_objects()).await?;
         (found.counts.objects, found.counts.bytes, found.lost) = (listing.objects, listing.bytes, listing.lost);
@@ -123,12 +123,7 @@ impl Scan<'_> {
 
     /// Reads the next objects of a pass, and those known to be corrupt in case they have been put back. Returns the first
     /// object that the budget did not cover.
-    async fn read_objects(
-        &self,
-        pass: &Pass,
-        mut budget: u64,
-        found: &mut Findings,
-    ) -> Result<Option<ObjectNumber>, RepoError> {
+    async fn read_objects(&self, pass: &Pass, mut budget: u64, found: &mut Findings) -> Result<Option<ObjectNumber>> {
         let mut rows = self.inventory.scan::<ObjectRow>().await?;
         let mut reads = Vec::new();
         let mut next = None;
@@ -165,7 +160,7 @@ impl Scan<'_> {
             && self.context.state.peek(is_suspect).is_ok_and(|is_suspect| !is_suspect)
     }
 
-    async fn read(&self, rows: Vec<ObjectRow>, found: &mut Findings) -> Result<(), RepoError> {
+    async fn read(&self, rows: Vec<ObjectRow>, found: &mut Findings) -> Result<()> {
         // Healing must not wait.
         while !rows.is_empty() && found.lost.is_empty() && self.gives_way() {
             self.context.clock.sleep(Duration::from_secs(1)).await;

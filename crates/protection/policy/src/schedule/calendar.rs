@@ -3,9 +3,9 @@
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule};
 use jiff::tz::TimeZone;
-use jiff::{Span, SpanRelativeTo};
 use types::{ScheduleSpec, Timestamp};
 
+use crate::parse_duration;
 use crate::schedule::{SpecError, time_zone};
 
 /// The fields of a cron expression and their values. The first is optional.
@@ -90,11 +90,10 @@ impl Calendar {
     pub fn next_after(&self, time: Timestamp) -> Option<Timestamp> {
         let seconds = match &self.0 {
             Slots::Every(interval) => time.seconds.div_euclid(*interval).checked_add(1)?.checked_mul(*interval)?,
-            Slots::Cron(cron, zone) => cron
-                .find_next_occurrence(&utc(time).to_zoned_datetime(zone.clone()), false)
-                .ok()?
-                .timestamp()
-                .as_second(),
+            Slots::Cron(cron, zone) => {
+                let local = utc(time).to_zoned_datetime(zone.clone());
+                cron.find_next_occurrence(&local, false).ok()?.timestamp().as_second()
+            }
         };
         Some(Timestamp { seconds, nanoseconds: 0 })
     }
@@ -103,11 +102,10 @@ impl Calendar {
     pub fn last_before(&self, time: Timestamp) -> Option<Timestamp> {
         let seconds = match &self.0 {
             Slots::Every(interval) => time.seconds.checked_sub(1)?.div_euclid(*interval).checked_mul(*interval)?,
-            Slots::Cron(cron, zone) => cron
-                .find_previous_occurrence(&utc(time).to_zoned_datetime(zone.clone()), false)
-                .ok()?
-                .timestamp()
-                .as_second(),
+            Slots::Cron(cron, zone) => {
+                let local = utc(time).to_zoned_datetime(zone.clone());
+                cron.find_previous_occurrence(&local, false).ok()?.timestamp().as_second()
+            }
         };
         (0..time.seconds).contains(&seconds).then_some(Timestamp { seconds, nanoseconds: 0 })
     }
@@ -122,12 +120,10 @@ pub fn utc(time: Timestamp) -> jiff::Timestamp {
 type FieldError = (usize, String);
 
 fn parse_interval(text: &str) -> Result<i64, FieldError> {
-    match text.parse::<Span>().and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours())) {
-        Ok(interval) if interval.subsec_nanos() == 0 && (1..=INTERVAL_SECONDS_MAX).contains(&interval.as_secs()) => {
-            Ok(interval.as_secs())
-        }
-        _ => Err((1, "expected whole seconds between 1s and 366d, such as 30s, 15m, 1h30m or 7d".to_owned())),
-    }
+    let whole = parse_duration(text).ok().filter(|interval| interval.subsec_nanos() == 0);
+    let seconds = whole.map(|interval| interval.as_secs().cast_signed());
+    let invalid = || (1, "expected whole seconds between 1s and 366d, such as 30s, 15m, 1h30m or 7d".to_owned());
+    seconds.filter(|seconds| (1..=INTERVAL_SECONDS_MAX).contains(seconds)).ok_or_else(invalid)
 }
 
 fn parse_cron(fields: &[&str]) -> Result<Cron, FieldError> {

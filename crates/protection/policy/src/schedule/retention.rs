@@ -7,6 +7,9 @@ use types::{Circumstances, Retention, Timestamp};
 
 use crate::schedule::utc;
 
+/// The names of the rules that keep an item.
+type Names = Vec<&'static str>;
+
 /// Returns whether each item is kept, given the items' creation times, newest first.
 ///
 /// Rules count periods that contain an item rather than age, so nothing expires while nothing new is created, and the
@@ -30,11 +33,7 @@ pub fn retained(rules: Retention, zone: &TimeZone, newest_first: &[Timestamp]) -
 
 /// Like [`retained`], but neither an operator's run nor a wrong date displaces another item, nor any manual run under a
 /// calendar rule (docs/protocols/protection-backups.md#retention). Returns the names of the rules that keep each item.
-pub fn keeping_rules(
-    retention: Retention,
-    zone: &TimeZone,
-    newest_first: &[(Timestamp, Circumstances)],
-) -> Vec<Vec<&'static str>> {
+pub fn keeping_rules(retention: Retention, zone: &TimeZone, newest_first: &[(Timestamp, Circumstances)]) -> Vec<Names> {
     let mut names = selecting_rules(retention, zone, newest_first);
     let trusted: Vec<_> = newest_first.iter().copied().filter(|(_, item)| !item.is_by_operator).collect();
     let Some(&(shortest, rule)) = rules(retention).first().filter(|_| trusted.len() < newest_first.len()) else {
@@ -62,11 +61,7 @@ pub fn keeping_rules(
 }
 
 /// Like [`keeping_rules`], but regardless of who started a run.
-fn selecting_rules(
-    retention: Retention,
-    zone: &TimeZone,
-    newest_first: &[(Timestamp, Circumstances)],
-) -> Vec<Vec<&'static str>> {
+fn selecting_rules(retention: Retention, zone: &TimeZone, newest_first: &[(Timestamp, Circumstances)]) -> Vec<Names> {
     let mut earliest = None;
     let mut all = Vec::new();
     for (index, &(time, Circumstances { is_manual, is_time_uncertain, .. })) in newest_first.iter().enumerate() {

@@ -34,10 +34,8 @@ impl Timing {
             let following = calendar.next_after(slot).unwrap_or(slot);
             now > following.clamp(slot.plus(GRACE_MIN), slot.plus(GRACE_MAX))
         };
-        Ok(Self {
-            next_run: slot.into_iter().chain(retry).min(),
-            overdue_since: calendar.next_after(state.satisfied).filter(is_overdue),
-        })
+        let next_run = slot.into_iter().chain(retry).min();
+        Ok(Self { next_run, overdue_since: calendar.next_after(state.satisfied).filter(is_overdue) })
     }
 }
 

@@ -2,31 +2,19 @@
 //! blob and which Azurite fails under a shared access signature.
 
 use http::request::Builder;
-use object_store::ClientOptions;
 use object_store::azure::{AzureAuthorizer, AzureCredentialProvider};
-use object_store::client::{HttpClient, HttpConnector as _, HttpRequestBody};
+use object_store::client::{HttpClient, HttpRequestBody};
 use object_store::path::Path;
 use url::Url;
 
-use super::transport::Connector;
-
 pub struct Azure {
-    http: HttpClient,
-    endpoint: Url,
-    account: String,
-    credentials: AzureCredentialProvider,
+    pub http: HttpClient,
+    pub endpoint: Url,
+    pub account: String,
+    pub credentials: AzureCredentialProvider,
 }
 
 impl Azure {
-    pub fn new(
-        connector: Connector,
-        account: &str,
-        credentials: AzureCredentialProvider,
-    ) -> object_store::Result<Self> {
-        let http = connector.connect(&ClientOptions::new())?;
-        Ok(Self { http, endpoint: connector.endpoint, account: account.to_owned(), credentials })
-    }
-
     pub async fn delete(&self, container: &str, path: &Path) -> object_store::Result<()> {
         self.send(http::Request::delete(self.url(container, path).as_str())).await
     }

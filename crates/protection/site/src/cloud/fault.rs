@@ -3,6 +3,7 @@
 use std::error::Error;
 
 use http::{HeaderMap, StatusCode};
+use quick_xml::escape::unescape;
 use runtime::error_chain;
 use thiserror::Error;
 
@@ -52,9 +53,7 @@ impl Fault {
         let detail = element("Message").unwrap_or_default().trim_end_matches('.');
         let (class, advice) = classify(status.as_u16(), own_code.unwrap_or_default(), detail);
         let mut message = format!("HTTP {} {code}", status.as_u16());
-        if let Some(detail) =
-            quick_xml::escape::unescape(detail).ok().filter(|detail| (1..1000).contains(&detail.len()))
-        {
+        if let Some(detail) = unescape(detail).ok().filter(|detail| (1..1000).contains(&detail.len())) {
             message += &format!(" ({detail})");
         }
         match element("Region").or(header("x-amz-bucket-region")) {
@@ -93,17 +92,11 @@ fn classify(status: u16, code: &str, detail: &str) -> (Class, &'static str) {
         (403, _) => (Class::Denied, "access is denied: check the credentials and their permissions"),
         (407, _) => (Class::Denied, "check the user name and password in --proxy"),
         (400 | 409, _) if mentions("immutable") || mentions("worm") => (Class::Denied, "the object is locked"),
-        // The upload was truncated or corrupted in transit, or raced with another one.
-        (
-            _,
-            "RequestTimeout"
-            | "IncompleteBody"
-            | "BadDigest"
-            | "XAmzContentChecksumMismatch"
-            | "XAmzContentSHA256Mismatch"
-            | "ConditionalRequestConflict"
-            | "OperationAborted",
-        ) => (Class::Transient, ""),
+        // The upload was truncated or corrupted in transit.
+        (_, "RequestTimeout" | "IncompleteBody" | "BadDigest") => (Class::Transient, ""),
+        (_, "XAmzContentChecksumMismatch" | "XAmzContentSHA256Mismatch") => (Class::Transient, ""),
+        // It raced with another one.
+        (_, "ConditionalRequestConflict" | "OperationAborted") => (Class::Transient, ""),
         (400 | 501, _) if mentions("content-md5") => (Class::Misconfigured, "try --checksum md5"),
         (400 | 501, _) if ["checksum", "crc64", "sha256"].into_iter().any(mentions) => {
             (Class::Misconfigured, "choose another --checksum")

@@ -85,14 +85,9 @@ fn decode(root: &str, object: &ObjectMeta) -> Option<Listed> {
     let text = String::from_utf8(BASE64_URL_SAFE.decode(encoded.trim_start_matches(ARCHIVED_MARK)).ok()?).ok()?;
     let key = quick_xml::escape::unescape(&text).ok()?;
     let name = key.strip_prefix(root)?.to_owned();
-    let size = object.size;
     let modified = Some(object.last_modified.timestamp());
-    (!key.ends_with('/') && !name.contains(char::REPLACEMENT_CHARACTER)).then_some(Listed {
-        name,
-        size,
-        modified,
-        archived,
-    })
+    let is_object = !key.ends_with('/') && !name.contains(char::REPLACEMENT_CHARACTER);
+    is_object.then_some(Listed { name, size: object.size, modified, archived })
 }
 
 /// Lists the first `limit` objects in byte order, with all names relative to `root`.

@@ -62,14 +62,8 @@ pub struct Cloud {
 impl Cloud {
     pub fn open(bucket: Bucket, load: Load) -> Result<Self> {
         let client = Mutex::new(Arc::new(Client::new(&bucket, load()?, false)?));
-        Ok(Self {
-            bucket,
-            load,
-            client,
-            authenticated: false.into(),
-            rejects_conditions: false.into(),
-            order: listing::Order::default(),
-        })
+        let order = listing::Order::default();
+        Ok(Self { bucket, load, client, authenticated: false.into(), rejects_conditions: false.into(), order })
     }
 
     /// Sends a request, and repeats it with fresh credentials if they are rejected.
@@ -168,13 +162,9 @@ impl Cloud {
     }
 
     /// [`Self::request`] for one object.
-    async fn on_object<T, F>(
-        &self,
-        operation: Operation,
-        name: &str,
-        send: impl Fn(Arc<Client>, Path) -> F,
-    ) -> Result<T>
+    async fn on_object<T, S, F>(&self, operation: Operation, name: &str, send: S) -> Result<T>
     where
+        S: Fn(Arc<Client>, Path) -> F,
         F: Future<Output = Result<T, Fault>>,
     {
         let key = format!("{}{name}", self.bucket.prefix);
@@ -239,9 +229,8 @@ impl Cloud {
 
 impl Backend for Cloud {
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
-        Box::pin(
-            self.on_object(Operation::Put, name, move |client, path| self.create(client, path, name, bytes.clone())),
-        )
+        let create = move |client, path| self.create(client, path, name, bytes.clone());
+        Box::pin(self.on_object(Operation::Put, name, create))
     }
 
     fn overwrite<'a>(&'a self, name: &'a str, bytes: &'static [u8]) -> Reply<'a, ()> {

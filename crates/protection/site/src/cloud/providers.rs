@@ -72,13 +72,12 @@ impl Client {
         let login = format!("://{login}");
         let pool = Pool::default();
         let hosted = virtual_endpoint(bucket, settings).filter(|_| is_virtual_hosted);
+        let token = environment.variable("AWS_CONTAINER_AUTHORIZATION_TOKEN");
         let connector = Connector {
             endpoint: http_url("--endpoint", hosted.as_ref().or(settings.endpoint.as_ref()).unwrap_or(&public))?,
             ca_certificates: settings.ca_certificates.clone(),
             proxy: settings.proxy.as_ref().map(|proxy| proxy.replacen("://", &login, 1)),
-            container_token: environment
-                .variable("AWS_CONTAINER_AUTHORIZATION_TOKEN")
-                .and_then(|token| token.parse().ok()),
+            container_token: token.and_then(|token| token.parse().ok()),
             credentials_help,
             pool: pool.clone(),
         };
@@ -87,32 +86,34 @@ impl Client {
         let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
         let mut azure_client = None;
         let mut s3_client = None;
-        let store = match bucket.provider {
+        let malformed = |error| SiteError::config(format!("the credentials are malformed: {error}"));
+        let store: Box<dyn Store> = match bucket.provider {
             Provider::S3 => {
                 let url = if hosted.is_some() { endpoint.clone() } else { format!("{endpoint}/{}", bucket.name) };
                 let builder =
                     s3(bucket, settings, &identity, &environment)?.with_region(region).with_endpoint(endpoint);
                 let builder = builder.with_virtual_hosted_style_request(hosted.is_some());
                 let builder = builder.with_bucket_name(&bucket.name).with_http_connector(connector.clone());
-                boxed(builder.with_retry(retry).build().and_then(|store| {
-                    s3_client = Some(S3::new(&connector, url, region, store.credentials().clone())?);
-                    Ok(store)
-                }))
+                let store = builder.with_retry(retry).build().map_err(malformed)?;
+                let credentials = store.credentials().clone();
+                s3_client = Some(S3 { http: connector.http(), url, region: region.to_owned(), credentials });
+                Box::new(store)
             }
             Provider::Azure => {
                 let builder = azure(&identity, &environment).with_account(account).with_endpoint(endpoint);
                 let builder = builder.with_container_name(&bucket.name).with_http_connector(connector.clone());
-                boxed(builder.with_retry(retry).build().and_then(|store| {
-                    azure_client = Some(Azure::new(connector, account, store.credentials().clone())?);
-                    Ok(store)
-                }))
+                let store = builder.with_retry(retry).build().map_err(malformed)?;
+                let credentials = store.credentials().clone();
+                let http = connector.http();
+                azure_client = Some(Azure { http, endpoint: connector.endpoint, account: account.into(), credentials });
+                Box::new(store)
             }
             Provider::Google => {
-                let builder = google(&identity).with_base_url(&endpoint);
-                boxed(builder.with_bucket_name(&bucket.name).with_http_connector(connector).with_retry(retry).build())
+                let builder = google(&identity).with_base_url(&endpoint).with_bucket_name(&bucket.name);
+                Box::new(builder.with_http_connector(connector).with_retry(retry).build().map_err(malformed)?)
             }
         };
-        Ok(Self { store: store?, azure: azure_client, s3: s3_client, config, identity, pool, is_virtual_hosted })
+        Ok(Self { store, azure: azure_client, s3: s3_client, config, identity, pool, is_virtual_hosted })
     }
 
     /// Uploads an object with the site's checksum, in the storage class `class` or else the bucket's default.
@@ -137,10 +138,6 @@ pub fn virtual_endpoint(bucket: &Bucket, settings: &SiteSettings) -> Option<Stri
     let endpoint = settings.endpoint.as_ref().filter(|_| bucket.provider == Provider::S3)?;
     http_url("--endpoint", endpoint).ok()?.domain()?;
     Some(endpoint.replacen("://", &format!("://{}.", bucket.name), 1))
-}
-
-fn boxed(built: object_store::Result<impl Store>) -> Result<Box<dyn Store>> {
-    Ok(Box::new(built.map_err(|error| SiteError::config(format!("the credentials are malformed: {error}")))?))
 }
 
 fn s3(
@@ -191,14 +188,12 @@ fn s3(
     Ok(builder)
 }
 
-const fn is_for(provider: Provider, identity: &Identity) -> bool {
+fn is_for(provider: Provider, identity: &Identity) -> bool {
     match identity {
         Identity::Ambient => true,
-        Identity::AwsKey { .. } => matches!(provider, Provider::S3),
-        Identity::AzureKey(_) | Identity::AzureSas(_) | Identity::AzureClient { .. } => {
-            matches!(provider, Provider::Azure)
-        }
-        Identity::GoogleKey(_) => matches!(provider, Provider::Google),
+        Identity::AwsKey { .. } => provider == Provider::S3,
+        Identity::AzureKey(_) | Identity::AzureSas(_) | Identity::AzureClient { .. } => provider == Provider::Azure,
+        Identity::GoogleKey(_) => provider == Provider::Google,
     }
 }
 
@@ -219,9 +214,8 @@ fn azure(identity: &Identity, environment: &Environment) -> MicrosoftAzureBuilde
         ("AZURE_FEDERATED_TOKEN_FILE", AzureConfigKey::FederatedTokenFile),
         ("IDENTITY_ENDPOINT", AzureConfigKey::MsiEndpoint),
     ] {
-        if let Some(value) = environment.variable(name) {
-            builder = builder.with_config(key, value);
-        }
+        let Some(value) = environment.variable(name) else { continue };
+        builder = builder.with_config(key, value);
     }
     builder
 }

@@ -7,15 +7,14 @@ use bytes::Bytes;
 use http::Method;
 use http::request::Builder;
 use md5::{Digest as _, Md5};
+use object_store::PutMode;
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
-use object_store::client::{HttpClient, HttpConnector as _, HttpResponse};
-use object_store::{ClientOptions, PutMode};
+use object_store::client::{HttpClient, HttpResponse};
 use runtime::blocking;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::fault::{Class, Fault};
-use super::transport::Connector;
 use crate::lock::{format_time, parse_time};
 use crate::{DefaultLock, Lock, LockMode, ThawTier};
 
@@ -44,23 +43,14 @@ struct Retention {
 
 /// A client for one bucket.
 pub struct S3 {
-    http: HttpClient,
+    pub http: HttpClient,
     /// The bucket's URL, without a trailing slash.
-    url: String,
-    region: String,
-    credentials: AwsCredentialProvider,
+    pub url: String,
+    pub region: String,
+    pub credentials: AwsCredentialProvider,
 }
 
 impl S3 {
-    pub fn new(
-        connector: &Connector,
-        url: String,
-        region: &str,
-        credentials: AwsCredentialProvider,
-    ) -> object_store::Result<Self> {
-        Ok(Self { http: connector.connect(&ClientOptions::new())?, url, region: region.to_owned(), credentials })
-    }
-
     /// `GetObjectLockConfiguration`.
     pub async fn default_lock(&self) -> Result<Option<DefaultLock>, Fault> {
         let Some(xml) = unless_refused(self.get("?object-lock=").await)? else { return Ok(None) };
@@ -190,11 +180,8 @@ pub fn malformed(reason: impl std::fmt::Display) -> Fault {
 }
 
 fn parse_default_lock(xml: &str) -> Result<Option<DefaultLock>, Fault> {
-    let Some(Retention { mode, days, years }) =
-        parse::<LockConfiguration>(xml)?.rule.and_then(|rule| rule.default_retention)
-    else {
-        return Ok(None);
-    };
+    let retention = parse::<LockConfiguration>(xml)?.rule.and_then(|rule| rule.default_retention);
+    let Some(Retention { mode, days, years }) = retention else { return Ok(None) };
     let mode = parse_mode(&mode).ok_or_else(|| malformed(format!("unknown lock mode {mode:?}")))?;
     let days = u64::from(days.unwrap_or_default()).max(365 * u64::from(years.unwrap_or_default()));
     Ok((days > 0).then(|| DefaultLock { mode, period: Duration::from_hours(24 * days) }))
@@ -207,9 +194,8 @@ fn path(key: &str) -> String {
 /// Percent-encodes all but the unreserved characters of RFC 3986, as Signature Version 4 requires.
 fn escape(text: &str) -> String {
     let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    text.bytes()
-        .map(|byte| if is_unreserved(byte) { char::from(byte).into() } else { format!("%{byte:02X}") })
-        .collect()
+    let encode = |byte: u8| if is_unreserved(byte) { char::from(byte).into() } else { format!("%{byte:02X}") };
+    text.bytes().map(encode).collect()
 }
 
 #[cfg(test)]

@@ -66,6 +66,11 @@ pub struct Connector {
 }
 
 impl Connector {
+    pub fn http(&self) -> HttpClient {
+        let patience = PATIENCE_MIN.into();
+        HttpClient::new(Transport { connector: self.clone(), token_pool: Pool::default(), patience })
+    }
+
     fn is_store(&self, url: &Url) -> bool {
         url.origin() == self.endpoint.origin()
     }
@@ -110,11 +115,7 @@ impl dns::Resolve for Resolver {
 
 impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Transport {
-            connector: self.clone(),
-            token_pool: Pool::default(),
-            patience: PATIENCE_MIN.into(),
-        }))
+        Ok(self.http())
     }
 }
 

@@ -30,6 +30,9 @@ struct Version {
     archived: bool,
 }
 
+/// Versions, each with the name or key of its object.
+type Versions = Vec<(String, Version)>;
+
 #[derive(Debug)]
 pub struct VersionsAt {
     cloud: Cloud,
@@ -43,7 +46,7 @@ impl VersionsAt {
     }
 
     /// Returns the first `limit` objects that existed at the time.
-    async fn objects(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<(String, Version)>> {
+    async fn objects(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Versions> {
         let found = self.cloud.request(Operation::List, prefix, |client| async move {
             self.list_versions(client.s3()?, prefix, after, limit).await
         });
@@ -52,13 +55,7 @@ impl VersionsAt {
         Ok(found)
     }
 
-    async fn list_versions(
-        &self,
-        s3: &S3,
-        prefix: &str,
-        after: Option<&str>,
-        limit: usize,
-    ) -> Result<Vec<(String, Version)>, Fault> {
+    async fn list_versions(&self, s3: &S3, prefix: &str, after: Option<&str>, limit: usize) -> Result<Versions, Fault> {
         let root = &self.cloud.bucket.prefix;
         let mut markers = [after.map(|after| format!("{root}{after}")).unwrap_or_default(), String::new()];
         let mut newest: BTreeMap<String, Version> = BTreeMap::new();
@@ -129,7 +126,7 @@ struct Entry {
 
 /// One page of a listing.
 struct Page {
-    versions: Vec<(String, Version)>,
+    versions: Versions,
     /// The key and the version after which the next page starts, if there is one.
     next: Option<[String; 2]>,
 }
@@ -188,17 +185,9 @@ impl Backend for VersionsAt {
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
-        Box::pin(async move {
-            let objects = self.objects(prefix, after, limit).await?.into_iter();
-            Ok(objects
-                .map(|(name, version)| Listed {
-                    name,
-                    size: version.size.unwrap_or_default(),
-                    modified: None,
-                    archived: version.archived,
-                })
-                .collect())
-        })
+        let listed =
+            |(name, Version { size, archived, .. })| Listed { name, size: size.unwrap_or(0), modified: None, archived };
+        Box::pin(async move { Ok(self.objects(prefix, after, limit).await?.into_iter().map(listed).collect()) })
     }
 
     fn reconnect(&self) {

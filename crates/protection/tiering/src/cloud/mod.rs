@@ -3,12 +3,10 @@
 //! Tiering uploads nothing. [`CloudTier::tier`] finds a block that a backup has stored, downloads and verifies that
 //! copy, and only then frees the replicas. [`CloudTier::read`] gets it back in one request, through a cache.
 
-mod error;
 mod read;
 mod source;
 mod verify;
 
-pub use error::TierError;
 pub use source::{BlockIndex, Source};
 pub use verify::TierOutcome;
 
@@ -17,13 +15,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use backup::{BlockSource, IndexCache, Keys, Sites};
-use control::State;
+use control::{State, StateError};
 use parking_lot::Mutex;
+use repo::RepoError;
 use runtime::{Clock, Files};
-use types::SiteId;
+use site::SiteError;
+use thiserror::Error;
+use types::{ErrorKind, SiteId};
+use wire::ErrorCode;
 
 use self::read::SlotCache;
 use self::source::Connection;
+
+/// A result whose error is a [`TierError`], unless it names another.
+type Result<T, E = TierError> = std::result::Result<T, E>;
 
 /// What the cloud tier needs from its node.
 #[derive(Clone)]
@@ -67,5 +72,58 @@ impl CloudTier {
     /// Returns the bytes in the cache.
     pub fn cached_bytes(&self) -> u64 {
         self.slots.weight()
+    }
+}
+
+/// An error while tiering a block or reading a tiered one.
+#[derive(Debug, Error)]
+#[expect(missing_docs, reason = "a field without a comment is what its name says")]
+pub enum TierError {
+    /// The replicated state cannot be read or changed.
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// The repository cannot be read.
+    #[error(transparent)]
+    Repository(#[from] RepoError),
+    /// The node lacks the key of an object, or the site's tiering key.
+    #[error(
+        "this node lacks the keys for that data at site {site:?}: `holdfast fs tier PATH` and `holdfast fs recall PATH` \
+         grant them"
+    )]
+    NoKey { site: String },
+    /// The site did not return a block in time.
+    #[error("the site that holds the data did not respond in time")]
+    Timeout,
+    /// The repository's tables do not list a tiered block.
+    #[error("site {site:?} has lost a tiered block: run `holdfast repo verify {site}`")]
+    Lost { site: String },
+    /// A prune is running, or new commits keep invalidating the verification.
+    #[error("site {site:?} is being pruned or changed: try again when that has finished")]
+    Busy { site: String },
+}
+
+impl TierError {
+    /// Returns whether the site answered, but without an intact copy.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Lost { .. }) || matches!(self, Self::Repository(error) if error.is_damage())
+    }
+}
+
+/// Clients do not retry the code `site`, since the node has done so. They report an I/O error, whatever the site said.
+impl From<TierError> for wire::Failure {
+    fn from(error: TierError) -> Self {
+        let (kind, code) = match &error {
+            TierError::State(error) => (error.kind(), ErrorCode::Tiering),
+            TierError::Busy { .. } => (ErrorKind::Conflict, ErrorCode::Tiering),
+            error if error.is_damage() => (ErrorKind::Corrupt, ErrorCode::Site),
+            _ => (ErrorKind::Unavailable, ErrorCode::Site),
+        };
+        Self::new(kind, code, format!("cannot access tiered data: {error}"))
+    }
+}
+
+impl From<SiteError> for TierError {
+    fn from(error: SiteError) -> Self {
+        Self::Repository(error.into())
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use control::By;
+use namespace::View;
 use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
@@ -17,7 +18,7 @@ use repo::{BlockAddress, OpenedSlot, Writer, WriterKeys};
 use runtime::blocking;
 use types::{CloudCopy, Digest, SiteId};
 
-use super::{CloudTier, TierError};
+use super::{CloudTier, Result, TierError};
 use backup::sites::Verification;
 
 /// The limit for the recorded address, and again for all other copies together. Clients wait for 60 s.
@@ -59,7 +60,7 @@ impl CloudTier {
     ///
     /// # Errors
     /// No site returned an intact copy within 50 s. The error is that of the block's own site.
-    pub async fn read(&self, copy: &CloudCopy) -> Result<Bytes, TierError> {
+    pub async fn read(&self, copy: &CloudCopy) -> Result<Bytes> {
         let clock = &self.context.clock;
         let mut error = None;
         if let Some(address) = BlockAddress::decode(&copy.address) {
@@ -86,9 +87,9 @@ impl CloudTier {
     }
 
     /// Makes `status` show a failed read until the site's next verification. Later failures write nothing.
-    async fn report(&self, id: SiteId, reason: String) -> Result<(), TierError> {
+    async fn report(&self, id: SiteId, reason: String) -> Result<()> {
         let _only = self.reporting.lock().await;
-        let read = move |view: namespace::View| {
+        let read = move |view: View| {
             let site = view.site(id)?;
             Ok::<_, namespace::Failure>((Verification::of(&view, &site)?.failed_read.is_some(), site))
         };
@@ -103,12 +104,10 @@ impl CloudTier {
     }
 
     /// Looks for other copies: first at the block's own site if `at_own_site`, then at the others.
-    async fn search(&self, copy: &CloudCopy, at_own_site: bool) -> Result<Bytes, TierError> {
-        let view = self.context.state.latest().await?;
-        let listed = view.clone();
+    async fn search(&self, copy: &CloudCopy, at_own_site: bool) -> Result<Bytes> {
         let own = copy.site;
-        let (name, mut sites) =
-            blocking(move || Ok::<_, control::StateError>((listed.site(own)?.name, listed.sites()?))).await?;
+        let read = move |view: View| Ok::<_, control::StateError>((view.site(own)?.name, view.sites()?, view));
+        let (name, mut sites, view) = self.context.state.read(read).await?;
         sites.retain(|site| at_own_site || site.id != own);
         sites.sort_by_key(|site| site.id != own);
         for site in sites {
@@ -121,12 +120,7 @@ impl CloudTier {
         Err(TierError::Lost { site: name })
     }
 
-    async fn search_site(
-        &self,
-        view: namespace::View,
-        site: SiteId,
-        copy: &CloudCopy,
-    ) -> Result<Option<Bytes>, TierError> {
+    async fn search_site(&self, view: View, site: SiteId, copy: &CloudCopy) -> Result<Option<Bytes>> {
         let source = self.open(view, site).await?;
         let Some(index) = self.block_index(&source).await? else { return Ok(None) };
         match self.read_any(site, index.find(copy.digest, copy.length).await?, copy.digest).await {
@@ -136,12 +130,7 @@ impl CloudTier {
     }
 
     /// Returns the first intact copy that this node has the key of.
-    async fn read_any(
-        &self,
-        site: SiteId,
-        copies: Vec<BlockAddress>,
-        digest: Digest,
-    ) -> Result<Option<Bytes>, TierError> {
+    async fn read_any(&self, site: SiteId, copies: Vec<BlockAddress>, digest: Digest) -> Result<Option<Bytes>> {
         let mut none = Ok(None);
         for address in copies {
             match Box::pin(self.read_at(site, address, digest)).await {
@@ -153,7 +142,7 @@ impl CloudTier {
         none
     }
 
-    async fn read_at(&self, site: SiteId, address: BlockAddress, digest: Digest) -> Result<Bytes, TierError> {
+    async fn read_at(&self, site: SiteId, address: BlockAddress, digest: Digest) -> Result<Bytes> {
         let download = async {
             let source = self.open(self.context.state.view()?, site).await?;
             let opened = source.read_slot(&address).await.inspect_err(|error| self.close_after(site, error))?;

@@ -7,11 +7,11 @@ use std::time::Duration;
 use control::StateError;
 use namespace::View;
 use repo::{BlockAddress, BlockRow, Inventory, OpenedSlot, PrivateKey, Repository, SlotKey, WriterKeys};
-use runtime::{FileError, blocking};
+use runtime::blocking;
 use site::{Retry, Site};
 use types::{Digest, Generation, RepositoryId, SiteId};
 
-use super::{CloudTier, TierError};
+use super::{CloudTier, Result, TierError};
 use backup::sites::{GrantedKey, SiteHead, TieringKey};
 use backup::{Activity, IndexFile};
 
@@ -51,7 +51,7 @@ pub struct BlockIndex {
 
 impl CloudTier {
     /// Opens a site without making a request.
-    pub(crate) async fn open(&self, view: View, id: SiteId) -> Result<Source, TierError> {
+    pub(crate) async fn open(&self, view: View, id: SiteId) -> Result<Source> {
         let context = self.context.clone();
         let known = self.connections.lock().get(&id).cloned();
         let open = move || {
@@ -91,7 +91,7 @@ impl CloudTier {
     }
 
     /// Returns the index of the site's newest commit, if it has one. Downloads the runs that this node lacks.
-    pub(crate) async fn block_index(&self, source: &Source) -> Result<Option<Arc<BlockIndex>>, TierError> {
+    pub(crate) async fn block_index(&self, source: &Source) -> Result<Option<Arc<BlockIndex>>> {
         let Some(head) = &source.record.state.head else { return Ok(None) };
         let mut index = source.connection.index.lock().await;
         if index.as_ref().is_none_or(|index| index.commit != head.number) {
@@ -113,7 +113,7 @@ impl Source {
     }
 
     /// Downloads and decrypts a slot. If it seems damaged, does so again on a new connection.
-    pub(super) async fn read_slot(&self, address: &BlockAddress) -> Result<OpenedSlot, TierError> {
+    pub(super) async fn read_slot(&self, address: &BlockAddress) -> Result<OpenedSlot> {
         match Box::pin(self.read_slot_once(address)).await {
             Err(error) if error.is_damage() => self.site().reconnect(),
             result => return result,
@@ -121,7 +121,7 @@ impl Source {
         Box::pin(self.read_slot_once(address)).await
     }
 
-    async fn read_slot_once(&self, address: &BlockAddress) -> Result<OpenedSlot, TierError> {
+    async fn read_slot_once(&self, address: &BlockAddress) -> Result<OpenedSlot> {
         let missing = TierError::NoKey { site: self.record.name.clone() };
         if self.private.is_none() && !self.has_keys_of(address).await? {
             return Err(missing);
@@ -161,7 +161,7 @@ impl Source {
 
 impl BlockIndex {
     /// Like [`Self::find`], which returns one copy for each run, but returns all and reads from the site.
-    pub(super) async fn find_all(&self, digest: Digest) -> Result<Vec<BlockAddress>, TierError> {
+    pub(super) async fn find_all(&self, digest: Digest) -> Result<Vec<BlockAddress>> {
         let digests = BTreeSet::from([self.inventory.keys().keyed(&digest)]);
         let mut addresses = Vec::new();
         for row in Box::pin(self.inventory.find_blocks(&digests)).await?.into_values().flatten().rev() {
@@ -171,12 +171,11 @@ impl BlockIndex {
     }
 
     /// Returns the addresses of a block's copies, newest first.
-    pub async fn find(&self, digest: Digest, length: u32) -> Result<Vec<BlockAddress>, TierError> {
+    pub async fn find(&self, digest: Digest, length: u32) -> Result<Vec<BlockAddress>> {
         let files = Arc::clone(&self.files);
         let digest = self.inventory.keys().keyed(&digest);
-        let find = move || -> Result<Vec<BlockRow>, FileError> {
-            files.iter().filter_map(|file| file.find(&digest).transpose()).collect()
-        };
+        let find =
+            move || files.iter().filter_map(|file| file.find(&digest).transpose()).collect::<Result<Vec<_>, _>>();
         let mut addresses = Vec::new();
         for BlockRow { location, .. } in blocking(find).await.map_err(repo::RepoError::from)? {
             if location.plain_length == length {

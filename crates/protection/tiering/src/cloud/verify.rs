@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use backup::sites::SiteHead;
+use bytes::Bytes;
 use control::StateError;
 use futures::stream::{self, StreamExt as _};
 use repo::BlockAddress;
@@ -15,7 +16,7 @@ use runtime::blocking;
 use types::{BlockId, BlockLocation, CloudCopy, Extent, NewLocation, Operation, Outcome, Relocation, SiteId};
 
 use super::source::Source;
-use super::{CloudTier, TierError};
+use super::{CloudTier, Result, TierError};
 
 /// Concurrent downloads.
 const DOWNLOADS_MAX: usize = 16;
@@ -40,6 +41,7 @@ struct Candidate {
     extent: Extent,
     from: BlockLocation,
     address: BlockAddress,
+    is_intact: bool,
 }
 
 impl CloudTier {
@@ -47,7 +49,7 @@ impl CloudTier {
     ///
     /// # Errors
     /// The site is unreachable, is being pruned or belongs to another cluster, or this node lacks its tiering key.
-    pub async fn tier(&self, site: SiteId, extents: &[Extent]) -> Result<TierOutcome, TierError> {
+    pub async fn tier(&self, site: SiteId, extents: &[Extent]) -> Result<TierOutcome> {
         let mut bytes = 0;
         let mut name = String::new();
         for _ in 0..ROUNDS_MAX {
@@ -62,9 +64,8 @@ impl CloudTier {
             let extents = extents.to_vec();
             let local = blocking(move || with_replicas(&view, extents)).await?;
             let mut outcome = TierOutcome::default();
-            let relocations = Box::pin(self.verify(&source, local, &mut outcome))
-                .await
-                .inspect_err(|error| self.close_after(site, error))?;
+            let verified = Box::pin(self.verify(&source, local, &mut outcome)).await;
+            let relocations = verified.inspect_err(|error| self.close_after(site, error))?;
             let count = relocations.len() as u64;
             let skipped = if count == 0 { 0 } else { self.relocate(relocations).await? };
             // A block that is skipped on its own has been deleted or moved, so the sum is at most slightly too large.
@@ -90,7 +91,7 @@ impl CloudTier {
         source: &Source,
         local: Vec<(Extent, BlockLocation)>,
         outcome: &mut TierOutcome,
-    ) -> Result<Vec<Relocation>, TierError> {
+    ) -> Result<Vec<Relocation>> {
         let Some(index) = self.block_index(source).await? else {
             outcome.kept.extend(local.into_iter().map(|(extent, _)| extent));
             return Ok(Vec::new());
@@ -104,33 +105,31 @@ impl CloudTier {
             match granted {
                 Some(address) => {
                     let slot = (address.location.object, address.location.slot);
-                    slots.entry(slot).or_default().push(Candidate { extent, from, address });
+                    slots.entry(slot).or_default().push(Candidate { extent, from, address, is_intact: false });
                 }
                 None => outcome.kept.push(extent),
             }
         }
         let has_candidates = !slots.is_empty();
-        let checks: Vec<_> = slots.into_values().map(|candidates| self.verify_slot(source, candidates)).collect();
+        let check = |mut slot: Vec<_>| async move { (self.verify_slot(source, &mut slot).await, slot) };
+        let checks: Vec<_> = slots.into_values().map(check).collect();
         let mut checks = stream::iter(checks).buffer_unordered(DOWNLOADS_MAX);
         let mut relocations = Vec::new();
-        while let Some(checked) = checks.next().await {
-            let (candidates, damage) = checked?;
-            match damage {
+        while let Some((damage, candidates)) = checks.next().await {
+            match damage? {
                 Some(TierError::NoKey { .. }) => outcome.lacks_keys = true,
                 damage => outcome.damage = damage.or(outcome.damage.take()),
             }
-            for (Candidate { extent, from, address }, is_intact) in candidates {
+            for Candidate { extent, from, address, is_intact } in candidates {
                 if !is_intact {
                     outcome.kept.push(extent);
                     continue;
                 }
                 outcome.bytes += u64::from(extent.block_length);
-                let site = source.record.id;
-                let length = extent.block_length;
-                let address = address.encode();
-                let copy = CloudCopy { site, digest: extent.digest, length, address };
+                let Extent { block, digest, block_length: length, .. } = extent;
+                let copy = CloudCopy { site: source.record.id, digest, length, address: address.encode() };
                 let to = NewLocation::Cloud { copy, commit: index.commit };
-                relocations.push(Relocation { block: extent.block, from, to });
+                relocations.push(Relocation { block, from, to });
             }
         }
         // Last, because these requests also fail if the site has moved meanwhile, perhaps to an older copy.
@@ -144,21 +143,14 @@ impl CloudTier {
         Ok(relocations)
     }
 
-    /// Returns whether each block of one slot is intact at the site and in the cluster, and any damage at the site.
-    async fn verify_slot(
-        &self,
-        source: &Source,
-        candidates: Vec<Candidate>,
-    ) -> Result<(Vec<(Candidate, bool)>, Option<TierError>), TierError> {
-        let Some(first) = candidates.first() else { return Ok((Vec::new(), None)) };
+    /// Notes whether each block of one slot is intact at the site and in the cluster. Returns any damage at the site.
+    async fn verify_slot(&self, source: &Source, candidates: &mut [Candidate]) -> Result<Option<TierError>> {
+        let Some(first) = candidates.first() else { return Ok(None) };
         let slot = match source.read_slot(&first.address).await {
             Ok(slot) => slot,
-            Err(error) if error.is_damage() || matches!(error, TierError::NoKey { .. }) => {
-                return Ok((candidates.into_iter().map(|candidate| (candidate, false)).collect(), Some(error)));
-            }
+            Err(error) if error.is_damage() || matches!(error, TierError::NoKey { .. }) => return Ok(Some(error)),
             Err(error) => return Err(error),
         };
-        let mut checked = Vec::new();
         let mut damage = None;
         for candidate in candidates {
             let replica = self.context.blocks.read(&candidate.extent).await;
@@ -166,19 +158,15 @@ impl CloudTier {
             let keys = source.keys.clone();
             let address = candidate.address.clone();
             let digest = candidate.extent.digest;
-            let verify = move || {
-                let copy = address.extract(&slot, &digest, &keys)?;
-                Ok::<_, TierError>(
-                    replica.is_ok_and(|replica| replica == copy || block::decode(&replica, &digest).is_ok()),
-                )
+            let is_replicated = move |copy: Bytes| {
+                replica.is_ok_and(|replica| replica == copy || block::decode(&replica, &digest).is_ok())
             };
-            let is_intact = blocking(verify).await.unwrap_or_else(|error| {
-                damage = Some(error);
-                false
-            });
-            checked.push((candidate, is_intact));
+            match blocking(move || address.extract(&slot, &digest, &keys).map(is_replicated)).await {
+                Ok(is_intact) => candidate.is_intact = is_intact,
+                Err(error) => damage = Some(error.into()),
+            }
         }
-        Ok((checked, damage))
+        Ok(damage)
     }
 }
 

@@ -19,15 +19,17 @@ use types::{
 };
 use wire::Failure;
 
-use super::Listing;
 use super::events::{Copied, Entry, Slot};
 use super::goal::{CHANGED, Content, Metadata};
 use super::guard::{Guard, Next};
 use super::plan::{Action, Edit, Phase, Plan, Step, Target};
-use crate::Rollback;
+use super::{Listing, Undo};
 use crate::copy::{RestoreEntry, TreeCopy};
 use crate::restore::job_error;
 use crate::settings::attach_lists;
+
+/// A result whose error is a [`JobError`], unless it names another.
+type Result<T, E = JobError> = std::result::Result<T, E>;
 
 /// How many steps are applied together.
 const BATCH: usize = 128;
@@ -86,12 +88,8 @@ pub struct Applier<'a> {
 }
 
 impl<'a> Applier<'a> {
-    pub async fn run(
-        session: &'a Session,
-        state: &'a ReplicatedState,
-        job: &Rollback,
-        Plan { revision, phases, inodes, left, .. }: Plan,
-    ) -> Result<Self, JobError> {
+    pub async fn run(undo: &Undo<'a>, Plan { revision, phases, inodes, left, .. }: Plan) -> Result<Self> {
+        let Undo { session, state, job, .. } = *undo;
         let mut this = Self {
             session,
             state,
@@ -117,7 +115,7 @@ impl<'a> Applier<'a> {
         Ok(this)
     }
 
-    async fn run_batch(&mut self, batch: &[Step]) -> Result<(), JobError> {
+    async fn run_batch(&mut self, batch: &[Step]) -> Result<()> {
         let steps: Vec<Step> = batch.iter().filter(|step| !self.abandoned.contains(&step.file)).cloned().collect();
         let has_failed = Box::pin(self.stage(&steps)).await?;
         let mut tasks = Tasks::default();
@@ -169,7 +167,7 @@ impl<'a> Applier<'a> {
 
     /// Creates the new inodes and links of a batch under their temporary names. Returns whether any could not be
     /// created; those are added to `failed`.
-    async fn stage(&mut self, steps: &[Step]) -> Result<bool, JobError> {
+    async fn stage(&mut self, steps: &[Step]) -> Result<bool> {
         let failed = self.failed.count;
         let mut copies = BTreeMap::<SnapshotId, Vec<RestoreEntry>>::new();
         let mut paths = Vec::new();
@@ -208,12 +206,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Pins a snapshot and copies entries from it. The `private` ones get their permissions later.
-    async fn copy(
-        &mut self,
-        snapshot: SnapshotId,
-        entries: &[RestoreEntry],
-        private: &BTreeSet<Name>,
-    ) -> Result<(), JobError> {
+    async fn copy(&mut self, snapshot: SnapshotId, entries: &[RestoreEntry], private: &BTreeSet<Name>) -> Result<()> {
         if self.pinned.insert(snapshot) {
             match self.session.pin_snapshot(snapshot, "rollback").await {
                 // The snapshot has been deleted since the plan was made. The next attempt plans with the remaining
@@ -261,7 +254,7 @@ impl<'a> Applier<'a> {
 
     /// Makes the edits in rounds, each of which proposes the next change of every unfinished task. A task that
     /// conflicts with a client or is rejected is reported, and its file is abandoned.
-    async fn apply_edits(&mut self, mut tasks: Vec<Task>) -> Result<(), JobError> {
+    async fn apply_edits(&mut self, mut tasks: Vec<Task>) -> Result<()> {
         let mut stalls = 0;
         for _ in 0..ROUNDS_MAX {
             if tasks.is_empty() || stalls == STALLS_MAX {
@@ -293,7 +286,7 @@ impl<'a> Applier<'a> {
 
     /// Reads the new events of the file audit, and checks each task against the live files. Returns the tasks that
     /// still need a change, and in the same order the request for each. Conflicting tasks are reported and dropped.
-    async fn next_requests(&mut self, tasks: Vec<Task>) -> Result<(Vec<Task>, Vec<Request>), JobError> {
+    async fn next_requests(&mut self, tasks: Vec<Task>) -> Result<(Vec<Task>, Vec<Request>)> {
         let mut guard = std::mem::take(&mut self.guard);
         let read = move |head: View| {
             guard.catch_up(&head)?;

@@ -60,31 +60,22 @@ pub fn effects(event: &FileEvent) -> impl Iterator<Item = Effect> {
             (None, None)
         }
     };
-    let displaced = event.displaced.map(|lin| Effect {
-        lin,
-        lost: gained.clone(),
-        gained: lost.clone().filter(|_| event.action == FileAction::Exchange),
-    });
+    let swapped = || lost.clone().filter(|_| event.action == FileAction::Exchange);
+    let displaced = event.displaced.map(|lin| Effect { lin, lost: gained.clone(), gained: swapped() });
     displaced.into_iter().chain([Effect { lin: event.lin, lost, gained }])
 }
 
-/// Calls `visit` for each event after the revision `after`, up to the revision of the view, oldest first. Reads and
+/// Calls `visit` for each event after the revision `since`, up to the revision of the view, oldest first. Reads and
 /// denied accesses are skipped, since they change nothing.
-pub fn for_each_change(
-    view: &View,
-    mut after: Revision,
-    mut visit: impl FnMut(&FileEvent) -> Result<()>,
-) -> Result<()> {
+pub fn for_each_change(view: &View, since: Revision, mut visit: impl FnMut(&FileEvent) -> Result<()>) -> Result<()> {
+    let mut after = since;
     let is_change = |event: &&FileEvent| !matches!(event.action, FileAction::Read | FileAction::Denied);
     while after < view.revision() {
         let events = view.file_events_after(after, PAGE)?;
         let Some(last) = events.last() else { break };
         after = last.revision;
-        events
-            .iter()
-            .take_while(|event| event.revision <= view.revision())
-            .filter(is_change)
-            .try_for_each(&mut visit)?;
+        let visible = events.iter().take_while(|event| event.revision <= view.revision());
+        visible.filter(is_change).try_for_each(&mut visit)?;
     }
     Ok(())
 }

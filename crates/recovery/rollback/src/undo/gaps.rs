@@ -50,10 +50,8 @@ impl Gaps {
             job.kind == JobName::RESTORE && job.end_time.is_none_or(|end| end.seconds >= base.created.seconds)
         });
         let (own, others): (Vec<_>, Vec<_>) = view.file_audit_gaps(base.revision)?.into_iter().partition(|gap| {
-            !has_restored
-                && gap.concerns(path)
-                && selects_all(filter, gap)
-                && until.is_none_or(|until| gap.until <= until)
+            let is_in_time = until.is_none_or(|until| gap.until <= until);
+            !has_restored && gap.concerns(path) && selects_all(filter, gap) && is_in_time
         });
         let gaps = Self { snapshot, own_until: own.first().map(|gap| gap.until), others };
         own.iter().flat_map(|gap| [path, &gap.path[..]]).try_for_each(|path| gaps.check(view, path))?;

@@ -84,10 +84,8 @@ impl Guard {
                 }
                 let expect = if entry.kind == FileKind::Directory { Removal::Directory } else { Removal::NotDirectory };
                 let change = Change::Remove { parent: entry.slot.parent, name: entry.slot.name.clone(), expect };
-                Ok(propose(
-                    vec![expect_entry(&entry.slot, Some(entry.lin)), expect_unchanged(head, entry.lin)?],
-                    change,
-                ))
+                let expected = vec![expect_entry(&entry.slot, Some(entry.lin)), expect_unchanged(head, entry.lin)?];
+                Ok(propose(expected, change))
             }
             Edit::SetMetadata { lin, .. } if !self.untouched.contains(lin) => Ok(Next::Conflict),
             Edit::SetMetadata { lin, metadata } => Ok(match optional(metadata_change(head, *lin, *metadata))? {

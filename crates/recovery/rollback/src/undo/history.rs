@@ -170,6 +170,7 @@ impl History {
 }
 
 /// Decides which files the undo covers: those that have or had a name at or below the selected path.
+#[derive(Default)]
 pub struct Scope {
     path: Vec<u8>,
     /// The inodes at the selected path, in the snapshot and in the live file system.
@@ -198,15 +199,8 @@ impl Scope {
             live = found.map(|entry| entry.lin);
         }
         let roots = live.into_iter().chain([selection.root]).collect();
-        Ok(Self {
-            path: selection.path.clone(),
-            roots,
-            is_missing: live.is_none(),
-            directories: BTreeMap::new(),
-            outside: BTreeSet::new(),
-            ancestors: ancestors(&files.base.view, &selection.path)?,
-            renamed_ancestors: BTreeMap::new(),
-        })
+        let ancestors = ancestors(&files.base.view, &selection.path)?;
+        Ok(Self { path: selection.path.clone(), roots, is_missing: live.is_none(), ancestors, ..Self::default() })
     }
 
     /// Notes if an event of the user renames a directory above the selected path.

@@ -64,12 +64,6 @@ impl Layout {
         order.into_iter().map(|(_, file)| file).collect()
     }
 
-    fn edit(&mut self, file: Lin, change: impl FnOnce(&mut Goal)) {
-        if let Some(goal) = self.goals.get_mut(&file) {
-            change(goal);
-        }
-    }
-
     /// Cancels each move back that would take along what others have added or written since the user's move. They chose
     /// that place for their data, and other people may be able to read the former one.
     fn keep_additions_in_place(&mut self, selection: &Selection) -> Result<()> {
@@ -160,7 +154,7 @@ impl Layout {
             for slot in new {
                 let Some(reason) = self.try_claim(&slot, &mut claims)? else { continue };
                 is_changed = true;
-                self.edit(file, |goal| give_up_name(goal, file, &slot, reason));
+                self.goals.entry(file).and_modify(|goal| give_up_name(goal, file, &slot, reason));
             }
         }
         let filled: BTreeSet<_> = claims.into_iter().map(|slot| slot.parent).collect();
@@ -170,7 +164,7 @@ impl Layout {
             let Some(lin) = self.goals.get(&file).filter(is_removed).and_then(|goal| goal.current) else { continue };
             if filled.contains(&file) || self.keeps_entries(lin)? {
                 is_changed = true;
-                self.edit(file, |goal| {
+                self.goals.entry(file).and_modify(|goal| {
                     goal.keep_live_names();
                     goal.reason = Some(NOT_EMPTY);
                 });

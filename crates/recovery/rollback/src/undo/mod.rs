@@ -40,7 +40,7 @@ use self::files::recreated_directories;
 pub use self::gaps::Gaps;
 use self::plan::Plan;
 use crate::settings::reattach;
-use crate::{Result, Rollback};
+use crate::{Result, Rollback, SnapshotRestore};
 
 /// How many paths a [`Listing`] names. Further ones are only counted.
 const LISTED_MAX: usize = 200;
@@ -143,16 +143,10 @@ impl Undo<'_> {
     }
 
     fn selection(&self) -> Selection {
-        let restore = &self.job.restore;
+        let SnapshotRestore { snapshot, ref path, .. } = self.job.restore;
         let filter = self.changed_by.filter.clone();
-        Selection {
-            snapshot: restore.snapshot,
-            path: restore.path.clone(),
-            root: self.root,
-            filter,
-            until: None,
-            may_widen: self.job.restores_permissions,
-        }
+        let may_widen = self.job.restores_permissions;
+        Selection { snapshot, path: path.clone(), root: self.root, filter, until: None, may_widen }
     }
 
     /// Makes a plan and checks it against the quotas, unless an earlier attempt has already taken the undo snapshot.
@@ -176,23 +170,14 @@ impl Undo<'_> {
         let undo_snapshot = self.job.undo_snapshot.as_str();
         // A repeated attempt reports the plan for the state in the undo snapshot, so that the report includes what
         // earlier attempts have done.
-        let mut report = None;
-        if progress.is_repeated() {
-            report = Some(self.report(&self.plan(true).await?, undo_snapshot));
-        }
+        let report =
+            if progress.is_repeated() { Some(self.report(&self.plan(true).await?, undo_snapshot)) } else { None };
         let plan = self.plan(false).await?;
         let report = report.unwrap_or_else(|| self.report(&plan, undo_snapshot));
         progress.begin("undoing");
-        let Applier { left, failed, attached, .. } =
-            Box::pin(Applier::run(self.session, self.state, self.job, plan)).await?;
-        Ok(RollbackJob {
-            left: left.count,
-            left_paths: left.lines,
-            failed: failed.count,
-            failures: failed.lines,
-            reattached: attached,
-            ..report
-        })
+        let Applier { left, failed, attached, .. } = Box::pin(Applier::run(self, plan)).await?;
+        let report = RollbackJob { left: left.count, left_paths: left.lines, ..report };
+        Ok(RollbackJob { failed: failed.count, failures: failed.lines, reattached: attached, ..report })
     }
 
     /// Plans the undo of the live files or, with `is_from_start`, of the files as they were in the undo snapshot.

@@ -72,18 +72,15 @@ pub enum Action {
 /// A change of existing entries or inodes, which the guard makes conditional.
 #[derive(Clone, Debug)]
 pub enum Edit {
-    Move {
-        from: Entry,
-        to: Target,
-    },
+    /// Renames an entry.
+    Move { from: Entry, to: Target },
+    /// Removes an entry.
     Remove(Entry),
     /// Removes a temporary entry of an undo job. Unlike `Remove`, it does so even if someone else has changed the
     /// inode.
     Discard(Entry),
-    SetMetadata {
-        lin: Lin,
-        metadata: Metadata,
-    },
+    /// Gives an inode the attributes of `metadata`.
+    SetMetadata { lin: Lin, metadata: Metadata },
 }
 
 /// The name that a step gives to an inode.

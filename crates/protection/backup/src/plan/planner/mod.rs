@@ -8,16 +8,16 @@
 //! file at its first affected name. The same snapshots yield the same units, so a new coordinator can skip finished
 //! ones. Workers compute the actual differences. Of a large file they get only the ranges that have changed, if those are known.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use control::optional;
 use namespace::{Failure, View};
-use types::{FileKind, Job, Lin, Name, NodeId, PolicyTarget, SnapshotId};
+use types::{FileKind, Job, Lin, Name, NodeId, PgId, PolicyTarget, ReplicaState, SnapshotId};
 
 use super::membership::FirstLinks;
-use super::walk::{Descent, Visit, walk};
-use super::{Membership, Nomination, PlanError, ReplicaMap, Unit, UnitBuilder, UnitOptions, resolve_roots};
+use super::tree::{Descent, Visit, walk};
+use super::{Membership, Nomination, Result, Unit, UnitBuilder, UnitOptions, resolve_roots};
 
 /// Change index rows read per page.
 const PAGE: usize = 4096;
@@ -60,7 +60,7 @@ pub struct Planner<'a> {
     first_affected: FirstLinks,
     batch: Vec<Candidate>,
     totals: PlanTotals,
-    emit: &'a mut dyn FnMut(Unit) -> Result<(), PlanError>,
+    emit: &'a mut dyn FnMut(Unit) -> Result<()>,
 }
 
 /// A nomination, ordered by parent directory and name.
@@ -83,8 +83,8 @@ impl<'a> Planner<'a> {
         job: &Job,
         policy: &PolicyTarget,
         options: UnitOptions,
-        emit: &'a mut dyn FnMut(Unit) -> Result<(), PlanError>,
-    ) -> Result<Self, PlanError> {
+        emit: &'a mut dyn FnMut(Unit) -> Result<()>,
+    ) -> Result<Self> {
         let (now, base) = Membership::of_job(view, job, policy)?;
         let base = base.zip(job.base_snapshot);
         Self::between(view, base, (now, job.snapshot), &policy.target.base_unreadable, options, emit)
@@ -97,8 +97,8 @@ impl<'a> Planner<'a> {
         (now, snapshot): (Membership, SnapshotId),
         unreadable: &[(Lin, u64)],
         options: UnitOptions,
-        emit: &'a mut dyn FnMut(Unit) -> Result<(), PlanError>,
-    ) -> Result<Self, PlanError> {
+        emit: &'a mut dyn FnMut(Unit) -> Result<()>,
+    ) -> Result<Self> {
         let (base, base_snapshot) = base.unzip();
         resolve_roots(now.view(), &now.definition().paths)?;
         let nodes: Vec<NodeId> = view.nodes()?.into_iter().map(|node| node.id).collect();
@@ -121,7 +121,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Emits all units.
-    pub fn run(mut self) -> Result<PlanTotals, PlanError> {
+    pub fn run(mut self) -> Result<PlanTotals> {
         match self.base.take() {
             Some(mut base) => self.nominate_differences(&mut base)?,
             None => walk(&self.now.view().clone(), Lin::ROOT, |view, found| self.nominate_member(view, found))?,
@@ -135,7 +135,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Visits an entry during a full backup.
-    fn nominate_member(&mut self, view: &View, found: &Visit) -> Result<Descent, PlanError> {
+    fn nominate_member(&mut self, view: &View, found: &Visit) -> Result<Descent> {
         self.now.renew(view.clone());
         if let Some((parent, name)) = &found.link
             && !self.now.contains_entry(*parent, name, found.lin)?
@@ -151,7 +151,7 @@ impl<'a> Planner<'a> {
         Ok(Descent::Into)
     }
 
-    fn nominate_differences(&mut self, base: &mut Membership) -> Result<(), PlanError> {
+    fn nominate_differences(&mut self, base: &mut Membership) -> Result<()> {
         self.nominate_if_rescoped(base, Lin::ROOT)?;
         for lin in self.retries.clone() {
             if !self.has_changed(base, lin)? {
@@ -184,7 +184,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Handles a directory that the change index may not list.
-    fn nominate_if_rescoped(&mut self, base: &mut Membership, directory: Lin) -> Result<(), PlanError> {
+    fn nominate_if_rescoped(&mut self, base: &mut Membership, directory: Lin) -> Result<()> {
         if !self.has_changed(base, directory)? && self.is_rescoped(base, directory)? {
             self.nominate_subtree(base, directory)?;
         }
@@ -192,7 +192,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Nominates an inode and, if it is a rescoped directory, the unchanged inodes that this affects.
-    fn nominate_subtree(&mut self, base: &mut Membership, lin: Lin) -> Result<(), PlanError> {
+    fn nominate_subtree(&mut self, base: &mut Membership, lin: Lin) -> Result<()> {
         self.nominate(base, lin)?;
         // A directory that was created or removed has no unchanged entries.
         let is_directory = |view: &View| {
@@ -207,7 +207,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Visits an entry of a rescoped directory.
-    fn nominate_affected(&mut self, base: &mut Membership, found: &Visit) -> Result<Descent, PlanError> {
+    fn nominate_affected(&mut self, base: &mut Membership, found: &Visit) -> Result<Descent> {
         let Visit { lin, kind, link: Some(ref link) } = *found else { return Ok(Descent::Into) };
         if self.has_changed(base, lin)? || self.retries.contains(&lin) {
             return Ok(Descent::Skip);
@@ -246,7 +246,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Queues an inode, unless it is in neither set.
-    fn nominate(&mut self, base: &mut Membership, lin: Lin) -> Result<(), PlanError> {
+    fn nominate(&mut self, base: &mut Membership, lin: Lin) -> Result<()> {
         let before = base.links(lin)?;
         let now = self.now.links(lin)?;
         self.totals.count_move(!before.is_empty(), !now.is_empty());
@@ -261,7 +261,7 @@ impl<'a> Planner<'a> {
         if self.batch.len() >= BATCH { self.flush_batch() } else { Ok(()) }
     }
 
-    fn flush_batch(&mut self) -> Result<(), PlanError> {
+    fn flush_batch(&mut self) -> Result<()> {
         let mut batch = std::mem::take(&mut self.batch);
         batch.sort_unstable();
         batch.into_iter().try_for_each(|candidate| self.push(candidate.lin, candidate.bytes, candidate.is_incremental))
@@ -287,7 +287,7 @@ impl<'a> Planner<'a> {
         self.base_snapshot.map_or(Ok(None), |base| self.changes.changed_ranges(lin, base, self.snapshot))
     }
 
-    fn push(&mut self, lin: Lin, size: u64, is_incremental: bool) -> Result<(), PlanError> {
+    fn push(&mut self, lin: Lin, size: u64, is_incremental: bool) -> Result<()> {
         let bytes = self.content_length(lin, size)?;
         let replicas = if bytes == 0 { Vec::new() } else { self.replicas.of(self.now.view(), lin)? };
         self.totals.lins += 1;
@@ -319,6 +319,40 @@ impl PlanTotals {
     fn count(&mut self, unit: &Unit) {
         self.units += 1;
         self.bytes = self.bytes.saturating_add(unit.bytes);
+    }
+}
+
+/// The active replica nodes of each placement group. Loaded once per plan; staleness only affects locality.
+#[derive(Clone, Debug)]
+struct ReplicaMap {
+    by_group: BTreeMap<PgId, Vec<NodeId>>,
+    /// Set if all groups have the same nodes, which avoids extent lookups.
+    uniform: Option<Vec<NodeId>>,
+}
+
+impl ReplicaMap {
+    /// Reads the table of placement groups.
+    pub fn load(view: &View) -> Result<Self, Failure> {
+        let groups = view.placement_groups()?.into_iter().map(|group| {
+            let active = group.replicas.iter().filter(|replica| replica.state == ReplicaState::Active);
+            let mut nodes: Vec<_> = active.map(|replica| replica.node).collect();
+            nodes.sort_unstable();
+            (group.id, nodes)
+        });
+        let by_group: BTreeMap<PgId, Vec<NodeId>> = groups.collect();
+        let first = by_group.values().next().cloned();
+        let uniform = first.filter(|first| by_group.values().all(|nodes| nodes == first));
+        Ok(Self { by_group, uniform })
+    }
+
+    /// Returns the replica nodes of a file's first block, or none if it has no blocks.
+    pub fn of(&self, view: &View, lin: Lin) -> Result<Vec<NodeId>, Failure> {
+        if let Some(nodes) = &self.uniform {
+            return Ok(nodes.clone());
+        }
+        let extents = view.extents(lin, 0, 1)?;
+        let nodes = extents.first().and_then(|published| self.by_group.get(&published.extent.pg));
+        Ok(nodes.cloned().unwrap_or_default())
     }
 }
 

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use types::encoding::Feature;
 use types::{FileKind, Job, JobOperation, Lin, ObjectReport};
 
-use super::{Coordinator, CoordinatorError, Dispatcher};
+use super::{Coordinator, Dispatcher, Result};
 use crate::plan::{Item, Membership, PlanError, Unit};
 use crate::run::worker::diff::{Differ, Difference};
 use crate::run::{is_long, is_of_epoch, uploads};
@@ -20,14 +20,17 @@ use crate::run::{is_long, is_of_epoch, uploads};
 /// footer's copy, which is 2.5 % of this.
 const EPOCH_BYTES_PER_INODE: u64 = 6000;
 
+/// Opened by the first checkpoint.
+type LazyWriter = Option<CheckpointWriter>;
+
 impl Coordinator {
     /// Runs `packing` with checkpoints. A checkpoint that fails does not fail the job.
     pub(super) async fn with_checkpoints<T>(
         &self,
         job: &Job,
         dispatcher: &Dispatcher,
-        packing: impl Future<Output = Result<T, CoordinatorError>>,
-    ) -> Result<T, CoordinatorError> {
+        packing: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
         let mut writer = None;
         let packed = tokio::select! {
             biased;
@@ -42,12 +45,7 @@ impl Coordinator {
         Ok(packed)
     }
 
-    async fn keep_checkpoints(
-        &self,
-        job: &Job,
-        dispatcher: &Dispatcher,
-        writer: &mut Option<CheckpointWriter>,
-    ) -> Infallible {
+    async fn keep_checkpoints(&self, job: &Job, dispatcher: &Dispatcher, writer: &mut LazyWriter) -> Infallible {
         let clock = &self.context.clock;
         let started = clock.now();
         let mut saved = None;
@@ -68,12 +66,7 @@ impl Coordinator {
     }
 
     /// Writes a checkpoint. Returns `false` if the plan is incomplete, nothing is uploaded yet, or a footer is unreadable.
-    async fn checkpoint(
-        &self,
-        job: &Job,
-        dispatcher: &Dispatcher,
-        writer: &mut Option<CheckpointWriter>,
-    ) -> Result<bool, CoordinatorError> {
+    async fn checkpoint(&self, job: &Job, dispatcher: &Dispatcher, writer: &mut LazyWriter) -> Result<bool> {
         // Before the reports, which then have all rows of the units that are done.
         let Some(remaining) = dispatcher.remaining() else { return Ok(false) };
         let mut own = self.reported(job).await?;
@@ -112,7 +105,7 @@ impl Coordinator {
     }
 
     /// Moves the job to a fresh snapshot, if its own is old and that is worth it.
-    async fn renew_if_due(&self, job: &Job, dispatcher: &Dispatcher) -> Result<(), CoordinatorError> {
+    async fn renew_if_due(&self, job: &Job, dispatcher: &Dispatcher) -> Result<()> {
         let taken = self.context.state.peek(|view| view.snapshot(job.snapshot))?.created;
         if self.context.state.view()?.state_time() < taken.plus(self.options.snapshot_interval) {
             return Ok(());
@@ -129,7 +122,7 @@ impl Coordinator {
     }
 
     /// Gives the job a new epoch, if the format level allows that. The runner then replaces this coordinator.
-    async fn renew(&self, job: &Job, takes_snapshot: bool) -> Result<(), CoordinatorError> {
+    async fn renew(&self, job: &Job, takes_snapshot: bool) -> Result<()> {
         if self.context.state.peek(|view| view.has_feature(Feature::LongBackups))? {
             info!(job = %job.id, takes_snapshot, "planning the job again");
             self.propose(job, JobOperation::Renew { job: job.id, fence: job.fence, takes_snapshot }).await?;
@@ -143,7 +136,7 @@ fn incomplete(
     snapshot: &View,
     mut touched: BTreeSet<Lin>,
     remaining: impl Iterator<Item = Result<Unit, PlanError>>,
-) -> Result<BTreeSet<Lin>, CoordinatorError> {
+) -> Result<BTreeSet<Lin>> {
     let mut pending = Vec::from_iter(touched.iter().copied());
     while let Some(lin) = pending.pop() {
         let parents = optional(snapshot.links(lin))?.into_iter().flatten().map(|(parent, _)| parent);
@@ -157,7 +150,7 @@ fn incomplete(
 }
 
 /// Adds the rows of the incomplete directories, without which the files below them would have no path. Blocks.
-fn add_directories(checkpoint: &mut Checkpoint, view: &View, job: &Job) -> Result<(), CoordinatorError> {
+fn add_directories(checkpoint: &mut Checkpoint, view: &View, job: &Job) -> Result<()> {
     let Checkpoint { backup, inodes, entries, .. } = checkpoint;
     let (now, base) = Membership::of_job(view, job, &view.policy_target(job.target())?)?;
     let snapshot = now.view().clone();

@@ -13,10 +13,9 @@ use control::hold::Hold;
 use repo::{BackupInfo, CoalesceContext, Coalesced, Commit, CommitKind, NewCommit, RepoError, RootRecord, RunOptions};
 use site::Site;
 use tracing::info;
-use types::{CommitReference, CommitTicket, ErrorKind, Job, JobOperation, JobPhase, JobTotals, ObjectReport};
+use types::{CommitTicket, ErrorKind, Job, JobOperation, JobPhase, JobTotals, ObjectReport, SiteState};
 
-use super::omissions::unreadable_files;
-use super::{Coordinator, CoordinatorError};
+use super::{Coordinator, CoordinatorError, Result, unreadable_files};
 use crate::Configuration;
 use crate::plan::resolve_roots;
 use crate::retention::{self, Suspension};
@@ -32,7 +31,7 @@ impl Coordinator {
     /// (docs/protocols/protection-repository.md#repository-owner), or this job's prepared commit, which an earlier
     /// coordinator may have uploaded. A head that the site has lost passes if the cluster has a usable copy
     /// (docs/protocols/protection-repository.md#lost-head).
-    pub(super) async fn check_head(&self, job: &Job, site: &Site) -> Result<(), CoordinatorError> {
+    pub(super) async fn check_head(&self, job: &Job, site: &Site) -> Result<()> {
         let before = self.site_record().await?;
         let found = repo::newest_commit(site, self.record.repository, &self.keys).await?;
         let record = self.site_record().await?;
@@ -64,7 +63,7 @@ impl Coordinator {
     }
 
     /// Verifies that the site still holds the expected repository.
-    pub(super) async fn check_site(&self) -> Result<(), CoordinatorError> {
+    pub(super) async fn check_site(&self) -> Result<()> {
         let retry = self.options.retry(&self.context.clock);
         let repositories = self.repositories();
         let check = || repositories.check(&self.record, &self.bare);
@@ -73,16 +72,15 @@ impl Coordinator {
 
     /// Merges the footers of the epoch's `own` objects, and of the resumed ones that they reference, into sorted runs. Fails
     /// if one is missing at the site or no longer resumable (docs/protocols/protection-repository.md#resumed-backups).
-    pub(super) async fn merge(&self, job: &Job, own: &[ObjectReport]) -> Result<Coalesced, CoordinatorError> {
+    pub(super) async fn merge(&self, job: &Job, own: &[ObjectReport]) -> Result<Coalesced> {
         let dir = self.scratch_dir(job);
         Ok(Box::pin(self.resumed(job).await?.coalesce(self.resources(&dir), self.reserve_names(job), own)).await?)
     }
 
     /// Returns the objects of earlier epochs that the job may reference.
-    pub(super) async fn resumed(&self, job: &Job) -> Result<repo::Resumable, CoordinatorError> {
-        Box::pin(resumable(&self.context, job, Some(job.epoch), &self.site, &self.keys))
-            .await
-            .map(Option::unwrap_or_default)
+    pub(super) async fn resumed(&self, job: &Job) -> Result<repo::Resumable> {
+        let objects = resumable(&self.context, job, Some(job.epoch), &self.site, &self.keys);
+        Box::pin(objects).await.map(Option::unwrap_or_default)
     }
 
     pub(super) fn scratch_dir(&self, job: &Job) -> PathBuf {
@@ -103,7 +101,7 @@ impl Coordinator {
     ///
     /// Waits while another job's commit is pending, and rebuilds if the head moves or a hold begins. If the commit is
     /// already prepared, because a response was lost, returns the job unchanged.
-    pub(super) async fn prepare_commit(&self, job: &Job, coalesced: Coalesced) -> Result<Job, CoordinatorError> {
+    pub(super) async fn prepare_commit(&self, job: &Job, coalesced: Coalesced) -> Result<Job> {
         loop {
             let record = self.site_record().await?;
             let now = self.now(job.id).await?;
@@ -114,12 +112,11 @@ impl Coordinator {
                 self.context.clock.sleep(self.options.poll).await;
                 continue;
             }
-            let parent = record.state.head;
             let was_held = self.is_held().await?;
             let (owner, head, ticket) = futures::join!(
                 Box::pin(repo::check_owner(&self.site, self.record.repository, self.record.generation)),
                 Box::pin(self.check_head(job, &self.site)),
-                Box::pin(self.build_commit(job, &coalesced, parent.as_ref()))
+                Box::pin(self.build_commit(job, &coalesced, &record.state))
             );
             let ticket = owner.map_err(Into::into).and(head).and(ticket)?;
             // Everything that the commit references must have gone to the same repository as the commit will.
@@ -127,7 +124,7 @@ impl Coordinator {
             if !was_held && self.is_held().await? {
                 continue;
             }
-            let parent = parent.map(|parent| parent.number);
+            let parent = record.state.head.map(|parent| parent.number);
             let operation = JobOperation::PrepareCommit { job: job.id, fence: job.fence, parent, ticket };
             match self.propose(job, operation).await {
                 Err(error) if is_conflict(&error) && self.head_moved(parent).await? => {}
@@ -137,7 +134,7 @@ impl Coordinator {
     }
 
     /// Uploads the prepared commit and confirms it in Raft. On failure, another node takes over.
-    pub(super) async fn commit(&self, job: &Job, ticket: &CommitTicket) -> Result<Job, CoordinatorError> {
+    pub(super) async fn commit(&self, job: &Job, ticket: &CommitTicket) -> Result<Job> {
         let put = || self.put_commit(job, ticket);
         self.options.commit_retry(&self.context.clock).run("upload the commit", CoordinatorError::kind, put).await?;
         info!(job = %job.id, commit = %ticket.commit.name, "committed");
@@ -146,7 +143,7 @@ impl Coordinator {
     }
 
     /// Uploads the commit, reads it back and saves a copy, after checking the repository's identity, owner and head.
-    async fn put_commit(&self, job: &Job, ticket: &CommitTicket) -> Result<(), CoordinatorError> {
+    async fn put_commit(&self, job: &Job, ticket: &CommitTicket) -> Result<()> {
         let name = ticket.commit.name.as_str();
         let repositories = self.context.repositories(&self.options.without_retries());
         let site = repositories.with_retries(&self.bare);
@@ -168,16 +165,12 @@ impl Coordinator {
 
     /// Adds the backup to the head's manifest, applies the policy's retention, and compacts the earlier runs
     /// (docs/protocols/protection-repository.md#read-cost).
-    async fn build_commit(
-        &self,
-        job: &Job,
-        coalesced: &Coalesced,
-        head: Option<&CommitReference>,
-    ) -> Result<CommitTicket, CoordinatorError> {
+    async fn build_commit(&self, job: &Job, coalesced: &Coalesced, site: &SiteState) -> Result<CommitTicket> {
         let repository = self.record.repository;
         let dir = self.scratch_dir(job);
-        let read_head = async { self.head(&self.site).read(head).await };
-        let (head, backup) = futures::try_join!(Box::pin(read_head), Box::pin(self.describe(job, coalesced)))?;
+        let read_head = async { self.head(&self.site).read::<CoordinatorError>(site.head.as_ref()).await };
+        let describe = async { Ok((self.outline(job).await?, self.put_configuration(job).await?)) };
+        let (head, (outline, state)) = futures::try_join!(Box::pin(read_head), Box::pin(describe))?;
         let view = self.context.state.latest().await?;
         let mut policy = view.policy_target(job.target())?;
         policy.target.base = Some(job.epoch);
@@ -185,7 +178,7 @@ impl Coordinator {
         let mut commit =
             NewCommit::after(head.as_ref(), repository, self.writer(job), CommitKind::Backup, view.state_time());
         let now = apply_soft_delete(&mut commit.manifest, &view, self.record.id)?;
-        commit.add_backup(backup);
+        commit.add_backup(BackupInfo { totals: coalesced.totals, state: Some(state), ..outline });
         crate::ransomware::hold_in_manifest(&view, self.context.cluster, job.site, &mut commit.manifest)
             .map_err(StateError::from)?;
         let suspension = Suspension::of(&view)?;
@@ -203,14 +196,8 @@ impl Coordinator {
         Ok(CommitTicket { expired: expired.take(JobTotals::EXPIRED_MAX).collect(), ..ticket })
     }
 
-    /// Describes the job's backup, and saves the cluster's configuration for it.
-    async fn describe(&self, job: &Job, coalesced: &Coalesced) -> Result<BackupInfo, CoordinatorError> {
-        let backup = self.outline(job).await?;
-        Ok(BackupInfo { totals: coalesced.totals, state: Some(self.put_configuration(job).await?), ..backup })
-    }
-
     /// Returns what is known of the job's backup before its objects are merged.
-    pub(super) async fn outline(&self, job: &Job) -> Result<BackupInfo, CoordinatorError> {
+    pub(super) async fn outline(&self, job: &Job) -> Result<BackupInfo> {
         let view = self.context.state.latest().await?;
         let created = view.snapshot(job.snapshot)?.created;
         let (snapshot_time, mut circumstances) =
@@ -235,13 +222,13 @@ impl Coordinator {
     }
 
     /// Resolves the set's root paths in the job's snapshot.
-    async fn roots(&self, job: &Job) -> Result<Vec<RootRecord>, CoordinatorError> {
+    async fn roots(&self, job: &Job) -> Result<Vec<RootRecord>> {
         let view = self.context.state.latest().await?;
         let job = job.clone();
         Ok(runtime::blocking(move || resolve_roots(&view.at(job.snapshot)?, &job.definition.paths)).await?)
     }
 
-    async fn put_configuration(&self, job: &Job) -> Result<repo::StateReference, CoordinatorError> {
+    async fn put_configuration(&self, job: &Job) -> Result<repo::StateReference> {
         let configuration =
             Configuration::collect(&self.context, job.clone(), self.record.repository, &self.keys).await?;
         let plain = serde_json::to_vec(&configuration).expect("the configuration serializes to JSON");
@@ -250,7 +237,7 @@ impl Coordinator {
     }
 
     /// Reads the site's record from the replicated state.
-    pub(super) async fn site_record(&self) -> Result<types::Site, CoordinatorError> {
+    pub(super) async fn site_record(&self) -> Result<types::Site> {
         let view = self.context.state.latest().await?;
         let id = self.record.id;
         runtime::blocking(move || Ok(view.site(id)?)).await
@@ -260,7 +247,7 @@ impl Coordinator {
         Ok(self.context.state.read(|view| Hold::widest(&view)).await?.is_some())
     }
 
-    async fn head_moved(&self, parent: Option<u64>) -> Result<bool, CoordinatorError> {
+    async fn head_moved(&self, parent: Option<u64>) -> Result<bool> {
         let state = self.site_record().await?.state;
         Ok(state.has_pending_commit() || state.head.map(|head| head.number) != parent)
     }

@@ -12,14 +12,18 @@ use super::failover::SiteProblem;
 use crate::plan::{PlanError, UnitName};
 use crate::sites::OpenError;
 
+/// A result whose error is a [`CoordinatorError`], unless it names another.
+pub type Result<T, E = CoordinatorError> = std::result::Result<T, E>;
+
 /// An error that stops a job's coordinator.
-#[derive(Debug, Error)]
+#[derive(Debug, Error, derive_more::From)]
 pub enum CoordinatorError {
     /// Planning failed.
     #[error(transparent)]
     Plan(#[from] PlanError),
     /// The replicated state cannot be read.
     #[error("cannot read the cluster state: {0}")]
+    #[from(StoreError)]
     Read(#[from] Failure),
     /// A proposal failed.
     #[error(transparent)]
@@ -91,12 +95,6 @@ pub enum CoordinatorError {
          --accept-older` with its own URL and options"
     )]
     UnexpectedHead { site: String, found: String, known: String },
-}
-
-impl From<StoreError> for CoordinatorError {
-    fn from(error: StoreError) -> Self {
-        Self::Read(error.into())
-    }
 }
 
 impl CoordinatorError {

@@ -11,10 +11,10 @@ use std::pin::pin;
 
 use control::StateError;
 use futures::{FutureExt as _, StreamExt as _, stream};
-use tracing::{debug, warn};
-use types::{Job, JobOperation, NodeId, Site};
+use tracing::{debug, info, warn};
+use types::{Job, JobOperation, JobPhase, NodeId, Site};
 
-use super::CoordinatorError;
+use super::{CoordinatorError, Result};
 use crate::BackupContext;
 use crate::rpc::PeerError;
 
@@ -25,7 +25,7 @@ const TAKEOVERS_MAX: u32 = 8;
 
 /// The result of searching for a node to coordinate a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Successor {
+enum Successor {
     /// This node has the keys.
     Node(NodeId),
     /// No responding node has the keys, but an offline node may.
@@ -35,7 +35,7 @@ pub enum Successor {
 }
 
 /// Finds a node that has the job's keys, trying this node first.
-pub async fn find_successor(context: &BackupContext, job: &Job) -> Result<Successor, CoordinatorError> {
+async fn find_successor(context: &BackupContext, job: &Job) -> Result<Successor> {
     let (site, others) = site_and_others(context, job).await?;
     if context.repositories(&crate::Options::default()).keys(&site).await.is_ok() {
         return Ok(Successor::Node(context.node));
@@ -49,11 +49,7 @@ pub async fn find_successor(context: &BackupContext, job: &Job) -> Result<Succes
 /// # Errors
 /// Returns `cause` if no other node is eligible, leaving the job unchanged. Also fails if the cluster state is
 /// unavailable.
-pub async fn fail_over_commit(
-    context: &BackupContext,
-    job: &Job,
-    cause: CoordinatorError,
-) -> Result<(), CoordinatorError> {
+pub async fn fail_over_commit(context: &BackupContext, job: &Job, cause: CoordinatorError) -> Result<()> {
     let (site, others) = site_and_others(context, job).await?;
     let Successor::Node(successor) = first_of(others, |node| has_keys(context, node, &site)).await else {
         return Err(cause);
@@ -65,7 +61,7 @@ pub async fn fail_over_commit(
 
 /// Returns the job's site and the other nodes in ring order after this one, so that repeated failovers visit every
 /// node.
-async fn site_and_others(context: &BackupContext, job: &Job) -> Result<(Site, Vec<NodeId>), CoordinatorError> {
+async fn site_and_others(context: &BackupContext, job: &Job) -> Result<(Site, Vec<NodeId>)> {
     let state = context.state.clone();
     let site = job.site;
     let here = context.node;
@@ -106,7 +102,7 @@ async fn has_keys(context: &BackupContext, node: NodeId, site: &Site) -> Option<
 ///
 /// # Errors
 /// The job has finished or has a different coordinator by now, or the cluster is unavailable.
-pub async fn transfer(context: &BackupContext, job: &Job, successor: NodeId) -> Result<(), StateError> {
+async fn transfer(context: &BackupContext, job: &Job, successor: NodeId) -> Result<(), StateError> {
     let take = JobOperation::TakeOver { job: job.id, fence: job.fence, coordinator: successor };
     context.state.propose(take).await.map(drop)
 }
@@ -129,7 +125,7 @@ pub async fn fail_over_site(
     context: &BackupContext,
     job: &Job,
     cause: CoordinatorError,
-) -> Result<Option<CoordinatorError>, CoordinatorError> {
+) -> Result<Option<CoordinatorError>> {
     if !cause.is_site_problem() {
         return Ok(Some(cause));
     }
@@ -161,11 +157,7 @@ pub async fn fail_over_site(
 ///
 /// # Errors
 /// [`CoordinatorError::SiteUnusable`] with each node's reason, or the state cannot be read.
-pub async fn check_rejections(
-    context: &BackupContext,
-    job: &Job,
-    rejections: Vec<SiteProblem>,
-) -> Result<(), CoordinatorError> {
+pub async fn check_rejections(context: &BackupContext, job: &Job, rejections: Vec<SiteProblem>) -> Result<()> {
     let (site, others) = site_and_others(context, job).await?;
     let mut live = others.into_iter().filter(|node| context.peers.is_alive(*node)).chain([context.node]);
     if live.all(|node| rejections.iter().any(|rejection| rejection.node == node)) {
@@ -180,6 +172,52 @@ async fn probe_node(context: &BackupContext, node: NodeId, site: &Site) -> Resul
         return Ok(Some("no keys for the repository".to_owned()));
     }
     context.peers.site_problem(node, site.clone()).await
+}
+
+/// Transfers the job of an offline node, if a live one has the keys.
+pub async fn replace_coordinator(context: &BackupContext, job: &Job) -> Result<()> {
+    match find_successor(context, job).await? {
+        Successor::Node(successor) => {
+            transfer(context, job, successor).await?;
+            warn!(job = %job.id, lost = %job.coordinator, coordinator = %successor, "reassigned an offline node's job");
+        }
+        Successor::Offline | Successor::None => {
+            warn!(job = %job.id, lost = %job.coordinator, "coordinator is offline, and no live node has the keys");
+        }
+    }
+    Ok(())
+}
+
+/// Transfers a job for which this node has no keys. If no node can take it yet, the runner retries after a pause.
+pub async fn transfer_without_keys(context: &BackupContext, job: &Job) -> Result<()> {
+    match find_successor(context, job).await? {
+        // The keys have arrived in the meantime.
+        Successor::Node(successor) if successor == context.node => {}
+        Successor::Node(successor) => {
+            transfer(context, job, successor).await?;
+            info!(job = %job.id, coordinator = %successor, "no keys for the job; transferred it");
+        }
+        Successor::Offline => warn!(job = %job.id, "waiting for a node that has the repository's keys"),
+        Successor::None => {
+            handle_start_failure(context, job, CoordinatorError::NoKeysAnywhere { site: job.site }).await?
+        }
+    }
+    Ok(())
+}
+
+/// Handles a coordinator that could not start. Fails the job, unless the cluster is unavailable, the commit is prepared
+/// (and so must complete, docs/protocols/protection-repository.md#commit-protocol), or another node can use the site.
+pub async fn handle_start_failure(context: &BackupContext, job: &Job, error: CoordinatorError) -> Result<()> {
+    if error.is_cluster_unavailable() {
+        return Err(error);
+    }
+    if matches!(job.phase, JobPhase::Committing(_)) {
+        return fail_over_commit(context, job, error).await;
+    }
+    let Some(error) = fail_over_site(context, job, error).await? else { return Ok(()) };
+    let fail = JobOperation::Fail { job: job.id, fence: job.fence, reason: error.to_string() };
+    context.state.propose(fail).await?;
+    Err(error)
 }
 
 #[cfg(test)]

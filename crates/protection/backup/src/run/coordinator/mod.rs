@@ -13,6 +13,7 @@
 //! uploads a prepared commit byte for byte. A permanent error fails the job only before `PrepareCommit`; after that,
 //! the job moves between nodes until one succeeds.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -22,12 +23,14 @@ use repo::{Writer, WriterKeys};
 use site::Site;
 use tracing::{error, info};
 use types::encoding::Feature;
-use types::{Job, JobId, JobOperation, JobPhase, ObjectReport, Outcome, PolicyTarget, Shrinkage};
+use types::{
+    FileKind, Job, JobId, JobOperation, JobPhase, JobTotals, Lin, ObjectReport, Outcome, PolicyTarget, Shrinkage,
+};
 
-use crate::plan::{PlanError, Planner, UnitSpool};
+use crate::plan::{PlanError, Planner, UnitSpool, path_of, resolve_roots};
 use crate::sites::{OpenRepository, Repositories, SiteSpace};
-use crate::{BackupContext, Options};
-use failover::check_rejections;
+use crate::{BackupContext, Maintainer, Options};
+use failover::{check_rejections, fail_over_commit, fail_over_site};
 
 mod checkpoint;
 mod commit;
@@ -35,12 +38,11 @@ mod dispatcher;
 mod error;
 mod failover;
 mod forecast;
-mod omissions;
 mod preflight;
 
 pub use dispatcher::{Dispatcher, Dispatchers};
-pub use error::CoordinatorError;
-pub use failover::{Successor, fail_over_commit, fail_over_site, find_successor, transfer};
+pub use error::{CoordinatorError, Result};
+pub use failover::{handle_start_failure, replace_coordinator, transfer_without_keys};
 
 /// Interval between checks for lost workers.
 const TICK: Duration = Duration::from_secs(1);
@@ -68,17 +70,12 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    /// Creates the coordinator. `sequence` numbers the objects that this process writes.
+    /// Creates the coordinator.
     ///
     /// # Errors
     /// The job's records cannot be read, the site is unusable, or the keystore lacks the repository's keys.
-    pub async fn new(
-        context: BackupContext,
-        options: Options,
-        dispatchers: Dispatchers,
-        job: &Job,
-        sequence: Arc<AtomicU64>,
-    ) -> Result<Self, CoordinatorError> {
+    pub async fn new(maintainer: Maintainer, dispatchers: Dispatchers, job: &Job) -> Result<Self> {
+        let Maintainer { context, options, sequence, .. } = maintainer;
         let (policy, record) = super::policy_and_site(&context, job).await?;
         let has_spare_site = policy.spec.sites.len() > policy.spec.required_copies();
         let patience = if has_spare_site { options.impatient() } else { options };
@@ -100,7 +97,7 @@ impl Coordinator {
     ///
     /// # Errors
     /// The cluster state stayed unavailable through all retries. The job is left unchanged.
-    pub async fn run(&self, mut job: Job) -> Result<(), CoordinatorError> {
+    pub async fn run(&self, mut job: Job) -> Result<()> {
         loop {
             let operation = match &job.phase {
                 JobPhase::Packing => self.pack(&job).await,
@@ -121,7 +118,7 @@ impl Coordinator {
 
     /// Handles a failed phase: resumes if the job has advanced, fails over if another node can help, and otherwise
     /// fails the job. Returns `None` if this coordinator should stop.
-    async fn handle_failure(&self, job: &Job, cause: CoordinatorError) -> Result<Option<Job>, CoordinatorError> {
+    async fn handle_failure(&self, job: &Job, cause: CoordinatorError) -> Result<Option<Job>> {
         let now = self.now(job.id).await?;
         if now.fence != job.fence {
             return Ok(None);
@@ -145,7 +142,7 @@ impl Coordinator {
         self.propose(job, JobOperation::Fail { job: job.id, fence: job.fence, reason }).await.map(Some)
     }
 
-    async fn pack(&self, job: &Job) -> Result<Job, CoordinatorError> {
+    async fn pack(&self, job: &Job) -> Result<Job> {
         Box::pin(self.check_independence(job)).await?;
         let (warnings, unlocked) = futures::join!(Box::pin(self.preflight(job)), Box::pin(self.detect_object_lock()));
         let warnings = unlocked.into_iter().chain(warnings?);
@@ -177,13 +174,35 @@ impl Coordinator {
         self.propose(job, JobOperation::Seal { job: job.id, fence: job.fence }).await
     }
 
+    /// Adds unreadable files and roots that are symbolic links to the final totals of a job.
+    async fn with_omissions(&self, job: &Job, mut totals: JobTotals) -> Result<JobTotals> {
+        // Read from the replicated reports, which include those that earlier coordinators received.
+        let extents: BTreeSet<_> = self.reported(job).await?.into_iter().flat_map(|object| object.unreadable).collect();
+        totals.unreadable = extents.into_iter().collect();
+        let files = unreadable_files(&totals);
+        totals.files_unreadable = files.len() as u64;
+        if totals.unreadable.len() > UNREADABLE_MAX {
+            return Err(CoordinatorError::TooMuchUnreadable { files: files.len(), extents: totals.unreadable.len() });
+        }
+        let view = self.context.state.latest().await?;
+        let job = job.clone();
+        runtime::blocking(move || {
+            let view = view.at(job.snapshot)?;
+            for (path, root) in job.definition.paths.iter().zip(resolve_roots(&view, &job.definition.paths)?) {
+                if view.attributes(root.lin)?.kind == FileKind::Symlink {
+                    totals.warn(format!("{path} is a symbolic link: the link is backed up, not its target"));
+                }
+            }
+            for lin in files.into_iter().take(JobTotals::WARNINGS_MAX) {
+                totals.warn(format!("cannot read {}: no intact replica is reachable", path_of(&view, lin)?));
+            }
+            Ok(totals)
+        })
+        .await
+    }
+
     /// Plans on a blocking thread. Returns the spool, which must outlive the dispatcher's reads.
-    async fn plan(
-        &self,
-        job: &Job,
-        dispatcher: Arc<Dispatcher>,
-        mut spool: UnitSpool,
-    ) -> Result<UnitSpool, CoordinatorError> {
+    async fn plan(&self, job: &Job, dispatcher: Arc<Dispatcher>, mut spool: UnitSpool) -> Result<UnitSpool> {
         let stop = CancelOnDrop::default();
         let stopped = stop.0.clone();
         let view = self.context.state.latest().await?;
@@ -210,7 +229,7 @@ impl Coordinator {
 
     /// Waits for all units, requeuing those of lost workers and recording progress. Rechecks the site after each worker
     /// failure, because a job whose workers cannot open it would otherwise wait forever.
-    async fn supervise(&self, job: &Job, dispatcher: &Dispatcher) -> Result<(), CoordinatorError> {
+    async fn supervise(&self, job: &Job, dispatcher: &Dispatcher) -> Result<()> {
         let mut tick = self.context.clock.interval(TICK);
         let mut recorded = (self.context.clock.now(), dispatcher.totals());
         let mut failures = 0;
@@ -252,7 +271,7 @@ impl Coordinator {
         Ok(())
     }
 
-    async fn coalesce(&self, job: &Job) -> Result<Job, CoordinatorError> {
+    async fn coalesce(&self, job: &Job) -> Result<Job> {
         let mut reported = self.reported(job).await?;
         reported.retain(|object| super::is_of_epoch(object, job.epoch));
         let coalesced = self.merge(job, &reported).await?;
@@ -264,44 +283,36 @@ impl Coordinator {
     }
 
     /// Reads all object reports recorded for the job.
-    async fn reported(&self, job: &Job) -> Result<Vec<ObjectReport>, CoordinatorError> {
+    async fn reported(&self, job: &Job) -> Result<Vec<ObjectReport>> {
         let view = self.context.state.latest().await?;
         let Job { id, epoch, .. } = *job;
         Ok(runtime::blocking(move || super::reported(&view, id, epoch)).await?)
     }
 
     /// Proposes a job operation with retries, which is safe because all of them are idempotent.
-    async fn propose(&self, job: &Job, operation: JobOperation) -> Result<Job, CoordinatorError> {
+    async fn propose(&self, job: &Job, operation: JobOperation) -> Result<Job> {
         let retry = self.options.retry(&self.context.clock);
         let propose = || self.context.state.propose(operation.clone());
-        let outcome = retry.run("propose a job operation", control::StateError::kind, propose).await?;
-        match outcome {
+        match retry.run("propose a job operation", control::StateError::kind, propose).await? {
             Outcome::Job(job) => Ok(job),
             _ => self.now(job.id).await,
         }
     }
 
     /// Reads the job's current record.
-    async fn now(&self, id: JobId) -> Result<Job, CoordinatorError> {
+    async fn now(&self, id: JobId) -> Result<Job> {
         let view = self.context.state.latest().await?;
         runtime::blocking(move || Ok(view.job(id)?)).await
     }
 
     fn writer(&self, job: &Job) -> Writer {
-        Writer {
-            generation: self.record.generation,
-            epoch: job.epoch,
-            fence: job.fence,
-            node: self.context.node,
-            incarnation: self.context.incarnation,
-            sequence: self.sequence.fetch_add(1, Ordering::Relaxed),
-        }
+        self.context.writer(&self.record, job.epoch, job.fence, self.sequence.fetch_add(1, Ordering::Relaxed))
     }
 }
 
 /// Fails the job if the set unexpectedly lost most of its inodes since the last backup
 /// (docs/protocols/protection-backups.md#set-membership).
-fn check_size(job: &Job, policy: &PolicyTarget, now: u64, options: &Options) -> Result<(), CoordinatorError> {
+fn check_size(job: &Job, policy: &PolicyTarget, now: u64, options: &Options) -> Result<()> {
     let before = policy.target.base_lins;
     let lost = u128::from(before.saturating_sub(now)) * 100;
     let is_excessive = lost > u128::from(before) * u128::from(options.shrunk_percent_max);
@@ -311,4 +322,12 @@ fn check_size(job: &Job, policy: &PolicyTarget, now: u64, options: &Options) -> 
         return Ok(());
     }
     Err(CoordinatorError::Shrunk { policy: policy.spec.name.clone(), before, now })
+}
+
+/// Maximum unreadable extents in a partial backup. The list goes through Raft and takes about 1 MiB.
+const UNREADABLE_MAX: usize = 100_000;
+
+/// Returns the files that have unreadable extents.
+fn unreadable_files(totals: &JobTotals) -> BTreeSet<Lin> {
+    totals.unreadable.iter().map(|(lin, _)| *lin).collect()
 }

@@ -4,7 +4,7 @@ use repo::mirror::Damage;
 use repo::{Preflight, Repository};
 use types::{Job, JobPhase, TargetId};
 
-use super::{Coordinator, CoordinatorError};
+use super::{Coordinator, CoordinatorError, Result};
 use crate::sites::{SiteHistory, Verification, is_in_cluster};
 
 /// A manifest lists every retained backup, in about 400 bytes each, and holds at most 64 MiB.
@@ -13,7 +13,7 @@ const BACKUPS_WARNING: usize = 100_000;
 impl Coordinator {
     /// Refuses a site whose storage system holds the original, or the copy of an earlier job of this run
     /// (docs/protocols/protection-backups.md#independent-copies).
-    pub(super) async fn check_independence(&self, job: &Job) -> Result<(), CoordinatorError> {
+    pub(super) async fn check_independence(&self, job: &Job) -> Result<()> {
         let view = self.context.state.latest().await?;
         let own = job.clone();
         let record = self.record.clone();
@@ -43,7 +43,7 @@ impl Coordinator {
     }
 
     /// Fails if the new backup could not be restored. Otherwise returns warnings, the most serious first.
-    pub(super) async fn preflight(&self, job: &Job) -> Result<Vec<String>, CoordinatorError> {
+    pub(super) async fn preflight(&self, job: &Job) -> Result<Vec<String>> {
         // First, because the verification rewrites missing copies.
         repo::check_owner(&self.site, self.record.repository, self.record.generation).await?;
         let head = self.site_record().await?.state.head;
@@ -60,11 +60,8 @@ impl Coordinator {
             return Err(CoordinatorError::LostRun { run, policy: policy.clone() });
         }
         // A full backup starts a new set, and needs no earlier object.
-        let lost = if job.set == self.policy.target.set {
-            Box::pin(self.check_lost_objects(job, &found)).await?
-        } else {
-            None
-        };
+        let is_incremental = job.set == self.policy.target.set;
+        let lost = if is_incremental { Box::pin(self.check_lost_objects(job, &found)).await? } else { None };
         found.damage.sort_by_key(|damage| (damage.has_intact_copy, damage.is_repaired));
         let backups = found.inventory.backups().len();
         let size = (backups >= BACKUPS_WARNING).then(|| {
@@ -76,9 +73,8 @@ impl Coordinator {
     /// Fails if the base needs lost objects that a verification may yet heal, and has one scheduled
     /// (docs/protocols/protection-repository.md#deduplication). Other losses are a warning, because failing would only
     /// keep new data from being backed up.
-    async fn check_lost_objects(&self, job: &Job, found: &Preflight) -> Result<Option<String>, CoordinatorError> {
-        let site = self.record.clone();
-        let record = self.context.state.read(move |view| Verification::of(&view, &site)).await?;
+    async fn check_lost_objects(&self, job: &Job, found: &Preflight) -> Result<Option<String>> {
+        let record = Verification::read(&*self.context.state, &self.record).await?;
         let lost = match record.suspected {
             Some(_) => &found.lost_objects | &record.lost,
             None => &found.lost_objects - &record.lost,

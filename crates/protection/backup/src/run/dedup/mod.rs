@@ -11,24 +11,24 @@
 //! Deduplication is only an optimization: after any failure other than an outage, the data is uploaded again.
 
 mod cache;
-mod file;
-mod resumed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use control::StateError;
-use repo::{BlockRow, Inventory, KeyedDigest, ObjectNumber, RepoError, Repository, WriterKeys};
-use site::Site;
-use types::{ErrorKind, Job, RepositoryId, SiteId};
+use repo::{
+    BlockRow, CoalesceContext, Inventory, KeyedDigest, ObjectNumber, RepoError, Repository, Resumable, Writer,
+    WriterKeys,
+};
+use types::{ErrorKind, Job, RepositoryId};
 
-pub use self::cache::IndexCache;
-pub use self::file::IndexFile;
-pub use self::resumed::ResumedBlocks;
-use super::worker::WorkerError;
+use self::cache::IndexWriter;
+pub use self::cache::{IndexCache, IndexFile};
+use super::worker::{Result, WorkerError};
 use crate::BackupContext;
 use crate::plan::Piece;
-use crate::sites::{SiteHead, Verification};
+use crate::run::resumable;
+use crate::sites::{OpenRepository, SiteHead, Verification};
 
 /// Up to this many bytes of inline data are cheaper to upload than the index is to bring up to date.
 const INLINE_LENGTH_MIN: usize = 256 << 10;
@@ -39,9 +39,7 @@ const OBJECTS_MAX: usize = 1 << 16;
 pub struct Deduplicator {
     context: BackupContext,
     cache: IndexCache,
-    site_id: SiteId,
-    site: Site,
-    keys: WriterKeys,
+    repository: OpenRepository,
     index: IndexState,
 }
 
@@ -64,15 +62,15 @@ struct Index {
 
 impl Deduplicator {
     /// Creates a deduplicator, which does no I/O until it is given data.
-    pub const fn new(context: BackupContext, cache: IndexCache, job: &Job, site: Site, keys: WriterKeys) -> Self {
-        Self { context, cache, site_id: job.site, site, keys, index: IndexState::Unopened(0) }
+    pub const fn new(context: BackupContext, cache: IndexCache, repository: OpenRepository) -> Self {
+        Self { context, cache, repository, index: IndexState::Unopened(0) }
     }
 
     /// Returns, for each piece, a block in the repository that holds its data.
     ///
     /// # Errors
     /// The site is unreachable.
-    pub async fn find(&mut self, pieces: Vec<Option<Piece>>) -> Result<Vec<Option<BlockRow>>, WorkerError> {
+    pub async fn find(&mut self, pieces: Vec<Option<Piece>>) -> Result<Vec<Option<BlockRow>>> {
         let nothing = vec![None; pieces.len()];
         match self.try_find(pieces).await {
             Ok(found) => Ok(found.unwrap_or(nothing)),
@@ -80,14 +78,14 @@ impl Deduplicator {
                 Err(error.into())
             }
             Err(error) => {
-                tracing::warn!(site = %self.site_id, %error, "continuing without deduplication");
+                tracing::warn!(site = %self.repository.record.id, %error, "continuing without deduplication");
                 self.index = IndexState::Unavailable;
                 Ok(nothing)
             }
         }
     }
 
-    async fn try_find(&mut self, pieces: Vec<Option<Piece>>) -> Result<Option<Vec<Option<BlockRow>>>, WorkerError> {
+    async fn try_find(&mut self, pieces: Vec<Option<Piece>>) -> Result<Option<Vec<Option<BlockRow>>>> {
         if let IndexState::Unopened(inline) = &mut self.index {
             for piece in pieces.iter().flatten() {
                 *inline += if let Piece::Tail(tail) = piece { tail.bytes.len() } else { INLINE_LENGTH_MIN };
@@ -101,7 +99,7 @@ impl Deduplicator {
             let wanted = pieces.iter().flatten().count();
             index.files = self.cache.update(index.repository, &index.inventory, wanted).await?.map(Into::into);
         }
-        let mut rows = index.look_up(self.keys.clone(), pieces).await?;
+        let mut rows = index.look_up(self.repository.keys.clone(), pieces).await?;
         for row in &mut rows {
             if let Some(object) = row.map(|row| row.location.object)
                 && !index.is_usable(object).await?
@@ -112,18 +110,18 @@ impl Deduplicator {
         Ok(Some(rows))
     }
 
-    async fn open(&self) -> Result<IndexState, WorkerError> {
-        let id = self.site_id;
+    async fn open(&self) -> Result<IndexState> {
+        let OpenRepository { site, keys, .. } = &self.repository;
+        let id = self.repository.record.id;
         let read = self.context.state.read(move |view| {
             let record = view.site(id)?;
             Ok::<_, StateError>((Verification::of(&view, &record)?.lost, record))
         });
         let (lost, record) = read.await?;
-        let site_head = SiteHead::new(&*self.context.state, &record, &self.site, &self.keys);
-        let Some(head) = site_head.read::<WorkerError>(record.state.head.as_ref()).await? else {
-            return Ok(IndexState::Unavailable);
-        };
-        let inventory = Inventory::at(Repository::with_keys(&self.site, record.repository, &self.keys), Some(head));
+        let site_head = SiteHead::new(&*self.context.state, &record, site, keys);
+        let head = site_head.read::<WorkerError>(record.state.head.as_ref()).await?;
+        let Some(head) = head else { return Ok(IndexState::Unavailable) };
+        let inventory = Inventory::at(Repository::with_keys(site, record.repository, keys), Some(head));
         let repository = record.repository;
         Ok(IndexState::Open(Box::new(Index { repository, inventory, files: None, lost, confirmed: BTreeMap::new() })))
     }
@@ -169,4 +167,55 @@ fn look_up(files: &[IndexFile], keys: &WriterKeys, piece: &Piece) -> Result<Opti
     let (digest, length) = identify(keys, piece);
     let found = files.iter().find_map(|file| file.find(&digest).transpose()).transpose()?;
     Ok(found.filter(|row| row.location.plain_length as usize == length))
+}
+
+/// Finds data in the objects of failed and cancelled jobs, and in those that a job itself has reported
+/// (docs/protocols/protection-repository.md#resumed-backups).
+///
+/// No table lists their blocks, so each worker reads their footers into an index file of its own. Unlike deduplication,
+/// this is not given up after an error: days of uploads may depend on it.
+pub struct ResumedBlocks {
+    objects: Resumable,
+    file: IndexFile,
+    keys: WriterKeys,
+}
+
+impl ResumedBlocks {
+    /// Builds the index. Returns `None` if there is nothing to resume from.
+    pub async fn load(context: &BackupContext, job: &Job, repository: &OpenRepository) -> Result<Option<Arc<Self>>> {
+        let OpenRepository { record, site, keys, .. } = repository;
+        let Some(objects) = resumable::<WorkerError>(context, job, None, site, keys).await? else { return Ok(None) };
+        let BackupContext { seed, files, .. } = context;
+        let dir = &context.dir.join(format!("resumed-{}", job.target()));
+        let resources = CoalesceContext { site, repository: record.repository, keys, seed, files, dir };
+        let file = Box::pin(index(resources, &objects)).await?;
+        Ok(file.map(|file| Arc::new(Self { objects, file, keys: keys.clone() })))
+    }
+
+    /// Returns a block that holds a piece's data, and the object that it is in. Blocks.
+    pub fn find(&self, piece: &Piece) -> Result<Option<(Writer, BlockRow)>, RepoError> {
+        let row = look_up(std::slice::from_ref(&self.file), &self.keys, piece)?;
+        Ok(row.and_then(|row| Some((self.objects.object(&row.location)?, row))))
+    }
+}
+
+async fn index(context: CoalesceContext<'_>, objects: &Resumable) -> Result<Option<IndexFile>, RepoError> {
+    let dir = context.dir.to_owned();
+    // A stopped worker may still be writing its file.
+    let path = dir.join(format!("{:016x}", u64::from_be_bytes(context.seed.bytes())));
+    let files = context.files.clone();
+    let cleared = dir.clone();
+    runtime::blocking(move || files.remove_dir_all(&cleared).and_then(|()| files.create_dirs(&cleared))).await?;
+    let spill = dir.join("sort");
+    let sorted = objects.blocks(CoalesceContext { dir: &spill, ..context }).await?;
+    let mut blocks = sorted.read().await?;
+    let mut file = IndexWriter::create(context.files, &path).await?;
+    while let Some((digest, location)) = blocks.next().await? {
+        file.push(BlockRow { digest, location }).await?;
+    }
+    let file = file.finish().await?;
+    // The open file stays readable.
+    let files = context.files.clone();
+    runtime::blocking(move || files.remove_dir_all(&dir)).await?;
+    Ok(file)
 }

@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use control::{StateError, optional};
 use types::{Epoch, ErrorKind, Fence, JobId, JobPhase, NodeId};
 
-use super::WorkerError;
+use super::Result;
 use crate::rpc::{PeerError, PullRequest, PullResponse, Report, Work, WorkerId};
 use crate::run::coordinator::Dispatchers;
 use crate::{BackupContext, Options};
@@ -29,7 +29,7 @@ pub struct CoordinatorClient {
 impl CoordinatorClient {
     /// Requests a unit and returns it with the coordinator's fencing token, or `None` once the job has stopped packing.
     /// `number` identifies the request across retries.
-    pub async fn pull(&self, number: u64) -> Result<Option<(Fence, PullResponse)>, WorkerError> {
+    pub async fn pull(&self, number: u64) -> Result<Option<(Fence, PullResponse)>> {
         let Self { job, worker, .. } = *self;
         let pull = |work: Box<dyn Work>, fence| async move {
             Ok((fence, work.pull(PullRequest { job, fence, worker, number }).await?))
@@ -38,14 +38,14 @@ impl CoordinatorClient {
     }
 
     /// Sends a report, retrying until it is recorded or the job has stopped packing.
-    pub async fn report(&self, report: Report) -> Result<(), WorkerError> {
+    pub async fn report(&self, report: Report) -> Result<()> {
         let report = &report;
         self.call(|work, fence| async move { work.report(Report { fence, ..report.clone() }).await }).await.map(drop)
     }
 
     /// Sends a request to the current coordinator, retrying transient errors. Returns `None` once the job has stopped
     /// packing.
-    async fn call<T, F>(&self, send: impl Fn(Box<dyn Work>, Fence) -> F) -> Result<Option<T>, WorkerError>
+    async fn call<T, F>(&self, send: impl Fn(Box<dyn Work>, Fence) -> F) -> Result<Option<T>>
     where
         F: Future<Output = Result<T, PeerError>>,
     {
@@ -67,7 +67,7 @@ impl CoordinatorClient {
     }
 
     /// Sends heartbeats until dropped.
-    pub async fn send_heartbeats(&self) -> Result<Infallible, WorkerError> {
+    pub async fn send_heartbeats(&self) -> Result<Infallible> {
         loop {
             self.context.clock.sleep(self.options.heartbeat_interval).await;
             self.report(self.empty_report()).await?;
@@ -83,43 +83,27 @@ impl CoordinatorClient {
     }
 
     /// Returns an empty report. The fencing token is filled in when it is sent.
-    pub const fn empty_report(&self) -> Report {
-        let Self { job, worker, .. } = *self;
-        Report {
-            job,
-            fence: Fence(0),
-            worker,
-            object: None,
-            units: Vec::new(),
-            lins: 0,
-            failure: None,
-            rejected: false,
-        }
+    pub fn empty_report(&self) -> Report {
+        Report { job: self.job, worker: self.worker, ..Report::default() }
     }
 
     async fn coordinator(&self) -> Result<Option<(NodeId, Fence)>, StateError> {
         let id = self.job;
         // A deleted job is finished, but a read error must propagate, or a report would be dropped.
         let job = self.context.state.read_local(move |view| optional(view.job(id))).await?;
-        Ok(job
-            .filter(|job| job.phase == JobPhase::Packing && job.epoch == self.epoch)
-            .map(|job| (job.coordinator, job.fence)))
+        let packing = job.filter(|job| job.phase == JobPhase::Packing && job.epoch == self.epoch);
+        Ok(packing.map(|job| (job.coordinator, job.fence)))
     }
 
     /// Pauses before a retry if the error is transient, and returns it otherwise.
-    async fn pause_if_transient(&self, error: PeerError) -> Result<(), WorkerError> {
+    async fn pause_if_transient(&self, error: PeerError) -> Result<()> {
+        use ErrorKind::{Conflict, Internal, NoSpace, NotLeader, Unavailable};
         tracing::debug!(job = %self.job, node = %error.node, error = %error, "request to the coordinator failed");
-        match error.kind {
-            // A connection that breaks mid-request surfaces as `Internal`.
-            ErrorKind::Unavailable
-            | ErrorKind::NotLeader
-            | ErrorKind::Conflict
-            | ErrorKind::NoSpace
-            | ErrorKind::Internal => {
-                self.context.clock.sleep(self.options.poll_for_work()).await;
-                Ok(())
-            }
-            _ => Err(error.into()),
+        // A connection that breaks mid-request surfaces as `Internal`.
+        if !matches!(error.kind, Unavailable | NotLeader | Conflict | NoSpace | Internal) {
+            return Err(error.into());
         }
+        self.context.clock.sleep(self.options.poll_for_work()).await;
+        Ok(())
     }
 }

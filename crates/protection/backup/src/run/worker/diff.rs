@@ -49,6 +49,9 @@ pub enum Difference {
     },
 }
 
+/// Differences that pass through a pipeline together.
+pub type Batch = Vec<Difference>;
+
 /// Compares inodes between a job's base and its snapshot. All calls block.
 pub struct Differ {
     now: Membership,
@@ -115,7 +118,20 @@ impl Differ {
         let size = now.as_ref().map_or(0, |member| member.record.size);
         let mut now = pieces(self.now.view(), now, item);
         let mut before = pieces(self.base.as_ref().unwrap_or(&self.now).view(), before, item);
-        content(lin, size, &mut before, &mut now, &self.retries, emit)?;
+        // Merge the old and new pieces by offset.
+        loop {
+            let next = now.peek()?.map(Piece::offset);
+            let is_removed = |old: &u64| next.is_none_or(|next| *old < next);
+            while let Some(offset) = before.peek()?.map(Piece::offset).filter(is_removed) {
+                before.take()?;
+                emit(Difference::PieceRemoved { lin, offset })?;
+            }
+            let Some(piece) = now.take()? else { break };
+            let old = if before.peek()?.map(Piece::offset) == next { before.take()? } else { None };
+            if old.as_ref() != Some(&piece) || self.retries.contains(&(lin, piece.offset())) {
+                emit(Difference::Piece { lin, size, piece })?;
+            }
+        }
         self.extents_read += before.rows_read() + now.rows_read();
         Ok(())
     }
@@ -183,27 +199,4 @@ fn member(set: &mut Membership, item: Item) -> Result<Option<Member>, Failure> {
 
 fn pieces(view: &View, member: Option<Member>, item: Item) -> Pieces {
     Pieces::of_content(view, item, member.map_or(StoredContent::Nothing, |member| member.content))
-}
-
-/// Merges the old and new pieces by offset.
-fn content<E: From<Failure>>(
-    lin: Lin,
-    size: u64,
-    before: &mut Pieces,
-    now: &mut Pieces,
-    retries: &HashSet<(Lin, u64)>,
-    emit: &mut impl FnMut(Difference) -> Result<(), E>,
-) -> Result<(), E> {
-    loop {
-        let next = now.peek()?.map(Piece::offset);
-        while let Some(offset) = before.peek()?.map(Piece::offset).filter(|&old| next.is_none_or(|next| old < next)) {
-            before.take()?;
-            emit(Difference::PieceRemoved { lin, offset })?;
-        }
-        let Some(piece) = now.take()? else { return Ok(()) };
-        let old = if before.peek()?.map(Piece::offset) == next { before.take()? } else { None };
-        if old.as_ref() != Some(&piece) || retries.contains(&(lin, piece.offset())) {
-            emit(Difference::Piece { lin, size, piece })?;
-        }
-    }
 }

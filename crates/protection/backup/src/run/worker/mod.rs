@@ -3,37 +3,47 @@
 //! A worker pulls a unit through its [`client`] and runs it through the [`pipeline`]: [`diff`] finds the changes,
 //! blocks that the repository lacks ([`dedup`](crate::run::dedup)) are read from the nearest replica and verified, and
 //! the [`packer`] seals them into upload objects, bundling small files.
-//! The [`uploader`] sends each full object, with its metadata tables in the footer, and reports it. A worker that fails
+//! The worker sends each full object, with its metadata tables in the footer, and reports it. A worker that fails
 //! or misses heartbeats loses its units to other workers.
 
 mod client;
 pub(crate) mod diff;
-mod error;
 pub(crate) mod packer;
 pub(crate) mod pipeline;
-pub(crate) mod shared_blocks;
-mod uploader;
 
 pub use client::CoordinatorClient;
-pub use error::WorkerError;
 
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use control::StateError;
+use futures::{StreamExt, TryStreamExt};
+use namespace::Failure;
 use parking_lot::Mutex;
-use repo::{MemberCodec, RepoError, Writer};
+use repo::names::Name;
+use repo::{MemberCodec, RepoError, SealedObject};
+use site::SiteError;
+use thiserror::Error;
 use tokio::sync::{OnceCell, mpsc};
-use types::{Fence, Incarnation, Job, PolicyTarget};
+use tokio_stream::wrappers::ReceiverStream;
+use types::{ErrorKind, Incarnation, Job, ObjectReport, PolicyTarget};
 
 use crate::plan::Membership;
-use crate::rpc::PullResponse;
+use crate::rpc::{PeerError, PullResponse, Report};
 use crate::run::dedup::{Deduplicator, IndexCache, ResumedBlocks};
-use crate::sites::OpenRepository;
+use crate::run::is_long;
+use crate::sites::{GrantedKey, OpenError, OpenRepository, TieringKey};
 use crate::{BackupContext, Options};
 use diff::Differ;
 use packer::{Packed, Packer};
-use shared_blocks::SharedBlocks;
+use pipeline::SharedBlocks;
+
+/// A result whose error is a [`WorkerError`], unless it names another.
+pub type Result<T, E = WorkerError> = std::result::Result<T, E>;
+
+/// Default uploads in flight: one is sent while the other awaits its response.
+const UPLOADS_DEFAULT: u32 = 2;
 
 /// One node's worker for one job.
 pub struct Worker {
@@ -64,7 +74,7 @@ impl Worker {
         job: Job,
         sequence: Arc<AtomicU64>,
         index: IndexCache,
-    ) -> Result<Self, WorkerError> {
+    ) -> Result<Self> {
         let (policy, site) = super::policy_and_site(&client.context, &job).await?;
         let repository = client.context.repositories(&client.options).open(&site).await?;
         runtime::blocking(move || Self::new(client, job, &policy, repository, sequence, index)).await
@@ -77,19 +87,18 @@ impl Worker {
         repository: OpenRepository,
         sequence: Arc<AtomicU64>,
         index: IndexCache,
-    ) -> Result<Self, WorkerError> {
+    ) -> Result<Self> {
         let CoordinatorClient { context, options, .. } = client.clone();
         let level = policy.spec.compression_level;
         let objects = options.objects.with_compression_level(level);
         let packer = Packer::new(&repository, job.set, job.epoch, objects, context.seed.clone(), sequence);
-        let OpenRepository { record: site_record, site, keys, .. } = repository.clone();
         let view = context.state.view()?;
         let (now, base) = Membership::of_job(&view, &job, policy)?;
         // A full backup, which starts a new set, depends on an earlier one only for blocks that have no other copy.
         let is_full = job.set != policy.target.next_set();
-        let deduplicator = (site_record.state.head.is_some()
+        let deduplicator = (repository.record.state.head.is_some()
             && (!is_full || view.tiered_usage().map_err(crate::PlanError::from)?.contains_key(&job.site)))
-        .then(|| Deduplicator::new(context.clone(), index, &job, site, keys).into());
+        .then(|| Deduplicator::new(context.clone(), index, repository.clone()).into());
         Ok(Self {
             context,
             options,
@@ -111,7 +120,7 @@ impl Worker {
     ///
     /// # Errors
     /// Packing, uploading or reporting failed. The coordinator requeues unreported units.
-    pub async fn run(self) -> Result<(), WorkerError> {
+    pub async fn run(self) -> Result<()> {
         let (sender, receiver) = mpsc::channel(1);
         let working = async { futures::try_join!(self.work(sender), self.upload_all(receiver)) };
         tokio::select! {
@@ -120,7 +129,7 @@ impl Worker {
         }
     }
 
-    async fn work(&self, sender: mpsc::Sender<Packed>) -> Result<(), WorkerError> {
+    async fn work(&self, sender: mpsc::Sender<Packed>) -> Result<()> {
         let mut packed = HashSet::new();
         let mut resumed = None;
         let mut processes = None;
@@ -136,7 +145,8 @@ impl Worker {
                     }
                     // A requeued unit may be reassigned to this worker. Packing it again would duplicate row keys.
                     if packed.insert(name.clone()) {
-                        self.pack_unit(unit, self.writer(fence), resumed.as_ref(), &sender).await?;
+                        let writer = self.context.writer(&self.repository.record, self.job.epoch, fence, 0);
+                        self.pack_unit(unit, writer, resumed.as_ref(), &sender).await?;
                     }
                     self.queue_upload(move |packer| packer.complete_unit(name), &sender).await?;
                 }
@@ -152,7 +162,7 @@ impl Worker {
     }
 
     /// Returns the incarnations of the live nodes, which are unique in the cluster.
-    fn live_processes(&self) -> Result<HashSet<Incarnation>, WorkerError> {
+    fn live_processes(&self) -> Result<HashSet<Incarnation>> {
         let nodes = self.context.state.peek(|view| view.nodes())?;
         Ok(nodes.iter().filter(|node| self.context.peers.is_alive(node.id)).map(|node| node.incarnation).collect())
     }
@@ -162,23 +172,112 @@ impl Worker {
         &self,
         take: impl FnOnce(&mut Packer) -> Result<Option<Packed>, RepoError> + Send + 'static,
         sender: &mpsc::Sender<Packed>,
-    ) -> Result<(), WorkerError> {
+    ) -> Result<()> {
         let packer = Arc::clone(&self.packer);
-        let taken = runtime::blocking(move || take(&mut packer.lock())).await?;
-        match taken {
-            Some(packed) => sender.send(packed).await.map_err(|_| WorkerError::Stopped),
-            None => Ok(()),
-        }
+        let Some(packed) = runtime::blocking(move || take(&mut packer.lock())).await? else { return Ok(()) };
+        sender.send(packed).await.map_err(|_| WorkerError::Stopped)
     }
 
-    fn writer(&self, fence: Fence) -> Writer {
-        Writer {
-            generation: self.repository.record.generation,
-            epoch: self.job.epoch,
-            fence,
+    /// Uploads objects until the channel closes. Reports them in packing order, because a unit is complete only when all of
+    /// its objects are durable.
+    async fn upload_all(&self, packed: mpsc::Receiver<Packed>) -> Result<()> {
+        let uploads = self.repository.record.settings.upload_concurrency.unwrap_or(UPLOADS_DEFAULT) as usize;
+        let mut reports = ReceiverStream::new(packed).map(|packed| self.upload(packed)).buffered(uploads);
+        while let Some(report) = reports.try_next().await? {
+            let units = report.units.len() + report.object.as_ref().map_or(0, |object| object.units.len());
+            self.context.metrics.units.inc_by(units as u64);
+            self.client.report(report).await?;
+        }
+        Ok(())
+    }
+
+    /// Lets the nodes read an object that they are to tier to (docs/protocols/protection-backups.md#tiering-keys).
+    async fn grant_key(&self, object: &SealedObject) -> Result<()> {
+        let context = &self.context;
+        let repository = self.repository.record.repository;
+        let Some(key) = context.state.read(move |view| TieringKey::of(&view, repository)).await? else { return Ok(()) };
+        Ok(GrantedKey::store(&*context.state, repository, &[object.wrap_key(&key.public, &context.seed)?]).await?)
+    }
+
+    /// Copies the footer of an object that may be archived before the merge (docs/protocols/protection-repository.md#checkpoints).
+    async fn copy_footer(&self, object: &SealedObject) -> Result<()> {
+        let site = &self.repository.site;
+        let probe = || async { matches!(site.get_range(&object.name, 0..1).await, Err(SiteError::Archived { .. })) };
+        if is_long(&self.context, &self.options, &self.job).await?
+            || (!site.url().starts_with("file:") && *self.archives_at_once.get_or_init(probe).await)
+        {
+            site.put_same(&Name::Footer(object.writer).to_string(), object.bytes.slice(object.footer_offset..)).await?;
+        }
+        Ok(())
+    }
+
+    async fn upload(&self, packed: Packed) -> Result<Report> {
+        let Packed { object, units, lins, unreadable } = packed;
+        let report = Report { units, lins, ..self.client.empty_report() };
+        let Some(object) = object else { return Ok(report) };
+        self.repository.site.put_same(&object.name, object.bytes.clone()).await?;
+        Box::pin(self.copy_footer(&object)).await?;
+        if self.tiers {
+            Box::pin(self.grant_key(&object)).await?;
+        }
+        let metrics = &self.context.metrics;
+        metrics.objects.inc();
+        metrics.uploaded_bytes.inc_by(object.bytes.len() as u64);
+        metrics.entries.inc_by(lins);
+        let object = ObjectReport {
+            name: object.name,
+            size: object.bytes.len() as u64,
+            hash: object.hash,
             node: self.client.worker.node,
-            incarnation: self.client.worker.incarnation,
-            sequence: 0,
+            bytes_plain: object.bytes_plain,
+            units: report.units.iter().map(ToString::to_string).collect(),
+            unreadable,
+        };
+        Ok(Report { object: Some(object), units: Vec::new(), ..report })
+    }
+}
+
+/// An error that stops a worker before its job finishes.
+#[derive(Debug, Error)]
+pub enum WorkerError {
+    /// The tree cannot be read.
+    #[error("cannot read the tree: {0}")]
+    Tree(#[from] Failure),
+    /// The state cannot be read.
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// The backup set cannot be evaluated.
+    #[error(transparent)]
+    Set(#[from] crate::PlanError),
+    /// Packing failed.
+    #[error(transparent)]
+    Pack(#[from] RepoError),
+    /// A request to the site failed.
+    #[error(transparent)]
+    Site(#[from] SiteError),
+    /// The site is unreachable or holds a different repository.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The coordinator permanently rejected a request.
+    #[error(transparent)]
+    Coordinator(#[from] PeerError),
+    /// Another pipeline stage stopped first.
+    #[error("the worker was stopped")]
+    Stopped,
+}
+
+impl WorkerError {
+    /// Returns whether the site permanently rejected an upload.
+    pub(crate) fn is_rejection(&self) -> bool {
+        self.refusal().is_some()
+            || matches!(self, Self::Site(SiteError::Request { kind, .. }) if *kind != ErrorKind::Unavailable)
+    }
+
+    /// Returns the site's error, if it refused a write for lack of space.
+    pub(crate) const fn refusal(&self) -> Option<&SiteError> {
+        match self {
+            Self::Site(error) if error.is_full() => Some(error),
+            _ => None,
         }
     }
 }

@@ -47,7 +47,7 @@ pub struct Loaded {
 }
 
 /// Output that is ready to upload and report.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Packed {
     /// The object, or `None` if the units contained no changes.
     pub object: Option<SealedObject>,
@@ -71,9 +71,8 @@ pub struct Packer {
     open: Option<ObjectWriter>,
     placed: Vec<(BlockIdentity, Location)>,
     block_cache: HashMap<BlockIdentity, (Writer, Location)>,
-    units: Vec<UnitName>,
-    lins: u64,
-    unreadable: Vec<(Lin, u64)>,
+    /// The next output, whose object is still `open`.
+    pending: Packed,
 }
 
 impl Packer {
@@ -97,20 +96,17 @@ impl Packer {
             open: None,
             placed: Vec::new(),
             block_cache: HashMap::new(),
-            units: Vec::new(),
-            lins: 0,
-            unreadable: Vec::new(),
+            pending: Packed::default(),
         }
     }
 
     /// Packs a difference. `writer` names the new object if none is open.
     pub fn add(&mut self, loaded: Loaded, writer: Writer) -> Result<(), RepoError> {
-        let set = self.set;
-        let from = self.epoch;
+        let Self { set, epoch: from, .. } = *self;
         let seq = ObjectNumber::OWN;
         match loaded.difference {
             Difference::Inode { lin, record } => {
-                self.lins += 1;
+                self.pending.lins += 1;
                 self.open(writer)?.add_inode(InodeRow { set, lin, from, seq, inode: record });
             }
             Difference::Entry { parent, name, record } => {
@@ -135,7 +131,7 @@ impl Packer {
                 };
                 if record.is_none() {
                     // The row becomes a tombstone, so that no older extent shows through.
-                    self.unreadable.push((lin, offset));
+                    self.pending.unreadable.push((lin, offset));
                 }
                 self.open(writer)?.add_extent(ExtentRow { set, lin, offset, from, seq, extent: record });
             }
@@ -145,14 +141,14 @@ impl Packer {
 
     /// Marks a unit as fully packed, and returns the pending output if its report is full.
     pub fn complete_unit(&mut self, unit: UnitName) -> Result<Option<Packed>, RepoError> {
-        self.units.push(unit);
+        self.pending.units.push(unit);
         self.take_full(usize::MAX)
     }
 
     /// Returns the pending output if the object or its report is full, or the object has reached `length_max` bytes.
     pub fn take_full(&mut self, length_max: usize) -> Result<Option<Packed>, RepoError> {
         let full = self.open.as_ref().is_some_and(|open| open.is_full() || open.length() >= length_max)
-            || self.units.len() + self.unreadable.len() >= REPORTED_MAX;
+            || self.pending.units.len() + self.pending.unreadable.len() >= REPORTED_MAX;
         if full { self.take() } else { Ok(None) }
     }
 
@@ -162,10 +158,8 @@ impl Packer {
         if let Some(object) = &object {
             self.cache_blocks(object);
         }
-        let units = std::mem::take(&mut self.units);
-        let lins = std::mem::take(&mut self.lins);
-        let has_output = object.is_some() || !units.is_empty();
-        Ok(has_output.then_some(Packed { object, units, lins, unreadable: std::mem::take(&mut self.unreadable) }))
+        let packed = Packed { object, ..std::mem::take(&mut self.pending) };
+        Ok((packed.object.is_some() || !packed.units.is_empty()).then_some(packed))
     }
 
     fn open(&mut self, writer: Writer) -> Result<&mut ObjectWriter, RepoError> {

@@ -6,14 +6,16 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
-use repo::{RepoError, Writer};
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
+use repo::{MemberCodec, Writer};
 use site::Retry;
-use tokio::sync::mpsc;
-use types::{ErrorKind, Extent, Lin};
+use tokio::sync::mpsc::{self, Receiver, Sender};
+use types::{Digest, ErrorKind, Extent, Lin};
 
-use super::diff::{Differ, Difference};
+use super::diff::{Batch, Differ, Difference};
 use super::packer::{Content, Loaded, Packed, Packer};
-use super::{Worker, WorkerError};
+use super::{Result, Worker, WorkerError};
 use crate::context::BlockReadError;
 use crate::plan::{Piece, Unit};
 use crate::run::dedup::ResumedBlocks;
@@ -34,8 +36,8 @@ impl Worker {
         unit: Unit,
         writer: Writer,
         resumed: Option<&Arc<ResumedBlocks>>,
-        sender: &mpsc::Sender<Packed>,
-    ) -> Result<(), WorkerError> {
+        sender: &Sender<Packed>,
+    ) -> Result<()> {
         let (found_sender, found) = runtime::producer_channel(BATCHES_WAITING);
         let (loaded_sender, loaded) = mpsc::channel(BATCHES_WAITING);
         let differ = Arc::clone(&self.differ);
@@ -51,23 +53,23 @@ impl Worker {
         // A stage stops when the next one fails, so report the error of the last failed stage.
         let (found, loaded, sealed) =
             futures::join!(find, self.load(found, resumed, loaded_sender), self.seal(loaded, writer, sender));
-        sealed.and(ignore_stopped(loaded)).and(ignore_stopped(found))?;
-        Ok(())
+        sealed.and(ignore_stopped(loaded)).and(ignore_stopped(found))
     }
 
     async fn load(
         &self,
-        mut found: mpsc::Receiver<Vec<Difference>>,
+        mut found: Receiver<Batch>,
         resumed: Option<&Arc<ResumedBlocks>>,
-        sender: mpsc::Sender<Vec<Loaded>>,
-    ) -> Result<(), WorkerError> {
+        sender: Sender<Vec<Loaded>>,
+    ) -> Result<()> {
         while let Some(batch) = found.recv().await {
             let duplicates = self.find_duplicates(&batch).await?;
-            let mut batch: Vec<_> = batch.into_iter().zip(duplicates).collect();
+            let with_content = |(difference, content)| Loaded { difference, content };
+            let mut batch: Vec<_> = batch.into_iter().zip(duplicates).map(with_content).collect();
             if let Some(resumed) = resumed.cloned() {
                 batch = runtime::blocking(move || find_resumed(&resumed, batch)).await?;
             }
-            let reads = stream::iter(batch).map(|(difference, duplicate)| self.load_one(difference, duplicate));
+            let reads = stream::iter(batch).map(|loaded| self.load_one(loaded));
             let loaded = reads.buffered(self.options.reads_max).try_collect().await?;
             sender.send(loaded).await.map_err(|_| WorkerError::Stopped)?;
         }
@@ -75,7 +77,7 @@ impl Worker {
     }
 
     /// Returns, for each difference, the block in the repository that already holds its data.
-    async fn find_duplicates(&self, batch: &[Difference]) -> Result<Vec<Option<Content>>, WorkerError> {
+    async fn find_duplicates(&self, batch: &[Difference]) -> Result<Vec<Option<Content>>> {
         let Some(deduplicator) = &self.deduplicator else { return Ok(vec![None; batch.len()]) };
         let pieces = batch.iter().map(|difference| match difference {
             Difference::Piece { piece, .. } => Some(piece.clone()),
@@ -91,20 +93,17 @@ impl Worker {
         Ok(found.into_iter().map(|block| block.map(Content::Duplicate)).collect())
     }
 
-    async fn load_one(&self, difference: Difference, duplicate: Option<Content>) -> Result<Loaded, WorkerError> {
-        if let Some(Content::Duplicate(block) | Content::Resumed(_, block)) = &duplicate {
+    async fn load_one(&self, mut loaded: Loaded) -> Result<Loaded> {
+        if let Some(Content::Duplicate(block) | Content::Resumed(_, block)) = &loaded.content {
             self.context.metrics.deduplicated_bytes.inc_by(block.location.plain_length.into());
-            return Ok(Loaded { difference, content: duplicate });
+        } else if let Difference::Piece { lin, piece: Piece::Block(extent), .. } = &loaded.difference {
+            loaded.content = self.shared_blocks.load(extent, Box::pin(self.read_block(*lin, extent))).await?;
         }
-        let Difference::Piece { lin, piece: Piece::Block(extent), .. } = &difference else {
-            return Ok(Loaded { difference, content: None });
-        };
-        let content = self.shared_blocks.load(extent, Box::pin(self.read_block(*lin, extent))).await?;
-        Ok(Loaded { difference, content })
+        Ok(loaded)
     }
 
     /// Reads a block from any replica. `None` makes the backup partial.
-    async fn read_block(&self, lin: Lin, extent: &Extent) -> Result<Option<Bytes>, WorkerError> {
+    async fn read_block(&self, lin: Lin, extent: &Extent) -> Result<Option<Bytes>> {
         let times = if self.replicas_offline.load(Ordering::Relaxed) { 0 } else { READ_RETRIES };
         let retry = Retry::new(&self.context.clock, times, self.options.retry_first);
         let read = || self.context.blocks.read(extent);
@@ -122,12 +121,7 @@ impl Worker {
         Ok(None)
     }
 
-    async fn seal(
-        &self,
-        mut loaded: mpsc::Receiver<Vec<Loaded>>,
-        writer: Writer,
-        sender: &mpsc::Sender<Packed>,
-    ) -> Result<(), WorkerError> {
+    async fn seal(&self, mut loaded: Receiver<Vec<Loaded>>, writer: Writer, sender: &Sender<Packed>) -> Result<()> {
         while let Some(batch) = loaded.recv().await {
             let packer = Arc::clone(&self.packer);
             let length_max = self.context.object_length(self.job.site);
@@ -141,11 +135,8 @@ impl Worker {
 }
 
 /// Looks for the data that no backup has in the objects of earlier attempts. Blocks the calling thread.
-fn find_resumed(
-    resumed: &ResumedBlocks,
-    mut batch: Vec<(Difference, Option<Content>)>,
-) -> Result<Vec<(Difference, Option<Content>)>, RepoError> {
-    for (difference, content) in &mut batch {
+fn find_resumed(resumed: &ResumedBlocks, mut batch: Vec<Loaded>) -> Result<Vec<Loaded>> {
+    for Loaded { difference, content } in &mut batch {
         if let (Difference::Piece { piece, .. }, None) = (&*difference, &*content) {
             *content = resumed.find(piece)?.map(|(object, block)| Content::Resumed(object, block));
         }
@@ -158,7 +149,7 @@ fn find_resumed(
 /// (docs/protocols/protection-repository.md#deduplication).
 ///
 /// Returns the uncompressed data.
-pub(super) fn verify(extent: &Extent, stored: &Bytes) -> Option<Bytes> {
+fn verify(extent: &Extent, stored: &Bytes) -> Option<Bytes> {
     let reason = match block::decode_shared(stored, &extent.digest) {
         Ok(plain) if plain.len() == extent.block_length as usize => return Some(plain),
         Ok(plain) => format!("it has {} bytes instead of {}", plain.len(), extent.block_length),
@@ -169,11 +160,7 @@ pub(super) fn verify(extent: &Extent, stored: &Bytes) -> Option<Bytes> {
 }
 
 /// Computes a unit's differences and sends them in batches.
-pub(crate) fn find(
-    differ: &mut Differ,
-    unit: &Unit,
-    sender: &mpsc::Sender<Vec<Difference>>,
-) -> Result<(), WorkerError> {
+pub(crate) fn find(differ: &mut Differ, unit: &Unit, sender: &Sender<Batch>) -> Result<()> {
     let mut batch = Vec::new();
     let mut bytes = 0;
     differ.read_ahead(&unit.items);
@@ -199,12 +186,7 @@ pub(crate) fn find(
 }
 
 /// Packs a batch, and returns the objects that it filled.
-fn seal(
-    packer: &Mutex<Packer>,
-    batch: Vec<Loaded>,
-    writer: Writer,
-    length_max: usize,
-) -> Result<Vec<Packed>, RepoError> {
+fn seal(packer: &Mutex<Packer>, batch: Vec<Loaded>, writer: Writer, length_max: usize) -> Result<Vec<Packed>> {
     let mut packer = packer.lock();
     let mut full = Vec::new();
     for loaded in batch {
@@ -215,11 +197,8 @@ fn seal(
 }
 
 /// Discards the error of a stage that merely stopped because another failed.
-fn ignore_stopped(result: Result<(), WorkerError>) -> Result<(), WorkerError> {
-    match result {
-        Err(WorkerError::Stopped) => Ok(()),
-        other => other,
-    }
+fn ignore_stopped(result: Result<()>) -> Result<()> {
+    if matches!(result, Err(WorkerError::Stopped)) { Ok(()) } else { result }
 }
 
 /// Discards the pieces that are not known to be tiered to `site`. Blocks the calling thread.
@@ -230,6 +209,70 @@ fn only_tiered(state: &dyn control::State, site: types::SiteId, pieces: Vec<Opti
         Some(view.as_ref()?.block_location(extent.block).ok()??.cloud()?.site)
     };
     pieces.into_iter().map(|piece| piece.filter(|piece| site_of(piece) == Some(site))).collect()
+}
+
+const SHARED_BYTES_MAX: u64 = 64 << 20;
+/// Compressible blocks of up to this many bytes are always compressed again, together with their neighbours. Small files
+/// often resemble each other, so this saves the most space for the least CPU time.
+const SMALL_LENGTH_MAX: u32 = 32 << 10;
+
+/// A cache of the blocks that several extents share, by their verified digest and length.
+///
+/// After random writes, hundreds of extents may point into one packed or partly overwritten block. The packer stores the
+/// block once, and this cache keeps it from being read and hashed for each of them.
+pub struct SharedBlocks {
+    cache: Cache<(Digest, u32), Bytes, StoredLength>,
+    codec: MemberCodec,
+}
+
+#[derive(Clone)]
+struct StoredLength;
+
+impl Weighter<(Digest, u32), Bytes> for StoredLength {
+    fn weight(&self, _: &(Digest, u32), stored: &Bytes) -> u64 {
+        stored.len().max(4096) as u64
+    }
+}
+
+impl SharedBlocks {
+    /// Creates a cache that returns blocks in the encoding `codec`, except for small ones.
+    pub fn new(codec: MemberCodec) -> Self {
+        // One shard, so that the largest block fits however many cores there are.
+        let options =
+            OptionsBuilder::new().shards(1).estimated_items_capacity(256).weight_capacity(SHARED_BYTES_MAX).build();
+        let options = options.expect("the options are constants");
+        let cache =
+            Cache::with_options(options, StoredLength, DefaultHashBuilder::default(), DefaultLifecycle::default());
+        Self { cache, codec }
+    }
+
+    /// Returns an extent's verified block, or `None` if it is unreadable or corrupt. Awaits `read` unless it is cached.
+    pub async fn load<E>(
+        &self,
+        extent: &Extent,
+        read: impl Future<Output = Result<Option<Bytes>, E>>,
+    ) -> Result<Option<Content>, E> {
+        let mut vacancy = None;
+        if extent.length < extent.block_length {
+            match self.cache.get_value_or_guard_async(&(extent.digest, extent.block_length)).await {
+                Ok(bytes) => return Ok(Some(Content::Verified(self.codec, bytes))),
+                Err(guard) => vacancy = Some(guard),
+            }
+        }
+        let Some(stored) = read.await? else { return Ok(None) };
+        let extent = extent.clone();
+        let is_small = vacancy.is_none() && extent.block_length <= SMALL_LENGTH_MAX;
+        let is_compressible = stored.len() < extent.block_length as usize / 4 * 3;
+        let codec = if is_small && is_compressible { MemberCodec::Plain } else { self.codec };
+        let verified = runtime::blocking(move || {
+            verify(&extent, &stored).map(|plain| if codec == MemberCodec::Plain { plain } else { stored })
+        });
+        let Some(bytes) = verified.await else { return Ok(None) };
+        if let Some(vacancy) = vacancy {
+            let _removed = vacancy.insert(bytes.clone());
+        }
+        Ok(Some(Content::Verified(codec, bytes)))
+    }
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use types::{
 use super::{Maintainer, MaintenanceError, Result, open_jobs_at};
 use crate::BackupContext;
 use crate::sites::history::{Change, apply_soft_delete};
-use crate::sites::{OpenRepository, SiteHead, SiteHistory, SiteSpace, revert};
+use crate::sites::{OpenRepository, SiteHead, SiteHistory, SiteSpace, revert, unfinished};
 
 /// How long to wait for another operation. It covers the release of a crashed node's lock, but not a large prune.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,7 +40,7 @@ pub struct Claim {
 
 /// A site that one operation has opened.
 pub struct ClaimedSite {
-    maintainer: Maintainer,
+    pub maintainer: Maintainer,
     pub record: types::Site,
     pub site: Site,
     pub keys: WriterKeys,
@@ -96,16 +96,11 @@ impl Maintainer {
 
     /// Writes a commit that leaves the backups as they are.
     pub(crate) async fn commit_unchanged(&self, site: SiteId, kind: CommitKind) -> Result<()> {
-        self.commit_change(site, kind, &|_, _| Ok(())).await
+        self.commit_with(site, kind, &|_, _| Ok(())).await
     }
 
     /// Takes the site's lock for one commit.
-    pub(crate) async fn commit_change(
-        &self,
-        site: SiteId,
-        kind: CommitKind,
-        change: &ManifestChange<'_>,
-    ) -> Result<()> {
+    pub(crate) async fn commit_with(&self, site: SiteId, kind: CommitKind, change: &ManifestChange<'_>) -> Result<()> {
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
         let result = Box::pin(lock.commit(kind, change)).await;
@@ -180,8 +175,7 @@ impl ClaimedSite {
     /// (docs/protocols/protection-repository.md#repository-owner).
     pub async fn head(&self) -> Result<(Option<Head>, Vec<PolicyTarget>)> {
         self.check_owner().await?;
-        let id = self.record.id;
-        let repository = self.record.repository;
+        let types::Site { id, repository, .. } = self.record;
         let read = move |view: View| Ok::<_, StateError>((view.site(id)?.state, view.policies_at(id)?));
         let (state, policies) = self.state().read(read).await?;
         let known = state.head.as_ref().map(|head| head.name.as_str());
@@ -238,14 +232,8 @@ impl Lock<'_> {
     /// Reserves names. They sort after those of all earlier calls.
     pub fn writer(&self) -> Writer {
         let Maintainer { context, sequence, .. } = &self.session.maintainer;
-        Writer {
-            generation: self.session.record.generation,
-            epoch: self.epoch,
-            fence: self.fence,
-            node: context.node,
-            incarnation: context.incarnation,
-            sequence: sequence.fetch_add(NAMES_MAX, Ordering::Relaxed),
-        }
+        let first = sequence.fetch_add(NAMES_MAX, Ordering::Relaxed);
+        context.writer(&self.session.record, self.epoch, self.fence, first)
     }
 
     /// Gives the running jobs a moment to finish, and then makes those that are still packing wait for the lock. They keep
@@ -336,15 +324,13 @@ impl Lock<'_> {
 
     /// Commits a change to the head's manifest. Starts over if a backup commits first.
     pub async fn commit(&self, kind: CommitKind, change: &ManifestChange<'_>) -> Result<()> {
-        let ClaimedSite { record, site, keys, .. } = self.session;
-        let maintainer = &self.session.maintainer;
+        let ClaimedSite { maintainer, record, site, keys, .. } = self.session;
         loop {
             let (head, policies) = self.session.head().await?;
             let view = self.session.view().await?;
             let time = view.state_time();
             // After a prune commit, a sweep of any release deletes the earlier uploads that no backup has.
-            let keeps_uploads = kind == CommitKind::Prune
-                && crate::sites::unfinished::has_unfinished_uploads(&view, record.id).map_err(StateError::from)?;
+            let keeps_uploads = kind == CommitKind::Prune && unfinished::has_unfinished_uploads(&view, record.id)?;
             let written = if keeps_uploads { CommitKind::Catalog } else { kind };
             let mut commit = NewCommit::after(head.as_ref(), record.repository, self.writer(), written, time);
             apply_soft_delete(&mut commit.manifest, &view, record.id)?;

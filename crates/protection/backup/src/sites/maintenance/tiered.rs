@@ -10,7 +10,7 @@ use types::{BlockId, BlockLocation, CloudCopy, Condition, NewLocation, Operation
 
 use super::session::ClaimedSite;
 use super::{MaintenanceError, Result};
-use crate::sites::{GrantedKey, TieringKey, Verification};
+use crate::sites::{GrantedKey, TieringKey, Verification, unfinished};
 
 /// Blocks read per page, and relocated per operation.
 const PAGE: usize = 1024;
@@ -53,9 +53,7 @@ pub async fn unused_keys(session: &ClaimedSite) -> Result<Vec<String>> {
     let mut keys = second_recipient(session).await?.map(|second| second.keys).unwrap_or_default();
     let site = session.record.id;
     // No table lists the objects of an unfinished backup.
-    if keys.is_empty()
-        || session.state().read(move |view| crate::sites::unfinished::has_unfinished_uploads(&view, site)).await?
-    {
+    if keys.is_empty() || session.state().read(move |view| unfinished::has_unfinished_uploads(&view, site)).await? {
         return Ok(Vec::new());
     }
     let Some((inventory, _)) = head(session).await? else { return Ok(Vec::new()) };
@@ -141,11 +139,6 @@ pub(crate) async fn locate(
     Ok((objects, missing))
 }
 
-async fn lost_objects(session: &ClaimedSite) -> Result<BTreeSet<ObjectNumber>, StateError> {
-    let site = session.record.clone();
-    Ok(session.state().read(move |view| Verification::of(&view, &site)).await?.lost)
-}
-
 /// Updates the addresses of the tiered blocks that were repacked, or whose object is lost. If that fails, their reads need a lookup until the
 /// next prune.
 pub async fn update_addresses(session: &ClaimedSite) {
@@ -160,15 +153,12 @@ async fn try_update_addresses(session: &ClaimedSite) -> Result<()> {
         return Ok(());
     }
     let Some((inventory, _)) = head(session).await? else { return Ok(()) };
-    let lost = lost_objects(session).await?;
+    let lost = Verification::read(session.state(), &session.record).await?.lost;
     let mut moved = Vec::new();
     while let Some(page) = blocks.next().await? {
         for (block, copy) in page {
             let known = BlockAddress::decode(&copy.address);
-            let current = match &known {
-                Some(known) => inventory.address(known.location).await?,
-                None => None,
-            };
+            let current = if let Some(known) = &known { inventory.address(known.location).await? } else { None };
             if current != known || current.is_none_or(|current| lost.contains(&current.location.object)) {
                 moved.push((block, copy));
             }
@@ -184,7 +174,7 @@ async fn look_up(session: &ClaimedSite, moved: Vec<(BlockId, CloudCopy)>) -> Res
     let Some((inventory, commit)) = head(session).await? else { return Ok(()) };
     let digests: BTreeSet<_> = moved.iter().map(|(_, copy)| session.keys.keyed(&copy.digest)).collect();
     let found = inventory.find_blocks(&digests).await?;
-    let lost = lost_objects(session).await?;
+    let lost = Verification::read(session.state(), &session.record).await?.lost;
     let mut relocations = Vec::new();
     for (block, old) in moved {
         let copies = found.get(&session.keys.keyed(&old.digest)).map_or(&[][..], Vec::as_slice);

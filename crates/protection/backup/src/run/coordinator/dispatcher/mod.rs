@@ -56,11 +56,8 @@ impl Dispatcher {
     pub fn new(context: BackupContext, job: &Job, spool: SpoolReader, reported: &[ObjectReport]) -> Self {
         let names = reported.iter().flat_map(|object| &object.units);
         let queues = Queues::new(names.map(|name| UnitName::from_report(name)).collect());
-        let mut totals = JobTotals {
-            lins_changed: job.totals.lins_changed,
-            warnings: job.totals.warnings.clone(),
-            ..JobTotals::default()
-        };
+        let warnings = job.totals.warnings.clone();
+        let mut totals = JobTotals { lins_changed: job.totals.lins_changed, warnings, ..JobTotals::default() };
         reported.iter().for_each(|object| add_object(&mut totals, object));
         let recorded = reported.iter().map(|object| object.name.clone()).collect();
         let state = Mutex::new(DispatcherState { queues, recorded, totals, ..DispatcherState::default() });
@@ -104,17 +101,14 @@ impl Dispatcher {
             Next::Finished => return Ok(PullResponse::Finished),
         };
         let spool = self.spool.clone();
-        match runtime::blocking(move || spool.read(ticket.position)).await {
-            Ok(unit) => Ok(PullResponse::Unit(unit)),
-            Err(error) => {
-                let mut state = self.state.lock();
-                state.queues.fail(pull.worker);
-                state.failure = Some(error.to_string());
-                drop(state);
-                self.changed.notify_one();
-                Err(self.error(error.kind(), error))
-            }
-        }
+        runtime::blocking(move || spool.read(ticket.position)).await.map(PullResponse::Unit).map_err(|error| {
+            let mut state = self.state.lock();
+            state.queues.fail(pull.worker);
+            state.failure = Some(error.to_string());
+            drop(state);
+            self.changed.notify_one();
+            self.error(error.kind(), error)
+        })
     }
 
     async fn next(&self, pull: PullRequest) -> Next {
@@ -258,10 +252,9 @@ fn add_object(totals: &mut JobTotals, object: &ObjectReport) {
     totals.objects += 1;
     totals.bytes_plain = totals.bytes_plain.saturating_add(object.bytes_plain);
     totals.bytes_uploaded = totals.bytes_uploaded.saturating_add(object.size);
-    let by_node: &mut Vec<(NodeId, u64)> = &mut totals.bytes_by_node;
-    match by_node.iter_mut().find(|(node, _)| *node == object.node) {
+    match totals.bytes_by_node.iter_mut().find(|(node, _)| *node == object.node) {
         Some((_, bytes)) => *bytes = bytes.saturating_add(object.bytes_plain),
-        None => by_node.push((object.node, object.bytes_plain)),
+        None => totals.bytes_by_node.push((object.node, object.bytes_plain)),
     }
 }
 

@@ -1,13 +1,15 @@
-//! The gRPC server of the `Work` service.
+//! The gRPC server and client of the `Work` service.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use auth::Caller;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use types::{ErrorKind, NodeId};
-use wire::{ErrorCode, Failure};
+use wire::{Connection, ErrorCode, Failure};
 
-use super::{PeerError, PullRequest, Report, Work, WorkerId, convert, proto};
+use super::proto::ReserveRequest;
+use super::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkerId, convert, proto};
 
 /// Serves workers on other nodes. Returns a transient error until [`WorkService::start`] is called on any clone.
 #[derive(Clone, Default)]
@@ -29,14 +31,14 @@ impl WorkService {
 
 #[tonic::async_trait]
 impl proto::work_server::Work for WorkService {
-    async fn pull(&self, request: Request<proto::PullRequest>) -> Result<Response<proto::PullResponse>, Status> {
+    async fn pull(&self, request: Request<proto::PullRequest>) -> tonic::Result<Response<proto::PullResponse>> {
         let node = calling_node(&request)?;
         let pull = PullRequest::try_from(request.into_inner())?;
         check_worker(node, pull.worker)?;
         Ok(Response::new(self.work()?.pull(pull).await.map_err(to_failure)?.into()))
     }
 
-    async fn report(&self, request: Request<proto::ReportRequest>) -> Result<Response<proto::ReportResponse>, Status> {
+    async fn report(&self, request: Request<proto::ReportRequest>) -> tonic::Result<Response<proto::ReportResponse>> {
         let node = calling_node(&request)?;
         let report = Report::try_from(request.into_inner())?;
         check_worker(node, report.worker)?;
@@ -44,10 +46,7 @@ impl proto::work_server::Work for WorkService {
         Ok(Response::new(proto::ReportResponse {}))
     }
 
-    async fn reserve(
-        &self,
-        request: Request<proto::ReserveRequest>,
-    ) -> Result<Response<proto::ReserveResponse>, Status> {
+    async fn reserve(&self, request: Request<ReserveRequest>) -> tonic::Result<Response<proto::ReserveResponse>> {
         calling_node(&request)?;
         let reservation = request.into_inner().try_into()?;
         let wait = self.work()?.reserve(reservation).await.map_err(to_failure)?;
@@ -74,6 +73,40 @@ fn check_worker(node: NodeId, worker: WorkerId) -> Result<(), Failure> {
 
 fn to_failure(error: PeerError) -> Failure {
     Failure::new(error.kind, ErrorCode::WorkRejected, error.reason)
+}
+
+/// Calls the coordinator on another node.
+pub struct WorkClient {
+    /// The coordinator's node.
+    pub node: NodeId,
+    /// A connection to that node.
+    pub connection: Connection,
+}
+
+impl WorkClient {
+    fn error(&self, failure: impl Into<Failure>) -> PeerError {
+        PeerError::new(self.node, failure)
+    }
+}
+
+#[tonic::async_trait]
+impl Work for WorkClient {
+    async fn pull(&self, pull: PullRequest) -> Result<PullResponse, PeerError> {
+        let response = self.connection.work().pull(proto::PullRequest::from(pull)).await;
+        let message = response.map_err(|status| self.error(status))?.into_inner();
+        PullResponse::try_from(message).map_err(|error| self.error(error))
+    }
+
+    async fn report(&self, report: Report) -> Result<(), PeerError> {
+        let response = self.connection.work().report(proto::ReportRequest::from(report)).await;
+        response.map(drop).map_err(|status| self.error(status))
+    }
+
+    async fn reserve(&self, reservation: Reservation) -> Result<Duration, PeerError> {
+        let response = self.connection.work().reserve(ReserveRequest::from(reservation)).await;
+        let message = response.map_err(|status| self.error(status))?.into_inner();
+        convert::decode_wait(message).map_err(|error| self.error(error))
+    }
 }
 
 #[cfg(test)]

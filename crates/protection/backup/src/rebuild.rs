@@ -6,29 +6,33 @@
 //!    same ID and keys.
 //! 2. Under the maintenance lock, each backup that the site lacks is copied and committed, oldest first.
 //!
-//! A rebuild that is interrupted keeps the backups that it has committed, and the next one skips them. The sources'
-//! private keys are only ever in this process's memory.
-
-mod job;
-
-pub use job::{Rebuild, RebuildKeys, Rebuilder};
+//! A rebuild that is interrupted keeps the backups that it has committed, and the next one skips them.
+//!
+//! The private keys of the job's sources stay in the memory of the node that was asked
+//! (docs/protocols/protection-repository.md#write-only-nodes), so no other node can continue it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 
 use control::StateError;
-use control::job::Progress;
+use control::job::{JobError, JobKind, Progress};
 use namespace::View;
+use parking_lot::Mutex;
 use repo::names::BOOTSTRAP_NAME;
 use repo::{
     Backup, BackupCopier, BackupInfo, Bootstrap, CommitKind, Fallback, Inventory, KeyObject, NewCommit, ObjectNumber,
     OwnerObject, RecoveryKit, RepoError, Repository, RunOptions, StateReference, Unlock, mirror,
 };
-use types::{Epoch, MaintenanceStep, PolicyTarget, SetId, SiteId};
+use runtime::{OnError, Tasks};
+use serde::{Deserialize, Serialize};
+use types::{Action, Epoch, ErrorKind, MaintenanceStep, PolicyTarget, Principal, SetId, Site, SiteId};
 use wire::v1::RebuildReport;
+use wire::{ErrorCode, Failure, JobName, v1};
 
 use crate::sites::maintenance::session::{ClaimedSite, Lock};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, Result, tiered};
 use crate::sites::{Repositories, Verification};
+use crate::verify::{ReadData, job_error};
 
 /// The sets of copied backups are numbered from here, far above the revisions that number all others.
 const FIRST_SET: u64 = 1 << 52;
@@ -52,7 +56,6 @@ struct Previous {
 }
 
 struct Copying<'a> {
-    maintainer: &'a Maintainer,
     lock: Lock<'a>,
     sources: Vec<Source>,
     lost: BTreeSet<ObjectNumber>,
@@ -64,20 +67,14 @@ struct Copying<'a> {
 }
 
 impl Maintainer {
-    /// Copies to a site the backups of its policies that the repositories of `kits` have and it lacks. `key` replaces
-    /// its key objects if they are lost. Dropping the future is safe at any point.
-    pub(crate) async fn rebuild(
-        &self,
-        site: SiteId,
-        kits: Vec<RecoveryKit>,
-        key: Option<KeyObject>,
-        progress: &Progress,
-    ) -> Result<RebuildReport> {
+    /// Copies to a site the backups of its policies that the sources in `keys` have and it lacks.
+    /// Dropping the future is safe at any point.
+    async fn rebuild(&self, site: SiteId, keys: RebuildKeys, progress: &Progress) -> Result<RebuildReport> {
         let read = move |view: View| Ok::<_, StateError>((view.site(site)?, view.sites()?));
         let (record, sites) = self.context.state.read(read).await?;
         let mut sources = Vec::new();
         let mut problems = Vec::new();
-        for kit in kits {
+        for kit in keys.sources {
             let Some(other) = sites.iter().find(|other| other.repository == kit.repository) else { continue };
             match Box::pin(self.open_source(&record, other, kit)).await {
                 Ok(repository) => sources.push(Source { name: other.name.clone(), repository }),
@@ -87,36 +84,27 @@ impl Maintainer {
         if sources.is_empty() {
             return Err(MaintenanceError::CannotRebuild { site: record.name, reason: problems.join("; ") });
         }
-        Box::pin(self.recreate(&record, key)).await?;
+        Box::pin(self.recreate(&record, keys.key_object)).await?;
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
-        let mut rebuild = Copying {
-            maintainer: self,
-            lock,
-            sources,
-            lost: BTreeSet::new(),
-            previous: BTreeMap::new(),
-            progress,
-            bytes_done: 0,
-            report: RebuildReport::default(),
-        };
+        let previous = BTreeMap::new();
+        let report = RebuildReport::default();
+        let mut rebuild = Copying { lock, sources, lost: BTreeSet::new(), previous, progress, bytes_done: 0, report };
         problems.into_iter().for_each(|problem| rebuild.skip(problem));
         let result = Box::pin(rebuild.run()).await;
         rebuild.lock.release(false).await?;
         Box::pin(tiered::update_addresses(&session)).await;
         result.map(|()| rebuild.report).map_err(|error| match error {
             MaintenanceError::UnexpectedHead { site } => {
-                let reason =
-                    "it has lost only some of its commits: if files are tiered to it, run `holdfast fs recall /`; \
-                              then move its contents away, and try again"
-                        .to_owned();
-                MaintenanceError::CannotRebuild { site, reason }
+                let reason = "it has lost only some of its commits: if files are tiered to it, run \
+                              `holdfast fs recall /`; then move its contents away, and try again";
+                MaintenanceError::CannotRebuild { site, reason: reason.to_owned() }
             }
             error => error,
         })
     }
 
-    async fn open_source(&self, target: &types::Site, source: &types::Site, kit: RecoveryKit) -> Result<Repository> {
+    async fn open_source(&self, target: &Site, source: &Site, kit: RecoveryKit) -> Result<Repository> {
         let repositories = self.context.repositories(&self.options);
         if repositories.shares_storage(target, source).await {
             let reason = format!("it is on the same storage system as site {}", source.name);
@@ -132,7 +120,7 @@ impl Maintainer {
     }
 
     /// Creates the repository again if it is lost. `record` must have been read before this lists the site.
-    async fn recreate(&self, record: &types::Site, key: Option<KeyObject>) -> Result<()> {
+    async fn recreate(&self, record: &Site, key: Option<KeyObject>) -> Result<()> {
         let id = record.repository;
         let cluster = self.context.cluster;
         let repositories = self.context.repositories(&self.options.impatient());
@@ -181,20 +169,19 @@ impl Copying<'_> {
         self.lock.wait_for_jobs().await?;
         self.progress.begin("comparing");
         let (inventory, policies) = Box::pin(self.inventory()).await?;
-        let record = self.lock.session.record.clone();
+        let session @ ClaimedSite { record, .. } = self.lock.session;
         let site = record.id;
-        self.lost = self.lock.session.state().read(move |view| Verification::of(&view, &record)).await?.lost;
+        self.lost = Verification::read(session.state(), record).await?.lost;
         self.lost.extend(Box::pin(inventory.list_objects()).await?.lost.into_keys());
         let damaged = Box::pin(self.damaged_backups()).await?;
         let missing = missing_backups(&self.sources, inventory.backups(), &damaged, &policies)?;
         let is_base = |epoch: &Epoch| policies.iter().any(|policy| policy.target.base == Some(*epoch));
         if damaged.iter().any(is_base) && !missing.is_empty() {
-            self.maintainer.step(site, MaintenanceStep::DropBases).await?;
+            session.maintainer.step(site, MaintenanceStep::DropBases).await?;
         }
         // An estimate: a backup whose predecessors have expired needs more than it once uploaded.
-        let size = |candidates: &Vec<Candidate>| {
-            candidates.first().map_or(0, |(backup, _)| backup.info().totals.bytes_uploaded)
-        };
+        let size =
+            |copies: &Vec<Candidate>| copies.first().map_or(0, |(backup, _)| backup.info().totals.bytes_uploaded);
         self.progress.begin_transfer("copying", missing.iter().map(size).fold(0, u64::saturating_add));
         for candidates in missing {
             let bytes = size(&candidates);
@@ -210,10 +197,10 @@ impl Copying<'_> {
             known.missing_tiered_blocks = blocks;
             known.lost_policies.retain(|policy| !copied.contains(policy));
         };
-        Box::pin(Verification::update(&self.maintainer.context, &self.lock.session.record, note)).await?;
+        Box::pin(Verification::update(&session.maintainer.context, record, note)).await?;
         match blocks {
             0 => Ok(()),
-            blocks => Err(MaintenanceError::TieredBlocksLost { site: self.lock.session.record.name.clone(), blocks }),
+            blocks => Err(MaintenanceError::TieredBlocksLost { site: record.name.clone(), blocks }),
         }
     }
 
@@ -272,7 +259,7 @@ impl Copying<'_> {
         let base = previous.map(|previous| previous.epoch);
         let before = previous.map(|previous| &previous.source);
         let fallbacks: Vec<_> = self.sources.iter().map(|other| Fallback::new(&other.repository)).collect();
-        let objects = self.maintainer.object_options(&policies);
+        let objects = self.lock.session.maintainer.object_options(&policies);
         let share = source.info().totals.bytes_uploaded;
         let uploaded = &|bytes: u64| self.progress.set_bytes(self.bytes_done.saturating_add(bytes.min(share)));
         let copier =
@@ -297,7 +284,7 @@ impl Copying<'_> {
         let (Some(Source { repository: from, .. }), Some(state)) = (from, source.info().state) else { return Ok(None) };
         let plain = from.read_state(state).await?;
         let to = self.lock.session.repository();
-        let seed = &self.maintainer.context.seed;
+        let seed = &self.lock.session.maintainer.context.seed;
         let plain = crate::Configuration::reseal(&plain, from, &to, seed).unwrap_or(plain);
         to.write_state(self.lock.writer(), seed, &plain).await.map(Some)
     }
@@ -337,12 +324,92 @@ fn missing_backups(
 fn add_in_order(commit: &mut NewCommit<'_>, mut backup: BackupInfo, policies: &[PolicyTarget]) {
     let backups = &mut commit.manifest.backups;
     backup.held |= backups.iter().any(|old| old.held && old.has_same_origin(&backup));
-    backups.retain(|old| {
-        !old.has_same_origin(&backup) || policies.iter().any(|policy| policy.target.base == Some(old.epoch))
-    });
+    let is_base = |epoch| policies.iter().any(|policy| policy.target.base == Some(epoch));
+    backups.retain(|old| !old.has_same_origin(&backup) || is_base(old.epoch));
     let later = backups.iter().position(|old| old.snapshot_time > backup.snapshot_time);
     commit.add_backup(backup);
     if let Some(later) = later.and_then(|index| commit.manifest.backups.get_mut(index..)) {
         later.rotate_right(1);
+    }
+}
+
+/// Copies to a site the backups that it lacks, and then verifies it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Rebuild {
+    site: SiteId,
+    site_name: String,
+    /// Identifies its [`RebuildKeys`].
+    keys: u64,
+}
+
+/// The secrets that a rebuild needs.
+#[derive(Clone)]
+pub struct RebuildKeys {
+    /// The kits of the sites to copy from.
+    pub sources: Vec<RecoveryKit>,
+    /// Replaces the site's key objects if they are lost.
+    pub key_object: Option<KeyObject>,
+}
+
+/// Starts and runs the rebuilds of one node.
+#[derive(Clone)]
+pub struct Rebuilder {
+    pub(crate) maintainer: Maintainer,
+    pub(crate) keys: Arc<Mutex<BTreeMap<u64, Weak<RebuildKeys>>>>,
+}
+
+impl Rebuilder {
+    /// Starts a job, and a task in `tasks` that holds its keys until it has ended.
+    pub async fn start(
+        &self,
+        principal: Principal,
+        site: Site,
+        keys: RebuildKeys,
+        tasks: &Tasks,
+    ) -> Result<v1::Job, Failure> {
+        let keys = Arc::new(keys);
+        let rebuild = Rebuild { site: site.id, site_name: site.name, keys: self.maintainer.context.seed.u64() };
+        self.keys.lock().retain(|_, keys| keys.strong_count() > 0);
+        self.keys.lock().insert(rebuild.keys, Arc::downgrade(&keys));
+        let jobs = self.maintainer.context.jobs();
+        let job = jobs.start(principal, &rebuild).await?;
+        let name: JobName = job.name.parse().expect("a job that was just started has a valid name");
+        let shutdown = tasks.shutdown();
+        tasks.spawn("rebuild keys", OnError::Log, async move {
+            shutdown.unless_cancelled(jobs.ended(&name)).await;
+            drop(keys);
+        });
+        Ok(job)
+    }
+}
+
+impl JobKind for Rebuild {
+    const NAME: &'static str = "rebuild";
+    const ACTION: Action = Action::RebuildSite;
+
+    type Context = Rebuilder;
+    type Report = RebuildReport;
+
+    fn subject(&self) -> String {
+        self.site_name.clone()
+    }
+
+    fn is_partial(report: &RebuildReport) -> bool {
+        report.skipped > 0 || report.damaged_objects > 0
+    }
+
+    async fn run(&self, rebuilder: &Rebuilder, progress: &Progress) -> Result<RebuildReport, JobError> {
+        let keys = rebuilder.keys.lock().get(&self.keys).and_then(Weak::upgrade);
+        let Some(keys) = keys.as_deref().cloned() else {
+            let message = "the keys of the other sites were lost with the node that had them: run `holdfast site \
+                               rebuild` again, which keeps the backups that have been copied";
+            return Err(JobError::Failed(Failure::new(ErrorKind::Conflict, ErrorCode::NoGrant, message)));
+        };
+        let report = Box::pin(rebuilder.maintainer.rebuild(self.site, keys, progress)).await?;
+        // This also replaces what the cluster knows about the site's old contents.
+        let verified =
+            Box::pin(rebuilder.maintainer.verify(self.site, ReadData::Bytes(0), progress)).await.map_err(job_error)?;
+        let damaged_objects = verified.findings.iter().filter(|found| !found.healed).count() as u64;
+        Ok(RebuildReport { damaged_objects, ..report })
     }
 }

@@ -1,11 +1,19 @@
 //! Tiering keys, with which nodes decrypt the objects that tiering needs and no others
 //! (docs/protocols/protection-backups.md#tiering-keys).
+//!
+//! Read keys: the private keys of the repositories that an instant recovery reads from
+//! (docs/protocols/protection-backups.md#instant-recovery).
+//!
+//! An administrator grants a key, as an exception to the rule that nodes cannot read backups
+//! (docs/protocols/protection-repository.md#write-only-nodes).
+//! A [`ReadKey`] record says that the nodes should hold
+//! it. Each node fetches the key while the record exists, and deletes it afterwards.
 
 use control::{State, StateError};
 use namespace::{StoreError, View};
-use repo::{PrivateKey, SlotKey};
+use repo::{PrivateKey, ReaderKeys, Secret, SlotKey};
 use serde::{Deserialize, Serialize};
-use types::{Condition, Record, RecordUpdate, RepositoryId};
+use types::{Condition, Record, RecordUpdate, RepositoryId, Site};
 
 /// The record of a site's tiering key, named by the repository's ID. It makes every node keep the versions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -32,7 +40,7 @@ impl TieringKey {
     }
 
     pub(super) fn decode_secret(json: &[u8]) -> Option<PrivateKey> {
-        Some(PrivateKey::new(repo::Secret::new(serde_json::from_slice(json).ok()?)))
+        Some(PrivateKey::new(Secret::new(serde_json::from_slice(json).ok()?)))
     }
 }
 
@@ -83,5 +91,27 @@ impl GrantedKey {
             state.propose(Self::put(repository, page)).await?;
         }
         Ok(())
+    }
+}
+
+/// The record of a granted key, named by the repository's ID.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct ReadKey;
+
+impl Record for ReadKey {
+    const KIND: &'static str = "read key";
+}
+
+impl ReadKey {
+    /// Returns whether the nodes should hold a repository's private key.
+    pub fn is_granted(view: &View, repository: RepositoryId) -> Result<bool, StoreError> {
+        Ok(view.record::<Self>(&repository.to_string())?.is_some())
+    }
+
+    /// Returns `bytes` if they are the private key of the site's repository.
+    pub fn verify(site: &Site, bytes: &[u8]) -> Option<auth::Secret<32>> {
+        let key = auth::Secret::new(<[u8; 32]>::try_from(bytes).ok()?);
+        let keys = ReaderKeys::derive(PrivateKey::new(Secret::new(*key.expose())));
+        (keys.writer.fingerprint() == site.keys_fingerprint).then_some(key)
     }
 }

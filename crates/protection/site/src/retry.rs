@@ -1,4 +1,4 @@
-//! Timeouts and retries for single requests.
+//! Retries with exponential backoff and jitter, and timeouts for single requests.
 //!
 //! A backup or a restore makes thousands of requests, so each is retried on its own. A retried put may find its own
 //! object, which [`crate::Site::put_same`] recognizes. A put that timed out may still land later, with the same bytes.
@@ -10,10 +10,70 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use backon::{BackoffBuilder as _, ExponentialBuilder};
 use bytes::Bytes;
+use runtime::Clock;
+use tracing::warn;
 use types::ErrorKind;
 
-use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Reply, Result, Retry, SiteError, ThawTier};
+use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Reply, Result, SiteError, ThawTier};
+
+const DELAY_MAX: Duration = Duration::from_mins(1);
+
+/// A retry policy.
+#[derive(Clone, Debug)]
+pub struct Retry {
+    clock: Clock,
+    times: u32,
+    times_before_contact: u32,
+    first: Duration,
+    any_error: bool,
+}
+
+impl Retry {
+    /// Retries transient errors up to `times` times. The mean delay doubles from `first` up to a minute.
+    pub fn new(clock: &Clock, times: u32, first: Duration) -> Self {
+        Self { clock: clock.clone(), times, times_before_contact: times, first, any_error: false }
+    }
+
+    /// Retries permanent errors too, for a step that must not be abandoned.
+    #[must_use]
+    pub fn after_any_error(self) -> Self {
+        Self { any_error: true, ..self }
+    }
+
+    /// Retries only `times` times until a request to the site has succeeded, so that a wrong address fails early.
+    #[must_use]
+    pub fn before_contact(self, times: u32) -> Self {
+        Self { times_before_contact: times, ..self }
+    }
+
+    fn given_contact(&self, contacted: bool) -> Self {
+        Self { times: if contacted { self.times } else { self.times_before_contact }, ..self.clone() }
+    }
+
+    /// Runs `attempt` until it succeeds, fails permanently, or the retries are used up.
+    pub async fn run<T, E: std::fmt::Display, F: Future<Output = Result<T, E>>>(
+        &self,
+        step: &str,
+        kind: impl Fn(&E) -> ErrorKind,
+        mut attempt: impl FnMut() -> F,
+    ) -> Result<T, E> {
+        let backoff = ExponentialBuilder::new().with_min_delay(self.first).with_max_delay(DELAY_MAX).with_jitter();
+        // The jitter adds half on average.
+        let mut delays = backoff.with_max_times(self.times as usize).build().map(|delay| delay * 2 / 3);
+        loop {
+            let error = match attempt().await {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+            let transient = matches!(kind(&error), ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::NoSpace);
+            let Some(delay) = delays.next().filter(|_| transient || self.any_error) else { return Err(error) };
+            warn!(step, ?delay, %error, "retrying");
+            self.clock.sleep(delay).await;
+        }
+    }
+}
 
 /// Adds a deadline and retries to every request.
 #[derive(Debug)]
@@ -32,7 +92,7 @@ impl Retrying {
             if self.inner.detects_stalls() {
                 return request().await;
             }
-            let result = self.retry.clock().timeout(self.deadline, request()).await;
+            let result = self.retry.clock.timeout(self.deadline, request()).await;
             result.unwrap_or_else(|_| Err(self.timeout_error(operation, name)))
         };
         let retry = self.retry.given_contact(self.contacted.load(Ordering::Relaxed));
