@@ -179,7 +179,7 @@ impl Mount {
     pub async fn detach(&mut self, interruption: impl Future<Output = ()> + Send) {
         // After `umount -l`, the path may belong to the next mount.
         if device_of(&self.path) == self.device
-// Only root may call `umount2`; for other users the library runs `fusermount3 -u -z`.
+            // Only root may call `umount2`; for other users the library runs `fusermount3 -u -z`.
             && rustix::mount::unmount(&self.path, UnmountFlags::DETACH).is_err()
             && let Err(error) = self.unmounter.unmount()
         {

@@ -306,6 +306,7 @@ struct TableRewrite<'a> {
     /// Whether anything has been committed or has expired since the last prune.
     has_changed: bool,
 }
+
 impl TableRewrite<'_> {
     /// Gives `manifest` new tables, if they are worth writing.
     async fn run(self, manifest: &mut Manifest, mut options: PruneOptions) -> Result<PruneReport> {

@@ -154,6 +154,7 @@ struct Diff<'a> {
     to: Option<SnapshotId>,
     stop: &'a Shutdown,
 }
+
 impl Diff<'_> {
     fn for_each(&self, mut visit: impl FnMut(Lin, ChangeFlags) -> Result<()>) -> Result<()> {
         let mut cursor = None;
