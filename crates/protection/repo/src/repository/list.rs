@@ -258,7 +258,7 @@ const PAGE: usize = 16;
 /// others are skipped.
 ///
 /// # Errors
-/// [`RepoError::Fork`](crate::RepoError::Fork), or a site request failed.
+/// [`RepoError::Fork`], or a site request failed.
 pub async fn newest_commit(site: &Site, repository: RepositoryId, keys: &WriterKeys) -> Result<Option<String>> {
     let repository = Repository::with_keys(site, repository, keys);
     let [primary, mirror] = mirror::names(COMMITS_PREFIX).map(|prefix| newest_under(&repository, prefix));

@@ -219,7 +219,7 @@ impl NewSite {
     /// Generates the repository's ID and keys. Blocks while it derives a key from the passphrase.
     ///
     /// # Errors
-    /// [`RepoError::ShortPassphrase`](crate::RepoError::ShortPassphrase).
+    /// [`RepoError::ShortPassphrase`].
     pub fn generate(name: String, url: String, cluster: ClusterId, passphrase: &str, seed: &Seed) -> Result<Self> {
         let repository = RepositoryId(seed.uuid());
         let cost = PassphraseCost::for_new_passphrase();

@@ -77,7 +77,7 @@ impl<'a> Planner<'a> {
     /// Creates a planner that passes units to `emit`. `view` must include the job.
     ///
     /// # Errors
-    /// [`PlanError::MissingRoot`], or the store failed.
+    /// [`crate::PlanError::MissingRoot`], or the store failed.
     pub fn new(
         view: &View,
         job: &Job,
