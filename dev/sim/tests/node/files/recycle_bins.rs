@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::{Client, FilePath, LastLink, Session};
 use runtime::{Clock, Seed};
+use tokio::time::Instant;
 use types::{AttributeChanges, Change, Create, Export, FileKind, Lin, Name, NewInode, Rename, RenameMode, Timestamp};
 use wire::v1;
 
@@ -175,12 +176,13 @@ const BIN: &str = "/a/Recycle Bin/ann/";
 struct Item {
     path: String,
     is_file: bool,
-    /// The step in which it last entered the bin.
-    deleted: u32,
+    /// When it last entered the bin.
+    deleted: Instant,
 }
 
 /// Moves a random item into a random directory, inside or outside the bin.
-async fn move_any(tree: &Tree, items: &mut [Item], step: u32, seed: &Seed) {
+async fn move_any(tree: &Tree, items: &mut [Item], seed: &Seed) {
+    let now = Clock::real().now();
     let mut targets = vec!["/a/".to_owned(), BIN.to_owned()];
     targets.extend(items.iter().filter(|item| !item.is_file).map(|item| format!("{}/", item.path)));
     let from = items[seed.below(items.len() as u64) as usize].path.clone();
@@ -194,7 +196,7 @@ async fn move_any(tree: &Tree, items: &mut [Item], step: u32, seed: &Seed) {
         if tree.find(&item.path.replacen(&from, &to, 1)).await.is_none() {
             continue;
         }
-        item.deleted = if from.starts_with(BIN) { item.deleted } else { step };
+        item.deleted = if from.starts_with(BIN) { item.deleted } else { now };
         item.path = item.path.replacen(&from, &to, 1);
     }
 }
@@ -214,24 +216,24 @@ fn random_moves_never_shorten_the_time_in_a_bin() {
         for number in 10..30 {
             let folder = format!("{}d{number}", if number < 18 { BIN } else { "/a/" });
             for (path, is_file) in [(folder.clone(), false), (format!("{folder}/f{number}"), true)] {
+                let deleted = Clock::real().now();
                 tree.create(&path, if is_file { file(2000) } else { marked(ANN) }).await;
-                items.push(Item { path, is_file, deleted: 0 });
+                items.push(Item { path, is_file, deleted });
             }
         }
         let seed = seed();
         let mut removed = 0;
-        for step in 0..50 {
-            for _ in 0..if step < 25 { 4 } else { 0 } {
-                move_any(&tree, &mut items, step, &seed).await;
+        for step in 0..30 {
+            for _ in 0..if step < 15 { 6 } else { 0 } {
+                move_any(&tree, &mut items, &seed).await;
             }
             tree.wait(STEP).await;
             for item in std::mem::take(&mut items) {
                 if tree.find(&item.path).await.is_some() {
                     items.push(item);
                 } else if item.is_file {
-                    // A step takes a little longer than `STEP`.
-                    let is_due = item.path.starts_with(BIN) && STEP * (step + 3 - item.deleted) >= RETENTION;
-                    assert!(is_due, "{}, deleted in step {}, is gone in step {step}", item.path, item.deleted);
+                    let kept = Clock::real().now() - item.deleted;
+                    assert!(item.path.starts_with(BIN) && kept >= RETENTION, "{} is gone after {kept:?}", item.path);
                     removed += 1;
                 }
             }

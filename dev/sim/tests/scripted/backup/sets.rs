@@ -222,7 +222,7 @@ fn unreadable_file_yields_a_partial_backup() {
         f.put("/unprotected/salaries", b"x");
         f.cli.ok("user create vera --role viewer --output DIR/vera");
         f.cli.run("status").assert_stdout("salaries");
-        for command in ["status", "backup list", "job show backup-2"] {
+        for command in ["status", "job list --kind backup", "job show backup-2"] {
             f.cli.run(&format!("--json {command}")).assert_stdout("/d/corrupt");
             let viewed =
                 f.cluster.cli_without_cluster().run(&format!("--config DIR/vera/config.toml --json {command}"));
