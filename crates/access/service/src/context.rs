@@ -16,6 +16,11 @@ use wire::{ErrorCode, Failure};
 
 use crate::{AuditContext, IoHistory, Result, SessionCharges};
 
+/// How long a request waits for the first pool once all expected nodes have joined. The leader creates it in the background,
+/// so a script's next command can arrive earlier.
+const FORMING_WAIT: Duration = Duration::from_secs(5);
+const FORMING_POLL: Duration = Duration::from_millis(50);
+
 /// What a node needs to serve file system clients. A node creates one when it becomes a member of a cluster.
 pub struct FileContext {
     /// The replicated namespace.
@@ -75,13 +80,20 @@ impl FileContext {
         if self.is_formed.initialized() {
             return Ok(());
         }
-        let (pools, nodes) =
-            self.state.read(|view| Ok::<_, ClusterError>((view.pools()?.len(), view.nodes()?.len()))).await?;
-        if pools > 0 {
-            Box::pin(self.is_formed.get_or_try_init(|| self.revert_guard.check())).await?;
-            return Ok(());
-        }
         let expected = self.bootstrap_expect;
+        let deadline = self.clock.now() + FORMING_WAIT;
+        let nodes = loop {
+            let (pools, nodes) =
+                self.state.read(|view| Ok::<_, ClusterError>((view.pools()?.len(), view.nodes()?.len()))).await?;
+            if pools > 0 {
+                Box::pin(self.is_formed.get_or_try_init(|| self.revert_guard.check())).await?;
+                return Ok(());
+            }
+            if nodes < expected.into() || self.clock.now() >= deadline {
+                break nodes;
+            }
+            self.clock.sleep(FORMING_POLL).await;
+        };
         let message = format!("the cluster is forming: {nodes} of {expected} expected nodes have joined");
         let failure = Failure::new(ErrorKind::Conflict, ErrorCode::ClusterForming, message);
         Err(failure.with("joined", nodes).with("bootstrap_expect", expected).into())

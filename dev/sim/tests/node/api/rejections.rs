@@ -34,6 +34,19 @@ fn forming_cluster_rejects_sessions_and_reports_progress() {
 }
 
 #[test]
+fn request_just_after_the_last_join_waits_for_the_first_pool() {
+    simulate(async || {
+        let daemons = Daemons::start(3);
+        let request = v1::InitializeRequest { bootstrap_expect: 3, admin: "test".to_owned(), labels: None };
+        let made = daemons.client(0).await.initialize(request).await.unwrap();
+        let connection = Endpoint::Unix(daemons.node(0).socket()).connect().await.unwrap();
+        futures::join!(daemons.join(1, &made.tokens[0]), daemons.join(2, &made.tokens[1]));
+        let request = v1::OpenSessionRequest { label: "test".to_owned(), ..Default::default() };
+        connection.namespace().open_session(request).await.unwrap();
+    });
+}
+
+#[test]
 fn tokens_are_single_use_and_node_count_is_validated() {
     simulate(async || {
         let daemons = Daemons::start(3);
