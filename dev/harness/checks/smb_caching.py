@@ -136,6 +136,12 @@ def check_breaks(cluster, directory):
     Handle("replaced").close_at_break(lambda: (directory / "new").rename(directory / "replaced"))
     Handle("overlapped").close_at_break(lambda: cluster.cli("export", "create", "above", "/", "--nfs", "--clients", "192.0.2.0/24"))
     assert not grants_leases()
+    # With no break to wait for, only the command keeps the probe from coming before the server's next poll.
+    for _ in range(3):
+        cluster.cli("export", "update", "above", "--no-nfs")
+        wait_until(grants_leases, "caching to resume", 20)
+        cluster.cli("export", "update", "above", "--nfs")
+        assert not grants_leases(), "a share grants leases beside NFS"
     cluster.cli("export", "delete", "above")
 
 

@@ -50,7 +50,8 @@ impl Exports for ExportsService {
         Box::pin(creation.prepare_root(context, principal.clone(), &mut export)).await?;
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Absent);
         context.state.propose_for(principal, update.audited(Action::CreateExport, summary(&export)).into()).await?;
-        if export.smb_address.is_some() || is_restricted {
+        // NFS ends the caching in the shares that the export overlaps.
+        if export.smb_address.is_some() || export.nfs || is_restricted {
             context.smb.settle().await?;
         }
         warn_of_idle_settings(&export);
@@ -86,7 +87,7 @@ impl Exports for ExportsService {
             Box::pin(context.state.refresh_holders(Updated::Export(export.root))).await?;
         }
         // A list also binds the clients of a share above it.
-        if export.smb_address.or(former_address).is_some() || has_new_list {
+        if export.smb_address.or(former_address).is_some() || export.nfs || has_new_list {
             context.smb.settle().await?;
         }
         warn_of_idle_settings(&export);
