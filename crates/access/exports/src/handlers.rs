@@ -64,7 +64,7 @@ impl Exports for ExportsService {
         let request = request.into_inner();
         let validate_only = request.validate_only;
         let state = context.state.clone();
-        let Update { export, allow, has_lists, former_address, modified } =
+        let Update { export, allow, has_lists, former_address, had_nfs, modified } =
             context.state.read(move |view| Update::read(&view, &*state.directory(&view)?, request)).await?;
         if export.smb_address != former_address {
             context.smb.check_share(&export).await?;
@@ -86,8 +86,8 @@ impl Exports for ExportsService {
         if !has_new_list {
             Box::pin(context.state.refresh_holders(Updated::Export(export.root))).await?;
         }
-        // A list also binds the clients of a share above it.
-        if export.smb_address.or(former_address).is_some() || export.nfs || has_new_list {
+        // A list also binds the clients of a share above it, and NFS decides whether they may cache.
+        if export.smb_address.or(former_address).is_some() || export.nfs || had_nfs || has_new_list {
             context.smb.settle().await?;
         }
         warn_of_idle_settings(&export);
@@ -257,6 +257,7 @@ struct Update {
     /// Whether the cluster's format level has access lists.
     has_lists: bool,
     former_address: Option<IpAddr>,
+    had_nfs: bool,
     modified: Revision,
 }
 
@@ -271,7 +272,7 @@ impl Update {
         let names_allow = request.update_mask.iter().flat_map(|mask| &mask.paths).any(|path| path == "allow");
         let update = wire::apply_mask(&current, update, request.update_mask)?;
         let changes_allow = update.allow != current.allow && (names_allow || !update.allow.is_empty());
-        let Export { name, id, root, path, smb_address: former_address, .. } = stored.value.clone();
+        let Export { name, id, root, path, smb_address: former_address, nfs: had_nfs, .. } = stored.value.clone();
         let export = Export { name, id, root, path, ..parse_settings(&update)? };
         let allow = changes_allow.then(|| lists::parse(view, directory, &update.allow)).transpose()?;
         check_change(view, &stored.value, &export, Some(root))?;
@@ -283,7 +284,7 @@ impl Update {
             acl::EditTree::check_nodes(view)?;
         }
         allow.iter().try_for_each(|allow| lists::check_removals(view, directory, &export, allow))?;
-        Ok(Self { export, allow, has_lists, former_address, modified })
+        Ok(Self { export, allow, has_lists, former_address, had_nfs, modified })
     }
 }
 
