@@ -4,16 +4,20 @@ Each workload runs in a process of its own: a child that inherits open files of 
 closes them, which would stall the script that is about to make the mount available again.
 """
 
+import faulthandler
 import multiprocessing
 import os
 import random
 import time
+import traceback
 
 # Sizes that are stored inline, as one block, and as several.
 SIZES = [(4096, 30), (64 << 10, 50), (300 << 10, 19), (3 << 20, 1)]
 # Small files are placed by directory.
 DIRECTORIES = 16
 EXIT_UNAVAILABLE = 6
+# A step that takes this long prints where it waits. It is less than any limit after which a workload is killed.
+STUCK_SECONDS = 150
 
 
 def log(message):
@@ -75,14 +79,18 @@ class Workload:
             while not pipe.poll(self.pause):
                 with self.stepping:
                     started = time.monotonic()
+                    faulthandler.dump_traceback_later(STUCK_SECONDS)
                     self.step(random.Random(f"{self.seed}/{self.name}/{self.steps}"))
+                    faulthandler.cancel_dump_traceback_later()
                 took = time.monotonic() - started
                 if took > 10:
                     log(f"{self.name}: step {self.steps} took {took:.0f} s")
                 self.slowest = max(self.slowest, took)
                 self.steps += 1
         except OSError as error:
+            faulthandler.cancel_dump_traceback_later()
             self.problems.append(f"{self.name}: step {self.steps} failed at {time.strftime('%T')}: {error}")
+            log(f"{self.problems[-1]}\n{traceback.format_exc()}")
             pipe.recv()
         pipe.send({name: getattr(self, name) for name in self.record})
 

@@ -55,6 +55,12 @@ class Client:
         self.process.terminate()
         self.process.communicate()
 
+    def describe_state(self):
+        """Tells a missing file from a missing mount, whose empty directory gives the same error."""
+        if self.process.poll() is not None:
+            return f"its process has exited with {self.process.returncode}"
+        return "it is mounted" if self.path.is_mount() else "it has been unmounted"
+
     def refuses_changes(self):
         """Returns whether the mount has become read-only. The change that this tries waits for all earlier ones, and never succeeds."""
         try:
@@ -282,8 +288,11 @@ class Sharing(Workload):
         return any(reports)
 
     def check_synced(self, client, path):
-        if client.read(path) != self.synced[path]:
-            self.report(f"{client.name} read a stale {path}, which was synced")
+        found, synced = client.read(path), self.synced[path]
+        if found is None:
+            self.report(f"{client.name} lacks {path}, which was synced; {client.describe_state()}")
+        elif found != synced:
+            self.report(f"{client.name} read a stale {path}: {describe(found)} instead of {describe(synced)}")
 
     def finish(self):
         super().finish()
@@ -313,15 +322,19 @@ class HealthySharing(Sharing):
         return self.TURNS[self.steps]
 
     def step(self, rng):
-        if self.steps < len(self.TURNS):
-            super().step(rng)
+        try:
+            if self.steps < len(self.TURNS):
+                super().step(rng)
+        except OSError:
+            self.pipe.send("a turn has failed")
+            raise
         if self.steps == len(self.TURNS) - 1:
             self.pipe.send("the turns are done")
 
     def finish(self):
         """Waits for all turns first."""
         if not self.pipe.poll(300):
-            raise SystemExit(f"{self.name}: the turns failed or hang")
+            raise SystemExit(f"{self.name}: the turns hang")
         self.pipe.recv()
         super().finish()
         if self.interrupted:
@@ -334,6 +347,10 @@ class HealthySharing(Sharing):
             self.problems.append(f"{self.name}: a dead holder delayed the other mount for {longest:.1f} s")
         if max(disturbed) < LEASE_SECONDS:
             self.problems.append(f"{self.name}: no holder had a lease when it failed")
+
+
+def describe(data):
+    return f"{len(data)} bytes that begin with {data[:8].hex()}"
 
 
 def fails_with(codes, call):
