@@ -96,6 +96,8 @@ struct Item {
     /// Whether the file's data is stored in blocks, so that it must be cloned. Otherwise `create` carries all of its
     /// content.
     has_blocks: bool,
+    /// Whether the copy admits fewer than the snapshot's inode does.
+    is_restricted: bool,
 }
 
 impl Item {
@@ -111,7 +113,8 @@ impl Item {
         let atime = Some(atime);
         let mtime = Some(mtime);
         let inode = NewInode { kind, mode, uid, gid, atime, mtime, target, xattrs, content, size };
-        Self { source, path, create: Create { replace, ..Create::new(parent, name, inode) }, has_blocks }
+        let create = Create { replace, ..Create::new(parent, name, inode) };
+        Self { source, path, create, has_blocks, is_restricted: false }
     }
 
     fn has_other_names(&self) -> bool {
@@ -257,8 +260,10 @@ impl TreeCopy {
             let lins: Vec<_> = page.iter().map(|entry| entry.source).collect();
             let parts = Parts { xattrs: true, content: true };
             let mut inodes = self.session.client().describe_all(&lins, parts, Some(self.snapshot)).await?;
+            let mut restricted = Vec::new();
             if let Some(safeguards) = &mut self.safeguards {
                 let decisions = Box::pin(safeguards.decide_all(page)).await?;
+                restricted.extend(decisions.iter().map(|decision| !decision.refused.is_empty()));
                 for (inode, decision) in inodes.iter_mut().zip(decisions) {
                     let Ok(inode) = inode else { continue };
                     permissions::Inode { file: inode.attributes, xattrs: inode.xattrs } = decision.inode;
@@ -269,9 +274,10 @@ impl TreeCopy {
                 inode.attributes.mode &= !SHARED_BITS;
             }
             let mut items = Vec::new();
-            for (entry, inode) in page.iter().cloned().zip(inodes) {
+            for (index, (entry, inode)) in page.iter().cloned().zip(inodes).enumerate() {
+                let is_restricted = restricted.get(index) == Some(&true);
                 match inode {
-                    Ok(inode) => items.push(Item::new(inode, entry)),
+                    Ok(inode) => items.push(Item { is_restricted, ..Item::new(inode, entry) }),
                     Err(failure) => self.fail(&entry.path, rejected(failure))?,
                 }
             }
@@ -401,6 +407,11 @@ impl TreeCopy {
         if left > 1 {
             self.links.insert(source, (lin, left - 1));
         }
+        // The file that has this name now may admit fewer than the other names do, and a link would reopen it.
+        if item.is_restricted && !self.has_permissions_of(lin, &item.create.inode).await {
+            let result = self.create(&item).await;
+            return self.record(item, result);
+        }
         let Create { parent, name, replace, .. } = item.create.clone();
         let result = if replace {
             self.session.link_replacing(lin, parent, name).await?.map_err(rejected)
@@ -412,6 +423,14 @@ impl TreeCopy {
             Err(error) => self.fail(&item.path, error)?,
         }
         Ok(())
+    }
+
+    /// Returns whether a live inode is known to have the owner, mode and ACLs of `wanted`.
+    async fn has_permissions_of(&self, lin: Lin, wanted: &NewInode) -> bool {
+        let found = self.session.client().describe(lin, Parts { xattrs: true, content: false }, None).await;
+        found.is_ok_and(|Inode { attributes: Attributes { mode, uid, gid, .. }, xattrs, .. }| {
+            (mode, uid, gid) == (wanted.mode, wanted.uid, wanted.gid) && xattrs == wanted.xattrs
+        })
     }
 
     /// Gives a filled directory the times that it has in the snapshot, because creating its entries has changed them.

@@ -2,7 +2,7 @@
 //!
 //! A saved inode is compared with its own latest version, and with its *namesake*: another inode that has its name now. The first
 //! is trusted, because only its owner or an admin can have changed it. Anyone who may write to the directory can have made the
-//! second, so it can only take access away.
+//! second, so it can only take access away. A file with hard links can have a namesake for each.
 
 mod present;
 
@@ -130,8 +130,8 @@ impl PermissionCheck {
         Ok(Self { lists: view.access_lists()?, accounts: cluster::accounts::read_directory(view)?, may_widen })
     }
 
-    /// Compares a saved inode with its latest version, and then with its namesake.
-    pub fn decide(&self, saved: Inode, latest: Option<&Inode>, namesake: Option<&Inode>) -> Decision {
+    /// Compares a saved inode with its latest version, and then with each of its namesakes.
+    pub fn decide(&self, saved: Inode, latest: Option<&Inode>, namesakes: &[Inode]) -> Decision {
         let kind = saved.file.kind;
         let is_comparable = |other: &&Inode| other.file.kind == kind && kind != FileKind::Symlink;
         let mut decision = Decision { inode: saved, refused: BTreeSet::new(), admitted: BTreeSet::new() };
@@ -141,7 +141,7 @@ impl PermissionCheck {
             gainers.extend((owner != latest.file.uid && owner != 0).then_some(Trustee::User(owner)));
             self.refuse(&mut decision, gainers, |inode| inode.adopt(latest));
         }
-        if let Some(namesake) = namesake.filter(is_comparable) {
+        for namesake in namesakes.iter().filter(is_comparable) {
             let mut gainers = self.gainers(&decision.inode, namesake);
             decision.admitted.extend(gainers.take(&Trustee::User(decision.inode.file.uid)));
             self.refuse(&mut decision, gainers, |inode| self.intersect(inode, namesake));

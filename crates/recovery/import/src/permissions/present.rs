@@ -35,8 +35,8 @@ impl Present {
         Ok(Self { check: PermissionCheck::new(&live, may_widen)?, live, later, earlier, is_elsewhere: false })
     }
 
-    /// Decides on an inode that has its LIN from this cluster. `replaced` is the live inode whose place it takes.
-    pub fn decide(&self, saved: Inode, replaced: Option<Lin>) -> Result<Decision, Failure> {
+    /// Decides on an inode that has its LIN from this cluster. `replaced` are the live inodes whose names it takes.
+    pub fn decide(&self, saved: Inode, replaced: &[Lin]) -> Result<Decision, Failure> {
         let lin = saved.file.lin;
         let last = match (self.last_view_with(lin)?, &self.earlier) {
             (None, Some(earlier)) if exists(earlier, lin)? => Some(earlier),
@@ -46,24 +46,26 @@ impl Present {
     }
 
     /// `last` is the newest view that has the inode.
-    fn decide_against(&self, saved: Inode, last: Option<&View>, replaced: Option<Lin>) -> Result<Decision, Failure> {
+    fn decide_against(&self, saved: Inode, last: Option<&View>, replaced: &[Lin]) -> Result<Decision, Failure> {
         let lin = saved.file.lin;
-        let namesake = replaced.filter(|other| *other != lin);
-        let namesake = namesake.map(|other| optional(Inode::read(&self.live, other))).transpose()?;
+        let mut namesakes = Vec::new();
+        for other in replaced.iter().filter(|other| **other != lin) {
+            namesakes.extend(optional(Inode::read(&self.live, *other))?);
+        }
         let latest = last.map(|view| Inode::read_final(view, lin)).transpose()?;
-        let mut decision = self.check.decide(saved, latest.as_ref(), namesake.flatten().as_ref());
-        if replaced != Some(lin) && (self.is_elsewhere || exists(&self.live, lin)?) {
+        let mut decision = self.check.decide(saved, latest.as_ref(), &namesakes);
+        if !replaced.contains(&lin) && (self.is_elsewhere || exists(&self.live, lin)?) {
             let unlisted = self.unlisted(lin, &decision.inode);
             self.make_private(&mut decision, unlisted);
         }
         Ok(decision)
     }
 
-    /// Like [`Self::decide`], for an inode of a snapshot. One that has since been moved into a more restricted directory becomes
+    /// Like [`Self::decide`], for one name of an inode of a snapshot. One that has since been moved into a more restricted directory becomes
     /// private, because that directory will no longer protect it.
     pub fn decide_in(&self, saved: &View, lin: Lin, replaced: Option<Lin>) -> Result<Decision, Failure> {
         let last = self.last_view_with(lin)?;
-        let mut decision = self.decide_against(Inode::read(saved, lin)?, last.or(Some(saved)), replaced)?;
+        let mut decision = self.decide_against(Inode::read(saved, lin)?, last.or(Some(saved)), replaced.as_slice())?;
         let Some((view, former)) = last.zip(only_parent(saved, lin)?) else { return Ok(decision) };
         let mut next = only_parent(view, lin)?;
         let mut excluded = BTreeSet::new();

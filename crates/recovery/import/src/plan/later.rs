@@ -36,10 +36,10 @@ pub struct Later {
 pub struct Destination<'a> {
     pub source: Lin,
     pub path: &'a str,
-    /// Its directory in the plan, and its name.
-    pub entry: Option<&'a (Lin, Name)>,
-    /// The live inode that it overwrites.
-    pub replaced: Option<Lin>,
+    /// Each of its names, with the directory in the plan.
+    pub entries: &'a [(Lin, Name)],
+    /// The live inodes that it overwrites.
+    pub replaced: &'a [Lin],
 }
 
 impl Later {
@@ -127,15 +127,19 @@ impl Later {
 
     async fn decide_by_backups(&mut self, saved: Inode, to: &Destination<'_>) -> Result<Option<Decision>> {
         for backup in &self.backups {
-            if let Some(latest) = find(backup, to.source).await? {
-                return Ok(Some(self.check.decide(saved, Some(&latest), None)));
-            }
-            let Some((parent, name)) = to.entry else { continue };
-            let parent = *self.successors.get(parent).unwrap_or(parent);
-            if let Some(entry) = backup.entry(parent, name).await?.and_then(|row| row.entry) {
+            let latest = find(backup, to.source).await?;
+            // A file with hard links outlives the replacement of one name.
+            let entries = if latest.is_none() || to.entries.len() > 1 { to.entries } else { &[] };
+            let mut namesakes = Vec::new();
+            for (parent, name) in entries {
+                let parent = *self.successors.get(parent).unwrap_or(parent);
+                let entry = backup.entry(parent, name).await?.and_then(|row| row.entry);
+                let Some(entry) = entry.filter(|entry| entry.lin != to.source) else { continue };
                 self.successors.extend((entry.kind == FileKind::Directory).then_some((to.source, entry.lin)));
-                let namesake = find(backup, entry.lin).await?;
-                return Ok(Some(self.check.decide(saved, None, namesake.as_ref())));
+                namesakes.extend(find(backup, entry.lin).await?);
+            }
+            if latest.is_some() || !namesakes.is_empty() {
+                return Ok(Some(self.check.decide(saved, latest.as_ref(), &namesakes)));
             }
         }
         Ok(None)

@@ -188,9 +188,9 @@ impl Walk {
 
     /// Applies later permissions to an item. They depend on accounts and snapshots that may change during the job, so they must
     /// not decide which items a plan has.
-    async fn narrow(&mut self, item: &mut Item, source: Lin, path: &str, place: Option<&Place>) -> Result<()> {
+    async fn narrow(&mut self, item: &mut Item, source: Lin, path: &str, replaced: &[Lin]) -> Result<()> {
         let Some(later) = &mut self.later else { return Ok(()) };
-        let to = Destination { source, path, entry: item.links.first(), replaced: place.and_then(|place| place.inode) };
+        let to = Destination { source, path, entries: &item.links, replaced };
         self.is_exact &= !later.narrow(&mut item.inode, &to).await?;
         Ok(())
     }
@@ -202,7 +202,8 @@ impl Walk {
         let kept = existing.map_or(Ok(None), |(existing, place)| existing.keep_directory(place, &item.inode))?;
         let lin = kept.map_or_else(|| self.new_lin(link.source, &item.inode), |(lin, _)| Ok(Item::of_existing(lin)))?;
         if kept.is_none_or(|(_, differs)| differs) {
-            self.narrow(&mut item, link.source, &link.path, link.place.as_deref()).await?;
+            let replaced = link.place.as_ref().and_then(|place| place.inode);
+            self.narrow(&mut item, link.source, &link.path, replaced.as_slice()).await?;
             self.units.push(Item { lin, ..item })?;
         }
         Ok(lin)
@@ -334,7 +335,8 @@ impl Walk {
             {
                 continue;
             }
-            self.narrow(&mut item, source, &path, places.first()).await?;
+            let overwritten = Vec::from_iter(places.iter().filter_map(|place| place.inode));
+            self.narrow(&mut item, source, &path, &overwritten).await?;
             item.lin = self.new_lin(source, &item.inode)?;
             let replaced = places.first().and_then(|place| place.inode);
             item.versions = Versions { original: self.units.scope.is_to_own_path().then_some(source), replaced };

@@ -313,7 +313,7 @@ impl Builder {
             }
         };
         let decision =
-            self.check.decide(Inode::read(&files.live.at(version.snapshot)?, version.lin)?, Some(&latest), None);
+            self.check.decide(Inode::read(&files.live.at(version.snapshot)?, version.lin)?, Some(&latest), &[]);
         self.plan.notes.add(&self.check, path, &decision);
         if !decision.refused.is_empty() {
             changes.metadata = Some(metadata);

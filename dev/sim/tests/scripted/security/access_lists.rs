@@ -370,6 +370,70 @@ fn recovery_to_an_earlier_time_reopens_nothing() {
     });
 }
 
+/// Gives `/finance/plan` two more names, and saves it in the snapshot `monday` and in a backup. Then Ann replaces the last name with
+/// a file that Bob cannot read. Returns the time in between too.
+fn hard_link_replaced_by_a_closed_file() -> (Cluster, String) {
+    let cluster = department(Cluster::formed(1).unwrap());
+    let cli = cluster.cli(1).in_dir(cluster.dir());
+    fs::create_dir(cluster.path("bucket")).unwrap();
+    cli.add_site("file://DIR/bucket");
+    cli.all_ok(&["fs ln /finance/plan /finance/plan-2", "fs ln /finance/plan /finance/secret"]);
+    cli.all_ok(&["snapshot create monday", "policy create all --site cloud /", "backup run all"]);
+    sim::cluster::sleep(std::time::Duration::from_secs(2));
+    cli.ok("fs mkdir /later");
+    let time = cli.json("fs stat /later")["mtime"].as_str().unwrap().to_owned();
+    sim::cluster::sleep(std::time::Duration::from_secs(2));
+    for line in ["rm /finance/secret", "append /finance/secret", "append /finance/secret"] {
+        assert!(may(&cluster, "ann", line), "{line}");
+    }
+    cli.ok("fs acl /finance/secret --only user:carl=read");
+    (cluster, time)
+}
+
+#[test]
+fn rollback_links_no_closed_name_to_an_open_file() {
+    simulate(|| {
+        let (cluster, _) = hard_link_replaced_by_a_closed_file();
+        let cli = cluster.cli(1);
+        for _ in 0..2 {
+            cli.ok("snapshot rollback monday /finance");
+            assert_eq!(cli.ok("fs cat /finance/secret"), "text");
+            assert_eq!(readers(&cluster, "/finance/secret"), "ann carl");
+            assert_eq!(readers(&cluster, "/finance/plan"), "ann bob carl");
+        }
+        // Names that are restricted alike stay linked.
+        cli.all_ok(&["fs acl /finance/plan --only user:carl=read", "fs rm -r --yes /finance"]);
+        cli.ok("snapshot rollback monday /");
+        assert_eq!(readers(&cluster, "/finance/plan"), "ann carl");
+        assert_eq!(cli.json("fs stat /finance/plan")["nlink"], 3);
+    });
+}
+
+#[test]
+fn restore_from_a_backup_heeds_the_file_at_each_hard_link() {
+    simulate(|| {
+        let (cluster, _) = hard_link_replaced_by_a_closed_file();
+        let cli = cluster.cli(1).in_dir(cluster.dir());
+        cli.run("restore --kit DIR/kit --path /finance --to-cluster /finance --overwrite").assert_code(0);
+        assert_eq!(cli.ok("fs cat /finance/secret"), "text");
+        assert_eq!(readers(&cluster, "/finance/secret"), "ann carl");
+    });
+}
+
+#[test]
+fn recovery_to_an_earlier_time_heeds_the_file_at_each_hard_link() {
+    simulate(|| {
+        let (cluster, time) = hard_link_replaced_by_a_closed_file();
+        cluster.cli(1).ok("backup run all");
+        let recovered = Cluster::formed(1).unwrap();
+        let new = recovered.cli(1).in_dir(cluster.dir());
+        new.run(&format!("cluster recover --kit DIR/kit --at {time}")).assert_code(0);
+        assert_eq!(new.ok("fs cat /finance/secret"), "text");
+        let reads = |user| new.rows(&format!("fs access /finance/secret --user {user}"))[0]["allowed"] == true;
+        assert_eq!(["carl", "bob"].map(reads), [true, false]);
+    });
+}
+
 #[test]
 fn recreated_parent_has_its_list() {
     simulate(|| {
