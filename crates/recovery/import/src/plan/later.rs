@@ -26,7 +26,7 @@ pub struct Later {
     has_same_lins: bool,
     /// Newest first.
     backups: Vec<Backup>,
-    /// The namesakes in `backups` of the directories that they lack.
+    /// The namesakes in `backups` of the directories that have been replaced.
     successors: BTreeMap<Lin, Lin>,
     notes: Notes,
     damage: Option<ImportError>,
@@ -128,10 +128,8 @@ impl Later {
     async fn decide_by_backups(&mut self, saved: Inode, to: &Destination<'_>) -> Result<Option<Decision>> {
         for backup in &self.backups {
             let latest = find(backup, to.source).await?;
-            // A file with hard links outlives the replacement of one name.
-            let entries = if latest.is_none() || to.entries.len() > 1 { to.entries } else { &[] };
             let mut namesakes = Vec::new();
-            for (parent, name) in entries {
+            for (parent, name) in to.entries {
                 let parent = *self.successors.get(parent).unwrap_or(parent);
                 let entry = backup.entry(parent, name).await?.and_then(|row| row.entry);
                 let Some(entry) = entry.filter(|entry| entry.lin != to.source) else { continue };

@@ -177,8 +177,8 @@ impl<'a> Applier<'a> {
             let Some(Slot { parent, name }) = self.temporary_slot(step, index) else { continue };
             let path = step.path.clone();
             changes.push(match step.action {
-                Action::Create { content: Content::Copy(version), metadata, .. } => {
-                    private.extend(metadata.map(|_| name.clone()));
+                Action::Create { content: Content::Copy(version), ref metadata, .. } => {
+                    private.extend(metadata.as_ref().map(|_| name.clone()));
                     let entry = RestoreEntry { source: version.lin, parent, name, replace: false, path };
                     copies.entry(version.snapshot).or_default().push(entry);
                     continue;
@@ -235,17 +235,17 @@ impl<'a> Applier<'a> {
     /// Adds the tasks of a step to `tasks`. Returns `None`, and adds none, if the step needs a temporary entry that
     /// does not exist.
     fn add_tasks(&self, tasks: &mut Tasks, step: &Step, index: usize) -> Option<()> {
-        let set = |lin: Lin, metadata: Metadata| Edit::SetMetadata { lin, metadata };
+        let set = |lin: Lin, metadata: &Metadata| Edit::SetMetadata { lin, metadata: metadata.clone() };
         let edit = match &step.action {
             Action::Create { metadata, to, .. } => {
                 let from = self.staged(step, index)?;
-                tasks.preparations.extend(metadata.map(|metadata| Task::new(step, set(from.lin, metadata))));
+                tasks.preparations.extend(metadata.iter().map(|metadata| Task::new(step, set(from.lin, metadata))));
                 tasks.created.push((step.file, from.lin));
                 Edit::Move { from, to: self.target(to) }
             }
             Action::Link { to, .. } => Edit::Move { from: self.staged(step, index)?, to: self.target(to) },
             Action::Edit(Edit::Move { from, to }) => Edit::Move { from: from.clone(), to: self.target(to) },
-            Action::Edit(Edit::SetMetadata { lin, metadata }) => set(self.resolve(*lin), *metadata),
+            Action::Edit(Edit::SetMetadata { lin, metadata }) => set(self.resolve(*lin), metadata),
             Action::Edit(removal) => removal.clone(),
         };
         tasks.edits.push(Task::new(step, edit));

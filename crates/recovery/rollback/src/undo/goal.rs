@@ -5,8 +5,11 @@
 //! only if that loses none of their work, or if the file has been removed. A [`Slot`] is a name in a directory.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use import::permissions::Inode;
+use namespace::View;
 use types::{FileKind, Lin, Revision};
 
 use super::events::Slot;
@@ -34,7 +37,7 @@ pub enum Content {
 }
 
 /// Where a restored inode gets its owner, mode and extended attributes from.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub enum Metadata {
     /// From a version in a snapshot. With `has_mtime`, its modification time is restored too.
     Saved { version: Version, has_mtime: bool },
@@ -42,6 +45,23 @@ pub enum Metadata {
     Final(Version),
     /// From this live inode, so that a copy keeps the attributes that others have set.
     Live(Lin),
+    /// From one of the other sources, limited to what the file admits whose name it takes.
+    Narrowed { inode: Arc<Inode>, has_mtime: bool },
+}
+
+impl Metadata {
+    pub fn read(&self, live: &View) -> Result<Inode, namespace::Failure> {
+        match self {
+            Self::Saved { version, .. } => Inode::read(&live.at(version.snapshot)?, version.lin),
+            Self::Final(version) => Inode::read_final(&live.at(version.snapshot)?, version.lin),
+            Self::Live(source) => Inode::read(live, *source),
+            Self::Narrowed { inode, .. } => Ok(Inode::clone(inode)),
+        }
+    }
+
+    pub const fn has_mtime(&self) -> bool {
+        matches!(self, Self::Saved { has_mtime: true, .. } | Self::Narrowed { has_mtime: true, .. })
+    }
 }
 
 /// The state that one file should have after the undo.
@@ -206,7 +226,7 @@ impl Goal {
             self.kind = files.live.at(found.snapshot)?.attributes(found.lin)?.kind;
             self.content = Some(Content::Copy(found));
             let live = self.current.filter(|_| history.attributes.last_by_others.is_some()).map(Metadata::Live);
-            self.metadata = self.metadata.or(live);
+            self.metadata = self.metadata.take().or(live);
         }
         Ok(())
     }

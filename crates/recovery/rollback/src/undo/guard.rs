@@ -88,7 +88,7 @@ impl Guard {
                 Ok(propose(expected, change))
             }
             Edit::SetMetadata { lin, .. } if !self.untouched.contains(lin) => Ok(Next::Conflict),
-            Edit::SetMetadata { lin, metadata } => Ok(match optional(metadata_change(head, *lin, *metadata))? {
+            Edit::SetMetadata { lin, metadata } => Ok(match optional(metadata_change(head, *lin, metadata))? {
                 Some(Some(change)) => propose(vec![expect_unchanged(head, *lin)?], change),
                 Some(None) => Next::Done,
                 None => Next::Conflict,

@@ -6,6 +6,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use client::{FilePath, metadata_changes, printable};
 use import::in_place::{Difference, Differences, Growth, quotas_in};
@@ -157,17 +158,13 @@ impl Plan {
 
 /// Returns the next change needed to give the live inode `lin` the attributes of `metadata`, or `None` if it has them
 /// all. Each change is conditional on the inode's revision, so they are made one at a time.
-pub fn metadata_change(live: &View, lin: Lin, metadata: Metadata) -> Result<Option<Change>, namespace::Failure> {
-    let Inode { file: saved, xattrs } = match metadata {
-        Metadata::Saved { version, .. } => Inode::read(&live.at(version.snapshot)?, version.lin)?,
-        Metadata::Final(version) => Inode::read_final(&live.at(version.snapshot)?, version.lin)?,
-        Metadata::Live(source) => Inode::read(live, source)?,
-    };
-    let has_mtime = matches!(metadata, Metadata::Saved { has_mtime: true, .. });
+pub fn metadata_change(live: &View, lin: Lin, metadata: &Metadata) -> Result<Option<Change>, namespace::Failure> {
+    let Inode { file: saved, xattrs } = metadata.read(live)?;
     let wanted = NewInode { uid: saved.uid, gid: saved.gid, xattrs, ..NewInode::new(saved.kind, saved.mode) };
     let current = live.attributes(lin)?;
     let changes = AttributeChanges { mtime: Some(saved.mtime), ..AttributeChanges::default() };
-    let mtime = (has_mtime && saved.mtime != current.mtime).then_some(Change::SetAttributes { lin, changes });
+    let mtime =
+        (metadata.has_mtime() && saved.mtime != current.mtime).then_some(Change::SetAttributes { lin, changes });
     Ok(metadata_changes(&current, &live.xattrs(lin)?, &wanted).into_iter().next().or(mtime))
 }
 
@@ -198,14 +195,23 @@ struct Changes {
 
 impl Changes {
     fn of(file: Lin, goal: &Goal) -> Self {
-        let Goal { kind, current, content, metadata, .. } = *goal;
+        let Goal { kind, current, content, .. } = *goal;
         let is_right = |lin: Lin| content.is_none() && (Some(lin) == current || goal.is_contested);
         let targets =
             goal.wanted.iter().map(|slot| Target { slot: slot.clone(), replaced: goal.live_names.get(slot).copied() });
         let arrivals = targets.filter(|target| !target.replaced.is_some_and(is_right)).collect();
         let unwanted = goal.live_names.iter().filter(|(slot, _)| !goal.wanted.contains(*slot));
         let departures = unwanted.map(|(slot, lin)| Entry { slot: slot.clone(), lin: *lin, kind }).collect();
-        Self { file, kind, current, content, metadata, arrivals, departures }
+        Self { file, kind, current, content, metadata: goal.metadata.clone(), arrivals, departures }
+    }
+
+    /// Returns where the attributes that the file ends up with come from.
+    fn metadata_source(&self) -> Option<Metadata> {
+        self.metadata.clone().or_else(|| match self.content {
+            Some(Content::Copy(version)) => Some(Metadata::Saved { version, has_mtime: false }),
+            Some(Content::Directory { .. }) => None,
+            None => self.current.map(Metadata::Live),
+        })
     }
 }
 
@@ -255,8 +261,7 @@ impl Builder {
         for Target { slot, .. } in changes.arrivals.into_iter().filter(|target| target.replaced.is_none()) {
             let Some(found) = self.layout.files.lookup(&self.layout.files.live, &slot)? else { continue };
             let occupant = self.layout.files.file(found.lin);
-            let is_removed = self.layout.goals.get(&occupant).is_some_and(|goal| goal.wanted.is_empty());
-            if is_removed && ![changes.kind, found.kind].contains(&FileKind::Directory) {
+            if self.is_removed(occupant) && ![changes.kind, found.kind].contains(&FileKind::Directory) {
                 self.replaced.insert(slot);
                 continue;
             }
@@ -270,6 +275,10 @@ impl Builder {
             self.moved_aside.insert(slot, aside);
         }
         Ok(())
+    }
+
+    fn is_removed(&self, file: Lin) -> bool {
+        self.layout.goals.get(&file).is_some_and(|goal| goal.wanted.is_empty())
     }
 
     /// Plans all steps of one file, and reports the file if it cannot be restored in full.
@@ -289,6 +298,7 @@ impl Builder {
         }
         if let Some(path) = path {
             self.keep_narrower_permissions(&mut changes, &path)?;
+            self.heed_successors(&mut changes, &path)?;
             self.add_metadata(&changes, path)?;
         }
         for target in std::mem::take(&mut changes.arrivals) {
@@ -300,23 +310,35 @@ impl Builder {
     /// Makes a file keep its latest attributes if the earlier ones would admit more.
     fn keep_narrower_permissions(&mut self, changes: &mut Changes, path: &FilePath) -> Result<()> {
         let files = &self.layout.files;
-        let ((Some(Metadata::Saved { version, .. }), _) | (None, Some(Content::Copy(version)))) =
-            (changes.metadata, changes.content)
-        else {
-            return Ok(());
+        let Some(saved @ Metadata::Saved { .. }) = changes.metadata_source() else { return Ok(()) };
+        let latest = match changes.current {
+            Some(lin) => Some(Metadata::Live(lin)),
+            None => files.newest(changes.file, Revision(u64::MAX))?.map(Metadata::Final),
         };
-        let (latest, metadata) = match changes.current {
-            Some(lin) => (Inode::read(&files.live, lin)?, Metadata::Live(lin)),
-            None => {
-                let Some(version) = files.newest(changes.file, Revision(u64::MAX))? else { return Ok(()) };
-                (Inode::read_final(&files.live.at(version.snapshot)?, version.lin)?, Metadata::Final(version))
-            }
-        };
-        let decision =
-            self.check.decide(Inode::read(&files.live.at(version.snapshot)?, version.lin)?, Some(&latest), &[]);
+        let Some(latest) = latest else { return Ok(()) };
+        let decision = self.check.decide(saved.read(&files.live)?, Some(&latest.read(&files.live)?), &[]);
         self.plan.notes.add(&self.check, path, &decision);
         if !decision.refused.is_empty() {
-            changes.metadata = Some(metadata);
+            changes.metadata = Some(latest);
+        }
+        Ok(())
+    }
+
+    /// Limits a file to what the files admit that the user has created under its names. Many programs save a document as a new
+    /// inode, which is then the one that gets restricted.
+    fn heed_successors(&mut self, changes: &mut Changes, path: &FilePath) -> Result<()> {
+        let files = &self.layout.files;
+        let mut successors = Vec::new();
+        for Target { slot, .. } in &changes.arrivals {
+            let found = files.lookup(&files.live, slot)?.filter(|found| self.is_removed(files.file(found.lin)));
+            successors.extend(found.map(|found| Inode::read(&files.live, found.lin)).transpose()?);
+        }
+        let Some(source) = changes.metadata_source().filter(|_| !successors.is_empty()) else { return Ok(()) };
+        let decision = self.check.decide(source.read(&files.live)?, None, &successors);
+        self.plan.notes.add(&self.check, path, &decision);
+        if !decision.refused.is_empty() {
+            changes.metadata =
+                Some(Metadata::Narrowed { inode: Arc::new(decision.inode), has_mtime: source.has_mtime() });
         }
         Ok(())
     }
@@ -324,12 +346,12 @@ impl Builder {
     /// Plans to restore the times of a recreated directory, or the attributes of an inode that is not replaced.
     fn add_metadata(&mut self, changes: &Changes, path: FilePath) -> Result<()> {
         let file = changes.file;
-        match (changes.content, changes.current.zip(changes.metadata)) {
+        match (changes.content, changes.current.zip(changes.metadata.clone())) {
             (Some(Content::Copy(version)), _) if changes.kind == FileKind::Directory && changes.metadata.is_none() => {
                 let metadata = Metadata::Saved { version, has_mtime: true };
                 self.plan.push(Phase::Times, file, path, Action::Edit(Edit::SetMetadata { lin: file, metadata }));
             }
-            (None, Some((lin, metadata))) if metadata_change(&self.layout.files.live, lin, metadata)?.is_some() => {
+            (None, Some((lin, metadata))) if metadata_change(&self.layout.files.live, lin, &metadata)?.is_some() => {
                 self.plan.record(Difference::Modified, &path);
                 self.plan.push(Phase::Attributes, file, path, Action::Edit(Edit::SetMetadata { lin, metadata }));
             }
@@ -370,7 +392,7 @@ impl Builder {
         if let Some(content) = changes.content.take() {
             changes.current = None;
             self.charge(content, slot)?;
-            return Ok(Action::Create { content, metadata: changes.metadata, to });
+            return Ok(Action::Create { content, metadata: changes.metadata.clone(), to });
         }
         let Some(index) = changes.departures.iter().position(|entry| Some(entry.lin) == changes.current) else {
             return Ok(Action::Link { lin: changes.current.unwrap_or(changes.file), to });

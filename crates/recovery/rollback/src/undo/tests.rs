@@ -269,9 +269,13 @@ fn everything_that_one_user_did_is_undone() {
 
 #[test]
 fn undo_gives_no_access_back() {
-    for script in
-        ["bob chmod p/a 600", "bob chmod p/a 600; bob write p/a X", "bob chmod p/a 600; ann snap noon; bob rm p/a"]
-    {
+    for script in [
+        "bob chmod p/a 600",
+        "bob chmod p/a 600; bob write p/a X",
+        "bob chmod p/a 600; ann snap noon; bob rm p/a",
+        "bob put p/new X; bob mv p/new p/a; bob chmod p/a 600",
+        "bob mv p/a p/old; bob put p/a X; bob chmod p/a 600",
+    ] {
         let mut fixture = Fixture::new();
         fixture.run(script);
         let notes = fixture.plan("monday").notes.lines();
@@ -279,6 +283,10 @@ fn undo_gives_no_access_back() {
         fixture.undo("monday", usize::MAX);
         assert_eq!(fixture.tree(), ORIGINAL.replace("=A", "=A:600"), "{script}");
     }
+    let closed_directory = ORIGINAL.replace("p/d/ ", "p/d/:600 ");
+    check("bob rm p/d/c; bob rmdir p/d; bob mkdir p/d; bob chmod p/d 600", &closed_directory, &[], usize::MAX);
+    // A file that returns to its own name is no later version of another.
+    check("bob chmod p/b 600; bob mv p/b p/a", &ORIGINAL.replace("=B", "=B:600"), &[], usize::MAX);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Access that was withdrawn stays withdrawn: after other changes, rollbacks, recoveries and upgrades, and in snapshots.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 
 use sim::cluster::{Cluster, eventually, simulate};
 
@@ -370,30 +371,47 @@ fn recovery_to_an_earlier_time_reopens_nothing() {
     });
 }
 
-/// Gives `/finance/plan` two more names, and saves it in the snapshot `monday` and in a backup. Then Ann replaces the last name with
-/// a file that Bob cannot read. Returns the time in between too.
-fn hard_link_replaced_by_a_closed_file() -> (Cluster, String) {
+/// What becomes of a file when another takes its name.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Former {
+    /// It is still `/finance/plan` and `/finance/plan-2`.
+    KeepsOtherLinks,
+    Removed,
+    Renamed,
+}
+
+const ONLY_FOR_CARL: &str = "fs acl /finance/secret --only user:carl=read";
+
+/// Saves `/finance/secret` in the snapshot `monday` and in a backup. Then Ann replaces it with another file, to which the command
+/// `closing` restricts access. Returns the time in between too.
+fn replaced_by_a_closed_file(former: Former, closing: &str) -> (Cluster, String) {
     let cluster = department(Cluster::formed(1).unwrap());
     let cli = cluster.cli(1).in_dir(cluster.dir());
     fs::create_dir(cluster.path("bucket")).unwrap();
     cli.add_site("file://DIR/bucket");
     cli.all_ok(&["fs ln /finance/plan /finance/plan-2", "fs ln /finance/plan /finance/secret"]);
+    if former != Former::KeepsOtherLinks {
+        cli.all_ok(&["fs rm /finance/plan", "fs rm /finance/plan-2"]);
+    }
     cli.all_ok(&["snapshot create monday", "policy create all --site cloud /", "backup run all"]);
     sim::cluster::sleep(std::time::Duration::from_secs(2));
     cli.ok("fs mkdir /later");
     let time = cli.json("fs stat /later")["mtime"].as_str().unwrap().to_owned();
     sim::cluster::sleep(std::time::Duration::from_secs(2));
-    for line in ["rm /finance/secret", "append /finance/secret", "append /finance/secret"] {
+    let removal = if former == Former::Renamed { "mv /finance/secret /finance/old" } else { "rm /finance/secret" };
+    for line in [removal, "append /finance/secret", "append /finance/secret"] {
         assert!(may(&cluster, "ann", line), "{line}");
     }
-    cli.ok("fs acl /finance/secret --only user:carl=read");
+    fs::write(cluster.path("private"), "new").unwrap();
+    fs::set_permissions(cluster.path("private"), fs::Permissions::from_mode(0o600)).unwrap();
+    cluster.cli_without_cluster().in_dir(cluster.dir()).ok(closing);
     (cluster, time)
 }
 
 #[test]
 fn rollback_links_no_closed_name_to_an_open_file() {
     simulate(|| {
-        let (cluster, _) = hard_link_replaced_by_a_closed_file();
+        let (cluster, _) = replaced_by_a_closed_file(Former::KeepsOtherLinks, ONLY_FOR_CARL);
         let cli = cluster.cli(1);
         for _ in 0..2 {
             cli.ok("snapshot rollback monday /finance");
@@ -412,7 +430,7 @@ fn rollback_links_no_closed_name_to_an_open_file() {
 #[test]
 fn restore_from_a_backup_heeds_the_file_at_each_hard_link() {
     simulate(|| {
-        let (cluster, _) = hard_link_replaced_by_a_closed_file();
+        let (cluster, _) = replaced_by_a_closed_file(Former::KeepsOtherLinks, ONLY_FOR_CARL);
         let cli = cluster.cli(1).in_dir(cluster.dir());
         cli.run("restore --kit DIR/kit --path /finance --to-cluster /finance --overwrite").assert_code(0);
         assert_eq!(cli.ok("fs cat /finance/secret"), "text");
@@ -421,17 +439,35 @@ fn restore_from_a_backup_heeds_the_file_at_each_hard_link() {
 }
 
 #[test]
-fn recovery_to_an_earlier_time_heeds_the_file_at_each_hard_link() {
-    simulate(|| {
-        let (cluster, time) = hard_link_replaced_by_a_closed_file();
-        cluster.cli(1).ok("backup run all");
-        let recovered = Cluster::formed(1).unwrap();
-        let new = recovered.cli(1).in_dir(cluster.dir());
-        new.run(&format!("cluster recover --kit DIR/kit --at {time}")).assert_code(0);
-        assert_eq!(new.ok("fs cat /finance/secret"), "text");
-        let reads = |user| new.rows(&format!("fs access /finance/secret --user {user}"))[0]["allowed"] == true;
-        assert_eq!(["carl", "bob"].map(reads), [true, false]);
-    });
+fn recovery_to_an_earlier_time_heeds_the_file_at_each_name() {
+    for former in [Former::KeepsOtherLinks, Former::Renamed] {
+        simulate(move || {
+            let (cluster, time) = replaced_by_a_closed_file(former, ONLY_FOR_CARL);
+            cluster.cli(1).ok("backup run all");
+            let recovered = Cluster::formed(1).unwrap();
+            let new = recovered.cli(1).in_dir(cluster.dir());
+            new.run(&format!("cluster recover --kit DIR/kit --at {time}")).assert_code(0);
+            assert_eq!(new.ok("fs cat /finance/secret"), "text");
+            let reads = |user| new.rows(&format!("fs access /finance/secret --user {user}"))[0]["allowed"] == true;
+            assert_eq!(["carl", "bob"].map(reads), [true, false], "{former:?}");
+        });
+    }
+}
+
+#[test]
+fn undo_heeds_the_file_that_it_replaces() {
+    for former in [Former::Removed, Former::Renamed, Former::KeepsOtherLinks] {
+        simulate(move || {
+            let (cluster, _) =
+                replaced_by_a_closed_file(former, "--context ann-pc fs put -r DIR/private /finance/secret");
+            let cli = cluster.cli(1);
+            for _ in 0..2 {
+                cli.ok("snapshot rollback monday /finance --changed-by ann");
+                assert_eq!(cli.ok("fs cat /finance/secret"), "text", "{former:?}");
+                assert_eq!(readers(&cluster, "/finance/secret"), "ann", "{former:?}");
+            }
+        });
+    }
 }
 
 #[test]
