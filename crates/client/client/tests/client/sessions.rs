@@ -11,6 +11,8 @@ async fn full_session_recovers_by_raising_block_mark() {
     let cluster = Cluster::start();
     let session = cluster.session().await;
     cluster.state().gaps_max = 2;
+    // A timer reports the mark after a failed write, and on a slow machine it would close the gaps in time.
+    cluster.state().refuses_early_marks = true;
     // Each failed writer leaves a gap that only a higher block mark can close.
     for number in 0..5 {
         let mut writer = session.write_file(target("abandoned"));

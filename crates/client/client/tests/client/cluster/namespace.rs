@@ -3,6 +3,7 @@
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 use types::{Change, FileExtent, OperationError, Outcome, PgId, PgVersion, SessionId};
+use wire::ErrorCode;
 use wire::v1::namespace_server::Namespace;
 use wire::v1::stored_content::Content;
 use wire::v1::{self, describe_result};
@@ -33,7 +34,11 @@ impl Namespace for Node {
         request: Request<v1::RaiseBlockMarkRequest>,
     ) -> Result<Response<v1::RaiseBlockMarkResponse>, Status> {
         let v1::RaiseBlockMarkRequest { session, mark } = request.into_inner();
-        self.state().raise_block_mark(SessionId(session), mark);
+        let mut state = self.state();
+        if state.refuses_early_marks && state.rejected(ErrorCode::SessionFull) == 0 {
+            return Err(Status::invalid_argument("no session has been full"));
+        }
+        state.raise_block_mark(SessionId(session), mark);
         Ok(Response::new(v1::RaiseBlockMarkResponse {}))
     }
 

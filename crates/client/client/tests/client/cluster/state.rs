@@ -39,6 +39,8 @@ pub struct State {
     pub losses: usize,
     /// The maximum number of gaps per session.
     pub gaps_max: usize,
+    /// Whether reports of block marks fail until a session has been full.
+    pub refuses_early_marks: bool,
     /// The file size above which a resize exceeds the quota.
     pub length_max: u64,
     /// The number of extents cloned per operation.
@@ -75,6 +77,7 @@ impl Default for State {
             version_bumps: 0,
             losses: 0,
             gaps_max: 4096,
+            refuses_early_marks: false,
             length_max: u64::MAX,
             extents_per_clone: 4096,
             clones: 0,
