@@ -13,6 +13,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
+# The ports that `free_ports` has not tried yet. They are below the ephemeral range.
+UNTRIED_PORTS = random.sample(range(20_000, 32_000), 12_000)
 
 
 class Cluster:
@@ -38,7 +40,7 @@ class Cluster:
             self.metrics_ports.append(metrics_port)
             self.daemons.append(self.start(number, port, metrics_port))
         for number in range(1, self.nodes + 1):
-            wait_until(lambda: is_listening(self.socket(number)), "the admin socket")
+            wait_until(lambda: self.has_started(number), f"the admin socket of node {number}")
         founders = max(count for count in (1, 3, 5) if count <= self.nodes)
         response = json.loads(self.cli("--json", "cluster", "init", "--bootstrap-expect", str(founders)))
         for number, token in zip(range(2, founders + 1), response["tokens"]):
@@ -46,6 +48,12 @@ class Cluster:
         wait_until(lambda: json.loads(self.cli("--json", "cluster", "status"))["ready"], "the cluster to become ready")
         for number in range(founders + 1, self.nodes + 1):
             self.cli("cluster", "join", self.cli("cluster", "token").strip(), node=number)
+
+    def has_started(self, number):
+        """Exits with the daemon's log if the daemon has exited, because callers delete its directory."""
+        if (status := self.daemons[number - 1].poll()) is not None:
+            raise SystemExit(f"node {number} exited with {status}:\n{(self.node(number) / 'log').read_text()}")
+        return is_listening(self.socket(number))
 
     def node(self, number):
         return self.directory / f"n{number}"
@@ -143,10 +151,10 @@ def stop(processes):
 
 
 def free_ports(count):
-    """Returns unused ports below the ephemeral range."""
+    """Returns unused ports. None is returned twice, because a daemon may not have bound an earlier one yet."""
     found = []
     while len(found) < count:
-        port = random.randrange(20_000, 32_000)
+        port = UNTRIED_PORTS.pop()
         with socket.socket() as probe:
             try:
                 probe.bind(("127.0.0.1", port))
