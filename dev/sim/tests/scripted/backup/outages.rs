@@ -45,15 +45,15 @@ impl Fixture {
         self.cli.ok(&format!("fs rm /tree/{name}"));
     }
 
-    /// Accepts so many data objects, and refuses later ones. Returns the count of accepted bytes.
+    /// Accepts data objects until so many have held file contents, and refuses later ones. Returns the count of accepted bytes.
     fn accept(&self, mut objects: u32, refusal: Refusal) -> Arc<AtomicU64> {
         let accepted = Arc::new(AtomicU64::new(0));
         let counter = Arc::clone(&accepted);
-        self.bucket.refuse(move |request| match (is_data(request, Operation::Put), objects.checked_sub(1)) {
+        self.bucket.refuse(move |request| match (is_data(request, Operation::Put), objects) {
             (false, _) => None,
-            (true, None) => Some(refusal),
-            (true, Some(left)) => {
-                objects = left;
+            (true, 0) => Some(refusal),
+            (true, _) => {
+                objects -= u32::from(uploads_contents(request));
                 counter.fetch_add(request.length, Ordering::Relaxed);
                 None
             }
@@ -61,11 +61,11 @@ impl Fixture {
         accepted
     }
 
-    /// Starts a backup, and cancels it after its first object. Returns the size of that.
+    /// Starts a backup, and cancels it after its first object with file contents. Returns the count of accepted bytes.
     fn cancel_after_an_object(&self, job: &str) -> u64 {
         let accepted = self.accept(1, Refusal::Unavailable);
         self.cli.ok("backup run daily --detach");
-        eventually("an object", || accepted.load(Ordering::Relaxed) > 0);
+        eventually("an object", || accepted.load(Ordering::Relaxed) >= FILE_LENGTH);
         // Time to report it.
         sleep(Duration::from_millis(300));
         self.cli.ok(&format!("job cancel {job}"));
@@ -97,6 +97,11 @@ impl Fixture {
 
 fn is_data(request: &Request, operation: Operation) -> bool {
     request.operation == operation && request.name.starts_with("objects/")
+}
+
+/// A worker whose blocks have all been resumed uploads an object that has only rows.
+fn uploads_contents(request: &Request) -> bool {
+    is_data(request, Operation::Put) && request.length >= FILE_LENGTH
 }
 
 #[test]
@@ -138,7 +143,7 @@ fn backup_resumes_from_failed_and_cancelled_jobs_unless_their_objects_are_gone()
         (20..24).for_each(|number| fixture.put(&format!("f{number}")));
         fixture.bucket.take_requests();
         fixture.cancel_after_an_object("backup-6");
-        let lost = fixture.bucket.take_requests().into_iter().find(|request| is_data(request, Operation::Put)).unwrap();
+        let lost = fixture.bucket.take_requests().into_iter().find(uploads_contents).unwrap();
         fixture.bucket.lose(&lost.name);
         assert!(fixture.back_up() > 4 * FILE_LENGTH);
         fixture.assert_restores("");
