@@ -3,6 +3,7 @@
 //! The seeds are constant by default, so that every run of the tests does the same work and has the same result.
 //! `HOLDFAST_HISTORIES`, which `scripts/test --long` sets, makes them random.
 
+use std::sync::LazyLock;
 use std::time::Instant;
 
 use runtime::Seed;
@@ -16,12 +17,13 @@ const DEFAULT_SEED: u64 = 1;
 const LONG_HISTORY_FACTOR: u64 = 10;
 
 /// Returns the seed in `HOLDFAST_SEED`, a random one if `HOLDFAST_HISTORIES` is set, and otherwise a constant one.
-/// Prints it, so that a failure can be replayed.
+/// Prints it, so that a failure can be replayed. Every call in a process returns the same seed, as it does in a replay.
 ///
 /// # Panics
 /// The variable is not a number.
 pub fn seed() -> Seed {
-    let random = || from_env(HISTORIES).map(|_| Seed::from_os().u64());
+    static RANDOM: LazyLock<u64> = LazyLock::new(|| Seed::from_os().u64());
+    let random = || from_env(HISTORIES).map(|_| *RANDOM);
     print_seed(from_env(VARIABLE).or_else(random).unwrap_or(DEFAULT_SEED))
 }
 
