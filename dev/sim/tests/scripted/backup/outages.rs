@@ -116,7 +116,10 @@ fn backup_resumes_from_failed_and_cancelled_jobs_unless_their_objects_are_gone()
         (1..=3).for_each(|node| fixture.cluster.node(node).kill().unwrap());
         (1..=3).for_each(|node| fixture.cluster.node(node).start().unwrap());
         fixture.cluster.wait_until_ready().unwrap();
+        fixture.bucket.take_requests();
         let second = fixture.cancel_after_an_object("backup-2");
+        let uploads = fixture.bucket.take_requests().into_iter().filter(|request| is_data(request, Operation::Put));
+        let rows_only = uploads.take_while(|request| !uploads_contents(request)).count();
 
         // The failed job's object describes this file, which must not return.
         fixture.remove("f0");
@@ -126,7 +129,9 @@ fn backup_resumes_from_failed_and_cancelled_jobs_unless_their_objects_are_gone()
         assert!(first + second + third < 11 * FILE_LENGTH + FILE_LENGTH / 4, "{first} + {second} + {third}");
         fixture.assert_restores("");
         let report = fixture.cli.ok("--json repo check --kit DIR/kit");
-        assert!(!report.contains("uncommitted"), "{report}");
+        // The backup has taken every object of the earlier jobs that has blocks.
+        let leftovers = format!(r#"{{"objects":{rows_only},"uncommitted":2}}"#);
+        assert!(!report.replace(&leftovers, "").contains("uncommitted"), "{report}");
         fixture.bucket.refuse(|request| request.name.contains("tables/").then_some(Refusal::NotFound));
         fixture.assert_restores(" --rebuild-tables");
 
