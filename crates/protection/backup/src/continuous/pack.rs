@@ -125,7 +125,7 @@ impl Packing<'_> {
             self.progress.lock().objects.clear();
         }
         if let Err(error) = &result {
-            self.save(Some(error.to_string())).await;
+            self.save(error.failure()).await;
         }
         result
     }

@@ -13,7 +13,10 @@ use repo::{Interval, JournalEntry, JournalId, RepoError};
 use site::Retry;
 use thiserror::Error;
 use types::encoding::Feature;
-use types::{Change, ErrorKind, Operation, Outcome, PolicyTarget, Snapshot, SnapshotId, TargetId, Timestamp};
+use types::{
+    Change, ErrorKind, Operation, OperationError, Outcome, PolicyTarget, RecordKind, Snapshot, SnapshotId, TargetId,
+    Timestamp,
+};
 
 use super::pack::{Packing, SharedPacker, Uploaded};
 use super::record::{Journal, Point, Position, Prepared, Unfinished};
@@ -64,6 +67,20 @@ impl JournalError {
             Self::Repository(error) => error.refusal(),
             Self::Pack(error) => error.refusal(),
             _ => None,
+        }
+    }
+
+    /// Returns what `holdfast status` should report, unless the attempt has only been overtaken by events. For example, a
+    /// backup that commits deletes the previous base, which an attempt may be about to read.
+    pub fn failure(&self) -> Option<String> {
+        match self {
+            Self::Superseded
+            | Self::State(StateError::Unavailable { .. })
+            | Self::Pack(WorkerError::Tree(Failure::Rejected(OperationError::NoRecord {
+                what: RecordKind::Snapshot,
+                ..
+            }))) => None,
+            _ => Some(self.to_string()),
         }
     }
 
@@ -154,9 +171,8 @@ impl Writer {
         tracing::warn!(target = %self.target, %error, "cannot write the journal");
         (self.connection, self.packer) = (None, None);
         SiteSpace::note_refusal(&self.context, self.target.site, error.refusal()).await;
-        if !matches!(error, JournalError::Superseded | JournalError::State(StateError::Unavailable { .. })) {
-            let failure = Some(error.to_string());
-            let record = |journal: &mut Journal| journal.failure.clone_from(&failure);
+        if let Some(failure) = error.failure() {
+            let record = |journal: &mut Journal| journal.failure = Some(failure.clone());
             // If this fails too, the growing exposure still shows.
             let _ = Journal::update(&self.context, self.target, record).await;
         }

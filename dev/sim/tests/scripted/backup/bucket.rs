@@ -33,6 +33,8 @@ pub enum Refusal {
     Unavailable,
     /// Like `Unavailable`, but only after an hour.
     Stalled,
+    /// The request succeeds, but only after ten seconds.
+    Delayed,
     Denied,
     NotFound,
     OverQuota,
@@ -132,6 +134,10 @@ impl Bucket {
         self.requests.lock().push(request.clone());
         let Some(refusal) = self.rule.lock().as_mut()(&request) else { return reply };
         Box::pin(async move {
+            if matches!(refusal, Refusal::Delayed) {
+                tokio::time::sleep(Duration::from_secs(10)).await;
+                return reply.await;
+            }
             let is_stalled = matches!(refusal, Refusal::Stalled);
             tokio::time::sleep(if is_stalled { Duration::from_hours(1) } else { Duration::from_millis(10) }).await;
             Err(refusal.into_error(request))
@@ -144,7 +150,7 @@ impl Refusal {
         let Request { operation, name, .. } = request;
         let site = URL.to_owned();
         let (kind, reason) = match self {
-            Self::Unavailable | Self::Stalled => (ErrorKind::Unavailable, "HTTP 503"),
+            Self::Unavailable | Self::Stalled | Self::Delayed => (ErrorKind::Unavailable, "HTTP 503"),
             Self::Denied => (ErrorKind::Denied, "HTTP 403"),
             Self::NotFound if matches!(operation, Operation::Put | Operation::List) => {
                 (ErrorKind::NotFound, "HTTP 404")

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use sim::cluster::{Cli, Cluster, simulate, wait_for};
+use sim::cluster::{Cli, Cluster, eventually, simulate, wait_for};
 use site::Operation;
 use testkit::tree::{TreeOptions, make};
 
@@ -300,5 +300,28 @@ fn protection_goes_on_if_the_base_is_released_before_the_first_interval() {
         let point = protect(&admin, &["fs mkdir /data/second"]);
         assert_restores(&admin, "", &point);
         assert_eq!(admin.rows("backup list --site cloud").len(), 2);
+    });
+}
+
+#[test]
+fn backup_that_overtakes_an_interval_raises_no_alert() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let admin = cluster.cli(1);
+        let bucket = Bucket::add(&admin, "");
+        bucket.objects().shorten_latency();
+        admin.all_ok(&["fs mkdir /data", "policy create p --site cloud /data --continuous 1s", "backup run p"]);
+        // The writer lists its journal after it has chosen the base, and before it reads it.
+        let is_listing =
+            |request: &Request| request.operation == Operation::List && request.name.starts_with("journal/0");
+        let mut delay = Some(Refusal::Delayed);
+        bucket.take_requests();
+        bucket.refuse(move |request| delay.take_if(|_| is_listing(request)));
+        admin.ok("fs mkdir /data/first");
+        eventually("the listing", || bucket.take_requests().iter().any(is_listing));
+        admin.all_ok(&["backup run p", "fs mkdir /data/second"]);
+        let last = exposure(&admin, |exposure| exposure["changed"] == false || exposure["problem"].is_string());
+        assert!(last["problem"].is_null(), "{last}");
+        assert_restores(&admin, "", &protect(&admin, &[]));
     });
 }
