@@ -95,6 +95,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("ended log", Recovery::Dropped),
     ("ended test", Recovery::Dropped),
     ("erasure check", Recovery::Dropped),
+    ("erasure search", Recovery::Dropped),
     ("format level", Recovery::Dropped),
     ("import lock", Recovery::Dropped),
     ("invitation", Recovery::Dropped),

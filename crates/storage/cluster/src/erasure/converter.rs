@@ -16,9 +16,10 @@ use control::{Task, optional};
 use futures::future::join_all;
 use namespace::{ExtentSearch, UncodedBlock, View};
 use runtime::Clock;
+use serde::{Deserialize, Serialize};
 use types::{
     BlockId, ClusterRole, Condition, ErasureCheck, ErrorKind, Lin, Operation, PgId, Pool, PoolId, PoolOperation,
-    RecordUpdate, Revision, Timestamp, WritePriority,
+    Record, RecordUpdate, Revision, Timestamp, WritePriority,
 };
 
 use super::assignment::Assignment;
@@ -113,10 +114,21 @@ struct Inputs {
     pools: Vec<Pool>,
     /// When a search of all files was requested.
     search: Option<Revision>,
+    /// See [`LastSearch`].
+    last_search: Option<Revision>,
     backups: Vec<Revision>,
     /// A hold would keep the former replicas beside the shards, so none are coded. Unwanted shard pools are still emptied,
     /// because the removal of nodes can depend on that.
     is_held: bool,
+}
+
+/// Is rewritten when a search of all files ends, so that every node reads the requests again. A follower may never see the
+/// request for the search, and its cause, such as a recall, changes no file.
+#[derive(Serialize, Deserialize)]
+struct LastSearch {}
+
+impl Record for LastSearch {
+    const KIND: &'static str = "erasure search";
 }
 
 impl Converter {
@@ -195,7 +207,11 @@ impl Converter {
             self.update(update).await?;
         }
         let unchanged = Condition::Unchanged(request.modified);
-        self.update(RecordUpdate::default().delete::<ErasureCheck>(ErasureCheck::ALL, unchanged)).await
+        let mut update = RecordUpdate::default().delete::<ErasureCheck>(ErasureCheck::ALL, unchanged);
+        if self.read(|_, assignment| Ok(assignment.is_distributed)).await? {
+            update = update.put(ErasureCheck::ALL, &LastSearch {}, Condition::Any);
+        }
+        self.update(update).await
     }
 
     /// Converts the due blocks of the files that have a request.
@@ -360,7 +376,9 @@ impl Task for Converter {
             }
             let is_held = Hold::widest(view)?.is_some();
             let search = view.record::<ErasureCheck>(ErasureCheck::ALL)?.map(|request| request.modified);
-            let inputs = Inputs { term, is_leader, last_change: view.last_change(), pools, search, backups, is_held };
+            let last_search = view.record::<LastSearch>(ErasureCheck::ALL)?.map(|ended| ended.modified);
+            let last_change = view.last_change();
+            let inputs = Inputs { term, is_leader, last_change, pools, search, last_search, backups, is_held };
             Ok(Some((inputs, view.state_time())))
         };
         let Some((inputs, now)) = self.read(work).await? else { return Ok(INTERVAL) };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use sim::cluster::patient::wait_for;
-use sim::cluster::{Cli, Cluster, PASSPHRASE, free_ports, simulate};
+use sim::cluster::{Cli, Cluster, PASSPHRASE, free_ports, simulate, sleep};
 
 use crate::nfs::client::Client as NfsClient;
 use crate::support::{PROMPT_ALERTS, Webhook, files_under, write_random};
@@ -290,6 +290,23 @@ fn coded_blocks_are_tiered_follow_rules_convert_back_and_are_freed() {
         assert_reads(&cli, "/tree/file", &content);
         assert_reads(&cli, "/held --at before", &content);
         cli.ok("fsck");
+    });
+}
+
+/// A recall changes no file, and the leader may serve its request before the node whose turn it is has seen it.
+#[test]
+fn recalled_blocks_are_coded_again_in_an_idle_cluster() {
+    simulate(|| {
+        let cluster = Cluster::formed_with(3, SHORT_TICKS).unwrap();
+        put(&cluster, "file", ONE_BLOCK);
+        let cli = add_policy(&cluster);
+        cli.all_ok(&["pool set default --erasure 2+1 --erasure-after 0s --erasure-without-backup", "backup run p"]);
+        for round in 0..6 {
+            cli.ok("fs tier /tree");
+            sleep(Duration::from_millis(2000 + round * 170));
+            cli.ok("fs recall /tree");
+            wait_until_coded(&cli, "/tree/file", "2+1");
+        }
     });
 }
 
