@@ -94,74 +94,119 @@ impl From<OperationError> for Failure {
     }
 }
 
-/// Returns the structured details that are named after these variables.
+/// Builds the structured details of an error from variables. The name of each variable becomes its key.
 macro_rules! fields {
-    ($($field:ident $(.$method:ident())?),*) => {
-        BTreeMap::from([$((stringify!($field).to_owned(), $field$(.$method())?.to_string())),*])
+    ($($field:ident),*) => {
+        BTreeMap::from([$((stringify!($field).to_owned(), $field.to_string())),*])
     };
 }
 
-/// The pattern of a variant of [`OperationError`] that binds the variables for `fields!`.
-macro_rules! variant {
-    ($variant:ident($($field:ident $(.$method:ident())?),*)) => {
-        OperationError::$variant { $($field,)* .. }
-    };
-}
-
-/// Each row has some fields, and the errors whose details they are. The code of such an error has the same name.
-macro_rules! details {
-    ($($fields:tt: $($variant:ident),+;)+) => {
-        /// Returns the stable code and structured details of a state machine error.
-        fn details(error: &OperationError) -> (ErrorCode, BTreeMap<String, String>) {
-            match error {
-                $($(variant!($variant $fields) => (ErrorCode::$variant, fields! $fields),)+)+
-                OperationError::Name(_) => (ErrorCode::BadName, fields!()),
-                OperationError::Reserved { .. } | OperationError::Leased(_) => (ErrorCode::Leased, fields!()),
-                OperationError::OutOfRange { what, value, limit } => (ErrorCode::Limit(*what), fields!(value, limit)),
-                OperationError::Locked { lin, held: HeldLock { session, lock } } => {
-                    let Lock { owner, mode, range: LockRange { start, end }, .. } = lock;
-                    (ErrorCode::Locked, fields!(lin, session, owner, start, end, mode))
-                }
-            }
+/// Returns the stable code and structured details of a state machine error.
+fn details(error: &OperationError) -> (ErrorCode, BTreeMap<String, String>) {
+    match error {
+        OperationError::NoInode { lin } => (ErrorCode::NoInode, fields!(lin)),
+        OperationError::NoEntry { parent, name } => (ErrorCode::NoEntry, fields!(parent, name)),
+        OperationError::EntryExists { parent, name } => (ErrorCode::EntryExists, fields!(parent, name)),
+        OperationError::NotDirectory { lin } => (ErrorCode::NotDirectory, fields!(lin)),
+        OperationError::IsDirectory { lin } => (ErrorCode::IsDirectory, fields!(lin)),
+        OperationError::NotEmpty { lin } => (ErrorCode::NotEmpty, fields!(lin)),
+        OperationError::WrongKind { lin, .. } => (ErrorCode::WrongKind, fields!(lin)),
+        OperationError::Cycle { lin } => (ErrorCode::Cycle, fields!(lin)),
+        OperationError::TooManyLinks { lin } => (ErrorCode::TooManyLinks, fields!(lin)),
+        OperationError::Name(_) => (ErrorCode::BadName, fields!()),
+        OperationError::OutOfRange { what, value, limit } => (ErrorCode::Limit(*what), fields!(value, limit)),
+        OperationError::NoXattr { lin, name } => (ErrorCode::NoXattr, fields!(lin, name)),
+        OperationError::XattrExists { lin, name } => (ErrorCode::XattrExists, fields!(lin, name)),
+        OperationError::MalformedExtents { offset, reason } => {
+            let reason = reason.name();
+            (ErrorCode::MalformedExtents, fields!(offset, reason))
         }
-    };
-}
-
-details! {
-    (lin): NoInode, NotDirectory, IsDirectory, NotEmpty, WrongKind, Cycle, TooManyLinks, CrossesAccessList,
-        CrossesQuota, AccessDenied, NotPermitted, DirectoryLink, Unlinked, LinNotReserved;
-    (parent, name): NoEntry, EntryExists;
-    (lin, name): NoXattr, XattrExists;
-    (offset, reason.name()): MalformedExtents;
-    (session): NoSession;
-    (session, sequence): OutsideWindow;
-    (block): StaleBlock;
-    (pg, given, current): StalePlacement;
-    (lin, pg): WrongPool;
-    (block, acknowledged, needed): TooFewReplicas;
-    (what.name(), name): NoRecord, RecordExists;
-    (what.name(), name, by.name(), user): InUse;
-    (job, given, current): Fenced;
-    (job, step.name(), reason.name()): WrongPhase;
-    (site): NoRecoveryKit;
-    (node): NoNode;
-    (session, gaps): SessionFull;
-    (lin, limit): TooDeep, TooManyLocks, QuotaTooDeep;
-    (seconds): TimeNotAccepted;
-    (lin, reason.name()): NotCloneable;
-    (lin, offset): NotInBlocks, RangeChanged;
-    (account, resource, used, needed, limit): OverQuota;
-    (session, limit): TooManyOpenHandles, TooManyPins, TooManyLocksOfSession;
-    (lin, from): TailFull;
-    (name, session, label): SnapshotPinned;
-    (pg, node): LastActiveReplica, NoReplica, HasReplica;
-    (limit): TooManySessions;
-    (kind, name): ConditionFailed;
-    (): ReadOnlyExport, WrongContent, Deferred;
-    (account): NoQuota;
-    (session, given, current): LogFenced;
-    (session, given, next): LogGap;
-    (job, part.name()): WrongCommit;
+        OperationError::NoSession { session } => (ErrorCode::NoSession, fields!(session)),
+        OperationError::OutsideWindow { session, sequence } => (ErrorCode::OutsideWindow, fields!(session, sequence)),
+        OperationError::StaleBlock { block } => (ErrorCode::StaleBlock, fields!(block)),
+        OperationError::StalePlacement { pg, given, current } => {
+            (ErrorCode::StalePlacement, fields!(pg, given, current))
+        }
+        OperationError::WrongPool { lin, pg } => (ErrorCode::WrongPool, fields!(lin, pg)),
+        OperationError::TooFewReplicas { block, acknowledged, needed } => {
+            (ErrorCode::TooFewReplicas, fields!(block, acknowledged, needed))
+        }
+        OperationError::NoRecord { what, name } => {
+            let what = what.name();
+            (ErrorCode::NoRecord, fields!(what, name))
+        }
+        OperationError::RecordExists { what, name } => {
+            let what = what.name();
+            (ErrorCode::RecordExists, fields!(what, name))
+        }
+        OperationError::InUse { what, name, by, user } => {
+            let what = what.name();
+            let by = by.name();
+            (ErrorCode::InUse, fields!(what, name, by, user))
+        }
+        OperationError::Fenced { job, given, current } => (ErrorCode::Fenced, fields!(job, given, current)),
+        OperationError::WrongPhase { job, step, reason } => {
+            let step = step.name();
+            let reason = reason.name();
+            (ErrorCode::WrongPhase, fields!(job, step, reason))
+        }
+        OperationError::NoRecoveryKit { site } => (ErrorCode::NoRecoveryKit, fields!(site)),
+        OperationError::NoNode { node } => (ErrorCode::NoNode, fields!(node)),
+        OperationError::SessionFull { session, gaps } => (ErrorCode::SessionFull, fields!(session, gaps)),
+        OperationError::TooDeep { lin, limit } => (ErrorCode::TooDeep, fields!(lin, limit)),
+        OperationError::TimeNotAccepted { seconds } => (ErrorCode::TimeNotAccepted, fields!(seconds)),
+        OperationError::NotCloneable { lin, reason } => {
+            let reason = reason.name();
+            (ErrorCode::NotCloneable, fields!(lin, reason))
+        }
+        OperationError::NotInBlocks { lin, offset } => (ErrorCode::NotInBlocks, fields!(lin, offset)),
+        OperationError::OverQuota { account, resource, used, needed, limit } => {
+            (ErrorCode::OverQuota, fields!(account, resource, used, needed, limit))
+        }
+        OperationError::CrossesAccessList { lin } => (ErrorCode::CrossesAccessList, fields!(lin)),
+        OperationError::CrossesQuota { lin } => (ErrorCode::CrossesQuota, fields!(lin)),
+        OperationError::TooManyOpenHandles { session, limit } => {
+            (ErrorCode::TooManyOpenHandles, fields!(session, limit))
+        }
+        OperationError::TailFull { lin, from } => (ErrorCode::TailFull, fields!(lin, from)),
+        OperationError::RangeChanged { lin, offset } => (ErrorCode::RangeChanged, fields!(lin, offset)),
+        OperationError::Locked { lin, held: HeldLock { session, lock } } => {
+            let Lock { owner, mode, range: LockRange { start, end }, .. } = lock;
+            (ErrorCode::Locked, fields!(lin, session, owner, start, end, mode))
+        }
+        OperationError::TooManyLocks { lin, limit } => (ErrorCode::TooManyLocks, fields!(lin, limit)),
+        OperationError::SnapshotPinned { name, session, label } => {
+            (ErrorCode::SnapshotPinned, fields!(name, session, label))
+        }
+        OperationError::LastActiveReplica { pg, node } => (ErrorCode::LastActiveReplica, fields!(pg, node)),
+        OperationError::TooManyPins { session, limit } => (ErrorCode::TooManyPins, fields!(session, limit)),
+        OperationError::TooManySessions { limit } => (ErrorCode::TooManySessions, fields!(limit)),
+        OperationError::QuotaTooDeep { lin, limit } => (ErrorCode::QuotaTooDeep, fields!(lin, limit)),
+        OperationError::ConditionFailed { kind, name, .. } => (ErrorCode::ConditionFailed, fields!(kind, name)),
+        OperationError::AccessDenied { lin } => (ErrorCode::AccessDenied, fields!(lin)),
+        OperationError::NotPermitted { lin } => (ErrorCode::NotPermitted, fields!(lin)),
+        OperationError::ReadOnlyExport => (ErrorCode::ReadOnlyExport, fields!()),
+        OperationError::DirectoryLink { lin } => (ErrorCode::DirectoryLink, fields!(lin)),
+        OperationError::TooManyLocksOfSession { session, limit } => {
+            (ErrorCode::TooManyLocksOfSession, fields!(session, limit))
+        }
+        OperationError::Unlinked { lin } => (ErrorCode::Unlinked, fields!(lin)),
+        OperationError::WrongContent { .. } => (ErrorCode::WrongContent, fields!()),
+        OperationError::NoReplica { pg, node } => (ErrorCode::NoReplica, fields!(pg, node)),
+        OperationError::HasReplica { pg, node } => (ErrorCode::HasReplica, fields!(pg, node)),
+        OperationError::NoQuota { account } => (ErrorCode::NoQuota, fields!(account)),
+        OperationError::Leased(_) | OperationError::Reserved { .. } => (ErrorCode::Leased, fields!()),
+        OperationError::Deferred => (ErrorCode::Deferred, fields!()),
+        OperationError::LogFenced { session, given, current } => {
+            (ErrorCode::LogFenced, fields!(session, given, current))
+        }
+        OperationError::LogGap { session, given, next } => (ErrorCode::LogGap, fields!(session, given, next)),
+        OperationError::LinNotReserved { lin } => (ErrorCode::LinNotReserved, fields!(lin)),
+        OperationError::WrongCommit { job, part, .. } => {
+            let part = part.name();
+            (ErrorCode::WrongCommit, fields!(job, part))
+        }
+    }
 }
 
 impl From<Failure> for v1::Error {

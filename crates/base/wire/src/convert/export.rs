@@ -32,30 +32,50 @@ fn address<T: FromStr<Err: ToString>>(field: &'static str, text: &str) -> Result
     text.parse().map_err(|error: T::Err| InvalidMessage::Address { field, reason: error.to_string() })
 }
 
-/// Converts both ways between an export and the request to create it, which have these fields in common.
-macro_rules! creation {
-    ($($field:ident),+) => {
-        impl From<v1::Export> for v1::CreateExportRequest {
-            fn from(export: v1::Export) -> Self {
-                let other_settings = Some(export.clone());
-                let no_root_squash = !export.root_squash;
-                Self { $($field: export.$field,)+ no_root_squash, other_settings, validate_only: false }
-            }
+/// A new setting needs no line here, because `other_settings` carries it.
+impl From<v1::Export> for v1::CreateExportRequest {
+    fn from(export: v1::Export) -> Self {
+        Self {
+            other_settings: Some(export.clone()),
+            name: export.name,
+            root: export.root,
+            path: export.path,
+            clients: export.clients,
+            read_only: export.read_only,
+            no_root_squash: !export.root_squash,
+            nfs: export.nfs,
+            insecure: export.insecure,
+            smb_address: export.smb_address,
+            allow: export.allow,
+            smb_encrypt: export.smb_encrypt,
+            smb_no_caching: export.smb_no_caching,
+            audit_reads: export.audit_reads,
+            block_suspects: export.block_suspects,
+            validate_only: false,
         }
-
-        impl From<v1::CreateExportRequest> for v1::Export {
-            fn from(request: v1::CreateExportRequest) -> Self {
-                let other_settings = request.other_settings.unwrap_or_default();
-                Self { $($field: request.$field,)+ root_squash: !request.no_root_squash, ..other_settings }
-            }
-        }
-    };
+    }
 }
 
-// A new setting needs no entry here, because `other_settings` carries it.
-creation! {
-    name, root, path, clients, read_only, nfs, insecure, smb_address, allow, smb_encrypt, smb_no_caching, audit_reads,
-    block_suspects
+impl From<v1::CreateExportRequest> for v1::Export {
+    fn from(request: v1::CreateExportRequest) -> Self {
+        Self {
+            name: request.name,
+            root: request.root,
+            path: request.path,
+            clients: request.clients,
+            read_only: request.read_only,
+            root_squash: !request.no_root_squash,
+            nfs: request.nfs,
+            insecure: request.insecure,
+            smb_address: request.smb_address,
+            allow: request.allow,
+            smb_encrypt: request.smb_encrypt,
+            smb_no_caching: request.smb_no_caching,
+            audit_reads: request.audit_reads,
+            block_suspects: request.block_suspects,
+            ..request.other_settings.unwrap_or_default()
+        }
+    }
 }
 
 #[cfg(test)]
