@@ -152,7 +152,10 @@ impl WriteState {
 
     /// Returns the range that a write covers in a file whose committed size is `size`.
     fn range_of(&self, mode: WriteMode, length: usize, size: u64) -> Result<Range<u64>> {
-        let start = if let WriteMode::At(offset) = mode { offset } else { self.end().unwrap_or(size) };
+        let start = match mode {
+            WriteMode::At(offset) => offset,
+            WriteMode::Append | WriteMode::AppendPart => self.end().unwrap_or(size),
+        };
         let end = start.saturating_add(length as u64);
         if end > i64::MAX.unsigned_abs() { Err(Errno::FBIG.into()) } else { Ok(start..end) }
     }

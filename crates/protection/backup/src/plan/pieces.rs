@@ -54,12 +54,17 @@ impl Pieces {
     /// Like [`Self::new`], for a caller that has read the inode.
     pub fn of_content(view: &View, item: Item, content: StoredContent) -> Self {
         let mut page = VecDeque::new();
-        let next = matches!(content, StoredContent::Extents).then_some(item.from);
-        if let StoredContent::Inline(bytes) = content
-            && item.covers(0)
-            && !bytes.is_empty()
-        {
-            page.push_back(Piece::Tail(Tail { offset: 0, bytes }));
+        let mut next = None;
+        match content {
+            StoredContent::Inline(bytes) if item.covers(0) && !bytes.is_empty() => {
+                page.push_back(Piece::Tail(Tail { offset: 0, bytes }));
+            }
+            StoredContent::Extents => next = Some(item.from),
+            StoredContent::Inline(_)
+            | StoredContent::Entries
+            | StoredContent::Target(_)
+            | StoredContent::Nothing
+            | StoredContent::Device(_) => {}
         }
         let page_length = if item.until.is_some() { FIRST_PAGE } else { PAGE };
         Self { view: view.clone(), item, page, next, page_length, rows_read: 0 }

@@ -68,18 +68,21 @@ impl Purpose {
         site: &Site,
         view: &View,
     ) -> Result<Vec<Decision>> {
-        if self == Self::Healing {
-            return Ok(Vec::new());
+        match self {
+            Self::ManualPrune | Self::AutomaticPrune => {
+                let now = apply_soft_delete(manifest, view, site.id)?;
+                Ok(retention::apply(manifest, policies, &Suspension::of(view)?, now))
+            }
+            Self::Deletion(epoch) => {
+                let now = apply_soft_delete(manifest, view, site.id)?;
+                // An earlier attempt may have committed the deletion.
+                if manifest.backups.iter().any(|backup| backup.epoch == epoch) {
+                    delete(manifest, policies, epoch, now)?;
+                }
+                Ok(Vec::new())
+            }
+            Self::Healing => Ok(Vec::new()),
         }
-        let now = apply_soft_delete(manifest, view, site.id)?;
-        let Self::Deletion(epoch) = self else {
-            return Ok(retention::apply(manifest, policies, &Suspension::of(view)?, now));
-        };
-        // An earlier attempt may have committed the deletion.
-        if manifest.backups.iter().any(|backup| backup.epoch == epoch) {
-            delete(manifest, policies, epoch, now)?;
-        }
-        Ok(Vec::new())
     }
 }
 

@@ -41,14 +41,20 @@ impl TargetError {
 
     /// Returns the error category.
     pub fn kind(&self) -> ErrorKind {
-        let (Self::Root { source, .. } | Self::Entry { source, .. }) = self else { return ErrorKind::AlreadyExists };
-        match *source {
-            Errno::NOSPC | Errno::DQUOT => ErrorKind::NoSpace,
-            Errno::ACCESS | Errno::PERM | Errno::ROFS => ErrorKind::Denied,
-            Errno::NOENT => ErrorKind::NotFound,
-            Errno::EXIST | Errno::NOTDIR | Errno::LOOP => ErrorKind::AlreadyExists,
-            Errno::MFILE | Errno::NFILE | Errno::AGAIN => ErrorKind::Unavailable,
-            _ => ErrorKind::Internal,
+        match self {
+            Self::NotEmpty { .. } | Self::DirectoryInTheWay { .. } => ErrorKind::AlreadyExists,
+            Self::Root { source, .. } | Self::Entry { source, .. } => kind_of(*source),
         }
+    }
+}
+
+fn kind_of(source: Errno) -> ErrorKind {
+    match source {
+        Errno::NOSPC | Errno::DQUOT => ErrorKind::NoSpace,
+        Errno::ACCESS | Errno::PERM | Errno::ROFS => ErrorKind::Denied,
+        Errno::NOENT => ErrorKind::NotFound,
+        Errno::EXIST | Errno::NOTDIR | Errno::LOOP => ErrorKind::AlreadyExists,
+        Errno::MFILE | Errno::NFILE | Errno::AGAIN => ErrorKind::Unavailable,
+        _ => ErrorKind::Internal,
     }
 }

@@ -144,7 +144,10 @@ pub(crate) async fn propose_change(raft: &Raft, members: Members, at: Option<Log
             ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_) => {
                 Rejection::Busy { reason: error.to_string() }
             }
-            _ => Rejection::Membership { reason: error.to_string() },
+            ChangeMembershipError::EmptyMembership(_)
+            | ChangeMembershipError::LearnerNotFound(_)
+            | ChangeMembershipError::UnsupportedMembershipTransition(_)
+            | ChangeMembershipError::NodeMetadataChanged(_) => Rejection::Membership { reason: error.to_string() },
         }),
         Err(RaftError::APIError(error @ WriteError::PreconditionFailed(_))) => {
             Err(Rejection::Busy { reason: error.to_string() })

@@ -67,7 +67,10 @@ fn distribute_results(batch: Vec<Submission>, written: Option<WriteResult>) -> V
     let results = match written {
         Some(Ok(response)) => response.data.0,
         Some(Err(WriteError::ForwardToLeader(forward))) => return reject_all(batch, &not_leader(forward.leader_id)),
-        Some(Err(_)) | None => return reject_all(batch, &Rejection::OutcomeUnknown),
+        Some(Err(
+            WriteError::LogEntryDiscarded(_) | WriteError::ChangeMembershipError(_) | WriteError::PreconditionFailed(_),
+        ))
+        | None => return reject_all(batch, &Rejection::OutcomeUnknown),
     };
     let progressed = !results.is_empty();
     let mut results = results.into_iter();
