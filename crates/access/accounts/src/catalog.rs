@@ -7,7 +7,6 @@ use std::sync::Arc;
 use cluster::ReplicatedState;
 use import::FirstId;
 use namespace::{StoreError, View};
-use types::encoding::Feature;
 use types::{
     AccountHistory, AccountsVersion, Blocklist, Condition, Directory, FormerId, LocalGroup, LocalUser, RecordUpdate,
     Stored, Timestamp, UnknownAccount, User,
@@ -39,10 +38,6 @@ pub struct Catalog {
     pub former_ids: Vec<Stored<FormerId>>,
     /// By UID, in decimal.
     pub histories: BTreeMap<String, AccountHistory>,
-    /// Whether the format level allows `histories` to be written.
-    pub keeps_history: bool,
-    /// Whether it allows full names. A node of release 0.3.0 would drop one with any change of the account.
-    pub keeps_full_names: bool,
     /// Empty until [`Self::recall`] is called.
     pub recalled: Recalled,
     pub next_uid: Option<Stored<NextUid>>,
@@ -65,8 +60,6 @@ impl Catalog {
             groups: by_name(view)?,
             former_ids: view.records()?,
             histories: view.records()?.into_iter().map(|stored| (stored.name, stored.value)).collect(),
-            keeps_history: view.has_feature(Feature::AccountHistory)?,
-            keeps_full_names: view.has_feature(Feature::FullNamesAndOwners)?,
             recalled: Recalled::default(),
             next_uid: view.record(NextUid::NAME)?,
             first_id: view.record::<FirstId>(FirstId::NAME)?.map_or(FirstId::DEFAULT.0, |first| first.value.0),

@@ -4,16 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::{StoreError, View};
 use service::admission::denied;
-use types::encoding::Feature;
 use types::{
-    AccountHistory, Action, AuditEvent, AuditRecord, BlockedUser, Condition, LocalUser, Login, Principal, RecordUpdate,
-    Revision, Stored,
+    AccountHistory, Action, AuditEvent, AuditRecord, BlockedUser, Condition, LocalUser, Principal, RecordUpdate,
+    Revision, Stored, User,
 };
-use wire::{AlertCode, v1};
+use wire::v1;
 
 use crate::Result;
 use crate::access::item;
-use crate::account::Account;
 use crate::catalog::Catalog;
 use crate::users::CERTIFIERS_MAX;
 
@@ -37,25 +35,19 @@ impl Catalog {
         self.histories.get(&uid.to_string()).cloned().unwrap_or_default()
     }
 
-    fn put_history(&self, update: RecordUpdate, uid: u32, history: &AccountHistory) -> RecordUpdate {
-        if self.keeps_history { update.put(&uid.to_string(), history, Condition::Any) } else { update }
-    }
-
     fn admins(&self) -> BTreeSet<String> {
         self.acting_admins.iter().cloned().collect()
     }
 
-    /// Adds the write that notes who creates an account. A role that is created with it gets the same password.
-    pub fn note_creation(&self, update: RecordUpdate, uid: u32, has_role: bool) -> RecordUpdate {
-        let history =
-            AccountHistory { created_by: Some(self.admins()), has_one_password: has_role, ..Default::default() };
-        self.put_history(update, uid, &history)
+    /// Adds the write that notes who creates an account.
+    pub fn note_creation(&self, update: RecordUpdate, uid: u32) -> RecordUpdate {
+        put_history(update, uid, &AccountHistory { created_by: Some(self.admins()), ..Default::default() })
     }
 
     /// Adds the write that notes who sets or removes a password.
     pub fn note_password(&self, update: RecordUpdate, uid: u32) -> RecordUpdate {
-        let history = AccountHistory { password_set_by: self.admins(), has_one_password: true, ..self.history(uid) };
-        self.put_history(update, uid, &history)
+        let history = AccountHistory { password_set_by: self.admins(), ..self.history(uid) };
+        put_history(update, uid, &history)
     }
 
     /// Adds the write that notes who makes `request`, if that gives the account more rights.
@@ -75,7 +67,7 @@ impl Catalog {
                 "over {CERTIFIERS_MAX} admins have changed this user: use the admin socket of a node"
             )));
         }
-        Ok(self.put_history(update, uid, &history))
+        Ok(put_history(update, uid, &history))
     }
 
     /// Returns the local accounts whose creator is unknown.
@@ -83,11 +75,9 @@ impl Catalog {
         self.identities().filter(|user| self.history(user.value.run_as.uid).created_by.is_none())
     }
 
-    /// Adds what the audit log says that `admin` has done, also to accounts from before [`Feature::AccountHistory`]. The
-    /// resulting histories lack the other admins, so they must not be stored. Performs blocking I/O.
+    /// Adds what the audit log says that `admin` has unblocked, exported and permitted. Performs blocking I/O.
     pub fn recall(mut self, view: &View, admin: Option<&str>) -> Result<Self, StoreError> {
         let Some(admin) = admin.filter(|name| self.role(name).is_some()) else { return Ok(self) };
-        let uids = BTreeMap::from_iter(self.without_history().map(|user| (user.name.clone(), user.value.run_as.uid)));
         // The admins whose keys or passwords it may have had by the time of a record.
         let mut aliases = BTreeSet::from([admin.to_owned()]);
         let mut position = Some(Revision::default());
@@ -96,28 +86,17 @@ impl Catalog {
             position = page.last().map(|(revision, _)| *revision);
             for (_, AuditRecord { author, event, .. }) in page.into_iter().filter(|(_, record)| record.error.is_none())
             {
-                let by: BTreeSet<String> = match author.map(|author| author.principal) {
-                    Some(Principal::Admin(name)) if aliases.contains(&name) => [admin.to_owned()].into(),
-                    // The user's own change of a password does not count, because the admin could have made that too.
-                    Some(Principal::User(_)) if event.action == Action::SetSmbPassword => continue,
-                    Some(Principal::Admin(_) | Principal::User(_)) => BTreeSet::new(),
+                let is_by_admin = match author.map(|author| author.principal) {
+                    Some(Principal::Admin(name)) => aliases.contains(&name),
+                    Some(Principal::User(_)) => false,
                     _ => continue,
                 };
                 let name = event.resource.split([' ', ':', ',']).next().unwrap_or_default();
-                if self.role(name).is_some_and(|role| role.value.certified_by.iter().any(|admin| by.contains(admin))) {
+                let is_certified = |role: &Stored<User>| role.value.certified_by.iter().any(|other| other == admin);
+                if is_by_admin && self.role(name).is_some_and(is_certified) {
                     aliases.insert(name.to_owned());
                 }
-                self.recall_setting(&event, !by.is_empty());
-                let Some(uid) = uids.get(name) else { continue };
-                let history = self.histories.entry(uid.to_string()).or_default();
-                match event.action {
-                    Action::CreateAccount | Action::CreateSmbUser => {
-                        *history = AccountHistory { created_by: Some(by), ..Default::default() };
-                    }
-                    Action::SetAccountPassword | Action::SetSmbPassword => history.password_set_by = by,
-                    Action::UpdateAccount if event.resource.contains(" as ") => history.promoted_by.extend(by),
-                    _ => {}
-                }
+                self.recall_setting(&event, is_by_admin);
             }
         }
         Ok(self)
@@ -207,26 +186,6 @@ impl Catalog {
     }
 }
 
-/// Returns whether an admin has given the account with this UID one password for SMB and the console.
-pub fn has_one_password(view: &View, uid: u32) -> Result<bool, StoreError> {
-    Ok(view.record::<AccountHistory>(&uid.to_string())?.is_some_and(|history| history.value.has_one_password))
-}
-
-/// Returns an alert for each name whose SMB and console passwords are not known to be the same. Their hashes cannot be
-/// compared. Performs blocking I/O.
-pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, StoreError> {
-    let mut alerts = Vec::new();
-    if !view.has_feature(Feature::AccountHistory)? {
-        return Ok(alerts);
-    }
-    for Stored { name, .. } in view.records::<Login>()? {
-        if let Account { identity: Some(identity), login: Some(_), .. } = Account::read(view, &name)?
-            && identity.value.secret.is_some()
-            && !has_one_password(view, identity.value.run_as.uid)?
-        {
-            let summary = format!("User {name} may have different passwords for SMB and the console.");
-            alerts.push(AlertCode::TwoPasswords.alert(&name, summary));
-        }
-    }
-    Ok(alerts)
+fn put_history(update: RecordUpdate, uid: u32, history: &AccountHistory) -> RecordUpdate {
+    update.put(&uid.to_string(), history, Condition::Any)
 }

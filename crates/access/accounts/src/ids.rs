@@ -15,8 +15,8 @@ const FIRST_RESERVED_ID: u32 = 99_999_000;
 /// overflow for a larger one.
 const GID_MAX: u32 = 2_000_000_000;
 
-/// The record of the lowest UID that has never been allocated. It keeps a new user from inheriting the files of one
-/// that was deleted at format level 1, which kept no record of deleted users.
+/// The record of the lowest UID that has never been allocated. It keeps a new user from inheriting the files of a
+/// deleted one that has no [`FormerId`], as in an old backup.
 #[derive(Serialize, Deserialize)]
 pub struct NextUid(u32);
 

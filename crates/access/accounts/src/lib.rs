@@ -38,7 +38,6 @@ mod users;
 pub use self::context::AccountContext;
 pub use self::editor::Editor;
 pub use self::handlers::AccountsService;
-pub use self::history::alerts;
 pub use self::passwords::{Passwords, PendingCode, SignInOutcome, SmbPassword, check_rules as check_password};
 pub use self::users::{Invitation, certifiers};
 

@@ -58,28 +58,15 @@ impl Catalog {
         if primary == ADMINISTRATORS_GID {
             return Err(invalid("administrators cannot be a primary group: use --file-admin"));
         }
-        let full_name = self.full_name(&request.full_name)?;
+        let full_name = parse_full_name(&request.full_name)?;
         let mut user =
             LocalUser { run_as: Credentials::new(id, primary), is_admin: request.file_admin, secret, full_name };
         self.join(&mut user, &request.groups)?;
         let role = if request.role == 0 { String::new() } else { format!(", role {}", request.role().name()) };
         let former = self.directory.user_name(id).map(|former| format!(", formerly {former}")).unwrap_or_default();
-        let update = self.note_creation(update, id, request.role != 0);
+        let update = self.note_creation(update, id);
         let event = self.summary(name, &user) + &role + &former;
         Ok(update.put(name, &user, Condition::Absent).audited(Action::CreateAccount, event))
-    }
-
-    /// Checks a full name, and returns it without the spaces around it.
-    fn full_name(&self, text: &str) -> Result<String> {
-        if text.chars().count() > FULL_NAME_LENGTH_MAX || text.contains(char::is_control) {
-            return Err(invalid(format!("a full name is one line of at most {FULL_NAME_LENGTH_MAX} characters")));
-        }
-        if !text.is_empty() && !self.keeps_full_names {
-            let message =
-                "full names need format level 3: upgrade every node, and run `holdfast cluster upgrade --to 3`";
-            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, message).into());
-        }
-        Ok(text.trim().to_owned())
     }
 
     /// Checks that all of `accounts` can be created, once the groups that the response names have been.
@@ -129,7 +116,7 @@ impl Catalog {
         let mut user = stored.value.clone();
         user.is_admin = request.file_admin.unwrap_or(user.is_admin);
         if let Some(full_name) = &request.full_name {
-            user.full_name = self.full_name(full_name)?;
+            user.full_name = parse_full_name(full_name)?;
         }
         self.leave(&mut user, &request.remove_groups)?;
         self.join(&mut user, &request.add_groups)?;
@@ -324,6 +311,14 @@ fn import_problem(error: ClusterError) -> String {
         }
         failure => failure.message,
     }
+}
+
+/// Checks a full name, and returns it without the spaces around it.
+fn parse_full_name(text: &str) -> Result<String> {
+    if text.chars().count() > FULL_NAME_LENGTH_MAX || text.contains(char::is_control) {
+        return Err(invalid(format!("a full name is one line of at most {FULL_NAME_LENGTH_MAX} characters")));
+    }
+    Ok(text.trim().to_owned())
 }
 
 fn check_group_name(name: &str) -> Result<()> {

@@ -9,7 +9,6 @@ use cluster::net::{Peers, Traffic};
 use cluster::{ClusterError, ReplicatedState};
 use namespace::View;
 use runtime::{Clock, blocking};
-use types::encoding::Feature;
 use types::{Action, Condition, ErrorKind, Export, FloatingAddress, Node, Principal, RecordUpdate, Stored};
 use wire::{AlertCode, ErrorCode, Failure, peer, v1};
 
@@ -43,7 +42,7 @@ impl Addresses {
         let completed = text.parse().ok().and_then(|ip| interfaces.with_prefix(ip));
         let text = completed.map_or_else(|| text.to_owned(), |address| address.to_string());
         let address = FloatingAddress::new(&text, interface).map_err(|error| refusal(error.to_string()))?;
-        // Nodes of release 0.3 need the name.
+        // The name is recorded so that it can be shown while no node has the address.
         Ok(interfaces.locate(&address, &BTreeSet::new()).filter(|_| interface.is_empty()).unwrap_or(address))
     }
 
@@ -103,7 +102,6 @@ impl Addresses {
     ) -> Result<v1::Address> {
         let name = ip.to_string();
         let read = move |view: View| {
-            cluster::format_level::require(&view, Feature::OwnAddress, "changing a floating address")?;
             Ok::<_, ClusterError>((view.record::<FloatingAddress>(&ip.to_string())?, view.records::<Export>()?))
         };
         let (old, exports) = self.state.read(read).await?;
@@ -141,20 +139,10 @@ impl Addresses {
         self.state.read(read).await
     }
 
-    /// Deletes an address, and waits briefly until no node has it. Its SMB shares move to a node's own addresses, or below
-    /// format level 3 prevent it.
+    /// Deletes an address, and waits briefly until no node has it. Its SMB shares move to a node's own addresses.
     pub async fn delete(&self, principal: Principal, ip: IpAddr) -> Result<()> {
-        let read =
-            |view: View| Ok::<_, ClusterError>((view.records::<Export>()?, view.has_feature(Feature::OwnAddress)?));
-        let (exports, has_own_address) = self.state.read(read).await?;
+        let exports = self.state.read(|view| view.records::<Export>()).await?;
         let shares = shares_at(&exports, ip);
-        if let Some(name) = shares.first().filter(|_| !has_own_address) {
-            let message = format!(
-                "export {name:?} is an SMB share at {ip}: run `holdfast export update {} --no-smb` first",
-                types::shell_word(name)
-            );
-            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::AddressInUse, message).into());
-        }
         let name = ip.to_string();
         let update = move_shares(removal(&name), &exports, ip, Export::OWN_ADDRESS);
         self.state.propose_for(principal, update.audited(Action::DeleteAddress, name).into()).await?;

@@ -59,7 +59,7 @@ pub struct Holding {
     pub is_up: bool,
     /// Whether the leader has asked the node to release it.
     pub is_recalled: bool,
-    /// The interface to which the node has added it; empty until then, and in the records of release 0.3.
+    /// The interface to which the node has added it; empty until then.
     #[serde(default)]
     pub interface: String,
 }
@@ -70,9 +70,6 @@ pub enum Obstacle {
     /// It keeps every other node from hosting the address too.
     #[display("has the address as its own: choose an unused one")]
     InUse,
-    /// Only release 0.3 reports it.
-    #[display("has no interface {_0}")]
-    NoInterface(String),
     #[display("has no link on {_0}")]
     NoLink(String),
     #[display("has no address of its own in that subnet on {_0}: check the address and its prefix length")]

@@ -10,7 +10,6 @@ use policy::{CHECKED, ExportPatch};
 use service::admission::{Admission, admit, check};
 use service::{Provider, existing, principal};
 use tonic::{Request, Response};
-use types::encoding::Feature;
 use types::{
     Action, Condition, ConditionFault, Directory, Errno, ErrorKind, Export, FileKind, Grant, Lin, Network, NewInode,
     OperationError, Permissions, Principal, Record as _, RecordUpdate, Revision, Snapshot, Stored, Subject,
@@ -55,7 +54,7 @@ impl Exports for ExportsService {
             context.smb.settle().await?;
         }
         warn_of_idle_settings(&export);
-        show(context, export.name, None).await
+        show(context, export.name).await
     }
 
     async fn update(&self, request: Request<v1::UpdateExportRequest>) -> RpcResult<v1::Export> {
@@ -64,25 +63,24 @@ impl Exports for ExportsService {
         let request = request.into_inner();
         let validate_only = request.validate_only;
         let state = context.state.clone();
-        let Update { export, allow, has_lists, former_address, had_nfs, modified } =
+        let Update { export, allow, former_address, had_nfs, modified } =
             context.state.read(move |view| Update::read(&view, &*state.directory(&view)?, request)).await?;
         if export.smb_address != former_address {
             context.smb.check_share(&export).await?;
         }
         if validate_only {
-            return show(context, export.name, None).await;
+            return show(context, export.name).await;
         }
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(modified));
         // The export's record is committed first, so that a request with an outdated etag changes nobody's access.
         let update = update.audited(Action::UpdateExport, summary(&export));
         context.state.propose_for(principal.clone(), update.into()).await?;
-        let acl_job = match &allow {
-            Some(allow) if has_lists => Box::pin(lists::set(context, principal, &export, allow)).await.map(|()| None),
-            Some(allow) => Box::pin(acl::export::withdraw(context, principal, export.root, allow)).await,
-            None => Ok(None),
+        let listed = match &allow {
+            Some(allow) => Box::pin(lists::set(context, principal, &export, allow)).await,
+            None => Ok(()),
         };
-        // No mount may go on using the old settings or the old ACL from its leases. Setting a list has seen to that.
-        let has_new_list = has_lists && allow.is_some() && acl_job.is_ok();
+        // No mount may go on using the old settings from its leases. Setting a list has seen to that, unless it has failed.
+        let has_new_list = allow.is_some() && listed.is_ok();
         if !has_new_list {
             Box::pin(context.state.refresh_holders(Updated::Export(export.root))).await?;
         }
@@ -90,12 +88,13 @@ impl Exports for ExportsService {
         if export.smb_address.or(former_address).is_some() || export.nfs || had_nfs || has_new_list {
             context.smb.settle().await?;
         }
+        listed?;
         warn_of_idle_settings(&export);
-        show(context, export.name, acl_job?).await
+        show(context, export.name).await
     }
 
     async fn get(&self, request: Request<v1::GetExportRequest>) -> RpcResult<v1::Export> {
-        show(self.0.context()?, request.into_inner().name, None).await
+        show(self.0.context()?, request.into_inner().name).await
     }
 
     async fn list(&self, request: Request<v1::ListExportsRequest>) -> RpcResult<v1::ListExportsResponse> {
@@ -185,8 +184,6 @@ struct Creation {
     /// number.
     walk: Option<Walk>,
     is_name_in_use: bool,
-    /// Whether the cluster's format level has access lists.
-    has_lists: bool,
 }
 
 impl Creation {
@@ -200,19 +197,17 @@ impl Creation {
     }
 
     fn read(view: &View, directory: &Directory, new: &Export, allow: &[v1::AclEntry]) -> Result<Self> {
-        let allow = lists::parse(view, directory, allow)?;
+        let allow = lists::parse(directory, allow)?;
         let walk = (new.root == NO_ROOT).then(|| Walk::read(view, new.path.as_bytes())).transpose()?;
         if view.attributes(walk.as_ref().map_or(new.root, Walk::last))?.kind != FileKind::Directory {
             return Err(invalid_setting(format!("{} is not a directory", new.path)).into());
         }
         check_path_is_free(view, new)?;
         let existing = walk.as_ref().map_or(Some(new.root), |walk| walk.missing().is_empty().then(|| walk.last()));
-        check_change(view, &Export::default(), new, existing)?;
-        if !allow.is_empty() && existing.is_some() {
-            lists::require(view, "an access list for an existing directory")?;
+        if let Some(root) = existing.filter(|_| new.homes) {
+            check_parent_of_homes(view, root)?;
         }
-        let has_lists = lists::are_enabled(view)?;
-        Ok(Self { allow, walk, has_lists, is_name_in_use: view.record::<Export>(&new.name)?.is_some() })
+        Ok(Self { allow, walk, is_name_in_use: view.record::<Export>(&new.name)?.is_some() })
     }
 
     fn check_name_is_free(&self, export: &Export) -> Result<()> {
@@ -233,15 +228,13 @@ impl Creation {
         let is_new = self.walk.as_ref().is_some_and(|walk| !walk.missing().is_empty());
         if let Some(walk) = self.walk {
             let allow = if self.allow.is_empty() { lists::DEFAULT.as_slice() } else { self.allow.as_slice() };
-            let alias = self.has_lists.then(|| lists::new_alias(context));
             let root = match export.homes {
                 true => NewInode::new(FileKind::Directory, 0o755),
-                false => acl::export::root_inode(allow, alias),
+                false => acl::export::root_inode(allow, lists::new_alias(context)),
             };
             export.root = acl::export::create_root(context, walk, root).await?;
         }
         match self.allow.as_slice() {
-            _ if !self.has_lists => Ok(()),
             [] if is_new => Box::pin(lists::set_default(context, export)).await,
             [] => Ok(()),
             allow => Box::pin(lists::set(context, principal, export, allow)).await,
@@ -254,8 +247,6 @@ struct Update {
     export: Export,
     /// The new entries of the access list, or `None` if the request does not change them.
     allow: Option<Vec<Grant>>,
-    /// Whether the cluster's format level has access lists.
-    has_lists: bool,
     former_address: Option<IpAddr>,
     had_nfs: bool,
     modified: Revision,
@@ -267,43 +258,22 @@ impl Update {
         let stored = existing::<Export>(view, &update.name)?;
         let current = message(view, directory, stored.clone())?;
         let modified = wire::etag_revision(&update.etag, stored.modified)?;
-        // An older client does not know `allow`, and sends it empty when it replaces all fields. That must not lock
-        // everyone out, so an empty list counts only if the mask names it.
-        let names_allow = request.update_mask.iter().flat_map(|mask| &mask.paths).any(|path| path == "allow");
         let update = wire::apply_mask(&current, update, request.update_mask)?;
-        let changes_allow = update.allow != current.allow && (names_allow || !update.allow.is_empty());
+        let changes_allow = update.allow != current.allow;
         let Export { name, id, root, path, smb_address: former_address, nfs: had_nfs, .. } = stored.value.clone();
         let export = Export { name, id, root, path, ..parse_settings(&update)? };
-        let allow = changes_allow.then(|| lists::parse(view, directory, &update.allow)).transpose()?;
-        check_change(view, &stored.value, &export, Some(root))?;
-        let has_lists = lists::are_enabled(view)?;
-        if let Some(allow) = allow.as_ref().filter(|_| !has_lists) {
-            if acl::export::widens(&Acls::read(view, root)?, allow, directory) {
-                lists::require(view, "granting access to an export")?;
-            }
-            acl::EditTree::check_nodes(view)?;
+        let allow = changes_allow.then(|| lists::parse(directory, &update.allow)).transpose()?;
+        if export.homes && !stored.value.homes {
+            check_parent_of_homes(view, root)?;
         }
         allow.iter().try_for_each(|allow| lists::check_removals(view, directory, &export, allow))?;
-        Ok(Self { export, allow, has_lists, former_address, had_nfs, modified })
+        Ok(Self { export, allow, former_address, had_nfs, modified })
     }
 }
 
-/// Checks the settings that `new` has and `old` lacks, above all that no node of the previous release would ignore them. `root`
-/// is the export's directory, if it exists.
-fn check_change(view: &View, old: &Export, new: &Export, root: Option<Lin>) -> Result<()> {
-    let require = |action| cluster::format_level::require(view, Feature::ShareOptions, action);
-    if new.no_snapshots {
-        lists::require(view, "hiding snapshots")?;
-    }
-    if new.name != old.name && !smb::is_portable_name(&new.name) {
-        require("a name with other characters than ASCII letters, digits, blanks and `._-@`, or more than 64,")?;
-    }
-    if new.homes || new.recycle_bin.is_some() {
-        require("a share with homes or recycle bins")?;
-    }
-    let unfit =
-        root.filter(|_| new.homes && !old.homes).map(|root| homes::unfit_parent(view, root)).transpose()?.flatten();
-    unfit.map_or(Ok(()), |reason| Err(invalid_setting(reason).into()))
+/// Fails if no home could be created in the directory `root`.
+fn check_parent_of_homes(view: &View, root: Lin) -> Result<()> {
+    homes::unfit_parent(view, root)?.map_or(Ok(()), |reason| Err(invalid_setting(reason).into()))
 }
 
 fn warn_of_idle_settings(export: &Export) {
@@ -344,10 +314,10 @@ fn pinned_credentials(view: &View, export: &str, subject: &Subject) -> Result<St
     Err(Failure { errno: Some(Errno::EACCES), ..Failure::new(ErrorKind::Denied, ErrorCode::Denied, text) }.into())
 }
 
-async fn show(context: &ExportContext, name: String, acl_job: Option<u64>) -> RpcResult<v1::Export> {
+async fn show(context: &ExportContext, name: String) -> RpcResult<v1::Export> {
     let state = context.state.clone();
     let read = move |view: View| message(&view, &*state.directory(&view)?, existing::<Export>(&view, &name)?);
-    Ok(Response::new(v1::Export { acl_job, ..context.state.read(read).await? }))
+    Ok(Response::new(context.state.read(read).await?))
 }
 
 fn message(view: &View, directory: &Directory, export: Stored<Export>) -> Result<v1::Export> {

@@ -27,7 +27,6 @@ use types::ClusterId;
 
 pub use self::acl::EditTree;
 pub use self::handlers::ExportsService;
-pub use self::lists::{check_convertible, convert_acls};
 pub use self::permissions::PermissionsService;
 pub use self::recycle::BinEmptier;
 

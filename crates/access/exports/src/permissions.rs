@@ -6,7 +6,6 @@ use bytes::Bytes;
 use namespace::View;
 use service::{Provider, principal};
 use tonic::{Request, Response};
-use types::encoding::Feature;
 use types::{Directory, Export, Grant, Trustee};
 use wire::v1::permissions_server::Permissions;
 use wire::{RpcResult, invalid_setting, v1};
@@ -85,7 +84,7 @@ struct Plan {
 
 impl Plan {
     fn read(view: &View, directory: &Directory, request: &v1::SetAclRequest) -> Result<Self> {
-        let edit = parse_edit(view, directory, request)?;
+        let edit = parse_edit(directory, request)?;
         let walk = Walk::existing(view, &request.path)?;
         let root = walk.last();
         let current = Acls::read(view, root)?;
@@ -107,12 +106,8 @@ impl Plan {
             edit: edit.clone(),
             usual: (!request.force && edit.owner.is_none())
                 .then(|| vec![Audience::new(&current.grants()), Audience::new(&after)]),
-            skips_exports: false,
             repeats_root: false,
         });
-        if tree.is_some() {
-            EditTree::check_nodes(view)?;
-        }
         let exports = view.records::<Export>()?;
         let is_share = exports.iter().any(|export| export.value.root == root && export.value.smb_address.is_some());
         let mut warnings = lists::unlisted(view, directory, &walk.lins, &edit.grants())?;
@@ -135,14 +130,11 @@ impl Plan {
     }
 }
 
-fn parse_edit(view: &View, directory: &Directory, request: &v1::SetAclRequest) -> Result<Edit> {
+fn parse_edit(directory: &Directory, request: &v1::SetAclRequest) -> Result<Edit> {
     let mut edit = Edit::parse(directory, &request.set, &request.remove)?;
     if request.owner.is_some() || request.owning_group.is_some() {
         if !edit.is_empty() || !request.only.is_empty() {
             return Err(invalid_setting("change the owner and the entries in separate requests").into());
-        }
-        if request.recursive {
-            control::require_feature(view, Feature::FullNamesAndOwners, "changing the owner of a whole tree")?;
         }
         let uid = request.owner.as_ref().map(|name| directory.require_uid(name)).transpose()?;
         let gid = request.owning_group.as_ref().map(|name| directory.require_gid(name)).transpose()?;
@@ -153,9 +145,6 @@ fn parse_edit(view: &View, directory: &Directory, request: &v1::SetAclRequest) -
         (false, false) => Err(invalid_setting("`only` replaces all entries, so it excludes `set` and `remove`").into()),
         (false, true) => Ok(edit),
         (true, false) => {
-            if request.recursive {
-                lists::require(view, "replacing the entries of a whole tree")?;
-            }
             let mut edit = Edit::parse(directory, &request.only, &[])?;
             edit.is_exclusive = true;
             Ok(edit)

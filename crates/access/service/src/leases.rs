@@ -10,7 +10,6 @@ use auth::Caller;
 use cluster::ClusterError;
 use namespace::{Lease, Need, View};
 use tonic::{Request, Response, Status};
-use types::encoding::Feature;
 use types::{
     FileOwner, Headroom, LeaseOperation, Lin, LogPosition, LoggedChange, Operation, Outcome, Precondition, ResumedLog,
     SessionId, Subject,
@@ -141,11 +140,6 @@ async fn admit_log(
 ) -> Result<(Admission, Vec<types::Request>), Status> {
     let session = SessionId(request.get_ref().session);
     let admission = admit_holder(context, &request, Some(session)).await?;
-    if request.get_ref().changes.iter().any(|change| change.precondition.as_ref().is_some_and(|it| it.uncontested)) {
-        let view = context.state.peek(Ok::<_, ClusterError>)?;
-        control::require_feature(&view, Feature::ContestedChanges, "this replay")?;
-    }
-    let uses_allowances = request.get_ref().uses_allowances;
     // A mount learns only after a second that a user has left a group, and cannot take back what it has accepted until then. It
     // gains nothing by this, because a host that may assert groups may assert any UID.
     let is_pinned = admission.client.as_ref().is_some_and(|user| user.run_as.is_some());
@@ -157,8 +151,6 @@ async fn admit_log(
     admission.check_session(context, session).await?;
     if admission.has_former_terms {
         Box::pin(allowances::check_covered(context, session, &requests)).await?;
-    }
-    if admission.has_former_terms || !uses_allowances {
         allowances::withhold_exclusive_leases(&mut requests);
     }
     check_changes(context, &admission, session, &mut requests).await?;

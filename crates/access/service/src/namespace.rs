@@ -407,7 +407,7 @@ pub async fn check_changes(
     if is_covered { Ok(()) } else { space }
 }
 
-/// Refuses to create an entry named `.snapshot`, which older clients would mistake for the virtual directory that lists
+/// Refuses to create an entry named `.snapshot`, which clients would mistake for the virtual directory that lists
 /// the snapshots.
 fn check_names(change: &Change) -> Result<(), Failure> {
     let is_reserved = |name: &Name| name.as_bytes() == vfs::SNAPSHOT_DIRECTORY;

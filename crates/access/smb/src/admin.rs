@@ -12,7 +12,6 @@ use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use namespace::View;
 use runtime::{Clock, Seed, blocking};
 use serde::{Deserialize, Serialize};
-use types::encoding::Feature;
 use types::{Action, Condition, ErrorKind, Export, FloatingAddress, Principal, Record, RecordUpdate, SmbDomain};
 use wire::{ErrorCode, Failure, v1};
 
@@ -76,9 +75,7 @@ impl Smb {
         let Some(ip) = export.smb_address else { return Ok(()) };
         settings::check_share_name(&export.name).map_err(invalid)?;
         let read = move |view: View| {
-            if ip == Export::OWN_ADDRESS {
-                cluster::format_level::require(&view, Feature::OwnAddress, "an SMB share without a floating address")?;
-            } else if view.record::<FloatingAddress>(&ip.to_string())?.is_none() {
+            if ip != Export::OWN_ADDRESS && view.record::<FloatingAddress>(&ip.to_string())?.is_none() {
                 return Err(invalid(format!("{ip} is not a floating address: see `holdfast address create`")));
             }
             status::shares(&view)

@@ -60,7 +60,7 @@ pub use fuse::can_hold_homes;
 pub use open_files::{RunningServers, SmbOpenFile};
 pub use process::SERVER_COMMAND;
 pub use server::run_server;
-pub use settings::{check_export_name, check_ids, check_share_name, check_user_name, is_portable_name, password_hash};
+pub use settings::{check_export_name, check_ids, check_share_name, check_user_name, password_hash};
 pub use status::{ShareStatus, alerts};
 pub use supervisor::{Servers, stopped};
 #[cfg(feature = "fuzzing")]

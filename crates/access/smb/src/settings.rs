@@ -92,12 +92,6 @@ pub fn check_export_name(name: &str) -> Result<(), Problem> {
     require(!name.split(' ').any(str::is_empty), "it can have only single blanks, between words")
 }
 
-/// Returns whether release 0.3.0 accepts the name of an export. Its SMB servers would stop at any other.
-pub fn is_portable_name(name: &str) -> bool {
-    let words = name.strip_suffix('$').unwrap_or(name);
-    name.len() <= 64 && is_word(words, 64, "._-@ ") && !words.ends_with(' ')
-}
-
 /// Checks the name of an export that is an SMB share.
 ///
 /// # Errors

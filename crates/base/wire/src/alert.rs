@@ -255,9 +255,6 @@ alert_codes! {
     CertificateExpiring = "certificate_expiring", Warning,
         "The user cannot connect once it has expired.",
         "Renew it with `holdfast user renew`, after `holdfast user update` if the account ends then too, or run `holdfast user revoke SUBJECT`.";
-    TwoPasswords = "two_passwords", Info,
-        "Two people may share the name, and a change of one password leaves the other valid.",
-        "Set one password with `holdfast user passwd SUBJECT`. If they are two people, revoke the role and create it under another name.";
     NodeCertificateExpiring = "node_certificate_expiring", Warning,
         "Other nodes and clients cannot connect to the node once it has expired.",
         "Renewal is automatic, but needs a voter that has the CA key. Start one; the node's log says why it fails.";

@@ -237,7 +237,6 @@ error_codes! {
     ReadOnlyExport = "read_only_export", "The export rejects changes.";
     ExportRemoved = "export_removed", "The export has been removed.";
     PathExported = "path_exported", "Another export has the same path.";
-    AddressInUse = "address_in_use", "An SMB share uses the floating address.";
     SmbNotApplied = "smb_not_applied", "An SMB server has not applied a saved change.";
     ConsoleDisabled = "console_disabled", "The console is disabled.";
     SharingDisabled = "sharing_disabled", "Share links are disabled.";

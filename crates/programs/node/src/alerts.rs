@@ -111,7 +111,6 @@ fn of_state(state: &ReplicatedState, view: &View, cache: &backup::AlertCache, no
         v1::Alert::of_check("erasure coding", cluster::erasure::alerts(view)),
         v1::Alert::of_check("mounts", service::mount_losses::alerts(view)),
         v1::Alert::of_check("exports", rollback::missing_export_alerts(view)),
-        v1::Alert::of_check("accounts", accounts::alerts(view)),
         v1::Alert::of_check("addresses", address::alerts(view)),
         v1::Alert::of_check("SMB shares", smb::alerts(view)),
         v1::Alert::of_check("file events", audit::retention_alert(view, now)),

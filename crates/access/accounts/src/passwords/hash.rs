@@ -9,28 +9,11 @@ const MEMORY_KIB: u32 = 19 << 10;
 const PASSES: u32 = 2;
 const DIGEST_LENGTH: usize = 32;
 
-/// The hash function of a stored password, which also implies its cost parameters. Older nodes could not decode a new
-/// variant, so adding one needs a new format level.
+/// The hash function of a stored password, which also implies its cost parameters.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Algorithm {
+enum Algorithm {
     Argon2id,
-    /// Exists only in the test build to which `scripts/upgrade` upgrades, as an example of a format that no release can
-    /// decode.
-    #[cfg(feature = "next-format-level")]
-    Argon2i,
-}
-
-impl Algorithm {
-    /// Returns the algorithm for new passwords in a cluster at this format level.
-    #[cfg_attr(not(feature = "next-format-level"), expect(unused_variables, reason = "all released levels use one"))]
-    pub const fn at(level: u32) -> Self {
-        #[cfg(feature = "next-format-level")]
-        if level > types::encoding::FORMAT_LEVEL {
-            return Self::Argon2i;
-        }
-        Self::Argon2id
-    }
 }
 
 /// A salted hash of a password.
@@ -51,21 +34,17 @@ impl PasswordHash {
     ///
     /// # Errors
     /// There is too little memory.
-    pub fn new(algorithm: Algorithm, salt: [u8; 16], password: &Zeroizing<String>) -> Result<Self, argon2::Error> {
-        let variant = match algorithm {
-            Algorithm::Argon2id => argon2::Algorithm::Argon2id,
-            #[cfg(feature = "next-format-level")]
-            Algorithm::Argon2i => argon2::Algorithm::Argon2i,
-        };
+    pub fn new(salt: [u8; 16], password: &Zeroizing<String>) -> Result<Self, argon2::Error> {
         let parameters = Params::new(MEMORY_KIB, PASSES, 1, Some(DIGEST_LENGTH))?;
         let mut digest = [0; DIGEST_LENGTH];
-        Argon2::new(variant, Version::V0x13, parameters).hash_password_into(password.as_bytes(), &salt, &mut digest)?;
-        Ok(Self { algorithm, salt, digest })
+        let argon2 = Argon2::new(argon2::Algorithm::Argon2id, Version::V0x13, parameters);
+        argon2.hash_password_into(password.as_bytes(), &salt, &mut digest)?;
+        Ok(Self { algorithm: Algorithm::Argon2id, salt, digest })
     }
 
     /// Returns whether this is the hash of `password`. It takes as long as [`Self::new`], and fails in the same way.
     pub fn matches(&self, password: &Zeroizing<String>) -> Result<bool, argon2::Error> {
         // The comparison need not take constant time: its duration tells nothing to someone who lacks the salt.
-        Ok(Self::new(self.algorithm, self.salt, password)? == *self)
+        Ok(Self::new(self.salt, password)? == *self)
     }
 }

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::accounts::{blocklist, changed};
-use cluster::format_level;
 use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use namespace::View;
 use parking_lot::Mutex;
@@ -27,7 +26,7 @@ use wire::{ErrorCode, Failure, invalid_setting};
 use zeroize::Zeroizing;
 
 use self::code::UsedSteps;
-use self::hash::{Algorithm, PasswordHash};
+use self::hash::PasswordHash;
 pub use self::sign_in::{PendingCode, SignInOutcome, SmbPassword};
 pub use self::stored::removal;
 use self::stored::{ConsoleLogin, LoginSecret, NewLogin, read_secret};
@@ -140,9 +139,8 @@ impl AccountContext {
         previous: Option<Stored<Login>>,
         password: Zeroizing<String>,
     ) -> Result<RecordUpdate, Failure> {
-        let level = self.state.read(|view| format_level::current(&view)).await?;
-        let (algorithm, salt) = (Algorithm::at(level), self.seed.bytes());
-        let hash = self.passwords.run(&self.clock, move || PasswordHash::new(algorithm, salt, &password)).await?;
+        let salt = self.seed.bytes();
+        let hash = self.passwords.run(&self.clock, move || PasswordHash::new(salt, &password)).await?;
         let mut secret = LoginSecret { hash, code_key: None };
         if let Some(enrolled) = previous.clone().filter(|login| login.value.has_code) {
             let secrets = Arc::clone(&self.secrets);

@@ -21,7 +21,6 @@ use super::code::CodeKey;
 use super::stored::{ConsoleLogin, LoginSecret, NewLogin, removal};
 use super::{Verified, check_rules, wrong_password};
 use crate::account::Account;
-use crate::history::has_one_password;
 use crate::{AccountContext, Result};
 
 /// How long a sign-in waits for the use of its code to be committed.
@@ -204,10 +203,11 @@ impl SmbPassword {
         if blocked.find(Some(current.value.run_as.uid), Some(&current.name)).is_some() {
             return Err(outdated());
         }
-        // The role has ended, if there is one. Extending it must not bring back the former password.
-        let uid = current.value.run_as.uid;
-        let is_shared = context.state.read(move |view| has_one_password(&view, uid)).await?;
-        let update = if is_shared { removal(update, &current.name) } else { update };
+        // A role that has ended can be extended, which must not bring back the former password. A role that is still valid has
+        // another password, or this sign-in would have got it.
+        let (name, now) = (current.name.clone(), context.now());
+        let account = context.state.read(move |view| Account::read(&view, &name)).await?;
+        let update = if account.active_role(now).is_none() { removal(update, &current.name) } else { update };
         context.commit_with_nt_hash(self.principal(), update, current, &new).await
     }
 }

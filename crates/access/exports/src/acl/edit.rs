@@ -76,17 +76,6 @@ impl Edit {
         })
     }
 
-    /// Returns the edit that turns the ACL entries `before` into `after`.
-    pub fn difference(before: &[Grant], after: &[Grant]) -> Self {
-        let changed = after.iter().filter(|grant| !before.contains(grant));
-        let is_gone = |trustee: &Trustee| after.iter().all(|grant| grant.trustee != *trustee);
-        Self {
-            set: changed.map(|grant| Setting { grant: *grant, is_exact: false }).collect(),
-            remove: before.iter().map(|grant| grant.trustee).filter(is_gone).collect(),
-            ..Self::default()
-        }
-    }
-
     pub fn is_empty(&self) -> bool {
         self.set.is_empty() && self.remove.is_empty() && self.owner.is_none()
     }
@@ -390,12 +379,5 @@ pub(super) mod tests {
         let program = new(FileKind::File, 0o6755);
         assert_eq!(after(program.clone(), &program.edited(&edit(5))).file.mode, 0o755);
         assert_eq!(program.edited(&edit(program.file.uid)), []);
-    }
-
-    #[test]
-    fn difference_leaves_unchanged_entries_out() {
-        let before = edit("group:7=write user:5=read everyone=read").grants();
-        let after = edit("group:7=write user:6=read everyone=none").grants();
-        assert_eq!(Edit::difference(&before, &after), edit("user:6=read everyone=none user:5"));
     }
 }

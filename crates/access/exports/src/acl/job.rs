@@ -8,7 +8,6 @@ use std::sync::Arc;
 use control::job::{self, JobError, JobKind, Progress};
 use namespace::{Accessor, View};
 use serde::{Deserialize, Serialize};
-use types::encoding::Feature;
 use types::{Action, Change, Directory, ErrorKind, Export, FileKind, Lin, Name, Permissions, Principal};
 use wire::{ErrorCode, Failure, JobName, v1};
 
@@ -35,9 +34,6 @@ pub struct EditTree {
     /// as does everything below it. If `None`, no file counts as restricted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usual: Option<Vec<Audience>>,
-    /// Whether the job withdraws access to an export below format level 3. It then grants nothing, and leaves out the
-    /// subdirectories that are the roots of other exports.
-    pub skips_exports: bool,
     /// Whether the job edits `root` too, because an unfinished job on a directory above it may overwrite what the
     /// request has set. [`Self::start`] sets this.
     pub repeats_root: bool,
@@ -65,20 +61,6 @@ struct Page {
 }
 
 impl EditTree {
-    /// Fails while a node of release 0.3.0 might run the job, which would open restricted directories.
-    pub fn check_nodes(view: &View) -> Result<()> {
-        let nodes = cluster::format_level::nodes_without(view, Feature::AccessLists)?;
-        if nodes.is_empty() {
-            return Ok(());
-        }
-        let message = format!(
-            "cannot change the permissions of a tree, because release 0.3.0 would open its restricted directories: first \
-             upgrade {}. To lock a user out now, run `holdfast user block`",
-            nodes.join(", ")
-        );
-        Err(Failure::new(ErrorKind::Conflict, ErrorCode::ReleaseTooOld, message).into())
-    }
-
     /// Starts the job and returns its number, unless it would have nothing to do.
     pub async fn start(mut self, context: &ExportContext, principal: Principal) -> Result<Option<u64>> {
         let root = self.root;
@@ -102,7 +84,7 @@ impl EditTree {
     }
 
     const fn top(&self) -> Cursor {
-        Cursor { directory: self.root, after: None, is_restricted: self.skips_exports }
+        Cursor { directory: self.root, after: None, is_restricted: false }
     }
 
     /// Reports what the job would do. It examines the tree level by level, and only the top of a large one.
@@ -145,10 +127,6 @@ impl EditTree {
             page.next.push(Cursor { after: Some(last.name.clone()), ..*cursor });
         }
         entries.retain(|entry| matches!(entry.kind, FileKind::File | FileKind::Directory));
-        if self.skips_exports && entries.iter().any(|entry| entry.kind == FileKind::Directory) {
-            let exports = view.records::<Export>()?;
-            entries.retain(|entry| exports.iter().all(|export| export.value.root != entry.lin));
-        }
         for entry in entries {
             if self.edit.owner.is_some() && entry.kind == FileKind::Directory && is_personal(view, entry.lin)? {
                 continue;

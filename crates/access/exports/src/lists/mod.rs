@@ -13,7 +13,6 @@ use std::time::Duration;
 use cluster::leases::Updated;
 use control::By;
 use namespace::View;
-use types::encoding::Feature;
 use types::{
     AUTHENTICATED_GID, AccessList, AccessLists, Acl, Action, Condition, Directory, Export, FormerAccessList, Grant,
     Lin, Permissions, Principal, RecordUpdate, Timestamp, Trustee, USERS_GID,
@@ -21,7 +20,6 @@ use types::{
 use wire::{invalid_setting, v1};
 
 pub use self::advice::{check_removals, crossing_links, unlisted};
-pub use self::convert::{check_convertible, convert_acls};
 pub use self::resolve::resolve;
 use crate::acl::{self, Acls, Edit, entry};
 use crate::{ExportContext, Result};
@@ -37,24 +35,14 @@ const fn writer(trustee: Trustee) -> Grant {
     Grant { trustee, permissions: Permissions::ALL }
 }
 
-/// Returns whether the cluster's format level has access lists.
-pub fn are_enabled(view: &View) -> Result<bool> {
-    Ok(view.has_feature(Feature::AccessLists)?)
-}
-
-/// Fails unless the cluster's format level has access lists, which `action` needs.
-pub fn require(view: &View, action: &str) -> Result<()> {
-    Ok(cluster::format_level::require(view, Feature::AccessLists, action)?)
-}
-
 /// Parses the entries of a list, and resolves their names.
-pub fn parse(view: &View, accounts: &Directory, entries: &[v1::AclEntry]) -> Result<Vec<Grant>> {
+pub fn parse(accounts: &Directory, entries: &[v1::AclEntry]) -> Result<Vec<Grant>> {
     let grants = Edit::parse(accounts, entries, &[])?.grants();
     let is_valid = |grant: &Grant| {
         (grant.trustee.is_named() || grant.trustee == Trustee::Everyone)
             && matches!(grant.permissions.bits(), 0 | 5 | 7)
     };
-    if are_enabled(view)? && !grants.iter().all(is_valid) {
+    if !grants.iter().all(is_valid) {
         let rule = "an access list gives none, read or write to users, groups or everyone: set other entries with `holdfast fs acl`";
         return Err(invalid_setting(rule).into());
     }
@@ -63,9 +51,6 @@ pub fn parse(view: &View, accounts: &Directory, entries: &[v1::AclEntry]) -> Res
 
 /// Returns the `allow` of an export: its list or, without one, the list that would change nobody's access.
 pub fn allowed(view: &View, accounts: &Directory, root: Lin) -> Result<Vec<v1::AclEntry>> {
-    if !are_enabled(view)? {
-        return acl::export::allowed(view, accounts, root);
-    }
     Ok(entries(view, root)?.into_iter().map(|grant| entry(accounts, grant, true)).collect())
 }
 

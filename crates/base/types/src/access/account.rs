@@ -52,14 +52,12 @@ impl Record for LocalUser {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AccountHistory {
-    /// Who created it; `None` if that was before [`crate::encoding::Feature::AccountHistory`], or in the domain.
+    /// Who created it; `None` for an account of the domain, or one from a backup that has no histories.
     pub created_by: Option<BTreeSet<String>>,
     /// Who last set its password. A change by the user does not count, because they could have made that too.
     pub password_set_by: BTreeSet<String>,
     /// Who has added it to a group, or made it a file admin.
     pub promoted_by: BTreeSet<String>,
-    /// Whether that password was set for SMB and the console together.
-    pub has_one_password: bool,
 }
 
 impl Record for AccountHistory {
@@ -211,17 +209,4 @@ impl Record for SignInPolicy {
 impl SignInPolicy {
     /// The name of the only record.
     pub const NAME: &'static str = "cluster";
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn user_with_a_password_has_the_json_of_format_level_1() {
-        let json = r#"{"run_as":{"uid":70000,"gid":100,"groups":[7]},"is_admin":false,"secret":18446744073709551615}"#;
-        let user: LocalUser = serde_json::from_str(json).unwrap();
-        assert_eq!(user.secret, Some(u64::MAX));
-        assert_eq!(serde_json::to_string(&user).unwrap(), json);
-    }
 }

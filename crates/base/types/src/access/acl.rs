@@ -243,7 +243,7 @@ impl Acl {
     }
 
     /// Runs the access check algorithm of `acl(5)` for a caller that does not own the file. The mask and the other entry are
-    /// taken from the file's mode, which a `chmod` updates first below format level 3.
+    /// taken from the file's mode.
     pub(super) fn allows(&self, who: &Credentials, file: &Attributes, wanted: Permissions) -> bool {
         let tagged = |tag| self.0.iter().filter(move |entry| entry.tag == tag);
         let id = |entry: &Entry| u32::from_le_bytes(entry.id);

@@ -12,7 +12,6 @@ pub struct Blocklist {
     /// Only a cascading revocation or a recovery adds users beyond [`Self::USERS_MAX`].
     pub users: Vec<BlockedUser>,
     /// The names that this cluster's own admins have blocked. A standby keeps those blocks when it takes over its primary's.
-    /// Release 0.3.0 may drop the field.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub own: BTreeSet<String>,
 }

@@ -170,7 +170,7 @@ pub struct Subject {
     /// The authenticated caller, if any. Unlinked inodes remain accessible while one of its sessions has them open.
     pub principal: Option<Principal>,
     /// Whether the attributes of an inode can be read without search permission on the directories above it. An NFS client
-    /// revalidates its handles with any user's credentials. Below format level 3, changes need no such permission either.
+    /// revalidates its handles with any user's credentials.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub skips_ancestors: bool,
     /// Whether snapshots appear not to exist.

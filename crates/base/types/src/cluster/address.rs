@@ -18,7 +18,7 @@ pub struct FloatingAddress {
     pub ip: IpAddr,
     /// The length of its subnet's prefix, in bits.
     pub prefix_length: u8,
-    /// The network interface that a node prefers if it has several in the subnet; may be empty. Release 0.3 uses no other.
+    /// The network interface that a node prefers if it has several in the subnet; may be empty.
     pub interface: String,
 }
 

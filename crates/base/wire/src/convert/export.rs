@@ -11,7 +11,7 @@ use crate::{InvalidMessage, v1};
 message!(
     Export: name, id, root, path, clients, read_only, root_squash, nfs, insecure, smb_address, smb_encrypt,
     smb_no_caching, audit_reads, blocked, block_suspects, no_snapshots, homes, recycle_bin;
-    blank: current_path, etag, smb_host, smb_node, smb_problem, smb_warning, allow, acl_job, has_access_list,
+    blank: current_path, etag, smb_host, smb_node, smb_problem, smb_warning, allow, has_access_list,
     limited_by_acl
 );
 
@@ -32,11 +32,9 @@ fn address<T: FromStr<Err: ToString>>(field: &'static str, text: &str) -> Result
     text.parse().map_err(|error: T::Err| InvalidMessage::Address { field, reason: error.to_string() })
 }
 
-/// A new setting needs no line here, because `other_settings` carries it.
 impl From<v1::Export> for v1::CreateExportRequest {
     fn from(export: v1::Export) -> Self {
         Self {
-            other_settings: Some(export.clone()),
             name: export.name,
             root: export.root,
             path: export.path,
@@ -51,6 +49,10 @@ impl From<v1::Export> for v1::CreateExportRequest {
             smb_no_caching: export.smb_no_caching,
             audit_reads: export.audit_reads,
             block_suspects: export.block_suspects,
+            blocked: export.blocked,
+            no_snapshots: export.no_snapshots,
+            homes: export.homes,
+            recycle_bin: export.recycle_bin,
             validate_only: false,
         }
     }
@@ -73,7 +75,11 @@ impl From<v1::CreateExportRequest> for v1::Export {
             smb_no_caching: request.smb_no_caching,
             audit_reads: request.audit_reads,
             block_suspects: request.block_suspects,
-            ..request.other_settings.unwrap_or_default()
+            blocked: request.blocked,
+            no_snapshots: request.no_snapshots,
+            homes: request.homes,
+            recycle_bin: request.recycle_bin,
+            ..Self::default()
         }
     }
 }
@@ -105,6 +111,6 @@ mod tests {
             recycle_bin: Some(std::time::Duration::from_hours(24)),
         };
         let request = v1::CreateExportRequest::from(v1::Export::from(export.clone()));
-        assert_eq!(Export::try_from(&v1::Export::from(request)).unwrap(), export);
+        assert_eq!(Export::try_from(&v1::Export::from(request)).unwrap(), Export { id: 0, ..export });
     }
 }

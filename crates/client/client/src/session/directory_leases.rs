@@ -93,7 +93,7 @@ impl Session {
         let changes = checked(action, changes.into_iter().map(ReplayedChange::into_message).collect())?;
         let session = self.id().0;
         let LogPosition { epoch, index } = position;
-        let request = v1::ApplyLogRequest { session, epoch, index, changes, uses_allowances: true, requesters };
+        let request = v1::ApplyLogRequest { session, epoch, index, changes, requesters };
         let send = send_data!(request);
         let sent = self.shared.lease.now();
         let length = request.encoded_len() as u64;

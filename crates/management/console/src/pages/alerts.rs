@@ -51,7 +51,7 @@ const ACTIONS: [Action; 16] = [
     action("Show the schedules", "/schedules", "Schedules/List", &[Code::SnapshotsFailing]),
     action("Show the shares", "/exports", "Exports/List", &[Code::SmbUnavailable, Code::ExportMissing]),
     action("Show the addresses", "/addresses", "Addresses/List", &[Code::AddressUnassigned]),
-    action("Show the users", "/users", "Accounts/ListAccounts", &[Code::TwoPasswords, Code::CertificateExpiring]),
+    action("Show the users", "/users", "Accounts/ListAccounts", &[Code::CertificateExpiring]),
     action("Show the quotas", "/quotas", "Quotas/List", &[Code::QuotaNearlyFull]),
     action("Check the notification", "/notifications", "Notifications/List", &[Code::NotificationFailing]),
     action("Show who did it", "/audit", "Audit/List", &[Code::BackupsDeleted, Code::ProtectionLowered]),

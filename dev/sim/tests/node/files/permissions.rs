@@ -114,7 +114,7 @@ fn owner_cannot_pass_a_closed_directory_by_inode_number() {
 async fn allow(admin: &Client, list: &str) {
     let export = Some(v1::Export { name: "all".to_owned(), allow: entries(list), ..Default::default() });
     let update = v1::UpdateExportRequest { export, update_mask: Some(wire::mask(&["allow"])), validate_only: false };
-    assert_eq!(admin.update_export(update).await.unwrap().acl_job, None);
+    admin.update_export(update).await.unwrap();
 }
 
 async fn invalid_requests_change_nothing(admin: &Client) {
@@ -130,7 +130,7 @@ async fn invalid_requests_change_nothing(admin: &Client) {
 
 async fn missing_directory_is_created(admin: &Client) {
     let export = admin.create_export(creation("Human Resources$", "/a/hr", "user:5=read group:7=write")).await.unwrap();
-    assert_eq!((export.allow, export.acl_job), (entries("user:5=read group:7=write"), None));
+    assert_eq!(export.allow, entries("user:5=read group:7=write"));
     let root = stat(admin, "/a/hr").await;
     assert_eq!((root.uid, root.gid, root.mode), (0, 7, 0o2770));
     let acl = admin.get_acl(v1::GetAclRequest { path: "/a/hr".into() }).await.unwrap();

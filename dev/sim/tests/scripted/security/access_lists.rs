@@ -1,4 +1,4 @@
-//! Access that was withdrawn stays withdrawn: after other changes, rollbacks, recoveries and upgrades, and in snapshots.
+//! Access that was withdrawn stays withdrawn: after other changes, rollbacks and recoveries, and in snapshots.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -245,42 +245,43 @@ fn access_report_covers_outer_exports() {
     });
 }
 
+/// The export has no access list, like every export in a backup of release 0.3.0.
 #[test]
-fn raise_to_level_3_changes_nobodys_access() {
+fn export_that_only_its_acl_restricts_admits_the_same_people_after_a_recovery() {
     simulate(|| {
-        let cluster = Cluster::start_prepared(1, |node| node.set_variable("HOLDFAST_TEST_FORMAT_LEVEL", "2")).unwrap();
-        cluster.form().unwrap();
-        let cluster = department(cluster);
-        let cli = cluster.cli(1);
-        cli.all_ok(&["fs mkdir -m 755 /home", "fs mkdir -m 777 /home/dora", "export create home /home"]);
-        cli.all_ok(&["fs acl /finance/payroll --only group:payroll=write", "snapshot create monday"]);
-        cli.fails("export update finance --allow user:dora=read", "cluster upgrade --to 3");
-        for line in ["update home --homes", "update home --recycle-bin 30d", "create R&D /rd", "create Büro /buero"] {
-            cli.fails(&format!("export {line}"), "cluster upgrade --to 3");
-        }
-        cli.ok("export update finance --allow group:finance=read --disallow user:carl");
-        let check = || {
-            assert_eq!(readers(&cluster, "/finance/plan"), "ann bob");
-            assert_eq!(readers(&cluster, "/finance/payroll/june"), "ann");
-            assert!(may(&cluster, "dora", "append /home/dora/file") && !may(&cluster, "bob", "append /finance/plan"));
-        };
-        check();
-        eventually("the raise", || cli.try_ok("cluster upgrade --to 3").is_ok());
-        check();
-        assert_eq!(cli.json("export show finance")["has_access_list"], true);
-        let shown = cli.ok("export show finance");
-        assert!(shown.contains("own permissions give only group:finance=read"), "{shown}");
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1).in_dir(cluster.dir());
+        let restrict = "fs acl /office --only group:finance=write --only user:carl=read";
+        cli.all_ok(&["fs mkdir /office", restrict, "export create office /office"]);
+        assert!(may(&cluster, "ann", "append /office/plan"));
+        assert_eq!(readers(&cluster, "/office/plan"), "ann bob carl");
+        fs::create_dir(cluster.path("bucket")).unwrap();
+        cli.add_site("file://DIR/bucket");
+        cli.all_ok(&["policy create all --site cloud /", "backup run all"]);
 
-        // The derived list has this entry already, but the ACL lets the group only read.
-        let promotion = cli.run("export update finance --allow group:finance=write");
-        promotion.assert_code(0).assert_stderr("fs acl /finance --set group:finance=write --recursive");
-        let advice = "fs acl /finance --set user:dora=read --recursive";
-        cli.run("export update finance --allow user:dora=read").assert_code(0).assert_stderr(advice);
-        cli.run(advice).assert_code(0).assert_stderr("/finance/payroll is private or restricted");
-        assert_eq!(readers(&cluster, "/finance/plan"), "ann bob dora");
-        assert_eq!(readers(&cluster, "/finance/payroll/june"), "ann");
-        cli.ok("snapshot rollback monday /finance --restore-permissions");
-        assert_eq!(readers(&cluster, "/finance/plan"), "ann bob");
+        let recovered = Cluster::formed(1).unwrap();
+        let new = recovered.cli(1).in_dir(cluster.dir());
+        new.ok("cluster recover --kit DIR/kit");
+        let allowed = |action: &str| {
+            let is_allowed = |user: &&str| {
+                let verdicts = new.rows(&format!("fs access /office --user {user}"));
+                verdicts.iter().any(|verdict| verdict["action"] == action && verdict["allowed"] == true)
+            };
+            ["ann", "bob", "carl", "dora"].into_iter().filter(is_allowed).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(new.json("export show office")["has_access_list"], false);
+        assert_eq!([allowed("read"), allowed("create")], ["ann bob carl", "ann bob"]);
+
+        // The first change derives a list. That gives Carl `write` already, but the ACL still lets him only read.
+        let promotion = new.run("export update office --allow user:carl=write");
+        promotion.assert_code(0).assert_stderr("fs acl /office --set user:carl=write --recursive");
+        let advice = "fs acl /office --set user:dora=read --recursive";
+        new.run("export update office --allow user:dora=read").assert_code(0).assert_stderr(advice);
+        assert_eq!(new.json("export show office")["has_access_list"], true);
+        new.run("export show office").assert_stdout("own permissions give only user:");
+        assert_eq!([allowed("read"), allowed("create")], ["ann bob carl", "ann bob"]);
+        new.ok(advice);
+        assert_eq!([allowed("read"), allowed("create")], ["ann bob carl dora", "ann bob"]);
     });
 }
 

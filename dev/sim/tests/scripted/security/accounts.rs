@@ -12,7 +12,7 @@ const PASSWORD: &str = "correct-horse-battery";
 
 /// A node with a console and share links, and the admin `ada`, who also has a UID and a password.
 struct Office {
-    _cluster: Cluster,
+    cluster: Cluster,
     /// Uses the admin socket.
     root: Cli,
     /// Uses certificates.
@@ -29,7 +29,7 @@ impl Office {
         fs::write(cluster.path("password"), PASSWORD).unwrap();
         let (root, users) = (cluster.cli(1), cluster.cli_without_cluster().clone());
         root.ok("user create ada --role admin --password-file DIR/password --output DIR/ada");
-        Self { _cluster: cluster, root, users, console_port: ports[0] }
+        Self { cluster, root, users, console_port: ports[0] }
     }
 
     /// Sends a request to the console, and returns the whole response.
@@ -44,7 +44,11 @@ impl Office {
     }
 
     fn sign_in(&self, name: &str) -> String {
-        let form = format!("user={name}&password={PASSWORD}");
+        self.sign_in_with(name, PASSWORD)
+    }
+
+    fn sign_in_with(&self, name: &str, password: &str) -> String {
+        let form = format!("user={name}&password={password}");
         self.request("POST /login", "content-type: application/x-www-form-urlencoded", &form)
     }
 
@@ -102,18 +106,21 @@ fn every_spelling_of_a_name_needs_its_code() {
 }
 
 #[test]
-fn name_with_two_passwords_is_reported_until_an_admin_sets_one() {
+fn each_of_two_passwords_opens_only_its_own_part_until_an_admin_sets_one() {
     simulate(|| {
-        let Office { root, .. } = &Office::start();
-        root.all_ok(&[
-            "user create vera --role viewer",
-            "user passwd vera --password-file DIR/password",
-            "user create vera --password-file DIR/password",
-        ]);
-        let status = root.ok("status");
-        assert!(status.contains("User vera may have") && !status.contains("User ada"), "{status}");
+        let office = Office::start();
+        let root = &office.root;
+        root.ok("user create vera --role viewer");
+        fs::write(office.cluster.path("other"), "that-of-the-console").unwrap();
+        root.ok("user passwd vera --password-file DIR/other");
+        root.exits(0, "user create vera --password-file DIR/password").assert_stderr("keeps its console password");
+        let page = office.sign_in("vera");
+        assert!(page.contains("no role"), "{page}");
+        assert_status(&office.sign_in_with("vera", "that-of-the-console"), 303);
+
         root.ok("user passwd vera --password-file DIR/password");
-        assert!(!root.ok("status").contains("two_passwords"));
+        assert_status(&office.sign_in_with("vera", "that-of-the-console"), 401);
+        assert_status(&office.request("GET /", &office.session("vera"), ""), 200);
     });
 }
 
@@ -143,34 +150,6 @@ fn cascade_ends_the_accounts_and_passwords_of_a_stolen_admin() {
         for (name, is_blocked, has_password) in
             [("ada", true, false), ("mole", true, false), ("ann", false, false), ("bob", false, true)]
         {
-            let user = root.json(&format!("user show {name}"));
-            assert!(user["blocked"] == is_blocked && user["has_password"] == has_password, "{user}");
-        }
-    });
-}
-
-#[test]
-fn cascade_finds_accounts_without_a_history_in_the_audit_log() {
-    simulate(|| {
-        let cluster = Cluster::start_prepared(1, |node| node.set_variable("HOLDFAST_TEST_FORMAT_LEVEL", "2")).unwrap();
-        cluster.form().unwrap();
-        fs::write(cluster.path("password"), PASSWORD).unwrap();
-        let root = cluster.cli(1);
-        root.all_ok(&[
-            "user create ada --role admin --output DIR/ada",
-            "user create deputy --role admin --output DIR/deputy",
-        ]);
-        cluster.cli_without_cluster().all_ok(&[
-            &as_user("deputy", "user create ann --password-file DIR/password"),
-            &as_user("deputy", "user create bob --password-file DIR/password"),
-            &as_user("ada", "user renew deputy --output DIR/copy"),
-            &as_user("deputy", "user create mole --password-file DIR/password"),
-            &as_user("ada", "user passwd ann --password-file DIR/password"),
-            &as_user("ada", "user passwd bob --password-file DIR/password"),
-            "user passwd bob --password-file DIR/password",
-        ]);
-        root.exits(0, "user revoke ada --cascade").assert_stdout("mole: created by ada; it is blocked");
-        for (name, is_blocked, has_password) in [("mole", true, false), ("ann", false, false), ("bob", false, true)] {
             let user = root.json(&format!("user show {name}"));
             assert!(user["blocked"] == is_blocked && user["has_password"] == has_password, "{user}");
         }

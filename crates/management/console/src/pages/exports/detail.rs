@@ -53,7 +53,8 @@ async fn save_settings(page: &Page, export: &v1::Export, fields: &Fields) -> Res
 async fn save(page: &Page, export: v1::Export, mask: &[&str]) -> Result<String> {
     let request =
         v1::UpdateExportRequest { export: Some(export), update_mask: Some(wire::mask(mask)), validate_only: false };
-    Ok(super::notice("Updated", &page.client().await?.update_export(request).await?))
+    let updated = page.client().await?.update_export(request).await?;
+    Ok(format!("Updated share {}.", updated.name))
 }
 
 async fn save_quota(page: &Page, export: &v1::Export, fields: &Fields) -> Result<String> {

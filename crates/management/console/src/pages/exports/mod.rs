@@ -61,7 +61,7 @@ pub async fn default_address(page: &Page) -> Result<String> {
 
 async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     match Box::pin(create_share(&page, &fields)).await {
-        Ok(export) => Ok(page.redirect(&url(&export.name), notice("Created", &export))),
+        Ok(export) => Ok(page.redirect(&url(&export.name), format!("Created share {}.", export.name))),
         Err(error) => Box::pin(render(&page, &fields.rejected(error))).await,
     }
 }
@@ -87,11 +87,6 @@ pub async fn create_share(page: &Page, fields: &Fields) -> Result<v1::Export> {
         ..settings
     };
     Ok(page.client().await?.create_export(export.into()).await?)
-}
-
-fn notice(verb: &str, export: &v1::Export) -> String {
-    let job = export.acl_job.map(|job| format!(" Job acl-{job} withdraws the access from the existing files."));
-    format!("{verb} share {}.{}", export.name, job.unwrap_or_default())
 }
 
 /// Parses the values of [`settings_controls`].

@@ -6,12 +6,10 @@ use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Args, FromArgMatches, Subcomman
 use client::{Client, ClientError, FilePath, LastLink, MountCommands, printable};
 use policy::{ExportPatch, Setting};
 use serde_json::{Value, json};
-use types::encoding::Feature;
 use types::{ErrorKind, Export, FileKind, Lin, Network};
 use wire::v1;
 
 use super::address;
-use crate::commands::cluster::upgrade::require_feature;
 use crate::commands::examples;
 use crate::commands::files::fs::acl;
 use crate::ui::{Format, notify, row, text, warn};
@@ -164,8 +162,6 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
             return Ok(client.delete_export(v1::DeleteExportRequest { name }).await.map(drop)?);
         }
     };
-    let acl_job = exports.first().and_then(|export| export.acl_job);
-    acl::wait_for_job(acl_job, &client, &invocation.output).await?;
     for export in exports.iter().filter(|export| !export.smb_problem.is_empty()) {
         warn(format, &format!("the SMB share {} is unavailable: {}", export.name, export.smb_problem));
     }
@@ -210,20 +206,11 @@ async fn create(arguments: Create, client: &Client, format: Format) -> Result<v1
     let mut export = Export { name, root: root.unwrap_or(Lin(0)), path: text, ..Export::default() };
     patch.apply(&mut export);
     let export = v1::Export { allow: acl::resolve_entries(client, allow).await?, ..export.into() };
-    require_features(client, &export).await?;
     let export = client.create_export(export.into()).await.map_err(CliError::at(&path))?;
     if root.is_none() && format != Format::Json {
         notify(format, &format!("Created directory {path} with access for {}.", allowed(&export)));
     }
     Ok(export)
-}
-
-/// Checks the format level for a new export. A node of release 0.3 would ignore newer settings, and create an ordinary share.
-pub async fn require_features(client: &Client, export: &v1::Export) -> Result<()> {
-    if export.homes || export.recycle_bin.is_some() {
-        require_feature(client, Feature::ShareOptions, "create a share with homes or a recycle bin").await?;
-    }
-    Ok(())
 }
 
 async fn update(mut arguments: Update, client: &Client) -> Result<v1::Export> {

@@ -7,13 +7,11 @@ use auth::{NodeKey, SecretText};
 use clap::{Args, Subcommand, ValueEnum};
 use client::Client;
 use serde_json::{Value, json};
-use types::encoding::Feature;
 use types::{Credentials, ErrorKind, Timestamp, UserRole};
 use wire::v1::create_user_request::End;
 use wire::{Numbered as _, v1};
 
 use super::account::{self, Changes, Identity};
-use crate::commands::cluster::upgrade::require_feature;
 use crate::commands::examples;
 use crate::config::ClusterOptions;
 use crate::ui::{Output, passphrase, text};
@@ -283,7 +281,6 @@ async fn update(arguments: Update, client: &Client, output: &mut Output) -> Resu
         return Err(CliError::usage(ONLY_ROLES_END));
     }
     if let Some(request) = of_account {
-        check_full_name(client, request.full_name.as_deref().unwrap_or_default()).await?;
         client.update_account(request).await?;
     }
     let Some(request) = of_role else { return show(name, client, output).await };
@@ -291,14 +288,6 @@ async fn update(arguments: Update, client: &Client, output: &mut Output) -> Resu
     let account = client.get_account(v1::AccountName { name }).await.ok();
     let role = Some(client.update_user(request).await?);
     print(vec![Row { account, role }], client, output).await
-}
-
-/// A node of release 0.3.0 would ignore a full name.
-async fn check_full_name(client: &Client, full_name: &str) -> Result<()> {
-    if full_name.is_empty() {
-        return Ok(());
-    }
-    Box::pin(require_feature(client, Feature::FullNamesAndOwners, "set the full name")).await
 }
 
 impl Validity {
@@ -365,7 +354,6 @@ async fn create(arguments: Create, client: &Client, invocation: &mut Invocation)
     let role = role.map(|role| NewRole { name, role, exports, run_as, validity, output, password });
     let mut created = None;
     if let Some(request) = request {
-        check_full_name(client, &request.full_name).await?;
         if let Some(role) = &role {
             Box::pin(role.check(client, invocation)).await?;
         }

@@ -115,11 +115,7 @@ impl Cluster for AdminService {
         request: Request<v1::RaiseFormatLevelRequest>,
     ) -> RpcResult<v1::RaiseFormatLevelResponse> {
         let (member, principal, v1::RaiseFormatLevelRequest { level }) = self.unpack(request)?;
-        let adds_access_lists = exports::check_convertible(&member.exports, level).await?;
         let former_level = cluster::format_level::raise(&member.state, &member.survey, principal, level).await?;
-        if adds_access_lists {
-            exports::convert_acls(&member.exports).await?;
-        }
         Ok(Response::new(v1::RaiseFormatLevelResponse { former_level }))
     }
 

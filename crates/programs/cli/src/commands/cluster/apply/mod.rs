@@ -27,7 +27,7 @@ use crate::commands::protection::settings::{Fields, is_set, policy_fields, snaps
 use crate::commands::protection::site::{self, SiteSpec};
 use crate::commands::protection::tiering_keys::TieringKeyOptions;
 use crate::commands::recovery::repo;
-use crate::commands::sharing::{export, user};
+use crate::commands::sharing::user;
 use crate::ui::passphrase::PassphraseSource;
 use crate::ui::{Format, notify, warn};
 use crate::{CliError, Invocation, Result};
@@ -351,10 +351,7 @@ async fn execute(
         }
         (Desired::SnapshotSchedule(spec), Action::Create) => client.create_snapshot_schedule(spec).await?,
         (Desired::SnapshotSchedule(spec), _) => client.update_snapshot_schedule(spec).await?,
-        (Desired::CreateExport(request), _) => {
-            export::require_features(client, &request.clone().into()).await?;
-            client.create_export(request).await?;
-        }
+        (Desired::CreateExport(request), _) => drop(client.create_export(request).await?),
         (Desired::UpdateExport(request), _) => drop(client.update_export(request).await?),
         (Desired::Address(request), _) => drop(client.create_address(request).await?),
         (Desired::Pool(request), _) => drop(client.update_pool(request).await?),

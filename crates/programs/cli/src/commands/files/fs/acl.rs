@@ -108,7 +108,7 @@ pub async fn resolve_entries(client: &Client, mut entries: Vec<v1::AclEntry>) ->
 }
 
 /// Waits for the job that changes the permissions of a tree, if there is one. Fails unless it succeeds.
-pub async fn wait_for_job(number: Option<u64>, client: &Client, output: &Output) -> Result<()> {
+async fn wait_for_job(number: Option<u64>, client: &Client, output: &Output) -> Result<()> {
     let Some(number) = number else { return Ok(()) };
     job::check_outcome(&Box::pin(job::watch(&JobName::acl(number), client, output)).await?)
 }
