@@ -10,7 +10,7 @@ use repo::{JournalId, MemberCodec, ObjectSummary, Repository, RootRecord, Sealed
 use site::Retry;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio_stream::wrappers::ReceiverStream;
-use types::encoding::{self, Feature};
+use types::encoding;
 use types::{ErrorKind, PolicyTarget, SetDefinition, SnapshotId};
 
 use super::record::{Journal, Point, Prefix, Unfinished};
@@ -132,8 +132,7 @@ impl Packing<'_> {
 
     /// Records the progress, and the `failure` that holds it up. If that fails, the next attempt merely uploads more.
     async fn save(&self, failure: Option<String>) {
-        let is_enabled = self.context.state.peek(|view| view.has_feature(Feature::LongBackups)).unwrap_or(false);
-        let progress = self.progress.lock().recorded().filter(|_| is_enabled);
+        let progress = self.progress.lock().recorded();
         let save = |record: &mut Journal| {
             if failure.is_some() || record.unfinished != progress {
                 (record.unfinished, record.failure) = (progress.clone(), failure.clone());

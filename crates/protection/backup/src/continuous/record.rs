@@ -68,7 +68,8 @@ pub struct Position {
     pub last: Option<(Interval, [u8; 32])>,
     /// The set as of that interval.
     pub point: Point,
-    /// The [checksum](repo::JournalEntry::checksum) of the journal's objects, unless it began at format level 2.
+    /// The [checksum](repo::JournalEntry::checksum) of the journal's objects. A journal that an earlier release began
+    /// may have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checksum: Option<u64>,
 }

@@ -12,7 +12,6 @@ use repo::names::Name;
 use repo::{Interval, JournalEntry, JournalId, RepoError};
 use site::Retry;
 use thiserror::Error;
-use types::encoding::Feature;
 use types::{
     Change, ErrorKind, Operation, OperationError, Outcome, PolicyTarget, RecordKind, Snapshot, SnapshotId, TargetId,
     Timestamp,
@@ -258,8 +257,7 @@ impl Writer {
         let Uploaded { point, roots, objects } = Box::pin(packing.run(&packer, from)).await?;
         let anchor = seen.policy.target.last_snapshot().unwrap_or_default();
         self.packer = Some((journal, packer));
-        let has_checksums = self.context.state.peek(|view| view.has_feature(Feature::SiteUpkeep))?;
-        let checksum = seen.position.as_ref().map_or(has_checksums.then_some(0), |position| position.checksum);
+        let checksum = seen.position.as_ref().map_or(Some(0), |position| position.checksum);
         if objects.is_empty() {
             return Ok((Position { journal, anchor, last, point, checksum }, None));
         }

@@ -17,7 +17,6 @@ use repo::{
     WriterKeys,
 };
 use site::Operation;
-use types::encoding::Feature;
 use types::{Lin, PolicyTarget, SiteId, SnapshotId};
 
 use super::{AUTOMATIC_GAIN_PERCENT_MIN, Pruner, Purpose, is_worthwhile};
@@ -64,12 +63,8 @@ struct Shared {
 }
 
 impl Pruner<'_> {
-    /// Marks and repacks. Returns `None` if that must be done under the lock, because the site is full or the progress cannot be
-    /// recorded.
+    /// Marks and repacks. Returns `None` if that must be done under the lock, because the site is full.
     pub(super) async fn prepare(&self, site: SiteId, options: PruneOptions) -> Result<Option<Prepared>> {
-        if !self.maintainer.context.state.read(|view| view.has_feature(Feature::SiteUpkeep)).await? {
-            return Ok(None);
-        }
         let session = Box::pin(ClaimedSite::open(self.maintainer, site)).await?;
         let session = match self.purpose {
             Purpose::Healing => session.with_scratch("heal"),

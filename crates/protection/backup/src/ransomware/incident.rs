@@ -53,8 +53,6 @@ pub struct Onset {
     pub clean: SnapshotId,
     /// The snapshot of the last backup that was examined.
     pub latest: SnapshotId,
-    /// The number of `victims`, which release 0.2.0 reads instead of them.
-    files: usize,
     /// Oldest first.
     #[serde(default)]
     pub victims: Vec<Victim>,
@@ -70,7 +68,7 @@ impl Onset {
     pub fn new(victims: &[Victim], latest: SnapshotId) -> Option<Self> {
         let clean = victims.iter().map(|victim| victim.clean).min()?;
         let victims = Vec::from_iter(victims.iter().take(Self::VICTIMS_MAX).cloned());
-        Some(Self { clean, latest, files: victims.len(), victims })
+        Some(Self { clean, latest, victims })
     }
 
     /// Returns the victims that still count at `now`, followed by those of `new` that are not among them.
@@ -234,7 +232,7 @@ mod tests {
             let victims = Onset::combine(earlier.as_ref(), files.iter().map(victim).collect(), day(today));
             Onset::new(&victims, SnapshotId(today + 1))
         };
-        let summary = |onset: &Option<Onset>| onset.as_ref().map(|onset| (onset.clean.0, onset.files));
+        let summary = |onset: &Option<Onset>| onset.as_ref().map(|onset| (onset.clean.0, onset.victims.len()));
 
         let onset = backup(backup(backup(None, 1, &[1, 2]), 2, &[]), 3, &[2, 3]);
         assert_eq!(summary(&onset), Some((1, 3)));

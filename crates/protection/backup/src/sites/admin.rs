@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use auth::Keystore;
 use bytes::Bytes;
+use control::StateError;
 use control::secrets::{Distributor, SharedSecret};
-use control::{StateError, require_feature};
 use repo::names::{BOOTSTRAP_NAME, COMMITS_PREFIX, KEYS_PREFIX, MIRROR_PREFIX, OWNER_PREFIX};
 use repo::{Bootstrap, CommitKind, RepoError, Secret, WriterKeys};
 use runtime::blocking;
 use site::{Config, Credentials, Retry, Site, SiteError};
-use types::encoding::Feature;
 use types::{ErrorKind, Operation, OperationError, Outcome, Principal, RecordKind, Registration, SiteId, SiteSettings};
 use wire::{ErrorCode, Failure, InvalidMessage, invalid_setting, v1};
 
@@ -85,7 +84,7 @@ impl SiteAdmin {
         credentials: Credentials,
         objects: Vec<(String, Bytes)>,
     ) -> Result<types::Site> {
-        self.check_limit(&record.settings).await?;
+        check_limit(&record.settings)?;
         // Fails before anything is written. The state machine makes the final check and recognizes retries.
         let sites = self.context().state.read(|view| view.sites()).await?;
         if sites.iter().any(|site| site.name == record.name && site.repository != record.repository) {
@@ -120,7 +119,7 @@ impl SiteAdmin {
         let SiteUpdate { organization, location, settings, credentials: given, modified } = update;
         let current = self.record(id).await?;
         let record = types::Site { organization, location, settings: Box::new(settings), ..current.clone() };
-        self.check_limit(&record.settings).await?;
+        check_limit(&record.settings)?;
         // A limit may be needed most while the link is unusable.
         let is_only_limit = record.settings != current.settings
             && with_limit_of(&record.settings, &current.settings) == current.settings
@@ -160,15 +159,6 @@ impl SiteAdmin {
             tracing::warn!(site = %updated.name, %error, "the next commit will record the soft-delete period");
         }
         Ok(updated)
-    }
-
-    pub(super) async fn check_limit(&self, settings: &SiteSettings) -> Result<()> {
-        let SiteSettings { bandwidth_limit: limit, bandwidth_timezone: zone, .. } = settings;
-        policy::Timetable::parse(limit.as_deref(), zone.as_deref()).map_err(invalid_setting)?;
-        if limit.is_some() || zone.is_some() {
-            require_feature(&self.context().state.latest().await?, Feature::SiteTraffic, "a site's bandwidth limit")?;
-        }
-        Ok(())
     }
 
     /// Returns whether the site is known to have Object Lock, and records the store's answer if it gives one.
@@ -303,6 +293,12 @@ pub(super) async fn connect(record: &types::Site, credentials: Credentials) -> R
     site::settings::validate(&location, &record.settings)?;
     let config = Config { settings: (*record.settings).clone(), credentials };
     blocking(move || Site::connect(&location, move || Ok(config.clone()))).await
+}
+
+/// Fails if the bandwidth limit or its time zone is malformed.
+pub(super) fn check_limit(settings: &SiteSettings) -> Result<()> {
+    let SiteSettings { bandwidth_limit: limit, bandwidth_timezone: zone, .. } = settings;
+    policy::Timetable::parse(limit.as_deref(), zone.as_deref()).map(drop).map_err(invalid_setting)
 }
 
 pub(super) fn site_failure(kind: ErrorKind, message: impl ToString) -> Failure {

@@ -24,11 +24,10 @@ use repo::{CommitKind, Inventory, ObjectNumber, Opened, OwnerObject, RepoError, 
 use serde::{Deserialize, Serialize};
 use site::settings::to_kit_url;
 use site::{Credentials, Site, SiteError};
-use types::encoding::Feature;
 use types::{Action, CommitReference, MaintenanceStep, SiteId, SiteSettings, SiteState};
 use wire::{Failure, invalid_setting, v1};
 
-use super::admin::{connect, expect_repository};
+use super::admin::{check_limit, connect, expect_repository};
 use super::bandwidth::with_limit_of;
 use super::maintenance::session::{ClaimedSite, Lock};
 use super::maintenance::{Maintainer, MaintenanceError, Result, tiered};
@@ -70,8 +69,7 @@ impl SiteAdmin {
         accepts_older: bool,
     ) -> Result<v1::Job, Failure> {
         let view = self.context().state.latest().await?;
-        control::require_feature(&view, Feature::SiteMoves, "moving a site")?;
-        self.check_limit(&to.settings).await?;
+        check_limit(&to.settings)?;
         let mut from = self.record(to.id).await?;
         let arrival = std::mem::take(&mut from.state).arrival;
         let is_repeated = is_same_place(&from, &to) && !accepts_older;
@@ -92,7 +90,7 @@ impl SiteAdmin {
     }
 
     /// Fails unless the new `settings` of a site lead to the same store, and raises the alert about them. If the old route is dead,
-    /// only a proxy can be replaced without a move, or anything while there are no moves.
+    /// only a proxy can be replaced without a move.
     pub(super) async fn admit_route(&self, record: &types::Site, settings: &SiteSettings, new: &Site) -> Result<()> {
         let context = self.context();
         let compare = async {
@@ -102,7 +100,7 @@ impl SiteAdmin {
         let mut is_same = context.clock.timeout(CONTACT_TIMEOUT, Box::pin(compare)).await.ok().flatten();
         let keeps_address =
             (&settings.endpoint, &settings.account) == (&record.settings.endpoint, &record.settings.account);
-        if is_same.is_none() && (keeps_address || !context.state.peek(|view| view.has_feature(Feature::SiteMoves))?) {
+        if is_same.is_none() && keeps_address {
             check_lock(context, record, None, new).await?;
             let head = record.state.head.as_ref().map_or(KEYS_PREFIX, |head| head.name.as_str());
             is_same = Some(!new.list(head, None, 1).await?.is_empty());

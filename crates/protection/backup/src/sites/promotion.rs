@@ -162,7 +162,6 @@ impl Maintainer {
         let note = async {
             let set =
                 |record: &mut SiteUpkeep| record.owner = (owner != Owner::This).then_some((site.generation, owner));
-            // Release 0.3.0 ignores the record, so this needs no format level.
             self.context.state.update(&site.id.to_string(), By::NODE, set).await?;
             if owner == Owner::This { self.commit_adoption(site.id, false).await } else { Ok(()) }
         };

@@ -1,4 +1,4 @@
-//! The progress and the results of a site's prunes and lock extensions. Only the owner is recorded below [`Feature::SiteUpkeep`].
+//! The progress and the results of a site's prunes and lock extensions.
 
 use std::time::Duration;
 
@@ -6,7 +6,6 @@ use control::{By, State, StateError};
 use namespace::{StoreError, View};
 use repo::{LockCursor, Replacement, SweepReport, Writer};
 use serde::{Deserialize, Serialize};
-use types::encoding::Feature;
 use types::{Condition, Record, RecordUpdate, SiteId, Stored, Timestamp, rounded_bytes};
 use wire::{AlertCode, v1};
 
@@ -61,9 +60,7 @@ impl SiteUpkeep {
     }
 
     pub async fn update(state: &dyn State, site: SiteId, change: impl Fn(&mut Self) + Send + Sync) -> Result<()> {
-        if state.read_local(|view| view.has_feature(Feature::SiteUpkeep)).await? {
-            Box::pin(state.update(&site.to_string(), By::NODE, change)).await?;
-        }
+        Box::pin(state.update(&site.to_string(), By::NODE, change)).await?;
         Ok(())
     }
 

@@ -8,7 +8,6 @@ use repo::Repository;
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
 use site::Usage;
-use types::encoding::Feature;
 use types::{Record, RepositoryId, SiteId};
 use wire::{Failure, v1};
 
@@ -71,14 +70,13 @@ pub async fn save_usage(context: &BackupContext) -> Result<(), StateError> {
 }
 
 fn is_counted(view: &View, repository: RepositoryId) -> Result<bool, StoreError> {
-    Ok(view.has_feature(Feature::SiteTraffic)? && view.sites()?.iter().any(|site| site.repository == repository))
+    Ok(view.sites()?.iter().any(|site| site.repository == repository))
 }
 
 impl SiteAdmin {
     /// Returns what a site stores, and the requests of the last 30 days.
     pub async fn usage(&self, id: SiteId) -> Result<v1::SiteUsage, Failure> {
         let context = self.context();
-        control::require_feature(&context.state.latest().await?, Feature::SiteTraffic, "counting requests")?;
         let record = self.record(id).await?;
         let listing = async {
             let open = self.repositories().open(&record).await.ok()?;

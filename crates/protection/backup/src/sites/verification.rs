@@ -93,9 +93,6 @@ pub struct Verification {
     pub first_seen: Option<Timestamp>,
     /// The last completed verification.
     pub verified: Option<Checkpoint>,
-    /// The last verification that read some data, as release 0.2.0 recorded it. Unused, because it does not say which
-    /// blocks were read.
-    pub sampled: Option<Checkpoint>,
     /// The start of the last completed pass.
     pub data_read: Option<Checkpoint>,
     /// The total size of the data objects at the last verification.
@@ -160,7 +157,6 @@ impl Default for Verification {
             read_data: ReadData::Bytes(2 << 30),
             first_seen: None,
             verified: None,
-            sampled: None,
             data_read: None,
             object_bytes: 0,
             pass: None,

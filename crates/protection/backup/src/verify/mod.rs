@@ -102,7 +102,6 @@ impl Maintainer {
             // The alert outlasts the verification that raised it, since the loss may have been an attack.
             record.lost_head.take_if(|lost| reported_head.as_ref() == Some(lost));
             record.verified = Some(target.checkpoint.clone());
-            record.sampled = None;
             record.metadata_cursor.clone_from(&found.metadata_cursor);
             record.object_bytes = found.counts.bytes;
             record.archived_objects = found.archived;

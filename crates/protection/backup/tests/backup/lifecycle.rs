@@ -94,7 +94,6 @@ impl Model {
                 (spec.continuous, spec.keep_journal) = (Some(Duration::from_millis(20)), Some(Duration::ZERO));
             });
         }
-        cluster.raise_format_level();
         cluster.start_all(options());
         let mut history = History { cluster, seed: seed.clone(), counter: 0 };
         for _ in 0..80 {

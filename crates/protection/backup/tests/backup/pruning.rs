@@ -172,7 +172,6 @@ async fn prune_makes_room_for_a_prepared_commit() {
     let file = cluster.file(data, "file", b"").await;
     let policy = cluster.policy("nightly", &[(data, "/data")]);
     cluster.update_policy(&policy, |spec| spec.retention.last = 1);
-    cluster.raise_format_level();
     cluster.start_all(backup::Options { retry_first: Duration::from_millis(40), ..small() });
     let maintainer = cluster.maintainer(cluster.nodes[1]);
     for is_of_backup in [true, false] {

@@ -40,7 +40,6 @@ impl Synthetic {
         let mut cluster = Cluster::new().await;
         let file = cluster.file(Lin::ROOT, "file", &bytes(&cluster, 200_000)).await;
         let policy = cluster.policy("nightly", &[(Lin::ROOT, "/")]);
-        cluster.raise_format_level();
         cluster.start_all(backup::Options::default());
         let job = cluster.back_up(&policy).await;
         // With one worker, the requests do not depend on which gets the work.

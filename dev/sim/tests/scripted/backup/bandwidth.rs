@@ -173,17 +173,13 @@ fn usage_counts_what_the_bucket_saw_by_kind_of_work() {
 }
 
 #[test]
-fn protect_and_apply_set_the_limit_once_the_format_level_allows() {
+fn protect_and_apply_set_the_limit() {
     simulate(|| {
-        let cluster = Cluster::start_prepared(1, |node| node.set_variable("HOLDFAST_TEST_FORMAT_LEVEL", "2")).unwrap();
-        cluster.form().unwrap();
+        let cluster = Cluster::formed(1).unwrap();
         let cli = cluster.cli(1);
         fs::create_dir(cluster.path("disk")).unwrap();
         cli.add_site("file://DIR/disk");
-        for command in ["update cloud --bandwidth-limit 1M", "usage cloud", "move cloud file:///other --kit DIR/kit"] {
-            cli.fails(&format!("site {command}"), "needs format level 3");
-        }
-        cli.all_ok(&["cluster upgrade --to 3", "protect / file://DIR/disk --kit DIR/kit --bandwidth-limit 1M"]);
+        cli.ok("protect / file://DIR/disk --kit DIR/kit --bandwidth-limit 1M");
         let limit = || cli.json("site show cloud")["settings"]["bandwidth_limit"].clone();
         assert_eq!(limit(), "1M");
         let file = format!(

@@ -8,7 +8,6 @@ use control::optional;
 use namespace::{Failure, View};
 use repo::{Checkpoint, CheckpointWriter, EntryRow, InodeRow, ObjectNumber, Row};
 use tracing::{info, warn};
-use types::encoding::Feature;
 use types::{FileKind, Job, JobOperation, Lin, ObjectReport};
 
 use super::{Coordinator, Dispatcher, Result};
@@ -121,12 +120,10 @@ impl Coordinator {
         if is_converging && is_cheap && left > own { self.renew(job, true).await } else { Ok(()) }
     }
 
-    /// Gives the job a new epoch, if the format level allows that. The runner then replaces this coordinator.
+    /// Gives the job a new epoch. The runner then replaces this coordinator.
     async fn renew(&self, job: &Job, takes_snapshot: bool) -> Result<()> {
-        if self.context.state.peek(|view| view.has_feature(Feature::LongBackups))? {
-            info!(job = %job.id, takes_snapshot, "planning the job again");
-            self.propose(job, JobOperation::Renew { job: job.id, fence: job.fence, takes_snapshot }).await?;
-        }
+        info!(job = %job.id, takes_snapshot, "planning the job again");
+        self.propose(job, JobOperation::Renew { job: job.id, fence: job.fence, takes_snapshot }).await?;
         Ok(())
     }
 }

@@ -22,7 +22,6 @@ use control::CancelOnDrop;
 use repo::{Writer, WriterKeys};
 use site::Site;
 use tracing::{error, info};
-use types::encoding::Feature;
 use types::{
     FileKind, Job, JobId, JobOperation, JobPhase, JobTotals, Lin, ObjectReport, Outcome, PolicyTarget, Shrinkage,
 };
@@ -257,11 +256,9 @@ impl Coordinator {
             queue.set(waiting, assigned);
             let now = self.context.clock.now();
             let mut totals = dispatcher.totals();
-            if self.context.state.peek(|view| view.has_feature(Feature::SiteTraffic))? {
-                let limits = self.context.upload_limits(job.site);
-                totals.expected_end =
-                    forecast.update(limits, totals.bytes_uploaded, dispatcher.bytes_left(), self.context.now());
-            }
+            let limits = self.context.upload_limits(job.site);
+            totals.expected_end =
+                forecast.update(limits, totals.bytes_uploaded, dispatcher.bytes_left(), self.context.now());
             if now.duration_since(recorded.0) >= self.options.progress && totals != recorded.1 {
                 let operation = JobOperation::Progress { job: job.id, fence: job.fence, totals: totals.clone() };
                 self.propose(job, operation).await?;

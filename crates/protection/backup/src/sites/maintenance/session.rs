@@ -240,9 +240,6 @@ impl Lock<'_> {
     /// their snapshots and their uploads.
     pub async fn interrupt_jobs(&self) -> Result<()> {
         let Maintainer { context, options, .. } = &self.session.maintainer;
-        if !context.state.read(|view| view.has_feature(types::encoding::Feature::LongBackups)).await? {
-            return Ok(());
-        }
         let _finished = context.clock.timeout(options.checkpoint_pause(Duration::ZERO), self.wait_for_jobs()).await;
         while let Some(job) = self.state().await?.1.into_iter().find(|job| job.phase == types::JobPhase::Packing) {
             let renew = JobOperation::Renew { job: job.id, fence: job.fence, takes_snapshot: false };

@@ -28,16 +28,6 @@ pub use node::Shared;
 
 pub const REPOSITORY: RepositoryId = RepositoryId(Uuid::from_u128(0xb0b));
 
-/// The record that the crate `cluster` maintains.
-#[derive(serde::Serialize, serde::Deserialize)]
-struct FormatLevel {
-    level: u32,
-}
-
-impl types::Record for FormatLevel {
-    const KIND: &'static str = "format level";
-}
-
 pub struct Cluster {
     pub dir: tempfile::TempDir,
     pub shared: Arc<Shared>,
@@ -147,12 +137,6 @@ impl Cluster {
             Outcome::Session(session) => self.session = session,
             other => panic!("{other:?}"),
         }
-    }
-
-    /// Enables the features of this release. Until then, prunes repack under the lock.
-    pub fn raise_format_level(&self) {
-        let level = FormatLevel { level: types::encoding::Feature::SiteUpkeep.level() };
-        self.apply(types::RecordUpdate::default().put("cluster", &level, types::Condition::Any).into());
     }
 
     pub fn apply(&self, operation: Operation) -> Outcome {

@@ -45,13 +45,9 @@ impl Verification for AdminService {
         let interval = wire::duration("interval", interval)?.unwrap_or_default();
         let read = read_data.map(ReadData::try_from).transpose()?;
         let site = member.site(SiteId(site)).await?;
-        if accept_presence == Some(true) {
-            if !verify::Verification::checks_uploads(&site) {
-                let message = "--accept-presence needs a store that checks each upload: s3://, without --checksum none";
-                return Err(failed(ErrorKind::InvalidRequest, &message).into());
-            }
-            let feature = types::encoding::Feature::SiteUpkeep;
-            cluster::format_level::require(&member.state.latest().await?, feature, "--accept-presence")?;
+        if accept_presence == Some(true) && !verify::Verification::checks_uploads(&site) {
+            let message = "--accept-presence needs a store that checks each upload: s3://, without --checksum none";
+            return Err(failed(ErrorKind::InvalidRequest, &message).into());
         }
         let change = move |record: &mut verify::Verification| {
             record.accepts_presence = accept_presence.unwrap_or(record.accepts_presence);
