@@ -126,9 +126,6 @@ alert_codes! {
     StandbyLagging = "standby_lagging", Error,
         "A promotion may take longer, or lose more changes than the primary has left unprotected.",
         "See `holdfast job show SUBJECT`.";
-    StandbyOutdated = "standby_outdated", Error,
-        "Clients cannot use the standby, and a promotion would bring back no exports.",
-        "Raise the format level of the standby: see `holdfast cluster upgrade`.";
     ClusterSuperseded = "cluster_superseded", Error,
         "Files cannot be changed here, and the last changes may exist nowhere else.",
         "Move the clients to the new primary, then run `holdfast cluster follow --kit FILE` here: see docs/standby.md.";

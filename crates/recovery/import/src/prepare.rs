@@ -83,7 +83,8 @@ pub async fn run(restorer: &Restorer, job: &mut Job, grant: &Grant) -> Result<Op
     let skipped = if job.scope.until().is_some() || job.report.failed > 0 { JOURNAL_LINS } else { 0 };
     let before = context.reserve_lins(job, highest.saturating_add(spare + skipped)).await?;
     (job.lin_offset, job.lins_end) = (Some(0), before + highest + 1);
-    repeat::enable(context, job).await.map(|()| adoption)
+    repeat::enable(job);
+    Ok(adoption)
 }
 
 /// Prepares the first copy of a standby.

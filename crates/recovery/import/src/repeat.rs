@@ -8,7 +8,6 @@ use control::job::shared::{self, Listed};
 use control::{StateError, optional};
 use namespace::View;
 use serde::{Deserialize, Serialize};
-use types::encoding::Feature;
 use types::{Change, Lin, NAME_LENGTH_MAX, Name, Operation, SnapshotId, SnapshotState};
 use wire::JobName;
 
@@ -33,15 +32,12 @@ pub struct Attempts {
     pub lasting: Report,
 }
 
-/// Makes a recovery that has chosen its sources repeatable, if the format level allows that.
-pub async fn enable(context: &ImportContext, job: &mut Job) -> Result<()> {
-    if context.state.read(|view| view.has_feature(Feature::RepeatedRecovery)).await?
-        && let Scope::Cluster(recovery) = &mut job.scope
-    {
+/// Makes a recovery that has chosen its sources repeatable.
+pub fn enable(job: &mut Job) {
+    if let Scope::Cluster(recovery) = &mut job.scope {
         recovery.attempts =
             Some(Attempts { recalls: recovery.instant, lasting: job.report.clone(), ..Attempts::default() });
     }
-    Ok(())
 }
 
 /// Takes a snapshot of what has been restored: after the copy stages if they have left something out, and before those of a

@@ -4,7 +4,6 @@ use std::mem::swap;
 
 use backup::sites::{ReadKey, site_credentials};
 use bytes::Bytes;
-use cluster::format_level;
 use control::job::shared;
 use control::secrets::SharedSecret;
 use control::{By, optional};
@@ -12,7 +11,6 @@ use namespace::View;
 use repo::{Interval, Omission, PrivateKey, Repository, Secret};
 use roles::{Event, Refusal, Role};
 use site::Credentials;
-use types::encoding::Feature;
 use types::{Action, Epoch, ErrorKind, Generation, Lin, Name, Principal, Site, SiteId, UseKind};
 use wire::v1::start_restore_request::Scope as Requested;
 use wire::{InvalidMessage, JobName, RequestId, v1};
@@ -37,10 +35,6 @@ impl ImportContext {
     /// The repository cannot be opened, it lacks the backup or path, or the destination is not empty.
     pub async fn start(&self, principal: Principal, mut request: v1::StartRestoreRequest) -> Result<JobName> {
         let download = Download::of(&request);
-        if download != Download::default() {
-            let action = "a job that thaws or has a limit";
-            format_level::require(&self.view().await?, Feature::SiteTraffic, action).map_err(ImportError::Start)?;
-        }
         let is_recovery = matches!(request.scope, Some(Requested::Cluster(_)));
         if is_recovery {
             let jobs = self.state.read(|view| shared::list::<Job>(&view)).await?;

@@ -376,8 +376,8 @@ mod tests {
     }
 
     #[test]
-    fn aliases_and_global_options_parse() {
-        for line in ["restore --kit kit --epoch 2 out", "--json fs stat /a", "fs stat /a --json", "-q fs put a /a"] {
+    fn global_options_parse() {
+        for line in ["--json fs stat /a", "fs stat /a --json", "-q fs put a /a"] {
             parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
         }
     }

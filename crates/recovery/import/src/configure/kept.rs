@@ -5,9 +5,7 @@
 use std::time::Duration;
 
 use backup::Configuration;
-use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
-use types::encoding::Feature;
 use types::{Condition, Record, RecordUpdate, Stored};
 
 use super::apply_withdrawals;
@@ -42,10 +40,9 @@ async fn parts(context: &ImportContext, name: &str) -> Result<Vec<Stored<Part>>>
     Ok(context.state.read(move |view| view.records_with_prefix::<Part>(&prefix)).await?)
 }
 
-/// Replaces a copy. Does nothing without [`Feature::KeptConfiguration`].
+/// Replaces a copy.
 pub async fn save(context: &ImportContext, name: &str, configuration: &Configuration) -> Result<()> {
-    let read = |view: View| Ok::<_, StoreError>((view.has_feature(Feature::KeptConfiguration)?, view.revision().0));
-    let (true, version) = context.state.read(read).await? else { return Ok(()) };
+    let version = context.view().await?.revision().0;
     let mut rest = serde_json::to_string(configuration).expect("the configuration serializes to JSON");
     while !rest.is_empty() {
         let offset = rest.floor_char_boundary(rest.len().saturating_sub(PART_BYTES));
@@ -62,11 +59,6 @@ pub async fn load(context: &ImportContext, name: &str) -> Result<Option<Configur
     let versions = parts.chunk_by(|one, next| one.value.version == next.value.version);
     let join = |parts: &[Stored<Part>]| String::from_iter(parts.iter().map(|part| part.value.text.as_str()));
     Ok(versions.rev().find_map(|parts| serde_json::from_str(&join(parts)).ok()))
-}
-
-/// Returns whether the primary's configuration can be kept but is not, as after a raise of the format level.
-pub fn is_missing(view: &View) -> Result<bool, StoreError> {
-    Ok(view.has_feature(Feature::KeptConfiguration)? && view.raw_records(Part::KIND, PRIMARY).next().is_none())
 }
 
 /// Returns the primary's configuration from its copy, or else from the bucket if that answers.

@@ -6,13 +6,12 @@ use backup::{Configuration, SHARE_LINK};
 use control::secrets::SharedSecret;
 use namespace::{StoreError, View};
 use serde_json::Value;
-use types::encoding::Feature;
 use types::{
     AccessLists, Blocklist, ClusterId, ClusterRole, Condition, Export, Issuance, LocalUser, Record, RecordUpdate,
     Stored, User,
 };
 
-use super::records::{needs_access_lists, overwrite, saved_records, write_records};
+use super::records::{overwrite, saved_records, write_records};
 use super::rewind::quota_changes;
 use super::withdrawals::{blocklist, own_admins};
 use super::{links, saved_secrets};
@@ -86,7 +85,6 @@ async fn mirror_quotas(context: &ImportContext, saved: &Configuration) -> Result
 /// The records of this cluster that influence what is written.
 #[derive(Default)]
 struct Local {
-    has_access_lists: bool,
     exports: Vec<Stored<Export>>,
     accounts: Vec<Stored<LocalUser>>,
     users: Vec<Stored<User>>,
@@ -95,18 +93,14 @@ struct Local {
 
 impl Local {
     fn read(view: &View) -> Result<Self, StoreError> {
-        let has_access_lists = view.has_feature(Feature::AccessLists)?;
         let blocklist = view.record::<Blocklist>(Blocklist::NAME)?.map(|stored| stored.value).unwrap_or_default();
         let exports = view.records()?;
-        Ok(Self { has_access_lists, blocklist, exports, accounts: view.records()?, users: view.records()? })
+        Ok(Self { blocklist, exports, accounts: view.records()?, users: view.records()? })
     }
 
     /// Returns the documents of a kind by name. A share keeps the SMB address that it has in this cluster. Until it has one, it
     /// gets the primary's, which no node has, so that an alert names it.
     fn wanted(&self, saved: &Configuration, kind: &str) -> BTreeMap<String, Value> {
-        if matches!(kind, AccessLists::KIND | Export::KIND) && !self.has_access_lists && needs_access_lists(saved) {
-            return BTreeMap::new();
-        }
         if kind == Blocklist::KIND {
             let mut list = Blocklist { own: self.blocklist.own.clone(), ..blocklist(saved) };
             for user in self.blocklist.users.iter().filter(|user| self.blocklist.own.contains(&user.name)) {

@@ -36,7 +36,7 @@ pub use self::ids::{FirstId, check_ids};
 pub use self::links::saved_directory;
 pub use self::merge::merge_withdrawals;
 pub use self::mirror::mirror;
-pub use self::records::{needs_access_lists, saved_records};
+pub use self::records::saved_records;
 pub use self::withdrawals::{
     apply_withdrawals, highest_lin, narrow, newest_configuration, policies_at, report_withdrawals, spare_own_admins,
 };
@@ -153,7 +153,7 @@ pub async fn detach(context: &ImportContext, job: &mut Job) -> Result<()> {
         return Configurer { context, job }.finish_detached(&own).await;
     };
     for site in saved.sites.iter_mut().filter(|site| site.repository == job.site.repository) {
-        (site.url, *site.settings) = (job.site.url.clone(), tuned(context, &job.site, &site.settings)?);
+        (site.url, *site.settings) = (job.site.url.clone(), tuned(&job.site, &site.settings));
     }
     let mut configurer = Configurer { context, job };
     Box::pin(configurer.add_all_but_backups(&mut saved, None, grant.as_ref())).await?;
@@ -161,7 +161,7 @@ pub async fn detach(context: &ImportContext, job: &mut Job) -> Result<()> {
 }
 
 /// Returns the settings with which a job reaches its site, completed with the saved ones that concern uploads.
-fn tuned(context: &ImportContext, site: &Site, saved: &SiteSettings) -> Result<SiteSettings> {
+fn tuned(site: &Site, saved: &SiteSettings) -> SiteSettings {
     let SiteSettings { storage_class, checksum, upload_concurrency, .. } = saved.clone();
     let checksum = site.settings.checksum.clone().or(checksum);
     let mut tuned = SiteSettings { storage_class, checksum, upload_concurrency, ..(*site.settings).clone() };
@@ -170,11 +170,9 @@ fn tuned(context: &ImportContext, site: &Site, saved: &SiteSettings) -> Result<S
         tuned.clone_from(&site.settings);
     }
     tuned.soft_delete_seconds = saved.soft_delete_seconds;
-    if context.state.peek(|view| view.has_feature(types::encoding::Feature::SiteTraffic))? {
-        tuned.bandwidth_limit.clone_from(&saved.bandwidth_limit);
-        tuned.bandwidth_timezone.clone_from(&saved.bandwidth_timezone);
-    }
-    Ok(tuned)
+    tuned.bandwidth_limit.clone_from(&saved.bandwidth_limit);
+    tuned.bandwidth_timezone.clone_from(&saved.bandwidth_timezone);
+    tuned
 }
 
 struct Configurer<'a> {
@@ -261,7 +259,7 @@ impl Configurer<'_> {
         (site.data_key_public, site.keys_fingerprint) = (keys.data_public, keys.fingerprint());
         if let Some(saved) = saved {
             (site.organization, site.location) = (saved.organization.clone(), saved.location.clone());
-            *site.settings = tuned(self.context, &site, &saved.settings)?;
+            *site.settings = tuned(&site, &saved.settings);
         }
         host.distribute(SharedSecret::Repository(id), keys.to_bytes().to_vec()).await?;
         if grant.credentials != Credentials::default() {

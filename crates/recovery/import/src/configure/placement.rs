@@ -4,7 +4,6 @@
 
 use backup::{Configuration, SavedPool};
 use control::{By, optional};
-use types::encoding::Feature;
 use types::{ErrorKind, Labels, Lin, Operation, Pool, PoolId, PoolOperation};
 
 use super::Configurer;
@@ -76,11 +75,6 @@ impl Configurer<'_> {
             return Ok(());
         }
         let constraint = saved.constraint.clone();
-        let has_classes = |view: namespace::View| view.has_feature(Feature::DiskRecords);
-        if constraint.class.is_some() && !self.context.state.read(has_classes).await? {
-            self.job.warn(format!("{what} was not restored, because its disk class needs a higher format level"));
-            return Ok(());
-        }
         self.add(what.clone(), Operation::Pool(PoolOperation::Ensure { constraint })).await?;
         let pools = self.context.state.read(|view| view.pools()).await?;
         let Some(pool) = pools.iter().find(|pool| pool.constraint == saved.constraint) else { return Ok(()) };

@@ -6,7 +6,6 @@ use backup::{BILLING_SETTINGS, Configuration, NOTIFICATION, SHARE_FIGURES, SHARE
 use control::secrets::{NotificationSecret, SharedSecret};
 use control::{By, optional};
 use futures::future::join_all;
-use types::encoding::Feature;
 use types::{
     AccessLists, Condition, DomainAccount, Export, FloatingAddress, LocalGroup, LocalUser, Login, Record, RecordUpdate,
     RecordWrite, SmbDomain, User,
@@ -40,28 +39,10 @@ pub async fn write_records(context: &ImportContext, writes: &[RecordWrite], guar
     Ok(())
 }
 
-/// Returns whether the saved exports have restrictions that only a cluster with [`Feature::AccessLists`] enforces. Another
-/// cluster must not serve them.
-pub fn needs_access_lists(saved: &Configuration) -> bool {
-    let is_restricted = |(_, export): (_, Export)| export.no_snapshots || export.homes || export.recycle_bin.is_some();
-    saved.records.iter().any(|record| record.kind == AccessLists::KIND) || saved_records(saved).any(is_restricted)
-}
-
 impl Configurer<'_> {
-    /// Adds the access lists of the directories that have none yet. Returns whether the exports may follow.
-    async fn add_access_lists(&mut self, saved: &Configuration) -> Result<bool> {
-        if !needs_access_lists(saved) {
-            return Ok(true);
-        }
-        if !self.context.state.read(|view| view.has_feature(Feature::AccessLists)).await? {
-            let level = Feature::AccessLists.level();
-            self.job.warn(format!(
-                "the exports were not restored, because their access lists need format level {level}: run `holdfast cluster \
-                 upgrade --to {level}`, and create them again"
-            ));
-            return Ok(false);
-        }
-        let restored = saved_records::<AccessLists>(saved).next().map(|(_, lists)| lists).unwrap_or_default();
+    /// Adds the access lists of the directories that have none yet. They must exist before the exports that they restrict.
+    async fn add_access_lists(&self, saved: &Configuration) -> Result<()> {
+        let Some((_, restored)) = saved_records::<AccessLists>(saved).next() else { return Ok(()) };
         let revision = saved.revision;
         let restored = self.context.state.read(move |view| recovered_lists(&view, restored, revision)).await?;
         let add = move |lists: &mut AccessLists| {
@@ -72,7 +53,7 @@ impl Configurer<'_> {
             }
         };
         self.context.state.update(AccessLists::NAME, By::NODE, add).await?;
-        Ok(true)
+        Ok(())
     }
 
     /// Adds the records that the new cluster does not have yet.
@@ -90,13 +71,12 @@ impl Configurer<'_> {
         let saved = &self.withhold_shares(saved);
         let addresses = self.choose_addresses(saved);
         let has_domain = Box::pin(self.add_accounts(saved, secrets)).await?;
-        let keeps_exports = Box::pin(self.add_access_lists(saved)).await?;
+        Box::pin(self.add_access_lists(saved)).await?;
         let is_wanted = |record: &&SavedRecord| match record.kind.as_str() {
             // These have been restored with the users and the accounts.
             User::KIND | LocalUser::KIND | LocalGroup::KIND | Login::KIND | SmbDomain::KIND | FirstId::KIND => false,
             DomainAccount::KIND => has_domain,
             AccessLists::KIND => false,
-            Export::KIND => keeps_exports,
             FloatingAddress::KIND => addresses.contains(record.name.as_str()),
             NOTIFICATION | NotificationSecret::KIND => notifications.contains(record.name.as_str()),
             SHARE_LINK | SHARE_FIGURES => keeps_links,

@@ -10,7 +10,7 @@ use wire::{AlertCode, JobDetails as _, JobName};
 
 use super::{Counts, Job, Mode, PathRestore, Recovery, Report, Scope, Source, Stage};
 use crate::prepare::REFETCH_COMMAND;
-use crate::standby::{OUTDATED, Standby};
+use crate::standby::Standby;
 
 /// The failed paths that the problems of a job name.
 const FAILURES_SHOWN: usize = 5;
@@ -25,11 +25,8 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError>
             let jobs = control::job::open_values::<Job>(view, JobName::RESTORE)?;
             let summary = |job: &Job| Some(format!("This cluster is a standby, {}.", following(job.standby()?, now)));
             let standby = jobs.iter().find_map(summary).map(|summary| AlertCode::ClusterStandby.alert("", summary));
-            let is_outdated = jobs.iter().flat_map(|job| &job.warnings).any(|warning| warning == OUTDATED);
-            let outdated =
-                is_outdated.then(|| AlertCode::StandbyOutdated.alert("", format!("On this standby, {OUTDATED}.")));
             let lagging = jobs.iter().filter_map(|job| lag_alert(job, view.state_time()));
-            return Ok(lagging.chain(outdated).chain(standby).collect());
+            return Ok(lagging.chain(standby).collect());
         }
         Some(ClusterRole::Testing { .. }) => {
             AlertCode::StandbyTesting.alert("", "This standby is under test, and has stopped following.")

@@ -113,7 +113,7 @@ pub struct Source {
     /// Of a recovery from a journal: the files with higher LINs were created after the journal's anchor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anchor_lin: Option<Lin>,
-    /// When the backup's snapshot was taken. It is only displayed, so release 0.3.0 may drop it.
+    /// When the backup's snapshot was taken. It is only displayed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub taken: Option<Timestamp>,
 }

@@ -8,7 +8,6 @@ use backup::sites::DivergentBackups;
 use namespace::View;
 use repo::{Backup, BackupInfo, InodeRecord, Repository};
 use restore::sites::is_before;
-use types::encoding::Feature;
 use types::{AccessLists, FileKind, Lin, Name, Timestamp};
 
 use crate::configure::{apply_withdrawals, saved_directory, saved_records};
@@ -45,9 +44,7 @@ pub struct Destination<'a> {
 impl Later {
     /// Returns `None` for a recovery to the latest state. `view` has the files that the job may overwrite.
     pub async fn open(job: &Job, view: &View, repository: &Repository, backup: &BackupInfo) -> Result<Option<Self>> {
-        // A node of the previous release must arrive at the same plan.
-        let may_widen = job.scope.path().is_some_and(|restore| restore.restores_permissions)
-            || !view.has_feature(Feature::AccessLists)?;
+        let may_widen = job.scope.path().is_some_and(|restore| restore.restores_permissions);
         let mut this = Self {
             check: PermissionCheck::new(view, may_widen)?,
             present: None,

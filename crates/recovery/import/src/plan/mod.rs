@@ -19,7 +19,6 @@ use repo::Repository;
 use repo::sort::SpillDir;
 use runtime::{File, FileError, blocking, blocking_future};
 use types::ErrorKind;
-use types::encoding::Feature;
 
 use self::coverage::Coverage;
 use self::existing::Existing;
@@ -66,7 +65,7 @@ impl Plan {
         let snapshot = attempts.first().copied().or(restored.last().and_then(|previous| previous.snapshot));
         let undo = job.scope.path().and_then(|restore| restore.undo.as_ref()).map(|undo| undo.snapshot);
         let view = context.view().await?;
-        let shares_clones = job.standby().is_some() && view.has_feature(Feature::StandbyFiles)?;
+        let shares_clones = job.standby().is_some();
         let dir = restorer.scratch.clone();
         let files = context.files.clone();
         let name = context.seed.uuid().to_string();
@@ -143,8 +142,7 @@ impl UnitWriter {
         self.plan.stored_bytes = self.plan.stored_bytes.saturating_add(item.stored_bytes);
         self.hasher.update(&item.lin.0.to_be_bytes());
         let data = item.extents().iter().map(|(_, extent)| self.scope.download_length(extent));
-        // Release 0.3.0, whose items have no versions, must arrive at the same units.
-        self.bytes += (item.memory_size() - size_of::<Versions>()) as u64 + data.sum::<u64>();
+        self.bytes += item.memory_size() as u64 + data.sum::<u64>();
         self.rows += item.extents().len().max(1);
         self.items.push(item);
         if is_large || self.bytes >= UNIT_BYTES || self.rows >= UNIT_ROWS { self.close_unit() } else { Ok(()) }

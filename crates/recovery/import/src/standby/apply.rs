@@ -35,16 +35,16 @@ use crate::{ImportContext, ImportError, Result};
 type Planner<T> = fn(&View, &T, u64) -> Result<Vec<ImportStep>>;
 
 /// Makes the head equal to the target of `difference`, whose blocks `source` has. Returns the bytes that it has downloaded.
-/// With an `index`, it clones the blocks that the cluster has already.
+/// It clones the blocks that `index` finds in the cluster.
 pub async fn run(
     context: &ImportContext,
     job: &Job,
     source: &Backup,
     difference: &Difference,
-    index: Option<Arc<Mutex<BlockIndex>>>,
+    index: &Arc<Mutex<BlockIndex>>,
 ) -> Result<u64> {
-    let applier = Applier { index, ..Applier::open(context, job, &difference.spill).await? };
-    let result = Box::pin(applier.apply(difference, source)).await;
+    let applier = Applier::open(context, job, &difference.spill).await?;
+    let result = Box::pin(applier.apply(difference, source, index)).await;
     applier.session.close().await;
     result
 }
@@ -68,7 +68,6 @@ struct Applier<'a> {
     session: Publisher<'a>,
     /// The snapshot that clients read.
     served: Option<SnapshotId>,
-    index: Option<Arc<Mutex<BlockIndex>>>,
 }
 
 /// The changes of a pass that the cluster has rejected.
@@ -100,7 +99,7 @@ impl<'a> Applier<'a> {
     async fn open(context: &'a ImportContext, job: &'a Job, spill: &'a Arc<SpillDir>) -> Result<Self> {
         let salt = job.standby().map_or(0, |standby| standby.salt);
         let served = job.standby().and_then(|standby| Some(standby.served?.snapshot));
-        Ok(Self { context, spill, salt, served, index: None, session: Publisher::open(context, job).await? })
+        Ok(Self { context, spill, salt, served, session: Publisher::open(context, job).await? })
     }
 
     /// Applies everything but the extents.
@@ -144,7 +143,7 @@ impl<'a> Applier<'a> {
         rejection.map_or(Ok(()), |rejection| Err(rejection.into()))
     }
 
-    async fn apply(&self, difference: &Difference, source: &Backup) -> Result<u64> {
+    async fn apply(&self, difference: &Difference, source: &Backup, index: &Arc<Mutex<BlockIndex>>) -> Result<u64> {
         Box::pin(self.arrange(difference)).await?;
         if let Some(snapshot) = self.served.filter(|_| !difference.lag.versions.is_empty()) {
             let head = self.context.view().await?;
@@ -161,7 +160,7 @@ impl<'a> Applier<'a> {
             if page.is_empty() {
                 return Ok(fetched);
             }
-            fetched += Box::pin(self.write(page, source)).await?;
+            fetched += Box::pin(self.write(page, source, index)).await?;
         }
     }
 
@@ -205,14 +204,14 @@ impl<'a> Applier<'a> {
     }
 
     /// Applies some extents, and returns the bytes that it has downloaded.
-    async fn write(&self, page: Vec<ExtentChange>, source: &Backup) -> Result<u64> {
+    async fn write(&self, page: Vec<ExtentChange>, source: &Backup, index: &Arc<Mutex<BlockIndex>>) -> Result<u64> {
         let view = self.context.view().await?;
         let keys = source.keys().clone();
-        let (index, served) = (self.index.clone(), self.served);
+        let (index, served) = (Arc::clone(index), self.served);
         let compare = move || {
             let (writes, mut missing) = compare_extents(&view, &page, &keys)?;
-            let clones = index.map(|index| take_clones(&mut missing, &mut index.lock(), &page, &view, served, &keys));
-            Ok::<_, ImportError>((writes, missing, clones.transpose()?))
+            let clones = take_clones(&mut missing, &mut index.lock(), &page, &view, served, &keys)?;
+            Ok::<_, ImportError>((writes, missing, clones))
         };
         let (mut writes, missing, clones) = runtime::blocking(compare).await?;
         let reader = BlockReader::new(source.clone(), Vec::new(), read_options());
@@ -231,7 +230,7 @@ impl<'a> Applier<'a> {
         for (lin, extent) in owners.into_iter().zip(self.session.put(blocks).await?) {
             writes.entry(lin).or_default().extents.push(extent);
         }
-        let steps = writes.into_iter().map(|(lin, write)| vec![write.into_step(lin)]).chain(clones).collect();
+        let steps = writes.into_iter().map(|(lin, write)| vec![write.into_step(lin)]).chain([clones]).collect();
         self.apply_all(steps).await.map(|()| costs.bytes_fetched)
     }
 }

@@ -13,13 +13,12 @@ use repo::sort::SpillDir;
 use repo::{Backup, BackupInfo, Interval, JournalCursor, Journals, RepoError, Repository};
 use roles::{Event, Role};
 use runtime::blocking_future;
-use types::encoding::Feature;
 use types::{Epoch, ErrorKind, Revision, SnapshotId, Timestamp};
 
 use super::clones::BlockIndex;
 use super::difference::{Difference, Earlier};
 use super::lagging::{self, Lag, LaggingFiles};
-use super::{Base, Damage, Head, OUTDATED, Point, Served, Standby, Step, apply, snapshots, withdrawals};
+use super::{Base, Damage, Head, Point, Served, Standby, Step, apply, snapshots, withdrawals};
 use crate::grant::Grant;
 use crate::job::{Job, Report, Source, Stage, Worker};
 use crate::prepare::read_configuration;
@@ -124,7 +123,7 @@ impl Follower<'_> {
         let journals = Box::pin(self.list()).await?;
         let backup = self.standby.newest_backup(&self.repository)?.clone();
         Box::pin(self.follow_withdrawals(withdrawals::POLL_MAX)).await?;
-        let is_applicable = self.may_lag(backup.unreadable.len())?;
+        let is_applicable = backup.unreadable.len() <= lagging::FILES_MAX;
         let listed = journals.as_ref().map_or(&[][..], Journals::intervals);
         // The obstacle of a step may be gone in a later backup, such as a file that did not fit.
         let is_overtaken = |pending: Interval| {
@@ -142,11 +141,6 @@ impl Follower<'_> {
         }
     }
 
-    /// Returns whether the standby can follow a recovery point that lacks the data of so many files.
-    fn may_lag(&self, files: usize) -> Result<bool> {
-        Ok(files == 0 || (files <= lagging::FILES_MAX && self.has_feature(Feature::StandbyFiles)?))
-    }
-
     /// Applies the withdrawals that the primary has uploaded since its last backup, unless it has looked within `interval`.
     /// They do not wait for the files.
     async fn follow_withdrawals(&mut self, interval: Duration) -> Result<()> {
@@ -162,10 +156,7 @@ impl Follower<'_> {
         let found = Configurations { other_backup, interim: self.repository.interim_states().await? };
         let has_news =
             self.applied.as_ref() != Some(&found) && (found.other_backup.is_some() || !found.interim.is_empty());
-        let has_been_raised = self.context.state.read_local(|view| configure::kept::is_missing(&view)).await?
-            || (self.job.warnings.iter().any(|warning| warning == OUTDATED)
-                && self.has_feature(Feature::AccessLists)?);
-        if has_news || has_been_raised {
+        if has_news {
             let mut configuration = read_configuration(&self.repository, &[Source::of(backup)]).await?;
             Box::pin(self.mirror(&mut configuration)).await?;
         }
@@ -179,19 +170,9 @@ impl Follower<'_> {
         warnings.extend(configure::narrow(saved, &newest));
         self.is_abandoned = !configure::policies_at(&newest, self.repository.id()).contains(&self.standby.policy);
         configure::spare_own_admins(self.context, saved).await?;
-        let is_outdated = configure::needs_access_lists(saved) && !self.has_feature(Feature::AccessLists)?;
         configure::kept::save(self.context, configure::kept::PRIMARY, saved).await?;
         Box::pin(configure::mirror(self.context, &self.job, saved, Some(&self.grant))).await?;
-        self.record(|job, _| {
-            job.warnings.retain(|warning| warning != OUTDATED);
-            job.warnings.extend(is_outdated.then(|| OUTDATED.to_owned()));
-            configure::report_withdrawals(job, &warnings);
-        })
-        .await
-    }
-
-    fn has_feature(&self, feature: Feature) -> Result<bool> {
-        Ok(self.context.state.peek(|view| view.has_feature(feature))?)
+        self.record(|job, _| configure::report_withdrawals(job, &warnings)).await
     }
 
     /// Brings the repository up to date, and lists the intervals after the head's.
@@ -377,7 +358,7 @@ impl Follower<'_> {
     async fn apply_entries(&mut self, journals: &Journals, last: Interval, listed: Timestamp) -> Result<()> {
         let Some(Point { set, cursor: from }) = self.standby.head.point() else { return Ok(()) };
         let (chain, cursor) = journals.read_after(&from, last).await?;
-        if !self.may_lag(chain.last.unreadable.len())? {
+        if chain.last.unreadable.len() > lagging::FILES_MAX {
             return Box::pin(self.rest(Some("the journal".to_owned()), listed)).await;
         }
         let options = journal::options(self.context, self.scratch);
@@ -414,8 +395,7 @@ impl Follower<'_> {
         if let Some(missing) = revision.0.checked_sub(self.context.view().await?.revision().0) {
             self.context.reserve_lins(&self.job, missing).await?;
         }
-        let index = self.has_feature(Feature::StandbyFiles)?.then(|| Arc::clone(&self.index));
-        let step = Box::pin(apply::run(self.context, &self.job, source, difference, index));
+        let step = Box::pin(apply::run(self.context, &self.job, source, difference, &self.index));
         let bytes_fetched = withdrawals::during(self.context, &self.job, step).await?;
         let (lag, lins, before) =
             (difference.lag.clone(), source.info().unreadable.clone(), self.standby.lagging.clone());

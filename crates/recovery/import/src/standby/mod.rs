@@ -37,9 +37,6 @@ use crate::configure::rewind;
 use crate::job::{Job, Scope, Stage, running};
 use crate::{ImportError, Restorer, Result};
 
-/// The warning of a standby whose format level is too low for its primary's exports. It also raises an alert.
-pub const OUTDATED: &str = "no exports are served, because the primary's access lists need format level 3";
-
 /// Returns the names of the policies that a promotion of this cluster would bring back. Blocks.
 pub fn awaiting_policies(view: &View) -> Result<Vec<String>, StoreError> {
     Ok(running(view)?.iter().filter_map(Job::standby).flat_map(|standby| standby.policies.clone()).collect())

@@ -8,7 +8,6 @@ use control::secrets::SharedSecret;
 use namespace::{Failure, StoreError, View};
 use repo::{RepoError, Repository};
 use roles::{Event, Promotion, Refusal, Role, Takeover};
-use types::encoding::Feature;
 use types::{
     Action, ClusterRole, Condition, ErrorKind, Generation, ImportLock, Operation, Principal, RecordUpdate,
     Registration, Site, Stored, Timestamp, path_components,
@@ -173,10 +172,6 @@ impl ImportContext {
             return Box::pin(self.resume(principal, &request)).await.map(|()| PromoteResponse::default());
         };
         job.clone().apply(&event(&request, [0; 32]))?;
-        if request.test {
-            cluster::format_level::require(&self.view().await?, Feature::StandbyTests, "a test")
-                .map_err(ImportError::Start)?;
-        }
         if request.no_adopt || request.test {
             return Box::pin(self.detach(principal, job, &request)).await;
         }

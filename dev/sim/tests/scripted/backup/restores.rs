@@ -137,8 +137,7 @@ fn damaged_newest_commit_is_reported_and_older_backup_restores() {
         assert!(rejected.stderr.contains(&*name) && rejected.stderr.contains("--backup 1"), "{}", rejected.stderr);
         assert!(!target.exists());
 
-        // `--epoch` is an alias of `--backup`.
-        cli.ok(&["restore", "--kit", &arg(&fixture.kit), "--epoch", "1", &arg(&target)]);
+        cli.ok(&["restore", "--kit", &arg(&fixture.kit), "--backup", "1", &arg(&target)]);
         let comparison = compare(&fixture.tree, &target.join("tree"), CompareOptions::default()).unwrap();
         assert_eq!(comparison.differences, []);
     });

@@ -214,23 +214,17 @@ fn switch_back_takes_the_newer_settings_and_keeps_the_backups_of_excluded_files(
 }
 
 #[test]
-fn promotion_at_level_2_without_the_bucket_keeps_a_site_to_adopt() {
+fn promotion_without_the_bucket_keeps_a_site_to_adopt() {
     simulate(|| {
         let (mut first_site, first, bucket) = start_primary(1);
-        let site = Cluster::start_prepared(1, |node| {
-            node.configure(PROMPT_ALERTS).unwrap();
-            node.set_variable("HOLDFAST_TEST_FORMAT_LEVEL", "2");
-        });
-        let mut second_site = site.unwrap();
-        second_site.form().unwrap();
+        let mut second_site = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
         let second = second_site.cli(1).in_dir(first.dir());
         second.ok(FOLLOW);
         bucket.refuse(|_| Some(Refusal::Denied));
         second.ok("cluster promote --no-adopt");
         bucket.accept_all();
         first.all_ok(&["fs mkdir /data/unseen", "backup run p"]);
-        second.ok(&ADOPT.replace("cloud", "recovered"));
-        second.all_ok(&["policy create p / --site recovered --keep-last 1", "backup run p"]);
+        second.all_ok(&[ADOPT, "backup run p"]);
         assert_eq!(second.rows("backup list --policy p").len(), 2, "the old primary's last backup is held");
         restart(&mut first_site, 1);
         first.fails("fs mkdir /stale", "not the primary");

@@ -383,30 +383,6 @@ fn quotas_follow_the_primary_and_do_not_hinder_its_moves() {
 }
 
 #[test]
-fn standby_below_level_3_says_why_it_serves_no_exports() {
-    simulate(|| {
-        let (_site, primary, _bucket) = start_primary();
-        primary.all_ok(&["export update data --allow user:1000=read", "backup run p"]);
-        let site = Cluster::start_prepared(1, |node| {
-            node.configure(PROMPT_ALERTS).unwrap();
-            node.set_variable("HOLDFAST_TEST_FORMAT_LEVEL", "2");
-        });
-        let site = site.unwrap();
-        site.form().unwrap();
-        let standby = site.cli(1).in_dir(primary.dir());
-        let webhook = Webhook::subscribe(&standby, "hook");
-        standby.ok(FOLLOW);
-        webhook.wait_for("firing", "standby_outdated");
-        // The refusal must be that of the CLI, because a node of the previous release would promote the cluster.
-        standby.fails("cluster promote --test", "start the test").assert_stderr("needs format level 3");
-        let is_alerted = || standby.run("status").text().contains("standby_outdated");
-        assert!(standby.rows("export list").is_empty() && is_alerted(), "{}", standby.run("status"));
-        sim::cluster::eventually("the raise", || standby.try_ok("cluster upgrade --to 3").is_ok());
-        sim::cluster::eventually("the exports", || standby.rows("export list").len() == 1 && !is_alerted());
-    });
-}
-
-#[test]
 fn idle_standby_polls_less_often_but_is_promoted_with_everything() {
     simulate(|| {
         let (mut first_site, first, bucket) = start_primary();

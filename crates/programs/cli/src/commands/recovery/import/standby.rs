@@ -7,7 +7,6 @@ use clap::Args;
 use client::{Client, ClientError};
 use runtime::Clock;
 use serde_json::json;
-use types::encoding::Feature;
 use types::{Policy, Shrinkage, Site, Timestamp};
 use wire::JobName;
 use wire::v1::{self, PromoteRequest, RestoreJob, start_restore_request};
@@ -15,7 +14,6 @@ use wire::v1::{self, PromoteRequest, RestoreJob, start_restore_request};
 use super::recover::adopt_other_site;
 use super::{Until, wait};
 use crate::commands::cluster::job;
-use crate::commands::cluster::upgrade::require_feature;
 use crate::commands::protection::backup;
 use crate::commands::protection::site::{AccessOptions, SiteOptions};
 use crate::commands::recovery::repo::open::{RepositoryOptions, locate, read_kit};
@@ -93,10 +91,6 @@ pub async fn follow(arguments: Follow, invocation: &mut Invocation) -> Result<()
 
 pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
-    if arguments.test {
-        // A node of release 0.3.0 would ignore the option, and fence the primary.
-        require_feature(&client, Feature::StandbyTests, "start the test").await?;
-    }
     let jobs = client.unresolved_jobs().await?;
     let mut restores = jobs.iter().filter(|job| !job.has_ended()).filter_map(v1::Job::unpack::<RestoreJob>);
     let Promote { dry_run, force, no_adopt, new_authority, test, .. } = arguments;
@@ -105,8 +99,7 @@ pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<
     let others = followed.map(|job| arguments.add_sites(&job, &mut request)).transpose()?.unwrap_or_default();
     let response = client.promote(request).await?;
     let output = &mut invocation.output;
-    // In release 0.3.0, the dry run of a standby has no list of checks.
-    if !response.checks.is_empty() || (dry_run && response.newest_time.is_some()) {
+    if !response.checks.is_empty() {
         return show_checks(&response, output);
     }
     let Some(age) = age(&response) else {
@@ -160,7 +153,8 @@ impl Promote {
         for path in &self.kit {
             let kit = read_kit(path)?;
             let (location, settings) = locate(&kit.url, Some(&kit.url), &AccessOptions::default())?;
-            if follows(followed, &kit.repository.to_string(), &location.to_string()) {
+            // The URL does not decide, because two providers can have buckets of the same name.
+            if followed.standby.as_ref().is_some_and(|standby| standby.repository == kit.repository.to_string()) {
                 sites.push((followed.url.parse()?, None));
             } else {
                 sites.push((location, Some((path, kit, settings))));
@@ -191,13 +185,6 @@ impl Promote {
         }
         Ok(others)
     }
-}
-
-/// Returns whether a standby's job follows the repository of a kit. The URL decides only if the node does not name the
-/// repository, because two providers can have buckets of the same name.
-fn follows(job: &RestoreJob, repository: &str, url: &str) -> bool {
-    let named = job.standby.as_ref().filter(|standby| !standby.repository.is_empty());
-    named.map_or_else(|| job.url == url, |standby| standby.repository == repository)
 }
 
 pub async fn demote(force: bool, invocation: &mut Invocation) -> Result<()> {
@@ -253,21 +240,4 @@ async fn wait_for_journals(client: &Client) -> Result<()> {
         Clock::real().sleep(JOURNAL_POLL).await;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn kit_of_another_provider_is_not_that_of_the_followed_site() {
-        let url = "s3://backups/nas";
-        let job = |repository: &str| RestoreJob {
-            url: url.to_owned(),
-            standby: Some(v1::StandbyStatus { repository: repository.to_owned(), ..Default::default() }),
-            ..Default::default()
-        };
-        assert!(!follows(&job("first"), "second", url));
-        assert!(follows(&job("first"), "first", url) && follows(&job(""), "first", url));
-    }
 }

@@ -126,7 +126,7 @@ pub struct BackupsOptions {
 #[derive(Clone, Debug, Default, Args)]
 pub struct BackupSelector {
     /// Use the backup with this number [default: the newest, with the changes in its journal]
-    #[arg(long = "backup", alias = "epoch", value_name = "NUMBER")]
+    #[arg(long = "backup", value_name = "NUMBER")]
     epoch: Option<u64>,
     /// Use a backup of this policy; required if the repository has several policies
     #[arg(long)]
