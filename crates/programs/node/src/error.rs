@@ -103,8 +103,6 @@ pub enum NodeError {
     MissingIdentity { path: PathBuf },
     #[error("the keystore of node {node} lacks {what}: restore it from a copy, or join the machine as a new node")]
     MissingSecret { node: NodeId, what: &'static str },
-    #[error("node {node} does not have the certificate authority's key: send the request to a voter")]
-    NotAuthority { node: NodeId },
     #[error("the first node was registered as node {found} instead of node {expected}")]
     FirstNodeId { found: NodeId, expected: NodeId },
     #[error("registered as node {node} but did not catch up within {limit:?}: check `holdfast cluster status`")]
@@ -126,7 +124,6 @@ impl From<NodeError> for Failure {
             NodeError::Cluster(error) => return error.into(),
             NodeError::AlreadyMember { .. } => (ErrorKind::Conflict, ErrorCode::AlreadyMember),
             NodeError::MissingIdentity { .. } => (ErrorKind::Conflict, ErrorCode::UnexplainedData),
-            NodeError::NotAuthority { .. } => (ErrorKind::Conflict, ErrorCode::NotAuthority),
             NodeError::BootstrapExpect { .. } => (ErrorKind::InvalidRequest, ErrorCode::BootstrapExpect),
             NodeError::MissingSecret { .. } => (ErrorKind::Corrupt, ErrorCode::MissingSecret),
             NodeError::Identity(error) => (error.kind(), ErrorCode::Identity),

@@ -10,13 +10,8 @@
 //! | `config` | the configuration file, and the options that override it |
 //! | `error`, `cli` | the errors of the lifecycle; the command line and exit codes |
 //! | `backups`, `imports` | the adapters for the `backup` and `import` crates |
-//! | `quota_alerts`, `alerts` | collecting the alerts of all crates, and exporting them |
 //! | `daemon` | the state that handlers share: the process, and the member once it has joined a cluster |
-//! | `metadata_scrub`, `scrub` | finding damaged metadata while the node runs; the job that scrubs a pool |
-//! | `capacity` | the daily samples of the usable space |
-//! | `rotation` | the job that replaces the CA |
 //! | `lost_files` | listing the files with lost blocks, and the backups that have them |
-//! | `diagnosis` | measuring and grading a node |
 //! | `sign_in` | the adapter between the console's login and the `accounts` crate |
 //! | `metrics` | the Prometheus endpoint and the health probes |
 //! | `rpc` | the listeners, and the gRPC services for administrators and peers |
@@ -29,26 +24,18 @@
 // Proving that the futures of the lifecycle are `Send` exceeds the default.
 #![recursion_limit = "256"]
 
-mod alert_causes;
-mod alerts;
 mod backups;
-mod capacity;
 mod cli;
 mod config;
 mod confinement;
 mod daemon;
-mod diagnosis;
 mod embedded;
 mod error;
 mod imports;
 mod lifecycle;
 mod lost_files;
-mod metadata_scrub;
 mod metrics;
-mod quota_alerts;
-mod rotation;
 mod rpc;
-mod scrub;
 mod sign_in;
 mod unused_disks;
 

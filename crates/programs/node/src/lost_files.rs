@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster::ClusterError;
-use cluster::repair::losses;
+use cluster::repair::{losses, unreadable};
 use cluster::status::{Scope, cluster_status};
 use futures::future::join_all;
 use namespace::{LostFile, LostPage, View};
@@ -14,7 +14,6 @@ use types::{Digest, Lin, Name, Site, SiteId};
 use wire::v1;
 use wire::v1::ListLostFilesResponse;
 
-use crate::alert_causes::unreadable;
 use crate::backups::coverage_failure;
 use crate::daemon::Member;
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use auth::KeystoreError;
+use auth::{KeystoreError, PkiError};
 use blockstore::volumes::VolumeError;
 use consensus::ConsensusError;
 use control::StateError;
@@ -32,6 +32,15 @@ pub enum ClusterError {
     /// The keystore failed.
     #[error(transparent)]
     Keystore(#[from] KeystoreError),
+    /// A certificate or key is invalid, or could not be created.
+    #[error(transparent)]
+    Pki(#[from] PkiError),
+    /// The request needs the CA key, which this node lacks.
+    #[error("node {node} does not have the certificate authority's key: send the request to a voter")]
+    NotAuthority {
+        /// The node that was asked.
+        node: NodeId,
+    },
     /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
@@ -81,6 +90,8 @@ impl ClusterError {
             Self::Operation(error) => error.kind(),
             Self::Volume(error) => error.kind(),
             Self::Keystore(error) => error.kind(),
+            Self::Pki(error) => error.kind(),
+            Self::NotAuthority { .. } => ErrorKind::Conflict,
             Self::Rpc(failure) => failure.kind,
             Self::DataDirFull { .. } => ErrorKind::NoSpace,
             Self::BusyReplica { .. } => ErrorKind::Unavailable,
@@ -98,6 +109,7 @@ impl From<ClusterError> for Failure {
             ClusterError::Consensus(_) => ErrorCode::Consensus,
             ClusterError::State(_) => ErrorCode::StateStore,
             ClusterError::Keystore(_) => ErrorCode::Keystore,
+            ClusterError::NotAuthority { .. } => ErrorCode::NotAuthority,
             ClusterError::DataDirFull { .. } => ErrorCode::DataDirFull,
             ClusterError::Volume(VolumeError::Store(_)) => ErrorCode::BlockStore,
             ClusterError::Volume(VolumeError::NotEmpty { .. } | VolumeError::OtherCluster { .. }) => {

@@ -7,13 +7,15 @@
 //! | [`data`] | quorum writes and reads of blocks |
 //! | [`repair`] | detection of lost replicas, and replica repair |
 //! | [`balance`] | pools, and the moves of replicas between volumes |
+//! | [`capacity`] | the daily samples of the usable space |
 //! | [`erasure`] | conversion of cold blocks to shards, and back |
 //! | [`gc`] | deletion of freed, orphaned and stray replicas |
 //! | [`leases`] | recall and revocation of directory leases |
-//! | [`maintenance`] | scrub, compaction, volume retries, consistency checks, deferred metadata work |
+//! | [`maintenance`] | scrubs of blocks and metadata, compaction, volume retries, consistency checks, deferred metadata work |
 //! | [`membership`] | node states, failure detection, voters and removal |
 //! | [`rules`] | the placement rules of directories, and moving data to obey them |
 //! | [`secrets`] | distribution of keys and site credentials |
+//! | [`pki`] | the certificate and roots of a node, and the rotation of the CA |
 //! | [`time`] | lease ticks and state time |
 //! | [`format_level`] | which formats the nodes may write, and which releases may be members |
 //! | [`health`] | healthy, degraded or unavailable, and the progress of recovery |
@@ -26,6 +28,7 @@ pub mod accounts;
 mod action_rate;
 mod alerts;
 pub mod balance;
+pub mod capacity;
 pub mod data;
 pub mod device;
 pub mod erasure;
@@ -42,6 +45,7 @@ pub mod membership;
 pub mod net;
 mod owner_check;
 pub mod pacing;
+pub mod pki;
 pub mod repair;
 pub mod rules;
 pub mod secrets;

@@ -4,16 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use auth::{
-    AuthorityCertificate, Credentials, Identity, Inviter, Keystore, Roots, Token, TokenStore, cluster_name,
-    token_fingerprint,
-};
+use alerts::Alerts;
+use auth::{AuthorityCertificate, Credentials, Identity, Inviter, Keystore, Token, cluster_name, token_fingerprint};
 use backup::sites::SiteAdmin;
 use blockstore::volumes::Volumes;
 use cluster::data::{BlockMover, PreviousBlocks};
-use cluster::maintenance::SpaceMeter;
+use cluster::maintenance::{MetadataScrub, RequestedScrub, ScrubContext, SpaceMeter};
 use cluster::membership::RevocationSync;
 use cluster::net::{Peers, Survey};
+use cluster::pki::{Pki, PkiContext};
 use cluster::secrets::Keyring;
 use cluster::status::NodeReporter;
 use cluster::{ClusterError, ReplicatedState};
@@ -27,18 +26,18 @@ use types::{
 use wire::{ClientTls, Connection, Endpoint, ErrorCode, Failure};
 use zeroize::Zeroizing;
 
-use super::Platform;
-use crate::alerts::Alerts;
+use super::{DataDir, Platform};
+use crate::Result;
 use crate::backups::BackupServices;
 use crate::config::Config;
 use crate::imports::ImportHost;
-use crate::{NodeError, Result};
 
 const TOKEN_LIFETIME: Duration = Duration::from_hours(24);
 
 /// The components of a node that belongs to a cluster, which the lifecycle assembles.
 ///
-/// It never leaves this crate. Other crates receive only the handles that they need, which its methods select.
+/// Only RPC handlers and the lifecycle hold it. Tasks, jobs and other crates receive the handles that they need, which its
+/// methods select, so that a type shows what it can reach.
 pub struct Member {
     pub identity: Identity,
     pub platform: Platform,
@@ -87,22 +86,10 @@ pub struct Member {
     pub keyring: Keyring,
     pub secrets: Arc<backup::sites::Secrets>,
     pub revocations: RevocationSync,
-    pub pki: Pki,
+    pub pki: Arc<Pki>,
 
     /// Set once this process has an incarnation and runs backups.
     pub backups: OnceLock<BackupServices>,
-}
-
-/// What a member holds in memory of the cluster's public key infrastructure. It changes with renewals and rotations of the CA.
-pub struct Pki {
-    /// This node's current TLS certificate and key.
-    pub credentials: watch::Sender<Credentials>,
-    /// The roots of the CA, as in the keystore.
-    pub roots: watch::Sender<Roots>,
-    /// See [`auth::introduce`].
-    pub introductions_pem: String,
-    /// The join tokens that this node has issued. Each pins the current root.
-    pub tokens: Mutex<TokenStore>,
 }
 
 impl Member {
@@ -203,14 +190,50 @@ impl Member {
         }
     }
 
-    /// Signs a certificate for `node`, whose key the caller has authenticated, and returns it with its chain.
-    pub async fn certify(&self, request: &str, node: NodeId, lifetime: Duration) -> Result<String> {
-        let (keystore, cluster) = (self.keystore.clone(), self.identity.cluster);
-        let authority = blocking(move || keystore.authority(cluster)).await?;
-        let (authority, roots) = authority.ok_or_else(|| NodeError::NotAuthority { node: self.node() })?;
-        let certificate =
-            authority.renew_node(request, node, self.platform.seed.bytes(), self.platform.wall(), lifetime);
-        Ok(certificate? + &roots.chain_pem())
+    /// Returns the handles for signing certificates and rotating the CA.
+    pub fn pki_context(&self) -> PkiContext {
+        PkiContext {
+            cluster: self.identity.cluster,
+            state: self.state.clone(),
+            peers: self.peers.clone(),
+            keystore: self.keystore.clone(),
+            keyring: self.keyring.clone(),
+            pki: Arc::clone(&self.pki),
+            seed: self.platform.seed.clone(),
+        }
+    }
+
+    /// Returns a handle for scrubbing this node's metadata.
+    pub fn metadata_scrub(&self) -> MetadataScrub {
+        MetadataScrub {
+            state: self.state.clone(),
+            peers: self.peers.clone(),
+            survey: self.survey.clone(),
+            space: self.files.metadata_space.clone(),
+            pace: self.pace.subscribe(),
+            files: self.platform.files.clone(),
+            data_dir: self.config.data_dir.clone(),
+            heal_identity_files: DataDir::heal_identity_files,
+        }
+    }
+
+    /// Returns the handles that the scrub of a pool uses.
+    pub fn scrub_context(&self) -> Arc<ScrubContext> {
+        let volumes = RequestedScrub {
+            state: self.state.clone(),
+            volumes: Arc::clone(&self.volumes),
+            losses: self.losses.clone(),
+            activity: self.reporter.activity.clone(),
+            pace: self.pace.subscribe(),
+        };
+        Arc::new(ScrubContext {
+            state: self.state.clone(),
+            peers: self.peers.clone(),
+            survey: self.survey.clone(),
+            volumes,
+            metadata: self.metadata_scrub(),
+            shutdown: self.background.shutdown(),
+        })
     }
 
     /// Returns the handles that restore jobs use.
@@ -261,7 +284,8 @@ impl Member {
     fn create_tokens(&self, inviter: Option<&Inviter>, count: u32) -> Result<Vec<Token>> {
         let cluster = self.identity.cluster;
         let address = &self.config.network.advertise;
-        let (authority, _) = self.keystore.authority(cluster)?.ok_or(NodeError::NotAuthority { node: self.node() })?;
+        let (authority, _) =
+            self.keystore.authority(cluster)?.ok_or(ClusterError::NotAuthority { node: self.node() })?;
         let now = self.platform.wall();
         let mut store = self.pki.tokens.lock();
         // Otherwise a revoked admin could leave the store full.

@@ -30,7 +30,7 @@ use crate::{NodeError, Result};
 
 pub use self::command::{COMMAND_QUEUE, Command, NewVolume};
 pub use self::data_dir::DataDir;
-pub use self::member::{Member, Pki, client_identity, connect_to_issuer};
+pub use self::member::{Member, client_identity, connect_to_issuer};
 pub use self::requests::RequestTracker;
 
 /// The process, whether or not it has joined a cluster.

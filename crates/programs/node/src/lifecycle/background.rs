@@ -1,16 +1,20 @@
 //! Starts every background task of a member, giving each the handles that it needs.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use alerts::AlertMonitor;
 use backup::scheduler::Scheduler;
 use cluster::balance::{Backfiller, Balancer};
+use cluster::capacity::Sampler;
 use cluster::erasure::{Converter, ConverterContext};
 use cluster::gc::{FreedCollector, HoldMeter, OnceChecked, OrphanCollector};
 use cluster::health::HealthMonitor;
 use cluster::leases::{DelayLimiter, RecallWatcher, Revoker};
 use cluster::maintenance::{
-    BaseReleaser, Compactor, ConsistencyChecker, DigestCopier, Housekeeper, Reopener, Scrubber,
+    BaseReleaser, Compactor, ConsistencyChecker, DigestCopier, Housekeeper, MetadataRestarter, MetadataScrubber,
+    Reopener, Scrubber,
 };
 use cluster::membership::{DiskMonitor, FailureDetector, MembershipController, SessionCloser, VolumeMonitor};
 use cluster::net::{DistancePublisher, Heartbeat};
@@ -24,13 +28,10 @@ use tiering::TieringTask;
 use types::VolumeId;
 
 use super::certificate::CertificateRenewer;
-use super::force::SiteFencer;
 use super::jobs;
 use super::member_keys::KeyRecorder;
 use super::previous::PreviousVolumes;
-use crate::alerts::AlertMonitor;
 use crate::backups::VerifiedBackups;
-use crate::capacity::Sampler;
 use crate::config::pace::PaceReloader;
 use crate::daemon::{Daemon, DataDir, Member};
 use crate::metrics::Collector;
@@ -43,10 +44,9 @@ const TIERING_KEY_GRACE_MIN: Duration = Duration::from_secs(40);
 /// Starts the tasks in the member's background group.
 pub fn spawn(daemon: &Daemon, member: &Arc<Member>) {
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
-    runner.spawn("certificate", CertificateRenewer { member: Arc::clone(member) });
-    runner.spawn("site fencing", SiteFencer(Arc::clone(member)));
-    let path = daemon.dir.member_keys.clone();
-    runner.spawn("member keys", KeyRecorder { member: Arc::clone(member), path, written: Vec::new() });
+    let lifetime = Duration::from_secs(member.config.network.certificate_seconds.into());
+    runner.spawn("certificate", CertificateRenewer { context: member.pki_context(), lifetime });
+    runner.spawn("member keys", KeyRecorder::new(daemon, member.peers.registry.clone()));
     spawn_format_level(member);
     spawn_control(&runner, member);
     spawn_alerts(&runner, member, &daemon.dir);
@@ -62,7 +62,16 @@ pub fn spawn(daemon: &Daemon, member: &Arc<Member>) {
     spawn_backups(&runner, daemon, member);
     spawn_addresses(&runner, daemon, member);
     spawn_audit(&runner, member, &daemon.dir);
-    crate::metadata_scrub::spawn(&runner, daemon, member);
+    spawn_metadata_scrub(&runner, daemon, member);
+}
+
+/// Starts the periodic scrub of the metadata, and the task that acts on damage.
+fn spawn_metadata_scrub(runner: &TaskRunner, daemon: &Daemon, member: &Member) {
+    let scrub = member.metadata_scrub();
+    let is_new = !daemon.repair.is_resumed.load(Ordering::Relaxed);
+    runner.spawn("metadata scrub", MetadataScrubber { scrub: scrub.clone(), is_new });
+    let restart = daemon.repair.restart.clone();
+    runner.spawn("metadata repair", MetadataRestarter { scrub, restart, delay: daemon.repair.restart_delay() });
 }
 
 fn spawn_tiering(runner: &TaskRunner, member: &Member) {
@@ -81,8 +90,8 @@ fn spawn_format_level(member: &Member) {
     member.background.spawn("format level", OnError::Exit, task);
 }
 
-fn spawn_control(runner: &TaskRunner, member: &Arc<Member>) {
-    let Member { state, peers, survey, .. } = &**member;
+fn spawn_control(runner: &TaskRunner, member: &Member) {
+    let Member { state, peers, survey, .. } = member;
     runner.spawn("heartbeat", Heartbeat::new(peers.clone(), member.config.network.advertise.clone()));
     runner.spawn("failure detector", FailureDetector::new(state.clone(), peers.clone()));
     let bootstrap_expect = member.identity.bootstrap_expect.into();
@@ -107,7 +116,8 @@ fn spawn_control(runner: &TaskRunner, member: &Arc<Member>) {
     runner.spawn("space meter", member.space_meter.clone());
     let releaser = BaseReleaser::new(state.clone(), peers.clone(), survey.clone(), member.space_meter.clone());
     runner.spawn("base release", releaser);
-    runner.spawn("metrics collector", Collector::new(member));
+    let volumes = Arc::clone(&member.volumes);
+    runner.spawn("metrics collector", Collector::new(state.clone(), peers.clone(), volumes, &member.platform.metrics));
 }
 
 /// Starts the tasks that move floating addresses and serve SMB at them. The node hosts them while it serves requests.
@@ -161,7 +171,7 @@ fn spawn_alerts(runner: &TaskRunner, member: &Member, dir: &DataDir) {
     runner.spawn("alerts", AlertMonitor::new(member.alerts.clone(), notifier, health, interval, metrics));
 }
 
-fn spawn_storage(runner: &TaskRunner, member: &Arc<Member>) {
+fn spawn_storage(runner: &TaskRunner, member: &Member) {
     let state = || member.state.clone();
     let volumes = || Arc::clone(&member.volumes);
     let metrics = &member.platform.metrics;
@@ -193,9 +203,9 @@ fn spawn_storage(runner: &TaskRunner, member: &Arc<Member>) {
     };
     runner.spawn("erasure coding", Converter::new(conversion));
     runner.spawn("disk monitor", DiskMonitor::new(state(), member.survey.clone()));
-    runner.spawn("capacity history", Sampler { member: Arc::clone(member), has_waited: false });
+    runner.spawn("capacity history", Sampler::new(member.survey.clone()));
     runner.spawn("volume monitor", VolumeMonitor::new(state(), volumes()));
-    runner.spawn("previous volumes", PreviousVolumes { member: Arc::clone(member), is_open: false });
+    runner.spawn("previous volumes", PreviousVolumes::new(state(), volumes(), member.config.name.clone()));
     for volume in member.volumes.ids() {
         spawn_volume(member, volume);
     }

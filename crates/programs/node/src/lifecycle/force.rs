@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::sites::{Secrets, UnfencedSite};
+use backup::sites::{Secrets, SiteAdmin, UnfencedSite};
 use cluster::membership::{continue_alone, running_nodes};
 use cluster::net::Peers;
 use cluster::{ClusterError, ReplicatedState};
@@ -16,9 +16,9 @@ use control::hold::{Cause, Finding};
 use futures::future::join_all;
 use namespace::View;
 use runtime::Clock;
-use types::{ClusterId, NodeId, Principal, Stored};
+use types::{ClusterId, NodeId, Stored};
 
-use crate::daemon::{Daemon, DataDir, Member};
+use crate::daemon::{Daemon, DataDir};
 use crate::{NodeError, Result};
 
 const MARKER: &[u8] = b"--force-new-cluster has been used, and is ignored until holdfastd has started without it\n";
@@ -134,21 +134,24 @@ pub async fn fence_sites(
 }
 
 /// The task that adopts the backup repositories of a forced cluster.
-pub struct SiteFencer(pub Arc<Member>);
+pub struct SiteFencer {
+    pub state: ReplicatedState,
+    /// Acts as this node.
+    pub admin: SiteAdmin,
+}
 
 impl Task for SiteFencer {
     type Error = ClusterError;
 
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
-        let member = &self.0;
-        if member.state.read_local(|view| view.records::<UnfencedSite>()).await?.is_empty() {
+        let Self { state, admin } = &*self;
+        if state.read_local(|view| view.records::<UnfencedSite>()).await?.is_empty() {
             return Ok(FENCE_INTERVAL);
         }
-        if !member.state.consensus.is_leader() {
+        if !state.consensus.is_leader() {
             return Ok(LEADER_POLL);
         }
-        let sites = member.state.read(|view| view.records::<UnfencedSite>()).await?;
-        let admin = member.site_admin(Principal::Node(member.node()))?;
+        let sites = state.read(|view| view.records::<UnfencedSite>()).await?;
         let mut outcome = Ok(FENCE_INTERVAL);
         for site in sites {
             if let Err(error) = Box::pin(admin.fence_former_members(site.value)).await {

@@ -6,16 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backup::jobs::{Prune, Rebuild, Verify};
-use backup::sites::{Move, Mover};
+use backup::sites::{Move, Mover, SiteAdmin};
 use backup::{BackupContext, BackupMetrics, Options, Runner, WorkService};
+use cluster::maintenance::Scrub;
+use cluster::pki::rotation::Rotation;
 use control::TaskRunner;
 use control::job::{self, JobKind};
 use import::Restorer;
 use rollback::{Rollback, SnapshotRestore};
 use tiering::jobs::{Recall, Tier};
-use types::{Incarnation, Operation, Outcome, Registration};
+use types::{Incarnation, Operation, Outcome, Principal, Registration};
 use wire::JobName;
 
+use super::force::SiteFencer;
 use crate::backups::{BackupHost, BackupServices};
 use crate::daemon::Member;
 
@@ -71,16 +74,10 @@ pub async fn launch(member: Arc<Member>, scratch_dir: PathBuf, service: WorkServ
 }
 
 /// Starts everything but the backup runner, which it returns.
-fn start(
-    member: &Arc<Member>,
-    incarnation: Incarnation,
-    restorer: Restorer,
-    dir: PathBuf,
-    service: &WorkService,
-) -> Runner {
+fn start(member: &Member, incarnation: Incarnation, restorer: Restorer, dir: PathBuf, service: &WorkService) -> Runner {
     tracing::info!(%incarnation, "registered incarnation");
     member.peers.processes.set_incarnation(incarnation);
-    let Member { config, platform, background, .. } = &**member;
+    let Member { config, platform, background, .. } = member;
     let host = Arc::new(BackupHost {
         state: member.state.clone(),
         peers: member.peers.clone(),
@@ -116,8 +113,8 @@ fn start(
         .register::<Move>(Mover { maintainer: runner.maintainer(), keystore: member.keystore.clone() })
         .register::<Tier>(tiering.clone())
         .register::<Recall>(tiering)
-        .register::<crate::rotation::Rotation>(Arc::clone(member))
-        .register::<crate::scrub::Scrub>(Arc::clone(member))
+        .register::<Rotation>(member.pki_context())
+        .register::<Scrub>(member.scrub_context())
         .register::<cluster::membership::Replacement>(member.survey.clone())
         .register::<exports::EditTree>(Arc::clone(&member.exports))
         .register::<Rollback>(member.snapshot_restorer())
@@ -126,8 +123,19 @@ fn start(
     let services = BackupServices { maintainer: runner.maintainer(), rebuilder, incidents, job_kinds: jobs.names };
     member.backups.get_or_init(|| services);
     jobs.runner.spawn(background);
+    spawn_site_fencer(&tasks, member, &runner);
     runner.maintainer().watch_owners(&tasks, member.state.owner_checked.clone());
     runner
+}
+
+fn spawn_site_fencer(tasks: &TaskRunner, member: &Member, backups: &Runner) {
+    let admin = SiteAdmin {
+        maintainer: backups.maintainer(),
+        keystore: member.keystore.clone(),
+        keyring: Arc::new(member.keyring.clone()),
+        principal: Principal::Node(member.node()),
+    };
+    tasks.spawn("site fencing", SiteFencer { state: member.state.clone(), admin });
 }
 
 fn backup_options(config: &crate::config::BackupConfig) -> Options {

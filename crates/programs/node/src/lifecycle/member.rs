@@ -4,12 +4,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use accounts::{AccountContext, Passwords};
+use alerts::Alerts;
 use auth::{Acquaintances, Identity, Keystore, TokenStore};
 use blockstore::volumes::Volumes;
 use cluster::data::{Acknowledgements, BlockReader, BlockWriter, Uploads};
 use cluster::maintenance::{MetadataSpace, SpaceMeter, StateSamples};
 use cluster::membership::RevocationSync;
 use cluster::net::{Channels, Peers, Registry, Survey};
+use cluster::pki::Pki;
 use cluster::secrets::Keyring;
 use cluster::status::NodeReporter;
 use cluster::time::ClockTracker;
@@ -26,10 +28,9 @@ use types::NodeId;
 use wire::Failure;
 
 use super::{background, certificate, file_access, force, member_keys, repair};
-use crate::alerts::Alerts;
 use crate::backups::BackupHost;
 use crate::config::{Config, mebibytes};
-use crate::daemon::{Daemon, DataDir, Member, Pki, Platform, client_identity};
+use crate::daemon::{Daemon, DataDir, Member, Platform, client_identity};
 use crate::{NodeError, Result, rpc};
 
 /// The contents of the keystore that a member needs at startup.
@@ -241,7 +242,7 @@ fn assemble(daemon: &Arc<Daemon>, started: Started) -> Member {
         keyring,
         secrets,
         revocations,
-        pki: keys.pki,
+        pki: Arc::new(keys.pki),
         backups: OnceLock::new(),
     }
 }

@@ -3,22 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use blockstore::volumes::VolumesStatus;
-use cluster::ClusterError;
+use blockstore::volumes::{Volumes, VolumesStatus};
+use cluster::net::Peers;
+use cluster::{ClusterError, ReplicatedState};
 use control::Task;
-use runtime::Clock;
 use runtime::metrics::{Counter, Family, Gauge, Labels};
+use runtime::{Clock, Metrics};
 use types::NodeId;
-
-use crate::daemon::Member;
 
 /// Below the usual scrape interval of 15 seconds.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The task that updates the node's gauges.
 #[derive(Clone)]
-pub struct Collector {
-    member: Arc<Member>,
+struct Gauges {
     leader: Gauge,
     term: Gauge,
     voters: Gauge,
@@ -38,12 +35,9 @@ pub struct Collector {
     rows_read: Family<Labels, Counter>,
 }
 
-impl Collector {
-    /// Creates the task and registers its gauges.
-    pub fn new(member: &Arc<Member>) -> Self {
-        let metrics = &member.platform.metrics;
+impl Gauges {
+    fn new(metrics: &Metrics) -> Self {
         Self {
-            member: Arc::clone(member),
             leader: metrics.gauge("raft_leader", "Node ID of the current leader, or 0 if there is none"),
             term: metrics.gauge("raft_term", "Current Raft term"),
             voters: metrics.gauge("raft_voters", "Number of Raft voters"),
@@ -71,20 +65,20 @@ impl Collector {
                 .counters("state_rows_read", "Rows read from the state store, except to apply or compare it"),
         }
     }
+}
 
-    fn sample_state(&self, view: &namespace::View) -> Result<(), ClusterError> {
-        let backlog = view.backlogs()?.into_iter().find(|backlog| backlog.node == self.member.state.node);
-        set(&self.missing_replicas, backlog.map_or(0, |backlog| backlog.replicas));
-        set(&self.missing_seconds, backlog.map_or(0, |backlog| view.state_time().seconds_after(backlog.since)));
-        set(&self.nodes, view.nodes()?.len() as u64);
-        set(&self.placement_groups, view.placement_groups()?.len() as u64);
-        set(&self.files, view.usage().inodes);
-        set(&self.bytes, view.usage().bytes);
-        for family in namespace::Family::ALL {
-            let labels = vec![("table", family.name().to_owned())];
-            self.rows_read.get_or_create(&labels).inc_by(view.take_rows_read(family));
-        }
-        Ok(())
+/// The task that updates the node's gauges.
+pub struct Collector {
+    state: ReplicatedState,
+    peers: Peers,
+    volumes: Arc<Volumes>,
+    gauges: Gauges,
+}
+
+impl Collector {
+    /// Creates the task and registers its gauges.
+    pub fn new(state: ReplicatedState, peers: Peers, volumes: Arc<Volumes>, metrics: &Metrics) -> Self {
+        Self { state, peers, volumes, gauges: Gauges::new(metrics) }
     }
 }
 
@@ -92,28 +86,47 @@ impl Task for Collector {
     type Error = ClusterError;
 
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
-        let Member { state, peers, volumes, .. } = &*self.member;
+        let Self { state, peers, volumes, gauges } = &*self;
         let raft = state.consensus.status();
-        set(&self.leader, raft.leader.map_or(0, NodeId::get));
-        set(&self.term, raft.term);
-        set(&self.voters, raft.voters().count() as u64);
+        set(&gauges.leader, raft.leader.map_or(0, NodeId::get));
+        set(&gauges.term, raft.term);
+        set(&gauges.voters, raft.voters().count() as u64);
         let online_voters = raft.voters().filter(|node| peers.is_online(*node)).count();
-        set(&self.has_quorum, (2 * online_voters > raft.voters().count()).into());
-        set(&self.nodes_offline, peers.others().iter().filter(|node| !peers.is_online(node.id)).count() as u64);
+        set(&gauges.has_quorum, (2 * online_voters > raft.voters().count()).into());
+        set(&gauges.nodes_offline, peers.others().iter().filter(|node| !peers.is_online(node.id)).count() as u64);
         let VolumesStatus { capacity, unreconciled, failed, .. } = volumes.status().await;
-        set(&self.volume_blocks, capacity.block_bytes);
-        set(&self.volume_free, capacity.free_bytes);
-        set(&self.volume_capacity, capacity.capacity_bytes);
-        set(&self.volumes_failed, failed.len() as u64);
-        set(&self.volumes_unreconciled, unreconciled.len() as u64);
-        let collector = self.clone();
-        state.read_local(move |view| collector.sample_state(&view)).await?;
+        set(&gauges.volume_blocks, capacity.block_bytes);
+        set(&gauges.volume_free, capacity.free_bytes);
+        set(&gauges.volume_capacity, capacity.capacity_bytes);
+        set(&gauges.volumes_failed, failed.len() as u64);
+        set(&gauges.volumes_unreconciled, unreconciled.len() as u64);
+        let node = state.node;
+        let gauges = gauges.clone();
+        state.read_local(move |view| gauges.sample_state(&view, node)).await?;
         Ok(INTERVAL)
     }
 
     fn on_error(&self, error: &ClusterError) -> Duration {
         tracing::info!(%error, "failed to collect metrics");
         INTERVAL
+    }
+}
+
+impl Gauges {
+    fn sample_state(&self, view: &namespace::View, node: NodeId) -> Result<(), ClusterError> {
+        let backlog = view.backlogs()?.into_iter().find(|backlog| backlog.node == node);
+        set(&self.missing_replicas, backlog.map_or(0, |backlog| backlog.replicas));
+        set(&self.missing_seconds, backlog.map_or(0, |backlog| view.state_time().seconds_after(backlog.since)));
+        set(&self.nodes, view.nodes()?.len() as u64);
+        set(&self.placement_groups, view.placement_groups()?.len() as u64);
+        set(&self.files, view.usage().inodes);
+        set(&self.bytes, view.usage().bytes);
+        for family in namespace::Family::ALL {
+            self.rows_read
+                .get_or_create(&vec![("table", family.name().to_owned())])
+                .inc_by(view.take_rows_read(family));
+        }
+        Ok(())
     }
 }
 

@@ -13,11 +13,11 @@ use types::{
     BlockId, BlockLocation, ErasureScheme, ErrorKind, Lin, NewLocation, Node, Operation, Principal, Relocation,
     VolumeId,
 };
-use wire::{ErrorCode, Failure, peer};
+use wire::{ErrorCode, Failure, peer, v1};
 
 use super::repairer::Uncopied;
 use crate::balance::read_topology;
-use crate::net::{Peers, Traffic};
+use crate::net::{Peers, Traffic, node_id, working_volumes};
 use crate::{ClusterError, ReplicatedState, Result};
 
 /// Blocks per operation. With all their shards, they fit into an ordinary request.
@@ -27,6 +27,15 @@ const FIND_TIMEOUT: Duration = Duration::from_secs(20);
 /// Prepares the search for the lost blocks of a view. Blocks.
 pub fn losses(view: &View) -> Result<Losses> {
     losses_in(view, &read_topology(view)?)
+}
+
+/// Prepares the search for the blocks that cannot be read from the working disks of `nodes`. Performs blocking I/O.
+pub fn unreadable(view: &View, nodes: &[v1::NodeStatus]) -> Result<Losses> {
+    let of_node = |node| {
+        let id = node_id(node);
+        working_volumes(node).into_iter().map(move |volume| (volume, id))
+    };
+    Ok(view.losses(&nodes.iter().flat_map(of_node).collect(), &BTreeMap::new())?)
 }
 
 /// Like [`losses`], given the topology of the view.

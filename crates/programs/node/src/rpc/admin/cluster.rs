@@ -2,6 +2,7 @@
 
 use auth::{Caller, Inviter};
 use cluster::ClusterError;
+use cluster::pki::rotation::Rotation;
 use cluster::status::{Scope, cluster_status};
 use tonic::{Request, Response};
 use types::{ErrorKind, Operation, Timestamp};
@@ -51,7 +52,7 @@ impl Cluster for AdminService {
     }
 
     async fn get_capacity_history(&self, _: Request<v1::GetCapacityHistoryRequest>) -> RpcResult<v1::CapacityHistory> {
-        Ok(Response::new(Box::pin(crate::capacity::history(self.daemon.member()?)).await?))
+        Ok(Response::new(Box::pin(cluster::capacity::history(&self.daemon.member()?.survey)).await?))
     }
 
     async fn accept_time(&self, request: Request<v1::AcceptTimeRequest>) -> RpcResult<v1::AcceptTimeResponse> {
@@ -96,7 +97,9 @@ impl Cluster for AdminService {
     }
 
     async fn rotate_authority(&self, request: Request<v1::RotateAuthorityRequest>) -> RpcResult<v1::Job> {
-        Ok(Response::new(crate::rotation::start(self.daemon.member()?, principal(&request)?).await?))
+        let (member, principal, _) = self.unpack(request)?;
+        let rotation = Rotation::next(&member.pki_context()).await?;
+        Ok(Response::new(member.jobs().start(principal, &rotation).await?))
     }
 
     async fn list_holds(&self, _: Request<v1::ListHoldsRequest>) -> RpcResult<v1::ListHoldsResponse> {

@@ -5,7 +5,6 @@ use types::{ErrorKind, NodeId, OperationError};
 use wire::v1::diagnosis_server::Diagnosis;
 use wire::{ErrorCode, Failure, RpcResult, peer, v1};
 
-use crate::diagnosis;
 use crate::rpc::{AdminService, candidate};
 
 #[tonic::async_trait]
@@ -20,7 +19,7 @@ impl Diagnosis for AdminService {
         let labels = labels.unwrap_or_default().applied_to(declared)?;
         let authority_pem = member.pki.roots.borrow().trusted_pem();
         let target = peer::MeasureRequest { node: node.0, address: record.address, authority_pem };
-        let report = diagnosis::diagnose(member, target, labels).await?;
+        let report = diagnosis::diagnose(&member.state, &member.peers, &member.platform.clock, target, labels).await?;
         Ok(Response::new(v1::DiagnosisReport { name: record.name, ..report }))
     }
 

@@ -27,7 +27,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// The same for a backup, which may take less than that in all.
 const BACKUP_WATCH_INTERVAL: Duration = Duration::from_millis(5);
 /// The kinds that an operator can start, and may therefore cancel.
-const OPERATOR_KINDS: [&str; 3] = [JobName::BACKUP, Verify::NAME, crate::scrub::Scrub::NAME];
+const OPERATOR_KINDS: [&str; 3] = [JobName::BACKUP, Verify::NAME, cluster::maintenance::Scrub::NAME];
 
 /// The place of a job in the list: its start in seconds and nanoseconds, and its name.
 type Position = (i64, i32, Option<JobName>);

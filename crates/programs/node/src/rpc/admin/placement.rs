@@ -92,6 +92,7 @@ impl Pools for AdminService {
 
     async fn scrub(&self, request: Request<v1::ScrubPoolRequest>) -> RpcResult<v1::Job> {
         let (member, principal, request) = self.unpack(request)?;
-        Ok(Response::new(crate::scrub::start(member, principal, request.name).await?))
+        let scrub = cluster::maintenance::Scrub::of_pool(&member.state, request.name).await?;
+        Ok(Response::new(member.jobs().start(principal, &scrub).await?))
     }
 }

@@ -19,7 +19,7 @@ use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, peer, v1};
 use super::PeerService;
 use crate::daemon::Member;
 use crate::rpc::check_address;
-use crate::{NodeError, Result, diagnosis};
+use crate::{NodeError, Result};
 
 /// Small, because the sender is unauthenticated. A valid request has a few KiB.
 pub const MESSAGE_LENGTH_MAX: usize = 64 << 10;
@@ -63,7 +63,8 @@ impl Enrolment for PeerService {
         let request_pem = &request.certificate_request_pem;
         let introductions = auth::introduce(cluster, node.id, request_pem, &own, &member.pki.introductions_pem);
         let introductions_pem = introductions.map_err(NodeError::from)?;
-        let certificate_pem = member.certify(request_pem, node.id, auth::CERTIFICATE_LIFETIME_MAX).await?;
+        let certificate_pem =
+            member.pki_context().certify(request_pem, node.id, auth::CERTIFICATE_LIFETIME_MAX).await?;
         let mut members = member.state.read(|view| view.nodes()).await?;
         members.retain(|node| !member.peers.registry.is_fenced(node.id));
         let roots_toml = member.pki.roots.borrow().to_toml();
@@ -89,7 +90,8 @@ impl Enrolment for PeerService {
         let node = member.state.read_local(move |view| view.node_by_fingerprint(key.as_str())).await?;
         let unknown = || Failure::new(ErrorKind::Denied, ErrorCode::UnknownKey, "no node of this cluster has that key");
         let node = node.ok_or_else(unknown)?.id;
-        let certificate_pem = member.certify(&request, node, Duration::from_secs(lifetime_seconds)).await?;
+        let certificate_pem =
+            member.pki_context().certify(&request, node, Duration::from_secs(lifetime_seconds)).await?;
         Ok(Response::new(peer::RenewResponse { certificate_pem }))
     }
 
@@ -100,7 +102,9 @@ impl Enrolment for PeerService {
         check_address(&address)?;
         let labels = labels.unwrap_or_default().applied_to(Labels::default())?;
         let target = peer::MeasureRequest { node: 0, address, authority_pem };
-        Ok(Response::new(diagnosis::diagnose(member, target, labels).await?))
+        Ok(Response::new(
+            diagnosis::diagnose(&member.state, &member.peers, &member.platform.clock, target, labels).await?,
+        ))
     }
 }
 

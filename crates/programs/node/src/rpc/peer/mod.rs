@@ -9,6 +9,7 @@ use cluster::ClusterError;
 use cluster::net::Eviction;
 use consensus::ConsensusError;
 use control::secrets::SharedSecret;
+use diagnosis::{prober, workloads};
 use runtime::blocking;
 use tonic::{Request, Response};
 use types::ErrorKind;
@@ -18,8 +19,8 @@ use wire::peer::probes_server::Probes;
 use wire::peer::raft_server::Raft;
 use wire::{ErrorCode, Failure, RpcResult, peer};
 
-use crate::daemon::Daemon;
-use crate::diagnosis::{prober, workloads};
+use crate::config::mebibytes;
+use crate::daemon::{Daemon, client_identity};
 use crate::rpc::{calling_node, check_address, invalid_setting};
 
 /// Implements all of these services.
@@ -94,7 +95,7 @@ impl Keys for PeerService {
     async fn list(&self, request: Request<peer::ListKeysRequest>) -> RpcResult<peer::ListKeysResponse> {
         calling_node(&request)?;
         let member = self.daemon.member()?;
-        let authority = crate::rotation::report(member).await?;
+        let authority = cluster::pki::rotation::report(&member.pki_context()).await?;
         let keystore = member.keystore.clone();
         let keys = blocking(move || {
             let mut keys = Vec::new();
@@ -114,13 +115,15 @@ impl Keys for PeerService {
 #[tonic::async_trait]
 impl Probes for PeerService {
     async fn run(&self, request: Request<peer::ProbeRequest>) -> RpcResult<peer::ProbeResponse> {
-        Ok(Response::new(workloads::run(&self.daemon, request.into_inner()).await?))
+        Ok(Response::new(workloads::run(&probe_subject(&self.daemon), request.into_inner()).await?))
     }
 
     async fn measure(&self, request: Request<peer::MeasureRequest>) -> RpcResult<peer::Measurement> {
         let target = request.into_inner();
         check_address(&target.address)?;
-        Ok(Response::new(prober::measure(self.daemon.member()?, target).await?))
+        let member = self.daemon.member()?;
+        let identity = client_identity(&member.pki.credentials.borrow(), &member.pki.introductions_pem);
+        Ok(Response::new(prober::measure(member.identity.cluster, identity, &member.platform.clock, target).await?))
     }
 
     async fn check_address(
@@ -130,5 +133,19 @@ impl Probes for PeerService {
         let peer::CheckAddressRequest { address, interface } = request.into_inner();
         let address = types::FloatingAddress::new(&address, &interface).map_err(invalid_setting)?;
         Ok(Response::new(self.daemon.member()?.addresses().check(address).await?))
+    }
+}
+
+/// Returns what the workloads of a diagnosis run on. A candidate has only the volumes of its configuration.
+fn probe_subject(daemon: &Daemon) -> workloads::Subject {
+    let volumes = match daemon.member() {
+        Ok(member) => member.volumes.dirs().into_iter().map(|(_, dir)| dir).collect(),
+        Err(_) => daemon.config.volumes.clone(),
+    };
+    workloads::Subject {
+        files: daemon.platform.files.clone(),
+        seed: daemon.platform.seed.clone(),
+        volumes,
+        volume_bytes_max: daemon.config.blocks.capacity_mib.map(mebibytes),
     }
 }

@@ -1,11 +1,11 @@
 //! The `Replicas` service: reads and writes of blocks on this node's own volumes.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use blockstore::volumes::Requester;
 use cluster::ClusterError;
 use cluster::data::{priority_of, to_message};
+use cluster::maintenance::{Totals, scrub_node};
 use service::blocks::{Page, block_parts, placement_group, read_until_full, stored_blocks};
 use tonic::{Request, Response};
 use types::{BlockPart, NodeId, OperationError, PgId, PgVersion, PlacementGroup};
@@ -18,7 +18,7 @@ use crate::rpc::{calling_node, parse_class};
 
 #[tonic::async_trait]
 impl Replicas for PeerService {
-    type ScrubStream = crate::scrub::Totals;
+    type ScrubStream = Totals;
 
     async fn put(&self, request: Request<peer::PutRequest>) -> RpcResult<peer::PutResponse> {
         calling_node(&request)?;
@@ -70,7 +70,7 @@ impl Replicas for PeerService {
         let member = self.daemon.member()?;
         let volumes = request.get_ref().volumes.iter().map(|volume| wire::uuid("volumes", volume).map(types::VolumeId));
         let volumes = volumes.collect::<Result<BTreeSet<_>, _>>()?;
-        Ok(Response::new(crate::scrub::scrub_node(Arc::clone(member), volumes.into_iter().collect())))
+        Ok(Response::new(scrub_node(member.scrub_context(), volumes.into_iter().collect())))
     }
 
     async fn list_unused_disks(

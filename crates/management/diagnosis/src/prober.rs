@@ -2,12 +2,11 @@
 
 use cluster::ClusterError;
 use runtime::Clock;
-use types::NodeId;
+use types::{ClusterId, NodeId};
 use wire::peer::{MeasureRequest, Measurement, ProbeRequest, Workload};
-use wire::{ClientTls, Connection, Endpoint};
+use wire::{ClientTls, Connection, Endpoint, Identity};
 
-use super::workloads::{PADDING_MAX, SYNCS, WORK_BYTES, padding};
-use crate::daemon::{Member, client_identity};
+use crate::workloads::{PADDING_MAX, SYNCS, WORK_BYTES, padding};
 
 const PINGS: usize = 4;
 /// The first transfer, in bytes. Each further one is four times as long, until one takes [`TRANSFER_SECONDS`].
@@ -16,13 +15,17 @@ const TRANSFER_SECONDS: f64 = 1.0;
 /// The least that a workload counts as having taken, in seconds.
 const RESOLUTION: f64 = 1e-5;
 
-/// Measures the target over a new connection.
-pub async fn measure(member: &Member, target: MeasureRequest) -> Result<Measurement, ClusterError> {
-    let identity = client_identity(&member.pki.credentials.borrow(), &member.pki.introductions_pem);
-    let server_name = auth::node_name(member.identity.cluster, NodeId(target.node));
+/// Measures the target over a new connection, on which this node presents `identity`.
+pub async fn measure(
+    cluster: ClusterId,
+    identity: Identity,
+    clock: &Clock,
+    target: MeasureRequest,
+) -> Result<Measurement, ClusterError> {
+    let server_name = auth::node_name(cluster, NodeId(target.node));
     let tls = ClientTls { server_name, authority: wire::Authority(target.authority_pem), identity: Some(identity) };
     let connection = Endpoint::Tcp { address: target.address, tls }.connect().await?;
-    let mut timer = Timer { connection, clock: member.platform.clock.clone(), round_trip: 0.0 };
+    let mut timer = Timer { connection, clock: clock.clone(), round_trip: 0.0 };
     let mut round_trip = f64::MAX;
     for _ in 0..PINGS {
         round_trip = round_trip.min(timer.time(ProbeRequest::default()).await?);

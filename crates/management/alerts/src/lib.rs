@@ -1,4 +1,10 @@
 //! The one list of alerts behind `holdfast status`, the console, metrics and notifications.
+//!
+//! Each crate has the checks of its own feature. This one runs them all, adds those of certificates, jobs and quotas, and links
+//! consequences to their causes. It therefore sits above nearly every other crate.
+
+mod causes;
+mod quotas;
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -24,12 +30,19 @@ const AUTHORITY_NOTICE_SECONDS: u64 = 365 * 86_400;
 /// Computes the list of alerts on this node.
 #[derive(Clone)]
 pub struct Alerts {
+    /// The replicated state, of which the checks read the local copy.
     pub state: ReplicatedState,
+    /// Reports the status of each node.
     pub survey: Survey,
+    /// This node's identity.
     pub identity: Identity,
+    /// The time source.
     pub clock: Clock,
+    /// The roots of the CA, whose expiry is checked.
     pub roots: tokio::sync::watch::Receiver<Roots>,
+    /// Remembers when each alert began.
     pub history: History,
+    /// Lets the checks of backups read no file while none changes.
     pub backup_cache: Arc<backup::AlertCache>,
     /// This node's name.
     pub name: String,
@@ -90,7 +103,7 @@ impl Alerts {
         }
         self.history.date(&mut status.alerts, wall_time(&self.clock));
         let explain = move |view: View| {
-            crate::alert_causes::explain(&mut status, &view);
+            causes::explain(&mut status, &view);
             status.alerts.sort_by_key(|alert| Reverse(alert.severity));
             Ok::<_, ClusterError>(status)
         };
@@ -107,7 +120,7 @@ fn of_state(state: &ReplicatedState, view: &View, cache: &backup::AlertCache, no
         v1::Alert::of_check("jobs", of_jobs(view, now)),
         v1::Alert::of_check("recoveries", import::alerts(view, now)),
         v1::Alert::of_check("tiering", of_tiering(view)),
-        v1::Alert::of_check("quotas", crate::quota_alerts::alerts(state, view)),
+        v1::Alert::of_check("quotas", quotas::alerts(state, view)),
         v1::Alert::of_check("erasure coding", cluster::erasure::alerts(view)),
         v1::Alert::of_check("mounts", service::mount_losses::alerts(view)),
         v1::Alert::of_check("exports", rollback::missing_export_alerts(view)),

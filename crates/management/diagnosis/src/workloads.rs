@@ -9,33 +9,45 @@ use runtime::{FileError, Files, Seed, blocking};
 use wire::InvalidMessage;
 use wire::peer::{ProbeRequest, ProbeResponse, Workload};
 
-use crate::config::mebibytes;
-use crate::daemon::Daemon;
-
 /// The longest padding of a request or response, in bytes.
-pub const PADDING_MAX: u32 = 4 << 20;
+pub(crate) const PADDING_MAX: u32 = 4 << 20;
 /// The bytes that [`Workload::Encode`] encodes, and that [`Workload::Write`] writes to each volume.
-pub const WORK_BYTES: usize = 16 << 20;
+pub(crate) const WORK_BYTES: usize = 16 << 20;
 /// The writes of [`Workload::Sync`].
-pub const SYNCS: u32 = 8;
+pub(crate) const SYNCS: u32 = 8;
 const CHUNK_BYTES: usize = 1 << 20;
 const PAGE_BYTES: usize = 4096;
 
+/// The resources of the node that performs the workloads. It need not be a member yet.
+pub struct Subject {
+    /// The file system of the volumes.
+    pub files: Files,
+    /// The source of the data that is encoded and written.
+    pub seed: Seed,
+    /// The directories of the volumes.
+    pub volumes: Vec<PathBuf>,
+    /// The most bytes that the node may use of each volume, if its configuration limits that.
+    pub volume_bytes_max: Option<u64>,
+}
+
 /// Performs a workload.
-pub async fn run(daemon: &Daemon, request: ProbeRequest) -> Result<ProbeResponse, ClusterError> {
+///
+/// # Errors
+/// The requested response is too long, or a volume cannot be written.
+pub async fn run(subject: &Subject, request: ProbeRequest) -> Result<ProbeResponse, ClusterError> {
     if request.response_length > PADDING_MAX {
         return Err(InvalidMessage::Range { field: "response_length", value: request.response_length.into() }.into());
     }
-    let seed = daemon.platform.seed.clone();
+    let seed = subject.seed.clone();
     let mut capacity_bytes = 0;
     match request.workload() {
         Workload::Unspecified => {}
         Workload::Encode => blocking(move || encode(&seed)).await,
-        Workload::Write => drop(on_each_volume(daemon, write).await?),
-        Workload::Sync => drop(on_each_volume(daemon, sync).await?),
+        Workload::Write => drop(on_each_volume(subject, write).await?),
+        Workload::Sync => drop(on_each_volume(subject, sync).await?),
         Workload::Capacity => {
-            let limit = daemon.config.blocks.capacity_mib.map_or(u64::MAX, mebibytes);
-            let sizes = on_each_volume(daemon, |files, dir, _| Ok(files.free_space(dir)?.total)).await?;
+            let limit = subject.volume_bytes_max.unwrap_or(u64::MAX);
+            let sizes = on_each_volume(subject, |files, dir, _| Ok(files.free_space(dir)?.total)).await?;
             capacity_bytes = sizes.into_iter().map(|size| size.min(limit)).sum();
         }
     }
@@ -43,24 +55,20 @@ pub async fn run(daemon: &Daemon, request: ProbeRequest) -> Result<ProbeResponse
 }
 
 /// Returns bytes to send. TLS keeps the network from compressing them.
-pub fn padding(length: u32) -> Bytes {
+pub(crate) fn padding(length: u32) -> Bytes {
     vec![0; length as usize].into()
 }
 
 async fn on_each_volume<T: Send + 'static>(
-    daemon: &Daemon,
+    subject: &Subject,
     work: fn(&Files, &Path, &Seed) -> Result<T, FileError>,
 ) -> Result<Vec<T>, FileError> {
     let start = |dir: PathBuf| {
-        let files = daemon.platform.files.clone();
-        let seed = daemon.platform.seed.clone();
+        let files = subject.files.clone();
+        let seed = subject.seed.clone();
         blocking(move || work(&files, &dir, &seed))
     };
-    let dirs = match daemon.member() {
-        Ok(member) => member.volumes.dirs().into_iter().map(|(_, dir)| dir).collect(),
-        Err(_) => daemon.config.volumes.clone(),
-    };
-    let running: Vec<_> = dirs.into_iter().map(start).collect();
+    let running: Vec<_> = subject.volumes.iter().cloned().map(start).collect();
     try_join_all(running).await
 }
 

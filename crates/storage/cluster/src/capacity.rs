@@ -1,17 +1,16 @@
 //! A year of daily samples of the usable space, in one replicated record.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::balance::list_pools;
-use cluster::{ClusterError, ReplicatedState};
 use control::{By, State, Task};
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
 use types::{PoolId, Record, Timestamp};
 use wire::v1;
 
-use crate::daemon::Member;
+use crate::balance::list_pools;
+use crate::net::Survey;
+use crate::{ClusterError, ReplicatedState};
 
 const SAMPLES_MAX: usize = 366;
 const DAY_SECONDS: i64 = 86_400;
@@ -59,20 +58,20 @@ impl History {
 }
 
 /// Returns `None` while the size of the pool is unknown.
-async fn measure(member: &Member) -> Result<Option<Sample>, ClusterError> {
-    let pools = list_pools(&member.state, &member.survey).await?.pools;
+async fn measure(survey: &Survey) -> Result<Option<Sample>, ClusterError> {
+    let pools = list_pools(&survey.state, survey).await?.pools;
     let pool = pools.iter().find(|pool| pool.id == PoolId::DEFAULT.0 && pool.capacity_bytes > 0);
     Ok(pool.map(|pool| Sample {
-        time: member.platform.clock.wall().seconds,
+        time: survey.state.clock.wall().seconds,
         capacity_bytes: pool.capacity_bytes,
         used_bytes: pool.capacity_bytes.saturating_sub(pool.available_bytes),
     }))
 }
 
 /// Returns the stored samples, with a current one for today.
-pub async fn history(member: &Member) -> Result<v1::CapacityHistory, ClusterError> {
-    let mut history = History::read(&member.state).await?;
-    measure(member).await?.into_iter().for_each(|sample| history.add(sample));
+pub async fn history(survey: &Survey) -> Result<v1::CapacityHistory, ClusterError> {
+    let mut history = History::read(&survey.state).await?;
+    measure(survey).await?.into_iter().for_each(|sample| history.add(sample));
     let message = |Sample { time, capacity_bytes, used_bytes }| v1::CapacitySample {
         time: Some(Timestamp { seconds: time, nanoseconds: 0 }.into()),
         capacity_bytes,
@@ -83,20 +82,27 @@ pub async fn history(member: &Member) -> Result<v1::CapacityHistory, ClusterErro
 
 /// The leader's task that stores the samples.
 pub struct Sampler {
-    pub member: Arc<Member>,
+    survey: Survey,
     /// The first step is skipped, because other nodes and disks may not be up yet.
-    pub has_waited: bool,
+    has_waited: bool,
+}
+
+impl Sampler {
+    /// Creates the task, which asks `survey` for the space of the nodes.
+    pub const fn new(survey: Survey) -> Self {
+        Self { survey, has_waited: false }
+    }
 }
 
 impl Task for Sampler {
     type Error = ClusterError;
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
-        let state: &dyn State = &self.member.state;
+        let state: &dyn State = &self.survey.state;
         if std::mem::replace(&mut self.has_waited, true)
             && state.is_leader()
-            && !History::read(&self.member.state).await?.has_day_of(clock.wall().seconds)
-            && let Some(sample) = Box::pin(measure(&self.member)).await?
+            && !History::read(&self.survey.state).await?.has_day_of(clock.wall().seconds)
+            && let Some(sample) = Box::pin(measure(&self.survey)).await?
         {
             let update = state.update(History::NAME, By::NODE, |history: &mut History| history.add(sample));
             Box::pin(update).await.map_err(wire::Failure::from)?;

@@ -50,7 +50,7 @@ impl Usage {
     }
 }
 
-/// Returns an alert for each of the fullest quotas. The last one counts those that have none. Blocks.
+/// Returns an alert for each of the fullest quotas. The last one counts those that have none. Performs blocking I/O.
 pub fn alerts(state: &ReplicatedState, view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
     let mut fullest = Vec::new();
     let mut count = 0;

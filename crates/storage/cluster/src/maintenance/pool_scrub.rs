@@ -8,20 +8,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cluster::ClusterError;
-use cluster::maintenance::RequestedScrub;
-use cluster::net::{Traffic, timed_out};
 use control::job::{JobError, JobKind, Progress};
 use futures::future::{BoxFuture, join, join_all};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use namespace::{Repair, View};
 use parking_lot::Mutex;
+use runtime::Shutdown;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
-use types::{Action, BlockId, Node, NodeId, OperationError, PgId, PoolId, Principal, RecordKind, SessionId, VolumeId};
+use types::{Action, BlockId, Node, NodeId, OperationError, PgId, PoolId, RecordKind, SessionId, VolumeId};
 use wire::{Failure, peer, v1};
 
-use crate::daemon::Member;
+use super::{MetadataScrub, RequestedScrub};
+use crate::net::{Peers, Survey, Traffic, timed_out};
+use crate::{ClusterError, ReplicatedState};
 
 /// How often a node reports its totals.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,6 +35,22 @@ const REPAIRS_CHECKED_MAX: usize = 100_000;
 
 /// The cumulative totals of a node's scrub. Dropping the stream cancels the scrub.
 pub type Totals = BoxStream<'static, Result<v1::NodeScrub, Status>>;
+
+/// The handles with which a node runs a [`Scrub`], or does its part of one that another node runs.
+pub struct ScrubContext {
+    /// The replicated state.
+    pub state: ReplicatedState,
+    /// Asks the other nodes to scrub.
+    pub peers: Peers,
+    /// Reports how many bytes each volume stores.
+    pub survey: Survey,
+    /// Checks this node's volumes.
+    pub volumes: RequestedScrub,
+    /// Checks this node's metadata.
+    pub metadata: MetadataScrub,
+    /// Ends this node's part when the process stops.
+    pub shutdown: Shutdown,
+}
 
 /// A scrub of a pool and of its shard pools.
 #[derive(Serialize, Deserialize)]
@@ -50,21 +66,25 @@ struct Scope {
     volumes: BTreeSet<VolumeId>,
 }
 
-/// Starts a scrub of the pool with this name.
-pub async fn start(member: &Member, principal: Principal, name: String) -> Result<v1::Job, Failure> {
-    let read = move |view: View| match view.pools()?.into_iter().find(|pool| pool.name() == name) {
-        Some(pool) => Ok::<_, ClusterError>(Scrub { pool: pool.id, name }),
-        None => Err(OperationError::NoRecord { what: RecordKind::Pool, name }.into()),
-    };
-    let scrub = member.state.read(read).await?;
-    member.jobs().start(principal, &scrub).await
+impl Scrub {
+    /// Returns the scrub of the pool with this name.
+    ///
+    /// # Errors
+    /// There is no such pool, or no leader.
+    pub async fn of_pool(state: &ReplicatedState, name: String) -> Result<Self, ClusterError> {
+        let read = move |view: View| match view.pools()?.into_iter().find(|pool| pool.name() == name) {
+            Some(pool) => Ok::<_, ClusterError>(Self { pool: pool.id, name }),
+            None => Err(OperationError::NoRecord { what: RecordKind::Pool, name }.into()),
+        };
+        state.read(read).await
+    }
 }
 
 impl JobKind for Scrub {
     const NAME: &'static str = "scrub";
     const ACTION: Action = Action::ScrubPool;
 
-    type Context = Arc<Member>;
+    type Context = Arc<ScrubContext>;
     type Report = v1::ScrubReport;
 
     fn subject(&self) -> String {
@@ -75,21 +95,25 @@ impl JobKind for Scrub {
         report.nodes.iter().any(|node| !node.problems.is_empty())
     }
 
-    async fn run(&self, member: &Arc<Member>, progress: &Progress) -> Result<v1::ScrubReport, JobError> {
-        Ok(Box::pin(scrub_pool(member, self.pool, progress)).await.map_err(Failure::from)?)
+    async fn run(&self, context: &Arc<ScrubContext>, progress: &Progress) -> Result<v1::ScrubReport, JobError> {
+        Ok(Box::pin(scrub_pool(context, self.pool, progress)).await.map_err(Failure::from)?)
     }
 }
 
-async fn scrub_pool(member: &Arc<Member>, pool: PoolId, progress: &Progress) -> Result<v1::ScrubReport, ClusterError> {
-    let scope = member.state.read(move |view| Scope::read(&view, pool)).await?;
-    let statuses = member.survey.nodes().await?;
+async fn scrub_pool(
+    context: &Arc<ScrubContext>,
+    pool: PoolId,
+    progress: &Progress,
+) -> Result<v1::ScrubReport, ClusterError> {
+    let scope = context.state.read(move |view| Scope::read(&view, pool)).await?;
+    let statuses = context.survey.nodes().await?;
     progress.begin_transfer("reading", scope.stored_bytes(&statuses));
-    let reader = Reader { member, scope: &scope, progress, bytes: AtomicU64::new(0) };
+    let reader = Reader { context, scope: &scope, progress, bytes: AtomicU64::new(0) };
     let scrubs = scope.nodes.iter().map(|node| Box::pin(reader.scrub(node)));
     let totals = join_all(scrubs).await;
     progress.begin("repairing");
-    wait_for_repairs(member, scope.damaged_nodes(&totals)).await?;
-    member.state.read(move |view| scope.report(&view, totals)).await
+    wait_for_repairs(context, scope.damaged_nodes(&totals)).await?;
+    context.state.read(move |view| scope.report(&view, totals)).await
 }
 
 impl Scope {
@@ -98,7 +122,7 @@ impl Scope {
         pools.retain(|pool| pool.id == id || pool.owner() == id);
         let mut groups = view.placement_groups()?;
         groups.retain(|group| pools.iter().any(|pool| pool.id == group.pool));
-        let states = cluster::membership::NodeStates::read(view)?;
+        let states = crate::membership::NodeStates::read(view)?;
         let mut nodes = view.nodes()?;
         nodes.retain(|node| !states.of(node.id).fenced);
         Ok(Self {
@@ -124,7 +148,7 @@ impl Scope {
         for (node, totals) in self.nodes.iter().zip(&mut nodes) {
             totals.repaired = (totals.damaged + totals.missing).saturating_sub(view.missing_replicas(node.id)?);
         }
-        let lost = cluster::repair::losses(view)?.count(|pg| self.groups.contains(&pg), REPAIRS_CHECKED_MAX)?;
+        let lost = crate::repair::losses(view)?.count(|pg| self.groups.contains(&pg), REPAIRS_CHECKED_MAX)?;
         let usage = view.group_usage()?;
         let queued = self.groups.iter().filter_map(|pg| usage.get(pg)).flat_map(|usage| usage.missing.values());
         let queued_replicas = queued.map(|missing| missing.blocks).sum();
@@ -134,7 +158,7 @@ impl Scope {
 
 /// Follows the scrubs of the nodes.
 struct Reader<'a> {
-    member: &'a Arc<Member>,
+    context: &'a Arc<ScrubContext>,
     scope: &'a Scope,
     progress: &'a Progress,
     /// What all nodes have read.
@@ -154,7 +178,7 @@ impl Reader<'_> {
     async fn follow(&self, node: &Node, totals: &mut v1::NodeScrub) -> Result<(), ClusterError> {
         let mut reports = Box::pin(self.open(node)).await?;
         while !totals.finished {
-            let report = self.member.platform.clock.timeout(REPORT_TIMEOUT, reports.next()).await;
+            let report = self.context.state.clock.timeout(REPORT_TIMEOUT, reports.next()).await;
             let report = report.ok().flatten().ok_or_else(|| timed_out(node.id))??;
             let read = report.bytes.saturating_sub(totals.bytes);
             self.progress.set_bytes(self.bytes.fetch_add(read, Ordering::Relaxed).saturating_add(read));
@@ -165,10 +189,10 @@ impl Reader<'_> {
 
     async fn open(&self, node: &Node) -> Result<Totals, ClusterError> {
         let volumes = Vec::from_iter(node.volumes.iter().copied().filter(|volume| self.scope.volumes.contains(volume)));
-        if node.id == self.member.node() {
-            return Ok(scrub_node(Arc::clone(self.member), volumes));
+        if node.id == self.context.state.node {
+            return Ok(scrub_node(Arc::clone(self.context), volumes));
         }
-        let peers = &self.member.peers;
+        let peers = &self.context.peers;
         let request = peer::ScrubRequest { volumes: volumes.iter().map(ToString::to_string).collect() };
         let mut client = peers.channel(node, Traffic::Log)?.replicas();
         Ok(peers.call(node.id, REPORT_TIMEOUT, client.scrub(request)).await?.boxed())
@@ -176,11 +200,11 @@ impl Reader<'_> {
 }
 
 /// Scrubs volumes of this node, and its metadata, for as long as the stream is read.
-pub fn scrub_node(member: Arc<Member>, volumes: Vec<VolumeId>) -> Totals {
+pub fn scrub_node(context: Arc<ScrubContext>, volumes: Vec<VolumeId>) -> Totals {
     let totals = Arc::new(Mutex::new(v1::NodeScrub::default()));
-    let clock = member.platform.clock.clone();
-    let shutdown = member.background.shutdown();
-    let work: BoxFuture<'static, ()> = Box::pin(check_node(member, volumes, Arc::clone(&totals)));
+    let clock = context.state.clock.clone();
+    let shutdown = context.shutdown.clone();
+    let work: BoxFuture<'static, ()> = Box::pin(check_node(context, volumes, Arc::clone(&totals)));
     let reports = stream::unfold(Some(work), move |work| {
         let totals = Arc::clone(&totals);
         let clock = clock.clone();
@@ -195,36 +219,29 @@ pub fn scrub_node(member: Arc<Member>, volumes: Vec<VolumeId>) -> Totals {
     reports.boxed()
 }
 
-async fn check_node(member: Arc<Member>, volumes: Vec<VolumeId>, totals: Arc<Mutex<v1::NodeScrub>>) {
-    let checks = volumes.into_iter().map(|volume| Box::pin(check_volume(&member, volume, &totals)));
-    let (_, metadata) = join(join_all(checks), Box::pin(crate::metadata_scrub::scrub_metadata(&member))).await;
+async fn check_node(context: Arc<ScrubContext>, volumes: Vec<VolumeId>, totals: Arc<Mutex<v1::NodeScrub>>) {
+    let checks = volumes.into_iter().map(|volume| Box::pin(check_volume(&context, volume, &totals)));
+    let (_, metadata) = join(join_all(checks), Box::pin(context.metadata.run())).await;
     match metadata {
         Ok(bytes) => totals.lock().metadata_bytes = bytes,
         Err(failure) => totals.lock().problems.push(format!("metadata: {failure}")),
     }
 }
 
-async fn check_volume(member: &Member, volume: VolumeId, totals: &Mutex<v1::NodeScrub>) {
-    let scrub = RequestedScrub {
-        state: member.state.clone(),
-        volumes: Arc::clone(&member.volumes),
-        losses: member.losses.clone(),
-        activity: member.reporter.activity.clone(),
-        pace: member.pace.subscribe(),
-    };
-    if let Err(error) = scrub.run(volume, totals).await {
+async fn check_volume(context: &ScrubContext, volume: VolumeId, totals: &Mutex<v1::NodeScrub>) {
+    if let Err(error) = context.volumes.run(volume, totals).await {
         totals.lock().problems.push(format!("volume {volume} was not checked completely: {error}"));
     }
 }
 
 /// Waits until the nodes have fetched what they can, or have stopped making progress.
-async fn wait_for_repairs(member: &Member, nodes: Vec<NodeId>) -> Result<(), ClusterError> {
-    let clock = &member.platform.clock;
+async fn wait_for_repairs(context: &ScrubContext, nodes: Vec<NodeId>) -> Result<(), ClusterError> {
+    let clock = &context.state.clock;
     let mut fewest = u64::MAX;
     let mut deadline = clock.now();
     loop {
         let nodes = nodes.clone();
-        let left = member.state.read(move |view| repairs_left(&view, &nodes)).await?;
+        let left = context.state.read(move |view| repairs_left(&view, &nodes)).await?;
         if left < fewest {
             fewest = left;
             deadline = clock.now() + REPAIR_STALL;

@@ -2,9 +2,10 @@
 //!
 //! A link needs evidence, such as replicas on the disk that has failed. Without any, an alert stands alone.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use cluster::ClusterError;
+use cluster::repair::unreadable;
 use namespace::{Losses, LostSample, View};
 use types::{PgId, PlacementGroup, plural};
 use wire::{AlertCode as Code, v1};
@@ -143,15 +144,6 @@ fn offline_volumes<'a>(status: &'a v1::ClusterStatus, alert: &v1::Alert) -> Vec<
         offline.extend(node.volumes.iter().filter(|volume| is_down || failed.contains(&volume.volume)));
     }
     offline
-}
-
-/// Prepares the search for the blocks that cannot be read from the working disks of `nodes`. Performs blocking I/O.
-pub fn unreadable(view: &View, nodes: &[v1::NodeStatus]) -> Result<Losses, ClusterError> {
-    let of_node = |node| {
-        let id = cluster::net::node_id(node);
-        cluster::net::working_volumes(node).into_iter().map(move |volume| (volume, id))
-    };
-    Ok(view.losses(&nodes.iter().flat_map(of_node).collect(), &BTreeMap::new())?)
 }
 
 /// Names the files that cannot be read, and suggests as causes the nodes and disks that have their data.
