@@ -63,7 +63,8 @@ fn synchronous_mount_commits_every_change() {
 #[test]
 fn changes_outlast_an_outage_longer_than_the_timeout() {
     let Some(mut fixture) = Fixture::new(1, &[]) else { return };
-    fixture.mount("a", &["--timeout", "1s"]);
+    let log = std::fs::File::create(fixture.cluster.path("log")).unwrap();
+    fixture.mount_logging_to("a", &["--timeout", "1s"], log.into());
     let node = fixture.cluster.node(1).pid().unwrap();
     fixture.python(&format!(
         "
@@ -73,6 +74,7 @@ fn changes_outlast_an_outage_longer_than_the_timeout() {
         os.kill({node}, signal.SIGKILL)
         os.rename('a/d/file', 'a/d/renamed')
         fails(errno.EIO, fsync, 'a/d')
+        assert b'a system call has failed with EIO' in read('log')
         "
     ));
     fixture.cluster.node(1).kill().unwrap();

@@ -358,6 +358,52 @@ fn blocked_calls_can_be_interrupted() {
 }
 
 #[test]
+fn only_a_fatal_signal_ends_a_call_while_the_node_is_paused() {
+    let Some(mut fixture) = Fixture::new(1, &["a"]) else { return };
+    let node = fixture.cluster.node(1).pid().unwrap();
+    fixture.python(&format!(
+        "
+        def start_timer():
+            signal.signal(signal.SIGALRM, lambda *_: None)
+            signal.setitimer(signal.ITIMER_REAL, 0.1, 0.1)
+        def kill_child_and_resume():
+            try:
+                # The mount takes up to seven seconds to consider the cluster unreachable.
+                time.sleep(7)
+                os.kill(child, signal.SIGTERM)
+                assert os.waitpid(child, 0)[1] == signal.SIGTERM
+            finally:
+                os.kill({node}, signal.SIGCONT)
+        def sync():
+            start_timer()
+            os.write(file, b'data')
+            os.fsync(file)
+            signal.setitimer(signal.ITIMER_REAL, 0)
+        def wait_for_pause():
+            eventually(lambda: b'(stopped)' in read('/proc/{node}/status'))
+        if (child := os.fork()) == 0:
+            try:
+                wait_for_pause()
+                # The kernel tells the mount only of the timer's signal, not of the fatal one that follows.
+                start_timer()
+                os.statvfs('a')
+            finally:
+                os._exit(1)
+        file = os.open('a/file', os.O_WRONLY | os.O_CREAT)
+        os.fsync(file)
+        os.kill({node}, signal.SIGSTOP)
+        wait_for_pause()
+        from concurrent.futures import ThreadPoolExecutor
+        with ThreadPoolExecutor() as pool:
+            resumed = pool.submit(kill_child_and_resume)
+            sync()
+            resumed.result()
+        assert shell('holdfast fs cat /file') == b'data'
+        "
+    ));
+}
+
+#[test]
 fn file_that_lost_its_data_replaces_no_other() {
     let Some(mut fixture) = Fixture::new(1, &["a", "b"]) else { return };
     fixture.shell("head -c 10470000 /dev/urandom > filler");

@@ -2,9 +2,8 @@
 //!
 //! A request starts on the FUSE thread, where one that needs only caches also ends. Any other continues as a task.
 //!
-//! The kernel reports every signal that a waiting process receives, and cannot tell us whether it is fatal. Few programs expect
-//! `EINTR` from a file system, so a signal ends the wait only once the request seems to be stuck. The operation itself is never
-//! cancelled: it runs to its end, as it would after a timeout.
+//! A [signal](super::signals) can make the request fail early, but the operation itself is never cancelled: it runs to its end,
+//! as it would after a timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +17,8 @@ use tokio::time::Instant;
 use types::{Credentials, Protocol};
 use vfs::{Job, Program, Relay, Requester, Result};
 
+use super::signals::{until_killed, until_stuck};
 use super::{Filesystem, State};
-
-/// A request is stuck if the cluster is unreachable, or this long after the signal. It outlasts the revocation of a dead client's lease.
-const STUCK_AFTER: Duration = Duration::from_secs(15);
-const STUCK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-const CHECKS_WITHOUT_CONTACT: u32 = 15;
 
 /// A request that is about to run.
 pub(super) struct Call {
@@ -38,8 +33,10 @@ pub(super) struct Call {
     is_refused: bool,
     /// The error for an interrupted request.
     interrupted: Errno,
-    /// Cancelled as soon as the calling process receives a signal.
-    pub(super) signal: Shutdown,
+    /// Whether any signal interrupts it, rather than only a fatal one.
+    pub(super) is_lock_wait: bool,
+    /// Cancelled as soon as a signal interrupts it. An operation that can end early without harm should do so then.
+    pub(super) interrupt: Shutdown,
 }
 
 impl Filesystem {
@@ -133,7 +130,8 @@ impl Filesystem {
             requester,
             is_refused: false,
             interrupted: Errno::INTR,
-            signal: Shutdown::new(),
+            is_lock_wait: false,
+            interrupt: Shutdown::new(),
         }
     }
 }
@@ -166,7 +164,8 @@ impl Call {
         operation: impl Future<Output = Result<T>> + Send + 'static,
         respond: impl FnOnce(&Arc<State>, Result<T>) + Send + 'static,
     ) {
-        let Self { state, id, program, job, requester, is_refused, interrupted, signal, .. } = self;
+        let Self { state, id, thread, program, job, requester, is_refused, interrupted, is_lock_wait, interrupt } =
+            self;
         let runtime = state.runtime.clone();
         let _context = runtime.enter();
         if is_refused {
@@ -176,17 +175,25 @@ impl Call {
         let tasks = state.tasks.clone();
         let request = async move {
             let interruption = async {
+                let signal = Shutdown::new();
                 state.waiting.lock().insert(id, signal.clone());
-                state.abandoned.unless_cancelled(give_up(&signal, || state.vfs.is_connected())).await;
+                signal.cancelled().await;
+                if !is_lock_wait {
+                    until_killed(thread).await;
+                }
+                interrupt.cancel();
+                until_stuck(|| state.vfs.is_connected()).await;
+                tracing::warn!(thread, "a signal has interrupted a system call that was waiting for the cluster");
             };
             let result = tokio::select! {
                 biased;
                 result = &mut operation => Some(result),
-                () = interruption => None,
+                _ = state.abandoned.unless_cancelled(interruption) => None,
             };
             state.waiting.lock().remove(&id);
             let is_interrupted = result.is_none();
-            respond(&state, result.unwrap_or_else(|| Err(interrupted.into())));
+            let result = result.unwrap_or_else(|| Err(interrupted.into()));
+            respond(&state, result.inspect_err(|error| log_io_error(*error, thread)));
             if is_interrupted {
                 drop(operation.await);
             }
@@ -195,18 +202,12 @@ impl Call {
     }
 }
 
-/// Returns once the caller of a request has received a signal and the request is stuck.
-async fn give_up(signal: &Shutdown, is_connected: impl Fn() -> bool) {
-    let clock = Clock::real();
-    signal.cancelled().await;
-    let deadline = clock.now() + STUCK_AFTER;
-    // Contact also lapses briefly when this process resumes from a pause.
-    let mut checks_without_contact = 0;
-    while checks_without_contact < CHECKS_WITHOUT_CONTACT && clock.now() < deadline {
-        clock.sleep(STUCK_CHECK_INTERVAL).await;
-        checks_without_contact = if is_connected() { 0 } else { checks_without_contact + 1 };
+/// Logs a request's error if it is `EIO`, which tells the program nothing about the cause.
+pub(super) fn log_io_error(error: vfs::Error, thread: u32) {
+    if error.0 == Errno::IO {
+        let status = ThreadStatus::read(thread);
+        tracing::error!(program = status.field("Name"), thread, "a system call has failed with EIO");
     }
-    tracing::warn!("a signal has interrupted a system call that was waiting for the cluster");
 }
 
 /// The thread that made a system call.
@@ -269,44 +270,24 @@ impl RecentGroups {
 
 /// FUSE requests carry only the effective group. A thread in another PID namespace appears to have no others.
 fn supplementary_groups(thread: u32) -> Vec<u32> {
-    let status = std::fs::read_to_string(format!("/proc/{thread}/status")).unwrap_or_default();
-    let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
-    groups.split_whitespace().filter_map(|group| group.parse().ok()).take(Credentials::GROUPS_MAX).collect()
+    let status = ThreadStatus::read(thread);
+    let groups = status.field("Groups").split_whitespace();
+    groups.filter_map(|group| group.parse().ok()).take(Credentials::GROUPS_MAX).collect()
 }
 
-#[cfg(test)]
-mod tests {
-    use std::cell::Cell;
+/// The text of `/proc/TID/status`, which is empty if the mount cannot see the thread.
+pub(super) struct ThreadStatus(pub(super) String);
 
-    use super::*;
-
-    const CHECKS_UNTIL_STUCK: u32 = (STUCK_AFTER.as_millis() / STUCK_CHECK_INTERVAL.as_millis()) as u32;
-
-    /// Signals a request that has waited for an hour, and returns after how many checks it is given up.
-    async fn checks_after_signal(is_connected_at: impl Fn(u32) -> bool) -> u32 {
-        let signal = Shutdown::new();
-        let checks = Cell::new(0);
-        let send_signal = async {
-            Clock::real().sleep(Duration::from_hours(1)).await;
-            signal.cancel();
-        };
-        tokio::join!(give_up(&signal, || is_connected_at(checks.replace(checks.get() + 1))), send_signal);
-        checks.get()
+impl ThreadStatus {
+    #[expect(clippy::disallowed_methods, reason = "the kernel generates this file, and FUSE is never simulated")]
+    pub(super) fn read(thread: u32) -> Self {
+        let bytes = std::fs::read(format!("/proc/{thread}/status")).unwrap_or_default();
+        // The thread's name need not be UTF-8.
+        Self(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn grace_period_starts_with_the_signal() {
-        assert_eq!(checks_after_signal(|_| true).await, CHECKS_UNTIL_STUCK);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn brief_losses_of_contact_do_not_end_the_grace_period() {
-        let is_connected_at = |check| (check + 1) % CHECKS_WITHOUT_CONTACT == 0;
-        assert_eq!(checks_after_signal(is_connected_at).await, CHECKS_UNTIL_STUCK);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn lasting_loss_of_contact_ends_the_grace_period() {
-        assert_eq!(checks_after_signal(|_| false).await, CHECKS_WITHOUT_CONTACT);
+    /// Returns the value of a field, or an empty string if it is missing.
+    pub(super) fn field(&self, name: &str) -> &str {
+        self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().trim()
     }
 }

@@ -32,8 +32,9 @@ pub(super) struct LockChange {
 impl Filesystem {
     pub(super) fn change_lock(&self, request: &Request, change: LockChange, reply: ReplyEmpty) {
         let LockChange { ino, fh, lock, lock_type, wait } = change;
-        let call = self.opener(request, fh);
-        let signal = wait.then(|| call.signal.clone());
+        let mut call = self.opener(request, fh);
+        call.is_lock_wait = wait && lock_type != convert::F_UNLCK;
+        let signal = wait.then(|| call.interrupt.clone());
         let user = request.uid().unwrap_or(u32::MAX);
         serve!(call, reply, |fs| {
             let file = fs.files.get(fh)?;

@@ -12,6 +12,7 @@ mod recycle;
 mod reply;
 mod requests;
 mod server;
+mod signals;
 
 pub use reply::{xattr, xattr_names};
 

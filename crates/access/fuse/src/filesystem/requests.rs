@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use types::{AttributeChanges, FileKind, Lock, LockKind, LockRange, Permissions, Removal};
 use vfs::{CACHE_TTL, DirectoryReader, NewFile, Result};
 
-use super::call::Process;
+use super::call::{Process, log_io_error};
 use super::directory::{ENTRY_BYTES, ENTRY_PLUS_BYTES};
 use super::inodes::Location;
 use super::locks::LockChange;
@@ -282,7 +282,10 @@ impl fuser::Filesystem for Filesystem {
                 serve!(call, reply, |fs| fs.vfs.sync(&file.handle).await, |()| reply.written(length));
             }
             Some(Ok(())) => reply.written(length),
-            Some(Err(error)) => reply.error(convert::errno(error)),
+            Some(Err(error)) => {
+                log_io_error(error, request.pid());
+                reply.error(convert::errno(error));
+            }
             None => {
                 let data = data.to_vec();
                 let unprivileged = source.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID).then(|| Process::of(request));
