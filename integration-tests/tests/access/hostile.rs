@@ -165,7 +165,10 @@ impl Attack {
             code(to.stat_fs(v1::StatFsRequest { directory: Some(outside) }).await),
             code(self.to.leases().headroom(v1::HeadroomRequest { lin: outside, ..Default::default() }).await),
             code(to.list_locks(v1::ListLocksRequest { lin: secret.0 }).await),
-            code(to.test_lock(v1::TestLockRequest { lin: secret.0, session: 0, lock: Some(lock.into()) }).await),
+            code(
+                to.test_lock(v1::TestLockRequest { lin: secret.0, lock: Some(lock.into()), ..Default::default() })
+                    .await,
+            ),
         ];
         assert_eq!(codes, ["no_inode"; 6]);
         let lookup = |names: &[&'static str]| {

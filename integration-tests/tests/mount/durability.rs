@@ -82,3 +82,41 @@ fn changes_outlast_an_outage_longer_than_the_timeout() {
     fixture.cluster.wait_until_ready().unwrap();
     fixture.shell("test $(holdfast fs cat /d/renamed) = old");
 }
+
+#[test]
+fn sqlite_keeps_its_commits_when_it_restarts_before_its_dead_mount_is_evicted() {
+    let Some(mut fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.python(
+        "
+        if (child := os.fork()) == 0:
+            database = sqlite3.connect('a/db', isolation_level=None)
+            database.executescript('pragma journal_mode = wal; pragma synchronous = full; create table t (n); insert into t values (0)')
+            # Closing another connection stores the index in `db-shm`, which the later commits then make stale.
+            subprocess.run(['python3', '-c', 'import sqlite3; sqlite3.connect(\"a/db\").execute(\"select * from t\")'], check=True)
+            fcntl.flock(os.open('a/lock', os.O_RDWR | os.O_CREAT), fcntl.LOCK_EX)
+            for _ in range(20):
+                database.execute('insert into t values (1)')
+            signal_mount('a', signal.SIGSTOP)
+            signal_mount('a', signal.SIGKILL)
+            os._exit(0)
+        assert os.waitpid(child, 0)[1] == 0
+        ",
+    );
+    fixture.mount("b", &[]);
+    fixture.python(
+        "
+        # This waits for the revocation of the dead mount's leases. Its locks remain.
+        write('b/other', b'')
+        session = json.loads(shell('holdfast --json fs locks /lock'))['session']
+        def count_rows():
+            assert sqlite3.connect('b/db').execute('select count(*) from t').fetchone() == (21,)
+        def lock():
+            fcntl.flock(os.open('b/lock', os.O_RDWR), fcntl.LOCK_EX | fcntl.LOCK_NB)
+        def evict_early():
+            # The leader would take another half minute. Both calls have met the locks long before this pause ends.
+            time.sleep(2)
+            shell(f'holdfast fs open --close session-{session}')
+        in_parallel(count_rows, lock, evict_early)
+        ",
+    );
+}

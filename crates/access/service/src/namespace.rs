@@ -239,7 +239,7 @@ impl Namespace for NamespaceService {
 
     async fn test_lock(&self, request: Request<v1::TestLockRequest>) -> RpcResult<v1::TestLockResponse> {
         let admission = self.admit(&request).await?;
-        let v1::TestLockRequest { lin, session, lock } = request.into_inner();
+        let v1::TestLockRequest { lin, session, lock, probe_holder } = request.into_inner();
         let admission = Admission { reading_session: Some(SessionId(session)), ..admission };
         let wanted = Lock::try_from(lock.ok_or(InvalidMessage::Missing { field: "lock" })?)?;
         let read = move |view: View| {
@@ -247,7 +247,11 @@ impl Namespace for NamespaceService {
             Ok::<_, ClusterError>(view.conflicting_lock(Lin(lin), SessionId(session), &wanted)?)
         };
         let taken = self.read_at(None, read).await?;
-        Ok(Response::new(v1::TestLockResponse { conflict: taken.map(Into::into) }))
+        let holder_is_alive = match taken {
+            Some(held) if probe_holder => self.0.context()?.state.probe_holder(held.session).await?,
+            _ => false,
+        };
+        Ok(Response::new(v1::TestLockResponse { conflict: taken.map(Into::into), holder_is_alive }))
     }
 
     async fn list_locks(&self, request: Request<v1::ListLocksRequest>) -> RpcResult<v1::ListLocksResponse> {

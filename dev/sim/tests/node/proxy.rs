@@ -26,7 +26,8 @@ impl Proxy {
         let (stalled, stalled_rx) = watch::channel(None);
         tokio::spawn(async move {
             while let Ok(client) = listener.accept().await {
-                let node = net::connect_unix(&socket).await.expect("the node listens");
+                // The node may have exited; drop the connection then.
+                let Ok(node) = net::connect_unix(&socket).await else { continue };
                 tokio::spawn(relay(client, node, stalled_rx.clone()));
             }
         });

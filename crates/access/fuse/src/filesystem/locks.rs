@@ -1,6 +1,7 @@
 //! `fcntl` locks and `flock`.
 //!
-//! The cluster does not queue waiters, so a waiter polls with reads, which cost no Raft commit.
+//! The cluster does not queue waiters, so a waiter polls with reads, which cost no Raft commit. A call that does not wait for
+//! the lock reports a conflict only if its holder is alive; see [`vfs::Vfs::live_conflict`].
 
 use std::time::Duration;
 
@@ -31,16 +32,16 @@ pub(super) struct LockChange {
 
 impl Filesystem {
     pub(super) fn change_lock(&self, request: &Request, change: LockChange, reply: ReplyEmpty) {
-        let LockChange { ino, fh, lock, lock_type, wait } = change;
+        let LockChange { fh, lock, lock_type, wait, .. } = change;
         let mut call = self.opener(request, fh);
         call.is_lock_wait = wait && lock_type != convert::F_UNLCK;
-        let signal = wait.then(|| call.interrupt.clone());
+        let interrupt = call.interrupt.clone();
         let user = request.uid().unwrap_or(u32::MAX);
         serve!(call, reply, |fs| {
             let file = fs.files.get(fh)?;
             match lock_type {
                 convert::F_UNLCK => fs.vfs.unlock(&file.handle, lock.kind, lock.owner, lock.range).await,
-                _ => fs.lock(ino, &file, lock, user, signal).await,
+                _ => fs.lock(&file, change, user, &interrupt).await,
             }
         });
     }
@@ -58,20 +59,37 @@ impl State {
         }
     }
 
-    pub(super) async fn conflicting_lock(&self, ino: INodeNo, fh: FileHandle, lock: Lock) -> Result<Option<Lock>> {
+    pub(super) async fn conflicting_lock(
+        &self,
+        ino: INodeNo,
+        fh: FileHandle,
+        lock: Lock,
+        interrupt: &Shutdown,
+    ) -> Result<Option<Lock>> {
         self.wait_for_releases(ino).await;
-        self.vfs.conflicting_lock(&self.files.get(fh)?.handle, lock).await
+        self.vfs.live_conflict(&self.files.get(fh)?.handle, lock, interrupt).await
     }
 
-    /// Acquires a lock for a local user. With a `signal`, it waits for the lock, and fails with `EINTR` once that is cancelled.
-    async fn lock(&self, ino: INodeNo, file: &OpenFile, lock: Lock, user: u32, signal: Option<Shutdown>) -> Result<()> {
+    /// Acquires a lock for a local user. Any wait for its holder fails with `EINTR` once `interrupt` is cancelled.
+    async fn lock(&self, file: &OpenFile, change: LockChange, user: u32, interrupt: &Shutdown) -> Result<()> {
+        let LockChange { ino, lock, wait, .. } = change;
         self.wait_for_releases(ino).await;
         let mut pause = POLL_MIN;
         while let Err(error) = self.vfs.try_lock(&file.handle, lock, user).await {
-            let Some(signal) = signal.as_ref().filter(|_| error.0 == Errno::AGAIN) else { return Err(error) };
-            while self.vfs.conflicting_lock(&file.handle, lock).await?.is_some() {
-                signal.unless_cancelled(Clock::real().sleep(pause)).await.ok_or(Errno::INTR)?;
-                pause = (pause * 2).min(POLL_MAX);
+            if error.0 != Errno::AGAIN {
+                return Err(error);
+            }
+            if wait {
+                while self.vfs.conflicting_lock(&file.handle, lock).await?.is_some() {
+                    interrupt.unless_cancelled(Clock::real().sleep(pause)).await.ok_or(Errno::INTR)?;
+                    pause = (pause * 2).min(POLL_MAX);
+                }
+            } else if self.vfs.live_conflict(&file.handle, lock, interrupt).await?.is_some() {
+                return Err(error);
+            }
+            // The caller may have left already, and would then never release the lock.
+            if interrupt.is_cancelled() {
+                return Err(Errno::INTR.into());
             }
         }
         match self.stat(ino).await {

@@ -420,7 +420,9 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyLock,
     ) {
         let lock = convert::lock(owner, start, end, lock_type);
-        serve!(self.opener(request, fh), reply, |fs| fs.conflicting_lock(ino, fh, lock).await, |conflict| {
+        let call = self.opener(request, fh);
+        let interrupt = call.interrupt.clone();
+        serve!(call, reply, |fs| fs.conflicting_lock(ino, fh, lock, &interrupt).await, |conflict| {
             let (start, end, lock_type) = conflict.map_or((0, 0, convert::F_UNLCK), convert::lock_reply);
             // The holder may be on another machine, so there is no process id to report.
             reply.locked(start, end, lock_type, 0);

@@ -162,4 +162,6 @@ pub enum LeaseOperation {
         /// Its IP address, as a node saw it.
         address: String,
     },
+    /// Like [`Self::FlushSessions`], but also for sessions without leases. The answer shows that the client is alive.
+    ProbeSessions(Vec<SessionId>),
 }

@@ -22,7 +22,8 @@ impl Session {
     /// POSIX releases a process's byte-range locks when it closes any descriptor of the file. A gateway implements that
     /// by unlocking [`types::LockRange::ALL`].
     ///
-    /// While it holds locks, the session must execute a change at least every [`types::LOCK_LEASE`].
+    /// While it holds locks, the session must execute a change at least every [`types::LOCK_LEASE`]. It must also answer the
+    /// flush requests of [`Session::poll_recalls`], because mounts wait for that before they report its locks to programs.
     ///
     /// # Errors
     /// `Conflict` if there are too many locks or, with the code `locked`, if another lock conflicts; see
@@ -31,15 +32,29 @@ impl Session {
         self.execute_one("lock the file", Change::Lock { lin, lock }).await.map(drop)
     }
 
-    /// Returns a lock that conflicts with `wanted`, if any (`F_GETLK`).
+    /// Returns a lock that conflicts with `wanted`, if any. Its holder may have died.
     ///
     /// # Errors
     /// `NotFound` if the file does not exist.
     pub async fn conflicting_lock(&self, lin: Lin, wanted: Lock) -> Result<Option<HeldLock>> {
+        self.test_lock(lin, wanted, false).await
+    }
+
+    /// Like [`Session::conflicting_lock`], but returns the lock only if its holder answers a probe within a few seconds. `None`
+    /// therefore does not mean that the lock is free.
+    ///
+    /// # Errors
+    /// `NotFound` if the file does not exist.
+    pub async fn probe_conflict(&self, lin: Lin, wanted: Lock) -> Result<Option<HeldLock>> {
+        self.test_lock(lin, wanted, true).await
+    }
+
+    async fn test_lock(&self, lin: Lin, wanted: Lock, probe_holder: bool) -> Result<Option<HeldLock>> {
         let action = "test the lock";
-        let request = v1::TestLockRequest { lin: lin.0, session: self.id().0, lock: Some(wanted.into()) };
-        let held = call!(self.client(), action, namespace.test_lock(request)).await?.conflict;
-        checked(action, held.map(HeldLock::try_from).transpose())
+        let request = v1::TestLockRequest { lin: lin.0, session: self.id().0, lock: Some(wanted.into()), probe_holder };
+        let v1::TestLockResponse { conflict, holder_is_alive } =
+            call!(self.client(), action, namespace.test_lock(request)).await?;
+        checked(action, conflict.filter(|_| holder_is_alive || !probe_holder).map(HeldLock::try_from).transpose())
     }
 
     /// Prevents deletion of a snapshot until the session unpins it or ends. Pinning is idempotent.

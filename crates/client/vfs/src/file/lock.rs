@@ -6,9 +6,11 @@
 //! Under an exclusive lease, the only owner that locks a file cannot meet a conflict, so its locks go through the change log.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use runtime::Shutdown;
 use rustix::io::Errno;
-use types::{Change, Lock, LockKind, LockRange};
+use types::{Change, HeldLock, Lock, LockKind, LockRange};
 use wire::ErrorCode;
 
 use super::lock_shares::{Claim, Holder};
@@ -16,11 +18,19 @@ use super::{FileHandle, OpenFile};
 use crate::log::NO_CHANGE;
 use crate::{Program, Requester, Result, Vfs};
 
+/// How long a call waits for a holder that neither answers nor is evicted. An eviction takes less than a minute, but starts again
+/// after an outage or a change of the leader.
+const SILENCE_MAX: Duration = Duration::from_secs(300);
+const PROBE_PAUSE: Duration = Duration::from_millis(10);
+/// How many live holders a handle remembers. Forgetting one only costs another probe.
+const LIVE_HOLDERS_MAX: usize = 256;
+
 impl Vfs {
-    /// Acquires or converts a lock without waiting (`F_SETLK`). Snapshots are immutable, so locks in them always succeed.
+    /// Acquires or converts a lock without waiting. Snapshots are immutable, so locks in them always succeed.
     ///
     /// # Errors
-    /// `EAGAIN` if another owner holds a conflicting lock; `ENOLCK` if the file or the local `user` has too many.
+    /// `EAGAIN` if another owner holds a conflicting lock; `ENOLCK` if the file or the local `user` has too many. Confirm
+    /// `EAGAIN` with [`Self::live_conflict`] before reporting it to a program.
     pub async fn try_lock(&self, handle: &FileHandle, lock: Lock, user: u32) -> Result<()> {
         let Some(file) = &handle.file else { return Ok(()) };
         let _turn = file.locking.lock().await;
@@ -89,11 +99,44 @@ impl Vfs {
         is_known()
     }
 
-    /// Returns a lock that conflicts with `lock`, if any (`F_GETLK`).
+    /// Returns a lock that conflicts with `lock` and whose holder has been alive since the handle was opened, if any (`F_GETLK`).
+    /// Waits until a silent holder answers or is evicted.
+    ///
+    /// Programs take a lock as proof that its holder is running. SQLite, for example, then trusts the index in its `-shm` file, and
+    /// would overwrite committed transactions if that had been left behind by a dead mount.
+    ///
+    /// # Errors
+    /// `EIO` if the cluster is unreachable; `EINTR` if `interrupt` is cancelled during the wait; `ENOLCK` if the holder keeps its
+    /// session for minutes without answering.
+    #[runtime::boxed]
+    pub async fn live_conflict(&self, handle: &FileHandle, lock: Lock, interrupt: &Shutdown) -> Result<Option<Lock>> {
+        let lin = handle.node.lin;
+        let deadline = self.clock.now() + SILENCE_MAX;
+        while let Some(held) = self.conflicting_lock(handle, lock).await? {
+            if held.session == self.sessions.id() || handle.live_holders.lock().contains(&held.session) {
+                return Ok(Some(held.lock));
+            }
+            if self.clock.now() >= deadline {
+                tracing::error!(%lin, %held, "the holder of a lock does not answer; `holdfast fs open --close` ends its session");
+                return Err(Errno::NOLCK.into());
+            }
+            let probe = self.sessions.run(|session| async move { session.probe_conflict(lin, lock).await });
+            if let Some(live) = interrupt.unless_cancelled(probe).await.ok_or(Errno::INTR)?? {
+                let mut holders = handle.live_holders.lock();
+                holders.truncate(LIVE_HOLDERS_MAX - 1);
+                holders.insert(0, live.session);
+                return Ok(Some(live.lock));
+            }
+            self.clock.sleep(PROBE_PAUSE).await;
+        }
+        Ok(None)
+    }
+
+    /// Returns a lock that conflicts with `lock`, if any. Its holder may have died, which does not matter to a caller that waits.
     ///
     /// # Errors
     /// `EIO` if the cluster is unreachable.
-    pub async fn conflicting_lock(&self, handle: &FileHandle, lock: Lock) -> Result<Option<Lock>> {
+    pub async fn conflicting_lock(&self, handle: &FileHandle, lock: Lock) -> Result<Option<HeldLock>> {
         let Some(file) = &handle.file else { return Ok(None) };
         if self.is_uncontended(file, lock).await {
             return Ok(None);
@@ -102,7 +145,7 @@ impl Vfs {
         self.drain_changes_to(lin).await?;
         match self.sessions.run(|session| async move { session.conflicting_lock(lin, lock).await }).await {
             Err(error) if error.0 == Errno::STALE && handle.inline.is_some() => Ok(None),
-            conflict => Ok(conflict?.map(|taken| taken.lock)),
+            conflict => conflict,
         }
     }
 

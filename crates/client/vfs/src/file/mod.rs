@@ -121,6 +121,8 @@ pub struct FileHandle {
     pub(crate) is_creator: bool,
     /// Whether its writes may have waited in the cache of a file server's client.
     is_cached: bool,
+    /// The sessions that have answered a probe since the open; see [`Vfs::live_conflict`].
+    live_holders: Mutex<Vec<SessionId>>,
 }
 
 impl FileHandle {
@@ -139,6 +141,7 @@ impl FileHandle {
             inline: None,
             is_creator: false,
             is_cached: false,
+            live_holders: Mutex::default(),
         }
     }
 

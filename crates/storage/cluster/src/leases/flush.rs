@@ -2,12 +2,14 @@
 //!
 //! A holder that does not answer keeps its leases and its changes. Its request stays outstanding until it answers, or its
 //! leases end for another reason.
+//!
+//! A *probe* is a flush request to the holder of a lock, whose only purpose is to learn whether that client is alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use namespace::{Failure, StoreError, View};
-use types::{LEASE_VALIDITY, LeaseOperation, Lin, Principal, Revision, SessionId};
+use types::{LEASE_VALIDITY, LeaseOperation, Lin, LogPosition, Principal, Revision, SessionId};
 
 use crate::{ReplicatedState, Result};
 
@@ -120,7 +122,26 @@ impl ReplicatedState {
     pub async fn silent_holders(&self, holders: Holders) -> Result<Vec<String>> {
         let read = move |view: View| holders.sessions(&view).map(|sessions| (view.revision(), sessions));
         let (revision, sessions) = self.read(read).await?;
-        self.describe_sessions(Box::pin(self.flush(revision, sessions)).await?).await
+        self.describe_sessions(Box::pin(self.flush(revision, sessions, LeaseOperation::FlushSessions)).await?).await
+    }
+
+    /// Returns whether the holder of a lock has shown, within a few seconds, that it is alive after this call began
+    /// (docs/protocols/access.md#locks-of-dead-mounts). An NFS client cannot be probed, and counts as alive.
+    ///
+    /// # Errors
+    /// Raft failed.
+    #[runtime::boxed]
+    pub async fn probe_holder(&self, holder: SessionId) -> Result<bool> {
+        let read = move |view: View| view.session(holder).map(|session| (view.revision(), session));
+        let (revision, Some(before)) = self.read(read).await? else { return Ok(false) };
+        if before.is_nfs_client() {
+            return Ok(true);
+        }
+        let silent = self.flush(revision, BTreeSet::from([holder]), LeaseOperation::ProbeSessions).await?;
+        let after = self.read_local(move |view: View| view.session(holder)).await?;
+        // The request also disappears when the session ends or its leases are revoked. Only an answer advances its log.
+        let has_advanced = |log: LogPosition| log.epoch == before.log.epoch && log.index > before.log.index;
+        Ok(silent.is_empty() && after.is_some_and(|after| has_advanced(after.log)))
     }
 
     /// Makes the holders of leases read the settings of their export and user again, which they do before they answer
@@ -130,7 +151,7 @@ impl ReplicatedState {
     /// Raft failed.
     pub async fn refresh_holders(&self, updated: Updated) -> Result<()> {
         let Audience { revision, writers, readers } = self.read(move |view| Audience::read(&view, &updated)).await?;
-        let flushed = Box::pin(self.flush(revision, writers));
+        let flushed = Box::pin(self.flush(revision, writers, LeaseOperation::FlushSessions));
         let (silent, ()) =
             futures::future::try_join(flushed, Box::pin(self.recall_sessions(readers, LEASE_VALIDITY))).await?;
         warn_about(&self.describe_sessions(silent).await?);
@@ -177,8 +198,13 @@ impl ReplicatedState {
         if sessions.is_empty() { Ok(Vec::new()) } else { self.read_local(move |view| describe(&view, &sessions)).await }
     }
 
-    /// Returns the sessions that have not answered in time.
-    async fn flush(&self, start: Revision, mut unasked: BTreeSet<SessionId>) -> Result<Vec<SessionId>> {
+    /// Sends flush requests with the operation `ask`. Returns the sessions that have not answered in time.
+    async fn flush(
+        &self,
+        start: Revision,
+        mut unasked: BTreeSet<SessionId>,
+        ask: fn(Vec<SessionId>) -> LeaseOperation,
+    ) -> Result<Vec<SessionId>> {
         let deadline = self.clock.now() + WAIT_MAX;
         // A session has one request at a time, and its answer to an earlier one may lack recent changes. So each session
         // first answers any request from before `start`, and then a new one.
@@ -195,7 +221,7 @@ impl ReplicatedState {
             }
             sessions.retain(|session| unasked.remove(session));
             if !sessions.is_empty() {
-                self.propose_lease_operation(LeaseOperation::FlushSessions(sessions.clone())).await?;
+                self.propose_lease_operation(ask(sessions.clone())).await?;
                 let issued = self.view()?.revision();
                 awaited.extend(sessions.into_iter().map(|session| (session, issued)));
             }

@@ -36,6 +36,10 @@ fn is_cooling_down(until: Timestamp, now: Timestamp) -> bool {
     now < until && until <= now.plus(COOLDOWN)
 }
 
+const fn has_exclusive_leases(session: &SessionRow) -> bool {
+    session.leases.held.exclusive > 0
+}
+
 impl CooldownRow {
     /// Returns whether the row no longer has any effect.
     pub fn is_over(&self, rows: &dyn Rows, now: Timestamp) -> Result<bool> {
@@ -69,7 +73,8 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &LeaseOperation) -> Result<O
     match *operation {
         LeaseOperation::Recall(ref conflict) => tx.recall_leases(conflict)?,
         LeaseOperation::Flush => tx.request_flush()?,
-        LeaseOperation::FlushSessions(ref sessions) => tx.request_flush_of(sessions)?,
+        LeaseOperation::FlushSessions(ref sessions) => tx.request_flush_of(sessions, has_exclusive_leases)?,
+        LeaseOperation::ProbeSessions(ref sessions) => tx.request_flush_of(sessions, |_| true)?,
         LeaseOperation::Allowance(ref operation) => crate::quota::allowance::perform(tx, operation)?,
         LeaseOperation::ShortenCooldowns(ref directories) => tx.shorten_cooldowns(directories)?,
         LeaseOperation::RecallSession(session) => tx.recall_session(session)?,
@@ -284,14 +289,14 @@ impl Transaction<'_> {
     }
 
     fn request_flush(&mut self) -> Result<()> {
-        let mut holders = self.sessions_where(|row| row.leases.held.exclusive > 0)?.into_iter();
+        let mut holders = self.sessions_where(has_exclusive_leases)?.into_iter();
         holders.try_for_each(|session| self.issue_recall(RecallKey { session, directory: None }, false))
     }
 
-    fn request_flush_of(&mut self, sessions: &[SessionId]) -> Result<()> {
+    fn request_flush_of(&mut self, sessions: &[SessionId], wanted: fn(&SessionRow) -> bool) -> Result<()> {
         self.budget.charge(sessions.len());
         for &session in sessions {
-            if self.row::<Sessions>(&session)?.is_some_and(|row| row.leases.held.exclusive > 0) {
+            if self.row::<Sessions>(&session)?.is_some_and(|row| wanted(&row)) {
                 self.issue_recall(RecallKey { session, directory: None }, false)?;
             }
         }

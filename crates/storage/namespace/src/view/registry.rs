@@ -60,6 +60,11 @@ impl SessionState {
         let SessionRow { label, low_water, block_mark, locks, opened, used, is_fenced, owner, address, .. } = row;
         Self { id, label, low_water, block_mark, locks, opened, log, used, has_expired, is_fenced, owner, address }
     }
+
+    /// Returns whether a node keeps the session for an NFS client. No caller of the API is anonymous.
+    pub fn is_nfs_client(&self) -> bool {
+        self.owner == Some(types::Principal::Anonymous)
+    }
 }
 
 /// Cluster records. Always read at the head.

@@ -1,9 +1,9 @@
-//! What a mount does outside its change log when it has lost locks or leases.
+//! What a mount does outside its change log when it has lost locks or leases, and what others learn of its locks.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use runtime::{Clock, Tasks};
+use runtime::{Clock, Shutdown, Tasks};
 use rustix::io::Errno;
 use types::{
     FileKind, FileOwner, LEASE_VALIDITY, LeaseMode, Lin, Lock, LockKind, LockMode, LockRange, Removal, RenameMode,
@@ -226,6 +226,66 @@ fn evicted_mount_reclaims_the_locks_that_nobody_has_taken() {
         Box::pin(hosts.office.admin.close_open_file(request)).await.unwrap();
         Clock::real().sleep(Duration::from_secs(2)).await;
         assert_eq!(hosts.lock_on_desktop(&kept).await, Ok(()), "an admin has broken the lock");
+    });
+}
+
+#[test]
+fn lock_of_a_silent_mount_is_reported_only_once_it_answers() {
+    simulate(async || {
+        let hosts = Box::pin(Hosts::new(LeaseMode::Shared)).await;
+        let Hosts { laptop, desktop, .. } = &hosts;
+        let clock = Clock::real();
+        let never = Shutdown::new();
+        let held = create(laptop, ROOT, "lock", b"").await;
+        Box::pin(laptop.try_lock(&held, FLOCK, ANN)).await.unwrap();
+        let open = async || desktop.open(held.node(), OpenMode::Read).await.unwrap().1;
+        let probes = async || hosts.office.daemons.metric(0, "namespace_lease_recalls_total").await.unwrap();
+
+        let earlier = open().await;
+        let before = probes().await;
+        for _ in 0..3 {
+            assert_eq!(desktop.live_conflict(&earlier, FLOCK, &never).await, Ok(Some(FLOCK)));
+        }
+        clock.sleep(Duration::from_secs(1)).await;
+        assert_eq!(probes().await, before + 1, "one probe serves all calls through a handle");
+
+        hosts.cable.cut();
+        let later = open().await;
+        let killed = Shutdown::new();
+        killed.cancel();
+        assert_eq!(desktop.live_conflict(&later, FLOCK, &killed).await, Err(Errno::INTR.into()));
+        let mut conflict = Box::pin(desktop.live_conflict(&later, FLOCK, &never));
+        assert!(clock.timeout(Duration::from_secs(7), &mut conflict).await.is_err(), "the call waits");
+        hosts.cable.release();
+        assert_eq!(conflict.await, Ok(Some(FLOCK)));
+    });
+}
+
+#[test]
+fn lock_of_a_dead_mount_is_never_reported() {
+    simulate(async || {
+        let mut hosts = Box::pin(Hosts::new(LeaseMode::Shared)).await;
+        let desktop = Arc::clone(&hosts.desktop);
+        let held = create(&hosts.laptop, ROOT, "lock", b"").await;
+        Box::pin(hosts.laptop.try_lock(&held, FLOCK, ANN)).await.unwrap();
+        // This takes a lease on the root.
+        hosts.laptop.lookup(ROOT, &name("lock")).await.unwrap();
+        hosts.cable.cut();
+        let (_, file) = desktop.open(held.node(), OpenMode::Read).await.unwrap();
+        // The revocation of the laptop's lease drops the probe, and the restart fails a request. Neither is an answer.
+        let disturb = async {
+            Clock::real().sleep(Duration::from_secs(2)).await;
+            desktop.create(ROOT, name("other"), new(FileKind::File)).await.unwrap();
+            Clock::real().sleep(Duration::from_secs(2)).await;
+            let daemons = &mut hosts.office.daemons;
+            assert_eq!(daemons.metric(0, "namespace_lease_revocations_total").await, Ok(1));
+            daemons.kill(0).await;
+            daemons.spawn(0);
+        };
+        let never = Shutdown::new();
+        let (conflict, ()) = tokio::join!(desktop.live_conflict(&file, FLOCK, &never), Box::pin(disturb));
+        assert_eq!(conflict, Ok(None));
+        Box::pin(desktop.try_lock(&file, FLOCK, ANN)).await.unwrap();
     });
 }
 

@@ -77,6 +77,7 @@ impl Model {
                     self.leases.recalls.entry((*session, None)).or_insert((self.revision, false));
                 }
             }
+            LeaseOperation::ProbeSessions(_) => unreachable!("the histories do not probe sessions"),
             LeaseOperation::ShortenCooldowns(_) => unreachable!("the histories do not shorten cooldowns"),
             LeaseOperation::RecallSession(session) => {
                 for (directory, _) in self.leases.held.keys().filter(|(_, holder)| *holder == session) {
