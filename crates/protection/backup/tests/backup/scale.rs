@@ -198,6 +198,14 @@ async fn measure<T>(name: &str, work: impl Future<Output = T>) -> T {
 }
 
 /// Measures the figures of docs/sizing.md. A prune holds the lock for one mark and the new tables.
+///
+/// `HOLDFAST_EXTENTS` sets the size of the repository. Twenty million extents take 12 GiB of temporary files.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a measurement"]
+async fn prune_of_millions_of_extents() {
+    Box::pin(measure_prune(testkit::number("HOLDFAST_EXTENTS", 1_000_000))).await;
+}
+
 async fn measure_prune(extents: u64) {
     let synthetic = Box::pin(Synthetic::new(extents / 64, 64)).await;
     let repository = synthetic.cluster.repository().await;
@@ -213,16 +221,4 @@ async fn measure_prune(extents: u64) {
     println!("{:?}", recording.take());
     assert_eq!(tables.report.objects_live, extents / 64 + 1);
     synthetic.cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "a measurement"]
-async fn prune_of_one_million_extents() {
-    Box::pin(measure_prune(1_000_000)).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "a measurement that takes 12 GiB of temporary files"]
-async fn prune_of_twenty_million_extents() {
-    Box::pin(measure_prune(20_000_000)).await;
 }
