@@ -1,5 +1,7 @@
 //! Empties the recycle bins, which the SMB servers fill (docs/protocols/access.md#homes-and-recycle-bins).
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -4,6 +4,8 @@
 //! A verification usually covers an older backup than the newest, and only the newest still has its snapshot. A file of the
 //! newest backup was in the older one too if its content, its paths and the definition of the set have not changed since.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is backed up")]
+
 use std::collections::BTreeMap;
 
 use namespace::View;

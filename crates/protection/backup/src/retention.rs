@@ -1,5 +1,7 @@
 //! Which backups are kept, and why.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -83,7 +85,16 @@ impl From<Decision> for wire::v1::RetentionDecision {
 impl Reason {
     /// Returns whether even an administrator may not delete the backup.
     pub(super) const fn forbids_deletion(&self) -> bool {
-        matches!(self, Self::Held | Self::Minimum | Self::LastGood | Self::Base)
+        match self {
+            Self::Held | Self::Minimum | Self::LastGood | Self::Base => true,
+            Self::Journal
+            | Self::Rule(_)
+            | Self::NoRules
+            | Self::NoPolicy
+            | Self::Paused
+            | Self::IncompleteRestore
+            | Self::ClusterHold => false,
+        }
     }
 }
 

@@ -22,6 +22,8 @@
 //! Each step reads a bounded number of bytes and records, charged to the write queue's budget. Compaction may use half
 //! of the free space reserve.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
+
 use types::BlockId;
 
 use crate::format::record::{RecordHeader, RecordKind};

@@ -1,5 +1,7 @@
 //! Accepting writes into a file's buffer. [`super::write_back`] commits them.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is committed")]
+
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -236,7 +238,9 @@ impl Vfs {
     pub fn write<'a>(&'a self, handle: &'a FileHandle, mode: WriteMode, data: &'a [u8]) -> BoxFuture<'a, Result<()>> {
         match mode {
             WriteMode::At(offset) if handle.is_cached => Box::pin(self.place_pages(handle, offset, data)),
-            _ => Box::pin(async move { self.write_unless(handle, mode, data, || false).await.map(drop) }),
+            WriteMode::At(_) | WriteMode::Append | WriteMode::AppendPart => {
+                Box::pin(async move { self.write_unless(handle, mode, data, || false).await.map(drop) })
+            }
         }
     }
 

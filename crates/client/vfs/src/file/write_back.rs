@@ -4,6 +4,8 @@
 //! store their blocks concurrently, and each is published atomically and in order, so a crash or a snapshot always sees a prefix
 //! of the file's writes. Under an exclusive lease, the log [publishes](super::leased) them.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is committed")]
+
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -9,6 +9,8 @@
 //! If a change is rejected or the leases are revoked, the rest of the log is [replayed](replay). What the cluster will not
 //! apply is rescued, and the mount stops unless a user's block is the cause; see [`crate::fail_stop`].
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is committed")]
+
 #[cfg(debug_assertions)]
 mod gate;
 pub mod queue;

@@ -78,7 +78,7 @@ impl Record {
                 Some(Link { parent: *parent, name: name.clone() })
             }
             Body::Change(Change::Rename(it)) => Some(Link { parent: it.to_parent, name: it.to_name.clone() }),
-            _ => None,
+            Body::Change(_) | Body::Write(_) => None,
         }
     }
 
@@ -86,7 +86,7 @@ impl Record {
         match &self.body {
             Body::Change(Change::Remove { parent, name, .. }) => Some(Link { parent: *parent, name: name.clone() }),
             Body::Change(Change::Rename(it)) => Some(Link { parent: it.from_parent, name: it.from_name.clone() }),
-            _ => None,
+            Body::Change(_) | Body::Write(_) => None,
         }
     }
 
@@ -308,7 +308,7 @@ impl Queue {
                 Body::Write(update) if is_stored || next.bytes() > STORED_BYTES => {
                     STORED_BYTES + update.ranges.len() * STORED_RANGE_BYTES
                 }
-                _ => next.bytes(),
+                Body::Change(_) | Body::Write(_) => next.bytes(),
             };
             batch.push_back(next);
         }

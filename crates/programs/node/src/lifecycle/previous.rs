@@ -1,6 +1,8 @@
 //! Opens the volumes that `--reuse-volumes` has set aside, and holds what a recovery leaves on them
 //! (docs/protocols/storage-cluster.md#returning-volumes).
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,5 +1,7 @@
 //! Uploads the difference between two snapshots, with the planner, differ and packer of backup jobs.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is backed up")]
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 

@@ -4,6 +4,8 @@
 //! and the [`unit_builder`] groups them into units. Large files are split by range, and each unit prefers the node that
 //! stores its blocks. Units wait in a [`spool`] until a worker pulls them.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is backed up")]
+
 mod membership;
 mod pieces;
 mod planner;

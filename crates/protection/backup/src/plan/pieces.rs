@@ -22,7 +22,9 @@ pub fn inode_record(file: &namespace::File, xattrs: Vec<(Bytes, Bytes)>) -> repo
     let target = match &file.content {
         StoredContent::Target(target) => target.clone(),
         StoredContent::Device(device) => device.to_string().into(),
-        _ => Bytes::new(),
+        StoredContent::Entries | StoredContent::Inline(_) | StoredContent::Extents | StoredContent::Nothing => {
+            Bytes::new()
+        }
     };
     repo::InodeRecord { kind, mode, uid, gid, nlink, size, atime, mtime, ctime, target, xattrs }
 }

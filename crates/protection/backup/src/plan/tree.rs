@@ -22,7 +22,9 @@ fn resolve_root(view: &View, path: &str) -> Result<RootRecord> {
         match kind {
             FileKind::Directory => {}
             FileKind::Symlink => return Err(missing(format!("{at} is a symbolic link"))),
-            _ => return Err(missing(format!("{at} is not a directory"))),
+            FileKind::File | FileKind::Pipe | FileKind::Socket | FileKind::CharDevice | FileKind::BlockDevice => {
+                return Err(missing(format!("{at} is not a directory")));
+            }
         }
         let name = Name::new(component.to_vec()).map_err(|error| missing(error.to_string()))?;
         at = format!("{at}/{name}");

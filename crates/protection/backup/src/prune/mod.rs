@@ -5,6 +5,8 @@
 //! commit. After an interruption, the supervisor completes a commit that was already prepared, and releases the lock. A prune's job
 //! then runs again, with the objects that it has repacked.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
+
 mod full_site;
 mod job;
 mod prepare;

@@ -68,7 +68,9 @@ impl Pruner<'_> {
         let session = Box::pin(ClaimedSite::open(self.maintainer, site)).await?;
         let session = match self.purpose {
             Purpose::Healing => session.with_scratch("heal"),
-            _ => session.with_scratch("repack").stopping_at_hold(&[Operation::Put]),
+            Purpose::ManualPrune | Purpose::AutomaticPrune | Purpose::Deletion(_) => {
+                session.with_scratch("repack").stopping_at_hold(&[Operation::Put])
+            }
         };
         match Box::pin(self.mark_and_repack(&session, options)).await {
             Err(error) if error.is_site_full() => Ok(None),
@@ -112,7 +114,9 @@ impl Pruner<'_> {
         let unused_only = PruneReport { repacked: Amount::default(), bytes_uploaded: 0, ..*planned };
         prepared.needs_rewrite = match purpose {
             Purpose::Healing => has_repacked || prune.unused().values().any(|object| damaged.contains(object)),
-            _ => has_repacked || !is_optional || is_worthwhile(&unused_only, &maintainer.options),
+            Purpose::ManualPrune | Purpose::AutomaticPrune | Purpose::Deletion(_) => {
+                has_repacked || !is_optional || is_worthwhile(&unused_only, &maintainer.options)
+            }
         };
         Ok(prepared)
     }

@@ -5,6 +5,8 @@
 //! before the commit that deletes, so that no crash or cancellation hides a deletion. It outlives the site, and no request
 //! changes it, so only time and undeleting end an alert.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -1,5 +1,7 @@
 //! Which items a set of retention rules keeps.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
+
 use std::collections::BTreeSet;
 
 use jiff::tz::TimeZone;

@@ -2,6 +2,8 @@
 //!
 //! Each phase reads the head before it changes it, so the same difference can be applied again after any interruption.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

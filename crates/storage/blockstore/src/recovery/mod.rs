@@ -12,6 +12,8 @@
 //! does an older copy of the whole volume. So every volume that is not new is marked as needing reconciliation with the
 //! replicated state.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
+
 pub(crate) mod lost;
 
 use std::ops::Range;

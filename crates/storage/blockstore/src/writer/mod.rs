@@ -3,6 +3,8 @@
 //! It group-commits: queued puts are appended as one batch under a single sync, while the next batch accumulates.
 //! Callers are acknowledged after the sync and the index update.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
+
 mod log;
 mod relocate;
 

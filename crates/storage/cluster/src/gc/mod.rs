@@ -4,6 +4,8 @@
 //! it does not list at all. Both wait out a quarantine first, except for the blocks of failed writes (`new_blocks`).
 //! Neither deletes what a [hold](control::hold) covers. `revert` sets one if the metadata is older than the volumes.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
+
 mod freed;
 mod hold_meter;
 mod new_blocks;

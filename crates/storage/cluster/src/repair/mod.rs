@@ -11,6 +11,8 @@
 //! - `lost` gives up the blocks that cannot be repaired;
 //! - `activity` measures its rate.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
+
 mod activity;
 mod damage;
 mod losses;

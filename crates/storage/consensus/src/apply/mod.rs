@@ -3,6 +3,8 @@
 //! Each write batch includes the applied log position, so a snapshot or a crash always sees a state between two
 //! batches. A batch holds at most 64 entries or about 8 MiB.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is committed")]
+
 #[cfg(test)]
 #[path = "../../tests/internal/conformance.rs"]
 pub(crate) mod conformance;

@@ -4,6 +4,8 @@
 //! failed or the request timed out, the current leader proposes it. Each change is conditional on the membership it was
 //! planned from.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is committed")]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -78,10 +78,12 @@ impl ForwardSender {
             response = sent => response,
             _ = self.leader.wait_for(|known| *known != Some(leader)) => return Err(Rejection::OutcomeUnknown),
         };
-        match leader_response(response, Rejection::OutcomeUnknown)? {
-            Response::ProposedAll(replies) if replies.len() == count => Ok(replies),
-            _ => Err(Rejection::OutcomeUnknown),
+        if let Response::ProposedAll(replies) = leader_response(response, Rejection::OutcomeUnknown)?
+            && replies.len() == count
+        {
+            return Ok(replies);
         }
+        Err(Rejection::OutcomeUnknown)
     }
 }
 

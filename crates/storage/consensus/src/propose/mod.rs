@@ -7,6 +7,8 @@
 //! those requests again, ahead of all later requests except quick ones; their callers see only the delay. Rejecting
 //! them instead would penalize unrelated clients, and sessions would cache the rejection.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is committed")]
+
 mod batcher;
 mod forward;
 

@@ -92,7 +92,6 @@ fn perform_change_as(tx: &mut Transaction<'_>, subject: Option<&Subject>, change
     Ok(outcome)
 }
 
-#[deny(clippy::wildcard_enum_match_arm)]
 fn perform_change(tx: &mut Transaction<'_>, change: &Change, mut enforcement: Enforcement) -> Result<Outcome, Failure> {
     if import::modifies_files(change) {
         import::check_writable(tx)?;

@@ -13,6 +13,8 @@
 //! Rejections are part of the state (cached results, audit log), so they hold numeric codes rather than messages: two
 //! releases that word an error differently must still produce identical rows.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is committed")]
+
 mod dispatch;
 mod store;
 
@@ -97,10 +99,10 @@ enum Origin<'a> {
 
 impl<'a> Origin<'a> {
     fn of(request: &'a Request) -> Option<Self> {
-        match &request.operation {
-            Operation::Import(import) => Some(Self::Import(&import.lock)),
-            _ => request.key.map(|key| Self::Session(key.session)),
+        if let Operation::Import(import) = &request.operation {
+            return Some(Self::Import(&import.lock));
         }
+        request.key.map(|key| Self::Session(key.session))
     }
 }
 
@@ -137,9 +139,10 @@ const fn needs_recall(result: &OperationResult) -> bool {
 }
 
 fn apply_request(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
-    tx.begin(match &request.operation {
-        Operation::Logged(logged) => Some(logged.session),
-        _ => request.key.map(|key| key.session),
+    tx.begin(if let Operation::Logged(logged) = &request.operation {
+        Some(logged.session)
+    } else {
+        request.key.map(|key| key.session)
     });
     let Some(key) = request.key else { return execute(tx, request) };
     if let Some(answer) = atomically(tx, |tx| tx.admit(key))?.transpose() {
@@ -193,10 +196,8 @@ fn apply_admin(tx: &mut Transaction<'_>, request: &Request, event: AuditEvent) -
         }
         Ok(outcome)
     })?;
-    let observed = match &request.operation {
-        Operation::Observed { occurrences, .. } => Some(&**occurrences),
-        _ => None,
-    };
+    let observed =
+        if let Operation::Observed { occurrences, .. } = &request.operation { Some(&**occurrences) } else { None };
     tx.record_event(author, event, observed, &result)?;
     tx.commit();
     Ok(result)

@@ -310,10 +310,9 @@ pub struct PendingCheck {
 /// Returns the last consistency check among the `first` requests of an entry.
 fn requested_check(entry: &Entry, first: usize) -> Option<&ConsistencyCheck> {
     let requests = entry.batch.iter().flat_map(|batch| batch.requests.iter().take(first).rev());
-    requests.map(|request| &request.operation).find_map(|operation| match operation {
-        Operation::CheckConsistency(check) => Some(check),
-        _ => None,
-    })
+    requests
+        .map(|request| &request.operation)
+        .find_map(|operation| if let Operation::CheckConsistency(check) = operation { Some(check) } else { None })
 }
 
 #[cfg(test)]

@@ -133,10 +133,8 @@ fn start(tx: &mut Transaction<'_>, id: ScheduleId, at: Timestamp, run: &Schedule
         &ScheduledRun::Backup { coordinator } => {
             let start =
                 JobOperation::Start { policy: PolicyId(id.0), coordinator, shrinkage: Shrinkage::Reject, full: false };
-            match job::perform(tx, &start)? {
-                Outcome::Job(job) => snapshot::mark_scheduled(tx, job.snapshot),
-                _ => Ok(()),
-            }
+            let Outcome::Job(job) = job::perform(tx, &start)? else { return Ok(()) };
+            snapshot::mark_scheduled(tx, job.snapshot)
         }
         ScheduledRun::Snapshot { name, expired } => {
             rotate_snapshots(tx, id, name, expired)?;

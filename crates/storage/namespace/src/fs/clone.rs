@@ -105,7 +105,7 @@ fn copy_inline(tx: &mut Transaction<'_>, clone: &CloneRange, target: &mut Inode,
         _ if clone.to_offset > 0 => None,
         Body::Inline(old) => Some(overlaid(old, &bytes, end)),
         _ if covers_target => Some(bytes),
-        _ => None,
+        Body::Extents(_) | Body::Directory | Body::Target(_) | Body::Nothing | Body::Device(_) => None,
     };
     let Some(bytes) = bytes else { return Err(not_cloneable(clone, CloneFault::NoBlocks)) };
     tx.drop_body(target.lin, &target.row.body)?;

@@ -39,10 +39,13 @@ pub fn perform(tx: &mut Transaction<'_>, import: &Import) -> Result<Outcome, Fai
     let is_standby = lock.starts_with(ImportLock::STANDBY_PREFIX);
     let may_recreate = is_standby || lock.starts_with(ImportLock::REPETITION_PREFIX);
     match step {
-        ImportStep::Standby(step) => match standby::perform(tx, step)? {
-            Outcome::Done => Ok(()),
-            outcome => return Ok(outcome),
-        },
+        ImportStep::Standby(step) => {
+            let outcome = standby::perform(tx, step)?;
+            if !matches!(outcome, Outcome::Done) {
+                return Ok(outcome);
+            }
+            Ok(())
+        }
         ImportStep::Create { lin, inode, ctime, anchor } if may_recreate => {
             standby::check_reusable(tx, *lin)?;
             create(tx, *lin, inode, *ctime, anchor, false)?;
@@ -119,7 +122,7 @@ fn create(
     if let Some(existing) = version::<Inodes>(tx, ReadPoint::Head, &lin)? {
         return match anchor {
             Anchor::Handle(session) if existing.row.nlink == 0 => open_handle(tx, lin, *session),
-            _ => Ok(()),
+            Anchor::Handle(_) | Anchor::Entry(..) => Ok(()),
         };
     }
     if lin.0 >= tx.revision().0 {

@@ -7,6 +7,8 @@
 //! There is no background compaction. The writing client flushes tails and merges small extents with a [`rewrite`], so
 //! the cost falls on the writer and the leader never has to read or encode file data.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is committed")]
+
 pub mod access;
 pub mod clear;
 pub mod clone;

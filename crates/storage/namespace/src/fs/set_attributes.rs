@@ -64,7 +64,13 @@ pub fn resize(tx: &mut Transaction<'_>, inode: &mut Inode, size: u64) -> Result<
     match inode.row.kind {
         FileKind::File => check_length(size)?,
         FileKind::Directory => return Err(OperationError::IsDirectory { lin }.into()),
-        kind => return Err(OperationError::WrongKind { lin, kind }.into()),
+        kind @ (FileKind::Symlink
+        | FileKind::Pipe
+        | FileKind::Socket
+        | FileKind::CharDevice
+        | FileKind::BlockDevice) => {
+            return Err(OperationError::WrongKind { lin, kind }.into());
+        }
     };
     match &inode.row.body {
         Body::Inline(bytes) => inode.row.body = inline_body(tx, &bytes.slice(..inline_index(bytes, size)))?,
@@ -75,7 +81,7 @@ pub fn resize(tx: &mut Transaction<'_>, inode: &mut Inode, size: u64) -> Result<
         Body::Extents(since) if size < inode.row.size => {
             tx.truncate_at(ContentKey { lin, since: *since }, size)?;
         }
-        _ => {}
+        Body::Extents(_) | Body::Directory | Body::Target(_) | Body::Nothing | Body::Device(_) => {}
     }
     inode.row.size = size;
     Ok(())

@@ -110,7 +110,7 @@ fn patched_inline(inode: &InodeRow, pieces: &[Tail], end: u64) -> Option<Bytes> 
     let mut inline = match &inode.body {
         Body::Inline(before) => before.to_vec(),
         Body::Extents(_) if inode.size == 0 => Vec::new(),
-        _ => return None,
+        Body::Extents(_) | Body::Directory | Body::Target(_) | Body::Nothing | Body::Device(_) => return None,
     };
     inline.resize(inline.len().max(end), 0);
     for Tail { offset, bytes } in pieces {
@@ -188,7 +188,9 @@ fn inline_with(inode: &Inode, bytes: &Bytes) -> Option<Bytes> {
     let before = match &inode.row.body {
         Body::Inline(before) if before.len() as u64 == inode.row.size => &before[..],
         Body::Extents(_) if inode.row.size == 0 => &[],
-        _ => return None,
+        Body::Inline(_) | Body::Extents(_) | Body::Directory | Body::Target(_) | Body::Nothing | Body::Device(_) => {
+            return None;
+        }
     };
     (before.len() + bytes.len() <= INLINE_LENGTH_MAX).then(|| [before, bytes].concat().into())
 }

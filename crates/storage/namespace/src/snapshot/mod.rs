@@ -5,6 +5,8 @@
 //! snapshot marks it as deleting; its deadlist is then processed in bounded steps
 //! (docs/protocols/storage-data.md#deadlists).
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
+
 mod change_index;
 mod final_permissions;
 pub mod pins;

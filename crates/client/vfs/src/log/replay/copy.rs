@@ -178,7 +178,33 @@ pub fn into_append(write: Change) -> Change {
             extents.iter_mut().for_each(|new| new.extent.offset -= start);
             Change::Append(Append { lin, content: Content::Extents(extents), mtime })
         }
-        other => other,
+        Change::Create(_)
+        | Change::Link { .. }
+        | Change::Remove { .. }
+        | Change::Rename(_)
+        | Change::SetAttributes { .. }
+        | Change::SetXattr { .. }
+        | Change::RemoveXattr { .. }
+        | Change::Write { .. }
+        | Change::CreateSnapshot { .. }
+        | Change::DeleteSnapshot { .. }
+        | Change::DropStep { .. }
+        | Change::AcknowledgeFreed { .. }
+        | Change::ClearRange { .. }
+        | Change::Clone(_)
+        | Change::OpenHandle { .. }
+        | Change::CloseHandle { .. }
+        | Change::Append(_)
+        | Change::Rewrite(_)
+        | Change::Lock { .. }
+        | Change::Unlock { .. }
+        | Change::PinSnapshot { .. }
+        | Change::UnpinSnapshot { .. }
+        | Change::WriteInline { .. }
+        | Change::ReserveLins { .. }
+        | Change::AcquireLeases { .. }
+        | Change::ReleaseLeases { .. }
+        | Change::MarkRead { .. } => write,
     }
 }
 

@@ -71,7 +71,7 @@ impl Replay {
     pub(super) async fn restrict(&self, lin: Lin) -> Result<(), ClientError> {
         let wanted = self.steps.iter().rev().find_map(|step| match &step.record.body {
             Body::Change(Change::SetAttributes { lin: changed, changes }) if *changed == lin => changes.mode,
-            _ => None,
+            Body::Change(_) | Body::Write(_) => None,
         });
         let Some(wanted) = wanted.filter(|_| self.vfs.can_rescue()) else { return Ok(()) };
         let inode = unless_refused(self.vfs.client.describe(lin, Parts::default(), None).await)?;

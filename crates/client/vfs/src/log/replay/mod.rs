@@ -213,7 +213,17 @@ impl Replay {
             _ if matches!(error.code(), ErrorCode::NoSession | ErrorCode::LogFenced) => return None,
             ErrorKind::Unavailable => self.vfs.report_progress(Some(Errno::IO.into())),
             ErrorKind::NoSpace if now < *self.full_since.get_or_insert(now) + FULL_WAIT => {}
-            _ => return concerns_first.then_some(error),
+            ErrorKind::InvalidRequest
+            | ErrorKind::NotFound
+            | ErrorKind::AlreadyExists
+            | ErrorKind::Conflict
+            | ErrorKind::Denied
+            | ErrorKind::NotLeader
+            | ErrorKind::NoSpace
+            | ErrorKind::Corrupt
+            | ErrorKind::Unsupported
+            | ErrorKind::Internal
+            | ErrorKind::OverQuota => return concerns_first.then_some(error),
         }
         tracing::warn!(%error, "cannot replay changes; retrying");
         self.vfs.clock.sleep(RETRY_DELAY).await;
@@ -238,7 +248,7 @@ impl Replay {
                     Requester::scope_of(requester, Box::pin(self.restrict(record.lin()))).await?;
                     self.settle(action);
                 }
-                _ => self.settle(action),
+                Action::Skip | Action::Contest | Action::Rescue => self.settle(action),
             }
         }
     }
@@ -336,13 +346,14 @@ impl Replay {
             self.plan.blocked.insert(record.user());
             self.plan.held_back.insert(record.user());
         }
-        let action = match Kind::of(&record) {
+        let kind = Kind::of(&record);
+        let action = match kind {
             // The file has ended with the session, and nobody else could open it.
             Kind::Reclaim if error.kind() == ErrorKind::NotFound && self.vfs.has_committed_unlink(record.lin()) => {
                 return drop(self.steps.pop_front());
             }
             Kind::Lease | Kind::Handle | Kind::Probe | Kind::Reclaim => Action::Skip,
-            kind if !is_refused && !self.plan.is_late(&record) => {
+            _ if !is_refused && !self.plan.is_late(&record) => {
                 // A temporary file that has just been written needs no copy.
                 if kind == Kind::Rename && is_taken && self.plan.created.contains(&record.lin()) {
                     self.plan.saved.insert(record.lin());
@@ -359,7 +370,14 @@ impl Replay {
             }
             Kind::Lock => Action::Skip,
             Kind::Remove | Kind::Rename | Kind::Times if !is_refused => Action::Skip,
-            _ => Action::Rescue,
+            Kind::Create
+            | Kind::Link
+            | Kind::Remove
+            | Kind::Rename
+            | Kind::Write
+            | Kind::Truncate
+            | Kind::Times
+            | Kind::Permissions => Action::Rescue,
         };
         if is_refused && !matches!(Kind::of(&record), Kind::Handle | Kind::Probe) {
             self.hold_back(&record);
@@ -382,7 +400,7 @@ impl Replay {
                 self.steps.push_front(step);
             }
             Action::Rescue => self.rescue(step.record),
-            _ => self.skip(&step.record),
+            Action::Send | Action::Copy | Action::Skip => self.skip(&step.record),
         }
         // Nothing that is cached may show the change as it was made.
         self.vfs.discard_cached_data();
@@ -438,7 +456,9 @@ impl Replay {
             Kind::Remove => self.report(record, " (not removed)"),
             Kind::Rename => self.report(record, " (not renamed)"),
             Kind::Link => self.report(record, " (not linked)"),
-            _ => self.report(record, " (not changed)"),
+            Kind::Create | Kind::Write | Kind::Truncate | Kind::Times | Kind::Permissions => {
+                self.report(record, " (not changed)")
+            }
         }
         self.plan.note_skipped(record);
         self.note_late(record);
@@ -462,7 +482,17 @@ impl Replay {
             }
             Kind::Rename => self.report(&first, " (not renamed)"),
             Kind::Truncate => new.source = None,
-            _ => {}
+            Kind::Create
+            | Kind::Link
+            | Kind::Remove
+            | Kind::Write
+            | Kind::Times
+            | Kind::Permissions
+            | Kind::Probe
+            | Kind::Lock
+            | Kind::Reclaim
+            | Kind::Handle
+            | Kind::Lease => {}
         }
         if self.plan.saves_privately {
             make_private(&mut new.create.inode);
@@ -562,7 +592,7 @@ impl Replay {
         while let Some(action) = self.steps.front().map(|step| self.plan.action(&step.record)) {
             match action {
                 Action::Send => handles.extend(self.steps.pop_front()),
-                _ => self.settle(action),
+                Action::Contest | Action::Copy | Action::Skip | Action::Rescue => self.settle(action),
             }
         }
         self.steps = handles;

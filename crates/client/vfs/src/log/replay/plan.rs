@@ -50,7 +50,22 @@ impl Kind {
             Change::Lock { .. } => Self::Lock,
             Change::OpenHandle { .. } | Change::CloseHandle { .. } | Change::Unlock { .. } => Self::Handle,
             Change::ReserveLins { .. } | Change::AcquireLeases { .. } | Change::ReleaseLeases { .. } => Self::Lease,
-            _ => Self::Permissions,
+            Change::SetAttributes { .. } | Change::SetXattr { .. } | Change::RemoveXattr { .. } => Self::Permissions,
+            // A mount logs none of these. Its writes are a `Body::Write`.
+            Change::Write { .. }
+            | Change::CreateSnapshot { .. }
+            | Change::DeleteSnapshot { .. }
+            | Change::DropStep { .. }
+            | Change::AcknowledgeFreed { .. }
+            | Change::ClearRange { .. }
+            | Change::Clone(_)
+            | Change::Append(_)
+            | Change::Rewrite(_)
+            | Change::PinSnapshot { .. }
+            | Change::UnpinSnapshot { .. }
+            | Change::WriteInline { .. }
+            | Change::Patch { .. }
+            | Change::MarkRead { .. } => Self::Permissions,
         }
     }
 }

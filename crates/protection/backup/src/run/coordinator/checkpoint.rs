@@ -1,6 +1,8 @@
 //! What only a long job does: it writes checkpoints (docs/protocols/protection-repository.md#checkpoints), and moves to
 //! fresh snapshots (docs/protocols/protection-backups.md#fresh-snapshots).
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is committed")]
+
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 

@@ -5,6 +5,8 @@
 //! them back, and confirms in Raft. The backup exists once the commit object does. A prepared commit is never abandoned
 //! or rebuilt, because it may already be at the site: every successor repeats the same upload.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is committed")]
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 

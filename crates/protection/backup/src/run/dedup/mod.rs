@@ -10,6 +10,8 @@
 //!
 //! Deduplication is only an optimization: after any failure other than an outage, the data is uploaded again.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is backed up")]
+
 mod cache;
 
 use std::collections::{BTreeMap, BTreeSet};

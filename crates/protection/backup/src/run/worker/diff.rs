@@ -3,6 +3,8 @@
 //! An inode that left the set counts as deleted, and one that entered it as new. A deleted inode needs no extent
 //! tombstones. One that lives on outside the set does: it may return, and its old extents must not return with it.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is backed up")]
+
 use std::collections::HashSet;
 
 use control::optional;
@@ -190,7 +192,12 @@ fn member(set: &mut Membership, item: Item) -> Result<Option<Member>, Failure> {
         FileKind::Directory if set.contains_all_entries(lin)? => attributes.nlink,
         // Counting the included entries would cost a scan of the directory for every change in it.
         FileKind::Directory => InodeRecord::UNCOUNTED,
-        _ => u32::try_from(links.len()).unwrap_or(u32::MAX),
+        FileKind::File
+        | FileKind::Symlink
+        | FileKind::Pipe
+        | FileKind::Socket
+        | FileKind::CharDevice
+        | FileKind::BlockDevice => u32::try_from(links.len()).unwrap_or(u32::MAX),
     };
     let xattrs = if item.has_metadata() && attributes.xattrs > 0 { set.view().xattrs(lin)? } else { Vec::new() };
     let record = InodeRecord { nlink, ..inode_record(&file, xattrs) };

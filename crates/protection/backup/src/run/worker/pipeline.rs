@@ -1,5 +1,7 @@
 //! Packs one unit in three concurrent stages, joined by short queues: diff, deduplicate and read blocks, seal.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is backed up")]
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -81,7 +83,7 @@ impl Worker {
         let Some(deduplicator) = &self.deduplicator else { return Ok(vec![None; batch.len()]) };
         let pieces = batch.iter().map(|difference| match difference {
             Difference::Piece { piece, .. } => Some(piece.clone()),
-            _ => None,
+            Difference::Inode { .. } | Difference::Entry { .. } | Difference::PieceRemoved { .. } => None,
         });
         let mut pieces: Vec<_> = pieces.collect();
         if self.is_full {
@@ -172,7 +174,9 @@ pub(crate) fn find(differ: &mut Differ, unit: &Unit, sender: &Sender<Batch>) -> 
                 Difference::Inode { record: Some(record), .. } => {
                     record.xattrs.iter().map(|(name, value)| (name.len() + value.len()) as u64).sum()
                 }
-                _ => 0,
+                Difference::Inode { record: None, .. } | Difference::Entry { .. } | Difference::PieceRemoved { .. } => {
+                    0
+                }
             };
             batch.push(difference);
             if batch.len() < BATCH_DIFFERENCES && bytes < BATCH_BYTES {

@@ -10,6 +10,8 @@
 //! [`Replacement`]s that it has. A crash before step 4 leaves only unreferenced objects, which the next prune uses or deletes.
 //! Sorts spill to disk; memory grows only by about 150 bytes per object.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
+
 mod commits;
 mod mark;
 mod repack;
@@ -166,7 +168,9 @@ impl<'a> Prune<'a> {
         let runs = manifest.runs.iter().filter(|run| match run.table {
             Table::Blocks => false,
             Table::Objects => true,
-            _ => manifest.backups.iter().any(|backup| run.is_needed_by(backup.set, backup.epoch)),
+            Table::Inodes | Table::Entries | Table::Extents => {
+                manifest.backups.iter().any(|backup| run.is_needed_by(backup.set, backup.epoch))
+            }
         });
         let runs = RunSet::new(&context.shared(), runs.copied().collect());
         let timeline = Timeline::new(manifest.backups.iter(), &manifest.voids);

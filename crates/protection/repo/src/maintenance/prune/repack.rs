@@ -322,7 +322,9 @@ fn verify(block: LocalBlock, &Location { plain_length, codec, .. }: &Location) -
     let digest = block::digest(&plain);
     (plain.len() == plain_length as usize).then(|| match block {
         LocalBlock::Stored(bytes) if codec == MemberCodec::Frames => Verified { bytes, codec, digest, plain_length },
-        _ => Verified { bytes: plain, codec: MemberCodec::Plain, digest, plain_length },
+        LocalBlock::Stored(_) | LocalBlock::Inline(_) => {
+            Verified { bytes: plain, codec: MemberCodec::Plain, digest, plain_length }
+        }
     })
 }
 

@@ -196,7 +196,14 @@ impl Repository<Opened> {
             _ if kept.contains(&name) => false,
             Name::Object(other) => Some(other) > pruned && garbage.contains(&name) && !other.is_journal(),
             Name::Run { writer: other, .. } | Name::Manifest(other) => is_own(other),
-            _ => false,
+            Name::Bootstrap
+            | Name::Keys { .. }
+            | Name::Owner { .. }
+            | Name::Commit { .. }
+            | Name::State(_)
+            | Name::Journal(_)
+            | Name::Checkpoint(_)
+            | Name::Footer(_) => false,
         };
         let site = &self.shared.site;
         let visit =
