@@ -16,7 +16,7 @@ pub struct Author {
     pub node: NodeId,
     /// The request ID, which appears in node logs and is the same across retries.
     pub request_id: Option<String>,
-    /// The user and host of a change that modifies or opens files. Needs format level 2.
+    /// The user and host of a change that modifies or opens files.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub origin: Option<Origin>,
 }

@@ -1,4 +1,4 @@
-//! The file audit: who created, changed, renamed, deleted, read or was denied which file. It needs format level 2.
+//! The file audit: who created, changed, renamed, deleted, read or was denied which file.
 
 use std::net::IpAddr;
 

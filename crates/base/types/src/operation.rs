@@ -171,10 +171,10 @@ pub enum Operation {
         /// The records to write, without an audit event.
         update: crate::RecordUpdate,
     },
-    /// An operation on the file audit. Needs format level 2. Returns [`Outcome::Done`].
+    /// An operation on the file audit. Returns [`Outcome::Done`].
     FileAudit(Box<crate::FileAuditOperation>),
     /// A file system mutation that is rejected with `RangeChanged` unless its conditions hold. Quotas do not limit it.
-    /// Needs format level 2.
+    ///
     Guarded(Box<crate::Guarded>),
 }
 

@@ -2,22 +2,21 @@
 
 use types::{Node, PgId, PgVersion, PlacementGroup, Pool, Replica, ReplicaState};
 
-/// Places each group on consecutive nodes of a ring, advancing one node per group to balance the load. Each trip around
-/// the ring uses the nodes' next volumes. If `is_declustered`, each group does so instead, and the nodes shift against each other.
-/// A stream then uses all volumes in turn, and a rebuild has many sources.
+/// Places each group on consecutive nodes of a ring, advancing one node per group to balance the load. Each group uses the
+/// nodes' next volumes, and the nodes shift against each other. A stream then uses all volumes in turn, and a rebuild has many
+/// sources.
 ///
 /// # Panics
 /// If `members` is empty or a member has no volume.
-pub fn spread(pool: &Pool, groups: u32, members: &[Node], is_declustered: bool) -> Vec<PlacementGroup> {
+pub fn spread(pool: &Pool, groups: u32, members: &[Node]) -> Vec<PlacementGroup> {
     let mut counts = vec![0_usize; members.len()];
     let group = |number: u32| {
         let start = number as usize;
         let replica = |index: usize| {
             let position = (start + index) % members.len();
             let (node, count) = members.get(position).zip(counts.get_mut(position))?;
-            let shifted = *count + position * (*count / node.volumes.len());
+            let turn = *count + position * (*count / node.volumes.len());
             *count += 1;
-            let turn = if is_declustered { shifted } else { start / members.len() };
             let volume = *node.volumes.get(turn % node.volumes.len())?;
             Some(Replica { node: node.id, volume, state: ReplicaState::Active, shard: 0 })
         };
@@ -44,21 +43,18 @@ mod tests {
     }
 
     #[test]
-    fn only_a_declustered_volume_shares_groups_with_many_others() {
+    fn volume_shares_groups_with_many_others() {
         let members = [node(1, 8), node(2, 8), node(3, 8)];
-        let partners = [false, true].map(|is_declustered| {
-            let mut groups = spread(&Pool::new(PoolId(1), 3), 64, &members, is_declustered);
-            groups.retain(|group| group.replicas.iter().any(|replica| replica.volume == members[0].volumes[0]));
-            let volumes = groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.volume);
-            volumes.collect::<BTreeSet<_>>().len() - 1
-        });
-        assert_eq!(partners, [2, 12]);
+        let mut groups = spread(&Pool::new(PoolId(1), 3), 64, &members);
+        groups.retain(|group| group.replicas.iter().any(|replica| replica.volume == members[0].volumes[0]));
+        let volumes = groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.volume);
+        assert_eq!(volumes.collect::<BTreeSet<_>>().len() - 1, 12);
     }
 
     #[test]
     fn spread_uses_distinct_nodes_and_balances_volumes() {
         let members = [node(1, 2), node(4, 2), node(9, 2), node(12, 2), node(20, 2)];
-        let groups = spread(&Pool::new(PoolId(1), 3), 60, &members, true);
+        let groups = spread(&Pool::new(PoolId(1), 3), 60, &members);
         let mut replicas: BTreeMap<(NodeId, VolumeId), usize> = BTreeMap::new();
         for group in &groups {
             let nodes: BTreeSet<_> = group.replicas.iter().map(|replica| replica.node).collect();

@@ -40,7 +40,7 @@ pub struct Import {
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub overwrite: bool,
     /// The blocks of the step's extents that are coded from the start, each with its shards, which have another ID of the
-    /// same session. Needs format level 2.
+    /// same session.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub coded: Vec<(crate::BlockId, crate::NewReplicas)>,
 }
@@ -106,7 +106,7 @@ pub enum ImportStep {
         /// When that backup was taken.
         taken: Timestamp,
     },
-    /// Changes what a standby has imported before. Needs format level 2.
+    /// Changes what a standby has imported before.
     Standby(crate::StandbyStep),
 }
 

@@ -9,8 +9,7 @@ use crate::{
     ImportLock, Lin, LocalGroup, LocalUser, Name, Record, RecordUpdate, Revision, SnapshotId, Timestamp,
 };
 
-/// The role of a cluster that is not a primary. The record exists only together with [`ImportLock::RECOVERY`], and needs
-/// format level 2.
+/// The role of a cluster that is not a primary. The record exists only together with [`ImportLock::RECOVERY`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterRole {
     /// It follows a repository.
@@ -31,7 +30,7 @@ pub enum ClusterRole {
         /// The cluster that owns that site's repository.
         owner: ClusterId,
     },
-    /// It is a standby that accepts changes, and will discard them. Needs format level 3.
+    /// It is a standby that accepts changes, and will discard them.
     Testing {
         /// The revision at which the test began. Older snapshots cannot be deleted.
         since: Revision,
@@ -151,6 +150,6 @@ pub enum StandbyStep {
         /// Its length in bytes.
         length: u32,
     },
-    /// Like [`Self::Write`], with one block extent of another file. The range need not be aligned. It needs format level 3.
+    /// Like [`Self::Write`], with one block extent of another file. The range need not be aligned.
     CloneExtent(CloneRange),
 }

@@ -17,7 +17,7 @@ pub enum BlockLocation {
     },
     /// Only in a repository: the block is *tiered*.
     Cloud(CloudCopy),
-    /// Nowhere: an administrator has accepted its loss, and reads fail. Needs format level 2.
+    /// Nowhere: an administrator has accepted its loss, and reads fail.
     Lost,
 }
 
@@ -78,9 +78,9 @@ pub enum NewLocation {
     },
     /// Shards that every counted member of a coded group has stored (docs/protocols/storage-data.md#erasure-coding).
     Shards(NewReplicas),
-    /// No copy: the block is given up (docs/protocols/storage-data.md#lost-blocks). Needs format level 2.
+    /// No copy: the block is given up (docs/protocols/storage-data.md#lost-blocks).
     Lost,
-    /// Replicas of a block that was given up, and the digest in its extents. Needs format level 3.
+    /// Replicas of a block that was given up, and the digest in its extents.
     Healed(NewReplicas, Digest),
 }
 

@@ -44,7 +44,7 @@ pub enum ReplicaOperation {
         /// The number of blocks to scan, at most 10,000.
         blocks_max: u32,
     },
-    /// Advances the pass that copies digests from the extents into the rows of older blocks. Needs format level 3. Returns
+    /// Advances the pass that copies digests from the extents into the rows of older blocks. Only older logs have it. Returns
     /// [`crate::Outcome::Remaining`] with 0 once the pass is complete, and with 1 before.
     CopyDigests {
         /// The number of extents to read, at most 10,000.

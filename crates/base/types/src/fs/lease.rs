@@ -80,7 +80,7 @@ pub struct LoggedChange {
     pub subject: Option<Subject>,
     /// The change.
     pub change: Change,
-    /// Set if the change is replayed after its leases have ended. Needs format level 2.
+    /// Set if the change is replayed after its leases have ended.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub precondition: Option<Precondition>,
 }
@@ -95,7 +95,7 @@ pub struct Precondition {
     /// Whether the change is rejected with `RangeChanged` if anyone else has changed its file since the leases ended.
     pub is_unchanged: bool,
     /// Whether it is also rejected if anyone else has since used one of its names (`EntryExists`), or has moved a directory above
-    /// it, or been granted its lock (`RangeChanged`). Needs format level 3.
+    /// it, or been granted its lock (`RangeChanged`).
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_uncontested: bool,
 }
@@ -107,7 +107,7 @@ pub struct ResumedLog {
     pub epoch: u64,
     /// How many changes the ended epoch has applied. `None` if the cluster does not know, and then nothing can be replayed.
     pub applied: Option<u64>,
-    /// Whether [`Precondition::is_uncontested`] can be checked, because the leases have ended at format level 3 or above.
+    /// Whether [`Precondition::is_uncontested`] can be checked. It cannot after an administrator has taken the locks.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub detects_contests: bool,
 }
@@ -139,9 +139,9 @@ pub enum LeaseOperation {
     EndCooldowns(Vec<Lin>),
     /// Like [`Self::Flush`], for these sessions only.
     FlushSessions(Vec<SessionId>),
-    /// Changes allowances. Needs format level 2.
+    /// Changes allowances.
     Allowance(Box<crate::AllowanceOperation>),
-    /// Like [`Self::Reset`], and prepares the replay of the changes that the epoch has not applied. Needs format level 2.
+    /// Like [`Self::Reset`], and prepares the replay of the changes that the epoch has not applied.
     /// Returns [`crate::Outcome::ResumedLog`].
     Resume {
         /// The session that replays them. It takes over the reserved LINs.
@@ -151,11 +151,11 @@ pub enum LeaseOperation {
         /// The epoch to end.
         epoch: u64,
     },
-    /// Lets these directories get leases again after half a second, exclusive ones only once a minute. Needs format level 2.
+    /// Lets these directories get leases again after half a second, exclusive ones only once a minute.
     ShortenCooldowns(Vec<Lin>),
-    /// Recalls all leases of a session, without a cooldown. Needs format level 2.
+    /// Recalls all leases of a session, without a cooldown.
     RecallSession(SessionId),
-    /// Records where a session asks for leases from. Needs format level 2.
+    /// Records where a session asks for leases from.
     SetAddress {
         /// The session.
         session: SessionId,

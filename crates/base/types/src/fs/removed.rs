@@ -6,7 +6,7 @@ use crate::{Limits, PlacementRule, Record};
 
 /// The quota and placement rule that a directory had when it was removed, so that a restore can bring them back.
 ///
-/// The record's name is the directory's LIN in decimal. Needs format level 2.
+/// The record's name is the directory's LIN in decimal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedDirectory {
     /// Its last absolute path.

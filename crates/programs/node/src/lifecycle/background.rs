@@ -13,8 +13,7 @@ use cluster::gc::{FreedCollector, HoldMeter, OnceChecked, OrphanCollector};
 use cluster::health::HealthMonitor;
 use cluster::leases::{DelayLimiter, RecallWatcher, Revoker};
 use cluster::maintenance::{
-    BaseReleaser, Compactor, ConsistencyChecker, DigestCopier, Housekeeper, MetadataRestarter, MetadataScrubber,
-    Reopener, Scrubber,
+    BaseReleaser, Compactor, ConsistencyChecker, Housekeeper, MetadataRestarter, MetadataScrubber, Reopener, Scrubber,
 };
 use cluster::membership::{DiskMonitor, FailureDetector, MembershipController, SessionCloser, VolumeMonitor};
 use cluster::net::{DistancePublisher, Heartbeat};
@@ -109,7 +108,6 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     runner.spawn("lease revoker", Revoker::new(state.clone()));
     runner.spawn("lease delay limiter", DelayLimiter::new(state.clone()));
     runner.spawn("housekeeping", Housekeeper { state: state.clone() });
-    runner.spawn("block digests", DigestCopier { state: state.clone(), space: member.files.metadata_space.clone() });
     let samples = Arc::clone(&member.reporter.samples);
     runner.spawn("consistency", ConsistencyChecker::new(state.clone(), peers.clone(), survey.clone(), samples));
     runner.spawn("metadata space", member.files.metadata_space.clone());

@@ -16,7 +16,7 @@ pub use background::priority_of;
 pub use mover::BlockMover;
 pub(crate) use mover::MoveTarget;
 pub use previous::{PreviousBlocks, ReusedBlock};
-pub use read::{BlockReader, CloudSource, search_digests, to_message};
+pub use read::{BlockReader, CloudSource, given_up_digest, to_message};
 pub(crate) use read::{SearchScope, not_found};
 pub(crate) use shards::invalid_block;
 pub use uploads::{Uploads, VerifiedBlock, verify_blocks};

@@ -11,7 +11,6 @@ use blockstore::volumes::Requester;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
 use namespace::View;
-use types::encoding::Feature;
 use types::{
     BlockId, BlockLocation, Digest, ErasureScheme, ErrorKind, NewLocation, NewReplicas, Operation, Outcome, PgId,
     Relocation, ReplicaState, SessionId, VolumeId, WritePriority,
@@ -253,12 +252,11 @@ impl BlockMover {
             let blocks = batch.iter().zip(&ids).map(|(old, id)| StoredBlock { id: *id, ..old.block.clone() }).collect();
             Box::pin(self.writer.store(Put { group, blocks }, priority)).await?
         };
-        let stores_digests = self.state.read_local(|view| view.has_feature(Feature::BlockDigests)).await?;
         let relocation = |(Loaded { from, block, length, .. }, id)| {
             let new = NewReplicas { id, length, pg, pg_version, acknowledged };
             let to = match scheme {
                 Some(_) => NewLocation::Shards(new),
-                None if stores_digests && from == BlockLocation::Lost => NewLocation::Healed(new, block.digest),
+                None if from == BlockLocation::Lost => NewLocation::Healed(new, block.digest),
                 None => NewLocation::Replicas(new),
             };
             Relocation { block: block.id, from, to }

@@ -477,10 +477,10 @@ async fn first_found(
     None
 }
 
-/// Runs [`View::search_digests`] on a blocking thread. Dropping the future cancels the search.
-pub async fn search_digests(view: View, blocks: Vec<BlockId>) -> Result<()> {
+/// Runs [`View::given_up_digest`] on a blocking thread. Dropping the future cancels the search.
+pub async fn given_up_digest(view: View, block: BlockId) -> Result<Option<Digest>> {
     let (caller, _waiting) = oneshot::channel::<()>();
-    Ok(runtime::blocking(move || view.search_digests(blocks, || caller.is_closed())).await?)
+    Ok(runtime::blocking(move || view.given_up_digest(block, || caller.is_closed())).await?)
 }
 
 /// Converts a locally read block to its protocol message.

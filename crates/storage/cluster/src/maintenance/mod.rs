@@ -4,7 +4,6 @@
 mod base_release;
 mod compact;
 mod consistency;
-mod digests;
 mod housekeeping;
 mod metadata_scrub;
 mod metadata_space;
@@ -17,7 +16,6 @@ mod space_meter;
 pub use base_release::BaseReleaser;
 pub use compact::Compactor;
 pub use consistency::{ConsistencyChecker, StateSamples};
-pub use digests::DigestCopier;
 pub use housekeeping::Housekeeper;
 pub use metadata_scrub::{MetadataRestarter, MetadataScrub, MetadataScrubber};
 pub use metadata_space::MetadataSpace;

@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use types::encoding::Feature;
 use types::{
     ACQUIRED_LEASES_MAX, Append, Attributes, Change, CloneRange, Create, FileKind, LeaseMode, Lin, Name,
     OperationError, Permissions, Rename, Revision, Rewrite, Subject, Timestamp,
@@ -12,16 +11,15 @@ use types::{
 use super::{Guard, Need, Protected};
 use crate::error::{Failure, unless_rejected};
 use crate::schema::keys::EntryKey;
-use crate::storage::{Read as _, ReadPoint, Transaction, tree};
+use crate::storage::{ReadPoint, Transaction, tree};
 
 /// Checks a change, and returns it with the owner, mode and times that the subject is entitled to set.
 pub fn authorize_change(tx: &mut Transaction<'_>, subject: &Subject, change: &Change) -> Result<Change, Failure> {
     let mut change = change.clone();
     let cost = Cell::new(0);
     let now = tx.client_time.unwrap_or(tx.leader_clock);
-    let has_former_rules = !subject.credentials.is_root() && !tx.has_feature(Feature::AccessLists)?;
     let reader = Guard::new(&*tx, ReadPoint::Head, subject, &cost)?;
-    let guard = Guard { session: tx.caller, has_former_rules, is_change: true, ..reader };
+    let guard = Guard { session: tx.caller, is_change: true, ..reader };
     let mut result = guard.change(&mut change, now);
     // A lease holder has reported a logged change as successful, perhaps just before it learned of a narrower list.
     let is_logged = tx.client_time.is_some();
@@ -70,8 +68,7 @@ impl Guard<'_> {
             Change::Rewrite(Rewrite { lin, .. }) => self.rewrite(*lin),
             Change::Clone(CloneRange { from, snapshot, to, mtime, .. }) => {
                 let point = snapshot.map_or(ReadPoint::Head, |id| ReadPoint::At(Revision(id.0)));
-                let source = Guard::new(self.rows, point, self.subject, self.cost)?;
-                Guard { has_former_rules: self.has_former_rules, ..source }.authorize(*from, Need::Read)?;
+                Guard::new(self.rows, point, self.subject, self.cost)?.authorize(*from, Need::Read)?;
                 self.write(*to, mtime, now)
             }
             Change::OpenHandle { lin } | Change::Lock { lin, .. } => self.authorize(*lin, Need::Open).map(drop),

@@ -74,9 +74,6 @@ pub struct Guard<'a> {
     /// The session that makes a change.
     session: Option<SessionId>,
     lists: Arc<AccessLists>,
-    /// Whether a change is checked as below format level 3: the owner of an inode needs no permission on its path, and only a
-    /// snapshot's own permissions govern it.
-    has_former_rules: bool,
     /// Whether a change is checked, and not a read.
     is_change: bool,
 }
@@ -99,17 +96,7 @@ impl<'a> Guard<'a> {
             }
         }
         let lists = access_lists(rows)?;
-        Ok(Self {
-            rows,
-            point,
-            is_current,
-            subject,
-            cost,
-            session: None,
-            lists,
-            has_former_rules: false,
-            is_change: false,
-        })
+        Ok(Self { rows, point, is_current, subject, cost, session: None, lists, is_change: false })
     }
 
     /// Checks the path to an inode and the permission on it.
@@ -129,7 +116,7 @@ impl<'a> Guard<'a> {
     /// Checks what overrides an inode's own permissions: the access lists and, in a snapshot, today's permissions.
     fn check_limits(&self, file: &Attributes, need: Need) -> Result<(), Failure> {
         self.check_lists(file, need)?;
-        if self.is_current || self.has_former_rules { Ok(()) } else { self.check_today(file.lin, need) }
+        if self.is_current { Ok(()) } else { self.check_today(file.lin, need) }
     }
 
     /// Returns the most that an inode's mode bits and ACL can grant to the subject.
@@ -199,13 +186,13 @@ impl<'a> Guard<'a> {
     fn check_path(&self, file: &Attributes, need: Need) -> Result<(), Failure> {
         let lin = file.lin;
         let Subject { root, credentials, .. } = self.subject;
-        let may_skip = self.has_former_rules || (!self.is_change && matches!(need, Need::Attributes | Need::Open));
+        let may_skip = !self.is_change && matches!(need, Need::Attributes | Need::Open);
         // In a snapshot, a directory may be below a private one that it has left since, and hold files that were never shared.
         let skips_ancestors = self.subject.skips_ancestors && may_skip && self.is_current;
         let scope = self.alias_scope();
         let is_owner = credentials.owns(file);
         let is_searchable = |lin| {
-            if skips_ancestors || credentials.is_root() || (is_owner && self.has_former_rules) {
+            if skips_ancestors || credentials.is_root() {
                 return Ok(true);
             }
             let directory = self.inode_in(&scope, lin)?;

@@ -13,7 +13,7 @@ use crate::quota::enforcement::Enforcement;
 use crate::schema::rows::LastConsistencyCheck;
 use crate::schema::validate::check_label;
 use crate::session::leases;
-use crate::storage::{Read as _, Transaction};
+use crate::storage::Transaction;
 use crate::topology::{backfill, pools, registry};
 use crate::{quota, record, snapshot};
 
@@ -136,7 +136,7 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change, mut enforcement: En
         Change::ReleaseLeases { recalls } => tx.release_leases(recalls).map(|()| Outcome::Done),
     }?;
     tx.check_pools(change)?;
-    if creates_recycle_bin(tx, change)? {
+    if creates_recycle_bin(change) {
         enforcement = Enforcement::Skip;
     }
     if enforcement == Enforcement::Enforced && import::modifies_files(change) {
@@ -148,12 +148,10 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change, mut enforcement: En
 }
 
 /// Returns whether a change creates a directory of a recycle bin, without which a user who is over quota could not delete.
-fn creates_recycle_bin(tx: &Transaction<'_>, change: &Change) -> Result<bool, Failure> {
-    let Change::Create(Create { inode, .. }) = change else { return Ok(false) };
+fn creates_recycle_bin(change: &Change) -> bool {
+    let Change::Create(Create { inode, .. }) = change else { return false };
     let is_marked = inode.xattrs.iter().any(|(name, _)| &name[..] == types::Export::RECYCLE_MARK);
-    Ok(is_marked
-        && inode.kind == types::FileKind::Directory
-        && tx.has_feature(types::encoding::Feature::ShareOptions)?)
+    is_marked && inode.kind == types::FileKind::Directory
 }
 
 /// Ends a session and deletes the unlinked files that only it had open.

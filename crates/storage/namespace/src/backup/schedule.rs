@@ -88,9 +88,7 @@ pub fn job_ended(tx: &mut Transaction<'_>, job: &Job) -> Result<(), Failure> {
     let copies = jobs.iter().filter(|job| matches!(job.phase, JobPhase::Succeeded(_))).count();
     let is_superseded = destinations.all.iter().any(|to| to.target.last_snapshot() > Some(job.snapshot));
     // The next job continues where one that was interrupted in mid-upload has stopped.
-    let was_advancing = job.totals.bytes_plain > 0
-        && job.totals.units_done < job.totals.units
-        && tx.has_feature(types::encoding::Feature::LongBackups)?;
+    let was_advancing = job.totals.bytes_plain > 0 && job.totals.units_done < job.totals.units;
     modify(tx, destinations.policy.id.into(), |state, now| {
         if copies >= destinations.policy.spec.required_copies() {
             if jobs.iter().any(Job::is_partial) {

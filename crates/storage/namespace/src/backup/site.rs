@@ -1,6 +1,5 @@
 //! Backup sites.
 
-use types::encoding::Feature;
 use types::{OperationError, Outcome, RecordKind, Revision, Site, SiteId, SiteSettings, SiteState, UseKind};
 
 use crate::error::{Failure, in_use, no_record, record_exists, record_modified};
@@ -43,7 +42,7 @@ pub fn update(
     }
     current.state.modified = tx.revision();
     let old = &current.settings;
-    if (old.endpoint != settings.endpoint || old.account != settings.account) && tx.has_feature(Feature::SiteMoves)? {
+    if old.endpoint != settings.endpoint || old.account != settings.account {
         current.state.kit_outdated = current.state.kit_exported;
     }
     if settings.reroutes(old) {

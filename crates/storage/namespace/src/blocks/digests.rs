@@ -1,10 +1,10 @@
-//! Copies digests from the extents into the rows of the blocks that predate format level 3
-//! (docs/protocols/storage-data.md#block-integrity).
+//! Applies the pass with which release 0.4.0 copied digests from the extents into the rows of older blocks
+//! (docs/protocols/storage-data.md#block-integrity). Nothing proposes its steps any more, but the log that 0.4.0 has left may
+//! end with some.
 //!
 //! One pass reads the extents of the head and then those of the history, in bounded steps. It misses no block: trimming moves
 //! an extent forward, a snapshot moves it to the history, and a clone, which may land behind the cursor, copies the digest itself.
 
-use types::encoding::Feature;
 use types::{BlockId, BlockLocation, Outcome};
 
 use super::location::location_of;
@@ -29,7 +29,7 @@ pub fn completed_row(rows: &dyn Rows, extent: &BlockExtentRow) -> Result<Option<
 impl Transaction<'_> {
     /// Advances the pass by up to `extents_max` extents.
     pub fn copy_digests(&mut self, extents_max: u32) -> Result<Outcome> {
-        let mut left = if self.has_feature(Feature::BlockDigests)? { extents_max.min(EXTENTS_MAX) as usize } else { 0 };
+        let mut left = extents_max.min(EXTENTS_MAX) as usize;
         while left > 0 {
             self.progress.digest_pass = match self.progress.digest_pass.clone() {
                 DigestPass::NotStarted => DigestPass::Head(Vec::new()),

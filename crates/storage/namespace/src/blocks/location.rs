@@ -6,7 +6,6 @@
 //! and garbage collection, a move is therefore the death of one block and the publication of another. IDs are never
 //! reused, so no pending deletion can hit the new replicas.
 
-use types::encoding::Feature;
 use types::{
     BlockId, BlockLocation, CloudCopy, Digest, FreedReplica, NewLocation, NewReplicas, OperationError, Outcome,
     Relocation, TieredUsage,
@@ -89,7 +88,7 @@ impl Transaction<'_> {
         &mut self,
         block: BlockId,
         shards: &NewReplicas,
-        digest: Option<Digest>,
+        digest: Digest,
         session: &mut SessionRow,
     ) -> Result<(), Failure> {
         let id = shards.id;
@@ -100,7 +99,7 @@ impl Transaction<'_> {
         for offset in 0..BlockId::CODED_STRIDE - 1 {
             session.claim(BlockId { sequence: id.sequence + offset, ..id })?;
         }
-        self.add_replicas(shards, Form::Shards, digest)?;
+        self.add_replicas(shards, Form::Shards, Some(digest))?;
         self.put::<Locations>(&block, &BlockLocation::Replicas { pg: shards.pg, id });
         Ok(())
     }
@@ -117,13 +116,13 @@ impl Transaction<'_> {
         }
     }
 
-    /// Returns the digest for the new row of a block that leaves `from`. If there is none, the pass will supply it.
+    /// Returns the digest for the new row of a block that leaves `from`.
     fn inherit_digest(&mut self, from: &BlockLocation) -> Result<Option<Digest>> {
         Ok(match from {
             BlockLocation::Replicas { id, .. } => self.row::<Blocks>(id)?.and_then(|row| row.digest),
-            BlockLocation::Cloud(copy) => self.has_feature(Feature::BlockDigests)?.then_some(copy.digest),
+            BlockLocation::Cloud(copy) => Some(copy.digest),
             BlockLocation::Lost => {
-                // The move was proposed below level 3, so only the extents have the digest.
+                // Only a log from release 0.4.0 has such a move. A block that was given up returns as `NewLocation::Healed`.
                 self.progress.digest_pass = DigestPass::NotStarted;
                 None
             }
@@ -147,8 +146,7 @@ impl Transaction<'_> {
         self.add_block(new.id, BlockRow { pg: new.pg, digest }, share)?;
         // Nothing leads from a block to its files.
         self.convert_if_wanted(None, &group, new.length)?;
-        self.queue_missing_replicas(new, &group)?;
-        Ok(())
+        Ok(self.queue_missing_replicas(new, &group)?)
     }
 
     fn count_tiered(&mut self, copy: &CloudCopy, blocks: i64) -> Result<()> {

@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::encoding::Feature;
 use types::{
     BLOCK_LENGTH_MAX, Extent, ExtentFault, NewExtent, NewReplicas, OperationError, PlacementGroup, Quantity,
     RecordKind, SessionId,
@@ -36,7 +35,6 @@ impl Transaction<'_> {
         let mut sessions: BTreeMap<SessionId, SessionRow> = BTreeMap::new();
         let mut before = None::<&Extent>;
         let mut imported = BTreeMap::new();
-        let has_digests = !extents.is_empty() && self.has_feature(Feature::BlockDigests)?;
         for NewExtent { extent, .. } in extents {
             let mut earlier = before.replace(extent).filter(|before| before.block == extent.block);
             if self.imported.contains_key(&extent.block) {
@@ -51,11 +49,13 @@ impl Transaction<'_> {
                 None => self.live_session(id)?.ok_or(OperationError::StaleBlock { block: extent.block })?,
             };
             session.claim(extent.block)?;
-            let digest = has_digests.then_some(extent.digest);
+            let digest = extent.digest;
             match self.imported.get(&extent.block).cloned() {
                 Some(Imported::Tiered(copy)) => self.add_tiered(extent.block, &copy)?,
                 Some(Imported::Coded(shards)) => self.add_coded(extent.block, &shards, digest, &mut session)?,
-                None => self.add_block(extent.block, BlockRow { pg: extent.pg, digest }, extent.block_length)?,
+                None => {
+                    self.add_block(extent.block, BlockRow { pg: extent.pg, digest: Some(digest) }, extent.block_length)?
+                }
             }
             sessions.insert(id, session);
         }
@@ -85,11 +85,11 @@ impl Transaction<'_> {
         Ok(pg)
     }
 
-    /// Queues repair for the replicas that did not acknowledge the block, and returns whether there are any.
-    pub fn queue_missing_replicas(&mut self, new: &NewReplicas, pg: &PlacementGroup) -> Result<bool> {
+    /// Queues repair for the replicas that did not acknowledge the block.
+    pub fn queue_missing_replicas(&mut self, new: &NewReplicas, pg: &PlacementGroup) -> Result<()> {
         let missing = pg.replicas.iter().enumerate().filter(|&(index, _)| !new.acknowledged.contains(index));
         let nodes: BTreeSet<_> = missing.map(|(_, replica)| replica.node).collect();
-        if nodes.is_empty() { Ok(false) } else { self.set_missing(pg, new.id, &nodes).map(|()| true) }
+        if nodes.is_empty() { Ok(()) } else { self.set_missing(pg, new.id, &nodes) }
     }
 }
 

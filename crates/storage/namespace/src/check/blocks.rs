@@ -14,7 +14,7 @@ use crate::blocks::mappings::{Use, first_use, uses};
 use crate::error::Result;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, MappingKey};
-use crate::schema::rows::{BlockExtentRow, BlockRow, DigestPass, SearchRow, SearchTable};
+use crate::schema::rows::{BlockExtentRow, BlockRow, SearchRow, SearchTable};
 use crate::schema::tables::{Blocks, Extents, Locations, Pgs, References, Searches, Sites, Tiered, Versioned as _};
 use crate::storage::Read as _;
 
@@ -32,9 +32,7 @@ impl Checker<'_> {
             if let Some(BlockLocation::Replicas { id, .. }) = moved {
                 live = rows.row::<Blocks>(&id)?;
             }
-            let may_lack_digest = self.progress.digest_pass != DigestPass::Complete;
-            let agrees =
-                live.is_none_or(|live| live.digest.map_or(may_lack_digest, |digest| digest == found.row.digest));
+            let agrees = live.is_none_or(|live| live.digest == Some(found.row.digest));
             self.expect(agrees, found.family, &found.key, "the block's row does not have this digest");
             self.expect(in_use, found.family, &found.key, "block is not registered as live in this placement group");
             self.block_metadata(&found)?;

@@ -2,10 +2,9 @@
 //!
 //! An event is written in the same entry as its change, so neither exists without the other. It first joins its stream's
 //! open block. The 256th event seals the block, which is then [packed](block) into one row and gets a [summary].
-//! Each entry ends by storing what it has added to the open blocks, and by pruning to the size limit: the oldest blocks
-//! or, from format level 3, the largest [shares].
+//! Each entry ends by storing what it has added to the open blocks, and by pruning the largest [shares] to the size limit.
 //!
-//! The audit starts with the first request that has an origin, which needs format level 2. Until then nothing here writes a row.
+//! The audit starts with the first request that has an origin. Until then nothing here writes a row.
 
 pub mod block;
 mod describe;
@@ -14,7 +13,6 @@ mod removed;
 pub mod shares;
 pub mod summary;
 
-use types::encoding::Feature;
 use types::{Actor, Author, Change, Create, FileAuditOperation, FileEvent, Operation, Outcome, Request, Revision};
 
 use self::block::Sealed;
@@ -31,8 +29,6 @@ const BYTES_MIN: u64 = 1 << 20;
 const ACCESSES_DIVISOR: u64 = 8;
 /// The events in one row of an open block. Stale rows are not deleted, and this bounds their size.
 const EVENTS_PER_PART_MAX: usize = 16;
-/// Blocks pruned per stream and entry. Even the smallest ones offset the most that an entry can add.
-const PRUNED_PER_ENTRY_MAX: usize = 4096;
 
 /// Returns the state of the audit. If it is off or has not started, every change so far counts as missing.
 pub fn current(progress: &ProgressRow) -> FileAuditRow {
@@ -135,8 +131,7 @@ impl Transaction<'_> {
     fn seal_events(&mut self, stream: Stream, events: Vec<FileEvent>) -> Result<()> {
         let last = self.revision();
         self.budget.charge(events.len());
-        let exports =
-            if self.has_feature(Feature::FileAuditShares)? { shares::exports_of(&*self, &events)? } else { Vec::new() };
+        let exports = shares::exports_of(&*self, &events)?;
         let block = Sealed { events, exports };
         self.charge_shares(stream, &block)?;
         let bytes = self.put_events(SummaryKey { stream, last }, &block);
@@ -173,8 +168,8 @@ impl Transaction<'_> {
         if audit.bytes_max > 0 {
             let for_accesses = audit.bytes_max / ACCESSES_DIVISOR;
             let for_changes = audit.bytes_max - for_accesses;
-            self.prune_stream(&mut audit, Stream::Changes, for_changes)?;
-            self.prune_stream(&mut audit, Stream::Accesses, for_accesses)?;
+            self.prune_shares(&mut audit, Stream::Changes, for_changes)?;
+            self.prune_shares(&mut audit, Stream::Accesses, for_accesses)?;
         }
         self.progress.file_audit = Some(audit);
         Ok(())
@@ -188,20 +183,6 @@ impl Transaction<'_> {
             block::count_open(counts, part);
         }
         self.event_cache.open.insert(stream, events);
-    }
-
-    fn prune_stream(&mut self, audit: &mut FileAuditRow, stream: Stream, bytes_max: u64) -> Result<()> {
-        if audit.counts(stream).bytes() > bytes_max && self.has_feature(Feature::FileAuditShares)? {
-            return self.prune_shares(audit, stream, bytes_max);
-        }
-        for _ in 0..PRUNED_PER_ENTRY_MAX {
-            if audit.counts(stream).bytes() <= bytes_max {
-                break;
-            }
-            let Some((key, summary)) = self.oldest_events(audit, stream)? else { break };
-            self.prune_oldest_events(audit, key, &summary);
-        }
-        Ok(())
     }
 
     fn oldest_events(&self, audit: &FileAuditRow, stream: Stream) -> Result<Option<(SummaryKey, SummaryRow)>> {

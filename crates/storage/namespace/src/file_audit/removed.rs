@@ -13,7 +13,7 @@ const REMEMBERED_MAX: usize = 1024;
 impl Transaction<'_> {
     /// Records the settings of a directory that is about to be removed, if it has any.
     pub fn remember_directory(&mut self, lin: Lin) -> Result<(), Failure> {
-        // The audit exists only from format level 2.
+        // Only an undo reads the record, and that needs the file audit.
         if self.progress.file_audit.is_none() {
             return Ok(());
         }

@@ -58,7 +58,7 @@ fn user_of(actor: &Actor) -> u64 {
     }))
 }
 
-/// Returns `None` for an event that was sealed below format level 3.
+/// Returns `None` for an event in a block without exports, as clusters sealed them below format level 3.
 fn share_of(stream: Stream, exports: &[Bytes], event: &FileEvent) -> Option<ShareKey> {
     Some(ShareKey { stream, export: hash(innermost(exports, event)?), user: user_of(&event.actor) })
 }

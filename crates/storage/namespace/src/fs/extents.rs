@@ -92,9 +92,7 @@ impl Transaction<'_> {
                     if !self.imported.contains_key(&extent.block) {
                         let pg = self.check_quorum(&new.replicas(), publish::Form::Replicas)?;
                         self.convert_if_wanted(Some(content.lin), &pg, extent.block_length)?;
-                        if self.queue_missing_replicas(&new.replicas(), &pg)? {
-                            self.under_replicated.push((extent.block, extent.digest));
-                        }
+                        self.queue_missing_replicas(&new.replicas(), &pg)?;
                     }
                 }
             }

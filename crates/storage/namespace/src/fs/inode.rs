@@ -1,7 +1,6 @@
 //! Inode and directory entry updates shared by the file system operations.
 
 use bytes::Bytes;
-use types::encoding::Feature;
 use types::{Attributes, FileKind, Lin, Name, OperationError, Timestamp, XATTR_CAPABILITY};
 
 use crate::error::{Failure, Result};
@@ -9,7 +8,6 @@ use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{ContentKey, EntryKey, LinkKey, XattrKey};
 use crate::schema::rows::{Body, EntryRow, InodeRow, Present, xattr_length};
 use crate::schema::tables::{Accesses, Entries, Inodes, Links, Xattrs};
-use crate::session::change_log::DURABLE_LOG_LEVEL;
 use crate::session::handles::is_open;
 use crate::storage::{Inode, Read as _, ReadPoint, Rows as _, Transaction, tree, version};
 
@@ -66,9 +64,7 @@ impl Transaction<'_> {
 
     /// Saves a file whose bytes have moved to other blocks. That recalls no lease, so it is no conflict for a replay either.
     pub fn save_rewritten(&mut self, mut inode: Inode) -> Result<Attributes> {
-        if self.format_level()? >= DURABLE_LOG_LEVEL {
-            inode.row.rewritten_from = inode.row.rewritten_from.or(Some(inode.attributes().revision));
-        }
+        inode.row.rewritten_from = inode.row.rewritten_from.or(Some(inode.attributes().revision));
         if !self.is_untrusted {
             return self.write_inode(inode, ChangeFlags::CONTENT);
         }
@@ -164,9 +160,7 @@ impl Transaction<'_> {
     /// Removes a directory entry. The caller saves the target inode.
     pub fn remove_entry(&mut self, key: &EntryKey, entry: EntryRow) -> Result<(), Failure> {
         let mut parent = self.directory(key.parent)?;
-        if self.has_feature(Feature::ContestedChanges)? {
-            parent.row.removed_names.add(&key.name, self.revision());
-        }
+        parent.row.removed_names.add(&key.name, self.revision());
         parent.row.size = parent.row.size.saturating_sub(1);
         parent.row.nlink = parent.row.nlink.saturating_sub(subdirectory_links(entry.kind));
         parent.row.mtime = self.file_time();

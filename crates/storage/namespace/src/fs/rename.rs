@@ -1,6 +1,5 @@
 //! Rename and exchange, as in Linux `renameat2`.
 
-use types::encoding::Feature;
 use types::{Export, FileKind, Lin, OperationError, Outcome, Rename, RenameMode};
 
 use crate::error::Failure;
@@ -10,7 +9,7 @@ use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{EntryKey, XattrKey};
 use crate::schema::rows::EntryRow;
 use crate::schema::tables::Xattrs;
-use crate::storage::{Read as _, ReadPoint, Transaction, tree, version};
+use crate::storage::{ReadPoint, Transaction, tree, version};
 
 /// A directory entry with its key.
 struct Dentry {
@@ -53,7 +52,7 @@ pub fn rename_and_unmark(tx: &mut Transaction<'_>, request: &Rename) -> Result<O
         let moved = dentry(tx, key)?.entry;
         let mark = XattrKey { lin: moved.lin, name: Export::RECYCLE_MARK.into() };
         let is_marked = moved.kind == FileKind::Directory && version::<Xattrs>(tx, ReadPoint::Head, &mark)?.is_some();
-        if is_marked && tx.has_feature(Feature::ShareOptions)? {
+        if is_marked {
             xattr::remove(tx, mark.lin, &mark.name)?;
         }
     }

@@ -1,6 +1,5 @@
 //! `setattr`, including truncation.
 
-use types::encoding::Feature;
 use types::{Acl, AttributeChanges, FileKind, Lin, OperationError, Outcome};
 
 use super::inode::Cause;
@@ -12,7 +11,7 @@ use crate::schema::keys::{ContentKey, XattrKey};
 use crate::schema::rows::Body;
 use crate::schema::tables::Xattrs;
 use crate::schema::validate::check_times;
-use crate::storage::{Inode, Read as _, ReadPoint, Transaction, version};
+use crate::storage::{Inode, ReadPoint, Transaction, version};
 
 /// Sets the given attributes. An explicit mode takes precedence over the set-ID clearing caused by a size or owner
 /// change.
@@ -48,9 +47,6 @@ pub fn set_attributes(tx: &mut Transaction<'_>, lin: Lin, changes: &AttributeCha
 /// Gives the access ACL the permission bits of `mode`, as `acl(5)` specifies. Returns whether that has changed it. Its length
 /// stays the same.
 fn apply_mode_to_acl(tx: &mut Transaction<'_>, lin: Lin, mode: u32) -> Result<bool, Failure> {
-    if !tx.has_feature(Feature::AtomicChmod)? {
-        return Ok(false);
-    }
     let key = XattrKey { lin, name: Acl::ACCESS.into() };
     let acl = version::<Xattrs>(tx, ReadPoint::Head, &key)?.and_then(|stored| Acl::decode(&stored.row));
     let Some(acl) = acl.filter(|acl| acl.mode() != mode & 0o777) else { return Ok(false) };

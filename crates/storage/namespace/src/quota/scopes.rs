@@ -24,7 +24,6 @@ use std::collections::BTreeSet;
 
 use types::{Account, ClusterRole, FileKind, Lin, OperationError};
 
-use super::subtree::SUBTREE_MOVE_LEVEL;
 use crate::error::{Failure, Result, StoreError};
 use crate::schema::family::Family;
 use crate::schema::keys::{EntryKey, Key as _, KeyRange};
@@ -129,7 +128,7 @@ impl Transaction<'_> {
             || self.encloses_unenforced(old, new)?
             || (!is_directory && self.encloses_unenforced(new, old)?)
             || self.is_standby()?;
-        let may_move = moves_alone || (is_directory && self.format_level()? >= SUBTREE_MOVE_LEVEL);
+        let may_move = moves_alone || is_directory;
         // A rename within one directory cannot create a scope cycle.
         if !may_move || (is_directory && from != to && self.has_stale_scope(to)?) {
             return Err(OperationError::CrossesQuota { lin }.into());

@@ -12,8 +12,6 @@ use crate::schema::rows::AccountUsage;
 use crate::schema::tables::{Entries, Scopes};
 use crate::storage::{Inode, ReadPoint, Transaction, versions};
 
-/// From this format level, a directory with contents can move between scopes.
-pub const SUBTREE_MOVE_LEVEL: u32 = 2;
 /// The most entries below a moved directory, not counting those under nested quotas.
 const ENTRIES_MAX: u64 = 32_768;
 /// An entry costs itself, its inode, and reading and writing its scope.

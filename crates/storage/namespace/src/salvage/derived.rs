@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use types::encoding::Feature;
 use types::{Account, BlockId, BlockLocation, GroupUsage, Lin, PgId, Revision, SnapshotId};
 
 use super::affected::{Stores, Unreadable};
@@ -18,9 +17,7 @@ use crate::schema::family::Family;
 use crate::schema::keys::{
     ChangedKey, DeadKey, EntryKey, GroupBlockKey, Key as _, KeyRange, LinkKey, MappingKey, Named, UnderReplicatedKey,
 };
-use crate::schema::rows::{
-    AuditCounts, BlockRow, ChangedRow, DigestPass, EntryRow, ExtentRow, Present, Stamped, Usage, encode,
-};
+use crate::schema::rows::{AuditCounts, BlockRow, ChangedRow, EntryRow, ExtentRow, Present, Stamped, Usage, encode};
 use crate::schema::tables::{
     AuditClasses, AuditLog, Blocks, Changes, Deadlist, Entries, Extents, GroupBlocks, GroupUsages, Inodes, Links,
     Locations, Names, Pgs, Quotas, References, Scopes, Searches, Snapshots, Table, TailLengths, Tiered,
@@ -63,7 +60,7 @@ pub fn rebuild(store: &Database, unreadable: &Unreadable) -> Result<Vec<String>>
         complete_blocks(store)?;
         recount_groups(store)?;
     }
-    if lacks(Family::Block) && store.has_feature(Feature::BlockDigests)? && !complete_digests(store)? {
+    if lacks(Family::Block) && !complete_digests(store)? {
         losses.push("The index of the digests of blocks. It was rebuilt.".to_owned());
     }
     if lacks(Family::Location) {
@@ -130,8 +127,7 @@ fn complete_digests(store: &Database) -> Result<bool> {
             put_row::<Blocks>(store, &id, &row)?;
         }
     }
-    let progress = meta::progress(store)?;
-    Ok(progress.digest_pass == DigestPass::Complete && progress.searches == 0)
+    Ok(meta::progress(store)?.searches == 0)
 }
 
 /// Adds what the volumes have of a block that was published in `pg` to `group_block`.

@@ -10,7 +10,7 @@ use types::{Lin, LoggedChange, OperationError, Quantity, Timestamp};
 use crate::error::Failure;
 use crate::schema::tables::Sessions;
 use crate::schema::validate::check_times;
-use crate::storage::{Read as _, Transaction};
+use crate::storage::Transaction;
 
 /// How far the time of a logged change may be from the leader's clock, in seconds.
 const CLOCK_TOLERANCE_SECONDS: i64 = 60;
@@ -18,17 +18,12 @@ const CLOCK_TOLERANCE_SECONDS: i64 = 60;
 const RESERVED_LINS_MAX: u32 = 65_536;
 /// The reservations that a session keeps. It asks for the next while it still uses the previous one.
 pub const RESERVATIONS_MAX: usize = 4;
-/// From this format level, a fence applies to logged changes, and the end of a log is recorded.
-pub const DURABLE_LOG_LEVEL: u32 = 2;
 
 impl Transaction<'_> {
     /// Advances the session's log over a change and renews the session. Returns `false` if the change was applied before.
     pub fn admit_logged(&mut self, logged: &LoggedChange) -> Result<bool, Failure> {
         let &LoggedChange { session, position, time, .. } = logged;
-        let mut row = self.session(session)?;
-        if row.is_fenced && self.format_level()? >= DURABLE_LOG_LEVEL {
-            return Err(OperationError::NoSession { session }.into());
-        }
+        let mut row = self.unfenced_session(session)?;
         let next = row.leases.next;
         if position.epoch != next.epoch {
             return Err(OperationError::LogFenced { session, given: position.epoch, current: next.epoch }.into());

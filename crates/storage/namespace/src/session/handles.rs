@@ -9,7 +9,6 @@
 
 use std::collections::BTreeSet;
 
-use types::encoding::Feature;
 use types::{FileKind, Lin, OperationError, Outcome, SessionId};
 
 use super::leases::HOLDERS_MAX;
@@ -60,9 +59,7 @@ impl Transaction<'_> {
     pub fn bind_leases(&mut self, export_root: Lin) -> Result<(), Failure> {
         let id = self.calling_session()?;
         let mut row = self.session(id)?;
-        if row.leases.export_root.replace(export_root) != Some(export_root)
-            && self.has_feature(Feature::ClientFencing)?
-        {
+        if row.leases.export_root.replace(export_root) != Some(export_root) {
             self.put::<Sessions>(&id, &row);
         }
         Ok(())
@@ -71,7 +68,7 @@ impl Transaction<'_> {
     /// Opens a stand-in for a session whose leases are about to be revoked, unless sessions are scarce.
     pub(super) fn appoint_stand_in(&mut self, holder: SessionId) -> Result<(), Failure> {
         let Some(revoked) = self.live_session(holder)?.filter(|row| !row.is_fenced) else { return Ok(()) };
-        if !self.has_feature(Feature::ClientFencing)? || self.sessions()? >= SESSIONS_MAX / 2 {
+        if self.sessions()? >= SESSIONS_MAX / 2 {
             return Ok(());
         }
         let id = self.open_session(&format!("stand-in for {}", revoked.label))?;

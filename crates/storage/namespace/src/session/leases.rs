@@ -171,8 +171,7 @@ impl Transaction<'_> {
 
     /// Returns whether a session's leases also protect the caches of SMB clients. Any client can choose the label, so the owner counts too.
     pub fn is_smb_server(&self, session: SessionId) -> Result<bool> {
-        let is_server = self.row::<Sessions>(&session)?.is_some_and(|row| row.is_smb_server());
-        Ok(is_server && self.has_feature(types::encoding::Feature::SmbLeases)?)
+        Ok(self.row::<Sessions>(&session)?.is_some_and(|row| row.is_smb_server()))
     }
 
     /// Grants the calling session an exclusive lease on a directory that it has just created.

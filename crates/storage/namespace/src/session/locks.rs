@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::encoding::Feature;
 use types::{HeldLock, Lin, Lock, LockKind, LockMode, LockRange, OperationError, Outcome, Quantity, SessionId};
 
 use crate::error::{Failure, Result};
@@ -171,7 +170,7 @@ pub fn conflict(
 ) -> Result<Option<HeldLock>> {
     let &Lock { range, mode, .. } = wanted;
     let mut flocks = Vec::new();
-    if is_flock(rows, requester.session, wanted)? && rows.has_feature(Feature::ClientFencing)? {
+    if is_flock(rows, requester.session, wanted)? {
         let other = if wanted.kind == LockKind::Whole { LockKind::Range } else { LockKind::Whole };
         for (key, row) in locks_on(rows, requester.lin, other)? {
             flocks.extend(is_flock(rows, key.owner.session, &held_lock(&key, &row).lock)?.then_some((key, row)));

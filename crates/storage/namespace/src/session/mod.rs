@@ -18,7 +18,6 @@ mod replay;
 
 use std::ops::Range;
 
-use types::encoding::Feature;
 use types::{BlockId, NodeId, OperationError, Outcome, Principal, Quantity, RequestKey, SessionId, Timestamp};
 
 use crate::error::{Failure, Result};
@@ -110,7 +109,7 @@ impl Transaction<'_> {
     pub fn set_gateway(&mut self, node: NodeId) -> Result<(), Failure> {
         let id = self.calling_session()?;
         let row = self.session(id)?;
-        if row.is_nfs_client() && self.has_feature(Feature::ClientFencing)? {
+        if row.is_nfs_client() {
             self.put::<Sessions>(&id, &SessionRow { gateway: Some(node), ..row });
         }
         Ok(())
@@ -152,8 +151,7 @@ impl Transaction<'_> {
         let result_key = CachedResultKey { session: key.session, sequence: key.sequence };
         if row.is_fenced {
             // Without its result, a client would repeat the removal of a lock file that has since become another's.
-            let cached =
-                if self.has_feature(Feature::ClientFencing)? { self.row::<CachedResult>(&result_key)? } else { None };
+            let cached = self.row::<CachedResult>(&result_key)?;
             return Ok(Some(cached.ok_or(OperationError::NoSession { session: key.session })?.result));
         }
         if row.renewed != self.progress.ticks {

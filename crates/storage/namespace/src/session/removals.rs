@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use types::encoding::Feature;
 use types::{Author, Change, Protocol, Request};
 
 use crate::error::Result;
@@ -25,7 +24,7 @@ const SLOTS: u32 = 1024;
 pub fn is_repeated(tx: &mut Transaction<'_>, request: &Request) -> Result<bool> {
     let Some(Change::Remove { .. } | Change::Rename(_)) = request.operation.change() else { return Ok(false) };
     let Some(Author { request_id: Some(id), origin: Some(origin), .. }) = &request.author else { return Ok(false) };
-    if origin.protocol != Protocol::Nfs || !tx.has_feature(Feature::ClientFencing)? {
+    if origin.protocol != Protocol::Nfs {
         return Ok(false);
     }
     let [client, ..] = *blake3::hash(&types::encoding::encode(&origin.address)).as_bytes();

@@ -3,20 +3,16 @@
 //! The end of an epoch leaves a record that outlives the session. It tells the client how much of its log was applied, and
 //! keeps the LINs that the rest of the log uses. A replayed change needs no lease. Its [`Precondition`] makes sure that it
 //! destroys nothing that another client has made since the leases ended.
-//!
-//! Nothing is recorded below format level 2, so older entries apply as they always have.
 
 use std::collections::BTreeSet;
 use std::mem;
 
 use serde::{Deserialize, Serialize};
-use types::encoding::Feature;
 use types::{
     Change, Create, FileKind, Lin, LogPosition, Name, OperationError, Precondition, Principal, Record, Rename,
     ResumedLog, Revision, SessionId,
 };
 
-use super::change_log::DURABLE_LOG_LEVEL;
 use crate::access::modified_by;
 use crate::error::{Failure, Result};
 use crate::fs::inode::{entry_exists, entry_key};
@@ -132,9 +128,6 @@ fn expect_unchanged(lin: Lin, is_unchanged: bool) -> Result<(), Failure> {
 impl Transaction<'_> {
     /// Records the grant of a lock on a file, on which `holders` have or had locks.
     pub fn note_lock(&mut self, lin: Lin, holders: BTreeSet<SessionId>) -> Result<(), Failure> {
-        if !self.has_feature(Feature::ContestedChanges)? {
-            return Ok(());
-        }
         // An expired session loses its locks before it is closed, and its replay must see this grant.
         for holder in holders {
             if self.caller != Some(holder) && self.live_session(holder)?.is_none() {
@@ -150,7 +143,7 @@ impl Transaction<'_> {
     /// Records the end of a session's current epoch, given its row before that.
     pub fn remember_log(&mut self, session: SessionId, row: &SessionRow) -> Result<(), Failure> {
         let leases = &row.leases;
-        if (leases.next.index == 0 && leases.replay.is_none()) || self.format_level()? < DURABLE_LOG_LEVEL {
+        if leases.next.index == 0 && leases.replay.is_none() {
             return Ok(());
         }
         let name = log_name(row.owner.as_ref(), session);
@@ -160,8 +153,7 @@ impl Transaction<'_> {
         }
         // The client may still be asking about the earlier epoch, if it never heard of this one.
         let end = earlier.filter(|_| leases.next.index == 0).map_or(leases.next, |earlier| earlier.end);
-        let detects_contests = self.has_feature(Feature::ContestedChanges)?;
-        let new = ReplayRow { since: self.revision(), own: Vec::new(), detects_contests };
+        let new = ReplayRow { since: self.revision(), own: Vec::new(), detects_contests: true };
         let mut replay = leases.replay.clone().unwrap_or(new);
         // A client must not reclaim the locks that an administrator has taken from it.
         replay.detects_contests &= !row.is_fenced || row.locks == 0;

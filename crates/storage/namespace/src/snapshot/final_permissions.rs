@@ -1,16 +1,13 @@
 //! Records the permissions of a removed inode in its earlier versions, so that removing a closed file does not reopen them.
 
 use bytes::Bytes;
-use types::encoding::Feature;
 use types::{Acl, Lin};
 
 use crate::error::Result;
 use crate::schema::keys::{KeyRange, XattrKey};
 use crate::schema::rows::{FinalPermissions, InodeRow};
 use crate::schema::tables::{Inodes, Versioned as _, Xattrs};
-use crate::storage::{
-    Inode, Read as _, ReadPoint, Rows as _, Transaction, Version, decode_row, split_history_key, version,
-};
+use crate::storage::{Inode, ReadPoint, Rows as _, Transaction, Version, decode_row, split_history_key, version};
 
 impl Transaction<'_> {
     /// Call this before an inode loses its last name. It reads at most three rows for each snapshot, and writes none in the usual
@@ -19,7 +16,7 @@ impl Transaction<'_> {
         let Inode { lin, row, .. } = inode;
         // A LIN is at most its creation revision.
         let may_have_history = self.newest_snapshot()?.is_some_and(|newest| lin.0 <= newest.0);
-        if !may_have_history || !self.has_feature(Feature::AccessLists)? {
+        if !may_have_history {
             return Ok(());
         }
         let history: Vec<_> = self.scan(Inodes::HISTORY, KeyRange::of(*lin)).collect::<Result<_, _>>()?;

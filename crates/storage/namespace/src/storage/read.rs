@@ -1,12 +1,10 @@
 //! Typed reads on top of [`Rows`].
 
-use types::encoding::Feature;
-
 use crate::error::{Result, StoreError};
 use crate::schema::family::Family;
-use crate::schema::keys::{Key, KeyRange, RecordKey};
+use crate::schema::keys::{Key, KeyRange};
 use crate::schema::rows;
-use crate::schema::tables::{Records, Table};
+use crate::schema::tables::Table;
 use crate::storage::database::{Direction, Rows};
 
 type Keyed<T> = (<T as Table>::Key, <T as Table>::Row);
@@ -52,20 +50,6 @@ pub trait Read: Rows {
             let (key, value) = pair?;
             Ok((decode_key(T::FAMILY, &key)?, decode_row(T::FAMILY, &key, &value)?))
         })
-    }
-
-    /// Returns the cluster's format level. A crate above this one owns the record.
-    fn format_level(&self) -> Result<u32> {
-        #[derive(serde::Deserialize)]
-        struct Levels {
-            level: u32,
-        }
-        let row = self.row::<Records>(&RecordKey { kind: "format level".to_owned(), name: "cluster".to_owned() })?;
-        Ok(row.and_then(|row| serde_json::from_slice::<Levels>(&row.value).ok()).map_or(1, |levels| levels.level))
-    }
-
-    fn has_feature(&self, feature: Feature) -> Result<bool> {
-        Ok(self.format_level()? >= feature.level())
     }
 }
 

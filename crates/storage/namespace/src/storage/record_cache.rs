@@ -1,4 +1,4 @@
-//! Decoded records. Every file request reads its export, the blocked users and the format level, and background tasks poll the
+//! Decoded records. Every file request reads its export and the blocked users, and background tasks poll the
 //! topology and the settings. All of these rarely change.
 
 use std::any::{Any, TypeId};

@@ -25,9 +25,9 @@ pub struct SharedCaches {
     lists: ListCache,
 }
 
-/// Digests by the ID under which the placement group stores the block.
+/// The digests of blocks that were given up, by the ID in their extents.
 ///
-/// Below format level 3, only extents record a block's digest, and no index leads to them. The cache saves most searches. It is
+/// Such a block has no row, so only its extents record the digest, and no index leads to them. The cache saves most searches. It is
 /// not part of the replicated state. An entry never becomes wrong, because a block ID is published only once.
 #[derive(Default)]
 pub struct DigestCache(Mutex<Generations>);

@@ -62,8 +62,6 @@ impl ApplyState {
 /// A write batch in progress. Each operation ends with [`Transaction::commit`] or [`Transaction::rollback`].
 pub struct Transaction<'a> {
     overlay: Overlay<'a>,
-    /// The committed part of `under_replicated`.
-    digests: Vec<(types::BlockId, types::Digest)>,
     /// The progress row to be written with this batch.
     pub progress: ProgressRow,
     /// The leader's wall clock when it proposed the entry. Unlike state time it may jump either way.
@@ -86,8 +84,6 @@ pub struct Transaction<'a> {
     pub added_extents: BTreeMap<Lin, i64>,
     /// The blocks that the operation publishes without replicas; see [`types::Import`].
     pub imported: BTreeMap<types::BlockId, crate::blocks::location::Imported>,
-    /// The blocks that the operation publishes with a missing replica. Repair will ask for their digests.
-    pub under_replicated: Vec<(types::BlockId, types::Digest)>,
     /// The session that issued the operation; `None` for internal operations.
     pub caller: Option<SessionId>,
     /// The user on whose behalf it did so, if an export confines it.
@@ -125,7 +121,6 @@ impl<'a> Transaction<'a> {
         let before = Counts::of(&progress);
         Self {
             overlay: Overlay::new(database, cache),
-            digests: Vec::new(),
             progress,
             leader_clock: Timestamp::default(),
             before,
@@ -137,7 +132,6 @@ impl<'a> Transaction<'a> {
             released: BTreeMap::new(),
             added_extents: BTreeMap::new(),
             imported: BTreeMap::new(),
-            under_replicated: Vec::new(),
             caller: None,
             caller_uid: None,
             is_unprivileged: false,
@@ -212,7 +206,6 @@ impl<'a> Transaction<'a> {
         debug_assert!(self.accounts.is_empty(), "quota charges must be settled before commit");
         debug_assert!(self.added_extents.values().all(|added| *added <= 0), "an inode must be saved after its extents");
         self.overlay.commit(&mut self.hasher);
-        self.digests.append(&mut self.under_replicated);
         self.changes_snapshots = false;
         let opened = std::mem::take(&mut self.opened_sessions);
         self.sessions = self.sessions.map(|sessions| sessions.saturating_add_signed(opened));
@@ -229,7 +222,6 @@ impl<'a> Transaction<'a> {
         self.several_pools = None;
         self.opened_sessions = 0;
         self.released.clear();
-        self.under_replicated.clear();
         self.added_extents.clear();
         self.accounts.clear();
     }
@@ -250,10 +242,10 @@ impl<'a> Transaction<'a> {
             self.overlay.write(Family::Meta, CONSISTENCY_CHECK_KEY.to_vec(), Some(encode(consistency_check)));
         }
         self.overlay.write(Family::Meta, PROGRESS_KEY.to_vec(), Some(encode(&self.progress)));
-        let Self { progress, snapshots, sessions, event_cache, last_results, overlay, digests, .. } = self;
+        let Self { progress, snapshots, sessions, event_cache, last_results, overlay, .. } = self;
         let may_change_records = RECORD_FAMILIES.iter().any(|family| overlay.may_write(*family));
         let (cache, batch) = overlay.into_batch();
-        let writes = Writes { batch, may_change_records, digests };
+        let writes = Writes { batch, may_change_records };
         (ApplyState { progress, snapshots, sessions, cache, event_cache, last_results }, writes)
     }
 
@@ -377,7 +369,6 @@ impl<'a> Transaction<'a> {
 pub struct Writes {
     batch: WriteBatch,
     may_change_records: bool,
-    digests: Vec<(types::BlockId, types::Digest)>,
 }
 
 impl Writes {
@@ -386,9 +377,6 @@ impl Writes {
     }
 
     pub fn write(self, database: &Database) -> Result<()> {
-        for (block, digest) in self.digests {
-            database.caches.digests.insert(block, digest);
-        }
         if self.may_change_records { database.write(self.batch) } else { database.write_without_records(self.batch) }
     }
 }

@@ -1,6 +1,5 @@
 //! Node registration and initial placement.
 
-use types::encoding::Feature;
 use types::{
     Incarnation, NewNode, Node, NodeId, OperationError, Outcome, Pool, PoolId, Quantity, RecordKind, VolumeId,
 };
@@ -103,8 +102,7 @@ pub fn form_pool(tx: &mut Transaction<'_>, replicas: u16, groups: u32, nodes: &[
     check_pool(replicas, groups, &members)?;
     let pool = Pool::new(PoolId::DEFAULT, replicas);
     (tx.progress.last_ids.pool, tx.progress.last_ids.group) = (pool.id.0, groups);
-    let is_declustered = tx.has_feature(Feature::DiskRecords)?;
-    for group in placement::spread(&pool, groups, &members, is_declustered) {
+    for group in placement::spread(&pool, groups, &members) {
         tx.put::<Pgs>(&group.id, &group);
     }
     tx.put::<Pools>(&pool.id, &pool);

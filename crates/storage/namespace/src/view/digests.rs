@@ -1,9 +1,5 @@
-//! The digests of live blocks, against which repair and healing verify what they store
+//! The digests of blocks, against which repair and healing verify what they store
 //! (docs/protocols/storage-data.md#block-integrity).
-//!
-//! These methods name a block by the ID in its [`BlockLocation::Replicas`], which changes when the block moves.
-
-use std::collections::HashMap;
 
 use types::{BlockId, BlockLocation, Digest, Extent};
 
@@ -12,60 +8,50 @@ use crate::blocks::mappings::uses;
 use crate::error::Result;
 use crate::schema::keys::KeyRange;
 use crate::schema::rows::DigestPass;
-use crate::schema::tables::{Blocks, Locations};
+use crate::schema::tables::Blocks;
 use crate::storage::Read as _;
 
 impl View {
-    /// Returns a block's digest if its row has it, or else if it is cached. A block is cached when it is published with a
-    /// missing replica, and by [`Self::cache_digest`] and [`Self::search_digests`].
+    /// Returns the digest of a live block, or `None` if it has been freed or moved. `block` is the ID in its
+    /// [`BlockLocation::Replicas`], which changes when the block moves.
     pub fn block_digest(&self, block: BlockId) -> Result<Option<Digest>> {
-        Ok(self.rows.row::<Blocks>(&block)?.and_then(|row| row.digest).or_else(|| self.rows.digests().get(block)))
+        Ok(self.rows.row::<Blocks>(&block)?.and_then(|row| row.digest))
     }
 
-    /// Returns whether the row of every block that an extent uses has the digest.
-    pub fn has_all_digests(&self) -> bool {
-        self.progress.digest_pass == DigestPass::Complete
+    /// Returns whether release 0.4.0 had no digest left to copy into the row of a block. Unless it had completed its pass, this may
+    /// read the row of every block.
+    pub fn has_all_digests(&self) -> Result<bool> {
+        if self.progress.digest_pass == DigestPass::Complete {
+            return Ok(true);
+        }
+        for row in self.rows.all::<Blocks>() {
+            if row?.1.digest.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
-    /// Caches the digest of an extent that was read from this view.
+    /// Saves [`Self::given_up_digest`] its search, if the block of an extent from this view was given up.
     pub fn cache_digest(&self, extent: &Extent) -> Result<()> {
-        match self.block_location(extent.block)? {
-            Some(BlockLocation::Replicas { id, .. }) => self.rows.digests().insert(id, extent.digest),
-            Some(BlockLocation::Lost) => self.rows.digests().insert(extent.block, extent.digest),
-            Some(BlockLocation::Cloud(_)) | None => {}
+        if self.block_location(extent.block)? == Some(BlockLocation::Lost) {
+            self.rows.digests().insert(extent.block, extent.digest);
         }
         Ok(())
     }
 
-    /// Caches the digests of those blocks that an extent of the head or of a snapshot uses. Unless all are known already,
-    /// this may read every extent, so ask for many blocks at once. Stops early once `is_cancelled` returns true.
-    pub fn search_digests(&self, blocks: Vec<BlockId>, is_cancelled: impl Fn() -> bool) -> Result<()> {
-        // The keys are the IDs that extents use.
-        let mut wanted = HashMap::new();
-        for block in blocks {
-            if self.block_digest(block)?.is_none() {
-                wanted.insert(block, block);
-            }
+    /// Returns the digest of a block that was given up, which only its extents record. Unless the digest is cached, this may read
+    /// every extent of the head and the snapshots. Returns `None` if none uses the block, or once `is_cancelled` returns true.
+    pub fn given_up_digest(&self, block: BlockId, is_cancelled: impl Fn() -> bool) -> Result<Option<Digest>> {
+        if let Some(cached) = self.rows.digests().get(block) {
+            return Ok(Some(cached));
         }
-        if wanted.is_empty() {
-            return Ok(());
-        }
-        for row in self.rows.all::<Locations>().take_while(|_| !is_cancelled()) {
-            if let (published, BlockLocation::Replicas { id, .. }) = row?
-                && wanted.remove(&id).is_some()
-            {
-                wanted.insert(published, id);
-            }
-        }
-        for found in uses(&*self.rows, KeyRange::all()) {
+        for found in uses(&*self.rows, KeyRange::all()).take_while(|_| !is_cancelled()) {
             let extent = found?.row;
-            if let Some(block) = wanted.remove(&extent.block) {
-                self.rows.digests().insert(block, extent.digest);
-            }
-            if wanted.is_empty() || is_cancelled() {
-                break;
+            if extent.block == block {
+                return Ok(Some(extent.digest));
             }
         }
-        Ok(())
+        Ok(None)
     }
 }

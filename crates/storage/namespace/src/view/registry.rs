@@ -49,7 +49,7 @@ pub struct SessionState {
     pub is_fenced: bool,
     /// Who opened the session.
     pub owner: Option<types::Principal>,
-    /// The IP address from which it last asked for leases, as a node saw it. `None` for a local socket, and at format level 1.
+    /// The IP address from which it last asked for leases, as a node saw it. `None` for a local socket.
     pub address: Option<String>,
 }
 
@@ -275,7 +275,8 @@ impl View {
 
     /// Returns whether the cluster's format level has a feature. The level only grows, so a stale view errs on the safe side.
     pub fn has_feature(&self, feature: types::encoding::Feature) -> Result<bool> {
-        self.rows.has_feature(feature)
+        let _ = feature;
+        Ok(true)
     }
 
     /// Returns whether a cluster recovery is running (docs/protocols/protection-repository.md#repository-owner).

@@ -76,7 +76,7 @@ fn last_check_survives_checkpoint_and_restart() {
     }
 }
 
-/// A node running an older release may have applied the entry without writing this row.
+/// The row records the result of a check, so it cannot be part of what the check compares.
 #[test]
 fn last_check_row_is_excluded_from_hashes() {
     let mut fixture = Fixture::new();

@@ -7,10 +7,9 @@ use rocksdb::{DB, Options};
 use runtime::Files;
 use tempfile::TempDir;
 use types::{
-    Append, AttributeChanges, Attributes, Batch, BlockId, Change, Condition, Content, Create, Digest, Extent, FileKind,
-    Lin, Name, NewExtent, NewInode, NewNode, NodeId, Operation, OperationError, Outcome, PgId, PgVersion, RecordUpdate,
-    RecordWrite, Registration, Removal, Rename, RenameMode, ReplicaSet, Request, RequestKey, SessionId, Snapshot,
-    SnapshotId, Timestamp, VolumeId,
+    Append, AttributeChanges, Attributes, Batch, BlockId, Change, Content, Create, Digest, Extent, FileKind, Lin, Name,
+    NewExtent, NewInode, NewNode, NodeId, Operation, OperationError, Outcome, PgId, PgVersion, Registration, Removal,
+    Rename, RenameMode, ReplicaSet, Request, RequestKey, SessionId, Snapshot, SnapshotId, Timestamp, VolumeId,
 };
 use uuid::Uuid;
 
@@ -41,15 +40,6 @@ impl Fixture {
 
     pub fn view(&self) -> View {
         self.store.view().unwrap()
-    }
-
-    pub fn set_format_level(&mut self, level: u32) {
-        let value = Some(format!("{{\"level\":{level}}}").into());
-        let write =
-            RecordWrite { kind: "format level".into(), name: "cluster".into(), condition: Condition::Any, value };
-        let mut update = RecordUpdate::default();
-        update.writes.push(write);
-        self.run(update.into()).unwrap();
     }
 
     /// Applies one entry of several requests. Every second one is prepared first, so that all tests cover both ways.

@@ -468,20 +468,17 @@ fn rejected_operation_rolls_back_but_consumes_revision() {
 
 #[test]
 fn directory_of_a_recycle_bin_loses_its_mark_when_it_moves() {
-    for level in [2, 3] {
-        let mut fixture = Fixture::new();
-        fixture.set_format_level(level);
-        let bin = fixture.directory(Lin::ROOT, "bin");
-        let lins = [(bin, "renamed"), (bin, "moved"), (bin, "left"), (Lin::ROOT, "right")].map(|(parent, text)| {
-            let xattrs = vec![(types::Export::RECYCLE_MARK.into(), Bytes::new())];
-            let inode = NewInode { xattrs, ..new_inode(FileKind::Directory) };
-            attributes(fixture.change(Change::Create(Create::new(parent, name(text), inode)))).lin
-        });
-        fixture.rename((bin, "renamed"), (bin, "renamed (2)"), RenameMode::NoReplace).unwrap();
-        fixture.rename((bin, "moved"), (Lin::ROOT, "moved"), RenameMode::NoReplace).unwrap();
-        fixture.rename((bin, "left"), (Lin::ROOT, "right"), RenameMode::Exchange).unwrap();
-        let marks = lins.map(|lin| fixture.view().xattrs(lin).unwrap().len());
-        assert_eq!(marks, if level == 3 { [1, 0, 0, 0] } else { [1; 4] });
-        fixture.check();
-    }
+    let mut fixture = Fixture::new();
+    let bin = fixture.directory(Lin::ROOT, "bin");
+    let lins = [(bin, "renamed"), (bin, "moved"), (bin, "left"), (Lin::ROOT, "right")].map(|(parent, text)| {
+        let xattrs = vec![(types::Export::RECYCLE_MARK.into(), Bytes::new())];
+        let inode = NewInode { xattrs, ..new_inode(FileKind::Directory) };
+        attributes(fixture.change(Change::Create(Create::new(parent, name(text), inode)))).lin
+    });
+    fixture.rename((bin, "renamed"), (bin, "renamed (2)"), RenameMode::NoReplace).unwrap();
+    fixture.rename((bin, "moved"), (Lin::ROOT, "moved"), RenameMode::NoReplace).unwrap();
+    fixture.rename((bin, "left"), (Lin::ROOT, "right"), RenameMode::Exchange).unwrap();
+    let marks = lins.map(|lin| fixture.view().xattrs(lin).unwrap().len());
+    assert_eq!(marks, [1, 0, 0, 0]);
+    fixture.check();
 }

@@ -240,9 +240,6 @@ fn block_that_only_a_snapshot_has_is_named_and_healed() {
         assert!(fixture.cli.bytes("fs cat /tree/file-1 --at kept") == fs::read(fixture.tree.join("file-1")).unwrap());
         fixture.cli.exits(0, "fs damaged").assert_stdout("no file is known to have lost blocks");
         fixture.cli.ok("fsck");
-        sim::cluster::sleep(std::time::Duration::from_secs(3));
-        let passes = fixture.cluster.node(1).log().matches("finished copying the digests").count();
-        assert_eq!(passes, 1, "healing must not read all extents again");
     });
 }
 

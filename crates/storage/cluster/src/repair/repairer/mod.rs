@@ -14,7 +14,6 @@
 //! that make no progress back off exponentially.
 
 mod destination;
-mod digests;
 mod queue;
 mod search;
 mod uncopied;
@@ -26,7 +25,7 @@ use std::time::Duration;
 use blockstore::volumes::{Requester, Volumes};
 use control::Task;
 use futures::stream::{self, StreamExt as _};
-use namespace::{Repair, View};
+use namespace::{Repair, StoreError, View};
 use runtime::metrics::{Counter, Metrics};
 use runtime::{ByteBudget, Clock};
 use tokio::sync::{Mutex, Semaphore, watch};
@@ -34,7 +33,6 @@ use tokio::time::Instant;
 use types::{BlockId, Digest, ErrorKind, Operation, PlacementGroup, ReplicaOperation, VolumeId};
 
 use self::destination::{Attempt, Destination, Expected, Verified};
-use self::digests::DigestSearch;
 use self::queue::{BATCH_BYTES, Batch, Position, read_batches};
 use self::search::StraySearch;
 pub use self::uncopied::Uncopied;
@@ -74,7 +72,6 @@ const PASS_LIMIT: Duration = Duration::from_secs(60);
 pub struct Lanes {
     /// Excludes orphan collection during a repair.
     pub removal_locks: Arc<RemovalLocks>,
-    digest_search: Mutex<DigestSearch>,
     pace: CurrentPace,
     memory: ByteBudget,
     fetches: Semaphore,
@@ -91,7 +88,6 @@ impl Lanes {
     pub fn new(pace: CurrentPace, metrics: &Metrics) -> Self {
         Self {
             removal_locks: Arc::default(),
-            digest_search: Mutex::default(),
             pace,
             memory: ByteBudget::new(MEMORY_BYTES_MAX),
             fetches: Semaphore::new(FETCHES_MAX as usize),
@@ -172,9 +168,9 @@ impl Task for Repairer {
             return Ok(delay);
         }
         let Ok(destination) = Destination::new(&context.volumes, context.volume).await else { return Ok(INTERVAL) };
-        let repairs: Vec<Repair> = batches.iter().flat_map(|batch| &batch.repairs).map(|(repair, _)| *repair).collect();
-        let after = after.map(|after| after.repair);
-        let digests = context.lanes.digest_search.lock().await.digests(&context.state, &repairs, after, clock).await?;
+        let blocks = batches.iter().flat_map(|batch| &batch.repairs).map(|(repair, _)| repair.block).collect();
+        let view = context.state.view()?;
+        let digests = runtime::blocking(move || digests_of(&view, blocks)).await?;
         // A stray replica that is being deleted must not be counted as repaired.
         let _lock = context.lanes.removal_locks.lock(context.volume).await;
         let fetches = Semaphore::new(LANE_FETCHES_MAX);
@@ -201,11 +197,16 @@ impl RepairContext {
     }
 }
 
+fn digests_of(view: &View, blocks: Vec<BlockId>) -> Result<BTreeMap<BlockId, Digest>, StoreError> {
+    let with_digest = |block| Some(view.block_digest(block).transpose()?.map(|digest| (block, digest)));
+    blocks.into_iter().filter_map(with_digest).collect()
+}
+
 /// What the batches of one step share.
 struct Step<'a> {
     context: &'a RepairContext,
     destination: Destination<'a>,
-    /// Blocks whose digest is not known yet are skipped.
+    /// A block without a digest has been freed since its batch was read, and is skipped.
     digests: BTreeMap<BlockId, Digest>,
     fetches: Semaphore,
     scope: SearchScope,

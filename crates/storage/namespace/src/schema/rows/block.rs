@@ -1,9 +1,9 @@
-//! The row of a live block, and the progress of its conversion to format level 3.
+//! The row of a live block, and the progress of the pass that added digests to older rows.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use types::{Digest, PgId};
 
-/// A live block. Without a digest it is encoded as a bare [`PgId`], as at format level 2.
+/// A live block. Without a digest it is encoded as a bare [`PgId`], as clusters did below format level 3.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockRow {
     pub pg: PgId,

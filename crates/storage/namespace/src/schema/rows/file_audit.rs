@@ -140,7 +140,7 @@ pub struct PackedPlace {
     pub rest: Bytes,
 }
 
-/// A handle in the session index. Without an opener it has no bytes, as at format level 1.
+/// A handle in the session index. Without an opener it has no bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HandleRow {
     /// Who last opened the inode in the session.

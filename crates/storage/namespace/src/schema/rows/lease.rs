@@ -36,10 +36,10 @@ pub struct CooldownRow {
     pub shared_from: Timestamp,
     /// Never before `shared_from`.
     pub exclusive_from: Timestamp,
-    /// When the cooldown for exclusive leases was last shortened. Set only from format level 2.
+    /// When the cooldown for exclusive leases was last shortened.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub shortened: Option<Timestamp>,
-    /// The [stand-ins](crate::session::handles) for the holders whose leases on it were revoked. Set from format level 3.
+    /// The [stand-ins](crate::session::handles) for the holders whose leases on it were revoked.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub stand_ins: Vec<SessionId>,
 }
@@ -75,7 +75,7 @@ pub struct SessionLeases {
     /// Set from the resumption of its log until the first change that is not replayed.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub replay: Option<ReplayRow>,
-    /// The root of the export in which it last asked for leases. Set from format level 3.
+    /// The root of the export in which it last asked for leases.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub export_root: Option<types::Lin>,
 }

@@ -110,16 +110,16 @@ pub struct InodeRow {
     /// its difference between two snapshots is used, by [`crate::View::changed_ranges`].
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub extents: i64,
-    /// If a rewrite wrote this version, the revision of the last change that was not a rewrite. Set from format level 2.
+    /// If a rewrite wrote this version, the revision of the last change that was not a rewrite.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub rewritten_from: Option<Revision>,
-    /// Set from format level 3 in the history of a removed inode, if this version has other permissions.
+    /// Set in the history of a removed inode, if this version has other permissions.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub final_permissions: Option<Box<FinalPermissions>>,
-    /// The revision that last granted a lock on it. Set from format level 3, without making a new version.
+    /// The revision that last granted a lock on it. A grant makes no new version.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub locked: Revision,
-    /// The names that a directory has lost last. Set from format level 3.
+    /// The names that a directory has lost last.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub removed_names: RemovedNames,
 }
@@ -385,10 +385,10 @@ pub struct SessionRow {
     /// The IP address from which it last asked for leases.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub address: Option<String>,
-    /// For an NFS client, the node through which it took its latest lock, and which buffers its writes. Set from format level 3.
+    /// For an NFS client, the node through which it took its latest lock, and which buffers its writes.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub gateway: Option<types::NodeId>,
-    /// By how many ticks its lease is shorter than usual. Set from format level 3.
+    /// By how many ticks its lease is shorter than usual.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub shortened_by: u64,
 }
@@ -462,10 +462,10 @@ pub struct ProgressRow {
     /// The revision that last created, changed or removed an inode.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub last_change: Revision,
-    /// `None` until the file audit starts, which needs format level 2. A rollback does not restore it.
+    /// `None` until the file audit starts. A rollback does not restore it.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub file_audit: Option<FileAuditRow>,
-    /// Starts at format level 3. A rollback does not restore it.
+    /// Only entries of release 0.4.0 advance it. A rollback does not restore it.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub digest_pass: DigestPass,
 }

@@ -142,8 +142,8 @@ fn events_of_one_entry_share_their_rows() {
     let mut fixture = Fixture::new();
     create_long_names(&mut fixture, 256 + 20);
     let view = fixture.view();
-    // A block, its summary and two parts of the open block.
-    assert!(view.row_counts().unwrap().contains(&(Family::AuditClass, 4)));
+    // A block, its summary, its share and two parts of the open block.
+    assert!(view.row_counts().unwrap().contains(&(Family::AuditClass, 5)));
     assert_eq!(all_events(&view).len(), 256 + 20);
     fixture.check();
 }
@@ -224,7 +224,6 @@ fn salvage_reports_lost_events_as_a_gap() {
 /// ten changes in `/finance`, and Alice has made ten changes and ten reads in `/scratch`.
 fn flooded() -> Fixture {
     let mut fixture = Fixture::new();
-    fixture.set_format_level(3);
     set_size(&mut fixture, MIB);
     let [finance, scratch] = ["finance", "scratch"].map(|name| {
         let root = fixture.directory(Lin::ROOT, name);
@@ -268,17 +267,5 @@ fn salvage_counts_the_shares_again_and_keeps_their_gap() {
     let end = fixture.view().file_audit().unwrap().complete_after;
     fixture.damage_and_salvage(&[Family::AuditClass], |length| length / 2);
     assert!(fixture.view().file_audit_gaps(Revision(0)).unwrap()[0].until >= end);
-    fixture.check();
-}
-
-#[test]
-fn blocks_from_before_the_shares_are_pruned_first() {
-    let mut fixture = Fixture::new();
-    set_size(&mut fixture, MIB);
-    create_long_names(&mut fixture, 2000);
-    fixture.set_format_level(3);
-    fixture.apply_all((2000..4000).map(|n| by(BOB, create(Lin::ROOT, &long_name(n), FileKind::File))).collect());
-    let gaps = fixture.view().file_audit_gaps(Revision(0)).unwrap();
-    assert!(gaps.len() == 1 && gaps[0].actor.is_none(), "{gaps:?}");
     fixture.check();
 }

@@ -274,13 +274,8 @@ impl History {
         if let Some(deletion) = self.deletion_of_a_snapshot(unread) {
             return Some(deletion);
         }
-        let session = self
-            .model
-            .sessions
-            .keys()
-            .next()
-            .copied()
-            .or_else(|| self.fixture.view().session_pending_cleanup().unwrap())?;
+        let open = self.model.sessions.keys().chain(self.model.leases.stand_ins.keys()).next().copied();
+        let session = open.or_else(|| self.fixture.view().session_pending_cleanup().unwrap())?;
         Some(Operation::CloseSession { session })
     }
 

@@ -11,6 +11,19 @@ use types::{
 
 use super::{Model, OperationResult};
 
+/// Ticks until a stand-in expires.
+const STAND_IN_TICKS: u64 = 10;
+
+/// The session that keeps open the files which a holder may have had open when its leases were revoked.
+#[derive(Clone)]
+pub struct StandIn {
+    /// The tick of the revocation.
+    opened: u64,
+    directories: Vec<Lin>,
+    /// The files that were in those directories and have not left them yet, by parent and name.
+    files: BTreeMap<(Lin, Name), Lin>,
+}
+
 #[derive(Clone, Default)]
 pub struct Leases {
     pub held: BTreeMap<(Lin, SessionId), LeaseMode>,
@@ -19,6 +32,7 @@ pub struct Leases {
     /// The time from which a directory can be leased in a mode.
     pub cooldowns: BTreeMap<Lin, BTreeMap<LeaseMode, Timestamp>>,
     logs: BTreeMap<SessionId, LogPosition>,
+    pub stand_ins: BTreeMap<SessionId, StandIn>,
     /// The unused LINs of each reservation, oldest first.
     pub reserved: BTreeMap<SessionId, Vec<Vec<Lin>>>,
 }
@@ -87,6 +101,7 @@ impl Model {
             LeaseOperation::SetAddress { .. } => {}
             LeaseOperation::Revoke { session, directory, issued } => {
                 if self.leases.recalls.get(&(session, directory)).is_some_and(|(revision, _)| *revision == issued) {
+                    self.appoint_stand_in(session);
                     self.leases.end_epoch(session);
                 }
             }
@@ -100,11 +115,44 @@ impl Model {
             LeaseOperation::Allowance(_) => unreachable!("the histories have no allowances"),
             LeaseOperation::Resume { .. } => unreachable!("the histories do not replay logs"),
             LeaseOperation::EndCooldowns(ref directories) => {
-                let cooldowns = &mut self.leases.cooldowns;
-                cooldowns.retain(|lin, ends| !directories.contains(lin) || ends.values().any(|end| now < *end));
+                let Leases { cooldowns, stand_ins, .. } = &mut self.leases;
+                let has_stand_in = |lin: &Lin| stand_ins.values().any(|stand_in| stand_in.directories.contains(lin));
+                cooldowns.retain(|lin, ends| {
+                    !directories.contains(lin) || has_stand_in(lin) || ends.values().any(|end| now < *end)
+                });
             }
         }
         Ok(Outcome::Done)
+    }
+
+    fn appoint_stand_in(&mut self, holder: SessionId) {
+        if self.live_session(holder).is_err() {
+            return;
+        }
+        let held = self.leases.held.keys().filter(|(_, session)| *session == holder);
+        let directories: Vec<Lin> = held.map(|(directory, _)| *directory).collect();
+        let mut files = BTreeMap::new();
+        for &directory in &directories {
+            self.leases.cooldowns.entry(directory).or_default();
+            let entries = self.head.0[&directory].entries.iter();
+            let regular = entries.filter(|(_, lin)| self.head.0[*lin].kind == FileKind::File);
+            files.extend(regular.map(|(name, lin)| ((directory, name.clone()), *lin)));
+        }
+        self.leases.stand_ins.insert(SessionId(self.revision.0), StandIn { opened: self.ticks, directories, files });
+    }
+
+    /// Gives each stand-in that has not expired a handle of those of its files that the operation has removed or renamed.
+    pub(super) fn open_for_stand_ins(&mut self) {
+        for (&session, stand_in) in &mut self.leases.stand_ins {
+            let is_live = self.ticks <= stand_in.opened + STAND_IN_TICKS;
+            stand_in.files.retain(|(parent, name), lin| {
+                let has_left = self.head.entry(*parent, name) != Some(*lin);
+                if has_left && is_live {
+                    self.handles.insert((session, *lin));
+                }
+                !has_left
+            });
+        }
     }
 
     fn recall(&mut self, conflict: &LeaseConflict) {

@@ -150,6 +150,7 @@ impl Model {
             (self.head, self.published) = (head, published);
             self.placed.retain(|block, _| self.published.contains(block));
         } else {
+            self.open_for_stand_ins();
             let held = self.handles.iter().map(|(_, lin)| *lin).collect();
             self.head.delete_unreferenced(&held);
             self.head.stamp(self.revision);
@@ -170,6 +171,7 @@ impl Model {
             }
             Operation::CloseSession { session } => {
                 self.sessions.remove(session);
+                self.leases.stand_ins.remove(session);
                 self.release_some(*session);
                 self.pins.retain(|(reader, _), _| reader != session);
                 Ok(Outcome::Done)

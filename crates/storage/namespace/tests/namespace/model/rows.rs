@@ -28,7 +28,8 @@ impl Model {
                 (Family::Audit, _) => (BOOTSTRAP_EVENTS + self.audit.count(), "audit records are retained"),
                 (Family::AuditClass, _) => (rows.clamp(1, 2), "the counters of admins and nodes"),
                 (Family::Record, _) => {
-                    (view.raw_records("closed session", "").count() as u64, "the last closed sessions")
+                    let count = |kind| view.raw_records(kind, "").count() as u64;
+                    (count("closed session") + count("ended log"), "the last closed sessions and their logs")
                 }
                 (Family::Cooldown, _) => (self.leases.cooldowns.len() as u64, "the cooldowns that were not ended"),
                 (Family::Name, Some((_, rows, why))) => (rows + self.audit.repeatable(), *why),

@@ -1,10 +1,9 @@
-//! Allowances, and the fence of a change log.
+//! Allowances.
 
 use namespace::Coverage;
 use types::{
-    Account, AllowanceOperation, AllowanceRequest, AttributeChanges, Change, Condition, FileOwner, Headroom,
-    LeaseOperation, Limits, Lin, LoggedChange, Operation, OperationError, Place, QuotaOperation, RecordUpdate,
-    RecordWrite, RequestKey, SessionId,
+    Account, AllowanceOperation, AllowanceRequest, AttributeChanges, Change, FileOwner, Headroom, LeaseOperation,
+    Limits, Lin, LoggedChange, Operation, OperationError, Place, QuotaOperation, RequestKey, SessionId,
 };
 
 use crate::fixture::{Fixture, OperationResult};
@@ -102,20 +101,4 @@ fn later_limits_spare_what_was_granted_and_no_more() {
     assert_eq!(grant(&mut fixture, holder, 2, top), Coverage::Refused);
     assert!(is_over_quota(&log(&mut fixture, holder, resize(elsewhere, 1))), "the user's quota applies now");
     fixture.check();
-}
-
-#[test]
-fn fence_rejects_logged_changes_from_format_level_two() {
-    let (mut fixture, session) = Fixture::with_pool();
-    let file = fixture.file(Lin::ROOT, "file");
-    fixture.run(Operation::FenceSessions { sessions: vec![session], update: RecordUpdate::default() }).unwrap();
-    log(&mut fixture, session, resize(file, 1)).unwrap();
-    let raise = RecordWrite {
-        kind: "format level".to_owned(),
-        name: "cluster".to_owned(),
-        condition: Condition::Any,
-        value: Some(r#"{"level":2,"declared":{}}"#.into()),
-    };
-    fixture.run(RecordUpdate { writes: vec![raise], ..RecordUpdate::default() }.into()).unwrap();
-    assert_eq!(log(&mut fixture, session, resize(file, 2)), Err(OperationError::NoSession { session }));
 }

@@ -313,15 +313,14 @@ fn file_or_empty_directory_moves_between_quotas() {
 }
 
 #[test]
-fn populated_directory_or_linked_file_cannot_cross_quotas() {
+fn linked_file_cannot_cross_quotas_alone_or_in_its_directory() {
     let mut fixture = Fixture::new();
     let (one, other, free) = neighbours(&mut fixture);
     let full = fixture.directory(one, "full");
     let file = sized(&mut fixture, full, "file", 10);
-    crosses(&fixture.rename((one, "full"), (other, "full"), RenameMode::Replace));
-    crosses(&fixture.rename((one, "full"), (free, "full"), RenameMode::Replace));
     crosses(&fixture.change(Change::Link { lin: file, parent: free, name: name("link") }));
     fixture.change(Change::Link { lin: file, parent: one, name: name("link") }).unwrap();
+    crosses(&fixture.rename((one, "full"), (other, "full"), RenameMode::Replace));
     crosses(&fixture.rename((one, "link"), (free, "link"), RenameMode::Replace));
     crosses(&fixture.rename((Lin::ROOT, "free"), (one, "link"), RenameMode::Exchange));
     fixture.rename((one, "full"), (one, "moved"), RenameMode::Replace).unwrap();
@@ -452,7 +451,7 @@ fn directory_moved_during_recount_is_counted_once() {
     fixture.check();
     // "a" and "b" are recounted; move "c" to a name before the cursor.
     fixture.rename((directory, "c"), (directory, "aa"), RenameMode::Replace).unwrap();
-    crosses(&fixture.rename((parts[2], "below"), (Lin::ROOT, "away"), RenameMode::Replace));
+    fixture.rename((parts[2], "below"), (Lin::ROOT, "away"), RenameMode::Replace).unwrap();
     fixture.check();
     // Links and renames must not expose the recount's progress.
     let file = sized(&mut fixture, parts[2], "late", 7);
@@ -470,7 +469,7 @@ fn directory_moved_during_recount_is_counted_once() {
     fixture.check();
     count_all(&mut fixture);
     fixture.check();
-    assert_eq!(used(&fixture.view(), Account::Directory(directory)), (308, 12));
+    assert_eq!(used(&fixture.view(), Account::Directory(directory)), (208, 10));
 }
 
 #[test]

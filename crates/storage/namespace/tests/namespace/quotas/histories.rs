@@ -25,18 +25,9 @@ const STEPS: u64 = 400;
 
 #[test]
 fn random_quota_histories_match_model() {
-    run_histories(2);
-}
-
-#[test]
-fn random_quota_histories_match_model_at_level_1() {
-    run_histories(1);
-}
-
-fn run_histories(level: u32) {
     let mut rejected = BTreeMap::new();
     for (count, seed) in (1_u64..).zip(testkit::seeds(SEEDS)) {
-        let mut history = History::new(seed, level);
+        let mut history = History::new(seed);
         (0..testkit::steps(STEPS)).for_each(|_| history.step());
         history.end();
         for (what, times) in history.rejected {
@@ -59,7 +50,6 @@ type Sums = BTreeMap<Account, (u64, u64)>;
 
 struct History {
     seed: Seed,
-    level: u32,
     fixture: Fixture,
     follower: Store,
     follower_backlog: Vec<namespace::Entry>,
@@ -75,14 +65,12 @@ struct History {
 }
 
 impl History {
-    fn new(seed: Seed, level: u32) -> Self {
-        let (mut fixture, session) = Fixture::with_pool();
-        fixture.set_format_level(level);
+    fn new(seed: Seed) -> Self {
+        let (fixture, session) = Fixture::with_pool();
         let copy = fixture.dir.path().join("follower");
         fixture.store.checkpoint(&copy).unwrap();
         Self {
             seed,
-            level,
             model: Model::new(&fixture.view(), session),
             follower: Store::open(copy).unwrap(),
             fixture,
@@ -283,9 +271,7 @@ impl History {
             let transferable = match inode.kind {
                 FileKind::Directory => {
                     let is_unused = inode.entries.is_empty() && !self.unlinked_chains(before).concat().contains(&lin);
-                    is_unused
-                        || self.quotas.contains_key(&Account::Directory(lin))
-                        || (self.level >= 2 && has_all_links(before, lin))
+                    is_unused || self.quotas.contains_key(&Account::Directory(lin)) || has_all_links(before, lin)
                 }
                 _ => before.links(lin).len() == 1,
             };

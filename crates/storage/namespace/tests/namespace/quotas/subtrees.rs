@@ -1,4 +1,4 @@
-//! Moves of directories with contents between quotas, from format level 2.
+//! Moves of directories with contents between quotas.
 
 use types::{Account, Change, FileKind, Lin, RenameMode, Resource};
 
@@ -12,7 +12,6 @@ fn move_tree(fixture: &mut Fixture, from: Lin, to: Lin) -> OperationResult {
 #[test]
 fn directory_moves_with_its_usage_if_that_fits() {
     let mut fixture = Fixture::new();
-    fixture.set_format_level(2);
     let (one, other, free) = neighbours(&mut fixture);
     let usage = |fixture: &Fixture| [one, other].map(|lin| used(&fixture.view(), Account::Directory(lin)));
     let tree = fixture.directory(one, "tree");
@@ -43,7 +42,6 @@ fn directory_moves_with_its_usage_if_that_fits() {
 #[test]
 fn large_directory_needs_a_quota_of_its_own() {
     let mut fixture = Fixture::new();
-    fixture.set_format_level(2);
     let target = fixture.directory(Lin::ROOT, "target");
     set(&mut fixture, Account::Directory(target), bytes(1 << 30));
     let tree = fixture.directory(Lin::ROOT, "tree");

@@ -16,17 +16,17 @@ use uuid::Uuid;
 use super::{reason_codes, rejections, variant};
 use crate::fixture::{Fixture, OperationResult, create, extent, name, new_inode, part};
 
-/// The state digest after the history below.
+/// The state digest after the history below, which begins at format level 3.
 ///
 /// Nodes compare this digest. If it changes, this release and the previous one derive different states from the same
 /// log, and a rolling upgrade would report healthy nodes as divergent. Revert an unintended change. An intended
 /// one needs a new format level, and must keep the old behaviour until the cluster is raised to it
 /// (docs/protocols/base.md#format-growth).
-const GOLDEN_DIGEST: &str = "a725aa35659697591f327be71db690ddb722e68c5d3e83e41bc240714c1b499f";
+const GOLDEN_DIGEST: &str = "b748bcdceb505e3714f763fb747a2c9d8dee951ee96100f700d95e2095228e4e";
 
-/// Rejections that need tens of thousands of files, links, locks or sessions, or a later format level than this history
-/// has. Other tests cover their encoding.
-const TOO_EXPENSIVE: [&str; 7] = [
+/// Rejections that need tens of thousands of files, links, locks or sessions, or a long setup. Other tests cover their encoding.
+const TOO_EXPENSIVE: [&str; 8] = [
+    "CrossesAccessList",
     "Reserved",
     "TooDeep",
     "TooManyOpenHandles",
@@ -69,6 +69,7 @@ impl Replay {
         let mut fixture = Fixture::new();
         let session = fixture.open_session();
         let mut replay = Self { fixture, session, sequence: 0, rejected: Vec::new() };
+        replay.start_at_level_3();
         replay.form_pool();
         replay.change_the_tree();
         replay.go_beyond_limits();
@@ -82,6 +83,15 @@ impl Replay {
         replay.violate_placement_rule();
         replay.lease();
         replay
+    }
+
+    /// The state machine of release 0.4.0 reads this record, so that release can run the same history.
+    fn start_at_level_3(&mut self) {
+        let kind = "format level".to_owned();
+        let name = "cluster".to_owned();
+        let value = Some(r#"{"level":3}"#.into());
+        let writes = vec![types::RecordWrite { kind, name, condition: types::Condition::Any, value }];
+        self.done(types::RecordUpdate { writes, audit: None }.into());
     }
 
     fn key(&mut self) -> RequestKey {
@@ -311,7 +321,7 @@ impl Replay {
         let set =
             |account, inodes| Operation::Quota(QuotaOperation::Set { account, limits: Limits { bytes: None, inodes } });
         self.done(set(Account::Directory(directory), None));
-        self.reject_change(rename_d(directory));
+        self.reject_change(Change::Link { lin, parent: directory, name: name("link") });
         let deep = (0..64).fold(directory, |above, _| self.fixture.directory(above, "deeper"));
         self.reject(set(Account::Directory(deep), None));
         self.done(set(user, Some(0)));
@@ -525,8 +535,7 @@ fn history_covers_all_cheap_rejections() {
     replay.fixture.check();
     let seen: BTreeSet<String> = replay.rejected.iter().map(variant).collect();
     let all: BTreeSet<String> = rejections().iter().map(|(rejected, _)| variant(rejected)).collect();
-    // The history has a golden digest, and is from before the format level that has access lists.
-    let missing = TOO_EXPENSIVE.into_iter().chain(["CrossesAccessList"]).map(str::to_owned);
+    let missing = TOO_EXPENSIVE.into_iter().map(str::to_owned);
     assert_eq!(&all - &seen, missing.collect::<BTreeSet<_>>());
     let seen: BTreeSet<_> = replay.rejected.iter().flat_map(codes_of).collect();
     // All job steps share one rejection path.

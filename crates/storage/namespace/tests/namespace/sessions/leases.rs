@@ -318,7 +318,6 @@ fn headroom_is_the_least_of_all_quotas() {
 #[test]
 fn move_between_quotas_recalls_exclusive_leases_below() {
     let (mut fixture, session) = Fixture::with_pool();
-    fixture.set_format_level(2);
     let [limited, tree] = ["limited", "tree"].map(|text| fixture.directory(Lin::ROOT, text));
     let account = types::Account::Directory(limited);
     fixture

@@ -376,7 +376,6 @@ fn fenced_session_changes_nothing_but_keeps_its_locks() {
 #[test]
 fn fenced_session_still_learns_what_it_has_applied() {
     let (mut fixture, session) = crate::fixture::Fixture::with_pool();
-    fixture.set_format_level(3);
     let key = |sequence| types::RequestKey { session, sequence, low_water: 1 };
     let change = || Operation::Change(Change::CloseHandle { lin: Lin::ROOT });
     fixture.run_in(key(1), change()).unwrap();

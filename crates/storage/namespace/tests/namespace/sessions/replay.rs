@@ -9,12 +9,6 @@ use types::{
 
 use crate::fixture::{Fixture, OperationResult, extent, name, rename};
 
-fn at_level(level: u32) -> (Fixture, SessionId) {
-    let (mut fixture, session) = Fixture::with_pool();
-    fixture.set_format_level(level);
-    (fixture, session)
-}
-
 fn log(fixture: &mut Fixture, session: SessionId, change: Change, expected: Option<Precondition>) -> OperationResult {
     let position = fixture.view().session(session).unwrap().unwrap().log;
     let time = fixture.next_time();
@@ -36,30 +30,28 @@ fn resume(fixture: &mut Fixture, session: SessionId, previous: SessionId, epoch:
 
 #[test]
 fn log_resumes_after_its_session_has_been_closed() {
-    for level in [1, 2] {
-        let (mut fixture, old) = at_level(level);
-        let lin = reserve(&mut fixture, old);
-        // The client never gets this answer.
-        resume(&mut fixture, old, old, 0);
-        fixture.run(Operation::CloseSession { session: old }).unwrap();
-        let new = fixture.open_session();
-        for _ in 0..2 {
-            assert_eq!(
-                resume(&mut fixture, new, old, 0),
-                ResumedLog { epoch: 0, applied: (level == 2).then_some(1), detects_contests: false }
-            );
-        }
-        fixture.check();
-        let mkdir = Create::new(Lin::ROOT, name("d"), NewInode::new(FileKind::Directory, 0o755));
-        let mkdir = Change::Create(Create { lin: Some(lin), ..mkdir });
-        assert_eq!(log(&mut fixture, new, mkdir, Some(Precondition::default())).is_ok(), level == 2);
-        assert_eq!(fixture.view().lease_counts().held.all, 0);
+    let (mut fixture, old) = Fixture::with_pool();
+    let lin = reserve(&mut fixture, old);
+    // The client never gets this answer.
+    resume(&mut fixture, old, old, 0);
+    fixture.run(Operation::CloseSession { session: old }).unwrap();
+    let new = fixture.open_session();
+    for _ in 0..2 {
+        assert_eq!(
+            resume(&mut fixture, new, old, 0),
+            ResumedLog { epoch: 0, applied: Some(1), detects_contests: true }
+        );
     }
+    fixture.check();
+    let mkdir = Create::new(Lin::ROOT, name("d"), NewInode::new(FileKind::Directory, 0o755));
+    let mkdir = Change::Create(Create { lin: Some(lin), ..mkdir });
+    log(&mut fixture, new, mkdir, Some(Precondition::default())).unwrap();
+    assert_eq!(fixture.view().lease_counts().held.all, 0);
 }
 
 #[test]
 fn fence_rejects_a_log_and_its_replay() {
-    let (mut fixture, session) = at_level(2);
+    let (mut fixture, session) = Fixture::with_pool();
     reserve(&mut fixture, session);
     fixture.run(Operation::FenceSessions { sessions: vec![session], update: RecordUpdate::default() }).unwrap();
     let fenced = Err(OperationError::NoSession { session });
@@ -71,7 +63,7 @@ fn fence_rejects_a_log_and_its_replay() {
 
 #[test]
 fn ended_logs_displace_only_those_of_their_owner() {
-    let (mut fixture, other) = at_level(2);
+    let (mut fixture, other) = Fixture::with_pool();
     let open = |fixture: &mut Fixture| {
         let author = Some(Author {
             principal: Principal::Client("eve".into()),
@@ -104,7 +96,7 @@ fn ended_logs_displace_only_those_of_their_owner() {
 
 #[test]
 fn replayed_changes_yield_to_those_of_others() {
-    let (mut fixture, session) = at_level(2);
+    let (mut fixture, session) = Fixture::with_pool();
     let [own, contested, _] = ["own", "contested", "other"].map(|text| fixture.file(Lin::ROOT, text));
     reserve(&mut fixture, session);
     resume(&mut fixture, session, session, 0);
@@ -148,7 +140,7 @@ fn removal_conflicts(fixture: &mut Fixture, session: SessionId, text: &str, lin:
 
 #[test]
 fn rewrite_is_no_conflict_and_hides_none() {
-    let (mut fixture, session) = at_level(2);
+    let (mut fixture, session) = Fixture::with_pool();
     let writer = fixture.open_session();
     let mut blocks = (1..).map(|sequence| vec![extent(writer, sequence, 0, 10)]);
     let files = ["replaced", "before", "after"].map(|text| fixture.file(Lin::ROOT, text));
@@ -178,7 +170,7 @@ fn rewrite_is_no_conflict_and_hides_none() {
 
 #[test]
 fn own_change_outside_the_log_is_no_conflict_and_hides_none() {
-    let (mut fixture, session) = at_level(2);
+    let (mut fixture, session) = Fixture::with_pool();
     let [early, late, contested] = ["early", "late", "contested"].map(|text| fixture.file(Lin::ROOT, text));
     let write = |lin| Change::WriteInline { lin, bytes: Bytes::from_static(b"data"), mtime: None };
     let write_unlogged = |fixture: &mut Fixture, sequence, lin| {
@@ -209,7 +201,7 @@ fn create(text: &str) -> Change {
 
 #[test]
 fn used_name_is_contested_and_so_are_all_once_it_is_forgotten() {
-    let (mut fixture, session) = at_level(3);
+    let (mut fixture, session) = Fixture::with_pool();
     reserve(&mut fixture, session);
     assert!(resume(&mut fixture, session, session, 0).detects_contests);
     for count in 1..=9 {
@@ -225,7 +217,7 @@ fn used_name_is_contested_and_so_are_all_once_it_is_forgotten() {
 
 #[test]
 fn lock_that_is_granted_before_an_expired_session_is_closed_contests_its_log() {
-    let (mut fixture, old) = at_level(3);
+    let (mut fixture, old) = Fixture::with_pool();
     let [taken, kept] = ["taken", "kept"].map(|text| fixture.file(Lin::ROOT, text));
     let lock = Lock { kind: LockKind::Whole, owner: 1, range: LockRange::ALL, mode: LockMode::Exclusive };
     for lin in [taken, kept] {

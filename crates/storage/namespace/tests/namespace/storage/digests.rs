@@ -1,4 +1,4 @@
-//! The digests in the rows of blocks, and the pass that adds them to older rows.
+//! The digests in the rows of blocks, and the pass that a log from release 0.4.0 may continue.
 
 use namespace::Family;
 use types::{
@@ -19,26 +19,18 @@ fn file(fixture: &mut Fixture, session: SessionId, sequence: u64) -> Lin {
 
 /// Advances the pass by one extent, and returns whether it is complete.
 fn step(fixture: &mut Fixture) -> bool {
-    let outcome = fixture.run(Operation::Replicas(ReplicaOperation::CopyDigests { extents_max: 1 })).unwrap();
-    fixture.check();
-    outcome == Outcome::Remaining(0)
+    fixture.run(Operation::Replicas(ReplicaOperation::CopyDigests { extents_max: 1 })) == Ok(Outcome::Remaining(0))
 }
 
-fn finish(fixture: &mut Fixture) {
-    assert!((0..20).any(|_| step(fixture)));
-}
-
-fn replicas(session: SessionId, sequence: u64) -> NewLocation {
+fn replicas(session: SessionId, sequence: u64) -> NewReplicas {
     let id = BlockId { session, sequence };
-    let acknowledged = ReplicaSet(0b111);
-    NewLocation::Replicas(NewReplicas { id, length: LENGTH, pg: PgId(2), pg_version: PgVersion(1), acknowledged })
+    NewReplicas { id, length: LENGTH, pg: PgId(2), pg_version: PgVersion(1), acknowledged: ReplicaSet(0b111) }
 }
 
 fn relocate(fixture: &mut Fixture, session: SessionId, sequence: u64, to: NewLocation) {
     let block = BlockId { session, sequence };
     let from = fixture.view().block_location(block).unwrap().unwrap();
     assert_eq!(fixture.run(Operation::Relocate(vec![Relocation { block, from, to }])), Ok(Outcome::Remaining(0)));
-    fixture.check();
 }
 
 fn stored(fixture: &Fixture, session: SessionId, sequence: u64) -> Option<Digest> {
@@ -52,55 +44,68 @@ fn published(session: SessionId, sequence: u64) -> Digest {
 #[test]
 fn digest_costs_one_row_and_follows_the_block() {
     let (mut fixture, session) = Fixture::with_pool();
-    fixture.set_format_level(3);
-    finish(&mut fixture);
     for sequence in 0..10 {
         file(&mut fixture, session, sequence);
     }
-    relocate(&mut fixture, session, 9, replicas(session, 10));
+    relocate(&mut fixture, session, 9, NewLocation::Replicas(replicas(session, 10)));
+    fixture.check();
     let view = fixture.view();
     let rows_read = || Family::ALL.into_iter().map(|family| view.take_rows_read(family)).sum::<u64>();
     rows_read();
-    view.search_digests(vec![BlockId { session, sequence: 10 }], || false).unwrap();
+    assert_eq!(view.block_digest(BlockId { session, sequence: 10 }).unwrap(), Some(published(session, 9)));
     assert_eq!(rows_read(), 1);
-    assert_eq!(stored(&fixture, session, 10), Some(published(session, 9)));
 }
 
 #[test]
-fn pass_misses_no_block_that_is_moved_cloned_or_left_to_a_snapshot() {
+fn digest_of_a_block_that_was_given_up_is_found_in_a_snapshot_and_then_in_the_cache() {
     let (mut fixture, session) = Fixture::with_pool();
-    fixture.set_format_level(2);
-    let to = fixture.file(Lin::ROOT, "clone");
-    let [.., from] = [0, 1, 2, 3, 4].map(|sequence| file(&mut fixture, session, sequence));
-    relocate(&mut fixture, session, 1, replicas(session, 11));
-    assert!(!step(&mut fixture));
-    assert_eq!([0, 11].map(|sequence| stored(&fixture, session, sequence)), [None; 2], "level 2 stores no digests");
+    let lin = file(&mut fixture, session, 1);
+    let extent = fixture.view().extents(lin, 0, 1).unwrap().remove(0).extent;
+    fixture.snapshot("before");
+    fixture.remove(Lin::ROOT, "1").unwrap();
+    relocate(&mut fixture, session, 1, NewLocation::Lost);
 
-    fixture.set_format_level(3);
+    let view = fixture.view();
+    assert_eq!(view.given_up_digest(extent.block, || false).unwrap(), Some(extent.digest));
+    assert_eq!(view.given_up_digest(extent.block, || true).unwrap(), None, "the search was cancelled");
+    view.cache_digest(&extent).unwrap();
+    assert_eq!(view.given_up_digest(extent.block, || true).unwrap(), Some(extent.digest));
+}
+
+#[test]
+fn pass_misses_no_block_that_is_cloned_or_left_to_a_snapshot() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let to = fixture.file(Lin::ROOT, "clone");
+    let [.., from] = [0, 1, 2].map(|sequence| file(&mut fixture, session, sequence));
+    assert!(fixture.view().has_all_digests().unwrap(), "a new cluster needs no pass");
+    // This move is the only operation that still writes a row without a digest.
+    for sequence in 0..3 {
+        relocate(&mut fixture, session, sequence, NewLocation::Lost);
+        relocate(&mut fixture, session, sequence, NewLocation::Replicas(replicas(session, 10 + sequence)));
+    }
     assert!(!step(&mut fixture));
+    assert!(!fixture.view().has_all_digests().unwrap());
+
     let length = LENGTH.into();
     let clone = CloneRange { from, snapshot: None, from_offset: 0, to, to_offset: 0, length, mtime: None };
     fixture.change(Change::Clone(clone)).unwrap();
-    fixture.remove(Lin::ROOT, "4").unwrap();
-    relocate(&mut fixture, session, 0, replicas(session, 10));
-    relocate(&mut fixture, session, 2, replicas(session, 12));
+    fixture.remove(Lin::ROOT, "2").unwrap();
     fixture.snapshot("before");
-    fixture.remove(Lin::ROOT, "3").unwrap();
-    finish(&mut fixture);
-    for (original, current) in (0..).zip([10, 11, 12, 3, 4]) {
-        assert_eq!(stored(&fixture, session, current), Some(published(session, original)), "block {original}");
+    fixture.remove(Lin::ROOT, "1").unwrap();
+    assert!((0..20).any(|_| step(&mut fixture)));
+    assert!(fixture.view().has_all_digests().unwrap());
+    for sequence in 0..3 {
+        assert_eq!(stored(&fixture, session, 10 + sequence), Some(published(session, sequence)), "block {sequence}");
     }
+    fixture.check();
 }
 
 #[test]
 fn digest_returns_after_a_heal_and_after_a_salvage() {
     let (mut fixture, session) = Fixture::with_pool();
-    fixture.set_format_level(3);
     file(&mut fixture, session, 1);
-    finish(&mut fixture);
     relocate(&mut fixture, session, 1, NewLocation::Lost);
-    relocate(&mut fixture, session, 1, replicas(session, 2));
-    finish(&mut fixture);
+    relocate(&mut fixture, session, 1, NewLocation::Healed(replicas(session, 2), published(session, 1)));
     assert_eq!(stored(&fixture, session, 2), Some(published(session, 1)));
 
     let salvaged = fixture.damage_and_salvage(&[Family::Block], |_| 0);

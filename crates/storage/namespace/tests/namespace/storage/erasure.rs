@@ -152,14 +152,11 @@ fn member_that_returns_for_another_shard_keeps_its_old_one_until_all_are_complet
 }
 
 #[test]
-fn search_finds_the_digest_of_a_moved_block_that_only_a_snapshot_uses() {
+fn coded_block_that_only_a_snapshot_uses_keeps_its_digest() {
     let (mut fixture, block) = with_coded_block();
     fixture.snapshot("before");
     fixture.remove(Lin::ROOT, "file").unwrap();
     let view = fixture.view();
-    view.search_digests(vec![block], || true).unwrap();
-    assert_eq!(view.block_digest(block).unwrap(), None, "the search was cancelled");
-    view.search_digests(vec![block], || false).unwrap();
     assert_eq!(view.block_digest(block).unwrap(), Some(extent(block.session, 0, 0, LENGTH).extent.digest));
     assert!(view.is_id_in_use(block.shard(2)).unwrap());
 }

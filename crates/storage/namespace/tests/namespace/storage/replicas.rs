@@ -53,20 +53,6 @@ fn replica_is_missing_until_repaired() {
 }
 
 #[test]
-fn digest_is_cached_only_if_its_block_is_published_with_a_missing_replica() {
-    let (mut fixture, session) = Fixture::with_pool();
-    let file = fixture.file(Lin::ROOT, "rejected");
-    let mut extents = vec![extent(session, 1, 0, 10), extent(session, 2, 10, 10)];
-    extents[0].acknowledged = ReplicaSet(0b011);
-    extents[1].acknowledged = ReplicaSet(0b001);
-    fixture.write(file, Content::Extents(extents)).expect_err("the second block has no quorum");
-    let (_, complete) = write(&mut fixture, session, 1, 0b111);
-    let (_, incomplete) = write(&mut fixture, session, 2, 0b011);
-    assert_eq!(fixture.view().block_digest(complete).unwrap(), None);
-    assert_eq!(fixture.view().block_digest(incomplete).unwrap(), Some(extent(session, 2, 0, 10).extent.digest));
-}
-
-#[test]
 fn repair_prefers_blocks_with_fewest_replicas() {
     let (mut fixture, session) = Fixture::with_pool();
     let blocks: Vec<_> = [1, 5, 9].into_iter().map(|sequence| write(&mut fixture, session, sequence, 0b011)).collect();

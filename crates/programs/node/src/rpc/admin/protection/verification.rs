@@ -5,7 +5,7 @@ use std::time::Duration;
 use backup::jobs::Verify;
 use backup::verify::{self, ReadData};
 use cluster::ClusterError;
-use cluster::data::{Put, StoredBlock, search_digests};
+use cluster::data::{Put, StoredBlock, given_up_digest};
 use cluster::repair::LossAcceptor;
 use control::By;
 use runtime::OnError;
@@ -129,11 +129,12 @@ impl Verification for AdminService {
             // A block that has been freed or tiered meanwhile needs no healing.
             Some(BlockLocation::Cloud(_)) | None => return Ok(Response::new(v1::RestoreBlockResponse {})),
         };
-        search_digests(view.clone(), vec![id]).await?;
+        let given_up = if from == BlockLocation::Lost { given_up_digest(view.clone(), block).await? } else { None };
         let encode = move || {
             let message = format!("the data is not block {block}");
             let invalid = || Failure::new(ErrorKind::InvalidRequest, ErrorCode::WrongDigest, message.clone());
-            let digest = view.block_digest(id)?.filter(|digest| *digest == extent.digest).ok_or_else(invalid)?;
+            let digest =
+                view.block_digest(id)?.or(given_up).filter(|digest| *digest == extent.digest).ok_or_else(invalid)?;
             let stored = verify::encode_block(&extent, &data).ok_or_else(invalid)?;
             Ok::<_, ClusterError>((view.placement_group(pg)?, StoredBlock { id: block, digest, stored }))
         };
