@@ -9,7 +9,7 @@ use bytes::Bytes;
 use client::ClientError;
 use rustix::io::Errno;
 use tokio::time::Instant;
-use types::{Acl, Change, Credentials, ErrorKind, Grant, Permissions};
+use types::{Acl, Change, Credentials, Grant, Permissions};
 use wire::{Requester, v1};
 
 use crate::{CACHE_TTL, Node, Result, Vfs};
@@ -67,11 +67,7 @@ impl Vfs {
     async fn resolve_access(&self, request: v1::ResolveAccessRequest) -> Result<Permissions, ClientError> {
         let visitor = self.credentials().map(|who| self.visitor(who));
         let known_version = self.access_lists.lock().version;
-        let response = match self.client.resolve_access(v1::ResolveAccessRequest { known_version, ..request }).await {
-            // The cluster has a node of the previous release, and therefore no lists.
-            Err(error) if error.kind() == ErrorKind::Unsupported => return Ok(Permissions::ALL),
-            response => response?,
-        };
+        let response = self.client.resolve_access(v1::ResolveAccessRequest { known_version, ..request }).await?;
         let mut known = self.access_lists.lock();
         if response.version > known.version {
             let decode =

@@ -257,28 +257,16 @@ impl Vfs {
             None => false,
         };
         let is_emptied = changes.size == Some(0);
-        let attributes = if changes_acl {
-            Box::pin(self.commit_mode_and_acl(lin, tenure, &changes)).await?;
-            None
-        } else if let Some(logged) = self.log_attributes(lin, tenure, changes.clone()).await {
-            Some(logged)
-        } else {
-            Box::pin(self.commit_attributes(lin, tenure, &changes)).await?
+        // The cluster updates the ACL, because the cached one may have entries that another client has just removed.
+        let logged = if changes_acl { None } else { self.log_attributes(lin, tenure, changes.clone()).await };
+        let attributes = match logged {
+            Some(logged) => Some(logged),
+            None => Box::pin(self.commit_attributes(lin, tenure, &changes)).await?,
         };
         if is_emptied {
             self.local.lock().losses.forget(lin);
         }
         if let Some(attributes) = attributes { self.stat_of(node, attributes).await } else { self.stat(node).await }
-    }
-
-    /// Leaves the ACL to the cluster, because the cached one may have entries that another client has just removed. Below format
-    /// level 3 the cluster changes only the mode, and this client then updates the ACL from a fresh copy.
-    async fn commit_mode_and_acl(&self, lin: Lin, tenure: Tenure, changes: &AttributeChanges) -> Result<()> {
-        self.commit_attributes(lin, tenure, changes).await?;
-        let inode = self.fetch_inode(Node::head(lin), false).await?;
-        let mode = inode.attributes.mode & 0o777;
-        let Some(acl) = acl_among(&inode.xattrs, Acl::ACCESS).filter(|acl| acl.mode() != mode) else { return Ok(()) };
-        self.store_xattr(lin, Acl::ACCESS, Some(acl.with_mode(mode).encode())).await
     }
 
     pub(crate) async fn log_attributes(

@@ -134,7 +134,7 @@ impl Vfs {
     }
 
     /// Sets or removes an attribute regardless of whether it exists.
-    pub(crate) async fn store_xattr(&self, lin: Lin, name: &[u8], value: Option<Bytes>) -> Result<()> {
+    async fn store_xattr(&self, lin: Lin, name: &[u8], value: Option<Bytes>) -> Result<()> {
         if value.is_none() && self.leased_attributes(Node::head(lin)).is_some_and(|inode| inode.xattrs == 0) {
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! The second copies of the identity file, the keystore and the token store.
 //!
-//! These files have no checksum of their own, and release 0.2.0 changes them without updating the copy. All are text, and no
+//! These files have no checksum of their own, and an administrator may edit them without updating the copy. All are text, and no
 //! valid change alters a single byte or only cuts off the end. That distinguishes most damage from a newer version. If
 //! the difference may be either, the file is kept, and the content of the copy is kept as `NAME.superseded`.
 
@@ -35,7 +35,7 @@ pub fn heal_file(files: &Files, path: &Path) -> Result<u64, FileError> {
     if files.exists(path)? { heal_existing(files, path) } else { Ok(0) }
 }
 
-/// Like [`heal_file`], but deletes the copies of a missing file, because release 0.2.0 deletes a secret without them.
+/// Like [`heal_file`], but deletes the copies of a missing file, because a secret must not outlive its deletion.
 fn heal_secret(files: &Files, path: &Path) -> Result<u64, FileError> {
     let _lock = LOCK.lock();
     if files.exists(path)? {

@@ -61,7 +61,7 @@ impl ReplicatedState {
     pub fn complete_subject(&self, view: &View, subject: Subject, uses_handles: bool) -> Result<Subject, StoreError> {
         let directory = self.directory(view)?;
         let mut unconfirmed_groups = directory.unconfirmed_groups(&subject.credentials);
-        // Below format level 3 there are no lists, and nodes might not decode the field.
+        // Only access lists read the field, which would otherwise enlarge every change in the log.
         if !unconfirmed_groups.is_empty() && view.access_lists()?.enforced().next().is_none() {
             unconfirmed_groups.clear();
         }

@@ -28,7 +28,7 @@ pub(crate) fn of_nodes(status: &v1::ClusterStatus, is_current: bool) -> Vec<v1::
     for node in &status.nodes {
         alerts.extend(membership(node));
         alerts.extend(contents(node));
-        alerts.extend(disks(node, status.format_level));
+        alerts.extend(disks(node));
         // Without a quorum most tasks fail, which is no problem of their own.
         alerts.extend(failing_tasks(node).filter(|_| is_current));
     }
@@ -178,7 +178,7 @@ fn failing_tasks(status: &v1::NodeStatus) -> Option<v1::Alert> {
     Some(AlertCode::TaskFailing.alert(node, summary))
 }
 
-fn disks(status: &v1::NodeStatus, format_level: u32) -> Vec<v1::Alert> {
+fn disks(status: &v1::NodeStatus) -> Vec<v1::Alert> {
     let node = name(status);
     let mut alerts = Vec::new();
     for failed in &status.failed_volumes {
@@ -192,9 +192,6 @@ fn disks(status: &v1::NodeStatus, format_level: u32) -> Vec<v1::Alert> {
     for v1::VolumeStatus { dir, .. } in status.volumes.iter().filter(|volume| volume.slow && status.reachable) {
         let summary = format!("{} is much slower than the others of its class.", disk_name(status, dir));
         alerts.push(AlertCode::DiskSlow.alert(&format!("{node}:{dir}"), summary));
-    }
-    for alert in alerts.iter_mut().filter(|_| format_level < types::encoding::Feature::DiskRecords.level()) {
-        alert.remedy = alert.remedy.replace("disk replace`", "disk add` and `holdfast disk remove`");
     }
     // A full disk is also nearly full, so that the warning does not clear when things get worse.
     for volume in status.volumes.iter().filter(|volume| volume.capacity_bytes > 0 && !volume.retiring) {

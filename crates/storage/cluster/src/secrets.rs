@@ -15,7 +15,6 @@ use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use futures::future::{BoxFuture, join_all};
 use namespace::View;
 use runtime::{Clock, blocking};
-use types::encoding::Feature;
 use types::{ClusterId, Node, NodeId};
 use wire::{Failure, peer, v1};
 
@@ -41,19 +40,6 @@ pub struct Keyring {
 impl Keyring {
     /// Returns the secrets that this node should have but lacks.
     pub(crate) async fn missing(&self) -> Result<Vec<SharedSecret>> {
-        let mut missing = self.wanted().await?;
-        // A voter of release 0.3.0 gives the key to no learner, which must not hold up an upgrade.
-        if missing.contains(&SharedSecret::Authority)
-            && !self.is_voter(self.state.node)
-            && !self.state.read_local(|view| view.has_feature(Feature::SpareAuthorityKey)).await?
-        {
-            missing.retain(|secret| *secret != SharedSecret::Authority);
-        }
-        Ok(missing)
-    }
-
-    /// Returns the secrets that this node asks its peers for.
-    async fn wanted(&self) -> Result<Vec<SharedSecret>> {
         let is_keeper = self.keeps_authority_key(self.state.node);
         let this = self.clone();
         let read = move |view: View| {
@@ -158,13 +144,13 @@ impl Keyring {
 
     /// Fetches missing secrets from the peers and returns whether none is missing afterwards.
     async fn fetch_missing(&self) -> Result<bool> {
-        let mut missing = self.wanted().await?;
+        let mut missing = self.missing().await?;
         for peer in self.peers.others() {
             if missing.is_empty() {
                 break;
             }
             match self.fetch(&peer, &missing).await {
-                Ok(()) => missing = self.wanted().await?,
+                Ok(()) => missing = self.missing().await?,
                 Err(error) => tracing::debug!(peer = %peer.id, %error, "failed to fetch secrets from peer"),
             }
         }

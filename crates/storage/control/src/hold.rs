@@ -227,7 +227,6 @@ pub async fn release(state: &(dyn State + 'static), principal: Principal, id: &s
         };
         Ok((RecordUpdate::default().delete::<Hold>(id, Condition::Unchanged(hold.modified)), ()))
     };
-    // Holds exist at every format level, so they have no audit action that release 0.3.0 lacks.
     let by = By::user(principal, Action::DismissAlert, format!("hold {id}"));
     state.transact(by, |view: &View| view.records::<Hold>(), delete).await
 }

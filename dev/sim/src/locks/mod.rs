@@ -54,7 +54,6 @@ struct Layout {
     faulty_node: usize,
     /// The protocol of the first holder, if the cluster can go on without its node. It then loses its lock with that node.
     stranded: Option<Protocol>,
-    is_at_latest_level: bool,
 }
 
 /// Performs the run that the world's seed chooses, with `bug` planted.
@@ -64,18 +63,13 @@ struct Layout {
 pub fn locks(world: &World, bug: Option<Bug>) -> Result<(), Failure> {
     let seed = world.seed("plan");
     let nodes = Nodes::prepare(world, pick(&seed, &NODES), Nfs::TABLES);
-    let is_at_latest_level = seed.below(8) > 0;
-    if !is_at_latest_level {
-        nodes.set_variable(0, "HOLDFAST_TEST_FORMAT_LEVEL", "2");
-        world.count("format-level-2");
-    }
     let run = form(world, nodes, bug)?;
     let operator = Operator::new(&run, CHECKER, Duration::ZERO);
     let address_node = export(&run, &operator)?;
     let stranded = (run.nodes.count() > 1).then(|| pick(&seed, &STRANDED));
     // The move of the address fences all NFS clients of its node, which would hide the lack of any other fence.
     let faulty_node = (address_node + usize::from(stranded == Some(Protocol::NfsNode))) % run.nodes.count();
-    let layout = Layout { faulty_node, stranded, is_at_latest_level };
+    let layout = Layout { faulty_node, stranded };
     let last_update = Rc::default();
     let contest = |number| Contest::new(&run, Rc::new(Pair::draw(&run, layout, number)), Rc::clone(&last_update));
     let pairs: usize = if run.nodes.count() == 1 { 4 } else { 3 };

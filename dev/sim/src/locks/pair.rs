@@ -185,13 +185,8 @@ impl Pair {
         let protocol = stranded.unwrap_or_else(|| pick(&seed, &[Protocol::Mount, pick(&seed, &Protocol::ALL)]));
         let holder = side("holder", layout.faulty_node, protocol);
         let rival = side("rival", (layout.faulty_node + 1) % run.nodes.count(), pick(&seed, &Protocol::ALL));
-        let has_flock = layout.is_at_latest_level || holder.protocol.is_nfs() == rival.protocol.is_nfs();
         let job = |index: u32| {
-            Job::new(
-                format!("job{number}-{index}"),
-                draw_program(&seed, has_flock, loses_node),
-                pick(&seed, &PAGE_BYTES),
-            )
+            Job::new(format!("job{number}-{index}"), draw_program(&seed, loses_node), pick(&seed, &PAGE_BYTES))
         };
         let target = (loses_node && seed.below(3) > 0).then_some(Call::Flush);
         Self {
@@ -266,13 +261,12 @@ impl Pair {
 }
 
 /// `has_flock` says whether `flock` excludes the two clients from each other, and `must_expire` whether the lock must be able to.
-fn draw_program(seed: &Seed, has_flock: bool, must_expire: bool) -> Program {
+fn draw_program(seed: &Seed, must_expire: bool) -> Program {
     use Program::{Editor, FcntlCounter, FlockCounter, GitIndex, GitPackRefs, MkdirLock, Sqlite};
-    let counter = if has_flock { FlockCounter } else { FcntlCounter };
     if must_expire {
-        return pick(seed, &[counter, FcntlCounter, Sqlite]);
+        return pick(seed, &[FlockCounter, FcntlCounter, Sqlite]);
     }
-    pick(seed, &[counter, FcntlCounter, GitIndex, GitPackRefs, Sqlite, MkdirLock, Editor])
+    pick(seed, &[FlockCounter, FcntlCounter, GitIndex, GitPackRefs, Sqlite, MkdirLock, Editor])
 }
 
 fn draw_outage(seed: &Seed, holder: Protocol) -> Outage {

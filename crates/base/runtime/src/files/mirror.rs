@@ -1,7 +1,7 @@
 //! Small files with a second copy.
 //!
 //! The copy, `NAME.copy`, holds `HFCP`, the BLAKE3 digest of the content, and the content. It is written after the file and
-//! removed before it, and only [`Files::heal_mirrored`] reads it. A crash or an earlier release may therefore leave a copy
+//! removed before it, and only [`Files::heal_mirrored`] reads it. A crash or an edit by hand may therefore leave a copy
 //! that is out of date. Callers must not use one path from several threads at once.
 
 use std::path::{Path, PathBuf};

@@ -69,7 +69,7 @@ fn nfs_command(export: &v1::Export, address: &str) -> Option<String> {
 
 fn smb_share(export: &v1::Export) -> SmbShare {
     let name = &export.name;
-    // A node of release 0.3 leaves `smb_host` empty.
+    // `smb_host` is empty while the server's address is unknown.
     let smb_address = if export.smb_host.is_empty() { &export.smb_address } else { &export.smb_host };
     let host = if smb_address.contains(':') { format!("[{smb_address}]") } else { smb_address.clone() };
     let source = shell_word(&format!("//{smb_address}/{name}"));

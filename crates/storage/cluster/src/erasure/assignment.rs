@@ -3,7 +3,6 @@
 //! Nodes need not agree on who is online: each counts itself, so every block has a node, and a second one loses the relocation.
 
 use namespace::View;
-use types::encoding::Feature;
 use types::{BlockId, NodeId, PgId};
 
 use crate::net::Peers;
@@ -15,21 +14,18 @@ const RUN_BLOCKS: u64 = 8;
 /// This node's part of the conversion.
 pub struct Assignment {
     pub node: NodeId,
-    /// If not, the leader converts everything, because other nodes may run a release that would leave their part undone.
-    pub is_distributed: bool,
     is_leader: bool,
     peers: Peers,
 }
 
 impl Assignment {
-    pub fn read(view: &View, state: &ReplicatedState, peers: Peers) -> Result<Self> {
-        let is_distributed = view.has_feature(Feature::DistributedCoding)?;
-        Ok(Self { node: state.node, is_distributed, is_leader: state.consensus.is_leader(), peers })
+    pub fn new(state: &ReplicatedState, peers: Peers) -> Self {
+        Self { node: state.node, is_leader: state.consensus.is_leader(), peers }
     }
 
     /// Returns whether this node is the first of `nodes` that is online, or else the leader.
     pub fn is_first_of(&self, nodes: impl IntoIterator<Item = NodeId>) -> bool {
-        let first = nodes.into_iter().find(|node| self.is_distributed && self.peers.is_online(*node));
+        let first = nodes.into_iter().find(|node| self.peers.is_online(*node));
         first.map_or(self.is_leader, |first| first == self.node)
     }
 

@@ -150,7 +150,7 @@ impl Converter {
     ) -> Result<T> {
         let state = self.context.state.clone();
         let peers = self.context.peers.clone();
-        self.context.state.read_local(move |view| read(&view, &Assignment::read(&view, &state, peers)?)).await
+        self.context.state.read_local(move |view| read(&view, &Assignment::new(&state, peers))).await
     }
 
     /// Moves the blocks out of the shard pools that nothing converts to, and deletes those that are empty.
@@ -207,11 +207,8 @@ impl Converter {
             self.update(update).await?;
         }
         let unchanged = Condition::Unchanged(request.modified);
-        let mut update = RecordUpdate::default().delete::<ErasureCheck>(ErasureCheck::ALL, unchanged);
-        if self.read(|_, assignment| Ok(assignment.is_distributed)).await? {
-            update = update.put(ErasureCheck::ALL, &LastSearch {}, Condition::Any);
-        }
-        self.update(update).await
+        let update = RecordUpdate::default().delete::<ErasureCheck>(ErasureCheck::ALL, unchanged);
+        self.update(update.put(ErasureCheck::ALL, &LastSearch {}, Condition::Any)).await
     }
 
     /// Converts the due blocks of the files that have a request.
@@ -365,13 +362,13 @@ impl Task for Converter {
         let backed_up = Arc::clone(&self.context.backed_up);
         let is_leader = self.is_leader();
         let term = self.context.state.consensus.status().term;
-        let work = move |view: &View, assignment: &Assignment| {
+        let work = move |view: &View, _: &Assignment| {
             let pools = view.pools()?;
             let needs_backup = pools.iter().any(|pool| pool.erasure.is_some_and(|policy| policy.needs_backup()));
             let backups = if needs_backup { backed_up.observe(view)? } else { Vec::new() };
             let has_shards = pools.iter().any(|pool| pool.shards.is_some());
             let has_work = has_shards || !view.records_after::<ErasureCheck>("", 1)?.is_empty();
-            if !(is_leader || assignment.is_distributed) || (!has_work && view.records::<Waiting>()?.is_empty()) {
+            if !has_work && view.records::<Waiting>()?.is_empty() {
                 return Ok::<_, ClusterError>(None);
             }
             let is_held = Hold::widest(view)?.is_some();

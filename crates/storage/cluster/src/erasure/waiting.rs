@@ -14,7 +14,7 @@ use crate::Result;
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Waiting {
     reason: String,
-    /// The node that waits, unless only the leader converts.
+    /// The node that waits. A record without one belongs to the leader.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     node: Option<NodeId>,
 }
@@ -38,7 +38,7 @@ pub(super) fn update(
         }
         reasons.retain(|pool, reason| *pool != stored.name || (is_own && *reason != stored.value.reason));
     }
-    let node = assignment.is_distributed.then_some(assignment.node);
+    let node = Some(assignment.node);
     for (pool, reason) in reasons {
         update = update.put(&pool, &Waiting { reason, node }, Condition::Any);
     }

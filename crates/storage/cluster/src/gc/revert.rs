@@ -22,7 +22,6 @@ use namespace::{StoreError, View};
 use parking_lot::Mutex;
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
-use types::encoding::Feature;
 use types::{Condition, NodeId, Record, RecordUpdate, Revision, VolumeId};
 
 use crate::membership::{GAP, skip_to, unknown_session};
@@ -133,8 +132,6 @@ struct Contents {
     last_change: Revision,
     /// Shows moves of blocks, which change no file.
     block_bytes: u64,
-    /// The version that the format level calls for.
-    version: VolumeVersion,
 }
 
 /// A stamp that has been committed.
@@ -237,7 +234,7 @@ impl RevertGuard {
         Ok(evidence)
     }
 
-    /// Release 0.3.0 set no hold after a repair, but kept orphans for as long as the report existed.
+    /// Sets the hold for a report of `holdfastd --repair`, once, so that the blocks of the lost files are kept.
     async fn hold_for_report(&self) -> Result<()> {
         let report = self.repair_report.clone();
         if runtime::blocking(move || report.exists()).await {
@@ -269,12 +266,8 @@ impl RevertGuard {
             self.processes.evict(Eviction::Outdated);
             return Ok(());
         }
-        let read = move |view: View| -> Result<Contents, StoreError> {
-            let is_raised = view.has_feature(Feature::VolumeVersion)?;
-            let version = if is_raised { VolumeVersion::Current } else { VolumeVersion::Compatible };
-            Ok(Contents { volumes, last_change: view.last_change(), block_bytes, version })
-        };
-        let contents = self.state.read_local(read).await?;
+        let last_change = self.state.read_local(|view| Ok::<_, StoreError>(view.last_change())).await?;
+        let contents = Contents { volumes, last_change, block_bytes };
         let last = self.memory.last_stamp.lock().take();
         let stamp = match last {
             Some(last) if last.contents == contents => last,
@@ -294,7 +287,7 @@ impl RevertGuard {
     async fn write(&self, volume: VolumeId, stamp: &Committed) -> Option<VolumeId> {
         let written = async {
             self.volumes.record_revision(volume, stamp.revision).await?;
-            self.volumes.set_version(volume, stamp.contents.version).await
+            self.volumes.set_version(volume, VolumeVersion::Current).await
         };
         let error = written.await.err()?;
         tracing::debug!(%error, "failed to stamp a volume");

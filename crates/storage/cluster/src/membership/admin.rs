@@ -10,7 +10,6 @@ use std::sync::Arc;
 use control::hold::Hold;
 use control::{By, State};
 use namespace::{StoreError, View};
-use types::encoding::Feature;
 use types::{
     Action, ErrorKind, Node, NodeId, PlacementGroup, Pool, Principal, RecordUpdate, Replica, ReplicaState, VolumeId,
 };
@@ -20,7 +19,7 @@ use super::{Mode, NodeState, NodeStates, Replacement, voters};
 use crate::balance::{check_drain, observe};
 use crate::net::{Survey, node_id, working_volumes};
 use crate::repair::doubtful_volumes;
-use crate::{ClusterError, ReplicatedState, Result, format_level};
+use crate::{ClusterError, ReplicatedState, Result};
 
 /// Counting stops here; the number only serves as a warning.
 const SOLE_REPLICAS_MAX: usize = 10_000;
@@ -109,7 +108,6 @@ impl NodeAdmin<'_> {
         accept_loss: bool,
         add: impl FnOnce(u64) -> F,
     ) -> Result<Replacement> {
-        self.state.read(|view| format_level::require(&view, Feature::DiskRecords, "`disk replace`")).await?;
         let cluster = self.inspect().await?;
         cluster.check_has(old)?;
         cluster.check_not_held(&[old], accept_loss)?;

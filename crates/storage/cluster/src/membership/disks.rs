@@ -5,10 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use control::Task;
-use namespace::View;
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
-use types::encoding::Feature;
 use types::{DiskClass, VolumeId};
 use wire::v1;
 
@@ -106,8 +104,7 @@ impl Task for DiskMonitor {
 
     async fn step(&mut self, _: &Clock) -> Result<Duration> {
         let node = self.state.node;
-        let read = |view: View| view.has_feature(Feature::DiskRecords)?.then(|| NodeStates::read(&view)).transpose();
-        let Some(states) = self.state.read_local(read).await? else { return Ok(FIRST_INTERVAL) };
+        let states = self.state.read_local(|view| NodeStates::read(&view)).await?;
         let nodes = self.survey.last_known().await?;
         let Some(own) = nodes.iter().find(|status| node_id(status) == node) else { return Ok(FIRST_INTERVAL) };
         let latencies: BTreeMap<_, _> = nodes.iter().flat_map(|status| &status.volumes).filter_map(latency).collect();

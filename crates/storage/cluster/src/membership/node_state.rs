@@ -29,7 +29,7 @@ pub struct NodeState {
     pub lost: BTreeSet<VolumeId>,
     /// Volumes whose blocks may be given up while they are unavailable, even if no other replica has them.
     pub accept_loss: BTreeSet<VolumeId>,
-    /// What is known about the disk of each volume. Empty before [`types::encoding::Feature::DiskRecords`].
+    /// What is known about the disk of each volume.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub disks: BTreeMap<VolumeId, Disk>,
     /// For each volume that a job is replacing, the volume that takes its replicas.

@@ -13,11 +13,11 @@ use crate::{ReplicatedState, Result};
 /// Forty days of 5,000 operations a second. It cannot be much larger, because mounts need LINs below 2⁴⁴ to number the
 /// inodes of snapshots.
 pub(crate) const GAP: u64 = 1 << 34;
-/// No cluster has issued such a session ID. Earlier releases let an admin store a block under any ID.
+/// No cluster has issued such a session ID. A volume may still have a block that an admin once stored under an arbitrary ID.
 const SESSION_MAX: u64 = 1 << 43;
 const LOCK: &str = "revision gap";
 
-/// Returns the operations that skip `count` revisions. They are those of a restore job, which every release can apply.
+/// Returns the operations that skip `count` revisions. They are those of a restore job.
 pub(super) fn skip(count: u64) -> Vec<Operation> {
     let step = ImportStep::ReserveLins { count };
     let import = Import { lock: LOCK.to_owned(), step, tiered: Vec::new(), overwrite: false, coded: Vec::new() };

@@ -10,7 +10,6 @@ use namespace::View;
 use runtime::Clock;
 use tokio::time::Instant;
 use types::VolumeId;
-use types::encoding::Feature;
 
 use super::{Mode, NodeState, NodeStates, down_timeout};
 use crate::{ClusterError, ReplicatedState, Result};
@@ -71,14 +70,12 @@ impl Task for VolumeMonitor {
 
 /// Sets the lost volumes, and records how much each new one has before its groups are rebuilt elsewhere.
 fn with_lost(view: &View, mut state: NodeState, lost: BTreeSet<VolumeId>) -> Result<NodeState> {
-    if view.has_feature(Feature::DiskRecords)? {
-        let groups = view.placement_groups()?;
-        let usage = view.group_usage()?;
-        for volume in &lost - &state.lost {
-            let own = groups.iter().filter(|group| group.replicas.iter().any(|replica| replica.volume == volume));
-            let bytes = own.filter_map(|group| usage.get(&group.id)).map(|usage| usage.live.bytes);
-            state.disks.entry(volume).or_default().bytes_when_lost = bytes.sum();
-        }
+    let groups = view.placement_groups()?;
+    let usage = view.group_usage()?;
+    for volume in &lost - &state.lost {
+        let own = groups.iter().filter(|group| group.replicas.iter().any(|replica| replica.volume == volume));
+        let bytes = own.filter_map(|group| usage.get(&group.id)).map(|usage| usage.live.bytes);
+        state.disks.entry(volume).or_default().bytes_when_lost = bytes.sum();
     }
     Ok(NodeState { lost, ..state })
 }

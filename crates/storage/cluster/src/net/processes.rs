@@ -191,14 +191,8 @@ impl Processes {
     }
 
     fn accept(&self, node: NodeId, stamp: Option<&Stamp>, gone: Option<u64>) -> Result<(), Refusal> {
-        let mut peers = self.peers.lock();
-        let peer = peers.entry(node).or_default();
-        let Some(stamp) = stamp else {
-            // The node runs release 0.3.0.
-            peer.accepted = None;
-            return Ok(());
-        };
-        peer.accept(stamp, gone, self.clock.now())
+        let stamp = stamp.ok_or(Refusal::Transient)?;
+        self.peers.lock().entry(node).or_default().accept(stamp, gone, self.clock.now())
     }
 
     /// Evicts this process if `node` has seen a higher count from it than it has now. Returns whether it may go on.
@@ -311,14 +305,5 @@ mod tests {
         assert_eq!(call(&peer, &original), Err(Discarded::Outdated));
         assert_eq!(call(&original, &peer), Err(Discarded::Refused));
         assert_eq!(original.eviction(), Some(&Eviction::Outdated));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn node_may_return_to_a_release_without_stamps() {
-        let [node, peer] = [1, 2].map(start);
-        call(&node, &peer).unwrap();
-        assert_eq!(peer.accept_request(PEER, None, None), Ok(()));
-        Clock::real().sleep(SILENCE * 2).await;
-        assert!(!peer.is_silent(PEER));
     }
 }

@@ -19,7 +19,6 @@ use control::Task;
 use namespace::{ReplicaCursor, View};
 use runtime::Clock;
 use tokio::time::Instant;
-use types::encoding::Feature;
 use types::{ClusterId, VolumeId};
 
 use super::losses::{LossReporter, Report};
@@ -105,9 +104,7 @@ impl Reconciler {
         let expected = self.state.read_local(move |view| view.expected_replica_count(node, volume)).await?;
         let Ok(usage) = self.volumes.usage(volume).await else { return Ok(false) };
         let is_complete = !usage.is_suspect && (PAGE as u64..=usage.blocks).contains(&expected);
-        // Below this level, a release that stamps no volume may have used it meanwhile.
-        let is_stamped = self.state.read_local(|view| view.has_feature(Feature::VolumeVersion)).await?;
-        Ok(usage.was_closed && self.guard.take_current(volume).await? && is_complete && is_stamped)
+        Ok(usage.was_closed && self.guard.take_current(volume).await? && is_complete)
     }
 
     async fn start_pass_if_due(&mut self, now_seconds: i64) -> Result<Option<Pass>> {

@@ -12,7 +12,6 @@ mod report;
 mod suspender;
 mod targets;
 
-use types::encoding::Feature;
 use types::{
     Action, Condition, Constraint, DiskClass, ErrorKind, FileKind, Lin, OperationError, PlacementCheck, PlacementRule,
     Pool, PoolId, Principal, RecordUpdate,
@@ -44,7 +43,7 @@ pub async fn set(
     survey: &Survey,
     principal: Principal,
     directory: Lin,
-    mut constraint: Constraint,
+    constraint: Constraint,
     best_effort: bool,
 ) -> Result<()> {
     let state = &survey.state;
@@ -52,9 +51,6 @@ pub async fn set(
         state.read(move |view| Ok::<_, ClusterError>((check_new(&view, directory)?, view.pools()?))).await?;
     // A node sets rules only in a recovery, which must not lose the rest of a rule for want of a class.
     let needs_class = !matches!(principal, Principal::Node(_));
-    if !needs_class && !state.read(|view| view.has_feature(Feature::DiskRecords)).await? {
-        constraint.class = None;
-    }
     if let Some(class) = constraint.class.filter(|_| needs_class) {
         state.read(move |view| check_class(&view, class)).await?;
     }
@@ -115,7 +111,6 @@ fn check_new(view: &namespace::View, directory: Lin) -> Result<String> {
 }
 
 fn check_class(view: &namespace::View, class: DiskClass) -> Result<()> {
-    crate::format_level::require(view, Feature::DiskRecords, "a rule with a class")?;
     if NodeStates::read(view)?.classes().0.values().any(|found| *found == class) {
         return Ok(());
     }

@@ -403,7 +403,7 @@ fn real_entry_cannot_pass_for_the_snapshots() {
             assert!(session.execute_one("forge", change).await.unwrap_err().to_string().contains("is reserved"));
         }
 
-        // As a client of an earlier release could have left it.
+        // A cluster may have such names from before they were reserved.
         let mut parent = Lin::ROOT;
         for (text, kind) in
             [(".snapshot", FileKind::Directory), ("monday", FileKind::Directory), ("file", FileKind::File)]

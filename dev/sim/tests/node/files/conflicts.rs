@@ -172,9 +172,9 @@ struct Network {
 }
 
 impl Network {
-    async fn at_level(level: u32) -> Self {
+    async fn new() -> Self {
         let mut daemons = Daemons::prepare(1, "");
-        daemons.spawn_at_level(0, level);
+        daemons.spawn(0);
         Box::pin(daemons.form()).await;
         let admin = Box::pin(daemons.client(0)).await;
         let (proxy, socket) = Proxy::to_socket(daemons.node(0).socket());
@@ -221,9 +221,9 @@ impl Network {
     }
 }
 
-fn check_all<const N: usize>(level: u32, cases: [Case; N]) {
+fn check_all<const N: usize>(cases: [Case; N]) {
     simulate(async move || {
-        let network = Network::at_level(level).await;
+        let network = Network::new().await;
         for case in cases {
             network.check(case).await;
         }
@@ -240,13 +240,13 @@ fn nothing_lands_inside_or_after_the_lock_of_another_client() {
         alert: &["/lock (lost lock)", "/count.conflict-", "/new.conflict-"],
     };
     let unrelated = Case { after: "count=1 early=1 lock=x new=1 z=2", alert: &[], ..case("create y 2; mv y z") };
-    check_all(3, [case("lock lock"), case("lock lock; close lock"), case("rm lock; create lock x"), unrelated]);
+    check_all([case("lock lock"), case("lock lock; close lock"), case("rm lock; create lock x"), unrelated]);
 }
 
 #[test]
 fn changes_under_the_lock_of_an_evicted_session_apply_unless_it_was_taken() {
     simulate(async || {
-        let network = Network { evicts: true, ..Network::at_level(3).await };
+        let network = Network { evicts: true, ..Network::new().await };
         let case = |laptop, desktop| Case {
             before: "create lock x; create count 0; lock lock",
             laptop,
@@ -265,7 +265,7 @@ fn changes_under_the_lock_of_an_evicted_session_apply_unless_it_was_taken() {
 #[test]
 fn exclusive_create_that_has_lost_publishes_and_removes_nothing() {
     simulate(async || {
-        let network = Network::at_level(3).await;
+        let network = Network::new().await;
         let case = |laptop, desktop, after| Case {
             before: "create index 0; create ref 0",
             laptop,
@@ -284,7 +284,7 @@ fn exclusive_create_that_has_lost_publishes_and_removes_nothing() {
 #[test]
 fn directory_of_the_winner_stays_until_the_alert_is_dismissed() {
     simulate(async || {
-        let network = Network::at_level(3).await;
+        let network = Network::new().await;
         let desktop = "mkdir job; mkdir job/out; create job/out/result 2";
         let case = |laptop, after| Case { before: "create a 0", laptop, desktop, after, alert: &["/job"] };
         let laptop = network.check(case("mkdir job; create job/x 1", "a=0 job(out(result=2)) job!(x=1)")).await;
@@ -299,7 +299,7 @@ fn directory_of_the_winner_stays_until_the_alert_is_dismissed() {
 #[test]
 fn times_of_a_directory_do_not_conflict_with_its_new_entries() {
     let laptop = "touch to; create to/a 1";
-    check_all(3, [Case { before: "mkdir to", laptop, desktop: "create to/b 2", after: "to(a=1 b=2)", alert: &[] }]);
+    check_all([Case { before: "mkdir to", laptop, desktop: "create to/b 2", after: "to(a=1 b=2)", alert: &[] }]);
 }
 
 #[test]
@@ -312,7 +312,7 @@ fn append_to_a_replaced_file_makes_a_conflict_copy() {
         alert: &["/list.conflict-"],
     };
     let replaced = case("open list; create new c; mv new list", "list=c list!=ab");
-    check_all(3, [replaced, case("append list c", "list=ac list!=acb")]);
+    check_all([replaced, case("append list c", "list=ac list!=acb")]);
 }
 
 #[test]
@@ -325,7 +325,7 @@ fn skipped_move_or_link_does_not_leave_its_data_to_the_old_name() {
             after: "a=1 c=2 c2!*=2 d(f=3) safe(a!*=1) x=4",
             alert: &["/a (not renamed)", "/safe/a.conflict-"],
         };
-        let network = Network::at_level(3).await;
+        let network = Network::new().await;
         network.check(case).await.refuses("rm d/f; write d/f 5").await;
     });
 }
@@ -342,7 +342,7 @@ fn files_of_a_moved_directory_stay() {
     let skipped: &[&str] = &["/raw/a (not removed)", "/shoot (not removed)"];
     let removal = case("rm shoot/raw/a; rmdir shoot/raw; rmdir shoot", "archive(shoot(raw(a=0)))", skipped);
     let secret = case("chmod shoot/raw/a; write shoot/raw/a 1", "archive(shoot(raw(a*=0 a!*=1)))", &["(not changed)"]);
-    check_all(3, [removal, secret]);
+    check_all([removal, secret]);
 }
 
 #[test]
@@ -355,7 +355,7 @@ fn writes_to_a_removed_directory_are_saved_beside_it() {
         alert: &["/raw.conflict-"],
     };
     let created = case("create shoot/raw/new 1; mv shoot/raw/new shoot/raw/b; create shoot/raw/c 2", "raw!(b!=1 c!=2)");
-    check_all(3, [created, case("write shoot/raw/a 1", "raw!(a!*=1)")]);
+    check_all([created, case("write shoot/raw/a 1", "raw!(a!*=1)")]);
 }
 
 #[test]
@@ -369,13 +369,13 @@ fn data_stays_private_if_the_change_that_protects_it_is_skipped() {
     };
     let moved = case("rm a; mv b d/b; write d/b 1; chmod d/b 644", "a=2 b=0 d(b!*=1 e())");
     let written = case("rm a; write b 1; chmod b", "a=2 b*=0 b!*=1 d(e())");
-    check_all(3, [moved, written, case("rm a; chmod d; create d/e/f 1", "a=2 b=0 d(e(f!*=1))")]);
+    check_all([moved, written, case("rm a; chmod d; create d/e/f 1", "a=2 b=0 d(e(f!*=1))")]);
 }
 
 #[test]
 fn file_whose_writes_went_to_a_copy_replaces_no_other() {
     simulate(async || {
-        let network = Network::at_level(3).await;
+        let network = Network::new().await;
         let case = Case {
             before: "create a 0; create new 1; create old 0",
             laptop: "rm a; append new 2",
@@ -394,7 +394,7 @@ fn file_whose_writes_went_to_a_copy_replaces_no_other() {
 #[test]
 fn conflict_that_has_been_dismissed_fails_no_later_sync() {
     simulate(async || {
-        let network = Network::at_level(3).await;
+        let network = Network::new().await;
         let case = Case {
             before: "create a 0",
             laptop: "write a 1",
@@ -412,7 +412,7 @@ fn conflict_that_has_been_dismissed_fails_no_later_sync() {
 #[test]
 fn job_that_has_lost_a_name_changes_no_older_file_until_it_releases_the_name() {
     simulate(async || {
-        let network = Network::at_level(3).await;
+        let network = Network::new().await;
         let case = |laptop, desktop, after| Case { before: "create a 0", laptop, desktop, after, alert: &["/lock"] };
         let laptop = network.check(case("%create lock 1", "create lock 2", "a=0 lock=2 lock!=1")).await;
         laptop.run("write a 1; %create new 1; %write new 2").await;
@@ -435,7 +435,7 @@ fn name_without_a_winner_is_not_lost() {
             after: "a=2 a!=1 build(o=0) build!()",
             alert: &["/build (not removed)"],
         };
-        Network::at_level(3).await.check(case).await.run("%rm build/o; %rmdir build; mv a theirs").await;
+        Network::new().await.check(case).await.run("%rm build/o; %rmdir build; mv a theirs").await;
     });
 }
 
@@ -449,7 +449,7 @@ fn job_does_not_empty_an_open_directory_that_was_moved_in_an_outage() {
             after: "kept(raw(a=0 b=0)) x=2",
             alert: &["/shoot (moved while in use)"],
         };
-        let network = Network::at_level(3).await;
+        let network = Network::new().await;
         let laptop = network.check(case).await;
         laptop.run("rm kept/raw/a; %rm x").await;
         laptop.refuses("%rm kept/raw/b").await;
@@ -465,16 +465,11 @@ fn save(laptop: &'static str, desktop: &'static str) -> Case {
 #[test]
 fn save_by_renaming_leaves_the_other_version_its_name() {
     let synced = Case { after: "new=1 notes=2 notes!=1", ..save("create new 1; sync; mv new notes", "write notes 2") };
-    check_all(3, [save(VIM, "write notes 2"), save("create new 1; mv new notes", "write notes 2"), synced]);
+    check_all([save(VIM, "write notes 2"), save("create new 1; mv new notes", "write notes 2"), synced]);
 }
 
 #[test]
 fn save_in_place_of_a_replaced_file_keeps_both_versions() {
     let gone = Case { after: "notes=2 notes!*=1", ..save("write notes 1", "create new 2; mv new notes") };
-    check_all(3, [gone, save("write notes 1", "open notes; create new 2; mv new notes")]);
-}
-
-#[test]
-fn revoked_log_is_contested_from_its_start_at_format_level_2() {
-    check_all(2, [Case { after: "notes=0 notes!=1", ..save(VIM, "sync") }]);
+    check_all([gone, save("write notes 1", "open notes; create new 2; mv new notes")]);
 }

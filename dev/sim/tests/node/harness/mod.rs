@@ -54,11 +54,6 @@ impl Daemons {
         self.node(number).launch(&[], Shutdown::new());
     }
 
-    /// Like [`Self::spawn`], for a node that forms its cluster at a format level.
-    pub fn spawn_at_level(&mut self, number: usize, level: u32) {
-        self.node(number).launch(&[("HOLDFAST_TEST_FORMAT_LEVEL", level.to_string())], Shutdown::new());
-    }
-
     /// Ends a node as SIGKILL does.
     pub async fn kill(&mut self, number: usize) {
         self.node(number).request_kill();

@@ -255,27 +255,6 @@ fn hold_keeps_the_old_disk_of_a_running_replacement() {
 }
 
 #[test]
-fn classes_and_replacements_wait_for_the_format_level() {
-    simulate(|| {
-        let cluster = Cluster::start_prepared(1, |node| node.set_variable("HOLDFAST_TEST_FORMAT_LEVEL", "2")).unwrap();
-        cluster.form().unwrap();
-        let cli = cluster.cli(1);
-        fs::create_dir(cluster.path("new")).unwrap();
-        cli.fails("disk replace n1 DIR/n1/volume DIR/new", "it needs format level 3");
-        fs::write(cluster.path("rules.toml"), "[placement.\"/\"]\nclass = \"ssd\"\n").unwrap();
-        for line in ["disk add DIR/new --class ssd", "placement set / --class ssd", "apply -f DIR/rules.toml"] {
-            // These are the command's own words. A node of the previous release would ignore the class.
-            cli.fails(line, "it needs format level 3");
-        }
-        cli.ok("disk add DIR/new");
-        fs::remove_file(cluster.path("new/volume")).unwrap();
-        eventually("the disk to fail", || disk(&cli, "/new")["state"] == "failed");
-        let status = cli.run_json("cluster status").last_row().to_string();
-        assert!(status.contains("`holdfast disk remove`") && !status.contains("disk replace"), "{status}");
-    });
-}
-
-#[test]
 fn slow_disk_is_reported_and_read_last_but_not_drained() {
     simulate(|| {
         world().enable_fault_point("short-disk-interval", 1);

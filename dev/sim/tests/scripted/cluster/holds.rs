@@ -51,35 +51,6 @@ fn bytes_on_added_disk(cli: &Cli) -> u64 {
 }
 
 #[test]
-fn volumes_shut_out_the_previous_release_from_the_raise_on() {
-    simulate(|| {
-        let mut cluster =
-            Cluster::start_prepared(1, |node| node.set_variable("HOLDFAST_TEST_FORMAT_LEVEL", "2")).unwrap();
-        cluster.form().unwrap();
-        let cli = cluster.cli(1);
-        // Release 0.3.0 opens only version 1.
-        let version = || fs::read(cli.dir().join("n1/volume/volume")).unwrap()[4];
-        put(&cli, "early");
-        sleep(STAMP_TIME);
-        assert_eq!(version(), 1);
-        copy(&cluster, "n1/data", "old-data");
-        eventually("the raise", || cli.try_ok("cluster upgrade --to 3").is_ok());
-        sleep(STAMP_TIME);
-        assert_eq!(version(), 2);
-
-        stop(&mut cluster, &[1]);
-        copy(&cluster, "old-data", "n1/data");
-        start(&mut cluster, &[1]);
-        until_hold(&cli, REVERTED);
-        assert_stored(&cli, "early");
-        sleep(STAMP_TIME);
-        assert_eq!(version(), 2);
-        release(&cli, REVERTED);
-        eventually("a volume of level 2", || version() == 1);
-    });
-}
-
-#[test]
 fn stamp_that_could_not_be_written_is_retried() {
     simulate(|| {
         let mut cluster = Cluster::formed(1).unwrap();

@@ -6,7 +6,6 @@ use std::time::Duration;
 use sim::cluster::patient::eventually;
 use sim::cluster::{Cluster, simulate, sleep, world};
 use sim::disk::{Device, Timing};
-use types::encoding::FORMAT_LEVEL;
 
 use super::erasure::corrupt;
 use crate::support::write_random;
@@ -36,15 +35,10 @@ struct Rate {
 
 impl Filled {
     fn new(nodes: usize, disks: usize, bytes: u64) -> Self {
-        Self::at_level(FORMAT_LEVEL, nodes, disks, bytes)
-    }
-
-    fn at_level(level: u32, nodes: usize, disks: usize, bytes: u64) -> Self {
         let dirs: Vec<_> = (1..=disks).map(|disk| format!("disk{disk}")).collect();
         let mut devices = Vec::new();
         let cluster = Cluster::start_prepared(nodes, |node| {
             node.reconfigure(r#"["volume"]"#, &format!("{dirs:?}")).unwrap();
-            node.set_variable("HOLDFAST_TEST_FORMAT_LEVEL", level.to_string());
             devices.extend(dirs.iter().map(|dir| node.machine().device(dir)));
         })
         .unwrap();
@@ -190,17 +184,13 @@ fn bad_sole_replica_on_a_replaced_disk_is_reported_and_can_be_given_up() {
 }
 
 #[test]
-fn leader_codes_until_the_raise_and_then_every_node_from_its_own_disk() {
+fn every_node_codes_from_its_own_disk() {
     simulate(|| {
-        let filled = Filled::at_level(2, 3, 1, 6 * MIB);
+        let filled = Filled::new(3, 1, 6 * MIB);
         let readers = || filled.devices.iter().filter(|device| device.take_counts().read_bytes >= MIB).count();
         let cli = filled.cluster.cli(1);
         let is_coded = || cli.json("pool show default")["data_bytes"] == 0;
         cli.ok("pool set default --erasure 2+1 --erasure-without-backup --erasure-after 0s");
-        eventually("the shards of the leader", is_coded);
-        assert_eq!(readers(), 1);
-        cli.ok("cluster upgrade --to 3");
-        filled.put_tree("later", 6 * MIB);
         eventually("the shards of all nodes", is_coded);
         assert_eq!(readers(), 3);
     });

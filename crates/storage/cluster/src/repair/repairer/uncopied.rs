@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use namespace::View;
 use serde::{Deserialize, Serialize};
-use types::encoding::Feature;
 use types::{BlockId, Condition, Record, RecordUpdate};
 
 use super::{Batch, RepairContext, STEP_BATCHES, read_batches};
@@ -29,7 +28,7 @@ impl RepairContext {
         let name = self.volume.to_string();
         let stored = self.state.peek(|view| view.record::<Uncopied>(&name))?.map(|stored| stored.value);
         let found = Some(self.find_uncopied().await?).filter(|found| !found.blocks.is_empty());
-        if found != stored && self.state.peek(|view| view.has_feature(Feature::DiskRecords))? {
+        if found != stored {
             let update = match &found {
                 Some(found) => RecordUpdate::default().put(&name, found, Condition::Any),
                 None => RecordUpdate::default().delete::<Uncopied>(&name, Condition::Any),
