@@ -196,7 +196,7 @@ def node():
     isolate(work)
     cluster = Cluster(work, settings='[nfs]\nlisten = "0.0.0.0:2049"\n')
     cluster.nodes = 1
-    cluster.environment["HOLDFAST_SMB_PASSWORD"] = PASSWORD
+    cluster.environment.update(HOLDFAST_PASSWORD=PASSWORD, HOLDFAST_SMB_PASSWORD=PASSWORD)
     try:
         cluster.bootstrap()
         cluster.cli("address", "create", f"{ADDRESS}/24", "--interface", "eth0")

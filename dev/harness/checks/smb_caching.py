@@ -226,7 +226,7 @@ def check_planned_move():
         raise SystemExit(f"conformance: {obstacle}")
     with tempfile.TemporaryDirectory(prefix="holdfast-conformance-") as work:
         cluster = network.RoutedCluster(Path(work), 3, 3, '[nfs]\nlisten = "0.0.0.0:2049"\n')
-        cluster.environment["HOLDFAST_SMB_PASSWORD"] = PASSWORD
+        cluster.environment["HOLDFAST_PASSWORD"] = PASSWORD
         try:
             network.Lan(cluster.network, [1, 2, 3])
             cluster.bootstrap()

@@ -20,7 +20,7 @@ struct Console {
 
 impl Console {
     fn with_password(&self, password: &str) -> Cli {
-        self.cli.with_variables(&[("HOLDFAST_CONSOLE_PASSWORD", password.to_owned())])
+        self.cli.with_variables(&[("HOLDFAST_PASSWORD", password.to_owned())])
     }
 
     fn request(&self, path: &str, options: &[&str]) -> Reply {

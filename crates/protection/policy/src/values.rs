@@ -162,7 +162,6 @@ impl Typed for u8 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Label {
-    #[value(alias = "organisation")]
     Organization,
     Location,
 }

@@ -125,7 +125,7 @@ pub enum Command {
     #[command(subcommand, after_help = examples(&["holdfast smb show"]))]
     Smb(smb::Command),
     /// Publish files and directories by link, and manage their sponsor slots
-    #[command(subcommand, alias = "share")]
+    #[command(subcommand)]
     #[command(after_help = examples(&["holdfast link create /photos/2026 --expires 7d"]))]
     Link(link::Command),
     /// Manage users: their passwords, groups, roles and certificates
@@ -380,12 +380,6 @@ mod tests {
         for line in ["--json fs stat /a", "fs stat /a --json", "-q fs put a /a"] {
             parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
         }
-    }
-
-    #[test]
-    fn former_name_of_link_works_but_is_hidden() {
-        assert!(matches!(parse("share list").unwrap().command, Command::Link(link::Command::List)));
-        assert_eq!(command().find_subcommand("link").unwrap().get_visible_aliases().count(), 0);
     }
 
     #[test]

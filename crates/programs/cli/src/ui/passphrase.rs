@@ -23,8 +23,7 @@ const SMTP_PASSWORD: Secret =
     Secret { noun: "password", option: "--smtp-password-file", variable: "HOLDFAST_SMTP_PASSWORD" };
 const DOMAIN_PASSWORD: Secret =
     Secret { noun: "password", option: "--password-file", variable: "HOLDFAST_SMB_PASSWORD" };
-/// Release 0.2.0 had the latter two.
-const PASSWORD_VARIABLES: [&str; 3] = ["HOLDFAST_PASSWORD", "HOLDFAST_CONSOLE_PASSWORD", "HOLDFAST_SMB_PASSWORD"];
+const ACCOUNT_PASSWORD: Secret = Secret { noun: "password", option: "--password-file", variable: "HOLDFAST_PASSWORD" };
 /// Anything longer is probably the wrong file.
 const LENGTH_MAX: usize = 4096;
 
@@ -99,15 +98,14 @@ pub async fn read_domain_password(file: Option<&Path>) -> Result<Zeroizing<Strin
     read(file, DOMAIN_PASSWORD, "Password: ", Prompt::Once).await
 }
 
-/// Returns the environment variable that holds a new password for an account, if one is set.
-pub fn account_password_variable() -> Option<&'static str> {
-    PASSWORD_VARIABLES.into_iter().find(|name| std::env::var_os(name).is_some())
+/// Returns whether the environment has a new password for an account.
+pub fn has_account_password() -> bool {
+    std::env::var_os(ACCOUNT_PASSWORD.variable).is_some()
 }
 
 /// Reads a new password for an account.
 pub async fn read_account_password(file: Option<&Path>) -> Result<Zeroizing<String>> {
-    let variable = account_password_variable().unwrap_or("HOLDFAST_PASSWORD");
-    read(file, Secret { noun: "password", option: "--password-file", variable }, "Password: ", Prompt::Confirm).await
+    read(file, ACCOUNT_PASSWORD, "Password: ", Prompt::Confirm).await
 }
 
 async fn read(file: Option<&Path>, secret: Secret, label: &str, prompt: Prompt) -> Result<Zeroizing<String>> {

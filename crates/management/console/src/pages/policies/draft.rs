@@ -69,7 +69,7 @@ impl Draft {
 
     fn merge(&mut self, field: &Field, current: String, spec: &mut PolicySpec) -> Result<(), String> {
         let typed = self.text(field.key);
-        // A form from an older version may lack the field.
+        // A form that was opened before an upgrade may lack the field.
         let original = self.0.get(&original_key(field)).map_or(typed, String::as_str);
         if typed == original || typed == current {
             self.0.insert(field.key.to_owned(), current);

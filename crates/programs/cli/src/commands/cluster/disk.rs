@@ -7,13 +7,10 @@ use std::time::Duration;
 use clap::Subcommand;
 use serde_json::json;
 use types::DiskClass;
-use types::encoding::Feature;
 use wire::{AlertCode, v1};
 
 use crate::commands::cluster::drain::Drain;
-use crate::commands::cluster::upgrade::require_feature;
 use crate::commands::examples;
-use crate::commands::files::placement::check_class_support;
 use crate::ui::{Row, row, text};
 use crate::{CliError, Invocation, Result};
 
@@ -87,7 +84,6 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
         Command::Add { dir, class } => add(dir, class, invocation).await,
         Command::Replace { node, old, new, class, accept_loss, detach } => {
             let client = invocation.connect().await?;
-            require_feature(&client, Feature::DiskRecords, "replace the disk").await?;
             let status = client.status().await?;
             let node = super::node::resolve(&status, &node)?;
             let volume = resolve(&status, node, &old)?;
@@ -114,7 +110,6 @@ async fn add(dir: PathBuf, class: Option<DiskClass>, invocation: &mut Invocation
     invocation.cluster.select_local_node()?;
     let dir = std::path::absolute(&dir).unwrap_or(dir).display().to_string();
     let client = invocation.connect().await?;
-    check_class_support(&client, class).await?;
     let request = v1::AddVolumeRequest { node: 0, dir: dir.clone(), disk_class: class.map(|class| class.to_string()) };
     let v1::AddVolumeResponse { volume, existed } = client.add_volume(request).await?;
     let value = json!({ "volume": volume, "directory": dir });

@@ -9,7 +9,7 @@ use wire::{Numbered as _, v1};
 #[derive(Debug, Args)]
 pub struct LabelOptions {
     /// Who operates the node; '' clears it
-    #[arg(long, value_name = "NAME", alias = "organisation")]
+    #[arg(long, value_name = "NAME")]
     organization: Option<String>,
     /// The node's failure domain, such as a city or a building; '' clears it
     #[arg(long, value_name = "NAME")]

@@ -1,9 +1,7 @@
 //! `holdfast cluster upgrade`: shows the cluster's format level, or raises it.
 
-use client::{Client, ClientError};
 use serde_json::json;
-use types::encoding::Feature;
-use wire::{ErrorCode, v1};
+use wire::v1;
 
 use crate::ui::{Output, row};
 use crate::{Invocation, Result};
@@ -37,16 +35,4 @@ fn show(status: &v1::ClusterStatus, output: &mut Output) -> Result<()> {
 fn cells(status: &v1::NodeStatus) -> Vec<String> {
     let name = status.node.as_ref().map(|node| node.name.clone()).unwrap_or_default();
     if status.reachable { row![name, status.version, status.format_level] } else { row![name, "?", "?"] }
-}
-
-/// Refuses an `action` while the cluster may have nodes of an earlier release, which would ignore a part of the request.
-pub async fn require_feature(client: &Client, feature: Feature, action: &'static str) -> Result<()> {
-    let level = feature.level();
-    if client.status().await?.format_level >= level {
-        return Ok(());
-    }
-    let text =
-        format!("it needs format level {level}: upgrade every node, and run `holdfast cluster upgrade --to {level}`");
-    let failure = wire::Failure::new(types::ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, text);
-    Err(ClientError::Rejected { action, failure }.into())
 }

@@ -9,13 +9,11 @@ use clap::{Args, Subcommand};
 use client::{Client, printable};
 use runtime::Clock;
 use serde_json::{Value, json};
-use types::encoding::Feature;
 use types::{Constraint, DiskClass, Rank};
 use wire::{ErrorCode, v1};
 
 use super::fs::resolve;
 use crate::commands::cluster::labels;
-use crate::commands::cluster::upgrade::require_feature;
 use crate::commands::examples;
 use crate::ui::{Format, text, warn};
 use crate::{CliError, Invocation, Result};
@@ -76,7 +74,7 @@ pub struct ConstraintOptions {
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub locations: Vec<String>,
     /// Allow only nodes of these organizations
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', alias = "organisations")]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub organizations: Vec<String>,
     /// Keep the replicas of each block within this round-trip time of each other, such as 20ms
     #[arg(long, value_name = "DURATION", value_parser = text::parse_duration)]
@@ -102,7 +100,6 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let rules = match command {
         Command::Set { path, constraint, best_effort, wait } => {
-            check_class_support(&client, constraint.class).await?;
             let rule = client.set_rule(resolve(&client, &path, None).await?.1, constraint.into(), best_effort).await?;
             warn_of_unknown_labels(&client, &rule, invocation.output.format()).await;
             vec![if wait { wait_until_met(&client, rule).await? } else { rule }]
@@ -117,11 +114,6 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let cells = |rule: &v1::PlacementRule| vec![path(rule), description(rule), rule.pool.clone(), state(rule)];
     let rows = rules.iter().map(|rule| (cells(rule), rule_value(rule)));
     invocation.output.table(&["PATH", "RULE", "POOL", "STATE"], rows)
-}
-
-/// Refuses a class while the cluster may have nodes of an earlier release, which would silently ignore it.
-pub async fn check_class_support(client: &Client, class: Option<DiskClass>) -> Result<()> {
-    if class.is_some() { require_feature(client, Feature::DiskRecords, "set a disk class").await } else { Ok(()) }
 }
 
 /// Deletes the rule of the directory at `path`, or else that of a removed directory that was there.

@@ -92,7 +92,7 @@ impl Identity {
         if has_role && request == v1::CreateAccountRequest::default() && password_file.is_none() && !no_password {
             return Ok(None);
         }
-        let is_at_hand = passphrase::account_password_variable().is_some() || std::io::stdin().is_terminal();
+        let is_at_hand = passphrase::has_account_password() || std::io::stdin().is_terminal();
         let password = match password_file.is_some() || (is_at_hand && !has_role && !no_password) {
             true => Some(passphrase::read_account_password(password_file.as_deref()).await?.to_string()),
             false => None,

@@ -73,7 +73,6 @@ pub async fn plan_rules(source: &Source, declared: &Declarations, client: &Clien
         }
         let PlacementEntry { rank, locations, organizations, max_distance, class, best_effort } =
             entry.get_ref().clone();
-        placement::check_class_support(client, class).await?;
         let max_distance = max_distance.map(|period| period.0);
         let constraint = Constraint::from(ConstraintOptions { rank, locations, organizations, max_distance, class });
         let current = others.iter().position(|rule| Lin(rule.directory) == directory).map(|index| others.remove(index));

@@ -19,7 +19,7 @@ pub async fn run(node: Option<String>, invocation: &mut Invocation) -> Result<()
             continue;
         };
         if reported.tasks.is_empty() {
-            let reason = if reported.reachable { "is starting, or runs an older release" } else { "is unreachable" };
+            let reason = if reported.reachable { "is starting" } else { "is unreachable" };
             let message = format!("the tasks of node {} are unknown, because it {reason}", node.name);
             if selected.is_some() {
                 let failure = Failure::new(ErrorKind::Unavailable, ErrorCode::Node, message);

@@ -67,8 +67,7 @@ pub struct SiteOptions {
     #[arg(long, value_name = "DURATION")]
     pub soft_delete: Option<Period>,
     /// Label the site with its operator
-    #[arg(long, alias = "organisation")]
-    #[serde(alias = "organisation")]
+    #[arg(long)]
     pub organization: Option<String>,
     /// Label the site with its location
     #[arg(long)]

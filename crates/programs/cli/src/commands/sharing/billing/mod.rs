@@ -48,7 +48,7 @@ pub enum Command {
     #[command(after_help = examples(&["holdfast billing payout", "holdfast billing payout --lender acme --format csv"]))]
     Payout {
         /// Show only this lender
-        #[arg(long, alias = "owner")]
+        #[arg(long)]
         lender: Option<String>,
         /// Show this month [default: the current one]
         #[arg(long, value_name = "YYYY-MM")]
