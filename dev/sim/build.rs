@@ -2,13 +2,14 @@
 //!
 //! Each of them, including each test program, must use the `sim` library, or the replacements are missing when it is linked.
 
-const WRAPPED: [&str; 8] = [
+const WRAPPED: [&str; 9] = [
     "clock_gettime",
     "getenv",
     "getpid",
     "rocksdb_flushoptions_set_wait",
     "rocksdb_options_create",
     "rocksdb_options_set_atomic_flush",
+    "rocksdb_options_set_max_manifest_file_size",
     "sched_getaffinity",
     "syscall",
 ];

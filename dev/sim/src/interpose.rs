@@ -47,6 +47,7 @@ unsafe extern "C" {
     fn __real_rocksdb_flushoptions_set_wait(options: *mut c_void, wait: c_uchar);
     fn __real_rocksdb_options_create() -> *mut c_void;
     fn __real_rocksdb_options_set_atomic_flush(options: *mut c_void, is_atomic: c_uchar);
+    fn __real_rocksdb_options_set_max_manifest_file_size(options: *mut c_void, bytes: usize);
     fn __real_sched_getaffinity(pid: pid_t, size: usize, set: *mut cpu_set_t) -> c_int;
     fn __real_syscall(number: c_long, ...) -> c_long;
     fn rocksdb_options_set_disable_auto_compactions(options: *mut c_void, disable: c_int);
@@ -264,6 +265,16 @@ unsafe extern "C" fn __wrap_rocksdb_flushoptions_set_wait(options: *mut c_void, 
 unsafe extern "C" fn __wrap_rocksdb_options_set_atomic_flush(options: *mut c_void, is_atomic: c_uchar) {
     // SAFETY: these are the caller's options.
     unsafe { __real_rocksdb_options_set_atomic_flush(options, if IS_ACTIVE.get() { 0 } else { is_atomic }) };
+}
+
+/// Keeps RocksDB's default limit of 1 GiB, which no run reaches. A thread of RocksDB deletes a MANIFEST that has been replaced,
+/// possibly after the flush has returned.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __wrap_rocksdb_options_set_max_manifest_file_size(options: *mut c_void, bytes: usize) {
+    if !IS_ACTIVE.get() {
+        // SAFETY: these are the caller's arguments.
+        unsafe { __real_rocksdb_options_set_max_manifest_file_size(options, bytes) };
+    }
 }
 
 /// Replaces `rocksdb::GenerateRawUniqueId`, the source of database and session IDs.

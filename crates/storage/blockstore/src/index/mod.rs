@@ -48,6 +48,13 @@ use crate::{BlockStoreError, Result};
 
 const OPEN_FILES_MAX: i32 = 128;
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
+/// The size at which RocksDB starts a new text log. It adds several KiB for each flush, and by default never starts one.
+const LOG_FILE_BYTES: usize = 1 << 20;
+/// The text logs that are kept, including the current one and those of earlier runs.
+const LOG_FILES_MAX: usize = 2;
+/// The size at which RocksDB rewrites the MANIFEST, unless it is less than six times its live contents. The default of 1 GiB
+/// would be replayed at each start.
+const MANIFEST_BYTES: usize = 1 << 20;
 /// About 1% false positives.
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 
@@ -344,7 +351,9 @@ fn options(cache: &Cache) -> rocksdb::Options {
     options.create_if_missing(true);
     options.set_block_based_table_factory(&table);
     options.set_compression_type(DBCompressionType::Lz4);
-    options.set_keep_log_file_num(2);
+    options.set_max_log_file_size(LOG_FILE_BYTES);
+    options.set_keep_log_file_num(LOG_FILES_MAX);
+    options.set_max_manifest_file_size(MANIFEST_BYTES);
     options.set_max_open_files(OPEN_FILES_MAX);
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);
     options
@@ -364,6 +373,24 @@ mod tests {
     use types::SessionId;
 
     use super::*;
+
+    #[test]
+    fn text_logs_stay_bounded() {
+        /// Each flush logs over 2 KiB.
+        const FLUSHES: usize = 1000;
+        let dir = tempfile::tempdir().unwrap();
+        let index = Index::open(dir.path(), &crate::Cache::default().index).unwrap();
+        for _ in 0..FLUSHES {
+            index.set(b"key", Some(vec![1])).unwrap();
+            index.flush().unwrap();
+        }
+        drop(index);
+        let entries = dir.path().read_dir().unwrap().map(|entry| entry.unwrap());
+        let logs = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("LOG"));
+        let sizes = Vec::from_iter(logs.map(|entry| entry.metadata().unwrap().len() as usize));
+        assert_eq!(sizes.len(), LOG_FILES_MAX, "{sizes:?}");
+        assert!(sizes.iter().all(|size| *size < 2 * LOG_FILE_BYTES), "{sizes:?}");
+    }
 
     #[test]
     fn indexes_and_filters_are_in_the_cache() {

@@ -100,7 +100,11 @@ impl StateStore {
         let Shared { files, dir, .. } = &*self.shared;
         // A checkpoint links the tables, but copies the manifest.
         for name in manifests(files, &store_dir(dir, self.numbered().0))? {
-            files.open_read(&name)?.evict_cached()?;
+            match files.open_read(&name) {
+                // RocksDB has just replaced this manifest with a shorter one.
+                Err(error) if error.is_not_found() => {}
+                opened => opened?.evict_cached()?,
+            }
         }
         self.checkpoint()?.verify()
     }

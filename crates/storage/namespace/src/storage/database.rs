@@ -33,6 +33,13 @@ const NAMES_BLOOM_RATIO: f64 = 0.02;
 const OPEN_FILES_MAX: i32 = 1024;
 /// A read-only database is only scanned, one family at a time.
 const READ_ONLY_FILES_MAX: i32 = 64;
+/// The size at which RocksDB starts a new text log. It adds several KiB for each flush, and by default never starts one.
+const LOG_FILE_BYTES: usize = 2 << 20;
+/// The text logs that are kept, including the current one and those of earlier runs.
+const LOG_FILES_MAX: usize = 4;
+/// The size at which RocksDB rewrites the MANIFEST, unless it is less than six times its live contents. The default of 1 GiB
+/// would be replayed at each start, and copied into each checkpoint.
+const MANIFEST_BYTES: usize = 1 << 20;
 
 pub type Pair = (Vec<u8>, Vec<u8>);
 type BorrowedPair<'a> = (&'a [u8], &'a [u8]);
@@ -121,7 +128,9 @@ impl Database {
         options.set_max_open_files(OPEN_FILES_MAX);
         // RocksDB would start 15 threads for each family, although it opens most tables only when they are read.
         options.set_max_file_opening_threads(1);
-        options.set_keep_log_file_num(4);
+        options.set_max_log_file_size(LOG_FILE_BYTES);
+        options.set_keep_log_file_num(LOG_FILES_MAX);
+        options.set_max_manifest_file_size(MANIFEST_BYTES);
         let families = Family::ALL.map(|family| {
             let mut options = family_options.clone();
             // Every create first looks up a name that does not exist.
@@ -478,6 +487,8 @@ fn failed(dir: &Path, step: &'static str) -> impl FnOnce(rocksdb::Error) -> Stor
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 
     use super::*;
@@ -506,6 +517,38 @@ mod tests {
         let uncached =
             database.db.property_int_value_cf(family, "rocksdb.estimate-table-readers-mem").unwrap().unwrap();
         assert!(uncached < KEYS / 10, "{uncached} bytes");
+    }
+
+    /// Returns the names and sizes of the files that start with `prefix`, except those that RocksDB deletes meanwhile.
+    fn file_sizes(dir: &Path, prefix: &str) -> BTreeMap<String, usize> {
+        let size = |entry: std::io::Result<std::fs::DirEntry>| {
+            let entry = entry.unwrap();
+            let name = entry.file_name().into_string().ok().filter(|name| name.starts_with(prefix))?;
+            Some((name, entry.metadata().ok()?.len() as usize))
+        };
+        dir.read_dir().unwrap().filter_map(size).collect()
+    }
+
+    #[test]
+    fn text_logs_and_manifest_stay_bounded() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(dir.path()).unwrap();
+        let (mut logs_seen, mut manifests_seen) = (BTreeMap::new(), BTreeMap::new());
+        // The loop ends once both kinds of file have been replaced, and the oldest log has had to go.
+        while logs_seen.len() <= LOG_FILES_MAX + 1 || manifests_seen.len() < 2 {
+            let mut batch = WriteBatch::default();
+            Family::ALL.into_iter().for_each(|family| batch.put_cf(database.family(family), [1], [1]));
+            database.write(batch).unwrap();
+            database.flush().unwrap();
+            let (logs, manifests) = (file_sizes(dir.path(), "LOG"), file_sizes(dir.path(), "MANIFEST"));
+            assert!(logs.values().sum::<usize>() < (LOG_FILES_MAX + 2) * LOG_FILE_BYTES, "{logs:?}");
+            assert!(manifests.values().sum::<usize>() < 2 * MANIFEST_BYTES, "{manifests:?}");
+            logs_seen.extend(logs);
+            manifests_seen.extend(manifests);
+        }
+        drop(database);
+        let _reopened = Database::open(dir.path()).unwrap();
+        assert_eq!(file_sizes(dir.path(), "LOG").len(), LOG_FILES_MAX);
     }
 
     #[test]
