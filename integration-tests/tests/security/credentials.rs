@@ -1,4 +1,4 @@
-//! A rotation of the CA under a mount.
+//! The certificate of a running mount: its renewal, and a rotation of the CA.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -14,7 +14,7 @@ use tonic::transport::{self, Server, ServerTlsConfig};
 use wire::{ClientTls, ConnectError, Endpoint, Identity};
 
 use crate::mount::Fixture;
-use crate::support::credentials::{Thief, as_user, credentials_of, keystore, new_root, read};
+use crate::support::credentials::{Thief, as_user, credentials_of, keystore, new_root, now, read};
 
 impl Thief {
     /// Starts a server with a forged certificate, and returns its address.
@@ -41,6 +41,36 @@ fn load(dir: &Path, written: &AtomicU64, stop: &mpsc::Receiver<()>) {
         assert!(read(&path) == contents, "file {number}");
         written.fetch_add(1, Ordering::Relaxed);
     }
+}
+
+#[test]
+fn mounts_that_share_a_context_renew_its_certificate_and_take_a_new_key() {
+    const MOUNTS: [&str; 2] = ["one", "two"];
+    let Some(mut fixture) = Fixture::new(1, &[]) else { return };
+    let admin = fixture.cluster.cli(1);
+    admin.ok("export create all / --no-root-squash");
+    admin.ok("user create laptop --role client --export all --certificate-lifetime 20s --output DIR/laptop");
+    let config = fixture.cluster.path("laptop/config.toml").display().to_string();
+    MOUNTS.into_iter().for_each(|name| fixture.mount(name, &["--config", &config]));
+    let cluster = &fixture.cluster;
+    admin.ok("user renew laptop --output DIR/laptop");
+    let given = credentials_of(cluster, "laptop");
+
+    let write = |mount: &str| {
+        let mut file = File::create(cluster.path(mount).join(mount)).unwrap();
+        file.write_all(b"contents").and_then(|()| file.sync_all()).unwrap();
+    };
+    // A node closes the connections of an expired certificate within two seconds.
+    let closed = auth::expiry(&given.chain_pem).unwrap().seconds + 2;
+    eventually("the certificates from the admin to expire", || {
+        MOUNTS.into_iter().for_each(write);
+        now().seconds > closed
+    });
+    MOUNTS.into_iter().for_each(write);
+
+    // Only a mount that has taken the new key can have renewed its certificate.
+    assert_eq!(credentials_of(cluster, "laptop").fingerprint().unwrap(), given.fingerprint().unwrap());
+    cluster.cli_without_cluster().ok(&as_user("laptop", "fs ls /"));
 }
 
 #[test]

@@ -69,6 +69,11 @@ impl Identity {
         self.shared.credentials.lock().certificate_pem.clone()
     }
 
+    /// Returns the private key in PEM.
+    pub fn key_pem(&self) -> Zeroizing<String> {
+        self.shared.credentials.lock().key_pem.clone()
+    }
+
     /// Presents another certificate on the channels that are created from now on.
     pub fn replace(&self, certificate_pem: String, key_pem: Zeroizing<String>) {
         *self.shared.credentials.lock() = Credentials { certificate_pem, key_pem };

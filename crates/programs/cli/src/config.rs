@@ -206,6 +206,11 @@ impl ClusterOptions {
         Ok(Files::real().write_atomic(&certificate, pem.as_bytes(), PUBLIC_MODE)?)
     }
 
+    /// Returns whether this process may replace the credentials of a context.
+    pub fn is_writable(&self, name: &str) -> bool {
+        self.file().is_ok_and(|file| rustix::fs::access(dir(&file, name), rustix::fs::Access::WRITE_OK).is_ok())
+    }
+
     /// Replaces the roots that a context trusts, if they differ.
     pub fn save_authority(&self, name: &str, pem: &str) -> Result<()> {
         let path = dir(&self.file()?, name).join(AUTHORITY_FILE);

@@ -8,9 +8,10 @@ use rustix::process::{getegid, geteuid, getgroups};
 use types::Credentials;
 use wire::{ConnectError, Endpoint, Requester};
 
+use crate::certificate::CertificateKeeper;
 use crate::config::ClusterOptions;
 use crate::ui::{Output, notify, warn};
-use crate::{CliError, Result, rotation};
+use crate::{CliError, Result};
 
 /// Time allowed for closing the session of a failed or interrupted command.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -108,8 +109,9 @@ impl Invocation {
             && let Ok(Ok(nodes)) = tokio::time::timeout(DISCOVERY_TIMEOUT, client.node_addresses()).await
         {
             let _ = self.cluster.follow_nodes(&nodes.addresses);
-            let renewal = Box::pin(rotation::follow(client, &self.cluster, &context, &nodes));
-            let _ = tokio::time::timeout(RENEWAL_TIMEOUT, renewal).await;
+            if let Some(keeper) = CertificateKeeper::new(client, &self.cluster, context) {
+                let _ = tokio::time::timeout(RENEWAL_TIMEOUT, Box::pin(keeper.follow_rotation(&nodes))).await;
+            }
         }
     }
 

@@ -11,6 +11,7 @@
 
 mod accounts;
 mod app;
+mod certificate;
 mod commands;
 mod config;
 mod error;
@@ -19,7 +20,6 @@ mod exit;
 #[path = "../tests/internal/fuzzing.rs"]
 pub mod fuzzing;
 mod invocation;
-mod rotation;
 mod signals;
 mod transfer;
 mod ui;

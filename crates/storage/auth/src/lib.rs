@@ -43,8 +43,8 @@ pub use local_nodes::{DEFAULT_SOCKET, LocalNode, LocalNodes};
 pub use mirror::{heal_file, heal_files_in};
 pub use pki::{
     Authority, AuthorityCertificate, CERTIFICATE_LIFETIME_MAX, Credentials, KeyFingerprint, NextRoot, NodeKey,
-    PkiError, Principal, Role, Roots, USER_CERTIFICATE_LIFETIME, cluster_name, expiry, introduce, is_expiring,
-    is_under_current_root, node_name, node_of_name,
+    PkiError, Principal, Role, Roots, USER_CERTIFICATE_LIFETIME, Validity, cluster_name, expiry, expiry_notice_seconds,
+    introduce, is_expiring, is_under_current_root, node_name, node_of_name,
 };
 pub use secret::{Secret, SecretText};
 pub use tls::{

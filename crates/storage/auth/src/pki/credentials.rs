@@ -11,15 +11,52 @@ use crate::SecretText;
 
 const EXPIRY_NOTICE_SECONDS: u64 = 30 * 86_400;
 
-/// Returns whether a certificate has expired or is in its last 30 days, or in the last quarter of its life if that is less.
+/// Returns how long before its end a certificate counts as expiring: 30 days, or a quarter of its life if that is less.
+pub fn expiry_notice_seconds(lifetime_seconds: u64) -> u64 {
+    EXPIRY_NOTICE_SECONDS.min(lifetime_seconds / 4)
+}
+
+/// Returns whether a certificate has expired, or will within [`expiry_notice_seconds`].
 pub fn is_expiring(expires: Timestamp, lifetime_seconds: u64, now: Timestamp) -> bool {
-    expires.seconds_after(now) <= EXPIRY_NOTICE_SECONDS.min(lifetime_seconds / 4)
+    expires.seconds_after(now) <= expiry_notice_seconds(lifetime_seconds)
 }
 
 /// Returns the last second in which the leaf of a chain is valid.
 pub fn expiry(chain_pem: &str) -> Result<Timestamp, PkiError> {
-    let (_, not_after) = principal::validity(&super::certificate_of_pem(chain_pem)?)?;
-    Ok(Timestamp { seconds: not_after, nanoseconds: 0 })
+    Ok(Validity::of_chain(chain_pem)?.not_after)
+}
+
+/// The period in which a certificate is valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Validity {
+    /// Its first second.
+    pub not_before: Timestamp,
+    /// Its last second.
+    pub not_after: Timestamp,
+}
+
+impl Validity {
+    /// Reads the period of a DER certificate.
+    pub fn of_certificate(der: &[u8]) -> Result<Self, PkiError> {
+        let (not_before, not_after) = principal::validity(der)?;
+        let time = |seconds| Timestamp { seconds, nanoseconds: 0 };
+        Ok(Self { not_before: time(not_before), not_after: time(not_after) })
+    }
+
+    /// Reads the period of the leaf of a PEM chain.
+    pub fn of_chain(pem: &str) -> Result<Self, PkiError> {
+        Self::of_certificate(&super::certificate_of_pem(pem)?)
+    }
+
+    /// Returns whether the certificate is valid at `now`.
+    pub const fn contains(self, now: Timestamp) -> bool {
+        self.not_before.seconds <= now.seconds && now.seconds <= self.not_after.seconds
+    }
+
+    /// Returns the lifetime for which a cluster's CA has issued the certificate, without the time by which it is backdated.
+    pub const fn lifetime_seconds(self) -> u64 {
+        self.not_after.seconds.abs_diff(self.not_before.seconds + BACKDATED.whole_seconds())
+    }
 }
 
 /// The TLS identity of a node or admin.
@@ -72,17 +109,15 @@ impl Credentials {
 
     /// Returns whether the leaf is past the middle of its life, is not valid yet, or has another lifetime than `lifetime`.
     pub fn needs_renewal(&self, lifetime: Duration, now: Timestamp) -> Result<bool, PkiError> {
-        let (not_before, not_after) = principal::validity(&self.certificate()?)?;
-        let issued_for = not_after.abs_diff(not_before + BACKDATED.whole_seconds());
-        Ok(issued_for != lifetime.as_secs() || now.seconds < not_before || now.plus(lifetime / 2).seconds >= not_after)
+        let validity = Validity::of_chain(&self.chain_pem)?;
+        let is_half_over = now.plus(lifetime / 2).seconds >= validity.not_after.seconds;
+        Ok(validity.lifetime_seconds() != lifetime.as_secs() || !validity.contains(now) || is_half_over)
     }
 
     /// Returns when the leaf expires, if [`is_expiring`] holds for it.
     pub fn imminent_expiry(&self, now: Timestamp) -> Result<Option<Timestamp>, PkiError> {
-        let (not_before, not_after) = principal::validity(&self.certificate()?)?;
-        let lifetime_seconds = not_after.abs_diff(not_before + BACKDATED.whole_seconds());
-        let expires = Timestamp { seconds: not_after, nanoseconds: 0 };
-        Ok(is_expiring(expires, lifetime_seconds, now).then_some(expires))
+        let validity = Validity::of_chain(&self.chain_pem)?;
+        Ok(is_expiring(validity.not_after, validity.lifetime_seconds(), now).then_some(validity.not_after))
     }
 
     /// Returns the fingerprint of the leaf's public key.

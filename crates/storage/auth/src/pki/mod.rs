@@ -16,7 +16,7 @@ mod principal;
 mod roots;
 
 pub use authority::{Authority, AuthorityCertificate, CERTIFICATE_LIFETIME_MAX, USER_CERTIFICATE_LIFETIME};
-pub use credentials::{Credentials, expiry, is_expiring};
+pub use credentials::{Credentials, Validity, expiry, expiry_notice_seconds, is_expiring};
 pub use error::PkiError;
 pub use introduction::introduce;
 pub use node_key::{KeyFingerprint, NodeKey};

@@ -55,6 +55,11 @@ impl Principal {
         Ok(Self { role, fingerprint, not_after: certificate.validity().not_after.timestamp() })
     }
 
+    /// Like [`Self::of_certificate`], for the leaf of a PEM chain.
+    pub fn of_chain(pem: &str, cluster: ClusterId) -> Result<Self, PkiError> {
+        Self::of_certificate(&super::certificate_of_pem(pem)?, cluster)
+    }
+
     /// Returns the organizational unit and common name for a role.
     pub(super) fn subject_of(role: &Role) -> (String, String) {
         match role {

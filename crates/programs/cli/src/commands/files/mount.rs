@@ -13,6 +13,7 @@ use types::LeaseMode;
 use vfs::{FrontEnd, Vfs};
 
 use super::unmount::Unmount;
+use crate::certificate::CertificateKeeper;
 use crate::config::{ClusterOptions, user_directory};
 use crate::signals::StopSignals;
 use crate::ui::{Output, notify};
@@ -132,24 +133,27 @@ async fn connect(invocation: &Invocation, timeout: Duration, strongest_lease: Le
     let selected = invocation.cluster.selected()?;
     let options = Options { retry_timeout: timeout, ..Options::new(endpoints, invocation.tasks.clone()) };
     let client = invocation.connect_with(options).await?;
-    if let Some(selected) = selected {
+    if let Some(keeper) = selected.and_then(|selected| CertificateKeeper::new(&client, &invocation.cluster, selected)) {
         discover_nodes(&client, &invocation.cluster, &cluster).await?;
         let client = client.clone();
         let context = invocation.cluster.clone();
         let shutdown = invocation.tasks.shutdown();
-        invocation.tasks.spawn("discover nodes", OnError::Log, async move {
+        let format = invocation.output.format();
+        invocation.tasks.spawn("follow the cluster", OnError::Log, async move {
             let poll = async {
                 loop {
                     Clock::real().sleep(DISCOVERY_INTERVAL).await;
                     // The mount's own requests report an unavailable cluster.
                     let _ = discover_nodes(&client, &context, &cluster).await;
                     if let Ok(announced) = client.node_addresses().await {
-                        // The context may be read-only, and the old certificate keeps working.
-                        let _ = Box::pin(crate::rotation::follow(&client, &context, &selected, &announced)).await;
+                        // The certificate of a former root keeps working.
+                        let _ = Box::pin(keeper.follow_rotation(&announced)).await;
                     }
                 }
             };
-            let _: Option<()> = shutdown.unless_cancelled(Box::pin(poll)).await;
+            // Requests hang once the certificate has expired, which must not keep the mount from taking a new one.
+            let both = futures::future::join(Box::pin(poll), Box::pin(keeper.keep_current(format)));
+            let _: Option<((), ())> = shutdown.unless_cancelled(both).await;
         });
     }
     let is_read_only = client.attachment().is_some_and(|export| export.read_only);
