@@ -4,7 +4,8 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use testkit::cluster::{Cluster, Daemon, Programs, free_ports, wait_for};
+use rustix::process::Signal;
+use testkit::cluster::{Cluster, Daemon, Programs, eventually, free_ports, wait_for};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -293,4 +294,44 @@ fn check_configuration(pem: &str) {
     assert_eq!(curl(&link, &["--cacert", pem, "--connect-to", "::127.0.0.1:"]).status, 200);
     let refusal = cluster.cli(2).run("console");
     assert!(refusal.code != Some(0) && refusal.stderr.contains("the console is disabled"), "{refusal:?}");
+}
+
+#[test]
+fn hangup_reloads_certificates_unless_they_are_unusable() {
+    let generate = || rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let (old, new) = (generate(), generate());
+    let ports = free_ports(2).unwrap();
+    let prepare = |node: &mut Daemon| {
+        fs::write(node.dir().join("https.pem"), old.cert.pem()).unwrap();
+        fs::write(node.dir().join("https.key"), old.signing_key.serialize_pem()).unwrap();
+        for (listener, port) in ["console", "share"].into_iter().zip(&ports) {
+            let files = "certificate = 'https.pem'\nkey = 'https.key'";
+            node.configure(&format!("[{listener}]\nlisten = '127.0.0.1:{port}'\n{files}\n")).unwrap();
+        }
+    };
+    let mut cluster = Cluster::start_prepared(1, prepare).unwrap();
+    cluster.form().unwrap();
+    let trusted = cluster.path("trusted.pem").display().to_string();
+    // curl fails unless the listener presents the one certificate that it trusts.
+    let assert_served = |certificate: &rcgen::Certificate| {
+        fs::write(&trusted, certificate.pem()).unwrap();
+        for port in &ports {
+            curl(&format!("https://127.0.0.1:{port}/"), &["--cacert", &trusted]);
+        }
+    };
+    let node = cluster.node(1);
+
+    fs::write(node.dir().join("https.pem"), new.cert.pem()).unwrap();
+    node.signal(Signal::HUP).unwrap();
+    eventually("the refusal of a certificate without its key", || {
+        assert_eq!(node.exit_status().unwrap(), None);
+        let log = node.log();
+        log.contains("received SIGHUP") && log.contains("cannot reload share.certificate")
+    });
+    assert_served(&old.cert);
+
+    fs::write(node.dir().join("https.key"), new.signing_key.serialize_pem()).unwrap();
+    node.signal(Signal::HUP).unwrap();
+    eventually("both listeners to reload", || node.log().matches("loaded a new certificate").count() == 2);
+    assert_served(&new.cert);
 }

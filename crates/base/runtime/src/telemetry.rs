@@ -90,6 +90,8 @@ pub fn init(options: &TelemetryOptions) -> Result<(), TelemetryError> {
         .with_span_events(FmtSpan::NONE)
         // Keep escape codes out of files and the journal.
         .with_ansi(std::io::stderr().is_terminal())
+        // A node outlives the hangup of its terminal. Reporting the failed write to that same terminal would panic.
+        .log_internal_errors(false)
         .with_writer(std::io::stderr);
     match options.format {
         LogFormat::Text => lines.fmt_fields(EscapedFields).finish().try_init()?,

@@ -255,6 +255,10 @@ alert_codes! {
     NodeCertificateExpiring = "node_certificate_expiring", Warning,
         "Other nodes and clients cannot connect to the node once it has expired.",
         "Renewal is automatic, but needs a voter that has the CA key. Start one; the node's log says why it fails.";
+    ListenerCertificateExpiring = "listener_certificate_expiring", Warning,
+        "Browsers refuse the node's console or share links once it has expired.",
+        "Replace the certificate and key files that the node's configuration names. The node loads them within a minute; if \
+         it cannot, its log says why.";
     AuthorityExpiring = "authority_expiring", Warning,
         "No node or client can connect once it has expired.",
         "Replace it with `holdfast cluster rotate-ca`.";

@@ -82,6 +82,7 @@ impl Alerts {
         let now = wall_time(&self.clock);
         let mut alerts = std::mem::take(&mut status.alerts);
         alerts.extend(status.nodes.iter().filter_map(|node| of_node_certificate(node, now)));
+        alerts.extend(status.nodes.iter().flat_map(|node| of_listener_certificates(node, now)));
         let root = self.roots.borrow().current();
         alerts.extend(root.ok().and_then(|root| of_authority(root.expires(), now)));
         let cache = Arc::clone(&self.backup_cache);
@@ -166,6 +167,16 @@ fn of_node_certificate(status: &v1::NodeStatus, now: Timestamp) -> Option<v1::Al
     let expires = Timestamp { seconds: status.certificate_expiry_time?.seconds, nanoseconds: 0 };
     let node = &status.node.as_ref()?.name;
     Some(AlertCode::NodeCertificateExpiring.alert(node, expiry(&format!("node {node}"), expires, now)))
+}
+
+fn of_listener_certificates(status: &v1::NodeStatus, now: Timestamp) -> Vec<v1::Alert> {
+    let alert = |v1::ListenerCertificate { listener, expiry_time }: &v1::ListenerCertificate| {
+        let expires = Timestamp { seconds: expiry_time.as_ref()?.seconds, nanoseconds: 0 };
+        let node = &status.node.as_ref()?.name;
+        let summary = expiry(&format!("the {listener} listener of node {node}"), expires, now);
+        Some(AlertCode::ListenerCertificateExpiring.alert(&format!("{node}:{listener}"), summary))
+    };
+    status.expiring_certificates.iter().filter_map(alert).collect()
 }
 
 fn of_authority(expires: Timestamp, now: Timestamp) -> Option<v1::Alert> {

@@ -80,6 +80,8 @@ struct Running {
     app: App,
     /// The fields that all links share. Its URL is only the origin.
     link: v1::ConsoleLink,
+    /// Unset if the console has no certificate, or a self-signed one that it has generated.
+    configured_tls: Option<Tls>,
 }
 
 impl Console {
@@ -88,6 +90,11 @@ impl Console {
         let running = if config.enabled { Some(serve(config, environment).await?) } else { None };
         self.running.get_or_init(|| running);
         Ok(())
+    }
+
+    /// Returns the certificate from the configuration, if the console has started with one.
+    pub fn configured_tls(&self) -> Option<Tls> {
+        self.running().ok()?.configured_tls.clone()
     }
 
     fn running(&self) -> Result<&Running, Failure> {
@@ -129,7 +136,7 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
         lifetime: Some(wire::duration_message(LINK_LIFETIME)),
         node_host: host_of(advertise).to_owned(),
         loopback_address: is_loopback.then(|| bound.to_string()),
-        certificate_sha256: tls.as_ref().filter(|_| is_self_signed).map(|tls| tls.fingerprint.clone()),
+        certificate_sha256: tls.as_ref().filter(|_| is_self_signed).map(Tls::fingerprint),
         is_setup: false,
     };
     // Cookies are not scoped by port (RFC 6265, section 8.5), and one host may lead to several nodes.
@@ -139,10 +146,11 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
     let is_https = tls.is_some();
     let setup_turn = Arc::default();
     let app = App { environment: Arc::clone(&environment), policy, sessions, host, cookie, is_https, setup_turn };
+    let configured_tls = tls.clone().filter(|_| !is_self_signed);
     let server = web::Server { connections: connections.clone(), tls };
     tasks.spawn("console", OnError::Exit, server.serve(listener, app.clone().into_router(), tasks.clone()));
     tracing::info!(url = origin, "serving the console; sign in with `holdfast console`");
-    Ok(Running { app, link })
+    Ok(Running { app, link, configured_tls })
 }
 
 async fn listen(config: &Config) -> Result<TcpListener, NetError> {
@@ -165,7 +173,7 @@ pub fn host_of(address: &str) -> &str {
 #[tonic::async_trait]
 impl v1::console_server::Console for Console {
     async fn create_link(&self, request: Request<v1::CreateLinkRequest>) -> RpcResult<v1::ConsoleLink> {
-        let Running { app, link } = self.running()?;
+        let Running { app, link, .. } = self.running()?;
         let delegation = request.extensions().get::<Delegation>().cloned();
         let mut delegation = delegation.ok_or_else(|| Status::permission_denied("only users can sign in"))?;
         if request.get_ref().role != 0 {

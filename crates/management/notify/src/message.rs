@@ -9,14 +9,16 @@ use wire::{AlertCode, AlertGroup, v1};
 use crate::notifications::Notification;
 use crate::text::{cut, inert};
 
-/// The alerts that vanish from the list while their node is unreachable. Their subject is `NODE` or `NODE:DIRECTORY`.
-const SELF_REPORTED: [AlertCode; 11] = [
+/// The alerts that vanish from the list while their node is unreachable. Their subject is `NODE`, `NODE:DIRECTORY` or
+/// `NODE:LISTENER`.
+const SELF_REPORTED: [AlertCode; 12] = [
     AlertCode::BlocksCorrupt,
     AlertCode::ClockSkewed,
     AlertCode::DataDirFull,
     AlertCode::DataDirNearlyFull,
     AlertCode::DiskFailed,
     AlertCode::DiskStalled,
+    AlertCode::ListenerCertificateExpiring,
     AlertCode::NodeCertificateExpiring,
     AlertCode::SecretsMissing,
     AlertCode::VolumeFull,

@@ -154,7 +154,7 @@ async fn serve_connection(stream: TcpStream, client: Client, tls: Option<Tls>, r
     if first_bytes.first() != Some(&TLS_HANDSHAKE) {
         return serve_requests(stream, client, Router::new().fallback(redirect_to_https)).await;
     }
-    let stream = Clock::real().timeout(HEADER_TIMEOUT, tls.acceptor.accept(stream)).await.map_err(timed_out)??;
+    let stream = Clock::real().timeout(HEADER_TIMEOUT, tls.acceptor().accept(stream)).await.map_err(timed_out)??;
     serve_requests(stream, client, router).await
 }
 

@@ -1,6 +1,6 @@
 //! The certificate of an HTTPS listener.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use runtime::{FileError, Files};
@@ -8,15 +8,25 @@ use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use thiserror::Error;
+use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-/// A certificate chain and its private key.
+/// A certificate chain and its private key, which can be reloaded from their files. Clones share them.
 #[derive(Clone, derive_more::Debug)]
-#[debug("Tls({fingerprint})")]
-pub struct Tls {
-    pub(crate) acceptor: TlsAcceptor,
-    /// The SHA-256 digest of the leaf certificate in hexadecimal, as browsers show it.
-    pub fingerprint: String,
+#[debug("Tls({})", self.fingerprint())]
+pub struct Tls(Arc<Shared>);
+
+struct Shared {
+    certificate_path: PathBuf,
+    key_path: PathBuf,
+    current: watch::Sender<Loaded>,
+}
+
+/// The contents of the files at one time.
+struct Loaded {
+    acceptor: TlsAcceptor,
+    leaf: CertificateDer<'static>,
+    chain: Vec<CertificateDer<'static>>,
 }
 
 /// A certificate or key that cannot be used.
@@ -39,23 +49,58 @@ fn invalid(what: &'static str, reason: impl ToString) -> TlsError {
     TlsError::Invalid { what, reason: reason.to_string() }
 }
 
+impl Loaded {
+    fn read(files: &Files, certificate: &Path, key: &Path) -> Result<Self, TlsError> {
+        let (chain, key) = (files.read(certificate)?, files.read(key)?);
+        let chain = CertificateDer::pem_slice_iter(&chain).collect::<Result<Vec<_>, _>>();
+        let chain = chain.map_err(|error| invalid("certificate", error))?;
+        let leaf = chain.first().cloned().ok_or_else(|| invalid("certificate", "no PEM certificate found"))?;
+        let key = PrivateKeyDer::from_pem_slice(&key).map_err(|error| invalid("key", error))?;
+        let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain.clone(), key))
+            .map_err(|error| invalid("certificate or key", error))?;
+        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), leaf, chain })
+    }
+}
+
 impl Tls {
     /// Reads a PEM certificate chain, leaf first, and a PEM private key. Blocks the calling thread.
     ///
     /// # Errors
     /// Either is unreadable or malformed, or they do not match.
     pub fn load(files: &Files, certificate: &Path, key: &Path) -> Result<Self, TlsError> {
-        let (chain, key) = (files.read(certificate)?, files.read(key)?);
-        let chain = CertificateDer::pem_slice_iter(&chain).collect::<Result<Vec<_>, _>>();
-        let chain = chain.map_err(|error| invalid("certificate", error))?;
-        let leaf = chain.first().ok_or_else(|| invalid("certificate", "no PEM certificate found"))?;
-        let fingerprint = hex::encode(ring::digest::digest(&ring::digest::SHA256, leaf));
-        let key = PrivateKeyDer::from_pem_slice(&key).map_err(|error| invalid("key", error))?;
-        let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
-            .map_err(|error| invalid("certificate or key", error))?;
-        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), fingerprint })
+        let current = watch::Sender::new(Loaded::read(files, certificate, key)?);
+        Ok(Self(Arc::new(Shared { certificate_path: certificate.to_owned(), key_path: key.to_owned(), current })))
+    }
+
+    /// Reads the files again, and returns whether the chain has changed. Later handshakes use the new one, and open
+    /// connections are not affected. Blocks the calling thread.
+    ///
+    /// # Errors
+    /// As for [`Self::load`]. The previous certificate then stays in use.
+    pub fn reload(&self, files: &Files) -> Result<bool, TlsError> {
+        let Shared { certificate_path, key_path, current } = &*self.0;
+        let loaded = Loaded::read(files, certificate_path, key_path)?;
+        let has_changed = loaded.chain != current.borrow().chain;
+        if has_changed {
+            current.send_replace(loaded);
+        }
+        Ok(has_changed)
+    }
+
+    /// Returns the leaf certificate in DER.
+    pub fn certificate(&self) -> Vec<u8> {
+        self.0.current.borrow().leaf.to_vec()
+    }
+
+    /// Returns the SHA-256 digest of the leaf certificate in hexadecimal, as browsers show it.
+    pub fn fingerprint(&self) -> String {
+        hex::encode(ring::digest::digest(&ring::digest::SHA256, &self.certificate()))
+    }
+
+    pub(crate) fn acceptor(&self) -> TlsAcceptor {
+        self.0.current.borrow().acceptor.clone()
     }
 
     /// Reads a certificate and key from one file, which is first created with a self-signed certificate for `host` if it

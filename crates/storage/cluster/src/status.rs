@@ -28,6 +28,9 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The corrupt blocks of a volume that its status names.
 const CORRUPT_BLOCKS_MAX: usize = 100;
 
+/// Returns those certificates of a node's HTTPS listeners that, at the given time, have expired or soon will.
+pub type ExpiryCheck = Box<dyn Fn(Timestamp) -> Vec<v1::ListenerCertificate> + Send + Sync>;
+
 /// The components that contribute to this node's own status.
 pub struct NodeReporter {
     /// Reports capacity and failures.
@@ -44,6 +47,8 @@ pub struct NodeReporter {
     pub keyring: Keyring,
     /// The node's current certificate.
     pub credentials: watch::Receiver<Credentials>,
+    /// Reports the certificates of the console and of share links.
+    pub expiring_certificates: ExpiryCheck,
     /// Provides the clock report.
     pub clock: Arc<ClockTracker>,
     /// Provides the samples for consistency checks.
@@ -104,6 +109,7 @@ impl LocalStatus for NodeReporter {
                 suspect_volumes: suspect.iter().map(ToString::to_string).collect(),
                 clock: Some(clock),
                 certificate_expiry_time: expiry.map(Into::into),
+                expiring_certificates: (self.expiring_certificates)(now),
                 state_samples: self.samples.samples(),
                 tasks: self.tasks.reports().into_iter().map(task_status).collect(),
                 nfs_address: self.nfs_address.clone().unwrap_or_default(),

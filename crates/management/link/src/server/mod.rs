@@ -79,6 +79,11 @@ impl Listener {
         Ok(Self { socket: runtime::net::listen(config.listen).await?, config, tls })
     }
 
+    /// Returns the certificate, unless the listener speaks plain HTTP.
+    pub fn tls(&self) -> Option<web::Tls> {
+        self.tls.clone()
+    }
+
     /// Serves links until `tasks` shuts down, and then stores the remaining figures.
     pub fn spawn(self, context: Context, tasks: &Tasks) {
         let clock = context.clock.clone();

@@ -1,5 +1,6 @@
 //! The state of the process that RPC handlers and the lifecycle share.
 
+mod certificates;
 mod command;
 mod data_dir;
 mod limits;
@@ -22,6 +23,7 @@ use tokio::sync::{mpsc, watch};
 use types::{ErrorKind, Timestamp};
 use wire::{ErrorCode, Failure};
 
+use self::certificates::ListenerCertificates;
 use self::limits::Limits;
 use self::repair::RepairState;
 use crate::cli::Arguments;
@@ -61,6 +63,7 @@ pub struct Daemon {
     pub work: backup::WorkService,
     /// Issues login links, once the console has started.
     pub console: console::Console,
+    pub certificates: ListenerCertificates,
     pub repair: RepairState,
     /// Registered once, because volumes are opened again if a join is retried.
     block_metrics: BlockStoreMetrics,
@@ -131,6 +134,7 @@ impl Daemon {
             listeners,
             work: backup::WorkService::default(),
             console: console::Console::default(),
+            certificates: ListenerCertificates::default(),
             repair: RepairState::default(),
             block_metrics,
             stage: Stage::default(),

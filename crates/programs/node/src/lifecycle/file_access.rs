@@ -51,6 +51,7 @@ pub async fn start(daemon: &Arc<Daemon>) -> Result<()> {
         Some(config) => Some(link::Listener::bind(config, daemon.platform.files.clone()).await?),
         None => None,
     };
+    daemon.certificates.add("share", links.as_ref().and_then(link::Listener::tls));
     let tasks = &daemon.platform.tasks;
     let daemon = Arc::clone(daemon);
     let shutdown = tasks.shutdown();

@@ -78,6 +78,7 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
     let reserve = mebibytes(config.metadata.reserve_mib);
     let reporter = Arc::new(NodeReporter {
         credentials: keys.pki.credentials.subscribe(),
+        expiring_certificates: daemon.certificates.expiry_check(),
         data_dir: config.data_dir.clone(),
         devices: cluster::device::DeviceCache::default(),
         metadata_space: MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics),

@@ -10,7 +10,7 @@ use cluster::net::Eviction;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use runtime::{OnError, Shutdown, blocking};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use wire::ErrorCode;
 
@@ -29,8 +29,10 @@ const THREADS_TIMEOUT: Duration = Duration::from_secs(1);
 const OPEN_FILES: u64 = 4096;
 /// For the segments and index of each volume.
 const OPEN_FILES_PER_VOLUME: u64 = 512;
+/// How often the configured certificates are read again without a SIGHUP, which not every tool that renews them can send.
+const RELOAD_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Runs a node until SIGTERM or SIGINT.
+/// Runs a node until SIGTERM or SIGINT. SIGHUP reloads the certificates of its HTTPS listeners.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let platform = Platform::real();
     let overrides = &arguments.overrides;
@@ -89,6 +91,7 @@ async fn serve(
     stop: Option<Shutdown>,
 ) -> Result<()> {
     // Install the handlers first, so that a signal during startup also causes an orderly shutdown.
+    let hangups = stop.is_none().then(|| watch_signal(SignalKind::hangup())).transpose()?;
     let mut stop = stop_request(stop)?;
     let (sender, receiver) = mpsc::channel(COMMAND_QUEUE);
     let files = platform.files.clone();
@@ -98,6 +101,7 @@ async fn serve(
     let daemon = Arc::new(Daemon::new(platform, config, arguments, dir, sender));
     let serving = rpc::serve_local(Arc::clone(&daemon), listener);
     daemon.listeners.spawn("admin", OnError::Exit, serving);
+    daemon.listeners.spawn("certificates", OnError::Exit, reload_certificates(Arc::clone(&daemon), hangups));
     let result = tokio::select! {
         result = Box::pin(start_and_wait(&daemon, receiver, &arguments.first_start, instance)) => result,
         () = daemon.repair.restart.cancelled() => Err(NodeError::RestartForRepair),
@@ -122,6 +126,20 @@ async fn serve(
         return Ok(());
     }
     result.and(stopped).and(removed.map_err(Into::into))
+}
+
+/// Reloads the certificates of the HTTPS listeners at each SIGHUP and periodically, until those shut down.
+async fn reload_certificates(daemon: Arc<Daemon>, mut hangups: Option<Signal>) {
+    let shutdown = daemon.listeners.shutdown();
+    loop {
+        tokio::select! {
+            biased;
+            () = shutdown.cancelled() => return,
+            Some(()) = async { hangups.as_mut()?.recv().await } => tracing::info!("received SIGHUP; reloading certificates"),
+            () = daemon.platform.clock.sleep(RELOAD_INTERVAL) => {}
+        }
+        daemon.blocking(|daemon| daemon.certificates.reload(&daemon.platform.files)).await;
+    }
 }
 
 /// Waits until the process is a member, and has learnt that it may no longer act as its node.
@@ -193,7 +211,9 @@ async fn serve_console(daemon: &Arc<Daemon>) -> Result<()> {
         files,
         tasks: daemon.listeners.child("console"),
     };
-    daemon.console.start(&daemon.config.console, environment).await.map_err(NodeError::Console)
+    daemon.console.start(&daemon.config.console, environment).await.map_err(NodeError::Console)?;
+    daemon.certificates.add("console", daemon.console.configured_tls());
+    Ok(())
 }
 
 /// Resumes membership. Returns false if the node has never completed a bootstrap or a join.
@@ -221,14 +241,18 @@ fn stop_request(stop: Option<Shutdown>) -> Result<BoxFuture<'static, &'static st
     if let Some(stop) = stop {
         return Ok(stop.cancelled_owned().map(|()| "a request to stop").boxed());
     }
-    let watch = |kind| signal(kind).map_err(|source| NodeError::Runtime { source });
-    let (mut terminate, mut interrupt) = (watch(SignalKind::terminate())?, watch(SignalKind::interrupt())?);
+    let (mut terminate, mut interrupt) =
+        (watch_signal(SignalKind::terminate())?, watch_signal(SignalKind::interrupt())?);
     Ok(Box::pin(async move {
         tokio::select! {
             _ = terminate.recv() => "SIGTERM",
             _ = interrupt.recv() => "SIGINT",
         }
     }))
+}
+
+fn watch_signal(kind: SignalKind) -> Result<Signal> {
+    signal(kind).map_err(|source| NodeError::Runtime { source })
 }
 
 /// Makes `systemctl start` return, as described in sd_notify(3). Does nothing outside a unit with `Type=notify`.

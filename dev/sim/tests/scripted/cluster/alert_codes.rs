@@ -2,16 +2,19 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
 use sim::cluster::patient::wait_for;
-use sim::cluster::{Cli, Cluster, PASSPHRASE, simulate};
+use sim::cluster::{Cli, Cluster, PASSPHRASE, free_ports, simulate};
 
 use crate::support::{PROMPT_ALERTS, Webhook, assert_complete, files_under, nodes_with_clocks, write_random};
 
 const DEADLINE: Duration = Duration::from_mins(2);
 const MIB: usize = 1 << 20;
+/// The tables of the configuration file that can name a certificate.
+const LISTENERS: [&str; 2] = ["console", "share"];
 
 /// Waits until `status` lists an alert that is not sent, with `text` in its summary.
 #[track_caller]
@@ -206,5 +209,39 @@ fn expiring_certificates_are_sent() {
         assert!(webhook.reports("firing", "authority_expiring").is_empty());
         clocks[0].set_offset(29 * YEAR_HOURS + 48);
         webhook.wait_for("firing", "authority_expiring");
+    });
+}
+
+/// Writes a certificate and its key to one file. It is valid from 2025 until the given day of 2026, in which a world begins.
+fn write_certificate(path: &Path, month: u8, day: u8) {
+    let mut params = rcgen::CertificateParams::new(["nas.example".to_owned()]).unwrap();
+    params.not_before = rcgen::date_time_ymd(2025, 1, 1);
+    params.not_after = rcgen::date_time_ymd(2026, month, day);
+    let key = rcgen::KeyPair::generate().unwrap();
+    fs::write(path, params.self_signed(&key).unwrap().pem() + &key.serialize_pem()).unwrap();
+}
+
+#[test]
+fn expiring_certificates_of_listeners_are_sent_until_their_files_are_replaced() {
+    simulate(|| {
+        let cluster = Cluster::start_prepared(1, |node| {
+            node.configure(PROMPT_ALERTS).unwrap();
+            for (listener, port) in LISTENERS.into_iter().zip(free_ports(2).unwrap()) {
+                write_certificate(&node.dir().join(format!("{listener}.pem")), 1, 30);
+                let files = format!("certificate = '{listener}.pem'\nkey = '{listener}.pem'");
+                node.configure(&format!("[{listener}]\nlisten = '127.0.0.1:{port}'\n{files}\n")).unwrap();
+            }
+        });
+        let cluster = cluster.unwrap();
+        cluster.form().unwrap();
+        let webhook = Webhook::subscribe(&cluster.cli(1), "hook");
+        for listener in LISTENERS {
+            let alert = webhook.wait_for("firing", &format!("listener_certificate_expiring n1:{listener}"));
+            assert!(alert["summary"].as_str().unwrap().contains("expires at 2026-01-30"), "{alert}");
+            write_certificate(&cluster.path(&format!("n1/{listener}.pem")), 2, 2);
+        }
+        for listener in LISTENERS {
+            webhook.wait_for("resolved", &format!("listener_certificate_expiring n1:{listener}"));
+        }
     });
 }
