@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use testkit::cluster::{Cli, Cluster, Programs, eventually};
 use testkit::compare::{CompareOptions, compare};
 use types::{Condition, RecordWrite};
@@ -96,6 +96,37 @@ fn repositories_of_earlier_releases_are_restored_and_adopted() {
         run_steps(cluster.cli_without_cluster(), &cluster.path("n1"), &steps["repository"]);
         cluster.form().unwrap();
         run_steps(&cluster.cli(1), &cluster.path("n1"), &steps["recovery"]);
+    }
+}
+
+/// Release 0.3.0 had no access lists, and both releases kept accounts in records of other kinds.
+#[test]
+fn recovered_accounts_and_exports_of_earlier_releases_admit_whom_they_did() {
+    for release in ["0.3.0.txz", "0.4.0.txz"] {
+        let cluster = start(&fixture(release), &["bucket", "kit", "passphrase", "trees"]);
+        cluster.form().unwrap();
+        let reads = |path: &str, user: &str, allowed: bool| {
+            let row = json!({ "action": "read", "allowed": allowed });
+            json!({ "command": format!("fs access {path} --user {user}"), "rows": [row] })
+        };
+        let steps = json!([
+            { "command": "cluster recover --kit kit" },
+            { "command": "user list", "rows": [
+                { "name": "test-viewer", "role": "viewer", "uid": null, "has_password": true },
+                { "name": "test-only", "role": "client", "exports": ["home"], "has_password": false },
+                { "name": "test-member", "role": null, "groups": ["users", "test-group"], "has_password": true, "blocked": true },
+            ] },
+            { "command": "export list", "rows": [
+                { "name": "home", "clients": ["192.0.2.0/24"], "root_squash": true },
+                { "name": "office", "blocked": ["192.0.2.7/32"] },
+            ] },
+            reads("/tree/copy", "test-member", false),
+            { "command": "user unblock test-member" },
+            reads("/tree/copy", "test-member", true),
+            // Only root may read it.
+            reads("/tree/log", "test-member", false),
+        ]);
+        run_steps(&cluster.cli(1), &cluster.path("n1"), &steps);
     }
 }
 

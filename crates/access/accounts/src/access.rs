@@ -86,7 +86,7 @@ impl Report<'_> {
         }
         let Some(user) = account.role.as_ref().map(|stored| &stored.value) else { return };
         let is_open = self.is_role_open(user);
-        self.items.extend(account.login.as_ref().map(|_| item("password", "console", "", is_open)));
+        self.items.extend(account.login().map(|_| item("password", "console", "", is_open)));
         self.items.push(item("role", user.role.name(), describe_role(user), is_open));
         self.principals.push(user.role.principal(user.name.clone()));
         for key in user.keys.iter().filter(|key| key.expires > self.catalog.now) {

@@ -11,37 +11,25 @@ pub struct Account {
     pub name: String,
     /// The UID, groups and SMB password.
     pub identity: Option<Stored<LocalUser>>,
-    /// The rights in the API and the console, and the certificates. The record stays when the role is revoked.
+    /// The rights in the API and the console, the certificates and the console password. The record stays when the
+    /// role is revoked.
     pub role: Option<Stored<User>>,
-    /// The console password of `role`. That of an earlier role of the same name is left out.
-    pub login: Option<Stored<Login>>,
 }
 
 impl Account {
-    /// Reads the records of one name. All parts are `None` if nobody has that name.
+    /// Reads the records of one name. Both parts are `None` if nobody has that name.
     pub fn read(view: &View, name: &str) -> Result<Self, StoreError> {
-        Ok(Self::new(name, view.record(name)?, view.record(name)?, view.record(name)?))
+        Ok(Self { name: name.to_owned(), identity: view.record(name)?, role: view.record(name)? })
     }
 
     /// Reads all accounts by name, including those of which only a revoked role is left.
     pub fn read_all(view: &View) -> Result<BTreeMap<String, Self>, StoreError> {
         let mut identities = by_name::<LocalUser>(view)?;
         let mut roles = by_name::<User>(view)?;
-        let mut logins = by_name::<Login>(view)?;
         let names: BTreeSet<String> = identities.keys().chain(roles.keys()).cloned().collect();
-        let mut join = |name: &str| Self::new(name, identities.remove(name), roles.remove(name), logins.remove(name));
+        let mut join =
+            |name: &str| Self { name: name.to_owned(), identity: identities.remove(name), role: roles.remove(name) };
         Ok(names.iter().map(|name| (name.clone(), join(name))).collect())
-    }
-
-    fn new(
-        name: &str,
-        identity: Option<Stored<LocalUser>>,
-        role: Option<Stored<User>>,
-        login: Option<Stored<Login>>,
-    ) -> Self {
-        let owner = role.as_ref().map(|user| (user.value.generation, user.value.role));
-        let login = login.filter(|login| owner == Some((login.value.generation, login.value.role)));
-        Self { name: name.to_owned(), identity, role, login }
     }
 
     /// Returns false if nothing but a revoked role is left of the account.
@@ -51,6 +39,11 @@ impl Account {
 
     pub fn uid(&self) -> Option<u32> {
         self.identity.as_ref().map(|user| user.value.run_as.uid)
+    }
+
+    /// Returns the console password of the role, unless that has been revoked.
+    pub fn login(&self) -> Option<Login> {
+        self.unrevoked_role()?.value.login
     }
 
     /// Returns the role unless it has been revoked. It may have reached its end date.

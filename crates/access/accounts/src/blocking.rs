@@ -63,7 +63,7 @@ impl Catalog {
         let is_usable = |account: &&Account| {
             let admin = account.active_role(self.now).filter(|user| user.value.role == UserRole::Admin);
             let has_certificate = |user: &User| user.keys.iter().any(|key| key.expires > self.now);
-            admin.is_some_and(|admin| account.login.is_some() || has_certificate(&admin.value))
+            admin.is_some_and(|admin| admin.value.login.is_some() || has_certificate(&admin.value))
                 && !self.blocklist.has_name(&account.name)
         };
         if self.accounts.values().filter(is_usable).map(|account| account.name.as_str()).eq([name]) {

@@ -39,9 +39,8 @@ pub struct Editor<'a> {
 struct NewPassword {
     /// The new [`LocalUser::secret`].
     smb_secret: Option<u64>,
-    /// The writes that store or remove the console password.
-    update: RecordUpdate,
-    /// The role for which `update` was prepared. The change is rejected if that role has been modified since.
+    /// The role with its new console password, or `None` if that is to be removed. The change is rejected if the role has
+    /// been modified since.
     owner: Option<Stored<User>>,
 }
 
@@ -96,18 +95,15 @@ impl<'a> Editor<'a> {
         let password = request.password.take().map(Zeroizing::new);
         let catalog = self.read().await?;
         catalog.creation(&request, None)?;
-        let role = self.new_role(&request).await?;
-        let mut new = NewPassword::default();
-        if let Some(password) = password {
-            passwords::check_rules(&request.name, &password)?;
-            if let Some(role) = &role {
-                new.update = Box::pin(self.context.console_update(&role.user, None, password.clone())).await?;
-            }
-            new.smb_secret = Some(self.context.distribute_nt_hash(&password).await?);
+        let mut smb_secret = None;
+        if let Some(password) = &password {
+            passwords::check_rules(&request.name, password)?;
+            smb_secret = Some(self.context.distribute_nt_hash(password).await?);
         }
+        let role = Box::pin(self.new_role(&request, password)).await?;
         self.commit(|catalog| {
-            let mut update = catalog.creation(&request, new.smb_secret)?;
-            update.writes.extend(role.iter().flat_map(|role| &role.update.writes).chain(&new.update.writes).cloned());
+            let mut update = catalog.creation(&request, smb_secret)?;
+            update.writes.extend(role.iter().flat_map(|role| &role.update.writes).cloned());
             Ok(update)
         })
         .await?;
@@ -124,7 +120,11 @@ impl<'a> Editor<'a> {
     }
 
     /// Plans the role of a new account, which signs in to the console with a password and has no certificate.
-    async fn new_role(&self, request: &v1::CreateAccountRequest) -> Result<Option<Creation>> {
+    async fn new_role(
+        &self,
+        request: &v1::CreateAccountRequest,
+        password: Option<Zeroizing<String>>,
+    ) -> Result<Option<Creation>> {
         if request.role == 0 {
             return Ok(None);
         }
@@ -133,7 +133,10 @@ impl<'a> Editor<'a> {
         }
         let now = self.context.now();
         let request = v1::CreateUserRequest { name: request.name.clone(), role: request.role, ..Default::default() };
-        let user = new_user(&request, now)?;
+        let mut user = new_user(&request, now)?;
+        if let Some(password) = password {
+            user.login = Some(Box::pin(self.context.new_login(None, password)).await?);
+        }
         Ok(Some(Creation::prepare(self.context, self.caller.clone(), user, now).await?))
     }
 
@@ -174,17 +177,21 @@ impl<'a> Editor<'a> {
             let successor = role.map(|role| roles::successor(&view, &caller, &account, role, now)).transpose()?;
             Ok((account, successor))
         };
-        let (account, successor) = self.context.state.read(read).await?;
+        let (account, mut successor) = self.context.state.read(read).await?;
         let current = account.active_role(now).map(|user| user.value.role);
         if current == role {
             return Ok(());
         }
         roles::check(&self.caller, &account, current, role)?;
-        let mut update = roles::replacement(&account, successor.as_ref());
-        if let Some((user, login)) = successor.as_ref().zip(account.login.clone()).filter(|_| current.is_some()) {
-            update.writes.extend(Box::pin(self.context.carry_over(user, login)).await?.writes);
+        let carried = account.login().filter(|_| current.is_some() && role.is_some());
+        if let Some((user, login)) = successor.as_mut().zip(carried) {
+            user.login = Some(Box::pin(self.context.carry_over(login)).await?);
         }
-        let version = |role: Option<&Stored<User>>| role.map(|user| (user.value.generation, user.value.revoked));
+        let update = roles::replacement(&account, successor.as_ref());
+        // The write is unconditional, so it must not bring back a role or a password that has been replaced since.
+        let version = |role: Option<&Stored<User>>| {
+            role.map(|user| (user.value.generation, user.value.revoked, carried.and(user.value.login)))
+        };
         self.commit(|catalog| match version(catalog.role(name)) == version(account.role.as_ref()) {
             true => Ok(update.clone()),
             false => Err(StateError::Contended.into()),
@@ -288,7 +295,7 @@ impl<'a> Editor<'a> {
         let event = if has_identity && password.is_none() { format!("{name}: removed") } else { name.to_owned() };
         let new = match password {
             Some(password) => Box::pin(self.replacement(account, password.into())).await?,
-            None => NewPassword { update: passwords::removal(RecordUpdate::default(), name), ..NewPassword::default() },
+            None => NewPassword::default(),
         };
         self.commit(|catalog| Ok(new.writes(catalog, name, has_identity)?.audited(action, &event))).await?;
         if has_identity { self.settle().await } else { Ok(()) }
@@ -303,11 +310,8 @@ impl<'a> Editor<'a> {
         let read = move |view: View| role.map(|role| password_owner(&view, &caller, role, now)).transpose();
         let mut new = NewPassword { owner: context.state.read(read).await?, ..NewPassword::default() };
         passwords::check_rules(&account.name, &password)?;
-        if let Some(Stored { value: user, .. }) = &new.owner {
-            new.update = Box::pin(context.console_update(user, account.login.clone(), password.clone())).await?;
-        } else {
-            // A role that has ended can be extended, which must not bring back the former password.
-            new.update = passwords::removal(new.update, &account.name);
+        if let Some(Stored { value: user, .. }) = &mut new.owner {
+            user.login = Some(Box::pin(context.new_login(user.login, password.clone())).await?);
         }
         if account.identity.is_some() {
             new.smb_secret = Some(context.distribute_nt_hash(&password).await?);
@@ -378,13 +382,15 @@ impl<'a> Editor<'a> {
 
 impl NewPassword {
     fn writes(&self, catalog: &Catalog, name: &str, has_identity: bool) -> Result<RecordUpdate> {
-        let mut update = self.update.clone();
-        if let Some(owner) = &self.owner {
-            if catalog.role(name).map(|current| current.modified) != Some(owner.modified) {
+        let role = catalog.role(name);
+        let mut update = match &self.owner {
+            Some(owner) if role.map(|current| current.modified) != Some(owner.modified) => {
                 return Err(StateError::Contended.into());
             }
-            update = update.put(name, &owner.value, Condition::Unchanged(owner.modified));
-        }
+            Some(owner) => RecordUpdate::default().put(name, &owner.value, Condition::Unchanged(owner.modified)),
+            // A role that has ended can be extended, which must not bring back the former password.
+            None => passwords::removal(role),
+        };
         if has_identity {
             let stored = catalog.identity(name)?;
             let user = LocalUser { secret: self.smb_secret, ..stored.value.clone() };

@@ -21,7 +21,7 @@ const GID_MAX: u32 = 2_000_000_000;
 pub struct NextUid(u32);
 
 impl Record for NextUid {
-    const KIND: &'static str = "SMB next UID";
+    const KIND: &'static str = "next UID";
 }
 
 impl NextUid {

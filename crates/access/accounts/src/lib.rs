@@ -1,7 +1,7 @@
 //! Users, groups, passwords and certificates: the `Accounts` and `Users` gRPC services, and the sign-in to the console.
 //!
 //! An `Account` joins the records of one name. A `LocalUser` is its identity in the file system, with a UID and groups. A `User`
-//! is its role in the API, with its certificates. A `Login` is the console password of that role.
+//! is its role in the API, with its certificates and console password. docs/protocols/management.md says why they are two.
 //!
 //! A password's hash is distributed to the nodes as a secret before its record is committed. A crash in between leaves a secret
 //! that nothing refers to, which the nodes delete.

@@ -22,7 +22,7 @@ pub fn account(catalog: &Catalog, who: &Who<'_>) -> v1::UserAccount {
     };
     let identity = account.identity.as_ref().map(|stored| &stored.value);
     let role = account.unrevoked_role();
-    let login = role.and(account.login.as_ref());
+    let login = account.login();
     v1::UserAccount {
         name: account.name.clone(),
         uid: account.uid(),
@@ -30,7 +30,7 @@ pub fn account(catalog: &Catalog, who: &Who<'_>) -> v1::UserAccount {
         role: role.map_or(0, |user| user.value.role.number()),
         file_admin: identity.is_some_and(|user| user.is_admin),
         has_password: login.is_some() || identity.is_some_and(|user| user.secret.is_some()),
-        has_code: login.is_some_and(|login| login.value.has_code),
+        has_code: login.is_some_and(|login| login.has_code),
         full_name: identity.map(|user| user.full_name.clone()).unwrap_or_default(),
         from_domain: false,
         blocked: blocklist.find(account.uid(), Some(account.name.as_str())).is_some(),

@@ -28,7 +28,7 @@ use wire::v1::users_server::Users;
 use wire::{ErrorCode, Failure, Numbered as _, Page, RequestId, RpcResult, invalid_setting, v1};
 
 use crate::account::{Account, check_spelling};
-use crate::{AccountContext, AccountsService, Editor, Result, passwords};
+use crate::{AccountContext, AccountsService, Editor, Result};
 
 /// The most admins in [`User::certified_by`], which bounds the size of the record.
 pub(super) const CERTIFIERS_MAX: usize = 256;
@@ -198,9 +198,9 @@ pub(super) fn revocation(stored: Stored<User>) -> (RecordUpdate, User) {
     // The write is unconditional for a valid user, who could otherwise defeat it by renewing continuously. It is
     // conditional for a user that is already revoked, so that it cannot overwrite a new user of the same name.
     let condition = if stored.value.revoked { Condition::Unchanged(stored.modified) } else { Condition::Any };
-    let user = User { revoked: true, ..stored.value };
+    let user = User { revoked: true, login: None, ..stored.value };
     let update = RecordUpdate::default().put(&user.name, &user, condition);
-    (passwords::removal(update, &user.name).audited(Action::RevokeUser, &user.name), user)
+    (update.audited(Action::RevokeUser, &user.name), user)
 }
 
 /// Adds `caller`, who asks to set the console password of `stored` and so will know it, to that user's certifiers.

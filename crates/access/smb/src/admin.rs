@@ -36,7 +36,7 @@ struct LastDomain {
 }
 
 impl Record for LastDomain {
-    const KIND: &'static str = "SMB last domain";
+    const KIND: &'static str = "last domain";
 }
 
 impl LastDomain {

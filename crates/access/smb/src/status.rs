@@ -30,7 +30,7 @@ pub struct Host {
 }
 
 impl Record for Host {
-    const KIND: &'static str = "SMB host";
+    const KIND: &'static str = "SMB status";
 }
 
 impl Host {
@@ -47,7 +47,7 @@ pub struct OwnServer {
 }
 
 impl Record for OwnServer {
-    const KIND: &'static str = "SMB own server";
+    const KIND: &'static str = "default SMB node";
 }
 
 impl OwnServer {

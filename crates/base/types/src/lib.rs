@@ -22,7 +22,7 @@ mod time;
 
 pub use access::account::{
     ADMINISTRATORS_GID, AUTHENTICATED_GID, AccountHistory, AccountsVersion, BUILT_IN_GROUPS, DOMAIN_IDS, DomainAccount,
-    DomainMember, FormerId, LocalGroup, LocalUser, Login, SYSTEM_GID, SignInPolicy, SmbDomain, USERS_GID,
+    DomainMember, FormerId, LocalGroup, LocalUser, SYSTEM_GID, SignInPolicy, SmbDomain, USERS_GID,
 };
 pub use access::acl::{Acl, Grant, Trustee};
 pub use access::blocklist::{BlockedUser, Blocklist};
@@ -32,7 +32,7 @@ pub use access::export::{Export, FIRST_UNPRIVILEGED_PORT, NfsRefusal, Subject};
 pub use access::list::{AccessList, AccessLists, FormerAccessList};
 pub use access::network::{Network, ParseNetworkError};
 pub use access::permission::{ParsePermissionsError, Permissions};
-pub use access::user::{Issuance, ParseRoleError, User, UserKey, UserRole};
+pub use access::user::{Issuance, Login, ParseRoleError, User, UserKey, UserRole};
 pub use audit::{
     Action, AuditEvent, AuditRecord, AuditTruncation, Auditor, Author, Observation, Occurrences, Principal,
 };

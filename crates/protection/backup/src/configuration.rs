@@ -13,21 +13,21 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use types::{
     AccessLists, Account, AccountHistory, AccountsVersion, Blocklist, ClusterId, DomainAccount, DomainMember, Export,
-    FloatingAddress, FormerId, Job, Labels, Limits, Lin, LocalGroup, LocalUser, Login, PlacementRule, Policy, Pool,
-    Quota, Record as _, RecoverySettings, RemovedDirectory, RepositoryId, Revision, SignInPolicy, SmbDomain,
-    SnapshotSchedule, Target, User,
+    FloatingAddress, FormerId, Job, Labels, Limits, Lin, LocalGroup, LocalUser, PlacementRule, Policy, Pool, Quota,
+    Record as _, RecoverySettings, RemovedDirectory, RepositoryId, Revision, SignInPolicy, SmbDomain, SnapshotSchedule,
+    Target, User,
 };
 
-use crate::BackupContext;
 use crate::restores::Restores;
+use crate::saved_record::SavedRecord;
 use crate::sites::revert::ProbedStore;
 use crate::sites::{DivergentBackups, GrantedKey, SavedCommit, SiteHistory, SiteSpace, TieringKey, Verification};
+use crate::{BackupContext, conversion};
 
-const VERSION: u32 = 4;
 /// The kind of the record that turns billing on. Its crate is above this one, like those of the other literals.
 pub const BILLING_SETTINGS: &str = "billing settings";
 /// The kind of the record of the lowest UID that has never been allocated.
-pub const NEXT_UID: &str = "SMB next UID";
+pub const NEXT_UID: &str = "next UID";
 /// The kind of the records of notifications.
 pub const NOTIFICATION: &str = "notification";
 /// The kind of the records of share links.
@@ -58,12 +58,11 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (DomainMember::KIND, Recovery::Copied),
     (FormerId::KIND, Recovery::Copied),
     (AccountHistory::KIND, Recovery::Copied),
-    (Login::KIND, Recovery::Copied),
     (SignInPolicy::KIND, Recovery::Copied),
     (SmbDomain::KIND, Recovery::Copied),
     (NEXT_UID, Recovery::Copied),
     ("first ID", Recovery::Copied),
-    ("SMB last domain", Recovery::Copied),
+    ("last domain", Recovery::Copied),
     (RecoverySettings::KIND, Recovery::Copied),
     (NOTIFICATION, Recovery::Copied),
     (NotificationSecret::KIND, Recovery::Copied),
@@ -92,6 +91,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("closed session", Recovery::Dropped),
     ("cluster role", Recovery::Dropped),
     ("console password", Recovery::Dropped),
+    ("default SMB node", Recovery::Dropped),
     ("ended log", Recovery::Dropped),
     ("ended test", Recovery::Dropped),
     ("erasure check", Recovery::Dropped),
@@ -119,8 +119,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("reset of last accesses", Recovery::Dropped),
     ("restore job", Recovery::Dropped),
     ("round trips", Recovery::Dropped),
-    ("SMB host", Recovery::Dropped),
-    ("SMB own server", Recovery::Dropped),
+    ("SMB status", Recovery::Dropped),
     (SavedCommit::KIND, Recovery::Dropped),
     ("saved withdrawals", Recovery::Dropped),
     (SiteHistory::KIND, Recovery::Dropped),
@@ -151,7 +150,8 @@ const PAGE: usize = 1024;
 /// A cluster's configuration, stored as JSON. Field names are part of the format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Configuration {
-    version: u32,
+    #[serde(default)]
+    format: Format,
     /// The cluster's revision, which is at least every LIN and set ID that it had assigned.
     pub revision: Revision,
     /// All sites.
@@ -169,7 +169,7 @@ pub struct Configuration {
     /// Number of quotas omitted.
     pub quotas_left_out: u64,
     /// Number of records omitted, by kind.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "counts_by_kind")]
     pub records_left_out: BTreeMap<String, u64>,
     /// The labels of the nodes, by node name.
     #[serde(default)]
@@ -187,6 +187,32 @@ pub struct Configuration {
     pub omissions: BTreeSet<Omission>,
 }
 
+/// The number of a configuration's format. Decoding fails for a later format than this release writes.
+///
+/// Releases up to 0.4.0 have a field `version` instead, which they require but never compare. Its absence makes them refuse a
+/// configuration in which they would overlook the accounts.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(into = "u32", try_from = "u32")]
+struct Format;
+
+impl Format {
+    const CURRENT: u32 = 5;
+}
+
+impl From<Format> for u32 {
+    fn from(_: Format) -> Self {
+        Format::CURRENT
+    }
+}
+
+impl TryFrom<u32> for Format {
+    type Error = &'static str;
+
+    fn try_from(number: u32) -> Result<Self, Self::Error> {
+        (number <= Self::CURRENT).then_some(Self).ok_or("a later release has saved it: upgrade Holdfast")
+    }
+}
+
 /// A pool, and the placement rules that name it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SavedPool {
@@ -199,47 +225,18 @@ pub struct SavedPool {
     pub best_effort: Vec<Lin>,
 }
 
-/// A replicated record.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SavedRecord {
-    /// See [`types::Record::KIND`].
-    pub kind: String,
-    /// The record's name.
-    pub name: String,
-    /// Its document, or a string that holds it.
-    value: Value,
-}
-
-impl SavedRecord {
-    fn new(kind: &str, name: String, json: &[u8]) -> Option<Self> {
-        let parsed = serde_json::from_slice(json).ok()?;
-        let value = if needs_quoting(&parsed) { str::from_utf8(json).ok()?.into() } else { parsed };
-        Some(Self { kind: kind.to_owned(), name, value })
-    }
-
-    /// Returns its JSON document.
-    pub fn json(&self) -> String {
-        self.value.as_str().map_or_else(|| self.value.to_string(), str::to_owned)
-    }
-}
-
-/// Ignores records of other kinds, such as jobs, with which a compromised node could take control of a recovered cluster.
+/// Decodes the records of any release into their present form. Ignores those of kinds that are not copied, such as jobs, with
+/// which a compromised node could take control of a recovered cluster.
 fn copied_records<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<SavedRecord>, D::Error> {
-    let mut records = Vec::<SavedRecord>::deserialize(deserializer)?;
+    let mut records = conversion::upgrade(Vec::deserialize(deserializer)?);
     records.retain(|record| RECORD_KINDS.contains(&(record.kind.as_str(), Recovery::Copied)));
     Ok(records)
 }
 
-/// Returns whether a parsed document looks like a quoted one, or may have been rounded, as the 128-bit numbers of invoices are.
-fn needs_quoting(document: &Value) -> bool {
-    fn has_float(value: &Value) -> bool {
-        match value {
-            Value::Array(items) => items.iter().any(has_float),
-            Value::Object(fields) => fields.values().any(has_float),
-            other => other.is_f64(),
-        }
-    }
-    document.is_string() || has_float(document)
+/// Decodes numbers of records, and gives their kinds the present names.
+fn counts_by_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, u64>, D::Error> {
+    let counts = BTreeMap::<String, u64>::deserialize(deserializer)?;
+    Ok(counts.into_iter().map(|(kind, count)| (conversion::present_kind(&kind).to_owned(), count)).collect())
 }
 
 /// A quota without its usage.
@@ -325,7 +322,7 @@ impl Configuration {
         let (quotas, quotas_left_out) = quotas(view)?;
         let (records, records_left_out) = records(view)?;
         Ok(Self {
-            version: VERSION,
+            format: Format,
             revision: view.revision(),
             sites: view.sites()?,
             policies: view.policies()?,

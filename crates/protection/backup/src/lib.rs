@@ -9,6 +9,7 @@
 //! | [`scheduler`] | starting the backups and snapshots that are due |
 //! | [`ransomware`] | noticing that files are being encrypted, and protecting what precedes that |
 //! | [`withdrawals`] | uploading the configuration between backups, when access has been withdrawn |
+//! | [`conversion`] | giving the records of earlier releases their present form, in a saved configuration or a cluster |
 //! | [`verify`] | finding and healing damage |
 //! | [`rebuild`] | copying backups from other sites |
 //!
@@ -19,6 +20,7 @@ mod catalog;
 mod configuration;
 mod context;
 mod continuous;
+pub mod conversion;
 mod coverage;
 mod exposure;
 #[cfg(test)]
@@ -40,6 +42,7 @@ mod retention;
 mod rpc;
 mod run;
 mod runner;
+mod saved_record;
 pub mod scheduler;
 pub mod sites;
 mod traffic;
@@ -50,7 +53,6 @@ pub use alerts::{AlertCache, alerts};
 pub use catalog::CatalogService;
 pub use configuration::{
     BILLING_SETTINGS, Configuration, NEXT_UID, NOTIFICATION, SHARE_FIGURES, SHARE_LINK, SavedPool, SavedQuota,
-    SavedRecord,
 };
 pub use context::{BackupContext, BlockExcerpt, BlockReadError, BlockSource, Keys, Peers, Sites};
 pub use coverage::VerifiedCoverage;
@@ -71,5 +73,6 @@ pub use rpc::{
 pub use run::coordinator::{Dispatcher, Dispatchers};
 pub use run::dedup::{IndexCache, IndexFile};
 pub use runner::Runner;
+pub use saved_record::SavedRecord;
 pub use sites::maintenance::{Maintainer, MaintenanceError};
 pub use traffic::{Activity, Meter, Traffic};

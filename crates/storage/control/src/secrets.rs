@@ -6,7 +6,7 @@ use std::str::FromStr;
 use futures::future::BoxFuture;
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
-use types::{ClusterId, ErrorKind, LocalUser, Login, Record, RepositoryId, SmbDomain};
+use types::{ClusterId, ErrorKind, LocalUser, Record, RepositoryId, SmbDomain, User};
 use wire::{ErrorCode, Failure};
 
 /// The name of a secret shared between nodes.
@@ -39,7 +39,7 @@ pub enum SharedSecret {
     /// One version of the password hash of a [`LocalUser`], or of the computer account of the [`SmbDomain`], as text.
     #[display("smb/{_0}")]
     Smb(u64),
-    /// One version of the password hash and the key for one-time codes of a [`Login`], as text.
+    /// One version of the password hash and the key for one-time codes of a [`types::Login`], as text.
     #[display("login/{_0}")]
     Login(u64),
     /// A certificate and key with which a node answers to the name of a cluster, in PEM. Nodes keep those of each
@@ -100,7 +100,7 @@ impl SharedSecret {
         let users = view.records::<LocalUser>()?.into_iter().filter_map(|record| record.value.secret);
         let domains = view.records::<SmbDomain>()?.into_iter().map(|record| record.value.secret);
         let smb = users.chain(domains).map(Self::Smb);
-        let logins = view.records::<Login>()?.into_iter().map(|record| Self::Login(record.value.secret));
+        let logins = view.records::<User>()?.into_iter().filter_map(|user| Some(Self::Login(user.value.login?.secret)));
         Ok(notifications.map(Self::Notification).chain(clusters.map(Self::Server)).chain(smb).chain(logins).collect())
     }
 

@@ -29,7 +29,7 @@ use self::code::UsedSteps;
 use self::hash::PasswordHash;
 pub use self::sign_in::{PendingCode, SignInOutcome, SmbPassword};
 pub use self::stored::removal;
-use self::stored::{ConsoleLogin, LoginSecret, NewLogin, read_secret};
+use self::stored::{ConsoleLogin, LoginSecret, read_secret, replacement};
 use self::throttle::{Subject, Throttle};
 use crate::{AccountContext, Result};
 
@@ -91,19 +91,19 @@ impl AccountContext {
     pub(crate) async fn reset_code(&self, name: &str) -> Result<RecordUpdate, Failure> {
         let (secrets, name) = (Arc::clone(&self.secrets), name.to_owned());
         let console = self.state.read(move |view| ConsoleLogin::find(&view, &*secrets, &name)).await?;
-        let Some(ConsoleLogin { user, login, secret }) = console.filter(|found| found.login.value.has_code) else {
+        let Some(ConsoleLogin { user, secret, .. }) = console.filter(|found| found.login.has_code) else {
             return Ok(RecordUpdate::default());
         };
         let secret = LoginSecret { code_key: None, ..secret };
-        Ok(NewLogin::distribute(self, &user, Some(&login), &secret, 0).await?.update)
+        Ok(replacement(&user, Some(secret.distribute(self, 0).await?)))
     }
 
-    /// Returns the writes that give the password of `login` to the next generation of its user. The secret gets a new ID,
+    /// Returns the login with which the next generation of a user keeps the password of `login`. The secret gets a new ID,
     /// which ends the sessions that have the former role.
-    pub(crate) async fn carry_over(&self, user: &User, login: Stored<Login>) -> Result<RecordUpdate, Failure> {
+    pub(crate) async fn carry_over(&self, login: Login) -> Result<Login, Failure> {
         let secrets = Arc::clone(&self.secrets);
-        let secret = blocking(move || LoginSecret::read(&*secrets, &login.value)).await?;
-        Ok(NewLogin::distribute(self, user, Some(&login), &secret, login.value.last_step).await?.update)
+        let secret = blocking(move || LoginSecret::read(&*secrets, &login)).await?;
+        secret.distribute(self, login.last_step).await
     }
 
     /// Lets a user with a role replace their console password, and their SMB password if that is the same.
@@ -120,34 +120,34 @@ impl AccountContext {
         check_rules(name, &new)?;
         let Verified { console, identity } = Box::pin(self.verify(name, current, address)).await?;
         let ConsoleLogin { user, login, .. } = console.ok_or_else(wrong_password)?;
-        let update = Box::pin(self.console_update(&user, Some(login), new.clone())).await?;
-        let update = update.audited(Action::SetConsolePassword, name);
-        let principal = user.role.principal(user.name);
+        let login = Box::pin(self.new_login(Some(login), new.clone())).await?;
+        let update = replacement(&user, Some(login)).audited(Action::SetConsolePassword, name);
+        let principal = user.value.role.principal(user.name);
         if let Some(identity) = identity {
             Box::pin(self.commit_with_nt_hash(principal, update, identity, &new)).await?;
         } else {
-            self.state.propose_for(principal, update.into()).await?;
+            // The new version of the accounts fails a concurrent change of the role, which would carry the old password over.
+            self.state.propose_for(principal, changed(update).into()).await?;
         }
         // Wait until this node has applied the change, because the user's next sign-in reads its copy of the state.
         Ok(self.revocations.catch_up().await?)
     }
 
-    /// Hashes and distributes a new console password, and returns the writes that replace `previous` with it.
-    pub(crate) async fn console_update(
+    /// Hashes and distributes a new console password, and returns its login. That keeps the key for one-time codes of
+    /// `previous`.
+    pub(crate) async fn new_login(
         &self,
-        user: &User,
-        previous: Option<Stored<Login>>,
+        previous: Option<Login>,
         password: Zeroizing<String>,
-    ) -> Result<RecordUpdate, Failure> {
+    ) -> Result<Login, Failure> {
         let salt = self.seed.bytes();
         let hash = self.passwords.run(&self.clock, move || PasswordHash::new(salt, &password)).await?;
         let mut secret = LoginSecret { hash, code_key: None };
-        if let Some(enrolled) = previous.clone().filter(|login| login.value.has_code) {
+        if let Some(enrolled) = previous.filter(|login| login.has_code) {
             let secrets = Arc::clone(&self.secrets);
-            secret.code_key = blocking(move || LoginSecret::read(&*secrets, &enrolled.value)).await?.code_key;
+            secret.code_key = blocking(move || LoginSecret::read(&*secrets, &enrolled)).await?.code_key;
         }
-        let last_step = previous.as_ref().map_or(0, |login| login.value.last_step);
-        Ok(NewLogin::distribute(self, user, previous.as_ref(), &secret, last_step).await?.update)
+        secret.distribute(self, previous.map_or(0, |login| login.last_step)).await
     }
 
     /// Checks a name and password against both the console role and the SMB identity of that name, and returns those
@@ -177,7 +177,7 @@ impl AccountContext {
             Ok((console, Identity::find(&view, &*secrets, &key)?.filter(is_free)))
         };
         let (console, identity) = self.state.read_local(find).await?;
-        let console = console.filter(|console| console.user.is_active(self.now()));
+        let console = console.filter(|console| console.user.value.is_active(self.now()));
         let exists = console.is_some() || identity.is_some();
         let nt_hash = Zeroizing::new(smb::password_hash(&password));
         let identity = identity.filter(|found| found.nt_hash == nt_hash.as_bytes()).map(|found| found.stored);

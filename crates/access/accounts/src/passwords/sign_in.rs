@@ -5,22 +5,18 @@ use std::time::Duration;
 
 use auth::{Caller, Delegation};
 use cluster::ReplicatedState;
-use cluster::accounts::blocklist;
+use cluster::accounts::{blocklist, changed};
 use control::wall_time;
 use namespace::{StoreError, View};
 use runtime::Clock;
 use tonic::Status;
-use types::{
-    Action, Condition, ErrorKind, LocalUser, Login, Principal, Record, RecordUpdate, SignInPolicy, Stored, Timestamp,
-    User,
-};
+use types::{Action, ErrorKind, LocalUser, Login, Principal, SignInPolicy, Stored, Timestamp, User};
 use wire::{ErrorCode, Failure};
 use zeroize::Zeroizing;
 
 use super::code::CodeKey;
-use super::stored::{ConsoleLogin, LoginSecret, NewLogin, removal};
+use super::stored::{ConsoleLogin, LoginSecret, removal, replacement};
 use super::{Verified, check_rules, wrong_password};
-use crate::account::Account;
 use crate::{AccountContext, Result};
 
 /// How long a sign-in waits for the use of its code to be committed.
@@ -53,7 +49,7 @@ impl AccountContext {
             let identity = identity.ok_or_else(wrong_password)?;
             return Ok(SignInOutcome::WithoutRole(SmbPassword { identity }));
         };
-        let version = login.value.secret;
+        let (user, version) = (user.value, login.secret);
         let policy = self.state.read_local(|view| view.record::<SignInPolicy>(SignInPolicy::NAME)).await?;
         if !policy.is_some_and(|policy| policy.value.requires_code) {
             return Ok(SignInOutcome::Done(delegation(self, user, version, address)));
@@ -64,7 +60,7 @@ impl AccountContext {
 }
 
 fn has_passwords(view: &View) -> Result<bool, StoreError> {
-    Ok(view.raw_records(Login::KIND, "").next().is_some()
+    Ok(view.records::<User>()?.iter().any(|user| user.value.login.is_some())
         || view.records::<LocalUser>()?.iter().any(|user| user.value.secret.is_some()))
 }
 
@@ -82,11 +78,11 @@ fn check_session(state: &ReplicatedState, name: &str, version: u64, clock: &Cloc
     Err(Status::permission_denied(format!("the password of user {name:?} has changed, or the user has lost access")))
 }
 
-/// Returns a user's login if the user is still valid, and `version` is still the ID of its secret.
-fn unchanged(view: &View, name: &str, version: u64, now: Timestamp) -> Result<Option<Stored<Login>>> {
-    let account = Account::read(view, name)?;
-    let is_active = account.active_role(now).is_some() && !blocklist(view)?.has_name(name);
-    Ok(account.login.filter(|login| is_active && login.value.secret == version))
+/// Returns a user's record if the user is still valid, and `version` is still the ID of its login's secret.
+fn unchanged(view: &View, name: &str, version: u64, now: Timestamp) -> Result<Option<Stored<User>>> {
+    let is_blocked = blocklist(view)?.has_name(name);
+    let is_unchanged = |user: &User| user.is_active(now) && user.login.is_some_and(|login| login.secret == version);
+    Ok(view.record::<User>(name)?.filter(|user| !is_blocked && is_unchanged(&user.value)))
 }
 
 fn outdated() -> Failure {
@@ -123,46 +119,46 @@ impl PendingCode {
         let passwords = &context.passwords;
         let subjects = passwords.charge(&context.clock, &self.user.name, Some(address))?;
         let (name, version, now) = (self.user.name.clone(), self.version, context.now());
-        let login = context.state.read_local(move |view| unchanged(&view, &name, version, now)).await?;
-        let login = login.ok_or_else(outdated)?;
-        let step = self.key.step_of(&code, now, login.value.last_step).ok_or_else(wrong_code)?;
-        let version = if login.value.has_code {
-            self.use_step(context, &login, step).await?;
+        let user = context.state.read_local(move |view| unchanged(&view, &name, version, now)).await?;
+        let user = user.ok_or_else(outdated)?;
+        let login = user.value.login.ok_or_else(outdated)?;
+        let step = self.key.step_of(&code, now, login.last_step).ok_or_else(wrong_code)?;
+        let version = if login.has_code {
+            Self::use_step(context, &user, Login { last_step: step, ..login }).await?;
             version
         } else {
-            self.enrol(context, &login, step).await?
+            self.enrol(context, &user, step).await?
         };
         passwords.throttle.lock().refund(&subjects);
         Ok(delegation(context, self.user.clone(), version, address))
     }
 
-    /// Records that the code of the time step `step` has been used, so that it is not accepted again: on any node if
-    /// there is a quorum, and otherwise on this one.
-    async fn use_step(&self, context: &AccountContext, login: &Stored<Login>, step: u64) -> Result<(), Failure> {
-        if !context.passwords.used_steps.lock().claim(login.value.secret, step) {
+    /// Records that the code of the time step `used.last_step` has been used, so that it is not accepted again: on any node
+    /// if there is a quorum, and otherwise on this one.
+    async fn use_step(context: &AccountContext, user: &Stored<User>, used: Login) -> Result<(), Failure> {
+        if !context.passwords.used_steps.lock().claim(used.secret, used.last_step) {
             return Err(wrong_code());
         }
-        let used = Login { last_step: step, ..login.value };
-        let update = RecordUpdate::default().put(&login.name, &used, Condition::Unchanged(login.modified));
-        let proposal = context.state.propose(update);
+        let proposal = context.state.propose(replacement(user, Some(used)));
         let Ok(Err(error)) = context.clock.timeout(COMMIT_TIMEOUT, proposal).await else { return Ok(()) };
-        // Only a rejection means that another sign-in has used the code. Other errors are ignored, because an admin
+        // Only a rejection means that another sign-in may have used the code. Other errors are ignored, because an admin
         // needs the console most when the cluster cannot commit.
         let is_rejected = matches!(Failure::from(error).kind, ErrorKind::Conflict | ErrorKind::NotFound);
         if is_rejected { Err(wrong_code()) } else { Ok(()) }
     }
 
-    async fn enrol(&self, context: &AccountContext, login: &Stored<Login>, step: u64) -> Result<u64, Failure> {
+    async fn enrol(&self, context: &AccountContext, user: &Stored<User>, step: u64) -> Result<u64, Failure> {
         let User { name, role, .. } = &self.user;
         let secret = LoginSecret { hash: self.secret.hash.clone(), code_key: Some(self.key) };
-        let NewLogin { secret: version, update } =
-            NewLogin::distribute(context, &self.user, Some(login), &secret, step).await?;
+        let login = secret.distribute(context, step).await?;
+        // The new version of the accounts fails a concurrent change of the role, which would drop the key.
+        let update = changed(replacement(user, Some(login)));
         let update = update.audited(Action::UpdateAccount, format!("{name}: enrolled for one-time codes"));
         context.state.propose_for(role.principal(name.clone()), update.into()).await?;
         // Wait until this node has applied the change, because the new session is checked against its copy of the
         // state.
         context.revocations.catch_up().await?;
-        Ok(version)
+        Ok(login.secret)
     }
 }
 
@@ -196,7 +192,6 @@ impl SmbPassword {
         let new = Zeroizing::new(new);
         let name = self.identity.name.clone();
         check_rules(&name, &new)?;
-        let update = RecordUpdate::default().audited(Action::SetSmbPassword, &name);
         let current = context.state.read(move |view| view.record::<LocalUser>(&name)).await?;
         let current = current.filter(|found| found.value.secret == self.identity.value.secret).ok_or_else(outdated)?;
         let blocked = context.state.read(|view| blocklist(&view)).await?;
@@ -206,8 +201,9 @@ impl SmbPassword {
         // A role that has ended can be extended, which must not bring back the former password. A role that is still valid has
         // another password, or this sign-in would have got it.
         let (name, now) = (current.name.clone(), context.now());
-        let account = context.state.read(move |view| Account::read(&view, &name)).await?;
-        let update = if account.active_role(now).is_none() { removal(update, &current.name) } else { update };
+        let role = context.state.read(move |view| view.record::<User>(&name)).await?;
+        let ended = role.as_ref().filter(|user| !user.value.is_active(now));
+        let update = removal(ended).audited(Action::SetSmbPassword, &current.name);
         context.commit_with_nt_hash(self.principal(), update, current, &new).await
     }
 }

@@ -1,4 +1,4 @@
-//! Where a console password is kept: a [`Login`] record names the shared secret that holds its hash.
+//! Where a console password is kept: the [`Login`] in the record of its user names the shared secret that holds its hash.
 
 use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use namespace::View;
@@ -8,7 +8,6 @@ use wire::{ErrorCode, Failure};
 
 use super::code::CodeKey;
 use super::hash::PasswordHash;
-use crate::account::Account;
 use crate::{AccountContext, Result};
 
 /// The content of a [`SharedSecret::Login`], as JSON.
@@ -24,6 +23,15 @@ impl LoginSecret {
         let name = SharedSecret::Login(login.secret);
         serde_json::from_slice(&read_secret(secrets, name)?).map_err(|_| name.mismatch())
     }
+
+    /// Sends the secret to the nodes under a new ID, and returns the login that refers to it. That has yet to be committed.
+    pub async fn distribute(&self, context: &AccountContext, last_step: u64) -> Result<Login, Failure> {
+        let id = context.seed.u64();
+        let json = serde_json::to_vec(self)
+            .map_err(|error| Failure::new(ErrorKind::Internal, ErrorCode::Node, error.to_string()))?;
+        Distributor::distribute(&context.keyring, SharedSecret::Login(id), json).await?;
+        Ok(Login { secret: id, has_code: self.code_key.is_some(), last_step })
+    }
 }
 
 /// Reads a secret that a record refers to. Performs blocking I/O.
@@ -36,8 +44,8 @@ pub fn read_secret(secrets: &dyn SiteSecrets, name: SharedSecret) -> Result<Vec<
 
 /// A role with its console password.
 pub struct ConsoleLogin {
-    pub user: User,
-    pub login: Stored<Login>,
+    pub user: Stored<User>,
+    pub login: Login,
     pub secret: LoginSecret,
 }
 
@@ -45,40 +53,19 @@ impl ConsoleLogin {
     /// Looks up a user with a console password, even one who has been revoked or whose account has ended. Performs
     /// blocking I/O.
     pub fn find(view: &View, secrets: &dyn SiteSecrets, name: &str) -> Result<Option<Self>> {
-        let Account { role: Some(role), login: Some(login), .. } = Account::read(view, name)? else { return Ok(None) };
-        Ok(Some(Self { secret: LoginSecret::read(secrets, &login.value)?, user: role.value, login }))
+        let Some(user) = view.record::<User>(name)? else { return Ok(None) };
+        let Some(login) = user.value.login else { return Ok(None) };
+        Ok(Some(Self { secret: LoginSecret::read(secrets, &login)?, user, login }))
     }
 }
 
-/// A new [`Login`] record that has not been committed yet, although its secret has been distributed to the nodes.
-pub struct NewLogin {
-    /// The ID of the secret. It changes with the password and with the key for codes, but not with the use of a code.
-    pub secret: u64,
-    pub update: RecordUpdate,
+/// Returns the write that gives a user another login, or none. It is rejected if the user has changed since it was read.
+pub fn replacement(user: &Stored<User>, login: Option<Login>) -> RecordUpdate {
+    RecordUpdate::default().put(&user.name, &User { login, ..user.value.clone() }, Condition::Unchanged(user.modified))
 }
 
-impl NewLogin {
-    /// Sends `secret` to the nodes, and returns the write of the [`Login`] that refers to it. That write is rejected if
-    /// `previous`, the user's current record, has changed by then.
-    pub async fn distribute(
-        context: &AccountContext,
-        user: &User,
-        previous: Option<&Stored<Login>>,
-        secret: &LoginSecret,
-        last_step: u64,
-    ) -> Result<Self, Failure> {
-        let id = context.seed.u64();
-        let json = serde_json::to_vec(secret)
-            .map_err(|error| Failure::new(ErrorKind::Internal, ErrorCode::Node, error.to_string()))?;
-        Distributor::distribute(&context.keyring, SharedSecret::Login(id), json).await?;
-        let has_code = secret.code_key.is_some();
-        let login = Login { secret: id, generation: user.generation, role: user.role, has_code, last_step };
-        let condition = previous.map_or(Condition::Any, |previous| Condition::Unchanged(previous.modified));
-        Ok(Self { secret: id, update: RecordUpdate::default().put(&user.name, &login, condition) })
-    }
-}
-
-/// Adds the write that removes a user's console password, and the key for one-time codes with it.
-pub fn removal(update: RecordUpdate, name: &str) -> RecordUpdate {
-    update.delete::<Login>(name, Condition::Any)
+/// Returns the write that removes the console password of a role, and the key for one-time codes with it. The update is empty
+/// if there is no password.
+pub fn removal(role: Option<&Stored<User>>) -> RecordUpdate {
+    role.filter(|user| user.value.login.is_some()).map(|user| replacement(user, None)).unwrap_or_default()
 }

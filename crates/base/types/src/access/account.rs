@@ -1,14 +1,18 @@
 //! The records of accounts, groups and the domain. Their secrets are in the nodes' keystores.
 //!
 //! An account consists of a [`LocalUser`], which is its identity in the file system, and of the [`crate::User`] of the same
-//! name, which has its role and certificates. Either may exist alone.
+//! name, which has its role, certificates and console password. Either may exist alone.
+//!
+//! They are two records because each must be writable without regard to the other. A revocation overwrites the `User`
+//! unconditionally, so that its holder cannot defeat it by renewing. A standby overwrites each `LocalUser` with the primary's,
+//! but has roles of its own. In a shared record, either write could undo a withdrawal of access from the other part.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Credentials, Record, UserRole};
+use crate::{Credentials, Record};
 
 /// The built-in group `users`, which is the default primary group.
 pub const USERS_GID: u32 = 100;
@@ -43,7 +47,7 @@ pub struct LocalUser {
 }
 
 impl Record for LocalUser {
-    const KIND: &'static str = "SMB user";
+    const KIND: &'static str = "local user";
 }
 
 /// Which admins have given access to an account. The name of its record is the UID, in decimal.
@@ -174,25 +178,6 @@ impl Record for AccountsVersion {
 impl AccountsVersion {
     /// The name of the only record.
     pub const NAME: &'static str = "cluster";
-}
-
-/// The means with which a user signs in to the console. Its record has the user's name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Login {
-    /// The random ID of the secret with the password's hash and the key for one-time codes.
-    pub secret: u64,
-    /// The user's generation. The login is void for a later user of the same name.
-    pub generation: u64,
-    /// The user's role. A recovery may bring back another user of the same name and generation.
-    pub role: UserRole,
-    /// Whether the user has enrolled for one-time codes.
-    pub has_code: bool,
-    /// The time step of the last accepted code. Codes up to that step are rejected.
-    pub last_step: u64,
-}
-
-impl Record for Login {
-    const KIND: &'static str = "login";
 }
 
 /// What the console demands at a sign-in.

@@ -1,4 +1,4 @@
-//! Users: the holders of client certificates.
+//! Users: the holders of a role, who prove it with a client certificate or a console password.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -81,6 +81,20 @@ pub struct User {
     /// certified them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certified_by: Vec<String>,
+    /// The console password of the current generation, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub login: Option<Login>,
+}
+
+/// The means with which a user signs in to the console.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Login {
+    /// The random ID of the secret with the password's hash and the key for one-time codes. It changes with either.
+    pub secret: u64,
+    /// Whether the user has enrolled for one-time codes.
+    pub has_code: bool,
+    /// The time step of the last accepted code. Codes up to that step are rejected.
+    pub last_step: u64,
 }
 
 /// A public key of a user.
@@ -111,7 +125,7 @@ impl User {
     /// The value of [`Self::expires`] for a user who has never had a certificate.
     pub const NEVER_CERTIFIED: Timestamp = Timestamp { seconds: 0, nanoseconds: 0 };
 
-    /// Creates the first generation of a user, who has no certificate yet, no exports and no end date.
+    /// Creates the first generation of a user, who has no certificate or password yet, no exports and no end date.
     pub const fn new(name: String, role: UserRole, certificate_lifetime: Duration) -> Self {
         Self {
             name,
@@ -126,6 +140,7 @@ impl User {
             keys: Vec::new(),
             ends: None,
             certified_by: Vec::new(),
+            login: None,
         }
     }
 

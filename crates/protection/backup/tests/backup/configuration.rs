@@ -37,7 +37,8 @@ async fn backup_saves_sites_policies_and_quotas() {
         { "account": { "Directory": home }, "path": "/data/home", "limits": { "bytes": 1 << 30, "inodes": null } },
         { "account": { "User": 1000 }, "path": null, "limits": { "bytes": null, "inodes": 7 } },
     ]);
-    assert_eq!((&kept["version"], &kept["quotas"], &kept["quotas_left_out"]), (&json!(4), &quotas, &json!(0)));
+    assert_eq!((&kept["format"], &kept["quotas"], &kept["quotas_left_out"]), (&json!(5), &quotas, &json!(0)));
+    assert!(kept.get("version").is_none(), "release 0.4.0 would accept it, and recover no accounts");
 
     // Any node can write a configuration.
     let mut forged = kept;
@@ -45,5 +46,7 @@ async fn backup_saves_sites_policies_and_quotas() {
     forged["records"] = json!(records);
     let read: backup::Configuration = serde_json::from_str(&forged.to_string()).unwrap();
     assert_eq!(Vec::from_iter(read.records.iter().map(|record| &record.kind)), ["billing month"]);
+    forged["format"] = json!(6);
+    assert!(serde_json::from_value::<backup::Configuration>(forged).is_err(), "it may have records of unknown kinds");
     cluster.stop().await;
 }

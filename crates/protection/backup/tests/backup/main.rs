@@ -12,6 +12,7 @@ mod changed_ranges;
 mod checkpoints;
 mod cluster;
 mod configuration;
+mod conversion;
 mod failover;
 mod faults;
 #[path = "../../../site/tests/faulty/mod.rs"]

@@ -1,4 +1,4 @@
-//! Restores the accounts, with their passwords, and the membership of the domain.
+//! Restores the local users with their SMB passwords, the groups, and the membership of the domain.
 //!
 //! Each secret is distributed before the record that refers to it.
 
@@ -6,22 +6,18 @@ use std::collections::BTreeMap;
 
 use backup::Configuration;
 use control::secrets::SharedSecret;
-use types::{
-    Condition, Issuance, LocalGroup, LocalUser, Login, Record, RecordUpdate, SignInPolicy, SmbDomain, Stored, User,
-};
+use types::{Condition, LocalGroup, LocalUser, Record, RecordUpdate, SmbDomain, Stored};
 
 use super::records::{UNTRUSTED, saved_records};
 use super::{Configurer, Secrets};
 use crate::Result;
 
 impl Configurer<'_> {
-    /// Adds the groups, and the records that have a secret. The users with a role must have been restored. Returns
-    /// whether the cluster is now a member of the saved domain.
+    /// Adds the local users, the groups and the domain. Returns whether the cluster is now a member of the saved domain.
     pub(super) async fn add_accounts(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<bool> {
         Box::pin(self.reserve_ids(saved)).await?;
         self.add_identities(saved, secrets).await?;
         self.add_groups(saved).await?;
-        self.add_logins(saved, secrets).await?;
         self.add_domain(saved, secrets).await
     }
 
@@ -63,33 +59,6 @@ impl Configurer<'_> {
         Ok(())
     }
 
-    async fn add_logins(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<()> {
-        // This cluster may have a laxer policy of its own, under which the saved passwords alone would suffice.
-        let strict = saved_records::<SignInPolicy>(saved).find(|(_, policy)| policy.requires_code);
-        if let Some((name, policy)) = strict {
-            self.context.state.propose(RecordUpdate::default().put(name, &policy, Condition::Any)).await?;
-        }
-        let Some(cluster) = saved.cluster else { return Ok(()) };
-        let users = self.context.state.read(|view| view.records::<User>()).await?;
-        for (name, login) in Vec::from_iter(saved_records::<Login>(saved)) {
-            // The user that counts this generation's certificates as its own is the same person.
-            let issuance = Issuance { cluster, generation: login.generation };
-            let is_owner = |user: &User| !user.revoked && user.role == login.role && user.inherited.contains(&issuance);
-            let owner = users.iter().find(|user| user.name == name && is_owner(&user.value));
-            let problem = match owner {
-                None if self.job.scope.has_new_authority() => Some(UNTRUSTED),
-                None => continue,
-                Some(_) => self.distribute_secret(SharedSecret::Login(login.secret), secrets).await?,
-            };
-            if let Some(reason) = problem {
-                self.job.warn(format!("the console password of user {name:?} was not restored: {reason}"));
-            } else if let Some(owner) = owner {
-                self.add_record(name, Login { generation: owner.value.generation, ..login }).await?;
-            }
-        }
-        Ok(())
-    }
-
     /// Returns whether the cluster is now a member of the saved domain.
     async fn add_domain(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<bool> {
         let Some((name, domain)) = Vec::from_iter(saved_records::<SmbDomain>(saved)).pop() else { return Ok(false) };
@@ -107,7 +76,11 @@ impl Configurer<'_> {
     }
 
     /// Sends a saved secret to the nodes, or returns the reason why it is not restored.
-    async fn distribute_secret(&mut self, secret: SharedSecret, secrets: &Secrets) -> Result<Option<&'static str>> {
+    pub(super) async fn distribute_secret(
+        &mut self,
+        secret: SharedSecret,
+        secrets: &Secrets,
+    ) -> Result<Option<&'static str>> {
         match secrets.get(&secret) {
             _ if self.job.scope.has_new_authority() => Ok(Some(UNTRUSTED)),
             None => Ok(Some("the backup lacks the secret")),

@@ -11,7 +11,7 @@ use control::secrets::FormerCluster;
 use control::{By, StateError};
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
-use types::{Action, AuditEvent, ClusterRole, Condition, Login, Record, RecordUpdate, Stored, User};
+use types::{Action, AuditEvent, ClusterRole, Condition, Record, RecordUpdate, Stored, User};
 
 use super::records::saved_records;
 use crate::{ImportContext, Result};
@@ -50,7 +50,7 @@ impl WithdrawnTokens {
 pub enum UserCredentials {
     /// All that this cluster has.
     All,
-    /// Those with these key fingerprints and [`Login::secret`] IDs.
+    /// Those with these key fingerprints and [`types::Login::secret`] IDs.
     Listed { keys: BTreeSet<String>, logins: BTreeSet<u64> },
 }
 
@@ -58,7 +58,8 @@ impl UserCredentials {
     /// Selects those that were valid in the cluster that saved a configuration.
     pub fn of(saved: &Configuration) -> Self {
         let keys = saved_records::<User>(saved).flat_map(|(_, user)| user.keys).map(|key| key.fingerprint).collect();
-        Self::Listed { keys, logins: saved_records::<Login>(saved).map(|(_, login)| login.secret).collect() }
+        let logins = saved_records::<User>(saved).filter_map(|(_, user)| Some(user.login?.secret)).collect();
+        Self::Listed { keys, logins }
     }
 
     /// Makes the cluster reject the selected credentials, and every certificate that another cluster has issued.
@@ -68,9 +69,9 @@ impl UserCredentials {
             state.propose(RecordUpdate::default().delete::<FormerCluster>(&name, Condition::Any)).await?;
         }
         for Stored { name, .. } in state.read(|view| view.records::<User>()).await? {
-            let read = move |view: &View| read_user(view, &name);
-            let plan = |(user, login): UserRecords| {
-                Ok::<_, StateError>((user.and_then(|user| self.withdrawal(user, login)).unwrap_or_default(), ()))
+            let read = move |view: &View| view.record::<User>(&name);
+            let plan = |user: Option<Stored<User>>| {
+                Ok::<_, StateError>((user.and_then(|user| self.withdrawal(user)).unwrap_or_default(), ()))
             };
             state.transact(By::NODE, read, plan).await?;
         }
@@ -78,14 +79,14 @@ impl UserCredentials {
     }
 
     /// Returns the update that takes the selected credentials from one user, or `None` if the user is not affected.
-    fn withdrawal(&self, stored: Stored<User>, mut login: Option<Stored<Login>>) -> Option<RecordUpdate> {
+    fn withdrawal(&self, stored: Stored<User>) -> Option<RecordUpdate> {
         let Stored { name, value: mut user, modified, .. } = stored;
         match self {
-            Self::All => user.keys.clear(),
+            Self::All => (user.keys, user.login) = (Vec::new(), None),
             Self::Listed { keys, logins } => {
                 let count = user.keys.len();
                 user.keys.retain(|key| !keys.contains(&key.fingerprint));
-                login = login.filter(|login| logins.contains(&login.value.secret));
+                let login = user.login.take_if(|login| logins.contains(&login.secret));
                 if user.keys.len() == count && login.is_none() {
                     return None;
                 }
@@ -93,15 +94,6 @@ impl UserCredentials {
         }
         // A promotion takes a user with inherited certificates for one that it has restored already.
         user.inherited.clear();
-        let update = RecordUpdate::default().put(&name, &user, Condition::Unchanged(modified));
-        Some(if login.is_some() { update.delete::<Login>(&name, Condition::Any) } else { update })
+        Some(RecordUpdate::default().put(&name, &user, Condition::Unchanged(modified)))
     }
-}
-
-/// A user's record and console password, each if it exists.
-pub type UserRecords = (Option<Stored<User>>, Option<Stored<Login>>);
-
-/// Reads the records of the user `name`. Performs blocking I/O.
-pub fn read_user(view: &View, name: &str) -> Result<UserRecords, StoreError> {
-    Ok((view.record(name)?, view.record(name)?))
 }

@@ -88,7 +88,8 @@ impl Withdrawn {
             let document = merge(present.get(key), self.before.get(key).or(empty.as_ref()), after.as_ref());
             merged.set(kind, name, document.map(|document| document.to_string().into_bytes()));
         }
-        // The users that this cluster has certified lose only the keys that the primary has revoked.
+        // The users that this cluster has certified lose only the keys and the password that the primary has withdrawn.
+        let merged_users = by_name::<User>(&merged);
         for (name, mut user) in by_name::<User>(own) {
             if user.inherited.is_empty() || self.own_admins.contains(&name) {
                 let revoked = self.users.get(&name).filter(|theirs| theirs.revoked);
@@ -96,7 +97,8 @@ impl Withdrawn {
                     user.keys.retain(|held| held.fingerprint != key.fingerprint);
                 }
                 own.put(&name, &user);
-                merged.put(&name, &user);
+                let login = merged_users.get(&name).and_then(|merged| merged.login);
+                merged.put(&name, &User { login, ..user });
             }
         }
         narrow(own, &merged)

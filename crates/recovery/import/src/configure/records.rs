@@ -7,7 +7,7 @@ use control::secrets::{NotificationSecret, SharedSecret};
 use control::{By, optional};
 use futures::future::join_all;
 use types::{
-    AccessLists, Condition, DomainAccount, Export, FloatingAddress, LocalGroup, LocalUser, Login, Record, RecordUpdate,
+    AccessLists, Condition, DomainAccount, Export, FloatingAddress, LocalGroup, LocalUser, Record, RecordUpdate,
     RecordWrite, SmbDomain, User,
 };
 
@@ -74,7 +74,7 @@ impl Configurer<'_> {
         Box::pin(self.add_access_lists(saved)).await?;
         let is_wanted = |record: &&SavedRecord| match record.kind.as_str() {
             // These have been restored with the users and the accounts.
-            User::KIND | LocalUser::KIND | LocalGroup::KIND | Login::KIND | SmbDomain::KIND | FirstId::KIND => false,
+            User::KIND | LocalUser::KIND | LocalGroup::KIND | SmbDomain::KIND | FirstId::KIND => false,
             DomainAccount::KIND => has_domain,
             AccessLists::KIND => false,
             FloatingAddress::KIND => addresses.contains(record.name.as_str()),

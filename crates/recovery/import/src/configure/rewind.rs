@@ -6,13 +6,13 @@ use backup::{Configuration, NEXT_UID, NOTIFICATION, SavedPool};
 use namespace::View;
 use serde_json::Value;
 use types::{
-    Account, Blocklist, Condition, Constraint, DomainAccount, ErrorKind, ImportLock, Limits, Lin, LocalUser, Login,
-    Operation, OperationError, PlacementCheck, PlacementRule, QuotaOperation, Record as _, RecordUpdate, RecordWrite,
+    Account, Blocklist, Condition, Constraint, DomainAccount, ErrorKind, ImportLock, Limits, Lin, LocalUser, Operation,
+    OperationError, PlacementCheck, PlacementRule, QuotaOperation, Record as _, RecordUpdate, RecordWrite,
     RemovedDirectory, Request, RequestKey, Revision, ScheduleOperation, SessionId, SmbDomain, SnapshotSchedule, User,
 };
 
 use super::records::{overwrite, write_records};
-use super::withdrawals::{blocklist, by_name};
+use super::withdrawals::{blocklist, by_name, login_secret};
 use crate::job::Job;
 use crate::{ImportContext, ImportError, Result};
 
@@ -59,9 +59,8 @@ impl Plan {
         });
         let secret = |json: Option<&String>| json?.parse::<Value>().ok()?.get("secret").cloned();
         for ((kind, name), json) in differences(wanted, &present) {
-            // While these keep their secret, only their progress changes: the delivered alerts, and the used one-time codes.
-            let is_progress = [NOTIFICATION, Login::KIND].contains(&kind)
-                && secret(json.as_ref()) == secret(present.get(&(kind, name)));
+            // While a notification keeps its secret, only the list of its delivered alerts changes.
+            let is_progress = kind == NOTIFICATION && secret(json.as_ref()) == secret(present.get(&(kind, name)));
             if !is_progress && (json.is_some() || !before.records_left_out.contains_key(kind)) {
                 self.records.push(overwrite(kind, name, json));
             }
@@ -144,12 +143,16 @@ fn rules(of: &Configuration) -> BTreeMap<Lin, Rule> {
     rules.collect()
 }
 
-/// Keeps what has happened to the keys from before the test. A revocation is final, and a renewal has replaced a certificate.
+/// Keeps what has happened to the credentials from before the test. A revocation is final, a renewal has replaced a certificate,
+/// and a one-time code must not be accepted again.
 fn keep_revocations(before: &mut Configuration, now: &Configuration) {
     let mut later = by_name::<User>(now);
     for (name, mut user) in by_name::<User>(before) {
         let Some(later) = later.remove(&name).filter(|later| *later != user) else { continue };
         user.revoked |= later.first_valid_generation() > user.generation;
+        if login_secret(&later) == login_secret(&user) {
+            user.login = later.login;
+        }
         for key in &mut user.keys {
             key.expires =
                 later.keys.iter().find(|own| own.fingerprint == key.fingerprint).map_or(key.expires, |own| own.expires);

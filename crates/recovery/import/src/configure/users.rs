@@ -1,6 +1,7 @@
 //! Restores the users, and the trust in the certificates that they hold
 //! (docs/protocols/storage-cluster.md#former-clusters).
 //!
+//! The hash of a console password is distributed before its user is written.
 //! The users are written before the former clusters, whose records make the nodes accept connections.
 
 use std::collections::BTreeMap;
@@ -9,9 +10,9 @@ use backup::Configuration;
 use control::secrets::{FormerCluster, SharedSecret};
 use control::{By, StateError};
 use namespace::View;
-use types::{Blocklist, ClusterId, Condition, Issuance, Login, RecordUpdate, Stored, User};
+use types::{Blocklist, ClusterId, Condition, Issuance, RecordUpdate, SignInPolicy, Stored, User};
 
-use super::credentials::{UserCredentials, UserRecords, read_user};
+use super::credentials::UserCredentials;
 use super::records::saved_records;
 use super::withdrawals::blocklist;
 use super::{Configurer, Secrets, saved_secrets};
@@ -52,6 +53,11 @@ impl Configurer<'_> {
                 Box::pin(UserCredentials::of(configuration).withdraw(self.context)).await?;
             }
         }
+        // This cluster may have a laxer policy of its own, under which the saved passwords alone would suffice.
+        let strict = saved_records::<SignInPolicy>(saved).find(|(_, policy)| policy.requires_code);
+        if let Some((name, policy)) = strict {
+            self.context.state.propose(RecordUpdate::default().put(name, &policy, Condition::Any)).await?;
+        }
         let Some(lost) = saved.cluster else {
             self.job.warn("users were not restored: the backup is of a release that did not save them");
             return Ok(());
@@ -65,6 +71,7 @@ impl Configurer<'_> {
                 user.keys.clone_from(&later.keys);
                 user.certified_by.clone_from(&later.certified_by);
             }
+            Box::pin(self.restore_login(&mut user, lost, secrets)).await?;
             if !keeps_authority {
                 user.inherited.clear();
                 user.keys.clear();
@@ -96,34 +103,40 @@ impl Configurer<'_> {
         Ok(())
     }
 
+    /// Distributes the console password of a user of the cluster `lost`, or else takes it from the user.
+    async fn restore_login(&mut self, user: &mut User, lost: ClusterId, secrets: &Secrets) -> Result<()> {
+        // The password is trusted exactly as far as the certificates of its generation are.
+        let is_trusted =
+            !user.revoked && user.inherited.contains(&Issuance { cluster: lost, generation: user.generation });
+        let Some(login) = user.login.take().filter(|_| is_trusted) else { return Ok(()) };
+        if let Some(reason) = self.distribute_secret(SharedSecret::Login(login.secret), secrets).await? {
+            self.job.warn(format!("the console password of user {:?} was not restored: {reason}", user.name));
+        } else {
+            user.login = Some(login);
+        }
+        Ok(())
+    }
+
     async fn add_user(&mut self, saved: User) -> Result<()> {
         let cluster = self.context.cluster;
         let name = saved.name.clone();
-        let read = move |view: &View| read_user(view, &name);
-        let plan = |(stored, login): UserRecords| {
+        let read = move |view: &View| view.record::<User>(&name);
+        let plan = |stored: Option<Stored<User>>| {
             let condition = Condition::as_read(stored.as_ref());
-            let generation = stored.as_ref().map(|stored| stored.value.generation);
-            let mut update = RecordUpdate::default();
             let user = match stored.map(|stored| stored.value) {
                 None => saved.clone(),
                 // Nobody can act as this user, as on a former primary, so the saved one takes its place.
-                Some(existing) if !existing.revoked && existing.keys.is_empty() && login.is_none() => saved.clone(),
+                Some(existing) if !existing.revoked && existing.keys.is_empty() && existing.login.is_none() => {
+                    saved.clone()
+                }
                 // A former primary has learned that the user was created again.
                 Some(existing) if existing.revoked && existing.generation < saved.generation => saved.clone(),
                 // An earlier attempt has written it.
                 Some(existing) if existing == saved || !existing.inherited.is_empty() => existing,
-                Some(existing) => {
-                    let merged = merge(existing, &saved, cluster);
-                    // The user keeps the console password in the new generation.
-                    if let Some(login) = login.filter(|login| Some(login.value.generation) == generation) {
-                        let kept = Login { generation: merged.generation, ..login.value };
-                        update = update.put(&login.name, &kept, Condition::Unchanged(login.modified));
-                    }
-                    merged
-                }
+                Some(existing) => merge(existing, &saved, cluster),
             };
             let is_restored = saved.revoked || is_alike(&user, &saved);
-            Ok::<_, StateError>((update.put(&user.name, &user, condition), is_restored))
+            Ok::<_, StateError>((RecordUpdate::default().put(&user.name, &user, condition), is_restored))
         };
         if !self.context.state.transact(By::NODE, read, plan).await? {
             self.job.warn(format!("user {:?} was not restored: this cluster has another of that name", saved.name));
@@ -147,8 +160,8 @@ fn is_alike(one: &User, other: &User) -> bool {
 }
 
 /// Combines a user of the new cluster, typically its first admin, with a saved one of the same name. The former keeps its
-/// certificates, and the latter only if it has the same rights. Generations continue those of the saved user, because its
-/// share links name them.
+/// certificates and console password, and the latter only if it has the same rights. Of two passwords, the former's counts.
+/// Generations continue those of the saved user, because its share links name them.
 fn merge(existing: User, saved: &User, cluster: ClusterId) -> User {
     let continues = !saved.revoked && is_alike(&existing, saved);
     let mut inherited = if continues { saved.inherited.clone() } else { Vec::new() };
@@ -156,6 +169,7 @@ fn merge(existing: User, saved: &User, cluster: ClusterId) -> User {
     let generation = existing.generation.max(saved.generation.saturating_add(u64::from(!continues)));
     let mut merged = User { generation, inherited, ..existing };
     if continues {
+        merged.login = merged.login.or(saved.login);
         merged.keys.splice(..0, saved.keys.iter().cloned());
         merged.certified_by.extend(saved.certified_by.iter().cloned());
         merged.certified_by.sort();

@@ -11,7 +11,7 @@ use namespace::{StoreError, View};
 use repo::Repository;
 use types::{
     AUTHENTICATED_GID, AccessList, AccessLists, BlockedUser, Blocklist, Credentials, DomainMember, Export, Grant,
-    LocalUser, Login, Network, Record, RepositoryId, SignInPolicy, Timestamp, Trustee, USERS_GID, User, UserRole,
+    LocalUser, Network, Record, RepositoryId, SignInPolicy, Timestamp, Trustee, USERS_GID, User, UserRole,
 };
 
 use super::links::SavedLink;
@@ -233,11 +233,10 @@ impl Narrowing<'_> {
             self.saved.put(SignInPolicy::NAME, &policy(self.later));
             self.note(CODE, "console");
         }
-        let later = by_name::<Login>(self.later);
-        for (name, login) in by_name::<Login>(self.saved) {
-            if later.get(&name).is_none_or(|later| later.secret != login.secret) {
-                self.saved.set(Login::KIND, &name, None);
-                self.note(PASSWORD, &name);
+        let later = by_name::<User>(self.later);
+        for (name, user) in by_name::<User>(self.saved) {
+            if login_secret(&user) != later.get(&name).and_then(login_secret) {
+                self.replace(PASSWORD, &name, &user, &User { login: None, ..user.clone() });
             }
         }
     }
@@ -300,6 +299,11 @@ impl Narrowing<'_> {
             }
         }
     }
+}
+
+/// Returns the ID that tells a user's console password from others. Using a one-time code does not change it.
+pub fn login_secret(user: &User) -> Option<u64> {
+    user.login.map(|login| login.secret)
 }
 
 /// Gives a user an entry in `list` if `later` gives less with the `new` groups. Joining a group can withdraw access, but the
@@ -382,16 +386,14 @@ pub async fn spare_own_admins(context: &ImportContext, saved: &mut Configuration
 pub async fn own_admins(context: &ImportContext, saved: &Configuration) -> Result<Vec<String>> {
     let cluster = context.cluster;
     let saved_users = by_name::<User>(saved);
-    let saved_logins = by_name::<Login>(saved);
     let read = move |view: View| {
         let mut names = Vec::new();
         for user in view.records::<User>()?.into_iter().map(|stored| stored.value) {
             let saved_keys = saved_users.get(&user.name).map(|saved| saved.keys.as_slice()).unwrap_or_default();
             let has_key =
                 user.keys.iter().any(|key| saved_keys.iter().all(|saved| saved.fingerprint != key.fingerprint));
-            let saved_secret = saved_logins.get(&user.name).map(|login| login.secret);
-            let has_password =
-                view.record::<Login>(&user.name)?.is_some_and(|login| Some(login.value.secret) != saved_secret);
+            let saved_secret = saved_users.get(&user.name).and_then(login_secret);
+            let has_password = user.login.is_some() && login_secret(&user) != saved_secret;
             let is_native =
                 user.inherited.is_empty() || user.inherited.iter().any(|issuance| issuance.cluster == cluster);
             if user.role == UserRole::Admin && !user.revoked && is_native && (has_key || has_password) {

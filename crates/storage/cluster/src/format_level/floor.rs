@@ -132,6 +132,7 @@ mod tests {
             keys: Vec::new(),
             ends: None,
             certified_by: Vec::new(),
+            login: None,
         };
         assert_eq!(after(&cluster, initial(FIRST, FLOOR).put("ann", &user, Condition::Any)), None);
 

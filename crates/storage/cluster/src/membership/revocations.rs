@@ -171,6 +171,7 @@ mod tests {
                 keys: Vec::new(),
                 ends: None,
                 certified_by: Vec::new(),
+                login: None,
             };
             update = update.put(name, &user, Condition::Any);
         }

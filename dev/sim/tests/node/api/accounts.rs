@@ -213,7 +213,7 @@ fn user_of_the_domain_joins_and_leaves_local_groups() {
 }
 
 #[test]
-fn users_of_release_0_2_0_are_accounts_and_their_ids_are_not_reused() {
+fn uid_below_the_next_one_is_not_reused_even_without_a_former_id() {
     simulate(async || {
         let mut daemons = Daemons::start(1);
         daemons.form().await;
@@ -222,10 +222,10 @@ fn users_of_release_0_2_0_are_accounts_and_their_ids_are_not_reused() {
             &daemons,
             &[
                 (
-                    "SMB user\0old\0",
+                    "local user\0old\0",
                     r#"{"run_as":{"uid":70003,"gid":100,"groups":[2000]},"is_admin":false,"secret":1}"#,
                 ),
-                ("SMB next UID\0next\0", "70005"),
+                ("next UID\0next\0", "70005"),
             ],
         );
         daemons.spawn(0);

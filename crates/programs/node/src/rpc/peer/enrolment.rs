@@ -12,7 +12,7 @@ use cluster::{ClusterError, format_level};
 use namespace::View;
 use runtime::blocking;
 use tonic::{Request, Response};
-use types::{Condition, ErrorKind, Labels, Login, NewNode, Principal, RecordUpdate, Timestamp, User, VolumeId};
+use types::{Condition, ErrorKind, Labels, NewNode, Principal, RecordUpdate, Timestamp, User, VolumeId};
 use wire::peer::enrolment_server::Enrolment;
 use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, peer, v1};
 
@@ -149,8 +149,7 @@ async fn check_token(member: &Arc<Member>, secret: Bytes, check: TokenCheck) -> 
 
 /// Returns whether a user has a key or a console password. A former primary removes both without revoking the user.
 fn has_credentials(view: &View, name: &str) -> Result<bool, ClusterError> {
-    let has_key = view.record::<User>(name)?.is_some_and(|user| !user.value.keys.is_empty());
-    Ok(has_key || view.record::<Login>(name)?.is_some())
+    Ok(view.record::<User>(name)?.is_some_and(|user| !user.value.keys.is_empty() || user.value.login.is_some()))
 }
 
 /// Refuses a token from before a former primary began to follow, and that of a removed node: a redeemed token does not expire.
