@@ -18,7 +18,7 @@ use types::{
     Outcome, ReplicaSet, RepositoryId, SessionId, Site, SnapshotId, WritePriority,
 };
 
-use crate::job::{Job, Recovery, Scope};
+use crate::job::{Job, Scope};
 use crate::{ImportError, Result};
 
 type Reply<'a, T> = BoxFuture<'a, Result<T, ClusterError>>;
@@ -120,8 +120,10 @@ impl ImportContext {
         let now = jobs.now();
         let change = |job: &mut Job| {
             let result = change(job);
-            if let Scope::Cluster(Recovery { is_serving: true, recall_started, .. }) = &mut job.scope {
-                recall_started.get_or_insert(now);
+            if let Scope::Cluster(recovery) = &mut job.scope
+                && recovery.is_serving()
+            {
+                recovery.recall_started.get_or_insert(now);
             }
             result
         };

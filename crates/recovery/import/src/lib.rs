@@ -22,6 +22,7 @@
 mod cleanup;
 mod configure;
 mod context;
+pub mod conversion;
 mod copy;
 mod download;
 mod error;

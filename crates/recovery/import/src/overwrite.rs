@@ -9,20 +9,21 @@ use repo::{InodeRecord, RepoError, Repository};
 use types::{AttributeChanges, Change, ErrorKind, Lin, Operation, OperationError, Outcome, XattrMode};
 
 use crate::in_place::{Findings, undo_snapshot_name};
-use crate::job::{Job, Mode, PathRestore, Scope, Undo};
+use crate::job::{Handover, Job, PathRestore, PathStage, Scope, Undo};
 use crate::plan::Plan;
 use crate::runner::no_source;
 use crate::{ImportContext, ImportError, Restorer, Result, copy, parents};
 
-/// Records what differs. Unless that is nothing or this is a dry run, takes the snapshot and creates the missing parents.
-pub async fn compare(restorer: &Restorer, job: &mut Job, repository: &Repository) -> Result<()> {
+/// Records what differs. Unless that is nothing or this is a dry run, creates the missing parents, and takes the snapshot
+/// that it hands over.
+pub async fn compare(restorer: &Restorer, job: &mut Job, repository: &Repository) -> Result<Handover> {
     let context = &restorer.context;
-    let Scope::Path(PathRestore { path, names, mode, .. }) = job.scope.clone() else { return Ok(()) };
+    let Scope::Path(PathRestore { path, names, stage, .. }) = job.scope.clone() else { return Ok(Handover::Nothing) };
     let source = job.sources.first().ok_or_else(no_source)?;
     let backup = repository.at(source.set, source.epoch)?;
     let plan = Plan::build(restorer, job, 0, repository).await?;
     let mut estimate = None;
-    if mode == Mode::DryRun {
+    if stage == PathStage::DryRun {
         let transfer = copy::Transfer { context, job, backup: &backup, fallbacks: &[] };
         let summary = Box::pin(transfer.remaining(&plan)).await?;
         let archived = summary.archived(backup.site()).await.map_err(RepoError::from)?;
@@ -30,9 +31,9 @@ pub async fn compare(restorer: &Restorer, job: &mut Job, repository: &Repository
     }
     let Plan { changes, warnings, .. } = plan;
     job.warn_all(warnings);
-    let Scope::Path(restore) = &mut job.scope else { return Ok(()) };
+    let Scope::Path(restore) = &mut job.scope else { return Ok(Handover::Nothing) };
     restore.estimate = estimate;
-    let Some(Findings { mut differences, growth, .. }) = changes else { return Ok(()) };
+    let Some(Findings { mut differences, growth, .. }) = changes else { return Ok(Handover::Nothing) };
     let view = context.view().await?;
     match runtime::blocking(move || growth.check(&view, "restore")).await.map_err(wire::Failure::from) {
         Err(failure) if failure.kind == ErrorKind::OverQuota => {
@@ -40,14 +41,15 @@ pub async fn compare(restorer: &Restorer, job: &mut Job, repository: &Repository
         }
         checked => checked.map_err(ClusterError::from)?,
     }
-    if mode == Mode::Overwrite && !differences.is_empty() {
+    let mut handover = Handover::Nothing;
+    if stage == PathStage::Compare && !differences.is_empty() {
         // The record is rewritten for each work unit.
         differences.listed.clear();
-        restore.undo = Some(take_snapshot(context).await?);
+        handover = Handover::Undo(take_snapshot(context).await?);
         restore.parent = Box::pin(parents::create(context, &names, &backup, &path)).await?;
     }
     restore.differences = Some(differences);
-    Ok(())
+    Ok(handover)
 }
 
 async fn take_snapshot(context: &ImportContext) -> Result<Undo> {

@@ -112,7 +112,7 @@ pub async fn promote(context: &ImportContext, job: &mut Job, repository: &Reposi
         None => None,
     };
     job.sources =
-        vec![Source { snapshot, is_exact: snapshot.is_some(), time: standby.served_time(), ..Source::of(backup) }];
+        vec![Source { snapshot, is_exact: snapshot.is_some(), time: standby.served.time(), ..Source::of(backup) }];
     job.configuration_time = Some(backup.snapshot_time);
     let configuration = latest_configuration(repository).await?;
     let has_kit = job.site.state.kit_exported;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use types::{Change, Lin, NAME_LENGTH_MAX, Name, Operation, SnapshotId, SnapshotState};
 use wire::JobName;
 
-use crate::job::{Job, Recovery, Report, Scope, Source, Stage};
+use crate::job::{Job, Recovery, RecoveryStage, Report, Scope, Source};
 use crate::plan::{Data, Item};
 use crate::prepare::REFETCH_COMMAND;
 use crate::{ImportContext, ImportError, Result};
@@ -43,8 +43,8 @@ pub fn enable(job: &mut Job) {
 /// Takes a snapshot of what has been restored: after the copy stages if they have left something out, and before those of a
 /// repetition whose predecessor has stopped early.
 pub async fn take_snapshot(context: &ImportContext, job: &mut Job) -> Result<()> {
-    let Scope::Cluster(Recovery { attempts: Some(attempts), .. }) = &mut job.scope else { return Ok(()) };
-    if job.stage == Stage::Prepare || job.report.failed > attempts.lasting.failed {
+    let Scope::Cluster(Recovery { attempts: Some(attempts), stage, .. }) = &mut job.scope else { return Ok(()) };
+    if *stage == RecoveryStage::Prepare || job.report.failed > attempts.lasting.failed {
         let name = match attempts.snapshots.len() {
             0 => SNAPSHOT_NAME.to_owned(),
             count => format!("{SNAPSHOT_NAME}-{}", count + 1),
@@ -99,14 +99,11 @@ pub async fn repetition(context: &ImportContext, last: &Job, wanted: Job) -> Res
     attempts.repetitions += 1;
     let has_all_inodes = attempts.snapshots.is_empty();
     if let Scope::Cluster(recovery) = &mut job.scope {
+        let stage = if has_all_inodes { RecoveryStage::Configure } else { RecoveryStage::Prepare };
         // It is not instant, because a prune can run now, and would miss blocks that are being imported as tiered.
-        *recovery =
-            Recovery { instant: false, is_serving: false, recall_started: None, attempts: Some(attempts), ..*recovery };
+        *recovery = Recovery { instant: false, stage, recall_started: None, attempts: Some(attempts), ..*recovery };
     }
-    if has_all_inodes {
-        job.stage = Stage::Configure;
-        job.advance();
-    } else if last.stage == Stage::Finished {
+    if has_all_inodes || last.is_finished() {
         job.advance();
     }
     Ok(job)

@@ -17,7 +17,7 @@ use wire::{InvalidMessage, JobName, RequestId, v1};
 
 use crate::download::Download;
 use crate::grant::{Access, Grant};
-use crate::job::{Job, Mode, PathRestore, Recovery, Scope, Source, Stage};
+use crate::job::{Job, PathRestore, PathStage, Recovery, Scope, Source};
 use crate::plan::components;
 use crate::prepare::REFETCH_COMMAND;
 use crate::standby::{self, Standby};
@@ -150,7 +150,7 @@ impl ImportContext {
     /// Starts a new job. `jobs` are the existing ones, newest first.
     async fn create(&self, principal: Principal, mut job: Job, jobs: &[shared::Listed<Job>]) -> Result<Job> {
         let view = self.view().await?;
-        let recovered = jobs.iter().find(|old| old.value.scope.is_recovery() && old.value.stage == Stage::Finished);
+        let recovered = jobs.iter().find(|old| old.value.scope.is_recovery() && old.value.is_finished());
         let is_new_recovery = job.scope.is_recovery() && job.standby().is_none() && !job.is_repetition();
         if let Some(old) = recovered.filter(|_| is_new_recovery && view.usage().inodes > 1) {
             let name = JobName::restore(old.value.id);
@@ -186,17 +186,16 @@ impl ImportContext {
             return Err(not_found(format!("{} is not in backup {backup}", String::from_utf8_lossy(&path))));
         }
         let names = destination_names(&destination)?;
-        let mode = match (overwrite, dry_run) {
-            (_, true) => Mode::DryRun,
-            (false, false) => Mode::Create,
-            (true, false) => Mode::Overwrite,
+        let stage = match (overwrite, dry_run) {
+            (_, true) => PathStage::DryRun,
+            (false, false) => PathStage::Create,
+            (true, false) => PathStage::Compare,
         };
-        let parent = match mode {
-            Mode::Create => {
-                Some(Box::pin(parents::create(self, &names, &repository.at(info.set, info.epoch)?, &path)).await?)
-            }
+        let parent = if stage == PathStage::Create {
+            Some(Box::pin(parents::create(self, &names, &repository.at(info.set, info.epoch)?, &path)).await?)
+        } else {
             // The job creates what is missing, once it has checked the quotas.
-            Mode::Overwrite | Mode::DryRun => parents::find(self, &names).await?,
+            parents::find(self, &names).await?
         };
         if let Some(parent) = parent.filter(|_| dry_run && !overwrite) {
             check_absent(&self.view().await?, parent, &names, &destination)?;
@@ -207,7 +206,7 @@ impl ImportContext {
             path,
             destination,
             names,
-            mode,
+            stage,
             parent: parent.unwrap_or(Lin::ROOT),
             restores_permissions: restore_permissions,
             ..PathRestore::default()
@@ -277,7 +276,7 @@ fn check_exclusion(job: &Job, running: &[&Job]) -> Result<()> {
     let running: Vec<_> = running.iter().copied().filter(|job| job.is_importing()).collect();
     let has_recovery = running.iter().chain([&job]).any(|job| job.scope.is_recovery());
     let message = match running.last() {
-        Some(Job { scope: Scope::Standby(standby), site, .. }) if standby.role != Role::Copying => {
+        Some(Job { scope: Scope::Standby(standby), site, .. }) if standby.role() != Role::Copying => {
             let policy = &standby.policy;
             format!("this cluster is a standby, and follows policy {policy:?} at {}: promote it first", site.url)
         }
@@ -301,7 +300,7 @@ fn check_destination(view: &View, job: &Job) -> Result<(Action, String)> {
             }
             Ok((Action::RecoverCluster, job.site.url.clone()))
         }
-        Scope::Path(PathRestore { destination, names, parent, mode: Mode::Create, .. }) => {
+        Scope::Path(PathRestore { destination, names, parent, stage: PathStage::Create, .. }) => {
             check_absent(view, *parent, names, destination)?;
             Ok((Action::StartRestore, job.scope.subject()))
         }

@@ -11,12 +11,12 @@ use repo::{RepoError, Repository};
 use restore::archive::{self, RENEW_AFTER, RENEW_POLL};
 use roles::Role;
 use runtime::{Shutdown, blocking};
-use types::{Action, CommitTicket, ErrorKind};
+use types::{Action, ErrorKind};
 use wire::{ErrorCode, Failure, JobName, v1};
 
 use crate::copy::Transfer;
 use crate::grant::Grant;
-use crate::job::{Cause, Job, Mode, PathRestore, Queue, Report, Scope, Stage, Worker};
+use crate::job::{Cause, End, Handover, Job, PathRestore, Queue, Report, Work, Worker};
 use crate::plan::Plan;
 use crate::settings::{Provenance, RestoredTree};
 use crate::{
@@ -69,7 +69,7 @@ impl JobKind for Job {
     }
 
     fn is_dry_run(&self) -> bool {
-        matches!(self.scope, Scope::Path(PathRestore { mode: Mode::DryRun, .. }))
+        self.scope.path().is_some_and(PathRestore::is_dry_run)
     }
 
     fn is_partial(report: &v1::RestoreJob) -> bool {
@@ -79,7 +79,7 @@ impl JobKind for Job {
     async fn run(&self, restorer: &Restorer, _: &Progress) -> Result<v1::RestoreJob, JobError> {
         let runner = Runner { restorer, context: &restorer.context, id: self.id, plan: None, failed: Shutdown::new() };
         let job = Box::pin(runner.run()).await;
-        let Stage::Failed(Cause { reason, is_over_quota }) = job.stage else { return Ok(job.into()) };
+        let Some(End::Failed(Cause { reason, is_over_quota })) = job.end else { return Ok(job.into()) };
         let kind = if is_over_quota { ErrorKind::OverQuota } else { ErrorKind::Internal };
         Err(JobError::Failed(Failure::new(kind, ErrorCode::Job, reason)))
     }
@@ -138,7 +138,7 @@ impl Runner<'_> {
             _ => String::new(),
         };
         let reason = format!("{error}{advice}{way_out}");
-        let record = |job: &mut Job| match job.stage == seen.stage {
+        let record = |job: &mut Job| match job.work() == seen.work() {
             true if is_permanent => {
                 let is_over_quota = matches!(error, ImportError::Rejected { kind: ErrorKind::OverQuota, .. });
                 job.fail(Cause { reason: reason.clone(), is_over_quota }, error.is_damage());
@@ -156,8 +156,8 @@ impl Runner<'_> {
 
     /// Returns once the job has left its stage.
     async fn run_stage(&mut self, job: &Job) -> Result<()> {
-        match job.stage {
-            Stage::Copy(index) => {
+        match job.work() {
+            Work::Copy(index) => {
                 let repository = self.grant(job).await?.open(job, self.context).await?;
                 let result = Box::pin(self.copy(job, index, &repository)).await;
                 if result.as_ref().is_err_and(ImportError::is_damage) {
@@ -165,16 +165,16 @@ impl Runner<'_> {
                 }
                 result
             }
-            Stage::RecallFiles => {
+            Work::RecallFiles => {
                 self.plan = None;
                 let workers: Vec<_> = (0..WORKERS).map(|index| self.recall(self.worker(index), job)).collect();
                 try_join_all(workers).await.map(drop)
             }
             _ if self.claim(job, self.worker(0)).await?.is_none() => Ok(()),
             // Only a command ends a test.
-            Stage::Test => standby::withdrawals::during(self.context, job, std::future::pending()).await,
-            Stage::Revert | Stage::EndTest => Box::pin(standby::revert(self.restorer, self.id)).await,
-            Stage::Follow => {
+            Work::Test => standby::withdrawals::during(self.context, job, std::future::pending()).await,
+            Work::Revert | Work::EndTest => Box::pin(standby::revert(self.restorer, self.id)).await,
+            Work::Follow => {
                 self.plan = None;
                 // The wait for the claim may have taken days.
                 let job = self.context.job(self.id).await?;
@@ -183,46 +183,46 @@ impl Runner<'_> {
             }
             _ => {
                 let mut next = job.clone();
-                let adoption = Box::pin(self.run_alone(&mut next)).await?;
-                next.advance_with(adoption);
+                let handover = Box::pin(self.run_alone(&mut next)).await?;
+                next.advance_with(handover);
                 self.update(job, |job| *job = Job { download: job.download, ..next.clone() }).await.map(drop)
             }
         }
     }
 
-    /// Runs a stage that has a single unit. Returns the commit of an adoption, if it has prepared one.
-    async fn run_alone(&self, job: &mut Job) -> Result<Option<CommitTicket>> {
+    /// Runs a stage that has a single unit.
+    async fn run_alone(&self, job: &mut Job) -> Result<Handover> {
         let context = self.context;
-        match job.stage {
-            Stage::Snapshot(_) if job.is_repetition() => {}
-            Stage::Prepare | Stage::Configure if job.is_repetition() => repeat::take_snapshot(context, job).await?,
-            Stage::Prepare if job.role() == Some(&Role::Returning) => {
-                Box::pin(standby::step_down(context, job)).await?
-            }
-            Stage::Snapshot(index) => {
+        match job.work() {
+            Work::Snapshot(_) if job.is_repetition() => {}
+            Work::Prepare | Work::Configure if job.is_repetition() => repeat::take_snapshot(context, job).await?,
+            Work::StepDown => Box::pin(standby::step_down(context, job)).await?,
+            Work::Snapshot(index) => {
                 configure::snapshot(context, job.sources.get_mut(index).ok_or_else(no_source)?).await?;
             }
-            Stage::Configure if matches!(job.role(), Some(Role::Detaching { .. })) => {
-                Box::pin(configure::detach(context, job)).await?
-            }
-            Stage::RecallRest => Box::pin(recall::rest(context, &job.site)).await?,
+            Work::Detach => Box::pin(configure::detach(context, job)).await?,
+            Work::RecallRest => Box::pin(recall::rest(context, &job.site)).await?,
             _ => return Box::pin(self.run_with_repository(job)).await,
         }
-        Ok(None)
+        Ok(Handover::Nothing)
     }
 
-    async fn run_with_repository(&self, job: &mut Job) -> Result<Option<CommitTicket>> {
+    async fn run_with_repository(&self, job: &mut Job) -> Result<Handover> {
         let context = self.context;
         let grant = self.grant(job).await?;
-        if job.stage == Stage::Prepare && job.standby().is_none() {
-            return Box::pin(prepare::run(self.restorer, job, &grant)).await.map_err(prepare::end_if_misconfigured);
+        if job.work() == Work::Prepare && job.standby().is_none() {
+            let adoption =
+                Box::pin(prepare::run(self.restorer, job, &grant)).await.map_err(prepare::end_if_misconfigured)?;
+            return Ok(adoption.map_or(Handover::Nothing, Handover::Adoption));
         }
         let repository = grant.open(job, context).await?;
-        match job.stage.clone() {
-            Stage::Prepare => Box::pin(prepare::follow(context, job, &repository)).await?,
-            Stage::Promote => return Box::pin(prepare::promote(context, job, &repository)).await.map(Some),
-            Stage::Adopt(adoption) => {
-                if let Some(ticket) = &adoption {
+        match job.work() {
+            Work::Prepare => Box::pin(prepare::follow(context, job, &repository)).await?,
+            Work::Promote => {
+                return Box::pin(prepare::promote(context, job, &repository)).await.map(Handover::Adoption);
+            }
+            Work::Adopt => {
+                if let Some(ticket) = job.adoption() {
                     let uploaded = prepare::upload_adoption(job, ticket, &repository).await;
                     uploaded.map_err(|error| prepare::end_if_misconfigured(error.into()))?;
                     let head = SiteHead::new(&*context.state, &job.site, repository.site(), repository.keys());
@@ -230,17 +230,17 @@ impl Runner<'_> {
                 }
                 Box::pin(configure::attach_early(context, job, &grant)).await?;
             }
-            Stage::Compare => {
+            Work::Compare => {
                 let repository = self.with_journal(job, 0, &repository).await?;
-                Box::pin(overwrite::compare(self.restorer, job, &repository)).await?;
+                return Box::pin(overwrite::compare(self.restorer, job, &repository)).await;
             }
-            Stage::Configure => {
+            Work::Configure => {
                 Box::pin(configure::run(context, job, &grant, &repository)).await?;
                 repeat::take_snapshot(context, job).await?;
             }
             _ => {}
         }
-        Ok(None)
+        Ok(Handover::Nothing)
     }
 
     async fn recall(&self, worker: Worker, job: &Job) -> Result<()> {
@@ -254,7 +254,7 @@ impl Runner<'_> {
     /// A node that has missed the credentials of a promotion leaves the job to the others.
     async fn grant(&self, job: &Job) -> Result<Grant> {
         let grant = Grant::load(self.context, self.id).await?;
-        let wanted = job.role().and_then(Role::promotion).map(|promotion| promotion.grant);
+        let wanted = job.role().and_then(|role| role.promotion()).map(|promotion| promotion.grant);
         if wanted.is_none_or(|wanted| wanted == grant.fingerprint()) { Ok(grant) } else { Err(ImportError::NoGrant) }
     }
 
@@ -295,7 +295,7 @@ impl Runner<'_> {
             self.context.clock.sleep(RETRY_DELAY + THAW_DELAY * u32::try_from(job.archived.len()).unwrap_or(1)).await;
         }
         let job = self.publish(job, &plan).await?;
-        if job.stage == Stage::Copy(index) {
+        if job.work() == Work::Copy(index) {
             let fallbacks = self.grant(&job).await?.fallbacks(&self.context.clock);
             self.failed = Shutdown::new();
             let transfer = Transfer { context: self.context, job: &job, backup: &backup, fallbacks: &fallbacks };
@@ -344,7 +344,7 @@ impl Runner<'_> {
         };
         let is_repeated = |job: &Job| seen.queue.is_done() && job.queue.is_done();
         let publish = |job: &mut Job| {
-            if job.stage == seen.stage && (job.queue.plan != Some(plan.summary) || is_repeated(job)) {
+            if job.work() == seen.work() && (job.queue.plan != Some(plan.summary) || is_repeated(job)) {
                 job.queue = Queue::new(plan.summary);
                 job.lin_offset.get_or_insert(offset);
                 job.warn_all(&plan.warnings);
@@ -389,7 +389,7 @@ impl Runner<'_> {
         let complete_unless_last = |job: &mut Job| {
             let mut next = job.clone();
             next.complete(worker, unit, report);
-            let is_last = next.stage == Stage::Finished;
+            let is_last = next.is_finished();
             if !is_last {
                 *job = next;
             }
@@ -461,7 +461,7 @@ async fn overruled(context: &ImportContext, seen: &Job) {
         context.clock.sleep(RETRY_DELAY).await;
         if let Ok(Some(job)) = context.state.peek(|view| shared::value::<Job>(&view, seen.id))
             && job.role() != seen.role()
-            && (job.stage != Stage::Follow || seen.stage != Stage::Follow)
+            && (job.work() != Work::Follow || seen.work() != Work::Follow)
         {
             return;
         }

@@ -43,7 +43,7 @@ pub async fn mirror(context: &ImportContext, job: &Job, saved: &Configuration, g
         }
     }
     // The primary has no say over the users of a standby that was never its predecessor, nor over its own admins.
-    let was_primary = job.standby().is_some_and(|standby| standby.unsent.is_some());
+    let was_primary = job.standby().is_some_and(|standby| standby.was_primary());
     let mut writes = if was_primary { local.revocations(saved, context.cluster).writes } else { Vec::new() };
     let admins = Box::pin(own_admins(context, saved)).await?;
     writes.retain(|write| !admins.contains(&write.name));

@@ -228,7 +228,7 @@ impl Configurer<'_> {
         }
         for site in state.read(|view| view.sites()).await? {
             if Some(site.id) != adopted {
-                state.propose(PendingPromotion::mark(RecordUpdate::default(), &site, standby.served_time())).await?;
+                state.propose(PendingPromotion::mark(RecordUpdate::default(), &site, standby.served.time())).await?;
             }
         }
         for Policy { mut spec, modified, .. } in state.read(|view| view.policies()).await? {

@@ -14,7 +14,7 @@ impl Configurer<'_> {
         let state = &self.context.state;
         let own = state.read(|view| Configuration::current(&view)).await?;
         let role = state.read(|view| view.record::<ClusterRole>(ClusterRole::NAME)).await?;
-        let was_primary = self.job.standby().is_some_and(|standby| standby.unsent.is_some());
+        let was_primary = self.job.standby().is_some_and(|standby| standby.was_primary());
         // An intruder's retention must not expire this cluster's snapshots.
         let yields = was_primary && !self.job.scope.has_new_authority();
         let demoted = role.filter(|_| yields).map_or(Revision(0), |role| role.created);

@@ -8,7 +8,7 @@ use wire::v1::job_progress::Unit;
 use wire::v1::{self, JobState, RestorePhase, restore_job};
 use wire::{AlertCode, JobDetails as _, JobName};
 
-use super::{Counts, Job, Mode, PathRestore, Recovery, Report, Scope, Source, Stage};
+use super::{Counts, End, Job, PathRestore, PathStage, Recovery, Report, Scope, Source, Work};
 use crate::prepare::REFETCH_COMMAND;
 use crate::standby::Standby;
 
@@ -48,10 +48,10 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError>
 }
 
 fn lag_alert(job: &Job, now: Timestamp) -> Option<v1::Alert> {
-    let standby = job.standby().filter(|_| job.stage == Stage::Follow)?;
+    let standby = job.standby().filter(|_| job.work() == Work::Follow)?;
     // After a test or a move, the standby may never get to read the repository.
     let is_stuck = job.problem.is_some() || standby.damage.is_some();
-    let caught_up = standby.caught_up.or(standby.served_time().filter(|_| is_stuck));
+    let caught_up = standby.caught_up.or(standby.served.time().filter(|_| is_stuck));
     let overdue = caught_up.filter(|time| now.seconds_after(*time) > LAG_SECONDS_MAX);
     let summary = match (&standby.obstacle, overdue.map(policy::schedule::utc)) {
         (Some(obstacle), None) => format!("The standby is behind: {obstacle}."),
@@ -63,8 +63,8 @@ fn lag_alert(job: &Job, now: Timestamp) -> Option<v1::Alert> {
 
 /// Describes the progress of a standby.
 fn following(standby: &Standby, now: Timestamp) -> String {
-    let Some(served) = standby.served_time() else { return "catching up".to_owned() };
-    let verb = if standby.role.promotion().is_some() { "promoting" } else { "following" };
+    let Some(served) = standby.served.time() else { return "catching up".to_owned() };
+    let verb = if standby.role().promotion().is_some() { "promoting" } else { "following" };
     let checked = standby.caught_up.map(|time| format!("; up to date {} s ago", now.seconds_after(time)));
     format!("{verb}: the files are as of {} s ago{}", now.seconds_after(served), checked.unwrap_or_default())
 }
@@ -110,13 +110,13 @@ pub fn describe(view: &View, listed: &mut v1::Job, now: Timestamp) -> Result<(),
 fn remedy(job: &Job, details: &v1::RestoreJob) -> String {
     let incomplete = format!("the recovery is incomplete: see `holdfast job show {}`", JobName::restore(job.id));
     match job.scope {
-        Scope::Path(PathRestore { mode: Mode::Create, .. }) if job.lin_offset.is_some() => {
+        Scope::Path(PathRestore { stage: PathStage::Create, .. }) if job.lin_offset.is_some() => {
             "run it again from the same backup with --overwrite, after checking with --dry-run what that replaces"
                 .to_owned()
         }
         Scope::Path(_) => "run it again from the same backup".to_owned(),
         _ if !details.incomplete => "run it again".to_owned(),
-        _ if job.stage == Stage::Finished && details.failed == job.omissions.len() as u64 => {
+        _ if job.is_finished() && details.failed == job.omissions.len() as u64 => {
             format!("{incomplete}, fetch the missing files as it says, and then dismiss it")
         }
         _ if job.is_repeatable() => {
@@ -154,30 +154,33 @@ impl From<Job> for v1::RestoreJob {
     fn from(job: Job) -> Self {
         let waiting = job.problem.clone().or_else(|| thaw_advice(&job)).or_else(|| job.standby()?.problem());
         let standby = job.standby().map(|standby| v1::StandbyStatus {
-            served_time: standby.served_time().map(Into::into),
+            served_time: standby.served.time().map(Into::into),
             caught_up_time: standby.caught_up.map(Into::into),
-            unsent_snapshot: standby.unsent.clone().unwrap_or_default(),
+            unsent_snapshot: standby.unsent().unwrap_or_default().to_owned(),
             test_snapshot: standby.test_snapshot.clone().unwrap_or_default(),
             repository: job.site.repository.to_string(),
         });
-        let changes = job.scope.path().and_then(|PathRestore { destination, mode, differences, undo, .. }| {
-            let undo_snapshot = undo.clone().map(|undo| undo.name).unwrap_or_default();
-            Some(differences.clone()?.describe(destination, *mode == Mode::DryRun, undo_snapshot))
+        let changes = job.scope.path().and_then(|restore| {
+            let undo_snapshot = restore.undo().map(|undo| undo.name.clone()).unwrap_or_default();
+            Some(restore.differences.clone()?.describe(&restore.destination, restore.is_dry_run(), undo_snapshot))
         });
+        let work = job.work();
         let mut total = job.report.restored;
         let mut report = job.report;
         total.add(job.queue.plan.unwrap_or_default().counts);
         report.add(&job.queue.report);
         report.restored.bytes = report.restored.bytes.saturating_add(job.queue.partial_bytes());
-        let (phase, problem) = match job.stage {
-            Stage::Prepare | Stage::Adopt(_) | Stage::Compare => (RestorePhase::Preparing, waiting),
-            Stage::Copy(_) | Stage::Snapshot(_) => (RestorePhase::Copying, waiting),
-            Stage::Configure | Stage::Revert | Stage::Promote | Stage::EndTest => (RestorePhase::Configuring, waiting),
-            Stage::Follow => (RestorePhase::Following, waiting),
-            Stage::Test => (RestorePhase::Testing, None),
-            Stage::RecallFiles | Stage::RecallRest => (RestorePhase::Recalling, waiting),
-            Stage::Finished => (RestorePhase::Finished, None),
-            Stage::Failed(cause) => (RestorePhase::Failed, Some(cause.reason)),
+        let (phase, problem) = match (work, job.end) {
+            (_, Some(End::Failed(cause))) => (RestorePhase::Failed, Some(cause.reason)),
+            (Work::Nothing, _) => (RestorePhase::Finished, None),
+            (Work::Prepare | Work::StepDown | Work::Adopt | Work::Compare, _) => (RestorePhase::Preparing, waiting),
+            (Work::Copy(_) | Work::Snapshot(_), _) => (RestorePhase::Copying, waiting),
+            (Work::Configure | Work::Detach | Work::Revert | Work::Promote | Work::EndTest, _) => {
+                (RestorePhase::Configuring, waiting)
+            }
+            (Work::Follow, _) => (RestorePhase::Following, waiting),
+            (Work::Test, _) => (RestorePhase::Testing, None),
+            (Work::RecallFiles | Work::RecallRest, _) => (RestorePhase::Recalling, waiting),
         };
         let source = |Source { policy, epoch, time, taken, .. }| v1::RestoreSource {
             policy,
@@ -229,7 +232,12 @@ impl Scope {
     /// Returns what the job was asked to do, without its progress.
     pub(super) fn request(&self) -> restore_job::Scope {
         match self {
-            Self::Standby(standby) => Self::Cluster(Recovery::of(&standby.role)).request(),
+            // A standby is listed as a recovery.
+            Self::Standby(_) => restore_job::Scope::Cluster(v1::RecoverCluster {
+                adopt: self.adopts(),
+                new_authority: self.has_new_authority(),
+                ..v1::RecoverCluster::default()
+            }),
             &Self::Cluster(Recovery { adopt, instant, at, new_authority, deleted, .. }) => {
                 let at = at.map(Into::into);
                 let request = v1::RecoverCluster { adopt, instant, at, has_kit: false, new_authority, deleted };
@@ -240,8 +248,8 @@ impl Scope {
                 interval: restore.interval.map(Into::into),
                 path: restore.path.clone(),
                 destination: restore.destination.clone(),
-                overwrite: restore.mode != Mode::Create,
-                dry_run: restore.mode == Mode::DryRun,
+                overwrite: restore.overwrites(),
+                dry_run: restore.is_dry_run(),
                 restore_permissions: restore.restores_permissions,
             }),
         }

@@ -4,7 +4,6 @@ mod convert;
 mod queue;
 mod scope;
 mod stage;
-mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -23,8 +22,10 @@ use wire::JobName;
 
 pub use self::convert::{alerts, describe};
 pub use self::queue::{PlanSummary, Queue, Worker};
-pub use self::scope::{Mode, PathRestore, Recovery, Scope, Undo};
-pub use self::stage::{Cause, Stage};
+pub use self::scope::{PathRestore, Recovery, Scope, Undo};
+pub use self::stage::{
+    AfterTest, Cause, DetachStep, End, Handover, PathStage, PromotionStep, RecoveryStage, StandbyStage, Work,
+};
 use crate::download::Download;
 use crate::plan::Item;
 use crate::repeat::Attempts;
@@ -35,12 +36,12 @@ const WARNINGS_MAX: usize = 50;
 /// LINs reserved for each source after the first, for inodes whose own LINs a newer backup has taken.
 pub const SPARE_LINS: u64 = 1 << 20;
 
-/// A restore job. [`stored`] completes its encoding, of which `backup/src/restores.rs` reads some fields.
+/// A restore job. `backup/src/restores.rs` reads some of its fields from the record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(remote = "Self")]
 pub struct Job {
     /// The number in its name.
     pub id: u64,
+    /// What it restores, and its stage.
     pub scope: Scope,
     /// Where the repository is. A recovery fills in the generation and state with which it will add the site.
     pub site: types::Site,
@@ -50,11 +51,12 @@ pub struct Job {
     pub commit: Option<u64>,
     /// What to add to the LINs of a plan; `None` until they are reserved.
     pub lin_offset: Option<u64>,
-    /// Of a recovery: a number above the LINs of all sources. Its spare LINs start here.
+    /// A number above the LINs of all sources of a recovery. Its spare LINs start here.
     pub lins_end: u64,
-    /// Of a recovery: the time of the backup whose configuration it restores.
+    /// The time of the backup whose configuration a recovery restores.
     pub configuration_time: Option<Timestamp>,
-    pub stage: Stage,
+    /// How it has ended; `None` while it runs, and after a cancellation.
+    pub end: Option<End>,
     /// The work of the current stage.
     pub queue: Queue,
     /// The results of the earlier stages.
@@ -88,7 +90,7 @@ impl SharedJob for Job {
     /// cancelled, its predecessor still needs attention.
     fn must_finish(&self) -> bool {
         let has_begun = self.scope.is_recovery() && !self.sources.is_empty() && !self.is_repetition();
-        has_begun && self.stage != Stage::Finished && (!self.is_serving() || self.report.failed > 0)
+        has_begun && !self.is_finished() && (!self.is_serving() || self.report.failed > 0)
     }
 }
 
@@ -141,7 +143,7 @@ pub fn is_recovering(view: &View) -> Result<bool, StoreError> {
 pub fn is_recovered(view: &View) -> Result<bool, StoreError> {
     let jobs = shared::list::<Job>(view)?;
     let is_unfinished = |job: &Listed<Job>| job.value.scope.is_recovery() && (job.is_open || job.needs_attention);
-    let has_finished = |job: &Listed<Job>| job.value.scope.adopts() && job.value.stage == Stage::Finished;
+    let has_finished = |job: &Listed<Job>| job.value.scope.adopts() && job.value.is_finished();
     Ok(jobs.iter().any(has_finished) && !jobs.iter().any(is_unfinished))
 }
 
@@ -149,11 +151,6 @@ impl Job {
     pub fn new(scope: Scope, site: types::Site) -> Self {
         Self {
             id: 0,
-            stage: match scope {
-                Scope::Cluster(_) | Scope::Standby(_) => Stage::Prepare,
-                Scope::Path(PathRestore { mode: Mode::Create, .. }) => Stage::Copy(0),
-                Scope::Path(_) => Stage::Compare,
-            },
             scope,
             site,
             sources: Vec::new(),
@@ -161,6 +158,7 @@ impl Job {
             lin_offset: None,
             lins_end: 0,
             configuration_time: None,
+            end: None,
             queue: Queue::default(),
             report: Report::default(),
             bytes_by_node: BTreeMap::new(),
@@ -177,12 +175,12 @@ impl Job {
     }
 
     pub fn standby_mut(&mut self) -> Option<&mut Standby> {
-        if let Scope::Standby(standby) = &mut self.scope { Some(standby) } else { None }
+        self.scope.standby_mut()
     }
 
     /// Returns the role that the job of a standby gives the cluster.
-    pub fn role(&self) -> Option<&Role> {
-        Some(&self.standby()?.role)
+    pub fn role(&self) -> Option<Role> {
+        self.standby().map(Standby::role)
     }
 
     pub const fn attempts(&self) -> Option<&Attempts> {
@@ -190,12 +188,17 @@ impl Job {
     }
 
     const fn is_serving(&self) -> bool {
-        matches!(self.scope, Scope::Cluster(Recovery { is_serving: true, .. }))
+        matches!(&self.scope, Scope::Cluster(recovery) if recovery.is_serving())
     }
 
-    /// Returns whether no work is left. A cancelled job keeps its last stage.
+    /// Returns whether the job has finished or failed. It then keeps its last stage.
     pub const fn has_ended(&self) -> bool {
-        matches!(self.stage, Stage::Finished | Stage::Failed(_))
+        self.end.is_some()
+    }
+
+    /// Returns whether the job has completed all its stages. Some files may have failed nevertheless.
+    pub const fn is_finished(&self) -> bool {
+        matches!(self.end, Some(End::Finished))
     }
 
     /// Returns whether the job still imports files, and so needs its grant.
@@ -210,13 +213,12 @@ impl Job {
 
     /// Returns whether a repetition can follow, which requires that the configuration has been restored.
     pub const fn is_repeatable(&self) -> bool {
-        self.is_repetition()
-            || (self.attempts().is_some() && (self.is_serving() || matches!(self.stage, Stage::Finished)))
+        self.is_repetition() || (self.attempts().is_some() && (self.is_serving() || self.is_finished()))
     }
 
     /// Returns whether the job ends with a recall.
     pub const fn recalls(&self) -> bool {
-        self.scope.is_instant() || matches!(self.attempts(), Some(Attempts { recalls: true, .. }))
+        matches!(&self.scope, Scope::Cluster(recovery) if recovery.recalls())
     }
 
     /// Returns how far the job may fill the volumes. No client writes during a recovery, unless it is instant or repeated.
@@ -249,10 +251,12 @@ impl Job {
 
     /// Returns the name of the job's [`ImportLock`].
     pub fn lock(&self) -> String {
-        match self.scope {
-            _ if self.is_repetition() => format!("{}{}", ImportLock::REPETITION_PREFIX, self.id),
-            Scope::Cluster(Recovery { is_serving: false, .. }) | Scope::Standby(_) => ImportLock::RECOVERY.to_owned(),
-            Scope::Cluster(_) | Scope::Path(_) => JobName::restore(self.id).to_string(),
+        if self.is_repetition() {
+            format!("{}{}", ImportLock::REPETITION_PREFIX, self.id)
+        } else if self.scope.is_recovery() && !self.is_serving() {
+            ImportLock::RECOVERY.to_owned()
+        } else {
+            JobName::restore(self.id).to_string()
         }
     }
 
@@ -265,24 +269,18 @@ impl Job {
     /// Returns the record that tells the namespace what the clients of a standby read.
     fn role_record(&self) -> Option<ClusterRole> {
         let standby = self.standby()?;
-        if let (Stage::Test, Some(since)) = (&self.stage, standby.test_start) {
+        if let StandbyStage::Test { since } = standby.stage {
             return Some(ClusterRole::Testing { since });
         }
         // A promotion that is given up in its last stage may have deleted the snapshot.
-        let may_differ = self.stage == Stage::Follow || !standby.is_settled;
-        let served = standby.served.filter(|_| may_differ).map(|served| served.snapshot);
-        Some(ClusterRole::Standby { served, is_settled: standby.is_settled && !matches!(self.stage, Stage::Copy(_)) })
+        let may_differ = self.work() == Work::Follow || !standby.is_settled;
+        let served = standby.served.snapshot().filter(|_| may_differ);
+        Some(ClusterRole::Standby { served, is_settled: standby.is_settled && standby.stage != StandbyStage::Copy })
     }
 
     /// Returns whether no error may end the job, because that would make a standby writable.
     pub fn never_fails(&self) -> bool {
-        let is_first_copy = matches!(self.stage, Stage::Prepare | Stage::Copy(_));
-        matches!(self.standby(), Some(standby) if standby.unsent.is_some() || !is_first_copy)
-    }
-
-    /// Returns whether unit numbers still mean what they did in an earlier copy of the record.
-    pub fn has_same_units(&self, earlier: &Self) -> bool {
-        self.stage == earlier.stage && self.queue.plan == earlier.queue.plan && self.role() == earlier.role()
+        self.standby().is_some_and(|standby| !matches!(standby.stage, StandbyStage::Prepare | StandbyStage::Copy))
     }
 
     /// Records a copied unit, and ends the stage after the last one, unless files wait for archived objects.

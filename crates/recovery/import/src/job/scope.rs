@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use repo::ExtentRecord;
-use roles::Role;
 use serde::{Deserialize, Serialize};
 use types::{Epoch, Lin, Name, SnapshotId, Timestamp};
 
+use super::{PathStage, RecoveryStage};
 use crate::in_place::{self, Differences};
 use crate::repeat::Attempts;
 use crate::standby::Standby;
@@ -15,7 +15,6 @@ use crate::standby::Standby;
 pub enum Scope {
     Cluster(Recovery),
     Path(PathRestore),
-    #[serde(skip)]
     Standby(Box<Standby>),
 }
 
@@ -27,14 +26,10 @@ pub struct Recovery {
     pub at: Option<Timestamp>,
     pub new_authority: bool,
     pub deleted: bool,
-    /// Whether an instant recovery has made the cluster writable.
-    #[serde(skip)]
-    pub is_serving: bool,
+    pub stage: RecoveryStage,
     /// When an instant recovery began to recall.
-    #[serde(skip)]
     pub recall_started: Option<Timestamp>,
-    /// What a repetition needs; `None` if there can be none.
-    #[serde(skip)]
+    /// What a repetition needs. It is `None` until the sources are chosen, and in some recoveries by earlier releases.
     pub attempts: Option<Attempts>,
 }
 
@@ -46,32 +41,15 @@ pub struct PathRestore {
     pub path: Bytes,
     pub destination: Bytes,
     pub names: Vec<Name>,
-    pub mode: Mode,
+    pub stage: PathStage,
     /// The directory that contains the destination.
-    #[serde(skip)]
     pub parent: Lin,
     /// Whether permissions are restored even where that widens access.
-    #[serde(skip)]
     pub restores_permissions: bool,
     /// The result of the comparison with which an overwrite begins.
-    #[serde(skip)]
     pub differences: Option<Differences>,
-    #[serde(skip)]
-    pub undo: Option<Undo>,
     /// What a dry run has found that the restore would download.
-    #[serde(skip)]
     pub estimate: Option<restore::Estimate>,
-}
-
-/// What the restore of a path does with existing files.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Mode {
-    /// There must be none.
-    #[default]
-    Create,
-    Overwrite,
-    /// It only reports what an overwrite would change.
-    DryRun,
 }
 
 /// The snapshot that an overwrite took before its first change.
@@ -82,9 +60,30 @@ pub struct Undo {
 }
 
 impl Recovery {
-    /// Returns the recovery as which the job of a standby in this role is stored and listed.
-    pub fn of(role: &Role) -> Self {
-        Self { adopt: role.promotion().is_some(), new_authority: role.has_new_authority(), ..Self::default() }
+    /// Returns whether it ends with a recall, because it is instant or repeats a recovery that was.
+    pub const fn recalls(&self) -> bool {
+        self.instant || matches!(self.attempts, Some(Attempts { recalls: true, .. }))
+    }
+
+    /// Returns whether it has made the cluster writable before its end, which only a recall does.
+    pub const fn is_serving(&self) -> bool {
+        matches!(self.stage, RecoveryStage::RecallFiles | RecoveryStage::RecallRest)
+    }
+}
+
+impl PathRestore {
+    /// Returns whether the destination may exist. That includes a dry run.
+    pub const fn overwrites(&self) -> bool {
+        !matches!(self.stage, PathStage::Create)
+    }
+
+    pub const fn is_dry_run(&self) -> bool {
+        matches!(self.stage, PathStage::DryRun)
+    }
+
+    /// Returns the snapshot that undoes an overwrite, once that has begun to change files.
+    pub const fn undo(&self) -> Option<&Undo> {
+        if let PathStage::Overwrite(undo) = &self.stage { Some(undo) } else { None }
     }
 }
 
@@ -92,7 +91,7 @@ impl Scope {
     /// Returns what is written to, for people.
     pub fn subject(&self) -> String {
         match self {
-            Self::Path(PathRestore { destination, mode, .. }) => in_place::subject(destination, *mode == Mode::DryRun),
+            Self::Path(restore) => in_place::subject(&restore.destination, restore.is_dry_run()),
             Self::Cluster(_) | Self::Standby(_) => "the whole cluster".to_owned(),
         }
     }
@@ -101,17 +100,21 @@ impl Scope {
         if let Self::Path(restore) = self { Some(restore) } else { None }
     }
 
+    pub fn standby_mut(&mut self) -> Option<&mut Standby> {
+        if let Self::Standby(standby) = self { Some(standby) } else { None }
+    }
+
     pub const fn is_recovery(&self) -> bool {
         matches!(self, Self::Cluster(_) | Self::Standby(_))
     }
 
     pub fn adopts(&self) -> bool {
         matches!(self, Self::Cluster(Recovery { adopt: true, .. }))
-            || matches!(self, Self::Standby(standby) if standby.role.promotion().is_some())
+            || matches!(self, Self::Standby(standby) if standby.role().promotion().is_some())
     }
 
     pub const fn overwrites(&self) -> bool {
-        matches!(self, Self::Path(PathRestore { mode: Mode::Overwrite | Mode::DryRun, .. }))
+        matches!(self, Self::Path(restore) if restore.overwrites())
     }
 
     /// Returns whether a path is restored to where it was backed up from.
@@ -130,7 +133,7 @@ impl Scope {
 
     pub fn has_new_authority(&self) -> bool {
         matches!(self, Self::Cluster(Recovery { new_authority: true, .. }))
-            || matches!(self, Self::Standby(standby) if standby.role.has_new_authority())
+            || matches!(self, Self::Standby(standby) if standby.role().has_new_authority())
     }
 
     /// Returns the time to recover to, unless it is the latest.

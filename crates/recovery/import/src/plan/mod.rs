@@ -63,7 +63,7 @@ impl Plan {
         }
         let attempts = job.attempts().map(|attempts| attempts.snapshots.clone()).unwrap_or_default();
         let snapshot = attempts.first().copied().or(restored.last().and_then(|previous| previous.snapshot));
-        let undo = job.scope.path().and_then(|restore| restore.undo.as_ref()).map(|undo| undo.snapshot);
+        let undo = job.scope.path().and_then(|restore| restore.undo()).map(|undo| undo.snapshot);
         let view = context.view().await?;
         let shares_clones = job.standby().is_some();
         let dir = restorer.scratch.clone();

@@ -100,7 +100,7 @@ type Writes = BTreeMap<Lin, Write>;
 impl<'a> Applier<'a> {
     async fn open(context: &'a ImportContext, job: &'a Job, spill: &'a Arc<SpillDir>) -> Result<Self> {
         let salt = job.standby().map_or(0, |standby| standby.salt);
-        let served = job.standby().and_then(|standby| Some(standby.served?.snapshot));
+        let served = job.standby().and_then(|standby| standby.served.snapshot());
         Ok(Self { context, spill, salt, served, session: Publisher::open(context, job).await? })
     }
 

@@ -20,7 +20,7 @@ use super::difference::{Difference, Earlier};
 use super::lagging::{self, Lag, LaggingFiles};
 use super::{Base, Damage, Head, Point, Served, Standby, Step, apply, snapshots, withdrawals};
 use crate::grant::Grant;
-use crate::job::{Job, Report, Source, Stage, Worker};
+use crate::job::{Job, PromotionStep, Report, Source, Work, Worker};
 use crate::prepare::read_configuration;
 use crate::{ImportContext, ImportError, Restorer, Result, configure, journal};
 
@@ -86,7 +86,7 @@ pub async fn run(Restorer { context, scratch }: &Restorer, worker: Worker, grant
     index.may_scan = Some(Box::new(move || {
         state.peek(|view| super::role(&view)).is_ok_and(|role| role.settled() == Role::Following)
     }));
-    let is_forced = standby.role.promotion().is_some_and(|promotion| promotion.is_forced);
+    let is_forced = standby.role().promotion().is_some_and(|promotion| promotion.is_forced);
     let mut follower = Follower {
         context,
         scratch,
@@ -146,7 +146,7 @@ impl Follower<'_> {
     async fn follow_withdrawals(&mut self, interval: Duration) -> Result<()> {
         let now = self.context.clock.now();
         let is_due = self.applied.is_none() || now - self.configurations_listed >= interval;
-        if !is_due || self.standby.served_time().is_none() {
+        if !is_due || self.standby.served.time().is_none() {
             return Ok(());
         }
         self.configurations_listed = now;
@@ -197,12 +197,14 @@ impl Follower<'_> {
         let worker = self.worker;
         let update = |job: &mut Job| {
             let mut standby = job.standby().cloned().filter(|standby| standby.attempt == known.attempt)?;
-            if job.stage != Stage::Follow || job.site != self.job.site || job.queue.claim(worker, |_| true).is_none() {
+            if job.work() != Work::Follow || job.site != self.job.site || job.queue.claim(worker, |_| true).is_none() {
                 return None;
             }
             change(job, &mut standby);
+            // A transition has changed the stage in the job, and not in the copy.
+            standby.stage = job.standby()?.stage.clone();
             let has_arrived =
-                matches!(standby.role, Role::Copying | Role::Returning) && standby.served_time().is_some();
+                matches!(standby.role(), Role::Copying | Role::Returning) && standby.served.time().is_some();
             *job.standby_mut()? = standby;
             if has_arrived {
                 job.apply(&Event::Done).ok()?;
@@ -210,7 +212,7 @@ impl Follower<'_> {
             job.standby().cloned()
         };
         let (job, standby) = self.context.update(self.job.id, update).await?;
-        let standby = standby.filter(|standby| standby.role.promotion() == known.role.promotion());
+        let standby = standby.filter(|standby| standby.role().promotion() == known.role().promotion());
         self.standby = standby.ok_or(ImportError::Superseded)?;
         self.job = job;
         Ok(())
@@ -220,7 +222,7 @@ impl Follower<'_> {
     async fn give_up(&mut self, reason: String) -> Result<()> {
         self.record(|job, standby| {
             standby.obstacle = Some(reason.clone());
-            job.enter(Stage::Revert);
+            job.continue_promotion_at(PromotionStep::Revert);
         })
         .await
     }
@@ -271,7 +273,9 @@ impl Follower<'_> {
                 standby.base = Some(Base { set: info.set, epoch: info.epoch, snapshot });
             }
             standby.damage.take_if(|damage| damage.journal.anchor != info.epoch);
-            standby.served.get_or_insert(Served { snapshot, time: Some(info.snapshot_time) });
+            if standby.served == Served::Nothing {
+                standby.served = Served::RecoveryPoint { snapshot, time: info.snapshot_time };
+            }
             // Whatever the first copy had to leave out is here now.
             let Report { restored, bytes_fetched, .. } = job.report;
             job.report = Report { restored, bytes_fetched: bytes_fetched + applied.bytes_fetched, ..Report::default() };
@@ -309,10 +313,9 @@ impl Follower<'_> {
 
     /// Prepares a step to `target` for the files that it lacks. The head has the served versions of those that are `known`.
     async fn lag(&self, target: &Backup, known: LaggingFiles) -> Result<Lag> {
-        let (files, served) = (target.info().unreadable.clone(), self.standby.served);
-        let read = move |view: namespace::View| {
-            Lag::new(files, served.map(|served| view.at(served.snapshot)).transpose()?, &known)
-        };
+        let (files, served) = (target.info().unreadable.clone(), self.standby.served.snapshot());
+        let read =
+            move |view: namespace::View| Lag::new(files, served.map(|served| view.at(served)).transpose()?, &known);
         Ok(self.context.state.read_local(read).await?)
     }
 
@@ -405,7 +408,7 @@ impl Follower<'_> {
 
     /// Returns whether clients read something newer. The head may go back to a backup, and then find the way forward damaged.
     fn is_behind(&self, point: Point) -> bool {
-        self.standby.served_time().is_some_and(|served| point.cursor.time() < served)
+        self.standby.served.time().is_some_and(|served| point.cursor.time() < served)
     }
 
     /// Lets clients read the head, which equals `point`.
@@ -414,7 +417,7 @@ impl Follower<'_> {
         let snapshot = snapshots::take(self.context, &self.job).await?;
         self.record(|job, standby| {
             (standby.head, standby.is_settled) = (Head::At(point), true);
-            standby.served = Some(Served { snapshot, time: Some(point.cursor.time()) });
+            standby.served = Served::RecoveryPoint { snapshot, time: point.cursor.time() };
             job.problem = None;
             also(job, standby);
         })
@@ -426,7 +429,7 @@ impl Follower<'_> {
 
     /// Handles a listing without a step to take. `partial` names a newer recovery point that lacks too much data.
     async fn rest(&mut self, partial: Option<String>, listed: Timestamp) -> Result<()> {
-        let is_promoted = self.standby.role.promotion().is_some();
+        let is_promoted = self.standby.role().promotion().is_some();
         // Without a known obstacle, an earlier time means that the primary's clock was set back.
         let is_blocked = self.standby.damage.is_some() || partial.is_some();
         let may_publish = |head: &Point| !(self.standby.is_settled || is_blocked && self.is_behind(*head));
@@ -452,12 +455,12 @@ impl Follower<'_> {
             job.problem = None;
             match (is_promoted, standby.is_settled) {
                 (true, true) => job.advance(),
-                (true, false) => job.enter(Stage::Revert),
+                (true, false) => job.continue_promotion_at(PromotionStep::Revert),
                 (false, _) => {}
             }
         })
         .await?;
-        if self.job.stage == Stage::Follow { self.pause().await } else { Ok(()) }
+        if self.job.work() == Work::Follow { self.pause().await } else { Ok(()) }
     }
 
     async fn pause(&mut self) -> Result<()> {

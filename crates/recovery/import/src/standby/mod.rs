@@ -31,10 +31,11 @@ use roles::Role;
 use serde::{Deserialize, Serialize};
 use types::{Epoch, ErrorKind, SetId, SnapshotId, Timestamp};
 
+pub use self::lagging::LaggingFiles;
 pub use self::requests::{admit, step_down};
 pub use self::unsent::unsent_settings;
 use crate::configure::rewind;
-use crate::job::{Job, Scope, Stage, running};
+use crate::job::{AfterTest, Handover, Job, StandbyStage, Work, running};
 use crate::{ImportError, Restorer, Result};
 
 /// Returns the names of the policies that a promotion of this cluster would bring back. Blocks.
@@ -44,55 +45,57 @@ pub fn awaiting_policies(view: &View) -> Result<Vec<String>, StoreError> {
 
 /// Returns the role of the cluster. Performs blocking I/O.
 pub fn role(view: &View) -> Result<Role, StoreError> {
-    let role = running(view)?.iter().find_map(Job::role).cloned().unwrap_or(view.role()?.into());
+    let role = running(view)?.iter().find_map(Job::role).unwrap_or(view.role()?.into());
     let pending =
         view.sites()?.iter().map(|site| PendingPromotion::of(view, site.id)).collect::<Result<Vec<_>, _>>()?;
     let has_adopted = pending.is_empty() || pending.iter().any(Option::is_none);
     Ok(if role == Role::Primary && !has_adopted { Role::Detached } else { role })
 }
 
-/// Runs [`Stage::Revert`] or [`Stage::EndTest`], which make the head equal to what clients read. A [test](rehearsal) starts and ends so.
+/// Does [`Work::Revert`] or [`Work::EndTest`], which make the head equal to what clients read. A [test](rehearsal) starts and ends so.
 pub async fn revert(Restorer { context, scratch }: &Restorer, id: u64) -> Result<()> {
     let salt = context.seed.u64();
     let now = policy::schedule::utc(Timestamp { nanoseconds: 0, ..context.jobs().now() });
     let begin = |job: &mut Job| {
-        let (Scope::Standby(standby), Stage::Revert | Stage::EndTest) = (&mut job.scope, &job.stage) else {
-            return None;
-        };
+        let is_due = matches!(job.work(), Work::Revert | Work::EndTest);
+        let standby = job.standby_mut().filter(|_| is_due)?;
         standby.attempt += 1;
         standby.salt = salt;
-        if standby.test_start.is_some() && standby.role.settled() != Role::Following {
+        if matches!(standby.stage, StandbyStage::EndTest { since: Some(_), then } if then != AfterTest::Follow) {
             standby.test_snapshot.get_or_insert_with(|| format!("test-{now}"));
         }
         Some(standby.clone())
     };
     let (job, Some(standby)) = context.update(id, begin).await? else { return Ok(()) };
     let files = Box::pin(async {
-        let Some(served) = standby.served.filter(|_| !standby.is_settled) else { return Ok(()) };
+        let Some(served) = standby.served.snapshot().filter(|_| !standby.is_settled) else { return Ok(()) };
         let spill = SpillDir::new(&context.files, &scratch.join(context.seed.uuid().to_string()));
-        apply::revert(context, &job, served.snapshot, &spill).await
+        apply::revert(context, &job, served, &spill).await
     });
-    let warnings = match standby.test_start {
+    let warnings = match standby.stage.test_start() {
         Some(since) => Box::pin(rehearsal::end(context, &job, since, files)).await?,
         None => files.await.map(|()| Vec::new())?,
     };
-    let test_start =
-        if standby.role == Role::StartingTest { Some(Box::pin(rehearsal::start(context, &job)).await?) } else { None };
+    let test_start = if standby.stage == StandbyStage::StartTest {
+        Some(Box::pin(rehearsal::start(context, &job)).await?)
+    } else {
+        None
+    };
     let finish = |latest: &mut Job| {
         let is_current = latest.has_same_units(&job);
         let current = latest.standby_mut().filter(|current| is_current && current.attempt == standby.attempt);
         let Some(current) = current else { return };
         // That rejects the delayed steps of this attempt.
         current.attempt += 1;
-        let point = current.head.point().filter(|point| Some(point.cursor.time()) == current.served_time());
+        let point = current.head.point().filter(|point| Some(point.cursor.time()) == current.served.time());
         current.head = point.map_or(Head::Unknown, Head::At);
-        (current.is_settled, current.test_start) = (test_start.is_none(), test_start);
+        current.is_settled = test_start.is_none();
         if test_start.is_some() {
             current.caught_up = None;
             latest.warnings.retain(|warning| !warning.starts_with(rewind::PREFIX));
         }
         latest.warn_all(&warnings);
-        latest.advance();
+        latest.advance_with(test_start.map_or(Handover::Nothing, Handover::TestStart));
     };
     context.update(id, finish).await.map(drop)
 }
@@ -100,15 +103,13 @@ pub async fn revert(Restorer { context, scratch }: &Restorer, id: u64) -> Result
 /// The part of a job's value that only a standby has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standby {
-    /// The role of the cluster. Only [`Job::apply`] changes it.
-    #[serde(skip)]
-    pub role: Role,
+    /// Only the transitions of [`Job`] change it.
+    pub stage: StandbyStage,
+    pub origin: Origin,
     /// The policy whose backups it follows.
     pub policy: String,
     /// The policies that a promotion brings back.
-    #[serde(default)]
     pub policies: Vec<String>,
-    #[serde(skip)]
     pub head: Head,
     /// Counts the attempts at steps. Each has a lock of its own.
     pub attempt: u64,
@@ -116,28 +117,32 @@ pub struct Standby {
     pub salt: u64,
     /// Whether the head equals what clients read.
     pub is_settled: bool,
-    pub served: Option<Served>,
+    pub served: Served,
     pub base: Option<Base>,
     pub damage: Option<Damage>,
     /// The files in which the head differs from its recovery point, because that lacks their data.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
-    pub lagging: lagging::LaggingFiles,
+    pub lagging: LaggingFiles,
     /// Why the newest recovery point is not applied, or not to all files, although it is intact.
     pub obstacle: Option<String>,
     /// When the repository last had nothing that is not applied by now, in this cluster's time.
     pub caught_up: Option<Timestamp>,
-    /// Of a former primary: the name of the snapshot with the files that it had.
-    pub unsent: Option<String>,
-    /// The revision at which the cluster became writable for a test, until its changes have been discarded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub test_start: Option<types::Revision>,
     /// The name of the snapshot with the files of a test that a promotion has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub test_snapshot: Option<String>,
 }
 
+/// What the cluster was before it began to follow.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Origin {
+    #[default]
+    NewCluster,
+    /// It was the primary, and keeps the files that it had in the snapshot with the name `unsent`.
+    FormerPrimary { unsent: String },
+}
+
 /// What the head of the namespace holds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Head {
     /// Anything, so the next step compares it with a backup.
     #[default]
@@ -169,12 +174,27 @@ pub struct Point {
     pub cursor: JournalCursor,
 }
 
-/// The snapshot that clients read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Served {
-    pub snapshot: SnapshotId,
-    /// The time of its recovery point; `None` for the files of a former primary.
-    pub time: Option<Timestamp>,
+/// What clients read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Served {
+    /// No snapshot is served yet.
+    #[default]
+    Nothing,
+    /// The snapshot with the files that a former primary had.
+    OwnFiles(SnapshotId),
+    /// A snapshot that equals the recovery point of this time.
+    RecoveryPoint { snapshot: SnapshotId, time: Timestamp },
+}
+
+impl Served {
+    pub const fn snapshot(self) -> Option<SnapshotId> {
+        if let Self::OwnFiles(snapshot) | Self::RecoveryPoint { snapshot, .. } = self { Some(snapshot) } else { None }
+    }
+
+    /// Returns the time of the recovery point, if clients read one.
+    pub const fn time(self) -> Option<Timestamp> {
+        if let Self::RecoveryPoint { time, .. } = self { Some(time) } else { None }
+    }
 }
 
 /// A snapshot that equals a backup, so that the first backup after a promotion may build on it.
@@ -221,9 +241,18 @@ enum Step {
 }
 
 impl Standby {
-    /// Returns the time of the recovery point that clients read.
-    pub fn served_time(&self) -> Option<Timestamp> {
-        self.served?.time
+    /// Returns the role of the cluster.
+    pub fn role(&self) -> Role {
+        self.stage.role()
+    }
+
+    pub const fn was_primary(&self) -> bool {
+        matches!(self.origin, Origin::FormerPrimary { .. })
+    }
+
+    /// Returns the name of the snapshot with the files that a former primary had.
+    pub fn unsent(&self) -> Option<&str> {
+        if let Origin::FormerPrimary { unsent } = &self.origin { Some(unsent) } else { None }
     }
 
     /// Returns why the standby cannot reach the newest recovery point.

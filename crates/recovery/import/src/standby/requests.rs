@@ -15,10 +15,10 @@ use types::{
 use wire::JobName;
 use wire::v1::{PromoteRequest, PromoteResponse};
 
-use super::{Served, Standby, Step, role};
+use super::{Origin, Served, Standby, Step, role};
 use crate::configure::{UserCredentials, WithdrawnTokens, kept};
 use crate::grant::Grant;
-use crate::job::{Job, Stage, running};
+use crate::job::{Job, PromotionStep, StandbyStage, Work, running};
 use crate::prepare::{self, choose_sources};
 use crate::{ImportContext, ImportError, Result};
 
@@ -60,13 +60,15 @@ pub async fn admit(
     let standby = runtime::blocking(move || {
         let Some(site) = view.sites()?.into_iter().find(|site| site.repository == id) else {
             prepare::check_empty(&view, "only a new cluster or the former primary can follow")?;
-            return Ok::<_, ImportError>(Standby { role: role(&view)?.after(&Event::Follow)?, ..standby });
+            role(&view)?.after(&Event::Follow)?;
+            return Ok::<_, ImportError>(standby);
         };
         check_former_primary(&view, &site, owner, promotion, covers_all)?;
-        Ok(Standby { role: role(&view)?.after(&Event::Return)?, unsent: Some(unsent), ..standby })
+        role(&view)?.after(&Event::Return)?;
+        Ok(Standby { stage: StandbyStage::StepDown, origin: Origin::FormerPrimary { unsent }, ..standby })
     })
     .await?;
-    if standby.unsent.is_some() {
+    if standby.was_primary() {
         let consequence = "a former primary stops accepting its certificates and console passwords when it follows";
         if matches!(principal, Principal::Admin(_)) {
             let message = format!("{consequence}, including yours: run the command on a node with --socket");
@@ -126,7 +128,9 @@ fn check_former_primary(
 /// The first stage on a former primary. It keeps the files in a snapshot, and deletes the users' credentials, the site and
 /// its policies. A promotion brings those back from the repository.
 pub async fn step_down(context: &ImportContext, job: &mut Job) -> Result<()> {
-    let Some(Standby { unsent: Some(unsent), served, .. }) = job.standby_mut() else { return Ok(()) };
+    let Some(Standby { origin: Origin::FormerPrimary { unsent }, served, .. }) = job.standby_mut() else {
+        return Ok(());
+    };
     let state = &context.state;
     // The new primary accepts them too, and whoever steals one there must not be able to delete this cluster's history.
     Box::pin(UserCredentials::All.withdraw(context)).await?;
@@ -135,7 +139,7 @@ pub async fn step_down(context: &ImportContext, job: &mut Job) -> Result<()> {
     kept::delete(context, kept::PRIMARY).await?;
     // The new primary decides when the blocks end that it has taken over.
     state.update(types::Blocklist::NAME, By::NODE, |list: &mut types::Blocklist| list.own.clear()).await?;
-    *served = Some(Served { snapshot: context.ensure_snapshot(unsent.clone()).await?, time: None });
+    *served = Served::OwnFiles(context.ensure_snapshot(unsent.clone()).await?);
     if kept::load(context, kept::BEFORE_RETURN).await?.is_none() {
         let own = state.read(|view| backup::Configuration::current(&view)).await?;
         kept::save(context, kept::BEFORE_RETURN, &own).await?;
@@ -197,7 +201,7 @@ impl ImportContext {
         request: PromoteRequest,
     ) -> Result<PromoteResponse> {
         let standby = job.standby().cloned().unwrap_or_default();
-        let served = standby.served_time().unwrap_or_default();
+        let served = standby.served.time().unwrap_or_default();
         let grant = self.promotion_grant(&job, &request).await?;
         let opened = self.clock.timeout(SITE_TIMEOUT, Box::pin(grant.open(&job, self))).await;
         let repository = opened.map_err(|_| site_is_silent())??;
@@ -205,7 +209,7 @@ impl ImportContext {
         // Not even a forced promotion can do without one.
         standby.newest_backup(&repository)?;
         // A repeated request may bring the credentials that the job lacks.
-        let earlier = standby.role.promotion();
+        let earlier = standby.role().promotion();
         let is_forced = request.force || earlier.is_some_and(|earlier| earlier.is_forced);
         let failure = job.problem.clone().filter(|_| earlier.is_none());
         let newest = match Box::pin(newest_point(&standby, failure, &repository)).await {
@@ -240,7 +244,7 @@ impl ImportContext {
             }
             self.update_by(by, job.id, detach).await?.1?;
         }
-        let time = job.standby().and_then(Standby::served_time).unwrap_or(self.view().await?.state_time());
+        let time = job.standby().and_then(|standby| standby.served.time()).unwrap_or(self.view().await?.state_time());
         Ok(response(job, time, time))
     }
 
@@ -278,7 +282,7 @@ impl ImportContext {
         // Another cluster may have adopted the repository since an earlier request.
         let is_owner = job.scope.adopts()
             && match repo::check_owner(repository.site(), repository.id(), job.site.generation).await {
-                Err(RepoError::Fenced { .. }) => job.stage == Stage::Configure,
+                Err(RepoError::Fenced { .. }) => job.work() == Work::Configure,
                 checked => checked.map(|()| true)?,
             };
         let event = event(request, grant.fingerprint());
@@ -298,8 +302,8 @@ impl ImportContext {
             current.apply(&event)?;
             if current.site.generation < job.site.generation {
                 (current.site, current.commit) = (job.site.clone(), None);
-                if matches!(current.stage, Stage::Promote | Stage::Adopt(_)) {
-                    current.enter(Stage::Follow);
+                if matches!(current.work(), Work::Promote | Work::Adopt) {
+                    current.continue_promotion_at(PromotionStep::CatchUp);
                 }
             }
             Ok::<_, ImportError>(())
@@ -407,7 +411,8 @@ pub(super) const fn event(request: &PromoteRequest, grant: [u8; 32]) -> Event {
 
 /// Fails if a request has `--new-authority`, but the cluster may accept the primary's certificates already.
 fn check_new_authority(job: Option<&Job>, request: &PromoteRequest) -> Result<()> {
-    if !request.new_authority || job.is_some_and(|job| job.stage != Stage::Configure || job.scope.has_new_authority()) {
+    let is_configuring = |job: &Job| matches!(job.work(), Work::Configure | Work::Detach);
+    if !request.new_authority || job.is_some_and(|job| !is_configuring(job) || job.scope.has_new_authority()) {
         return Ok(());
     }
     Err(ImportError::conflict(
