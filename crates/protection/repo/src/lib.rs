@@ -67,8 +67,9 @@ pub use maintenance::prune::{
 pub use presence::Presence;
 pub use read::{Block, BlockReader, Fallback, ReadOptions, ReadOutcome};
 pub use repository::{
-    Backup, FileRows, Listed, LockCursor, LockExtension, LostBackup, NewPassphrase, NewRepository, NewSite, Opened,
-    Preflight, RebuildOptions, Rebuilt, Repository, RowStream, StoredKey, Unlock, adopt, check_owner, newest_commit,
+    Backup, FileRows, Listed, LockCheck, LockCursor, LockExtension, LockState, LostBackup, NewPassphrase,
+    NewRepository, NewSite, Opened, Preflight, RebuildOptions, Rebuilt, Repository, RowStream, StoredKey, Unlock,
+    adopt, check_owner, newest_commit,
 };
 pub use tables::rows::{
     BlockRow, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location,

@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use types::{ErrorKind, Timestamp};
 
 use crate::{Operation, Result, Site, SiteError};
 
 /// Who can lift a lock. The stronger mode is the greater.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display)]
 pub enum LockMode {
     /// Holders of `s3:BypassGovernanceRetention`.
+    #[display("governance")]
     Governance,
     /// Nobody.
+    #[display("compliance")]
     Compliance,
 }
 
@@ -45,14 +48,17 @@ impl Site {
     }
 
     /// Makes an object's retention last at least as long as `lock`. An existing one keeps its mode, which not every
-    /// store can change.
+    /// store can change. Returns the mode that the object has now.
     ///
     /// # Errors
     /// [`SiteError::NotFound`], or the request failed.
-    pub async fn extend_lock(&self, name: &str, lock: Lock) -> Result<()> {
+    pub async fn extend_lock(&self, name: &str, lock: Lock) -> Result<LockMode> {
         let current = self.lock_of(name).await?;
         let lock = current.map_or(lock, |current| Lock { until: current.until.max(lock.until), ..current });
-        if current == Some(lock) { Ok(()) } else { self.backend().set_lock(name, lock).await }
+        if current != Some(lock) {
+            self.backend().set_lock(name, lock).await?;
+        }
+        Ok(lock.mode)
     }
 
     /// Fails if an object is locked. The store would accept its deletion, but only hide it behind a delete marker.

@@ -32,7 +32,6 @@ use super::bandwidth::with_limit_of;
 use super::maintenance::session::{ClaimedSite, Lock};
 use super::maintenance::{Maintainer, MaintenanceError, Result, tiered};
 use super::revert::{ProbedStore, is_ahead};
-use super::upkeep::SiteUpkeep;
 use super::{SiteAdmin, SiteHead, SiteHistory, SiteSpace, Verification, site_credentials};
 use crate::{Activity, BackupContext};
 
@@ -396,10 +395,11 @@ impl Attempt<'_> {
         self.claim(new, None).await?;
         SiteHistory::note_departure(context, from, !is_same_place(from, to)).await?;
         // What has been read or locked at the old place says nothing about the new one.
-        let forget =
-            |record: &mut Verification| (record.data_read, record.pass, record.accepts_presence) = (None, None, false);
+        let forget = |record: &mut Verification| {
+            (record.data_read, record.pass, record.accepts_presence) = (None, None, false);
+            record.show_lock(None);
+        };
         Verification::update(context, to, forget).await?;
-        SiteUpkeep::update(&*context.state, to.id, |record| record.lock_cursor = None).await?;
         let current = mover.record(from.id).await?.settings;
         let settings = with_limit_of(&to.settings, if current == from.settings { &to.settings } else { &current });
         let moved = Box::new(types::Site { settings, ..to.clone() });

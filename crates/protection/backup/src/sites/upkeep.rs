@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use control::{By, State, StateError};
 use namespace::{StoreError, View};
-use repo::{LockCursor, Replacement, SweepReport, Writer};
+use repo::{LockState, Replacement, SweepReport, Writer};
 use serde::{Deserialize, Serialize};
 use types::{Condition, Record, RecordUpdate, SiteId, Stored, Timestamp, rounded_bytes};
 use wire::{AlertCode, v1};
@@ -27,8 +27,8 @@ pub(crate) struct SiteUpkeep {
     pub marked: Option<MarkSummary>,
     /// Since when a prune has been due, with a backup unfinished all the time.
     pub kept_out: Option<Timestamp>,
-    /// The extension of Object Lock that is in progress.
-    pub lock_cursor: Option<LockCursor>,
+    /// The last complete extension of Object Lock, and the one that is in progress.
+    pub locks: LockState,
     /// The generation for which the last check could not confirm that this cluster owns the site, and what it found.
     pub owner: Option<(types::Generation, super::promotion::Owner)>,
     /// What the last sweep was not allowed to delete, and why.

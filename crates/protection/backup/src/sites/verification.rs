@@ -143,6 +143,9 @@ pub struct Verification {
     /// Why the last attempt to extend it failed, if it did.
     #[serde(skip_serializing_if = "is_default")]
     pub lock_failure: Option<String>,
+    /// The weakest mode of the locks that `locked_until` describes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub lock_mode: Option<site::LockMode>,
 }
 
 impl Record for Verification {
@@ -180,6 +183,7 @@ impl Default for Verification {
             archived_objects: 0,
             locked_until: None,
             lock_failure: None,
+            lock_mode: None,
         }
     }
 }
@@ -291,6 +295,11 @@ impl Verification {
         checked.as_ref().filter(|_| is_intact && self.archived_objects == 0)?.backups.get(policy).copied()
     }
 
+    /// Sets the weakest lock that the status shows.
+    pub(crate) fn show_lock(&mut self, lock: Option<site::Lock>) {
+        (self.locked_until, self.lock_mode) = lock.map(|lock| (lock.until, lock.mode)).unzip();
+    }
+
     pub(crate) fn lock_alert(&self, site: &str) -> Option<v1::Alert> {
         let summary =
             format!("The locks on the objects at site {site} were not extended: {}.", self.lock_failure.as_ref()?);
@@ -356,6 +365,7 @@ impl Verification {
             accepts_presence: self.accepts_presence,
             archived_objects: self.archived_objects,
             locked_until: self.locked_until.map(Into::into),
+            lock_mode: self.lock_mode.map(|mode| mode.to_string()).unwrap_or_default(),
             pass_duration: self.pass_duration().map(wire::duration_message),
         }
     }

@@ -53,8 +53,10 @@ pub struct Bucket {
     requests: Arc<Mutex<Vec<Request>>>,
     /// The objects that puts have replaced; `None` while puts are conditional.
     overwritten: Arc<Mutex<Option<Vec<String>>>>,
-    /// The locks that have been set explicitly; `None` without versioning and Object Lock.
+    /// The locks of the objects; `None` without versioning and Object Lock.
     locks: Arc<Mutex<Option<BTreeMap<String, Lock>>>>,
+    /// The retention that new objects get.
+    default_lock: Arc<Mutex<Option<DefaultLock>>>,
 }
 
 impl Bucket {
@@ -70,6 +72,7 @@ impl Bucket {
             requests: Arc::default(),
             overwritten: Arc::default(),
             locks: Arc::default(),
+            default_lock: Arc::default(),
         };
         world().provide::<dyn Connector>(None, Arc::new(bucket.clone()));
         fs::write(cli.dir().join("credentials"), CREDENTIALS).unwrap();
@@ -106,6 +109,20 @@ impl Bucket {
         *self.locks.lock() = Some(BTreeMap::new());
     }
 
+    /// Turns on Object Lock, with a default retention in compliance mode that it applies to new objects.
+    pub fn set_default_lock(&self, days: u64) {
+        self.locks.lock().get_or_insert_default();
+        *self.default_lock.lock() =
+            Some(DefaultLock { mode: LockMode::Compliance, period: Duration::from_hours(days * 24) });
+    }
+
+    /// Returns when the first lock ends among the objects under a prefix. All of them must have one.
+    pub fn first_expiry(&self, prefix: &str) -> types::Timestamp {
+        let locks = self.locks.lock().clone().unwrap();
+        let names = self.objects().contents().into_keys().filter(|name| name.starts_with(prefix));
+        names.map(|name| locks[&name].until).min().unwrap()
+    }
+
     pub fn is_locked(&self, name: &str) -> bool {
         self.locks.lock().as_ref().is_some_and(|locks| locks.contains_key(name))
     }
@@ -116,12 +133,20 @@ impl Bucket {
 
     async fn put(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
         let put = self.objects.put_new(name, bytes.clone()).await?;
+        self.apply_default_lock(name);
         match self.overwritten.lock().as_mut() {
             Some(names) if put == Put::AlreadyExists => names.push(name.to_owned()),
             _ => return Ok(put),
         }
         self.objects.delete(name).await?;
         self.objects.put_new(name, bytes).await
+    }
+
+    /// The lock counts from the time of the calling node, which a test may have moved.
+    fn apply_default_lock(&self, name: &str) {
+        let Some(DefaultLock { mode, period }) = *self.default_lock.lock() else { return };
+        let now = types::Timestamp { seconds: runtime::Clock::real().wall().seconds, nanoseconds: 0 };
+        self.locks.lock().as_mut().unwrap().entry(name.to_owned()).or_insert(Lock { mode, until: now.plus(period) });
     }
 
     /// Deletes an object, whatever the rule.
@@ -206,7 +231,8 @@ impl Backend for Bucket {
     }
 
     fn default_lock(&self) -> Reply<'_, Option<DefaultLock>> {
-        let default = DefaultLock { mode: LockMode::Compliance, period: Duration::from_hours(30 * 24) };
+        let unapplied = DefaultLock { mode: LockMode::Compliance, period: Duration::from_hours(30 * 24) };
+        let default = self.default_lock.lock().unwrap_or(unapplied);
         Box::pin(async move { Ok(self.locks.lock().as_ref().map(|_| default)) })
     }
 

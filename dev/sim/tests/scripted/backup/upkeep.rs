@@ -348,6 +348,46 @@ fn locks_are_extended_in_the_background_from_a_cursor_and_cover_interrupted_jobs
     });
 }
 
+/// Backs up a new file, and waits until the status says that everything is locked for about `hours` more.
+#[track_caller]
+fn back_up_until_locked_for(fixture: &Fixture, name: &str, hours: i64) {
+    fixture.put(name, 600 * KIB);
+    fixture.cli.ok("backup run p");
+    let wanted = Timestamp::now() + SignedDuration::from_hours(fixture.hours_ahead + hours);
+    let shown = || {
+        let status = fixture.cli.run_json("status").last_row();
+        let until = status["sites"][0]["locked_until"].as_str().map(|time| time.parse::<Timestamp>().unwrap());
+        until.filter(|until| until.duration_since(wanted).abs() < SignedDuration::from_hours(1)).ok_or(status)
+    };
+    let until = patient::wait_for("the locks", Duration::from_mins(2), shown).unwrap();
+    assert!(fixture.bucket.first_expiry("objects/").seconds >= until.as_second(), "{name}");
+}
+
+#[test]
+fn locks_are_extended_and_shown_by_a_default_retention_that_has_been_lowered() {
+    simulate(|| {
+        let mut fixture = Fixture::new();
+        fixture.bucket.set_default_lock(90);
+        back_up_until_locked_for(&fixture, "first", 90 * 24);
+        fixture.bucket.set_default_lock(14);
+        back_up_until_locked_for(&fixture, "second", 14 * 24);
+        // The bootstrap object stays locked for longer than all that follows.
+        fixture.skip_hours(10 * 24);
+        back_up_until_locked_for(&fixture, "third", 14 * 24);
+
+        // While no extension succeeds, the one day counts from the last that did.
+        fixture.bucket.refuse(|request| (request.operation == Operation::SetLock).then_some(Refusal::Denied));
+        fixture.bucket.set_default_lock(1);
+        back_up_until_locked_for(&fixture, "fourth", 24);
+        fixture.skip_hours(6);
+        fixture.bucket.set_default_lock(90);
+        back_up_until_locked_for(&fixture, "fifth", 18);
+        fixture.bucket.accept_all();
+        back_up_until_locked_for(&fixture, "sixth", 90 * 24);
+        fixture.cli.run("status").assert_stdout("in compliance mode");
+    });
+}
+
 #[test]
 fn objects_are_listed_daily_under_any_schedule_and_read_only_when_that_is_due() {
     simulate(|| {

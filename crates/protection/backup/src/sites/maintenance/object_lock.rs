@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use control::{StateError, Supervisor, Task};
 use namespace::View;
-use repo::{LockExtension, RepoError};
+use repo::{LockCheck, LockExtension, RepoError};
 use runtime::Clock;
-use types::{SiteId, Timestamp};
+use types::SiteId;
 
 use super::session::ClaimedSite;
 use super::{Maintainer, MaintenanceError, Result};
@@ -57,34 +57,55 @@ impl Maintainer {
         let read = move |view: View| view.site(id);
         loop {
             let site = state.read_local(read).await?;
-            let result = Box::pin(self.extend_locks(id)).await.map_err(|error| error.to_string());
-            let note = |record: &mut Verification| match &result {
-                Ok(until) => (record.locked_until, record.lock_failure) = (*until, None),
-                Err(reason) => record.lock_failure = Some(reason.clone()),
-            };
-            Verification::update(&self.context, &site, note).await?;
-            // Each commit ends the wait, because the bucket's retention may have changed.
-            let due = clock.now() + if result.is_ok() { CHECK_INTERVAL } else { RETRY_INTERVAL };
-            while clock.now() < due && state.read_local(read).await?.state.head == site.state.head {
+            let failure = Box::pin(self.extend_locks(id)).await.err().map(|error| error.to_string());
+            Verification::update(&self.context, &site, |record| record.lock_failure.clone_from(&failure)).await?;
+            // Each commit and each move ends the wait, because the bucket's retention may have changed.
+            let is_same = |now: types::Site| now.state.head == site.state.head && now.generation == site.generation;
+            let due = clock.now() + if failure.is_none() { CHECK_INTERVAL } else { RETRY_INTERVAL };
+            while clock.now() < due && is_same(state.read_local(read).await?) {
                 clock.sleep(self.options.poll * 5).await;
             }
         }
     }
 
-    /// Extends the locks if that is due, and returns the earliest expiry.
-    async fn extend_locks(&self, id: SiteId) -> Result<Option<Timestamp>> {
+    /// Checks the locks, and extends them if that is due.
+    async fn extend_locks(&self, id: SiteId) -> Result<()> {
         let session = Box::pin(ClaimedSite::open(self, id)).await?;
         match session.check_owner().await {
-            Err(MaintenanceError::Repository(RepoError::Fenced { .. })) => return Ok(None),
+            Err(MaintenanceError::Repository(RepoError::Fenced { .. })) => return session.show_lock(None).await,
             result => result?,
         }
-        let cursor = session.state().read(move |view| SiteUpkeep::of(&view, id)).await?.lock_cursor;
-        let mut running = Box::pin(LockExtension::begin(session.repository(), cursor, self.context.now())).await?;
-        while let Some(mut extension) = running {
+        let Some(mut extension) = Box::pin(session.check_locks()).await? else { return Ok(()) };
+        loop {
             let cursor = extension.advance().await?;
-            SiteUpkeep::update(session.state(), id, |record| record.lock_cursor.clone_from(&cursor)).await?;
-            running = cursor.map(|_| extension);
+            let save = |record: &mut SiteUpkeep| record.locks.record(session.record.generation, &cursor);
+            SiteUpkeep::update(session.state(), id, save).await?;
+            if cursor.is_at_end() {
+                // The default retention may have been lowered meanwhile. A further extension waits for the next check.
+                return Box::pin(session.check_locks()).await.map(drop);
+            }
         }
-        Ok(Box::pin(session.repository().list()).await?.locked_until().await?)
+    }
+}
+
+impl ClaimedSite {
+    /// Records and shows the weakest lock, and returns the extension that is due. The status is right from here on,
+    /// however long that extension takes and even if it fails.
+    async fn check_locks(&self) -> Result<Option<LockExtension>> {
+        let types::Site { id, generation, .. } = self.record;
+        let time = self.maintainer.context.now();
+        let repository = Box::pin(self.repository().list()).await?;
+        let default = self.site.default_lock().await?;
+        let check = LockCheck { time, generation, default, sample: repository.sample_locks().await? };
+        SiteUpkeep::update(self.state(), id, |record| record.locks.observe(&check)).await?;
+        let locks = self.state().read(move |view| SiteUpkeep::of(&view, id)).await?.locks;
+        self.show_lock(locks.weakest().filter(|_| repository.head().is_some())).await?;
+        let Some((cursor, default)) = locks.due(&check).zip(default) else { return Ok(None) };
+        Ok(Some(Box::pin(LockExtension::open(&repository, cursor, default.mode)).await?))
+    }
+
+    async fn show_lock(&self, lock: Option<site::Lock>) -> Result<()> {
+        Verification::update(&self.maintainer.context, &self.record, |record| record.show_lock(lock)).await?;
+        Ok(())
     }
 }

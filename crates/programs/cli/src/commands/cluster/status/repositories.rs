@@ -17,7 +17,8 @@ pub fn print(sites: &[v1::SiteVerification], output: &mut Output) -> Result<()> 
     for site in sites {
         output.lines(site.notes())?;
         if let Some(time) = site.locked_until {
-            output.line(format!("Object Lock protects all backups at {} until {}.", site.site, utc(time)))?;
+            let mode = text::non_empty(&site.lock_mode).map(|mode| format!(", in {mode} mode")).unwrap_or_default();
+            output.line(format!("Object Lock protects all backups at {} until {}{mode}.", site.site, utc(time)))?;
         }
         output.lines(site.damaged_files.iter().map(|file| format!("! {}: {}", site.site, file_line(file))))?;
     }
@@ -62,6 +63,7 @@ pub fn value(site: &v1::SiteVerification) -> Value {
         "accepts_presence": site.accepts_presence,
         "archived_objects": site.archived_objects,
         "locked_until": time(site.locked_until),
+        "lock_mode": text::non_empty(&site.lock_mode),
         "next_run": time(site.next_run),
         "last_drill": site.drill.as_ref().map(|drill| json!({
             "time": time(drill.time), "passed": drill.failure.is_none(), "paths": drill.paths, "bytes": drill.bytes,

@@ -150,7 +150,7 @@ async fn list(options: &RepositoryOptions, invocation: &mut Invocation) -> Resul
     let repository = options.list().await?;
     warn_about_damage(&repository, &invocation.output);
     warn_about_suspects(&repository, &invocation.output);
-    let locked_until = repository.locked_until().await?;
+    let locked_until = repository.sample_locks().await?.map(|lock| lock.until);
     let row = |backup: &BackupInfo| {
         let purge_time = repository.manifest().deletion(backup.epoch).map(Deletion::purge_time);
         (backup_cells(backup, locked_until, purge_time), backup_value(backup, locked_until, purge_time))
