@@ -42,6 +42,9 @@ pub struct Differences {
     pub listed: Vec<String>,
     /// Whether the top path does not exist.
     pub is_missing: bool,
+    /// The files that an overwrite replaces only because they cannot be read. Their paths count as modified.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub(crate) unreadable: u64,
 }
 
 impl Differences {
@@ -66,7 +69,7 @@ impl Differences {
 
     /// Returns the wire form. `undo_snapshot` is empty if none was taken.
     pub fn describe(self, path: &[u8], dry_run: bool, undo_snapshot: String) -> v1::InPlaceChanges {
-        let Self { added, removed, modified, listed, is_missing: was_missing } = self;
+        let Self { added, removed, modified, listed, is_missing: was_missing, unreadable: _ } = self;
         let path = path.to_vec().into();
         v1::InPlaceChanges { path, dry_run, undo_snapshot, added, removed, modified, listed, was_missing }
     }

@@ -44,6 +44,7 @@ mod space;
 mod standby;
 #[cfg(test)]
 mod tests;
+mod unreadable;
 
 pub use cleanup::Cleanup;
 pub use configure::{FirstId, WithdrawnTokens};
@@ -54,3 +55,4 @@ pub use job::{alerts, describe, is_recovered, is_recovering};
 pub use runner::Restorer;
 pub use settings::{Provenance, RestoredTree, orphaned_exports};
 pub use standby::{awaiting_policies, role};
+pub use unreadable::Unreadable;

@@ -31,6 +31,9 @@ pub async fn compare(restorer: &Restorer, job: &mut Job, repository: &Repository
     }
     let Plan { changes, warnings, .. } = plan;
     job.warn_all(warnings);
+    if let Some(count @ 1..) = changes.as_ref().map(|findings| findings.differences.unreadable) {
+        job.warn(format!("files that count as modified because the cluster cannot read them: {count}"));
+    }
     let Scope::Path(restore) = &mut job.scope else { return Ok(Handover::Nothing) };
     restore.estimate = estimate;
     let Some(Findings { mut differences, growth, .. }) = changes else { return Ok(Handover::Nothing) };

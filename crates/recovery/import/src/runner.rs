@@ -334,13 +334,14 @@ impl Runner<'_> {
         Ok(renewed.map_err(RepoError::from)?)
     }
 
-    /// Makes a plan the job's. Plans differ only if the repository was repacked between them; the stage then starts
-    /// again and skips the files that exist. It also starts again after a pass that had to leave out archived files.
+    /// Makes a plan the job's. Plans differ only if the repository was repacked between them, or if other files
+    /// cannot be read; the stage then starts again and skips the files that exist. It also starts again after a pass
+    /// that had to leave out archived files.
     async fn publish(&self, seen: &Job, plan: &Plan) -> Result<Job> {
         let job = self.context.job(self.id).await?;
         let offset = match job.lin_offset {
             Some(offset) => offset,
-            None => self.context.reserve_lins(&job, plan.summary.counts.inodes()).await?,
+            None => self.context.reserve_lins(&job, plan.summary.counts.inodes() + plan.skipped_lins).await?,
         };
         let is_repeated = |job: &Job| seen.queue.is_done() && job.queue.is_done();
         let publish = |job: &mut Job| {

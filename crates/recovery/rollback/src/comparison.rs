@@ -4,7 +4,8 @@
 //!
 //! Live directories are kept, so that their quotas, exports and placement rules stay. They are matched by inode number
 //! (LIN) if they have been renamed within the path, and otherwise by name. Any other entry that differs is replaced,
-//! never changed in place, because it may have hard links outside the path.
+//! never changed in place, because it may have hard links outside the path. A file whose data in the snapshot
+//! cannot be read replaces nothing, because what has its name now may be the only version that can.
 //!
 //! Memory grows with the depth of the tree, the number of hard-linked files and the number of renamed directories.
 
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 
 use client::{FilePath, temporary_name};
 use control::optional;
+use import::Unreadable;
 use import::in_place::{Difference, Findings, lookup, quotas_in};
 use import::permissions::{Inode, Notes, Present};
 use namespace::{StoredContent, View};
@@ -59,6 +61,7 @@ pub struct Comparison {
     saved: View,
     live: View,
     present: Present,
+    unreadable: Unreadable,
     pub notes: Notes,
     /// The inodes at the compared path, in the snapshot and live. Set only with [`Matching::FollowRenames`], which
     /// follows renames below them.
@@ -118,6 +121,7 @@ impl Comparison {
         let mut this = Self {
             saved,
             live: present.live.clone(),
+            unreadable: Unreadable::recorded(&present.live)?,
             present,
             notes: Notes::default(),
             roots: None,
@@ -267,6 +271,7 @@ impl Comparison {
         }
         let difference = match (&saved, &live) {
             (Some(saved), Some(live)) if self.keep(saved, live, parent, &path)? => return Ok(false),
+            (Some(saved), Some(_)) if self.unreadable.affects(&self.saved, saved.lin)? => return Ok(false),
             (Some(_), Some(_)) => Difference::Modified,
             (Some(saved), None) => self.decide(saved.lin, None, &path).map(|_| Difference::Added)?,
             (None, Some(_)) => Difference::Removed,

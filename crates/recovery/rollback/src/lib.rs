@@ -10,6 +10,7 @@
 //! | `comparison`, `moves` | what a rollback must change; moving renamed directories back |
 //! | `undo` | planning and applying the undo of one user's changes, from the file audit |
 //! | `copy` | creating live copies of a snapshot's files and directories, for all of these |
+//! | `survey` | the size of a tree in a snapshot, and its files that cannot be read |
 //! | `settings` | giving restored directories their exports, quotas and placement rules back |
 
 mod comparison;
@@ -20,6 +21,7 @@ mod restore;
 mod rollback;
 mod safeguards;
 mod settings;
+mod survey;
 mod undo;
 
 pub use self::copy::{Restored, TreeCopy};

@@ -7,19 +7,16 @@ use client::{Client, ClientError, FilePath, Session};
 use cluster::{ClusterError, ReplicatedState};
 use control::job::{JobError, JobKind, Progress};
 use import::Provenance;
-use namespace::View;
-use runtime::{OnError, Tasks, blocking};
+use runtime::{OnError, Tasks};
 use serde::{Deserialize, Serialize};
-use types::{Action, ErrorKind, FileKind, Lin, Operation, OperationError, SnapshotId, path_components};
+use types::{Action, ErrorKind, Operation, OperationError, SnapshotId, path_components};
 use wire::v1::{self, RestoreJob, RestorePhase, restore_job};
 use wire::{Failure, JobName};
 
 use crate::copy::{Restored, TreeCopy};
 use crate::settings::reattach;
+use crate::survey::Survey;
 use crate::{Safeguards, SnapshotRestorer};
-
-/// How many directory entries are read from the state at a time.
-const PAGE: usize = 1024;
 
 /// The stored parameters of a job that restores a path of a snapshot. A repeated attempt keeps the files that earlier
 /// attempts have restored, and adds the rest.
@@ -147,7 +144,8 @@ impl SnapshotRestore {
         progress.begin("scanning");
         let root = session.client().find_in_snapshot(&source, snapshot).await.map_err(job_error)?;
         let view = state.read(move |head| head.at(snapshot)).await.map_err(Failure::from)?;
-        progress.begin_transfer("cloning", total_file_size(view.clone(), root).await.map_err(Failure::from)?);
+        let survey = Box::pin(Survey::of(state, snapshot, root, source)).await.map_err(Failure::from)?;
+        progress.begin_transfer("cloning", survey.bytes);
         while Box::pin(restore.step()).await.map_err(job_error)? {
             progress.set_bytes(restore.restored().counts.bytes);
         }
@@ -159,35 +157,11 @@ impl SnapshotRestore {
             let top = restore.created_parent.take().unwrap_or(destination);
             messages.extend(reattach(state, Provenance::Snapshot(view), top.as_bytes()).await.map_err(Failure::from)?);
         }
-        Ok((restore.restored().clone(), messages))
+        let mut restored = restore.restored().clone();
+        restored.failed += survey.failed;
+        restored.failures.extend(survey.failures);
+        Ok((restored, messages))
     }
-}
-
-/// Returns the total size in bytes of the files below `root`, for the job's progress. Reads one page of entries at a
-/// time, so that the job can be cancelled in between.
-async fn total_file_size(view: View, root: Lin) -> Result<u64, ClusterError> {
-    let mut bytes = 0_u64;
-    let mut directories = vec![(root, None)];
-    while let Some((directory, after)) = directories.pop() {
-        let view = view.clone();
-        let add_page = move || {
-            if view.attributes(directory)?.kind != FileKind::Directory {
-                return Ok((bytes, directories));
-            }
-            let entries = view.read_directory(directory, after.as_ref(), PAGE)?;
-            directories.extend(entries.get(PAGE - 1).map(|last| (directory, Some(last.name.clone()))));
-            for entry in entries {
-                match entry.kind {
-                    FileKind::Directory => directories.push((entry.lin, None)),
-                    FileKind::File => bytes = bytes.saturating_add(view.attributes(entry.lin)?.size),
-                    _ => {}
-                }
-            }
-            Ok::<_, ClusterError>((bytes, directories))
-        };
-        (bytes, directories) = blocking(add_page).await?;
-    }
-    Ok(bytes)
 }
 
 /// Converts a client error. An outage or an expired session only interrupts the job, which is then attempted again; any

@@ -21,11 +21,12 @@ use wire::v1::RollbackJob;
 
 use crate::SnapshotRestorer;
 use crate::comparison::{Comparison, Matching, Steps};
-use crate::copy::{Restored, TreeCopy};
+use crate::copy::TreeCopy;
 use crate::moves::{Mover, Moves};
 use crate::restore::{Attempt, SnapshotRestore, job_error};
 use crate::safeguards::{Safeguards, present};
 use crate::settings::reattach;
+use crate::survey::Survey;
 use crate::undo::{ChangedBy, Undo};
 
 /// The stored parameters of a job that rolls a path back to a snapshot, in place.
@@ -134,6 +135,8 @@ impl Rollback {
             let undo = Undo { job: self, changed_by, session, state, root: source };
             return Box::pin(undo.run(progress)).await;
         }
+        let survey = Box::pin(Survey::of(state, snapshot, source, path.clone()));
+        let Survey { failed, failures, .. } = survey.await.map_err(Failure::from)?;
         let live = state.read(Ok::<_, ClusterError>).await.map_err(Failure::from)?;
         let saved = live.at(snapshot).map_err(ClusterError::from).map_err(Failure::from)?;
         let versions = Versions { saved: saved.clone(), live, path, source, may_widen: self.restores_permissions };
@@ -147,7 +150,8 @@ impl Rollback {
         let undo_snapshot = if is_idle { String::new() } else { self.undo_snapshot.clone() };
         let snapshot = self.restore.snapshot_name.clone();
         let changes = Some(differences.describe(&self.restore.path, self.dry_run, undo_snapshot));
-        let mut report = RollbackJob { snapshot, changes, permission_notes, ..RollbackJob::default() };
+        let mut report =
+            RollbackJob { snapshot, changes, permission_notes, failed, failures, ..RollbackJob::default() };
         if self.dry_run {
             return Ok(report);
         }
@@ -156,7 +160,8 @@ impl Rollback {
             self.prepare(session, state).await?;
             let applied = Box::pin(self.apply(versions, &moves, attempt)).await;
             let copy = applied.map_err(|error| self.with_undo_snapshot(error))?;
-            Restored { failed: report.failed, failures: report.failures, .. } = copy.restored().clone();
+            report.failed += copy.restored().failed;
+            report.failures.extend_from_slice(&copy.restored().failures);
             report.reattached.extend(copy.safeguards.into_iter().flat_map(|safeguards| safeguards.attached));
         }
         // Reattach exports, quotas and placement rules even if no file differs: an earlier job may have been cancelled

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use backup::Piece;
+use cluster::ClusterError;
 use futures::{StreamExt as _, stream};
 use namespace::{Failure, View};
 use repo::{Backup, Block, ExtentRecord};
@@ -17,7 +18,7 @@ use super::fetch::{Payload, Wanted};
 use super::reuse::{READS_IN_FLIGHT, Reused, Uses, payloads};
 use crate::plan::Versions;
 use crate::standby::local::{is_same, piece_at};
-use crate::{ImportContext, Result};
+use crate::{ImportContext, Result, Unreadable};
 
 /// Returns the pieces in the cluster that equal extents of `parts`, by the position of the extent among all of those.
 pub async fn find(context: &ImportContext, backup: &Backup, parts: &[Part<'_>]) -> Result<BTreeMap<usize, Piece>> {
@@ -29,7 +30,7 @@ pub async fn find(context: &ImportContext, backup: &Backup, parts: &[Part<'_>]) 
         extents.extend(listed.iter().map(|&(offset, extent)| (item.versions, offset, extent)));
     }
     let backup = backup.clone();
-    let search = move |live: View| -> Result<_, Failure> {
+    let search = move |live: View| -> Result<_, ClusterError> {
         let search = Search::new(live, backup)?;
         let mut found = BTreeMap::new();
         for (position, (versions, offset, extent)) in extents.into_iter().enumerate() {
@@ -73,16 +74,17 @@ struct Search {
     /// The last snapshot up to the backup's time, and the first after it.
     snapshots: Vec<View>,
     backup: Backup,
+    unreadable: Unreadable,
 }
 
 impl Search {
-    fn new(live: View, backup: Backup) -> Result<Self, Failure> {
+    fn new(live: View, backup: Backup) -> Result<Self, ClusterError> {
         let all = live.snapshots()?.into_iter().filter(|snapshot| snapshot.state == SnapshotState::Live);
         let (later, earlier): (Vec<_>, Vec<_>) =
             all.partition(|snapshot| snapshot.created > backup.info().snapshot_time);
         let nearest = earlier.last().into_iter().chain(later.first());
         let snapshots = nearest.map(|snapshot| live.at(snapshot.id)).collect::<Result<_, _>>()?;
-        Ok(Self { live, snapshots, backup })
+        Ok(Self { unreadable: Unreadable::recorded(&live)?, live, snapshots, backup })
     }
 
     fn equal_piece(&self, versions: Versions, offset: u64, extent: &ExtentRecord) -> Result<Option<Piece>, Failure> {
@@ -92,6 +94,7 @@ impl Search {
                 && let Some(piece) = piece_at(view, lin, offset)?
                 && is_same(&piece, extent, self.backup.keys())
                 && self.is_in_cluster(&piece)?
+                && !self.unreadable.contains(&piece)?
             {
                 return Ok(Some(piece));
             }

@@ -117,6 +117,12 @@ impl Scope {
         matches!(self, Self::Path(restore) if restore.overwrites())
     }
 
+    /// Returns whether this is an overwrite that has yet to compare, or that has found files which cannot be read.
+    pub fn replaces_unreadable(&self) -> bool {
+        let differences = self.path().and_then(|restore| restore.differences.as_ref());
+        self.overwrites() && differences.is_none_or(|differences| differences.unreadable > 0)
+    }
+
     /// Returns whether a path is restored to where it was backed up from.
     pub fn is_to_own_path(&self) -> bool {
         let Self::Path(PathRestore { path, destination, .. }) = self else { return false };

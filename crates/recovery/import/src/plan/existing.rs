@@ -1,7 +1,7 @@
 //! Compares a backup with the files that it overwrites.
 //!
 //! Directories are matched by name and kept. Any other entry that differs is replaced, never changed in place, because it may
-//! have links outside the path. All functions block. Memory grows with the hard-linked files.
+//! have links outside the path. A file that cannot be read differs, whatever its digests say. All functions block. Memory grows with the hard-linked files.
 
 use backup::{Item, Pieces};
 use namespace::{StoredContent, View};
@@ -9,8 +9,8 @@ use repo::{InodeRecord, KeyedDigest, WriterKeys};
 use serde::{Deserialize, Serialize};
 use types::{Account, Attributes, FileKind, Lin, Name};
 
-use crate::Result;
 use crate::in_place::{Difference, Findings, lookup, quotas_in};
+use crate::{Result, Unreadable};
 
 /// A path in the cluster.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -51,6 +51,8 @@ impl ContentHash {
 pub struct Existing {
     pub view: View,
     pub keys: WriterKeys,
+    /// `None` if the job's comparison has found all files readable that equal the backup.
+    pub unreadable: Option<Unreadable>,
     pub findings: Findings,
 }
 
@@ -96,6 +98,7 @@ impl Existing {
             let found = self.view.attributes(lin)?;
             if self.has_same_metadata(&found, saved)?
                 && self.has_same_content(&found, saved, content)?
+                && self.check_readable(lin)?
                 && self.findings.keep(&found)
             {
                 return Ok(true);
@@ -103,6 +106,14 @@ impl Existing {
         }
         self.replace(places, saved)?;
         Ok(false)
+    }
+
+    /// Returns whether a file can be read, and counts it if not.
+    fn check_readable(&mut self, lin: Lin) -> Result<bool> {
+        let Some(unreadable) = &self.unreadable else { return Ok(true) };
+        let is_affected = unreadable.affects(&self.view, lin)?;
+        self.findings.differences.unreadable += u64::from(is_affected);
+        Ok(!is_affected)
     }
 
     /// Records that a new inode gets these names.

@@ -3,6 +3,9 @@
 //! A plan depends only on the backup and on a snapshot, so all nodes compute the same one and need to exchange only
 //! unit numbers. Directories come first, parents before children. Files follow in the order of their data,
 //! unless an instant recovery leaves that in the repository.
+//!
+//! The plan of an overwrite also depends on which files cannot be read, and that can change while the job runs. Each file
+//! therefore has the same LIN in all plans of such a job.
 
 mod coverage;
 mod existing;
@@ -29,7 +32,7 @@ use self::walk::Walk;
 use crate::in_place::Findings;
 use crate::job::{Job, PlanSummary, Scope};
 use crate::runner::no_source;
-use crate::{ImportError, Restorer, Result};
+use crate::{ImportError, Restorer, Result, Unreadable};
 
 /// A unit is closed at this many bytes of data and metadata. A larger file is written in parts of this size.
 pub const UNIT_BYTES: u64 = 16 << 20;
@@ -47,6 +50,8 @@ pub struct Plan {
     pub stored_bytes: u64,
     /// Whose access widens, or is not given back.
     pub warnings: Vec<String>,
+    /// The LINs that it leaves unused for files that it keeps.
+    pub skipped_lins: u64,
     file: File,
     units: Vec<Range<u64>>,
 }
@@ -64,6 +69,8 @@ impl Plan {
         let attempts = job.attempts().map(|attempts| attempts.snapshots.clone()).unwrap_or_default();
         let snapshot = attempts.first().copied().or(restored.last().and_then(|previous| previous.snapshot));
         let undo = job.scope.path().and_then(|restore| restore.undo()).map(|undo| undo.snapshot);
+        let unreadable =
+            if job.scope.replaces_unreadable() { Some(Box::pin(Unreadable::observed(context)).await?) } else { None };
         let view = context.view().await?;
         let shares_clones = job.standby().is_some();
         let dir = restorer.scratch.clone();
@@ -83,7 +90,8 @@ impl Plan {
             let attempts = attempts.into_iter().map(at).collect::<Result<_>>()?;
             let overwritten = undo.map(at).transpose()?.unwrap_or(view);
             let later = Box::pin(Later::open(&job, &overwritten, &listed, backup.info())).await?;
-            let compare = |view| Existing { view, keys: backup.keys().clone(), findings: Findings::default() };
+            let compare =
+                |view| Existing { view, keys: backup.keys().clone(), unreadable, findings: Findings::default() };
             let existing = Some(overwritten).filter(|_| job.scope.overwrites()).map(compare);
             files.create_dirs(&dir)?;
             let file = files.create(&dir.join(format!("{name}.units")))?;
@@ -129,7 +137,16 @@ impl UnitWriter {
     fn new(file: File, scope: Scope) -> Self {
         let summary = PlanSummary::default();
         let units = Vec::new();
-        let plan = Plan { summary, pruned: None, changes: None, warnings: Vec::new(), stored_bytes: 0, file, units };
+        let plan = Plan {
+            summary,
+            pruned: None,
+            changes: None,
+            warnings: Vec::new(),
+            skipped_lins: 0,
+            stored_bytes: 0,
+            file,
+            units,
+        };
         Self { plan, scope, hasher: blake3::Hasher::new(), items: Vec::new(), bytes: 0, rows: 0 }
     }
 

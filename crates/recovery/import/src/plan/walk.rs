@@ -333,6 +333,11 @@ impl Walk {
             if let Some(existing) = &mut self.existing
                 && existing.keep_file(&places, &item.inode, content.as_ref())?
             {
+                // Another plan of this job may find the file unreadable. The later files must have the same LINs in both,
+                // or one of them would be taken for a file that the other plan has restored.
+                let skipped = u64::from(existing.unreadable.is_some());
+                self.count += skipped;
+                self.units.plan.skipped_lins += skipped;
                 continue;
             }
             let overwritten = Vec::from_iter(places.iter().filter_map(|place| place.inode));

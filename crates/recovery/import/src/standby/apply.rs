@@ -31,7 +31,7 @@ use crate::copy::{XATTRS_PER_STEP, new_inode, placement};
 use crate::in_place::lookup;
 use crate::job::{Job, PathFailure};
 use crate::plan::{UNIT_BYTES, UNIT_ROWS};
-use crate::{ImportContext, ImportError, Result};
+use crate::{ImportContext, ImportError, Result, Unreadable};
 
 /// Returns the steps that carry out one change, given the head and the salt of temporary names. Performs blocking I/O.
 type Planner<T> = fn(&View, &T, u64) -> Result<Vec<ImportStep>>;
@@ -211,8 +211,9 @@ impl<'a> Applier<'a> {
         let keys = source.keys().clone();
         let (index, served) = (Arc::clone(index), self.served);
         let compare = move || {
-            let (writes, mut missing) = compare_extents(&view, &page, &keys)?;
-            let clones = take_clones(&mut missing, &mut index.lock(), &page, &view, served, &keys)?;
+            let unreadable = Unreadable::recorded(&view)?;
+            let (writes, mut missing) = compare_extents(&view, &page, &keys, &unreadable)?;
+            let clones = take_clones(&mut missing, &mut index.lock(), &page, &view, served, &keys, &unreadable)?;
             Ok::<_, ImportError>((writes, missing, clones))
         };
         let (mut writes, missing, clones) = runtime::blocking(compare).await?;
@@ -400,7 +401,12 @@ fn update(view: &View, local: &namespace::File, record: &InodeRecord) -> Result<
 }
 
 /// Returns the extents to drop from each file, and those to download. Performs blocking I/O.
-fn compare_extents(view: &View, page: &[ExtentChange], keys: &WriterKeys) -> Result<(Writes, Vec<Missing>)> {
+fn compare_extents(
+    view: &View,
+    page: &[ExtentChange],
+    keys: &WriterKeys,
+    unreadable: &Unreadable,
+) -> Result<(Writes, Vec<Missing>)> {
     let mut writes = Writes::new();
     let mut missing = Vec::new();
     for &Keyed { key: (lin, offset), value, .. } in page {
@@ -410,7 +416,7 @@ fn compare_extents(view: &View, page: &[ExtentChange], keys: &WriterKeys) -> Res
         match (piece_at(view, lin, offset)?, value) {
             (None, None) => {}
             (Some(_), None) => writes.entry(lin).or_default().dropped.push(offset),
-            (Some(piece), Some(extent)) if is_same(&piece, &extent, keys) => {}
+            (Some(piece), Some(extent)) if is_same(&piece, &extent, keys) && !unreadable.contains(&piece)? => {}
             (_, Some(extent)) => {
                 let parent = view.links_of(&file)?.first().map(|(parent, _)| *parent);
                 let is_inline = u64::from(extent.length) == file.size && extent.length as usize <= INLINE_LENGTH_MAX;
@@ -431,6 +437,7 @@ fn take_clones(
     head: &View,
     snapshot: Option<SnapshotId>,
     keys: &WriterKeys,
+    unreadable: &Unreadable,
 ) -> Result<Vec<ImportStep>> {
     let served = snapshot.map(|snapshot| head.at(snapshot)).transpose()?;
     let changing = BTreeSet::from_iter(page.iter().map(|change| change.key.0));
@@ -444,10 +451,10 @@ fn take_clones(
         if is_shareable(&extent) && !one.wanted.is_inline {
             index.scan(served.as_ref().unwrap_or(head), keys)?;
             for from in index.candidates(&extent.digest, to.offset) {
-                let is_served = served.as_ref().map_or(Ok(false), |served| has_block(served, from, &extent, keys))?;
-                let is_present = is_served
-                    || downloads.get(&from) == Some(&extent.digest)
-                    || (is_stable(from) && has_block(head, from, &extent, keys)?);
+                let is_in = |view: &View| has_block(view, from, &extent, keys, unreadable);
+                let is_served = served.as_ref().map_or(Ok(false), is_in)?;
+                let is_present =
+                    is_served || downloads.get(&from) == Some(&extent.digest) || (is_stable(from) && is_in(head)?);
                 if is_present && head.pool_for(from.lin)? == head.pool_for(to.lin)? {
                     steps.push(clone_step(snapshot.filter(|_| is_served), from, to, extent.length));
                     index.last_source = Some(from.lin);

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use backup::{Item, Piece, Pieces};
 use namespace::{Failure, View};
 use repo::{ExtentRecord, KeyedDigest, WriterKeys};
-use types::{BlockLocation, FileKind, Lin};
+use types::{FileKind, Lin};
 
 use super::local::{PAGE, is_same, piece_at};
+use crate::Unreadable;
 
 /// Blocks with fewer bytes are not worth an entry.
 const BLOCK_LENGTH_MIN: u32 = 32 << 10;
@@ -37,11 +38,17 @@ pub const fn is_shareable(extent: &ExtentRecord) -> bool {
     extent.length >= BLOCK_LENGTH_MIN && extent.length == extent.location.plain_length
 }
 
-/// Returns whether `view` has the block of `extent` at a position. Performs blocking I/O.
-pub fn has_block(view: &View, at: Position, extent: &ExtentRecord, keys: &WriterKeys) -> Result<bool, Failure> {
+/// Returns whether `view` has the block of `extent` at a position, and can read it. Performs blocking I/O.
+pub fn has_block(
+    view: &View,
+    at: Position,
+    extent: &ExtentRecord,
+    keys: &WriterKeys,
+    unreadable: &Unreadable,
+) -> Result<bool, Failure> {
     let piece = piece_at(view, at.lin, at.offset)?.filter(|piece| is_same(piece, extent, keys));
-    let Some(Piece::Block(found)) = piece else { return Ok(false) };
-    Ok(!matches!(view.block_location(found.block)?, Some(BlockLocation::Lost)))
+    let Some(piece @ Piece::Block(_)) = piece else { return Ok(false) };
+    Ok(!unreadable.contains(&piece)?)
 }
 
 impl BlockIndex {

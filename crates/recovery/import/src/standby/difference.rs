@@ -17,8 +17,8 @@ use types::{FileKind, Lin, Name, SnapshotId};
 use super::Base;
 use super::lagging::Lag;
 use super::local::{LocalEntries, PAGE, has_attributes, is_same, piece_at, xattrs};
-use crate::Result;
 use crate::in_place::lookup;
+use crate::{Result, Unreadable};
 
 /// Memory of each of the four sorters.
 const SORT_BYTES: usize = 16 << 20;
@@ -120,7 +120,8 @@ impl Difference {
     /// Compares some files of a backup with `view`, and gives them all their names. `lins` must be sorted. Performs blocking
     /// I/O between its reads of the repository.
     pub async fn of_files(backup: &Backup, view: &View, lins: &[Lin], spill: &Arc<SpillDir>) -> Result<Self> {
-        let mut comparison = Comparison { backup, view, earlier: None, builder: Builder::new(spill, Lag::default()) };
+        let mut comparison =
+            Comparison { backup, view, earlier: None, unreadable: None, builder: Builder::new(spill, Lag::default()) };
         Box::pin(comparison.only(lins)).await?;
         let mut entries = backup.entries().await?;
         while let Some(row) = entries.next().await? {
@@ -171,11 +172,14 @@ impl Difference {
         lag: Lag,
         spill: &Arc<SpillDir>,
     ) -> Result<Self> {
-        let changed = match earlier {
+        let unreadable = Unreadable::recorded(view)?;
+        let unreadable = unreadable.exists()?.then_some(&unreadable);
+        // No index leads from a lost block to its files, so all of them are compared.
+        let changed = match earlier.filter(|_| unreadable.is_none()) {
             Some(earlier) => Box::pin(earlier.changed(backup, view)).await?,
             None => None,
         };
-        let mut comparison = Comparison { backup, view, earlier, builder: Builder::new(spill, lag) };
+        let mut comparison = Comparison { backup, view, earlier, unreadable, builder: Builder::new(spill, lag) };
         if let Some(lins) = changed {
             Box::pin(comparison.only(&lins)).await?;
         } else {
@@ -276,6 +280,8 @@ struct Comparison<'a> {
     backup: &'a Backup,
     view: &'a View,
     earlier: Option<&'a Earlier>,
+    /// The blocks that must be downloaded again, if there are any.
+    unreadable: Option<&'a Unreadable>,
     builder: Builder,
 }
 
@@ -359,6 +365,9 @@ impl Comparison<'_> {
     /// A part of a block is imported as a block of its own, whose digest differs. It is still right if neither the row nor
     /// the piece has changed since an earlier backup.
     fn holds(&self, piece: &Piece, row: &ExtentRow) -> Result<bool, Failure> {
+        if self.unreadable.map_or(Ok(false), |unreadable| unreadable.contains(piece))? {
+            return Ok(false);
+        }
         if row.extent.is_some_and(|extent| is_same(piece, &extent, self.backup.keys())) {
             return Ok(true);
         }

@@ -40,7 +40,20 @@ pub fn unreadable(view: &View, nodes: &[v1::NodeStatus]) -> Result<Losses> {
 
 /// Like [`losses`], given the topology of the view.
 pub(crate) fn losses_in(view: &View, topology: &Topology) -> Result<Losses> {
-    let kept = topology.volumes.values().filter(|volume| volume.disposition != Disposition::Abandoned);
+    losses_on(view, topology.volumes.values().filter(|volume| volume.disposition != Disposition::Abandoned))
+}
+
+/// Like [`losses`], but also does without the volumes that are `offline`, and those that have failed or been away for the
+/// down timeout. Such a volume may return, but until then its blocks cannot be read. Performs blocking I/O.
+pub fn losses_without(view: &View, offline: &BTreeSet<VolumeId>) -> Result<Losses> {
+    let is_usable = |volume: &&placement::Volume| {
+        !offline.contains(&volume.id) && !matches!(volume.disposition, Disposition::Lost | Disposition::Abandoned)
+    };
+    let topology = read_topology(view)?;
+    losses_on(view, topology.volumes.values().filter(is_usable))
+}
+
+fn losses_on<'a>(view: &View, kept: impl Iterator<Item = &'a placement::Volume>) -> Result<Losses> {
     let records = view.records::<Uncopied>()?.into_iter();
     let uncopied = records.filter_map(|stored| Some((stored.name.parse().ok()?, stored.value.blocks))).collect();
     Ok(view.losses(&kept.map(|volume| (volume.id, volume.node)).collect(), &uncopied)?)

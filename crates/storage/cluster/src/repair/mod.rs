@@ -27,7 +27,7 @@ pub(crate) use damage::{discount_unneeded_damage, doubtful_volumes};
 pub use losses::LossReporter;
 pub(crate) use losses::MISSING_MAX;
 pub(crate) use lost::losses_in;
-pub use lost::{AcceptedLoss, LossAcceptor, find_blocks, losses, unreadable};
+pub use lost::{AcceptedLoss, LossAcceptor, find_blocks, losses, losses_without, unreadable};
 pub use reconcile::Reconciler;
 pub(crate) use repairer::Uncopied;
 pub use repairer::{Lanes, RepairContext, Repairer};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use types::{
-    BlockId, BlockLocation, Extent, Lin, NodeId, OperationError, PgId, PlacementGroup, Replica, Revision, Snapshot,
-    SnapshotState, VolumeId,
+    Backfill, BackfillScan, BlockId, BlockLocation, Extent, Lin, NodeId, OperationError, PgId, PlacementGroup, Replica,
+    Revision, Snapshot, SnapshotState, VolumeId,
 };
 
 use super::View;
@@ -13,8 +13,8 @@ use crate::blocks::mappings::decoded;
 use crate::blocks::replicas::queued_repairs;
 use crate::error::{Failure, Result};
 use crate::schema::keys::KeyRange;
-use crate::schema::tables::{Extents, Table as _};
-use crate::storage::{Rows as _, tree};
+use crate::schema::tables::{Extents, Locations, Table as _};
+use crate::storage::{Read as _, Rows as _, tree};
 
 /// The inodes that one page examines in every snapshot.
 const PAGE_FILES: usize = 128;
@@ -39,6 +39,8 @@ struct IncompleteGroup {
     partial: Vec<NodeId>,
     /// Those of `partial` that move between their own volumes, with the only blocks that they lack.
     moving: BTreeMap<NodeId, BTreeSet<BlockId>>,
+    /// Those of `partial` that are new, and so also lack the blocks that their scans have not queued yet.
+    scanning: BTreeMap<NodeId, Backfill>,
 }
 
 /// A number of lost blocks.
@@ -116,9 +118,14 @@ impl View {
             let mut complete = Vec::new();
             let mut partial = Vec::new();
             let mut moving = BTreeMap::new();
+            let mut scanning = BTreeMap::new();
             for member in group.replicas.iter().filter(|member| volumes.contains_key(&member.volume)) {
                 let lacking = uncopied.get(&member.volume).filter(|_| is_local_move(member));
-                if usage.missing.contains_key(&member.node) && (lacking.is_some() || !is_local_move(member)) {
+                let backfill = usage.backfills.get(&member.node).filter(|_| !is_local_move(member));
+                if let Some(backfill) = backfill.filter(|backfill| backfill.scan != BackfillScan::Complete) {
+                    scanning.insert(member.node, *backfill);
+                    partial.push(member.node);
+                } else if usage.missing.contains_key(&member.node) && (lacking.is_some() || !is_local_move(member)) {
                     moving.extend(lacking.map(|blocks| (member.node, blocks.clone())));
                     partial.push(member.node);
                 } else {
@@ -127,7 +134,7 @@ impl View {
             }
             if usage.live.blocks > 0 && group.spare_members(complete.iter().copied()).is_none() {
                 let blocks = usage.live.blocks;
-                groups.insert(group.id, IncompleteGroup { group, blocks, complete, partial, moving });
+                groups.insert(group.id, IncompleteGroup { group, blocks, complete, partial, moving, scanning });
             }
         }
         Ok(Losses { view: self.clone(), groups })
@@ -164,6 +171,16 @@ impl Losses {
             count.has_more |= lost.len() >= limit;
         }
         Ok(count)
+    }
+
+    /// Returns whether any block has been given up. Reads the locations of all blocks that have moved, unless it finds one.
+    pub fn has_given_up(&self) -> Result<bool> {
+        for row in self.view.rows.all::<Locations>() {
+            if row?.1 == BlockLocation::Lost {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Counts the files in the head whose lost blocks have not been given up. Examines the first `limit` extents.
@@ -212,10 +229,12 @@ impl Losses {
         let Some(group) = self.groups.get(&pg) else { return Ok(false) };
         let mut missing = self.view.nodes_missing(pg, id)?;
         missing.retain(|node| group.moving.get(node).is_none_or(|lacking| lacking.contains(&id)));
+        missing.extend(group.scanning.iter().filter(|(_, scan)| !scan.has_scanned(id)).map(|(node, _)| *node));
         Ok(!group.is_readable_without(&missing))
     }
 
-    fn is_lost_at(&self, location: &BlockLocation) -> Result<bool> {
+    /// Returns whether the block at a location is lost or has been given up. A tiered one is neither.
+    pub fn is_lost_at(&self, location: &BlockLocation) -> Result<bool> {
         match location {
             BlockLocation::Replicas { pg, id } => self.is_lost(*pg, *id),
             BlockLocation::Cloud(_) => Ok(false),

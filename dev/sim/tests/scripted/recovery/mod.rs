@@ -3,6 +3,7 @@
 mod adoption;
 mod configuration;
 mod into_cluster;
+mod lost_blocks;
 mod overwrites;
 mod reverts;
 mod standby;

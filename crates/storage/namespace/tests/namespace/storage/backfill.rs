@@ -1,9 +1,9 @@
 //! Changes to pools and placement groups, and backfill.
 
 use types::{
-    BlockId, Change, Constraint, Content, GroupChange, Lin, NodeId, NodeVolume, Operation, OperationError, PgId,
-    PoolId, PoolOperation, Rank, Registration, ReplicaChange, ReplicaOperation, ReplicaSet, ReplicaState, SessionId,
-    VolumeId,
+    BlockId, BlockLocation, Change, Constraint, Content, GroupChange, Lin, NodeId, NodeVolume, Operation,
+    OperationError, PgId, PoolId, PoolOperation, Rank, Registration, ReplicaChange, ReplicaOperation, ReplicaSet,
+    ReplicaState, SessionId, VolumeId,
 };
 use uuid::Uuid;
 
@@ -115,6 +115,22 @@ fn move_keeps_its_source_until_backfill_ends() {
     assert_eq!(strays(&fixture, old.volume), blocks(&fixture));
     let untrusted = fixture.view().stray_replicas(old.volume, &before, |replica| replica.node != new.node);
     assert_eq!(untrusted.unwrap(), []);
+}
+
+#[test]
+fn new_replica_lacks_the_blocks_that_its_scan_has_not_reached() {
+    let (mut fixture, _, new) = with_files();
+    change_group(&mut fixture, PG, ReplicaChange::Replace { from: OLD, to: new }).unwrap();
+    let lost = |fixture: &Fixture| {
+        let losses = fixture.view().losses(&[(new.volume, new.node)].into(), &[].into()).unwrap();
+        let is_lost = |id: &BlockId| losses.is_lost_at(&BlockLocation::Replicas { pg: PG, id: *id }).unwrap();
+        blocks(fixture).into_iter().filter(is_lost).count()
+    };
+    assert_eq!(lost(&fixture), 4);
+    backfill(&mut fixture);
+    assert_eq!(lost(&fixture), 4);
+    repair_all(&mut fixture, new);
+    assert_eq!(lost(&fixture), 1);
 }
 
 #[test]

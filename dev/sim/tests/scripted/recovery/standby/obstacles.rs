@@ -10,6 +10,7 @@ use super::{
     DEADLINE, FOLLOW, assert_continues_backups, listing, start_primary, wait_until_equal, wait_until_protected,
 };
 use crate::backup::bucket::{Bucket, Refusal, Request};
+use crate::recovery::lost_blocks::{destroy_disk, replace_disk};
 use crate::support::{assert_same, write_random};
 
 /// Footers are shorter than that. Data is fetched after the names have changed.
@@ -273,6 +274,22 @@ fn later_backup_replaces_a_step_that_keeps_failing() {
         primary.ok("fs put DIR/large /data/large");
         wait_for_problem(&standby, "node 1");
         primary.all_ok(&["fs rm /data/large", "fs mkdir /data/later", "backup run p"]);
+        wait_until_equal(&standby, &primary);
+    });
+}
+
+#[test]
+fn standby_downloads_the_blocks_of_a_dead_disk_again_with_the_next_backup() {
+    simulate(|| {
+        let (_primary_site, primary, _bucket) = start_primary();
+        let standby_site = Cluster::formed(1).unwrap();
+        let standby = standby_site.cli(1).in_dir(primary.dir());
+        standby.ok(FOLLOW);
+        wait_until_equal(&standby, &primary);
+        destroy_disk(&standby_site);
+        replace_disk(&standby_site);
+        // The new file has the digest of a lost block, which must not be cloned.
+        primary.all_ok(&["backup run p", "fs put DIR/block /data/second"]);
         wait_until_equal(&standby, &primary);
     });
 }
