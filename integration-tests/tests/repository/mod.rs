@@ -1,7 +1,6 @@
 //! Repositories made by the CLI survive damage and clutter, and restore faithfully on an ordinary machine.
 
 mod browse;
-mod offline_raft;
 mod retention;
 mod transfer;
 mod upgrades;

@@ -2,19 +2,17 @@
 //!
 //! `scripts/make-fixture` writes two files for a release into `fixtures/`. The archive has a repository, a node that was
 //! killed, and the trees that were stored in them. The JSON file has commands, and what they must print or restore. Version 0.1.0
-//! promised only its repository. Later fixtures also have three nodes. Those of 0.2.0 are at format level 1, and must be refused.
-//! `0.2.0-raised.txz` has the three nodes of 0.2.0 after release 0.3.0 has raised their level and converted a password.
+//! promised only its repository. Later fixtures also have three nodes. Only the nodes of 0.4.0 can be converted, and the older ones
+//! must be refused.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use testkit::cluster::{Cli, Cluster, Programs, eventually};
 use testkit::compare::{CompareOptions, compare};
-use types::{Condition, RecordWrite};
-
-use super::offline_raft;
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(name)
@@ -48,13 +46,6 @@ fn prepare_three(archive: &Path) -> Cluster {
         node.configure(&peers).unwrap();
     }
     cluster
-}
-
-fn start_three(cluster: &mut Cluster) {
-    for number in 1..=3 {
-        cluster.node(number).start().unwrap();
-    }
-    cluster.wait_until_ready().unwrap();
 }
 
 /// Extracts some directories of an archive and starts a node next to them.
@@ -130,81 +121,86 @@ fn recovered_accounts_and_exports_of_earlier_releases_admit_whom_they_did() {
     }
 }
 
-#[test]
-fn nodes_of_earlier_releases_are_opened() {
-    let mut released = fixtures();
-    released.retain(|(archive, _)| !archive.ends_with("0.1.0.txz") && !archive.ends_with("0.2.0.txz"));
-    assert!(!released.is_empty());
-    for (archive, steps) in released {
-        let single = start(&archive, &["bucket", "kit", "passphrase", "trees", "data", "volume"]);
-        single.wait_until_ready().unwrap();
-        run_steps(&single.cli(1), &single.path("n1"), &steps["node"]);
-        drop(single);
+/// The directories of a fixture's lone node.
+const LONE_NODE: [&str; 6] = ["bucket", "kit", "passphrase", "trees", "data", "volume"];
 
-        let mut three = prepare_three(&archive);
-        start_three(&mut three);
-        run_steps(&three.cli(1), three.dir(), &steps["cluster"]);
-    }
+/// Returns the steps of release 0.4.0 under `key`, without the one that expects its format level.
+fn steps_after_conversion(key: &str) -> Value {
+    let all: Value = serde_json::from_slice(&fs::read(fixture("0.4.0.json")).unwrap()).unwrap();
+    all[key].as_array().unwrap().iter().filter(|step| step["command"] != "cluster upgrade").cloned().collect()
 }
 
-/// Starts the first node, which must exit with this advice.
-fn assert_refused(cluster: &mut Cluster, advice: &str) {
-    let node = cluster.node(1);
-    node.launch().unwrap();
-    let mut status = None;
-    eventually("the node to exit", || {
-        status = node.exit_status().unwrap();
-        status.is_some()
-    });
-    let log = node.log();
-    assert!(!status.unwrap().success() && log.contains(advice), "{log}");
-}
-
-/// Returns the steps of release 0.2.0 under `key`, without those that expect format level 1 or a removed command.
-fn steps_after_raise(key: &str) -> Value {
-    let all: Value = serde_json::from_slice(&fs::read(fixture("0.2.0.json")).unwrap()).unwrap();
-    let applies = |step: &&Value| step["command"] != "cluster upgrade" && step["command"] != "smb user list";
-    all[key].as_array().unwrap().iter().filter(applies).cloned().collect()
+/// Returns the files that decide which release opens a node, and what that finds in its Raft directory.
+fn decisive_files(node: &Path) -> Vec<Vec<u8>> {
+    let log = fs::read_dir(node.join("data/raft/log")).unwrap().map(|segment| segment.unwrap().path());
+    let others = ["data/identity.toml", "data/raft/vote", "data/raft/state/CURRENT", "volume/volume"];
+    others.map(|name| node.join(name)).into_iter().chain(log).map(|path| fs::read(path).unwrap()).collect()
 }
 
 #[test]
-fn node_of_release_0_2_0_is_refused_until_its_upgrade_is_finished() {
-    let mut cluster = Cluster::prepare(1, &Programs::find().unwrap()).unwrap();
-    let dir = cluster.path("n1");
-    extract(&fixture("0.2.0.txz"), &dir, &["bucket", "kit", "passphrase", "trees", "data", "volume"]);
-    cluster.node(1).work_in_own_dir();
-
-    let vote = || fs::read(dir.join("data/raft/vote")).unwrap();
-    let before = vote();
-    assert_refused(&mut cluster, "run release 0.3.0 on every node");
-    assert_eq!(vote(), before, "Raft has started, and the only voter has elected itself");
-
-    // Release 0.3.0 cannot be stopped reliably between the raise and the conversion, so the test writes both.
-    let (kind, name, value) = ("format level".into(), "cluster".into(), Some(r#"{"level":2}"#.into()));
-    offline_raft::commit(&dir, RecordWrite { kind, name, condition: Condition::Present, value });
-    assert_refused(&mut cluster, "still has console passwords");
-
-    // Release 0.3.0 deletes the record when it converts the password.
-    let (kind, name) = ("console password".into(), "test-viewer".into());
-    offline_raft::commit(&dir, RecordWrite { kind, name, condition: Condition::Present, value: None });
-    cluster.node(1).start().unwrap();
+fn killed_node_of_release_0_4_0_is_converted() {
+    let cluster = start(&fixture("0.4.0.txz"), &LONE_NODE);
     cluster.wait_until_ready().unwrap();
-    run_steps(&cluster.cli(1), &dir, &steps_after_raise("node"));
+    let cli = cluster.cli(1);
+    let dir = cluster.path("n1");
+    assert_eq!(cli.json("cluster upgrade")["format_level"], types::encoding::FORMAT_LEVEL);
+    run_steps(&cli, &dir, &steps_after_conversion("node"));
+
+    // Release 0.4.0 opens only format 1 of the identity, and volumes up to version 2.
+    assert!(fs::read_to_string(dir.join("data/identity.toml")).unwrap().starts_with("format = 2"));
+    eventually("the volume's new version", || fs::read(dir.join("volume/volume")).unwrap()[4] == 3);
 }
 
 #[test]
-fn new_node_replays_a_log_that_began_at_level_1_to_the_same_digest() {
-    let mut cluster = prepare_three(&fixture("0.2.0-raised.txz"));
-    start_three(&mut cluster);
-    run_steps(&cluster.cli(1), cluster.dir(), &steps_after_raise("cluster"));
+fn killed_cluster_of_release_0_4_0_is_converted_once_all_its_nodes_have_started() {
+    let mut cluster = prepare_three(&fixture("0.4.0.txz"));
+    let before = decisive_files(&cluster.path("n1"));
+    for number in [1, 2] {
+        cluster.node(number).launch().unwrap();
+    }
+    let waits_for_third = |line: &str| line.contains("node n3 does not respond") && !line.contains("node n2");
+    eventually("the first node to wait for the third", || cluster.node(1).log().lines().any(waits_for_third));
+    cluster.node(1).kill().unwrap();
+    assert!(decisive_files(&cluster.path("n1")) == before, "a majority has converted without the third node");
 
+    for number in [1, 3] {
+        cluster.node(number).start().unwrap();
+    }
+    cluster.wait_until_ready().unwrap();
+    assert!(cluster.cli(1).rows("fs locks /locked").is_empty(), "a mount of the previous release has kept its session");
+
+    // The log cannot rebuild this state, and the new node cannot replay it. Both must get a Raft snapshot.
+    cluster.node(2).terminate(Duration::from_secs(60)).unwrap();
+    fs::remove_dir_all(cluster.path("n2/data/raft/state")).unwrap();
+    cluster.node(2).launch().unwrap();
     cluster.node(4).start().unwrap();
     cluster.join(4, 1).unwrap();
-    // The first node's state continues the one that releases 0.2.0 and 0.3.0 left.
-    let [first, .., new] = cluster.nodes() else { panic!("the cluster has four nodes") };
     eventually("equal digests", || {
-        let digest = first.metric("holdfast_raft_state_digest");
-        digest.is_some() && digest == new.metric("holdfast_raft_state_digest")
+        let digests: Vec<_> = cluster.nodes().iter().map(|node| node.metric("holdfast_raft_state_digest")).collect();
+        digests.iter().all(|digest| digest.is_some() && *digest == digests[0])
     });
-    assert_eq!(new.metric("holdfast_raft_snapshots_installed_total"), Some(0), "it has replayed the log");
+    for number in [2, 4] {
+        assert!(cluster.node(number).metric("holdfast_raft_snapshots_installed_total") > Some(0), "node {number}");
+    }
+    run_steps(&cluster.cli(2), cluster.dir(), &steps_after_conversion("cluster"));
+}
+
+#[test]
+fn older_nodes_are_refused_and_left_as_they_were() {
+    for (archive, level) in [("0.2.0.txz", 1), ("0.3.0.txz", 2)] {
+        let mut cluster = Cluster::prepare(1, &Programs::find().unwrap()).unwrap();
+        let node = cluster.node(1);
+        extract(&fixture(archive), node.dir(), &LONE_NODE);
+        let before = decisive_files(node.dir());
+        node.launch().unwrap();
+        let mut status = None;
+        eventually("the node to exit", || {
+            status = node.exit_status().unwrap();
+            status.is_some()
+        });
+        let log = node.log();
+        assert_eq!(status.unwrap().code(), Some(64), "a service manager must not start it again: {log}");
+        assert!(log.contains(&format!("at format level {level}")) && log.contains("release 0.4.0 first"), "{log}");
+        assert!(decisive_files(node.dir()) == before, "{archive} has changed");
+    }
 }

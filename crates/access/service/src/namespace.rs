@@ -8,7 +8,6 @@ use futures::stream::BoxStream;
 use namespace::{FileExtents, NamedLock, Need, SeekResult, View};
 use runtime::blocking;
 use tonic::{Request, Response, Status};
-use types::encoding::Feature;
 use types::{
     Change, ClusterRole, EndedTest, Errno, ErrorKind, FileKind, Lin, Lock, Name, NewExtent, Operation, Outcome,
     RenameMode, RequestKey, Revision, Seek, SessionId, SnapshotId, Subject,
@@ -86,13 +85,7 @@ impl Namespace for NamespaceService {
         let context = self.0.context()?;
         context.require_formed().await?;
         self.admit(&request).await?;
-        if request.get_ref().format_level < Feature::AccessLists.level()
-            && context.state.peek(|view| view.access_version())? > 0
-        {
-            wire::warning::add(
-                "this client does not know access lists, so its mounts may refuse listed users: upgrade Holdfast here",
-            );
-        }
+        cluster::format_level::admit_client(request.get_ref().format_level)?;
         let owner = principal(&request)?;
         let allowance = budget::allowance(request.extensions().get());
         let outcome = sessions::open(context, allowance, owner, request.into_inner().label).await?;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use clap::{Args, Parser, Subcommand};
+use cluster::format_level::conversion::ConversionError;
 use wire::v1::namespace_server::SERVICE_NAME;
 
 use crate::NodeError;
@@ -16,7 +17,7 @@ static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
     let commit = env!("HOLDFAST_COMMIT");
     let protocol = SERVICE_NAME.rsplit_once('.').map_or(SERVICE_NAME, |(package, _)| package);
     let formats: Vec<_> = formats().map(|(name, version)| format!("{name} {version}")).collect();
-    let level = crate::FORMAT_LEVEL;
+    let level = crate::format_level();
     format!("{version}\ncommit {commit}\nprotocol: {protocol}\nformat level: {level}\nformats: {}", formats.join(", "))
 });
 
@@ -34,7 +35,7 @@ const EXIT_CONFIG: u8 = 78;
 const EXIT_CODES: &str = "\
 Exit codes:
    0  clean shutdown after SIGTERM or SIGINT, valid configuration, or successful --repair
-  64  invalid command line, wrong user, copied or diverged node, or --bootstrap, --join, --force-new-cluster or --repair was refused
+  64  invalid command line, wrong user, copied, diverged or too old node, or --bootstrap, --join, --force-new-cluster or --repair was refused
   70  fatal error; see the end of the log
   75  the data directory, a port or the socket is in use by another process
   78  invalid configuration; the message names the key";
@@ -48,6 +49,8 @@ pub fn exit_code(error: &NodeError) -> u8 {
         // A copy that kept trying would take the place of the original at that one's next restart.
         NodeError::Evicted(cluster::net::Eviction::Duplicate { .. }) | NodeError::OlderCopy { .. } => EXIT_USAGE,
         NodeError::Evicted(cluster::net::Eviction::Diverged) => EXIT_USAGE,
+        NodeError::Conversion(ConversionError::Cluster(_)) => EXIT_FAILED,
+        NodeError::Conversion(_) => EXIT_USAGE,
         NodeError::Config(_) => EXIT_CONFIG,
         NodeError::Lock(runtime::LockError::Held { .. }) | NodeError::NoFreePorts => EXIT_IN_USE,
         NodeError::Net(error) if error.source.kind() == ErrorKind::AddrInUse => EXIT_IN_USE,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use auth::{IdentityError, KeystoreError, PinnedError, PkiError, TokenError, TokenStoreError};
 use blockstore::volumes::VolumeError;
 use cluster::ClusterError;
+use cluster::format_level::conversion::ConversionError;
 use cluster::net::Eviction;
 use consensus::ConsensusError;
 use runtime::net::NetError;
@@ -54,6 +55,8 @@ pub enum NodeError {
     },
     #[error(transparent)]
     Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Conversion(#[from] ConversionError),
     #[error("this node is already {identity}")]
     AlreadyMember { identity: String },
     #[error("--force-new-cluster was refused and nothing has changed; start without it: {reason}")]
@@ -139,6 +142,7 @@ impl From<NodeError> for Failure {
             | NodeError::CannotRepair { .. }
             | NodeError::RepairPending { .. }
             | NodeError::CannotJoin { .. }
+            | NodeError::Conversion(_)
             | NodeError::WrongUser { .. }
             | NodeError::Evicted(_)
             | NodeError::OlderCopy { .. }

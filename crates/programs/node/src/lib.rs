@@ -52,8 +52,13 @@ pub use self::embedded::{Exit, serve};
 use self::error::{NodeError, Result};
 pub use self::lifecycle::repair::RESTART_VARIABLE;
 
-/// The newest format level that this program supports.
-const FORMAT_LEVEL: u32 = types::encoding::FORMAT_LEVEL + if cfg!(feature = "next-format-level") { 1 } else { 0 };
+/// Returns the newest format level that this program supports.
+///
+/// Tests of an upgrade make it pose as the next release, through a feature or through a variable that a release build ignores.
+fn format_level() -> u32 {
+    let is_chosen = cfg!(debug_assertions) && std::env::var_os("HOLDFAST_TEST_NEXT_FORMAT_LEVEL").is_some();
+    types::encoding::FORMAT_LEVEL + u32::from(cfg!(feature = "next-format-level") || is_chosen)
+}
 
 /// Runs `holdfastd` with the given arguments and returns its exit code.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {

@@ -14,7 +14,9 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use types::{ClusterId, ErrorKind, NodeId, VolumeId};
 
-pub(crate) const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 2;
+/// The format of a data directory whose metadata has yet to be converted (docs/protocols/base.md#conversion).
+const UNCONVERTED_FORMAT: u32 = 1;
 /// File name within the data directory.
 pub const IDENTITY_FILE: &str = "identity.toml";
 
@@ -122,6 +124,17 @@ impl Identity {
         }
     }
 
+    /// Returns whether release 0.4.0 or an earlier one has written the node's metadata last.
+    pub const fn needs_conversion(&self) -> bool {
+        self.format == UNCONVERTED_FORMAT
+    }
+
+    /// Marks the conversion as complete. Earlier releases refuse a data directory with this identity.
+    #[must_use]
+    pub fn into_converted(self) -> Self {
+        Self { format: FORMAT, ..self }
+    }
+
     /// Marks the join as complete.
     #[must_use]
     pub fn into_member(self) -> Self {
@@ -155,8 +168,11 @@ impl IdentityFile {
         let malformed = |reason: String| IdentityError::Malformed { path: path.clone(), reason };
         let text = String::from_utf8(self.files.read_durable(&path)?).map_err(|error| malformed(error.to_string()))?;
         let identity: Identity = toml::from_str(&text).map_err(|error| malformed(error.to_string()))?;
-        if identity.format != FORMAT {
-            return Err(malformed(format!("unsupported format {}", identity.format)));
+        if identity.format != FORMAT && !identity.needs_conversion() {
+            let format = identity.format;
+            return Err(malformed(format!(
+                "unsupported format {format}; if a newer release wrote it, upgrade Holdfast"
+            )));
         }
         Ok(Some(identity))
     }
@@ -205,7 +221,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = IdentityFile::new(Files::real(), dir.path().to_owned());
         let text = toml::to_string(&identity()).unwrap();
-        for text in [text.replace("format = 1", "format = 9"), format!("surprise = 1\n{text}"), "format".to_owned()] {
+        for text in [text.replace("format = 2", "format = 9"), format!("surprise = 1\n{text}"), "format".to_owned()] {
             Files::real().write_atomic(&dir.path().join(IDENTITY_FILE), text.as_bytes(), 0o600).unwrap();
             assert!(matches!(file.read(), Err(IdentityError::Malformed { .. })), "{text}");
         }

@@ -55,7 +55,6 @@ mod writer;
 pub use cache::Cache;
 pub use compaction::{CompactionCursor, CompactionStep};
 pub use error::{BlockStoreError, Damage, FoundVolume};
-pub use format::identity::VolumeVersion;
 pub use index::ReconcileEvent;
 pub use metrics::BlockStoreMetrics;
 pub use options::{Context, Options};

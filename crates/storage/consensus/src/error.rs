@@ -195,6 +195,9 @@ pub enum ConsensusError {
         /// What is unreadable, in lines for an administrator.
         losses: Vec<String>,
     },
+    /// A [`crate::Conversion`] cannot use the files as the previous release has left them.
+    #[error("{reason}")]
+    NotConvertible { reason: String },
     /// The options are inconsistent.
     #[error("invalid consensus options: {reason}")]
     Options { reason: String },
@@ -227,6 +230,7 @@ impl ConsensusError {
             | Self::ChangeInProgress { .. }
             | Self::AlreadyInitialized { .. }
             | Self::RepairRefused { .. }
+            | Self::NotConvertible { .. }
             | Self::LogExists { .. } => ErrorKind::Conflict,
             Self::UnknownVersion { .. } => ErrorKind::Unsupported,
             Self::LogLost { .. }

@@ -6,7 +6,7 @@
 //! | module | role |
 //! | --- | --- |
 //! | `member` | the running member: startup, [`Handle`], routing to the leader, message server, log purging |
-//! | `repair` | replacing a damaged log or state while the member is stopped |
+//! | `repair` | replacing a damaged or unconverted log and state while the member is stopped |
 //! | `propose` | group commit, and forwarding from followers |
 //! | `read` | read index batching and leader leases |
 //! | `leader` | leadership transfer, stall detection, membership changes |
@@ -57,8 +57,9 @@ pub use member::start::{Context, Stopped, create, start};
 pub use net::{MessageKind, Transport, TransportError};
 pub use options::{Batching, Options, Retention, Timing};
 pub use raft::RequestResult;
+pub use raft::position::Position;
 pub use raft::status::{Member, Role, Status, Vote};
-pub use repair::{Damage, DamagedState, Healing, Salvage, StateSource, fetch_state, heal};
+pub use repair::{Conversion, Damage, DamagedState, Fetched, Healing, Salvage, StateSource, fetch_state, heal};
 #[doc(hidden)]
 pub use snapshot::{BareSnapshot, BareState};
 pub use state::StateError;

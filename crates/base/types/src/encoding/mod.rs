@@ -30,7 +30,7 @@ pub use self::feature::Feature;
 
 /// The newest format level that this release supports. Each level adds fields, variants or behaviour, which a cluster
 /// may use only when all of its nodes support that level.
-pub const FORMAT_LEVEL: u32 = 3;
+pub const FORMAT_LEVEL: u32 = 4;
 
 /// Why bytes cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -75,6 +75,8 @@ pub struct Daemon {
 #[derive(Default)]
 struct Stage {
     member: OnceLock<Arc<Member>>,
+    /// What a starting node is waiting for, if that may need an administrator.
+    waiting: parking_lot::Mutex<Option<String>>,
     /// Set once the data directory is known to hold no membership.
     is_unjoined: OnceLock<()>,
     /// The answer to every request once the node has been removed.
@@ -93,7 +95,11 @@ impl Stage {
         }
         self.member.get().ok_or_else(|| match self.is_unjoined.get() {
             // Opening the state store can take minutes, so this error is retryable.
-            None => Failure::new(ErrorKind::Unavailable, ErrorCode::Starting, "node is starting: try again shortly"),
+            None => {
+                let waiting = self.waiting.lock().clone();
+                let message = waiting.unwrap_or_else(|| "node is starting: try again shortly".to_owned());
+                Failure::new(ErrorKind::Unavailable, ErrorCode::Starting, message)
+            }
             Some(()) => Failure::new(
                 ErrorKind::Conflict,
                 ErrorCode::NoCluster,
@@ -211,6 +217,15 @@ impl Daemon {
     /// Returns the identity file.
     pub fn identity_file(&self) -> auth::IdentityFile {
         auth::IdentityFile::new(self.platform.files.clone(), self.dir.path.clone())
+    }
+
+    /// Answers every request with `reason` until the node has started, and logs it if it is new.
+    pub fn set_waiting(&self, reason: String) {
+        let mut waiting = self.stage.waiting.lock();
+        if waiting.as_ref() != Some(&reason) {
+            tracing::warn!("{reason}");
+            *waiting = Some(reason);
+        }
     }
 
     /// Records that the node is waiting for `cluster init` or `cluster join`.

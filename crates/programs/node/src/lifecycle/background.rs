@@ -84,7 +84,7 @@ fn spawn_tiering(runner: &TaskRunner, member: &Member) {
 /// Stops the process if the cluster turns out to be at a format level that it does not support.
 fn spawn_format_level(member: &Member) {
     let shutdown = member.background.shutdown();
-    let enforcing = Box::pin(cluster::format_level::enforce(member.state.clone(), crate::FORMAT_LEVEL));
+    let enforcing = Box::pin(cluster::format_level::enforce(member.state.clone(), crate::format_level()));
     let task = async move { shutdown.unless_cancelled(enforcing).await.map_or(Ok(()), Err) };
     member.background.spawn("format level", OnError::Exit, task);
 }

@@ -116,14 +116,8 @@ async fn register(daemon: &Arc<Daemon>, member: &Member, principal: &Principal, 
         return Err(NodeError::FirstNodeId { found, expected: FIRST_NODE });
     }
     member.state.propose(RecordUpdate::default().put(&FIRST_NODE.to_string(), labels, Condition::Any)).await?;
-    member.state.propose(cluster::format_level::initial(FIRST_NODE, initial_format_level())).await?;
+    member.state.propose(cluster::format_level::initial(FIRST_NODE, crate::format_level())).await?;
     let identity = member.identity.clone().into_member();
     daemon.blocking(move |daemon| daemon.identity_file().write(&identity)).await?;
     Ok(member.peers.registry.refresh(&member.state).await?)
-}
-
-/// Returns the level of a new cluster. Tests of a raise choose a lower one through a variable, which a release build ignores.
-fn initial_format_level() -> u32 {
-    let chosen = std::env::var("HOLDFAST_TEST_FORMAT_LEVEL").ok().filter(|_| cfg!(debug_assertions));
-    chosen.and_then(|level| level.parse().ok()).unwrap_or(crate::FORMAT_LEVEL)
 }

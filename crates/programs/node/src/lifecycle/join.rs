@@ -15,7 +15,7 @@ use std::time::Duration;
 use auth::{Acquaintances, AuthorityCertificate, Credentials, Identity, MembershipState, NodeKey, Roots, Token};
 use blockstore::volumes::{Claim, Claimed};
 use cluster::ClusterError;
-use cluster::format_level::{FLOOR, Unfinished};
+use cluster::format_level::{FLOOR, cluster_too_old};
 use consensus::Status;
 use types::{ClusterId, ErrorKind, Labels, NodeId, VolumeId};
 use wire::peer::{JoinRequest, JoinResponse};
@@ -171,7 +171,7 @@ fn request(daemon: &Daemon, token: &Token, key: &NodeKey, claimed: &Claimed, lab
         returning_volumes,
         unlabelled_volumes: claimed.unlabelled.iter().map(VolumeId::to_string).collect(),
         labels: Some(labels.into()),
-        format_level: crate::FORMAT_LEVEL,
+        format_level: crate::format_level(),
     })
 }
 
@@ -192,7 +192,7 @@ async fn check_cluster_level(connection: Connection, request: JoinRequest) -> Re
     let failure = Failure::from(status);
     match (failure.kind, &failure.code) {
         (_, ErrorCode::ReleaseTooOld) => Ok(()),
-        (ErrorKind::InvalidRequest, ErrorCode::Node) => Err(Failure::from(Unfinished::Level).into()),
+        (ErrorKind::InvalidRequest, ErrorCode::Node) => Err(cluster_too_old().into()),
         _ => Err(failure.into()),
     }
 }

@@ -15,7 +15,7 @@ use cluster::pki::Pki;
 use cluster::secrets::Keyring;
 use cluster::status::NodeReporter;
 use cluster::time::ClockTracker;
-use cluster::{ClusterError, ReplicatedState, format_level};
+use cluster::{ReplicatedState, format_level};
 use consensus::{Context, Options, Retention, Stopped};
 use exports::ExportContext;
 use parking_lot::Mutex;
@@ -25,7 +25,6 @@ use service::{FileContext, IoHistory, SessionCharges};
 use tiering::CloudTier;
 use tokio::sync::watch;
 use types::NodeId;
-use wire::Failure;
 
 use super::{background, certificate, file_access, force, member_keys, repair};
 use crate::backups::BackupHost;
@@ -34,9 +33,9 @@ use crate::daemon::{Daemon, DataDir, Member, Platform, client_identity};
 use crate::{NodeError, Result, rpc};
 
 /// The contents of the keystore that a member needs at startup.
-struct Keys {
+pub struct Keys {
     keystore: Keystore,
-    pki: Pki,
+    pub pki: Pki,
     /// See [`Acquaintances::members`].
     first_members: Vec<(NodeId, String)>,
     gear_seed: u64,
@@ -61,13 +60,8 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
     let config = &daemon.config;
     let node = identity.node;
     let volumes = Arc::new(volumes);
-    let keys = daemon.blocking(move |daemon| read_keys(daemon, node)).await?;
+    let (keys, peers) = connect(daemon, &identity).await?;
     let clock_tracker = Arc::new(daemon.blocking(open_clock_tracker).await);
-
-    let registry = Registry::new(keys.first_members.clone());
-    registry.set_recorded_keys(daemon.blocking(member_keys::read).await);
-    let channels = Arc::new(channels(&identity, &keys.pki, &registry));
-    let peers = Peers::new(node, channels, registry, clock.clone(), &daemon.platform.seed);
     let state = start_raft(daemon, node, &peers).await?;
     let revocations = RevocationSync::load(state.clone()).await?;
 
@@ -90,11 +84,22 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         tasks: background,
         nfs_address: config.nfs_address(),
         share_url: config.share_url(),
-        format_level: crate::FORMAT_LEVEL,
+        format_level: crate::format_level(),
     });
     let reader = BlockReader::new(state.clone(), peers.clone(), volumes);
     let host = BackupHost { state, peers, reader, secrets, keyring };
     Ok(Arc::new(assemble(daemon, Started { identity, keys, revocations, reporter, host })))
+}
+
+/// Reads the node's keys, and creates its connections to the other nodes.
+pub async fn connect(daemon: &Arc<Daemon>, identity: &Identity) -> Result<(Keys, Peers)> {
+    let node = identity.node;
+    let keys = daemon.blocking(move |daemon| read_keys(daemon, node)).await?;
+    let registry = Registry::new(keys.first_members.clone());
+    registry.set_recorded_keys(daemon.blocking(member_keys::read).await);
+    let channels = Arc::new(channels(identity, &keys.pki, &registry));
+    let peers = Peers::new(node, channels, registry, daemon.platform.clock.clone(), &daemon.platform.seed);
+    Ok((keys, peers))
 }
 
 /// Creates the handles of the file services, and the access to tiered blocks.
@@ -258,7 +263,7 @@ async fn start_raft(daemon: &Arc<Daemon>, node: NodeId, peers: &Peers) -> Result
     tracing::info!(mib = cache_bytes >> 20, "sized the metadata cache");
     let options = Options { cache_bytes, state_damage, ..raft_options(&daemon.config, &daemon.dir, node) };
     let mut raft = Stopped::open(options, context).await?;
-    check_format_level(&raft, node)?;
+    format_level::check_state(&raft.view()?, crate::format_level())?;
     peers.registry.load(&raft.view()?)?;
     use_configured_addresses(daemon, peers);
     Box::pin(force::apply(daemon, node, &mut raft, peers)).await?;
@@ -267,17 +272,6 @@ async fn start_raft(daemon: &Arc<Daemon>, node: NodeId, peers: &Peers) -> Result
     let rate =
         cluster::ActionRate::new(daemon.config.limits.actions_per_hour, daemon.limits.metrics.exceeded("actions"));
     Ok(ReplicatedState::new(node, raft.start().await?, clock).with_action_rate(rate))
-}
-
-/// Refuses a cluster that is too new or too old for this release, before Raft can change anything.
-fn check_format_level(raft: &Stopped, node: NodeId) -> Result<(), ClusterError> {
-    let view = raft.view()?;
-    format_level::admit(format_level::current(&view)?, crate::FORMAT_LEVEL)?;
-    // During a repair, the state may be any earlier one.
-    match format_level::unfinished_upgrade(&view, node)? {
-        Some(unfinished) if !raft.is_incomplete() => Err(Failure::from(unfinished).into()),
-        _ => Ok(()),
-    }
 }
 
 /// Refuses to start the only voter with a log that lacks what another node has applied. It would elect itself, and overwrite the
@@ -292,7 +286,7 @@ async fn check_only_voter(raft: &mut Stopped, peers: &Peers) -> Result<()> {
 }
 
 /// Treats `network.peers` like announcements, which the nodes' own replace.
-fn use_configured_addresses(daemon: &Daemon, peers: &Peers) {
+pub fn use_configured_addresses(daemon: &Daemon, peers: &Peers) {
     let nodes = peers.registry.nodes();
     for (name, address) in &daemon.config.network.peers {
         match nodes.iter().find(|node| node.name == *name) {

@@ -4,6 +4,7 @@ mod background;
 mod bootstrap;
 mod certificate;
 mod commands;
+mod conversion;
 mod file_access;
 mod first_start;
 mod force;

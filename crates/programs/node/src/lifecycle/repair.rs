@@ -166,6 +166,10 @@ pub fn salvage(files: &Files, config: &Config, accepts_loss: bool) -> Result<()>
     let identity = IdentityFile::new(files.clone(), path.clone()).read()?;
     let identity =
         identity.filter(|identity| identity.state == MembershipState::Member).ok_or_else(|| not_a_member(path))?;
+    if identity.needs_conversion() {
+        let reason = "the metadata has not been converted yet, so repair it with release 0.4.0".to_owned();
+        return Err(NodeError::CannotRepair { reason });
+    }
     let prepared =
         Salvage::prepare(&raft_options(config, &dir, identity.node), files).map_err(|error| explain(error, path))?;
     if !accepts_loss {

@@ -14,7 +14,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use wire::ErrorCode;
 
-use super::{commands, file_access, first_start, member, polling, removal, repair, shutdown, volumes};
+use super::{commands, conversion, file_access, first_start, member, polling, removal, repair, shutdown, volumes};
 use crate::cli::{Arguments, FirstStart};
 use crate::config::{Config, Instance};
 use crate::daemon::{COMMAND_QUEUE, Command, Daemon, DataDir, Platform};
@@ -226,6 +226,9 @@ async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool> {
         None => return Ok(false),
         Some(identity) if identity.state == MembershipState::Removed => removal::leave(daemon, identity).await?,
         Some(mut identity) => {
+            if identity.needs_conversion() {
+                identity = Box::pin(conversion::run(daemon, identity)).await?;
+            }
             daemon.repair.is_resumed.store(true, Ordering::Relaxed);
             let listener = runtime::net::listen(daemon.config.network.listen).await?;
             let volumes = volumes::open(daemon, &mut identity).await?;
@@ -256,7 +259,7 @@ fn watch_signal(kind: SignalKind) -> Result<Signal> {
 }
 
 /// Makes `systemctl start` return, as described in sd_notify(3). Does nothing outside a unit with `Type=notify`.
-fn notify_readiness() {
+pub fn notify_readiness() {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     if let Err(error) = UnixDatagram::unbound().and_then(|socket| socket.send_to(b"READY=1", &path)) {
         tracing::warn!(%error, socket = %path.display(), "failed to notify the service manager");

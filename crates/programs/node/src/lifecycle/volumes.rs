@@ -10,12 +10,11 @@ use std::sync::Arc;
 
 use auth::{AddedVolume, Identity};
 use blockstore::volumes::{Claim, Claimed, Opener, Volumes};
+use cluster::ClusterError;
 use cluster::device::Device;
 use cluster::membership::{NodeStates, TakeBack};
-use cluster::{ClusterError, format_level};
 use control::By;
 use runtime::blocking;
-use types::encoding::Feature;
 use types::{Action, DiskClass, ErrorKind, Operation, Principal, Registration, VolumeId, WritePriority};
 use wire::{ErrorCode, Failure, v1};
 
@@ -45,9 +44,6 @@ pub async fn open(daemon: &Arc<Daemon>, identity: &mut Identity) -> Result<Volum
 /// The directory is unsuitable, or there is no leader.
 pub async fn add(daemon: &Arc<Daemon>, new: NewVolume) -> Result<v1::AddVolumeResponse> {
     let member = daemon.member().map_err(ClusterError::from)?;
-    if new.class.is_some() {
-        member.state.read(|view| format_level::require(&view, Feature::DiskRecords, "setting a class")).await?;
-    }
     // The directory may be that of a volume that has just been retired.
     close_retired(daemon, member).await?;
     let occupant = member.volumes.dirs().into_iter().find(|(_, dir)| *dir == new.dir).map(|(id, _)| id);
@@ -97,9 +93,6 @@ async fn create(daemon: &Arc<Daemon>, member: &Arc<Member>, new: NewVolume) -> R
 
 /// Records the requested class of a volume, or the detected one if it has none.
 async fn record_class(member: &Member, id: VolumeId, new: &NewVolume) -> Result<(), ClusterError> {
-    if !member.state.read(|view| view.has_feature(Feature::DiskRecords)).await? {
-        return Ok(());
-    }
     let dir = new.dir.clone();
     let detected = blocking(move || Device::under(&dir)).await.class;
     let audited = |class: DiskClass| By::user(new.principal.clone(), Action::AddVolume, format!("{id}: class {class}"));

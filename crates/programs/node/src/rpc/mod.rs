@@ -12,6 +12,7 @@ mod middleware;
 mod peer;
 mod server;
 mod standard;
+mod unconverted;
 
 use auth::Caller;
 use cluster::ClusterError;
@@ -23,6 +24,7 @@ use wire::{ErrorCode, Failure, InvalidMessage, RequestId, invalid_setting};
 use self::admin::AdminService;
 pub use self::data::in_process;
 pub use self::server::{delegated, serve_local, serve_network};
+pub use self::unconverted::{Unconverted, serve_unconverted};
 
 /// A DNS name and a port.
 const ADDRESS_LENGTH_MAX: usize = 300;

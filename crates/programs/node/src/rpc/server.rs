@@ -112,7 +112,7 @@ pub async fn serve_network(daemon: Arc<Daemon>, member: Arc<Member>, listener: T
     Ok(())
 }
 
-/// What a candidate knows of the members. It holds no data, and serves only probes.
+/// What a node knows of the members while it has no usable state. It serves no data, and only answers probes.
 struct UnknownMembers;
 
 impl auth::Membership for UnknownMembers {
@@ -130,18 +130,29 @@ pub async fn serve_probes(
     tasks: runtime::Tasks,
 ) -> Result<()> {
     let clock = daemon.platform.clock.clone();
+    let acceptor = Acceptor::new(&credentials, &authority, None, daemon.limits.acceptor.clone(), clock.clone())?;
+    serve_nodes(cluster, acceptor, peer::probes_server::methods(PeerService { daemon }), listener, tasks, clock).await
+}
+
+/// Serves `methods` to everyone who has a node's certificate of the cluster, until `tasks` shuts down.
+pub(super) async fn serve_nodes(
+    cluster: types::ClusterId,
+    acceptor: Acceptor,
+    methods: Vec<wire::ServedMethod>,
+    listener: TcpListener,
+    tasks: runtime::Tasks,
+    clock: runtime::Clock,
+) -> Result<()> {
     let (authenticated, connections) = mpsc::channel(ACCEPT_QUEUE);
     // The receiver is dropped, which closes every connection without a certificate.
     let (unauthenticated, _) = mpsc::channel(1);
-    let acceptor =
-        Arc::new(Acceptor::new(&credentials, &authority, None, daemon.limits.acceptor.clone(), clock.clone())?);
-    let accepting = acceptor.run(listener, tasks.clone(), ConnectionQueues { authenticated, unauthenticated });
+    let accepting =
+        Arc::new(acceptor).run(listener, tasks.clone(), ConnectionQueues { authenticated, unauthenticated });
     tasks.spawn("tls acceptor", OnError::Log, accepting);
     let membership = Arc::new(UnknownMembers);
     let listener = Listener::Network { cluster, membership, revocations: auth::Revocations::default() };
-    let probes = peer::probes_server::methods(PeerService { daemon });
     let authorizer = AuthorizerLayer::new(RolePolicy::of_protocol(), listener, clock);
-    let router = builder().layer(authorizer).add_routes(wire::routes(probes, request_length_max));
+    let router = builder().layer(authorizer).add_routes(wire::routes(methods, request_length_max));
     let connections = ReceiverStream::new(connections).map(Ok::<_, Infallible>);
     let served = router.serve_with_incoming_shutdown(connections, tasks.shutdown().cancelled_owned()).await;
     served.map_err(|source| NodeError::Server { server: "probe", source })

@@ -13,35 +13,26 @@ use crate::error::FoundVolume;
 use crate::format::envelope::FileType;
 use crate::{BlockStoreError, Result};
 
-pub(crate) const VERSION: u8 = VolumeVersion::Current as u8;
-const VERSIONS: [VolumeVersion; 2] = [VolumeVersion::Compatible, VolumeVersion::Current];
+/// The version that a stamp gives the file. It changes nothing but which releases open the volume: 0.4.0 refuses it.
+pub(crate) const VERSION: u8 = 3;
+/// The version of a new volume. Every release opens it, so a join that is refused leaves a usable directory.
+const FIRST_VERSION: u8 = 1;
 const FILE_MODE: u32 = 0o600;
 const FILE_NAME: &str = "volume";
 
-/// The version of a volume's identity file. It changes nothing but which releases open the volume.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VolumeVersion {
-    /// Every release opens it.
-    Compatible = 1,
-    /// Releases up to 0.3.0, which would not notice that their metadata is older than the volume, refuse it.
-    Current = 2,
+const fn file_type(version: u8) -> FileType {
+    FileType { magic: *b"HFVO", version }
 }
 
-impl VolumeVersion {
-    const fn file_type(self) -> FileType {
-        FileType { magic: *b"HFVO", version: self as u8 }
-    }
-
-    fn encode(self, volume: VolumeId) -> Vec<u8> {
-        self.file_type().encode([0; 3], volume, &[])
-    }
+fn encode_version(version: u8, volume: VolumeId) -> Vec<u8> {
+    file_type(version).encode([0; 3], volume, &[])
 }
 
-/// Durably changes the version of the file, if it is intact and belongs to this volume.
-pub(crate) fn set_version(files: &Files, dir: &Path, volume: VolumeId, version: VolumeVersion) -> Result<()> {
+/// Durably raises the file to [`VERSION`], if it is intact and belongs to this volume.
+pub(crate) fn raise_version(files: &Files, dir: &Path, volume: VolumeId) -> Result<()> {
     let path = dir.join(FILE_NAME);
     let found = files.read(&path)?;
-    let wanted = version.encode(volume);
+    let wanted = encode_version(VERSION, volume);
     if found != wanted && parse(&found) == Ok(volume) {
         files.write_atomic(&path, &wanted, FILE_MODE)?;
     }
@@ -87,7 +78,7 @@ fn restore(files: &Files, path: &Path, expected: Option<VolumeId>) -> Result<Opt
     let is_close = |intact: &Vec<u8>| {
         bytes.len() == intact.len() && bytes.iter().zip(intact).filter(|(one, other)| one != other).count() == 1
     };
-    let Some(intact) = VERSIONS.into_iter().map(|version| version.encode(expected)).find(is_close) else {
+    let Some(intact) = (FIRST_VERSION..=VERSION).map(|version| encode_version(version, expected)).find(is_close) else {
         return Ok(None);
     };
     tracing::error!(path = %path.display(), "rewriting a damaged file");
@@ -101,7 +92,7 @@ fn write(files: &Files, path: &Path, volume: VolumeId) -> Result<VolumeId> {
 }
 
 pub(crate) fn encode(volume: VolumeId) -> Vec<u8> {
-    VolumeVersion::Compatible.encode(volume)
+    encode_version(FIRST_VERSION, volume)
 }
 
 fn read(files: &Files, path: &Path) -> Result<VolumeId> {
@@ -110,8 +101,8 @@ fn read(files: &Files, path: &Path) -> Result<VolumeId> {
 }
 
 pub(crate) fn parse(bytes: &[u8]) -> Result<VolumeId, &'static str> {
-    let version = if bytes.get(4) == Some(&VERSION) { VolumeVersion::Current } else { VolumeVersion::Compatible };
-    let opened = version.file_type().decode(bytes)?;
+    let version = bytes.get(4).map_or(VERSION, |version| (*version).clamp(FIRST_VERSION, VERSION));
+    let opened = file_type(version).decode(bytes)?;
     if opened.body.0.is_empty() { Ok(opened.volume) } else { Err("unexpected trailing bytes") }
 }
 

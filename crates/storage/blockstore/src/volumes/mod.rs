@@ -43,7 +43,7 @@ use crate::format::identity;
 use crate::sequential::SEQUENTIAL_BYTES;
 use crate::{
     BlockRanges, BlockStoreError, CompactionCursor, CompactionStep, NewBlock, ScrubCursor, ScrubProgress, ScrubReport,
-    Selection, StoredBlock, Usage, VolumeVersion,
+    Selection, StoredBlock, Usage,
 };
 
 /// A result whose error is a [`VolumeError`], unless it names another.
@@ -374,11 +374,11 @@ impl Volumes {
         self.with_timeout(WRITE_TIMEOUT, found, store.record_revision(revision)).await
     }
 
-    /// Durably decides which releases open a volume.
-    pub async fn set_version(&self, volume: VolumeId, version: VolumeVersion) -> Result<()> {
+    /// Durably gives a volume this release's version, so that earlier releases refuse it.
+    pub async fn raise_version(&self, volume: VolumeId) -> Result<()> {
         let found = &self.volume(volume)?;
         found.check_responsive()?;
-        let writing = found.store()?.in_dir(move |files, dir, id| identity::set_version(files, dir, id, version));
+        let writing = found.store()?.in_dir(identity::raise_version);
         self.with_timeout(WRITE_TIMEOUT, found, writing).await
     }
 

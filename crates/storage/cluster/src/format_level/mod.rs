@@ -3,22 +3,22 @@
 //! One record holds the level, and the level that each node has declared when it last joined or started. A declaration and
 //! a raise are conditional updates of that record, so one of them comes first: either the raise is refused, or the node is.
 
-mod floor;
+pub mod conversion;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub use control::require_feature as require;
 use control::{By, State, StateError};
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
-use types::encoding::{FORMAT_LEVEL, Feature};
 use types::{Action, Condition, ErrorKind, Node, NodeId, Principal, Record, RecordUpdate, Stored};
 use wire::{AlertCode, ErrorCode, Failure, v1};
 
-pub use self::floor::{FLOOR, Unfinished, unfinished_upgrade};
-use crate::ReplicatedState;
 use crate::net::{Survey, node_id};
+use crate::{ClusterError, ReplicatedState};
+
+/// The lowest level at which this release runs a cluster. The [`conversion`] raises a cluster of release 0.4.0 to it.
+pub const FLOOR: u32 = 4;
 
 const NAME: &str = "cluster";
 /// How often a node compares its level with that in its copy of the state.
@@ -40,20 +40,13 @@ impl Record for Levels {
 
 impl Default for Levels {
     fn default() -> Self {
-        Self { level: 1, declared: BTreeMap::new() }
+        Self { level: FLOOR, declared: BTreeMap::new() }
     }
 }
 
 /// Returns the cluster's format level. It only grows, so a stale view errs on the safe side.
 pub fn current(view: &View) -> Result<u32, StoreError> {
     Ok(view.cached_record::<Levels>(NAME)?.map(|stored| stored.value).unwrap_or_default().level)
-}
-
-/// Returns the names of the members whose release lacked a feature when they last started.
-pub fn nodes_without(view: &View, feature: Feature) -> Result<Vec<String>, StoreError> {
-    let levels = view.record::<Levels>(NAME)?.map(|stored| stored.value).unwrap_or_default();
-    let lacks = |node: &Node| levels.declared.get(&node.id).copied().unwrap_or(0).max(levels.level) < feature.level();
-    Ok(view.nodes()?.into_iter().filter(lacks).map(|node| node.name).collect())
 }
 
 /// Checks that a release whose newest level is `supported` may be a member of a cluster at `level`.
@@ -71,9 +64,45 @@ pub fn admit(level: u32, supported: u32) -> Result<(), Failure> {
     Err(Failure::new(ErrorKind::Conflict, ErrorCode::ReleaseTooOld, message))
 }
 
-/// Returns the update that starts a new cluster at a level that its first node, which runs this release, supports.
+/// Checks that a node whose release supports levels up to `supported` may start on a state.
+///
+/// # Errors
+/// `Conflict` if the release is too old, or if the state has been put back to a copy from before the conversion.
+pub fn check_state(view: &View, supported: u32) -> Result<(), ClusterError> {
+    let level = current(view)?;
+    if level >= FLOOR {
+        return Ok(admit(level, supported)?);
+    }
+    let message = format!(
+        "the Raft directory is at format level {level}, but the identity file beside it has been converted: put back the \
+         whole data directory as it was at one time, or join this machine as a new node"
+    );
+    Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, message).into())
+}
+
+/// Checks that a client may open a session. `supported` is the newest level of its release, or 0 for another user of the API.
+///
+/// # Errors
+/// `Conflict` if the client is of release 0.4.0.
+pub fn admit_client(supported: u32) -> Result<(), Failure> {
+    if supported == 0 || supported >= FLOOR {
+        return Ok(());
+    }
+    let message = "this client is of release 0.4.0, which cannot use a converted cluster: upgrade Holdfast on this machine, \
+                   and mount again";
+    Err(Failure::new(ErrorKind::Conflict, ErrorCode::ReleaseTooOld, message))
+}
+
+/// Returns the error for a node that tries to join a cluster below [`FLOOR`].
+pub fn cluster_too_old() -> Failure {
+    let message = "the cluster runs release 0.4.0 or an earlier one, which this release cannot join: upgrade the cluster \
+                   first, as docs/upgrades.md describes, or install its release on this machine";
+    Failure::new(ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, message)
+}
+
+/// Returns the update that starts a new cluster at the newest level that its first node supports.
 pub fn initial(node: NodeId, level: u32) -> RecordUpdate {
-    let levels = Levels { level, declared: BTreeMap::from([(node, level.max(FORMAT_LEVEL))]) };
+    let levels = Levels { level, declared: BTreeMap::from([(node, level)]) };
     RecordUpdate::default().put(NAME, &levels, Condition::Any)
 }
 
@@ -99,10 +128,7 @@ pub async fn enforce(state: ReplicatedState, supported: u32) -> Failure {
             return refusal;
         }
         if !is_declared && state.consensus.status().leader.is_some() {
-            match declare(&state, state.node, supported).await {
-                Ok(level) if level < FLOOR => return Unfinished::Level.into(),
-                declared => is_declared = declared.is_ok(),
-            }
+            is_declared = declare(&state, state.node, supported).await.is_ok();
         }
         state.clock.sleep(INTERVAL).await;
     }
@@ -171,7 +197,7 @@ pub(crate) fn alert(status: &v1::ClusterStatus) -> Option<v1::Alert> {
 mod tests {
     use super::*;
 
-    fn member(id: u64) -> Node {
+    pub(super) fn member(id: u64) -> Node {
         Node {
             id: NodeId(id),
             name: format!("n{id}"),
@@ -184,6 +210,12 @@ mod tests {
 
     fn upgraded(id: u64) -> v1::NodeStatus {
         v1::NodeStatus { node: Some(member(id).into()), reachable: true, format_level: 2, ..Default::default() }
+    }
+
+    #[test]
+    fn only_a_client_that_declares_an_earlier_level_is_refused() {
+        assert!(admit_client(0).is_ok() && admit_client(FLOOR).is_ok() && admit_client(FLOOR + 1).is_ok());
+        assert_eq!(admit_client(FLOOR - 1).unwrap_err().code, ErrorCode::ReleaseTooOld);
     }
 
     #[test]

@@ -13,7 +13,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blockstore::VolumeVersion;
 use blockstore::volumes::Volumes;
 use control::hold::{Cause, Finding, Hold};
 use control::{By, Task};
@@ -287,7 +286,7 @@ impl RevertGuard {
     async fn write(&self, volume: VolumeId, stamp: &Committed) -> Option<VolumeId> {
         let written = async {
             self.volumes.record_revision(volume, stamp.revision).await?;
-            self.volumes.set_version(volume, VolumeVersion::Current).await
+            self.volumes.raise_version(volume).await
         };
         let error = written.await.err()?;
         tracing::debug!(%error, "failed to stamp a volume");

@@ -78,8 +78,8 @@ impl Transport for Peers {
         self.liveness.is_lost(node) || self.processes.eviction().is_some()
     }
 
-    fn process(&self, node: NodeId) -> Option<u64> {
-        Some(self.processes.accepted(node)).filter(|token| *token != 0)
+    fn process(&self, node: NodeId) -> u64 {
+        self.processes.accepted(node)
     }
 
     fn request_name(&self) -> Option<String> {

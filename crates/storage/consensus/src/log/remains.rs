@@ -171,6 +171,15 @@ impl Remains {
         self.segments.vote().write(Some(VoteRecord { term, leader: self.segments.node.get(), elected: true }))
     }
 
+    /// Raises the vote to the leader that created the entry at `position`, which a member must have accepted to have that entry.
+    pub fn follow(&self, position: Position) -> Result<(), LogError> {
+        let file = self.segments.vote();
+        if file.read()?.is_some_and(|vote| (vote.term, vote.leader) >= (position.term, position.leader)) {
+            return Ok(());
+        }
+        file.write(Some(VoteRecord { term: position.term, leader: position.leader, elected: true }))
+    }
+
     fn numbers(&self) -> impl Iterator<Item = u64> {
         let first = self.entries.first_segment;
         self.segments.numbers.iter().copied().filter(move |number| Some(*number) >= first)

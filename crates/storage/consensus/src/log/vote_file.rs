@@ -43,8 +43,8 @@ impl VoteFile {
         Ok(self.files.write_mirrored(&self.path, &self.encode(vote))?)
     }
 
-    /// Restores either copy from the other, and returns the bytes checked. Release 0.2.0 writes only the first copy, so a
-    /// second one from before the term of the log's `last` entry is not used. The second copy of a missing file is kept.
+    /// Restores either copy from the other, and returns the bytes checked. A second copy from before the term of the log's `last`
+    /// entry is out of date, and is not used. The second copy of a missing file is kept.
     pub fn heal(&self, last: Option<Position>) -> Result<u64, LogError> {
         let _lock = self.lock.lock();
         if !self.files.exists(&self.path)? {

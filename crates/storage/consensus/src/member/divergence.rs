@@ -15,7 +15,7 @@ impl LocalMember {
     pub(super) async fn require_comparison(&self, message: &Message, is_compared: bool) -> Result<Option<Excerpt>> {
         let Some(vote) = message.leader_vote() else { return Ok(None) };
         let sender = Leadership { vote, process: self.transport.process(NodeId(vote.leader_id.node_id)) };
-        if is_compared || sender.process.is_none() {
+        if is_compared {
             *self.history.followed.lock() = Some(sender);
             return Ok(None);
         }

@@ -33,6 +33,11 @@ pub(crate) const fn next_generation(term: u64) -> u64 {
     (term / TERMS_PER_GENERATION + 1) * TERMS_PER_GENERATION
 }
 
+/// Returns whether a member that starts in `term` was interrupted while it forced a new group.
+pub(crate) const fn is_forcing_term(term: u64) -> bool {
+    term != 0 && term.is_multiple_of(TERMS_PER_GENERATION)
+}
+
 impl Stopped {
     /// Returns whether a repair has discarded the state, and the member has not caught up with a leader since.
     pub fn has_lost_state(&self) -> bool {
@@ -57,7 +62,7 @@ impl Stopped {
 
     /// Returns whether [`Self::force_new_group`] was interrupted, and must be repeated before the member starts.
     pub fn is_forcing(&self) -> bool {
-        self.log.vote().is_some_and(|vote| vote.leader_id.term == generation(&vote).max(1) * TERMS_PER_GENERATION)
+        self.log.vote().is_some_and(|vote| is_forcing_term(vote.leader_id.term))
     }
 
     /// Makes this member the only one, and commits the operations that `plan` derives from the resulting state. Their

@@ -79,7 +79,7 @@ pub async fn start(options: Options, context: Context) -> Result<Handle> {
 /// A member that has replayed its log, but takes no part in the protocol yet.
 pub struct Stopped {
     pub(super) options: Options,
-    pub(super) log: LogStore,
+    pub(crate) log: LogStore,
     pub(super) machine: StateMachine,
     pub(super) incomplete: Option<Incomplete>,
     pub(super) context: Context,

@@ -60,7 +60,7 @@ impl Excerpt {
 pub(crate) struct Leadership {
     pub vote: Vote,
     /// See [`crate::Transport::process`].
-    pub process: Option<u64>,
+    pub process: u64,
 }
 
 /// The comparisons of this member's log with others.

@@ -16,7 +16,7 @@ use crate::raft::{
 use crate::state::Manifest;
 use crate::{ConsensusError, Result, TransportError};
 
-pub(crate) const VERSION: u8 = 7;
+pub(crate) const VERSION: u8 = 8;
 /// The memory that the lists of one decoded message may take, in bytes. The contents of entries are opaque here.
 const LIST_BYTES_MAX: usize = 64 << 20;
 
@@ -63,7 +63,7 @@ pub(crate) enum Message {
         node: u64,
         mark: u64,
     },
-    /// Asks the recipient to verify a new checkpoint of its state. Release 0.3.0 rejects it as malformed.
+    /// Asks the recipient to verify a new checkpoint of its state.
     VerifyState,
     /// Requests a chunk of the file with this digest in the checkpoint that was verified last.
     ReadState {

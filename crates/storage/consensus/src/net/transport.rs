@@ -34,10 +34,9 @@ pub trait Transport: Send + Sync + 'static {
         false
     }
 
-    /// Identifies the process that runs as a node, so that its restart is noticed. Returns `None` for release 0.3.0, which does
-    /// not compare logs.
-    fn process(&self, _node: NodeId) -> Option<u64> {
-        Some(0)
+    /// Identifies the process that runs as a node, so that its restart is noticed. Returns 0 if none is known.
+    fn process(&self, _node: NodeId) -> u64 {
+        0
     }
 }
 

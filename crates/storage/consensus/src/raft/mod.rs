@@ -41,7 +41,8 @@ pub(crate) struct Results(pub Vec<Result<Outcome, OperationError>>);
 
 pub(crate) type Entry = alias::EntryOf<TypeConfig>;
 pub(crate) type EntryPayload = alias::PayloadOf<TypeConfig>;
-pub(crate) type LogId = alias::LogIdOf<TypeConfig>;
+/// Spelled out, because the public [`Position`] converts to it, and [`TypeConfig`] is private.
+pub(crate) type LogId = openraft::LogId<openraft::impls::leader_id_adv::LeaderId<u64, u64>>;
 pub(crate) type LeaderId = alias::LeaderIdOf<TypeConfig>;
 pub(crate) type Vote = alias::VoteOf<TypeConfig>;
 pub(crate) type Membership = openraft::Membership<u64, openraft::BasicNode>;

@@ -11,10 +11,15 @@ use crate::raft::{LeaderId, LogId, Membership, StoredMembership};
 const VERSION: u8 = 2;
 
 /// A log position: the index, and the term and leader that created the entry.
+///
+/// Positions are ordered as in Raft's election restriction (section 5.4.1 of the paper), by their terms first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Position {
+pub struct Position {
+    /// The term in which the entry was created.
     pub term: u64,
+    /// The ID of the node that led that term.
     pub leader: u64,
+    /// The entry's index, from 0.
     pub index: u64,
 }
 

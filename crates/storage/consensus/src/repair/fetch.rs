@@ -20,7 +20,7 @@ use crate::member::force::next_generation;
 use crate::net::message::{Message, Response, decode_response, encode_message};
 use crate::raft::Position;
 use crate::state::{Checkpoint, FileEntry, Manifest, StateError, check_space, digest_of};
-use crate::{ConsensusError, Context, LogError, MessageKind, Options, Result, Transport, TransportError};
+use crate::{Context, LogError, MessageKind, Options, Result, Transport, TransportError};
 
 /// A verification reads the whole state. A member that stops responding meanwhile is given up much earlier.
 const VERIFY_DEADLINE: Duration = Duration::from_hours(6);
@@ -59,17 +59,14 @@ impl StateSource<'_> {
         response.last_log.map(|last| last.index)
     }
 
-    /// Makes the member verify its state now, and returns whether that is intact. A member of release 0.3.0 cannot do so,
-    /// and passes if it responds.
+    /// Makes the member verify its state now, and returns whether that is intact.
     #[runtime::boxed]
     pub async fn is_intact(&self) -> bool {
-        match self.verify().await {
-            Ok(manifest) => manifest.is_some(),
-            Err(error) => error.to_string().contains(&ConsensusError::Malformed { what: "member" }.to_string()),
-        }
+        self.verify().await.is_ok_and(|manifest| manifest.is_some())
     }
 
-    async fn verify(&self) -> Result<Option<Manifest>, TransportError> {
+    /// Returns the description of a checkpoint that the member has just verified, or `None` if it has no intact state.
+    pub(super) async fn verify(&self) -> Result<Option<Manifest>, TransportError> {
         let response = tokio::select! {
             biased;
             response = self.send(Message::VerifyState, MessageKind::Snapshot, VERIFY_DEADLINE) => response?,
@@ -107,6 +104,11 @@ impl StateSource<'_> {
         let Some(manifest) = offered.filter(|manifest| manifest.position.is_some_and(|at| found.continues(at))) else {
             return Ok(None);
         };
+        self.download(found, manifest).await.map(Some)
+    }
+
+    /// Returns a durable and verified copy of the checkpoint that [`Self::verify`] has described.
+    pub(super) async fn download(&self, found: &Arc<Findings>, manifest: Manifest) -> Result<Checkpoint, StateError> {
         let entries = manifest.files.clone();
         let files = found.files.clone();
         let found = Arc::clone(found);
@@ -117,7 +119,7 @@ impl StateSource<'_> {
         blocking(move || {
             files.sync_dir(&copy.dir)?;
             copy.verify()?;
-            Ok(Some(copy))
+            Ok(copy)
         })
         .await
     }
@@ -150,7 +152,7 @@ impl StateSource<'_> {
 }
 
 /// Repairs the stopped only voter with the state of a learner, after [`heal`](super::heal) has returned
-/// [`ConsensusError::NeedsRepair`]. Returns false, and changes nothing, if no learner supplies a state that loses no entry.
+/// [`crate::ConsensusError::NeedsRepair`]. Returns false, and changes nothing, if no learner supplies a state that loses no entry.
 ///
 /// # Errors
 /// The member's files cannot be read or replaced.

@@ -8,15 +8,17 @@
 //! log, move the old one aside, rename the new one. After a crash the next start finishes the last step, or finds the
 //! remaining damage again.
 
+mod conversion;
 mod fetch;
 pub(crate) mod markers;
 mod salvage;
 
 use std::path::Path;
 
-use runtime::Files;
+use runtime::{FileError, FileOperation, Files};
 use tracing::error;
 
+pub use self::conversion::{Conversion, Fetched};
 pub use self::fetch::{StateSource, fetch_state};
 pub(crate) use self::markers::{Incomplete, Partner, record_membership};
 pub use self::salvage::Salvage;
@@ -204,6 +206,15 @@ impl Findings {
         files.sync_dir(&dir)?;
         Ok(files.sync_dir(path.parent().unwrap_or(path))?)
     }
+}
+
+/// Gives a file a second name, or copies it on a file system that has no hard links.
+fn link_file(existing: &Path, new: &Path) -> Result<(), FileError> {
+    std::fs::hard_link(existing, new).or_else(|_| std::fs::copy(existing, new).map(drop)).map_err(|source| FileError {
+        path: new.to_owned(),
+        operation: FileOperation::Write,
+        source,
+    })
 }
 
 /// Returns the position of the store in `dir` as far as it can be read, and a description of any damage.

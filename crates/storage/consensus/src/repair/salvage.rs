@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use namespace::ClosedStore;
-use runtime::{FileError, FileOperation, Files};
+use runtime::{FileError, Files};
 
 use super::fetch::other_members;
-use super::{DAMAGED, Findings, Incomplete};
+use super::{DAMAGED, Findings, Incomplete, link_file};
 use crate::apply::store_entries;
 use crate::log::LogDir;
 use crate::member::force::next_generation;
@@ -188,10 +188,7 @@ impl Findings {
         for entry in files.list(&store.current)? {
             let path = dir.join(&entry.name);
             if !files.exists(&path)? {
-                // Some file systems have no hard links.
-                std::fs::hard_link(&entry.path, &path)
-                    .or_else(|_| std::fs::copy(&entry.path, &path).map(drop))
-                    .map_err(|source| FileError { path, operation: FileOperation::Write, source })?;
+                link_file(&entry.path, &path)?;
             }
         }
         files.sync_dir(&dir)

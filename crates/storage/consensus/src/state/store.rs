@@ -87,6 +87,15 @@ impl StateStore {
         Ok(StoreDirs { current: store_dir(dir, current), next: store_dir(dir, current + 1) })
     }
 
+    /// Durably makes a checkpoint the store that [`Self::open`] will open. No store in `dir` may be open. Performs blocking I/O.
+    pub fn replace_closed(files: &Files, dir: &Path, checkpoint: Checkpoint) -> Result<(), StateError> {
+        let next = find_current(files, dir)? + 1;
+        files.remove_dir_all(&store_dir(dir, next))?;
+        Arc::new(checkpoint).move_to(&store_dir(dir, next))?;
+        files.sync_dir(dir)?;
+        write_pointer(files, dir, next)
+    }
+
     /// Describes the first damage that a verification, read or write has found.
     pub fn damage(&self) -> Option<String> {
         self.shared.damage.get().cloned().or_else(|| self.current().damage())

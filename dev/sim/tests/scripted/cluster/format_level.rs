@@ -32,9 +32,10 @@ fn node_runs_only_at_the_levels_that_it_supports() {
         cli.fails(&format!("cluster upgrade --to {}", FORMAT_LEVEL - 1), "cannot be lowered");
         assert_eq!(cli.json(&format!("cluster upgrade --to {FORMAT_LEVEL}"))["former_level"], FORMAT_LEVEL);
 
-        for (node, level, advice) in
-            [(2, FORMAT_LEVEL + 1, "upgrade Holdfast on this node"), (3, 1, "run release 0.3.0 on every node")]
-        {
+        for (node, level, advice) in [
+            (2, FORMAT_LEVEL + 1, "upgrade Holdfast on this node"),
+            (3, FORMAT_LEVEL - 1, "put back the whole data directory"),
+        ] {
             cluster.node(node).terminate(DEADLINE).unwrap();
             plant_record(cluster.node(node).dir(), "format level", "cluster", &format!(r#"{{"level":{level}}}"#));
             cluster.node(node).launch().unwrap();
@@ -48,13 +49,19 @@ fn node_runs_only_at_the_levels_that_it_supports() {
 #[test]
 fn raise_is_offered_until_it_is_made() {
     simulate(|| {
-        let cluster = Cluster::start_prepared(1, |node| node.set_variable("HOLDFAST_TEST_FORMAT_LEVEL", "2")).unwrap();
-        cluster.form().unwrap();
+        let mut cluster = Cluster::formed(1).unwrap();
         let cli = cluster.cli(1);
+        assert!(!cli.ok("status").contains("upgrade_unfinished"));
+        cluster.node(1).terminate(DEADLINE).unwrap();
+        cluster.node(1).set_variable("HOLDFAST_TEST_NEXT_FORMAT_LEVEL", "1");
+        cluster.node(1).start().unwrap();
+        cluster.wait_until_ready().unwrap();
         assert!(cli.ok("status").contains("upgrade_unfinished"));
+
         // The node declares its own level shortly after it has started.
-        eventually("the raise", || cli.try_ok(&format!("cluster upgrade --to {FORMAT_LEVEL}")).is_ok());
-        assert_eq!(cli.json("cluster upgrade")["format_level"], FORMAT_LEVEL);
+        let next = FORMAT_LEVEL + 1;
+        eventually("the raise", || cli.try_ok(&format!("cluster upgrade --to {next}")).is_ok());
+        assert_eq!(cli.json("cluster upgrade")["format_level"], next);
         assert!(!cli.ok("status").contains("upgrade_unfinished"));
     });
 }

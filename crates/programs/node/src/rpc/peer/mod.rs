@@ -62,7 +62,13 @@ impl Liveness for PeerService {
         if probe {
             let stamp = Some(peers.processes.answer_probe(caller, stamp.as_ref()));
             let applied_index = member.state.consensus.status().applied.unwrap_or_default();
-            return Ok(Response::new(peer::AnnounceResponse { stamp, applied_index, ..Default::default() }));
+            let format_level = crate::format_level();
+            return Ok(Response::new(peer::AnnounceResponse {
+                stamp,
+                applied_index,
+                format_level,
+                ..Default::default()
+            }));
         }
         check_address(&address)?;
         if let Err(refusal) = peers.admit(caller, stamp.as_ref()).await {

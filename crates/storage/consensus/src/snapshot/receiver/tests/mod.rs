@@ -66,7 +66,7 @@ impl Side {
     }
 }
 
-/// Release 0.2.0 sends a snapshot without verifying it.
+/// A file can be damaged after the leader has verified it.
 #[test]
 fn snapshot_with_a_damaged_table_is_discarded() {
     let mut leader = Side::new();
