@@ -107,7 +107,7 @@ error_codes! {
     Exists = "exists", "A notification or the target of a restore already exists.";
     InUse = "in_use", "The resource is in use.";
     ReleaseTooOld = "release_too_old", "The node's release does not support the cluster's format level.";
-    FormatLevelNotRaised = "format_level_not_raised", "The format level cannot be raised now, or is too low for the request.";
+    FormatLevelNotRaised = "format_level_not_raised", "The format level cannot be raised now, or is too low for a node to join.";
     TimeAhead = "time_ahead", "The cluster's time is ahead of the time that the administrator gave.";
     TimeNotAccepted = "time_not_accepted", "The leader's clock is far from the time that the administrator gave.";
     TimeNotRewound = "time_not_rewound", "The cluster's time cannot be set back now.";

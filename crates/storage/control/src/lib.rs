@@ -14,7 +14,7 @@ mod task;
 
 #[cfg(any(test, feature = "test-fixtures"))]
 pub use local::LocalCluster;
-pub use state::{By, State, StateError, optional, require_feature};
+pub use state::{By, State, StateError, optional};
 pub use task::{CancelOnDrop, Supervisor, Task, TaskRunner};
 
 /// Returns the wall clock time.

@@ -279,20 +279,6 @@ impl From<namespace::Failure> for StateError {
     }
 }
 
-/// Checks that the cluster's format level allows a feature, which `action` needs.
-///
-/// # Errors
-/// `Conflict` if the level has to be raised first.
-pub fn require_feature(view: &View, feature: types::encoding::Feature, action: &str) -> Result<(), Failure> {
-    if view.has_feature(feature).map_err(StateError::from)? {
-        return Ok(());
-    }
-    let level = feature.level();
-    let advice = format!("upgrade every node, and run `holdfast cluster upgrade --to {level}`");
-    let message = format!("{action} needs format level {level}: {advice}");
-    Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, message))
-}
-
 impl From<StateError> for Failure {
     fn from(error: StateError) -> Self {
         let code = match error {

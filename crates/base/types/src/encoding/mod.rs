@@ -19,14 +19,11 @@
 
 mod decoder;
 mod encoder;
-mod feature;
 #[cfg(test)]
 mod tests;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-
-pub use self::feature::Feature;
 
 /// The newest format level that this release supports. Each level adds fields, variants or behaviour, which a cluster
 /// may use only when all of its nodes support that level.

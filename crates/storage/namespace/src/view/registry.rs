@@ -273,12 +273,6 @@ impl View {
         Ok(jobs)
     }
 
-    /// Returns whether the cluster's format level has a feature. The level only grows, so a stale view errs on the safe side.
-    pub fn has_feature(&self, feature: types::encoding::Feature) -> Result<bool> {
-        let _ = feature;
-        Ok(true)
-    }
-
     /// Returns whether a cluster recovery is running (docs/protocols/protection-repository.md#repository-owner).
     pub fn is_recovering(&self) -> Result<bool> {
         Ok(self.record::<types::ImportLock>(types::ImportLock::RECOVERY)?.is_some())
