@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use control::optional;
+use import::Unreadable;
 use namespace::{DirectoryEntry, View};
 use types::{Attributes, FileEvent, FileKind, Lin, Revision, SnapshotId, SnapshotState};
 
@@ -54,6 +55,7 @@ pub struct Files {
     /// The temporary entries that undo jobs have left. The parents in their slots are actual inodes, which may be
     /// copies.
     pub temporaries: Temporaries,
+    unreadable: Unreadable,
 }
 
 impl Files {
@@ -66,7 +68,13 @@ impl Files {
             }
         }
         let temporaries = Temporaries::default();
-        Ok(Self { live, base, later, originals: BTreeMap::new(), copies: BTreeMap::new(), temporaries })
+        let unreadable = Unreadable::recorded(&live)?;
+        Ok(Self { live, base, later, originals: BTreeMap::new(), copies: BTreeMap::new(), temporaries, unreadable })
+    }
+
+    /// Returns whether some of the data of a version cannot be read.
+    pub fn is_unreadable(&self, version: Version) -> Result<bool> {
+        Ok(self.unreadable.affects(&self.live.at(version.snapshot)?, version.lin)?)
     }
 
     /// Updates the known copies and temporary entries with an event. Call it for the events since `base`, oldest first.

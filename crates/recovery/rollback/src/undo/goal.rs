@@ -26,6 +26,7 @@ const NOT_MOVED: &str = "not moved back, because that could expose what someone 
 const NO_VERSION: &str = "no snapshot has an earlier version";
 const OLDER_VERSION: &str = "restored, but without someone else's changes, which are in no snapshot";
 const PRIVATE: &str = "recreated for its owner alone, because no snapshot has its permissions";
+const UNREADABLE: &str = "some of its data in the snapshot cannot be read, so restore it from a backup";
 
 /// The source of an inode that the undo creates.
 #[derive(Clone, Copy, Debug)]
@@ -221,6 +222,13 @@ impl Goal {
         let loses_attributes = self.current.is_none() && history.attributes.has_other_change_after(found.taken);
         if earlier.is_none() || loses_attributes || history.data.has_other_change_after(found.taken) {
             self.reason = Some(OLDER_VERSION);
+        }
+        if files.is_unreadable(found)? {
+            self.reason = Some(UNREADABLE);
+            // The live data may be all that is left of the file.
+            if self.current.is_some() {
+                return Ok(());
+            }
         }
         if self.current.is_none() || history.copied != Some(found.revision) {
             self.kind = files.live.at(found.snapshot)?.attributes(found.lin)?.kind;

@@ -122,3 +122,21 @@ fn overwrite_that_is_planned_again_after_a_file_was_healed_restores_the_others()
         assert_readable(&cli, "/data");
     });
 }
+
+#[test]
+fn undo_of_a_user_lists_the_files_whose_earlier_data_is_lost() {
+    simulate(|| {
+        let (cluster, cli, _bucket) = backed_up(1 << 20);
+        cli.all_ok(&[
+            "export create all / --no-root-squash",
+            "user create bob --role client --export all --run-as 0:0",
+        ]);
+        for line in ["append /data/small", "rm /data/large"] {
+            cluster.cli_without_cluster().with_input(b"more").ok(&format!("--context bob fs {line}"));
+        }
+        destroy_disk(&cluster);
+        replace_disk(&cluster);
+        let report = cli.json("snapshot rollback saved /data --changed-by bob");
+        assert!(report["left"] == 2 && report["added"] == 1 && report["modified"] == 0, "{report}");
+    });
+}
