@@ -8,14 +8,15 @@
 use std::time::Duration;
 
 use control::Task;
+use namespace::View;
 use placement::Topology;
 use runtime::Clock;
 use tokio::time::Instant;
-use types::{Condition, Operation, RecordUpdate, ReplicaOperation};
+use types::{Condition, Operation, PgId, RecordUpdate, ReplicaOperation};
 
 use super::observe::{Balanced, observe, read_topology};
 use crate::net::Survey;
-use crate::repair::MISSING_MAX;
+use crate::repair::{MISSING_MAX, losses};
 use crate::{ClusterError, ReplicatedState, Result};
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -97,7 +98,7 @@ impl Task for Backfiller {
         if !self.state.consensus.is_leader() {
             return Ok(INTERVAL);
         }
-        let groups = self.state.read_local(|view| view.next_backfills(MISSING_MAX)).await?;
+        let groups = self.state.read_local(|view| next_groups(&view)).await?;
         if groups.is_empty() {
             return Ok(INTERVAL);
         }
@@ -105,4 +106,16 @@ impl Task for Backfiller {
         self.state.propose(Operation::Replicas(step)).await?;
         Ok(BACKFILL_PAUSE)
     }
+}
+
+/// Returns the placement groups for the next backfill step. Performs blocking I/O.
+///
+/// A scan normally pauses while its node's repair queue is full. One that has no source to copy from continues, because
+/// the queue would never drain, and the blocks written to the new replica would count as lost for as long.
+fn next_groups(view: &View) -> Result<Vec<PgId>> {
+    let groups = view.next_backfills(MISSING_MAX)?;
+    if groups.is_empty() && view.backlogs()?.iter().any(|backlog| backlog.replicas >= MISSING_MAX) {
+        return Ok(losses(view)?.groups_awaiting_scan());
+    }
+    Ok(groups)
 }

@@ -15,6 +15,7 @@ use crate::error::{Failure, Result};
 use crate::schema::keys::KeyRange;
 use crate::schema::tables::{Extents, Locations, Table as _};
 use crate::storage::{Read as _, Rows as _, tree};
+use crate::topology::pools::GROUPS_PER_OPERATION_MAX;
 
 /// The inodes that one page examines in every snapshot.
 const PAGE_FILES: usize = 128;
@@ -171,6 +172,16 @@ impl Losses {
             count.has_more |= lost.len() >= limit;
         }
         Ok(count)
+    }
+
+    /// Returns placement groups that cannot be read without a new replica whose scan is unfinished, as many as one
+    /// operation can advance. Every block beyond such a scan counts as lost, even one that was written to the new replica.
+    pub fn groups_awaiting_scan(&self) -> Vec<PgId> {
+        let awaits_scan = |group: &&IncompleteGroup| {
+            let scanning: Vec<NodeId> = group.scanning.keys().copied().collect();
+            group.is_readable_without(&[]) && !group.is_readable_without(&scanning)
+        };
+        self.groups.values().filter(awaits_scan).map(|group| group.group.id).take(GROUPS_PER_OPERATION_MAX).collect()
     }
 
     /// Returns whether any block has been given up. Reads the locations of all blocks that have moved, unless it finds one.

@@ -134,6 +134,29 @@ fn new_replica_lacks_the_blocks_that_its_scan_has_not_reached() {
 }
 
 #[test]
+fn scan_without_a_source_continues_despite_a_full_queue() {
+    let (mut fixture, session, new) = with_files();
+    let survivor = fixture.volume(NodeId(2));
+    change_group(&mut fixture, PG, ReplicaChange::Replace { from: OLD, to: new }).unwrap();
+    let losses = |fixture: &Fixture, volumes: &[NodeVolume]| {
+        let volumes = volumes.iter().map(|on| (on.volume, on.node)).collect();
+        fixture.view().losses(&volumes, &[].into()).unwrap()
+    };
+    backfill(&mut fixture);
+    assert_eq!(fixture.view().next_backfills(3).unwrap(), [], "the queue is full");
+    assert_eq!(losses(&fixture, &[new, survivor]).groups_awaiting_scan(), []);
+    let groups = losses(&fixture, &[new]).groups_awaiting_scan();
+    assert_eq!(groups, [PG]);
+
+    fixture.run(Operation::Replicas(ReplicaOperation::Backfill { groups, blocks_max: 3 })).unwrap();
+    write(&mut fixture, session, 20, 0b111).unwrap();
+    let after = losses(&fixture, &[new]);
+    assert_eq!(after.groups_awaiting_scan(), []);
+    let is_lost = |id| after.is_lost_at(&BlockLocation::Replicas { pg: PG, id }).unwrap();
+    assert_eq!(blocks(&fixture).into_iter().map(is_lost).collect::<Vec<_>>(), [true, true, true, true, false]);
+}
+
+#[test]
 fn move_ends_the_backfill_of_its_source() {
     let (mut fixture, _, new) = with_files();
     let source = fixture.add_node(10);
