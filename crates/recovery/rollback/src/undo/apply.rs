@@ -81,14 +81,14 @@ pub struct Applier<'a> {
     pinned: BTreeSet<SnapshotId>,
     /// The paths that are not restored in full: those that the plan lists, and those that clients have changed since.
     pub left: Listing,
-    /// The paths at which a step was rejected, each with the error.
+    /// The paths whose data cannot be read, and those at which a step was rejected, each with the error.
     pub failed: Listing,
     /// A message for each access list that is back.
     pub attached: Vec<String>,
 }
 
 impl<'a> Applier<'a> {
-    pub async fn run(undo: &Undo<'a>, Plan { revision, phases, inodes, left, .. }: Plan) -> Result<Self> {
+    pub async fn run(undo: &Undo<'a>, Plan { revision, phases, inodes, left, failed, .. }: Plan) -> Result<Self> {
         let Undo { session, state, job, .. } = *undo;
         let mut this = Self {
             session,
@@ -99,7 +99,7 @@ impl<'a> Applier<'a> {
             abandoned: BTreeSet::new(),
             pinned: BTreeSet::from([job.restore.snapshot]),
             left,
-            failed: Listing::default(),
+            failed,
             attached: Vec::new(),
         };
         for (phase, steps) in phases {

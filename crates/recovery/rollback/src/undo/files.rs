@@ -77,6 +77,11 @@ impl Files {
         Ok(self.unreadable.affects(&self.live.at(version.snapshot)?, version.lin)?)
     }
 
+    /// Returns whether some of the data of the live inode `lin` cannot be read.
+    pub fn is_live_unreadable(&self, lin: Lin) -> Result<bool> {
+        Ok(self.unreadable.affects(&self.live, lin)?)
+    }
+
     /// Updates the known copies and temporary entries with an event. Call it for the events since `base`, oldest first.
     pub fn observe(&mut self, event: &FileEvent) {
         // Believe the name only if an undo has created the entry. A user can give any file a name that looks like a

@@ -26,7 +26,7 @@ const NOT_MOVED: &str = "not moved back, because that could expose what someone 
 const NO_VERSION: &str = "no snapshot has an earlier version";
 const OLDER_VERSION: &str = "restored, but without someone else's changes, which are in no snapshot";
 const PRIVATE: &str = "recreated for its owner alone, because no snapshot has its permissions";
-const UNREADABLE: &str = "some of its data in the snapshot cannot be read, so restore it from a backup";
+pub const UNREADABLE: &str = "some of its data in the snapshot cannot be read, so restore it from a backup";
 
 /// The source of an inode that the undo creates.
 #[derive(Clone, Copy, Debug)]
@@ -76,7 +76,8 @@ pub struct Goal {
     pub live_names: BTreeMap<Slot, Lin>,
     /// The names that the file should have after the undo. If there are none, it is removed.
     pub wanted: BTreeSet<Slot>,
-    /// The former names of a removed file that cannot be restored, because no snapshot has it.
+    /// The former names that the file does not get back, because no snapshot has it or its data cannot be read. The
+    /// files that the user has created under them stay.
     pub unrestorable: BTreeSet<Slot>,
     /// The source of the new inode, if the file is replaced or recreated.
     pub content: Option<Content>,
@@ -85,6 +86,8 @@ pub struct Goal {
     /// Whether the file has data that someone else has written and that the undo must keep. None of its inodes may then
     /// be replaced.
     pub is_contested: bool,
+    /// Whether the data to restore cannot be read, so that the file counts as failed.
+    pub is_unreadable: bool,
     /// The revision at which the user last changed one of the file's names. If two files want the same name, the one
     /// with the later revision gets it.
     pub renamed: Revision,
@@ -113,6 +116,7 @@ impl Goal {
             content: None,
             metadata: None,
             is_contested: false,
+            is_unreadable: false,
             renamed: Revision::default(),
             relocation: None,
             reason: None,
@@ -138,6 +142,7 @@ impl Goal {
             goal.reason = history.is_superseded.then_some(CHANGED);
             goal.choose_metadata(files, file, history)?;
             goal.choose_content(files, file, history)?;
+            goal.spare_occupants(files)?;
             // An earlier undo has left both the original and a copy. Either may have what the other user wrote, so all
             // names stay.
             if goal.is_contested && goal.live_names.values().any(|lin| Some(*lin) != goal.current) {
@@ -224,7 +229,7 @@ impl Goal {
             self.reason = Some(OLDER_VERSION);
         }
         if files.is_unreadable(found)? {
-            self.reason = Some(UNREADABLE);
+            self.is_unreadable = true;
             // The live data may be all that is left of the file.
             if self.current.is_some() {
                 return Ok(());
@@ -235,6 +240,31 @@ impl Goal {
             self.content = Some(Content::Copy(found));
             let live = self.current.filter(|_| history.attributes.last_by_others.is_some()).map(Metadata::Live);
             self.metadata = self.metadata.take().or(live);
+        }
+        Ok(())
+    }
+
+    /// Gives up the former names that other files have now, if the file would bring unreadable data to them. Many programs
+    /// save a document as a new inode, which may then be its only readable version.
+    fn spare_occupants(&mut self, files: &Files) -> Result<()> {
+        let mut taken = BTreeSet::new();
+        for slot in self.wanted.iter().filter(|slot| !self.live_names.contains_key(*slot)) {
+            if files.lookup(&files.live, slot)?.is_some() {
+                taken.insert(slot.clone());
+            }
+        }
+        if taken.is_empty() {
+            return Ok(());
+        }
+        let brings_unreadable = match self.current {
+            Some(lin) => self.content.is_none() && files.is_live_unreadable(lin)?,
+            None => self.is_unreadable,
+        };
+        if brings_unreadable {
+            self.is_unreadable = true;
+            self.wanted.retain(|slot| !taken.contains(slot));
+            self.keep_live_names();
+            self.unrestorable = taken;
         }
         Ok(())
     }

@@ -128,8 +128,8 @@ impl Layout {
         Ok(())
     }
 
-    /// Keeps each file with which the user has replaced one that no snapshot has. The undo would otherwise delete the
-    /// only remaining version of that document.
+    /// Keeps each file with which the user has replaced one that no snapshot has, or that cannot be read. The undo would
+    /// otherwise delete the only remaining version of that document.
     fn keep_replacements(&mut self) -> Result<()> {
         let lost: Vec<_> = self.goals.values().flat_map(|goal| goal.unrestorable.iter().cloned()).collect();
         for slot in lost {

@@ -200,6 +200,8 @@ impl Undo<'_> {
             changed_by: self.changed_by.description.clone(),
             left: plan.left.count,
             left_paths: plan.left.lines.clone(),
+            failed: plan.failed.count,
+            failures: plan.failed.lines.clone(),
             permission_notes: plan.notes.lines(),
             common_path: plan.common_path.clone().into(),
             ..RollbackJob::default()

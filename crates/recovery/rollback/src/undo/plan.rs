@@ -16,7 +16,7 @@ use types::{Account, AttributeChanges, Change, FileKind, Lin, NewInode, Revision
 
 use super::events::{Entry, Slot};
 use super::files::Files;
-use super::goal::{Content, Goal, Metadata};
+use super::goal::{Content, Goal, Metadata, UNREADABLE};
 use super::history::{self, Scope};
 use super::layout::{Layout, Time};
 use super::{Listing, Selection};
@@ -104,6 +104,8 @@ pub struct Plan {
     pub differences: Differences,
     /// The paths that cannot be restored in full, each with the reason.
     pub left: Listing,
+    /// The paths whose data cannot be read.
+    pub failed: Listing,
     pub notes: Notes,
     /// How the steps change the usage of each quota.
     pub growth: Growth,
@@ -285,16 +287,18 @@ impl Builder {
     fn add(&mut self, file: Lin) -> Result<()> {
         let Some(goal) = self.layout.goals.get(&file) else { return Ok(()) };
         let mut changes = Changes::of(file, goal);
-        let reason = goal.reason;
+        let Goal { reason, is_unreadable, .. } = *goal;
         let former_path = goal.path.clone();
         self.plan.inodes.extend(goal.live_names.values().copied());
         let path = match goal.wanted.first().cloned() {
             Some(slot) => Some(self.path(&slot, Time::After)?),
             None => (file == Lin::ROOT).then(FilePath::root),
         };
-        if let Some(reason) = reason {
-            let shown = path.as_ref().map_or_else(|| printable(&former_path), FilePath::to_string);
-            self.plan.left.add(shown, reason);
+        let shown = || path.as_ref().map_or_else(|| printable(&former_path), FilePath::to_string);
+        if is_unreadable {
+            self.plan.failed.add(shown(), UNREADABLE);
+        } else if let Some(reason) = reason {
+            self.plan.left.add(shown(), reason);
         }
         if let Some(path) = path {
             self.keep_narrower_permissions(&mut changes, &path)?;

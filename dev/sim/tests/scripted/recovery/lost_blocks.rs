@@ -123,20 +123,37 @@ fn overwrite_that_is_planned_again_after_a_file_was_healed_restores_the_others()
     });
 }
 
+/// Runs `fs` commands as a new user `bob`, and then loses all blocks.
+fn lose_blocks_after_changes(cluster: &Cluster, lines: &[&str]) {
+    let setup = ["export create all / --no-root-squash", "user create bob --role client --export all --run-as 0:0"];
+    cluster.cli(1).all_ok(&setup);
+    for line in lines {
+        cluster.cli_without_cluster().with_input(b"more").ok(&format!("--context bob fs {line}"));
+    }
+    destroy_disk(cluster);
+    replace_disk(cluster);
+}
+
 #[test]
-fn undo_of_a_user_lists_the_files_whose_earlier_data_is_lost() {
+fn undo_of_a_user_fails_for_the_files_whose_earlier_data_is_lost() {
     simulate(|| {
         let (cluster, cli, _bucket) = backed_up(1 << 20);
-        cli.all_ok(&[
-            "export create all / --no-root-squash",
-            "user create bob --role client --export all --run-as 0:0",
-        ]);
-        for line in ["append /data/small", "rm /data/large"] {
-            cluster.cli_without_cluster().with_input(b"more").ok(&format!("--context bob fs {line}"));
+        lose_blocks_after_changes(&cluster, &["append /data/small", "rm /data/large"]);
+        let report = cli.run_json("snapshot rollback saved /data --changed-by bob").last_row();
+        assert!(report["failed"] == 2 && report["added"] == 1 && report["modified"] == 0, "{report}");
+    });
+}
+
+#[test]
+fn undo_of_a_user_keeps_the_files_saved_in_place_of_lost_ones() {
+    simulate(|| {
+        let (cluster, cli, _bucket) = backed_up(1 << 20);
+        let by_rename = ["put DIR/inline /data/new", "mv /data/new /data/small"];
+        let with_backup_copy = ["mv /data/large /data/large.bak", "put DIR/inline /data/large"];
+        lose_blocks_after_changes(&cluster, &[by_rename, with_backup_copy].concat());
+        cli.fails("snapshot rollback saved /data --changed-by bob", "/data/small: some of its data in the snapshot");
+        for name in ["small", "large"] {
+            assert_eq!(cli.bytes(&format!("fs cat /data/{name}")), fs::read(cluster.path("inline")).unwrap());
         }
-        destroy_disk(&cluster);
-        replace_disk(&cluster);
-        let report = cli.json("snapshot rollback saved /data --changed-by bob");
-        assert!(report["left"] == 2 && report["added"] == 1 && report["modified"] == 0, "{report}");
     });
 }
