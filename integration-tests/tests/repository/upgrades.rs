@@ -201,6 +201,7 @@ fn older_nodes_are_refused_and_left_as_they_were() {
         let log = node.log();
         assert_eq!(status.unwrap().code(), Some(64), "a service manager must not start it again: {log}");
         assert!(log.contains(&format!("at format level {level}")) && log.contains("release 0.4.0 first"), "{log}");
+        assert_eq!(log.contains("run 0.3.0"), level == 1, "release 0.4.0 refuses level 1: {log}");
         assert!(decisive_files(node.dir()) == before, "{archive} has changed");
     }
 }

@@ -30,12 +30,13 @@ pub type ConvertRecords = fn(&View) -> Result<RecordUpdate, Box<dyn std::error::
 /// Why a node's metadata has not been converted. Its files are then as the previous release has left them.
 #[derive(Debug, thiserror::Error)]
 pub enum ConversionError {
-    /// The state is below level 3, or is empty.
+    /// The state is below level 3.
     #[error(
         "this node's metadata is at format level {level}, but this release converts only level {PREVIOUS_LEVEL}. Nothing \
-         has changed. Finish the upgrade to release 0.4.0 first: run it on every node, raise the level with `holdfast \
+         has changed. Finish the upgrade to release 0.4.0 first: {}run 0.4.0 on every node, raise the level with `holdfast \
          cluster upgrade --to {PREVIOUS_LEVEL}`, and stop the nodes in an orderly way. Or recover a new cluster from the \
-         backup, with `holdfast cluster recover`; see docs/upgrades.md"
+         backup, with `holdfast cluster recover`; see docs/upgrades.md",
+        if *level < 2 { "run 0.3.0 on every node and raise the level to 2; then " } else { "" }
     )]
     TooOld {
         /// The level of the state.
