@@ -317,7 +317,7 @@ alert_codes! {
         "Files cannot be changed here.",
         "To take over from the primary, run `holdfast cluster promote`: see docs/standby.md.";
     UpgradeUnfinished = "upgrade_unfinished", Info,
-        "Features that need the higher format level are unavailable.",
+        "Some features of the new release are unavailable.",
         "Once you will not go back to the previous release, raise the level: see `holdfast cluster upgrade`.";
 }
 

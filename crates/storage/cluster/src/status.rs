@@ -103,7 +103,6 @@ impl LocalStatus for NodeReporter {
                 data_dir: Some(self.metadata_space.report()),
                 data_dir_luks,
                 damaged_blocks,
-                serves_clients: self.volumes.serves_clients(),
                 repair_bytes_per_second: self.activity.repair_rate(),
                 unreconciled_volumes: unreconciled.iter().map(ToString::to_string).collect(),
                 suspect_volumes: suspect.iter().map(ToString::to_string).collect(),

@@ -182,12 +182,6 @@ impl Volumes {
         self.volume(volume).ok()?.load.account.lock().latency
     }
 
-    /// Returns whether any volume has read or written a block for a client in the last few seconds. Only release 0.3.0 asks.
-    pub fn serves_clients(&self) -> bool {
-        let due = self.all().iter().filter_map(|volume| volume.load.account.lock().client_due).max();
-        due.is_some_and(|due| (self.opener.clock.now() - due).as_secs() < 3)
-    }
-
     /// Sets the percentage of a disk's time that background work gets while clients keep it busy.
     pub fn set_background_share(&self, volume: VolumeId, percent: u32) {
         if let Ok(found) = self.volume(volume) {
