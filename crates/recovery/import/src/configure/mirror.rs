@@ -65,7 +65,8 @@ pub async fn mirror(context: &ImportContext, job: &Job, saved: &Configuration, g
     mirror_quotas(context, saved).await
 }
 
-/// The directories exist, because the head equals the backup. They are counted in the background, and so before a promotion.
+/// The directories are counted in the background, and so before a promotion. One that the head still lacks gets its quota from
+/// the next step to a backup, or from the promotion.
 async fn mirror_quotas(context: &ImportContext, saved: &Configuration) -> Result<()> {
     let mut present = BTreeMap::new();
     let mut after = None;

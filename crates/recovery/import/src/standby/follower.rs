@@ -63,6 +63,8 @@ pub struct Follower<'a> {
 /// Identifies the configurations in the repository that can be the newest.
 #[derive(PartialEq, Eq)]
 struct Configurations {
+    /// That of the followed policy's newest backup.
+    backup: Epoch,
     /// That of the newest backup, if that is of a policy which is not followed.
     other_backup: Option<Epoch>,
     interim: Vec<Writer>,
@@ -141,8 +143,8 @@ impl Follower<'_> {
         }
     }
 
-    /// Applies the withdrawals that the primary has uploaded since its last backup, unless it has looked within `interval`.
-    /// They do not wait for the files.
+    /// Mirrors the newest configuration, unless it has looked within `interval`. That does not wait for a step to the newest
+    /// backup, which an idle primary never causes if the old journal has overtaken that backup.
     async fn follow_withdrawals(&mut self, interval: Duration) -> Result<()> {
         let now = self.context.clock.now();
         let is_due = self.applied.is_none() || now - self.configurations_listed >= interval;
@@ -153,11 +155,16 @@ impl Follower<'_> {
         let backup = &self.standby.newest_backup(&self.repository)?.clone();
         let other_backup =
             self.repository.backups().first().map(|newest| newest.epoch).filter(|epoch| *epoch != backup.epoch);
-        let found = Configurations { other_backup, interim: self.repository.interim_states().await? };
-        let has_news =
-            self.applied.as_ref() != Some(&found) && (found.other_backup.is_some() || !found.interim.is_empty());
-        if has_news {
+        let interim = self.repository.interim_states().await?;
+        // The last step to a backup has mirrored that backup's configuration.
+        let is_after_step = self.job.sources.iter().all(|source| source.epoch < backup.epoch);
+        let may_be_newer = is_after_step || other_backup.is_some() || !interim.is_empty();
+        let found = Configurations { backup: backup.epoch, other_backup, interim };
+        if may_be_newer && self.applied.as_ref() != Some(&found) {
             let mut configuration = read_configuration(&self.repository, &[Source::of(backup)]).await?;
+            if is_after_step {
+                Box::pin(configure::UserCredentials::of(&configuration).withdraw(self.context)).await?;
+            }
             Box::pin(self.mirror(&mut configuration)).await?;
         }
         self.applied = Some(found);
@@ -172,7 +179,12 @@ impl Follower<'_> {
         configure::spare_own_admins(self.context, saved).await?;
         configure::kept::save(self.context, configure::kept::PRIMARY, saved).await?;
         Box::pin(configure::mirror(self.context, &self.job, saved, Some(&self.grant))).await?;
-        self.record(|job, _| configure::report_withdrawals(job, &warnings)).await
+        let policies = Vec::from_iter(saved.policies.iter().map(|policy| policy.spec.name.clone()));
+        self.record(|job, standby| {
+            standby.policies.clone_from(&policies);
+            configure::report_withdrawals(job, &warnings);
+        })
+        .await
     }
 
     /// Brings the repository up to date, and lists the intervals after the head's.
@@ -280,7 +292,6 @@ impl Follower<'_> {
             let Report { restored, bytes_fetched, .. } = job.report;
             job.report = Report { restored, bytes_fetched: bytes_fetched + applied.bytes_fetched, ..Report::default() };
             job.sources = vec![source.clone()];
-            standby.policies = configuration.policies.iter().map(|policy| policy.spec.name.clone()).collect();
             job.warn_all(&warnings);
         })
         .await

@@ -4,6 +4,7 @@
 use std::fs;
 use std::time::Duration;
 
+use repo::names::Name;
 use serde_json::json;
 use sim::cluster::patient::wait_for;
 use sim::cluster::{Cli, Cluster, free_ports, simulate, sleep};
@@ -100,6 +101,64 @@ fn standby_applies_withdrawals_without_a_backup() {
         standby.exits(0, "cluster promote").assert_stderr("`holdfast user unblock`: ");
         assert_withdrawn(&site);
         assert_eq!(standby.json("user show ann")["blocked"], true);
+    });
+}
+
+#[test]
+fn standby_mirrors_a_backup_that_its_files_have_overtaken() {
+    simulate(|| {
+        let primary = Primary::start();
+        let site = Cluster::formed(1).unwrap();
+        let standby = site.cli(1).in_dir(primary.cli.dir());
+        standby.ok(FOLLOW);
+        primary.cli.ok("fs mkdir /before");
+        wait_for("the journal", DEADLINE, || standby.try_ok("fs ls /before")).unwrap();
+
+        // Only the backup saves the withdrawals. It is slow, so the old journal overtakes it, and it gets no journal of its own.
+        let saves_state = |request: &Request| request.operation == Operation::Put && request.name.starts_with("state/");
+        let is_interim = |request: &Request| {
+            let name = request.name.trim_start_matches("mirror/").parse::<Name>();
+            matches!(name, Ok(Name::State(writer)) if writer.is_journal())
+        };
+        let mut is_committed = false;
+        primary.bucket.refuse(move |request| {
+            let puts = |prefix: &str| request.operation == Operation::Put && request.name.contains(prefix);
+            is_committed |= puts("commits/");
+            if puts("state/") {
+                return Some(if is_interim(request) { Refusal::Unavailable } else { Refusal::Delayed });
+            }
+            (is_committed && puts("journal/")).then_some(Refusal::Unavailable)
+        });
+        primary.withdraw();
+        primary.bucket.take_requests();
+        primary.cli.ok("backup run p --detach");
+        let is_saving = || {
+            let requests = primary.bucket.take_requests();
+            requests.iter().any(|request| saves_state(request) && !is_interim(request)).then_some(()).ok_or("not yet")
+        };
+        wait_for("the backup's configuration", DEADLINE, is_saving).unwrap();
+        primary.cli.ok("fs mkdir /during");
+        wait_for("the old journal", DEADLINE, || standby.try_ok("fs ls /during")).unwrap();
+        assert_eq!(publishers(&standby).len(), 2, "the backup has ended before the journal overtook it");
+
+        let has_arrived = || (publishers(&standby).len() == 1).then_some(()).ok_or("two links are active");
+        wait_for("the withdrawals", DEADLINE, has_arrived).unwrap();
+        let assert_mirrored = |cli: &Cli| {
+            assert_eq!(publishers(cli), ["client honest"]);
+            assert!(cli.rows("user list").iter().all(|user| user["name"] != "bob"));
+            assert!(cli.rows("export list").iter().all(|export| export["name"] != "old"));
+            assert_eq!(cli.json("export show data")["read_only"], true);
+        };
+        assert_mirrored(&standby);
+
+        let other_site = Cluster::formed(1).unwrap();
+        let recovered = other_site.cli(1).in_dir(primary.cli.dir());
+        recovered.ok(&format!("{RECOVER} --no-adopt"));
+        assert_mirrored(&recovered);
+        // This promotion has only the standby's copy of the configuration.
+        primary.bucket.refuse(|_| Some(Refusal::Unavailable));
+        standby.ok("cluster promote --no-adopt");
+        assert_mirrored(&standby);
     });
 }
 
