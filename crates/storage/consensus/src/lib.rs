@@ -59,7 +59,7 @@ pub use options::{Batching, Options, Retention, Timing};
 pub use raft::RequestResult;
 pub use raft::position::Position;
 pub use raft::status::{Member, Role, Status, Vote};
-pub use repair::{Conversion, Damage, DamagedState, Fetched, Healing, Salvage, StateSource, fetch_state, heal};
+pub use repair::{Conversion, Damage, DamagedState, Healing, Salvage, StateSource, fetch_state, heal};
 #[doc(hidden)]
 pub use snapshot::{BareSnapshot, BareState};
 pub use state::StateError;

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::Identity;
+use auth::{Identity, MembershipState};
 use cluster::format_level::conversion::{self, ConversionError, ConvertRecords, Converter, Progress};
 use consensus::{Conversion, Position};
 use runtime::{OnError, blocking};
@@ -21,11 +21,12 @@ const RECORDS: &[ConvertRecords] =
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Converts the node's metadata together with the other members, for which it waits indefinitely. Returns the new identity.
+/// Converts the node's metadata together with the other members, for which it waits indefinitely. Returns the new identity,
+/// which says so if the node has learnt that it was removed.
 ///
 /// # Errors
 /// The previous release has to finish something first, or a file cannot be read or written.
-pub async fn run(daemon: &Arc<Daemon>, identity: Identity) -> Result<Identity> {
+pub async fn run(daemon: &Arc<Daemon>, mut identity: Identity) -> Result<Identity> {
     if daemon.force_new_cluster {
         let reason = "the metadata has not been converted yet; force the new cluster with release 0.4.0".to_owned();
         return Err(NodeError::CannotForce { reason });
@@ -43,8 +44,11 @@ pub async fn run(daemon: &Arc<Daemon>, identity: Identity) -> Result<Identity> {
             conversion::replay(&opened).map(|log_end| Some((opened, log_end)))
         }
     };
-    if let Some((opened, log_end)) = blocking(open).await? {
-        Box::pin(convert_state(daemon, &identity, opened, log_end)).await?;
+    if let Some((opened, log_end)) = blocking(open).await?
+        && Box::pin(convert_state(daemon, &identity, opened, log_end)).await? == Progress::Removed
+    {
+        identity.state = MembershipState::Removed;
+        return Ok(identity);
     }
     let converted = identity.into_converted();
     let finish = daemon.blocking(move |daemon| -> Result<Identity> {
@@ -57,8 +61,13 @@ pub async fn run(daemon: &Arc<Daemon>, identity: Identity) -> Result<Identity> {
     Ok(converted)
 }
 
-/// Answers the other members, until this node has converted its state or fetched that of another.
-async fn convert_state(daemon: &Arc<Daemon>, identity: &Identity, opened: Conversion, log_end: Position) -> Result<()> {
+/// Answers the other members, until this node has converted its state, fetched that of another, or learnt of its removal.
+async fn convert_state(
+    daemon: &Arc<Daemon>,
+    identity: &Identity,
+    opened: Conversion,
+    log_end: Position,
+) -> Result<Progress> {
     let (keys, peers) = member::connect(daemon, identity).await?;
     peers.registry.load(&opened.view()?)?;
     member::use_configured_addresses(daemon, &peers);
@@ -76,16 +85,18 @@ async fn convert_state(daemon: &Arc<Daemon>, identity: &Identity, opened: Conver
         clock: daemon.platform.clock.clone(),
         records: RECORDS,
     };
-    while let Progress::Waiting(reason) = converter.step().await? {
+    let mut progress = converter.step().await?;
+    while let Progress::Waiting(reason) = &progress {
         daemon.set_waiting(format!("this node waits for the conversion of the metadata from release 0.4.0: {reason}"));
         // The upgrade of this node's package must end, so that the administrator can go on to the next node.
         startup::notify_readiness();
         converter.clock.sleep(POLL_INTERVAL).await;
+        progress = converter.step().await?;
     }
     // The member needs the port next. Clients would otherwise keep their connections open.
     drop(converter);
     if let Err(error) = tasks.close(CLOSE_TIMEOUT).await {
         tracing::warn!(%error, "a connection of the conversion is still open");
     }
-    Ok(())
+    Ok(progress)
 }

@@ -222,13 +222,16 @@ async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool> {
     if daemon.force_new_cluster && found.as_ref().is_none_or(|identity| identity.state != MembershipState::Member) {
         return Err(NodeError::CannotForce { reason: "this node is not a member of a cluster".to_owned() });
     }
+    let found = match found {
+        Some(identity) if identity.state == MembershipState::Member && identity.needs_conversion() => {
+            Some(Box::pin(conversion::run(daemon, identity)).await?)
+        }
+        other => other,
+    };
     match found.filter(|identity| identity.state != MembershipState::Joining) {
         None => return Ok(false),
         Some(identity) if identity.state == MembershipState::Removed => removal::leave(daemon, identity).await?,
         Some(mut identity) => {
-            if identity.needs_conversion() {
-                identity = Box::pin(conversion::run(daemon, identity)).await?;
-            }
             daemon.repair.is_resumed.store(true, Ordering::Relaxed);
             let listener = runtime::net::listen(daemon.config.network.listen).await?;
             let volumes = volumes::open(daemon, &mut identity).await?;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use auth::Acceptor;
+use cluster::format_level::conversion::position_message;
 use cluster::net::Peers;
 use cluster::pki::Pki;
 use consensus::Position;
@@ -37,11 +38,10 @@ impl Liveness for Unconverted {
             let message = "the node waits for the conversion of its metadata";
             return Err(Failure::new(ErrorKind::Unavailable, ErrorCode::Starting, message).into());
         }
-        let Position { term, leader, index } = self.log_end;
         Ok(Response::new(peer::AnnounceResponse {
             stamp: Some(self.peers.processes.answer_probe(caller, stamp.as_ref())),
             format_level: crate::format_level(),
-            unconverted_log_end: Some(peer::LogPosition { term, leader, index }),
+            unconverted_log_end: Some(position_message(self.log_end)),
             ..Default::default()
         }))
     }

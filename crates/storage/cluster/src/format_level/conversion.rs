@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use consensus::{ConsensusError, Conversion, Fetched, Position, StateSource};
+use consensus::{ConsensusError, Conversion, Position, StateSource};
 use futures::future::join_all;
 use namespace::{StoreError, View};
 use runtime::{Clock, blocking};
@@ -45,7 +45,7 @@ pub enum ConversionError {
     /// Only the previous release can complete or repair something.
     #[error(
         "cannot convert the metadata of release 0.4.0: {reason}. Nothing has changed. Run 0.4.0 on every node until \
-         `holdfast status` reports no problem, stop the nodes in an orderly way, and upgrade again. Or recover a new \
+         that is resolved and `holdfast status` reports no problem, stop the nodes in an orderly way, and upgrade again. Or recover a new \
          cluster from the backup, with `holdfast cluster recover`; see docs/upgrades.md"
     )]
     Unfinished {
@@ -54,9 +54,9 @@ pub enum ConversionError {
     },
     /// The previous release has run on a majority again, after one node had been converted.
     #[error(
-        "node {node} has been converted, but this node has run release 0.4.0 since, and has later changes. Nothing has \
-         changed here. Run 0.4.0 on the nodes that it accepts, remove the others with `holdfast node remove`, upgrade \
-         again, and then join those as new nodes; see docs/upgrades.md"
+        "node {node} has been converted, but this node has run release 0.4.0 since, so each may have changes that the \
+         other lacks. Nothing has changed here. To keep this node's, run 0.4.0 on the nodes that it accepts, remove the \
+         others with `holdfast node remove`, upgrade again, and then join those as new nodes; see docs/upgrades.md"
     )]
     Overtaken {
         /// The name of the converted node.
@@ -91,6 +91,17 @@ pub fn is_converted(view: &View) -> Result<bool, StoreError> {
     Ok(recorded_level(view)? >= Some(FLOOR))
 }
 
+/// Returns the last entry of the previous release in a converted state, for the answer to a probe.
+pub fn converted_log_end(view: &View) -> Result<Option<LogPosition>, StoreError> {
+    let end = view.cached_record::<Levels>(NAME)?.and_then(|stored| stored.value.converted_log_end);
+    Ok(end.map(position_message))
+}
+
+/// Returns a position in the form that answers to probes have.
+pub const fn position_message(Position { term, leader, index }: Position) -> LogPosition {
+    LogPosition { term, leader, index }
+}
+
 /// Applies the log to the scratch copy of the state, and returns where the log ends. Performs blocking I/O.
 ///
 /// # Errors
@@ -106,8 +117,8 @@ pub fn replay(conversion: &Conversion) -> Result<Position, ConversionError> {
     conversion.log_end().filter(|_| has_level).ok_or(ConversionError::Unfinished { reason })
 }
 
-/// Returns the operations that convert a state which has applied the whole log.
-fn operations(view: &View, records: &[ConvertRecords]) -> Result<Vec<Operation>, ConversionError> {
+/// Returns the operations that convert a state which has applied the whole log, up to `log_end`.
+fn operations(view: &View, log_end: Position, records: &[ConvertRecords]) -> Result<Vec<Operation>, ConversionError> {
     let unfinished = |reason: String| ConversionError::Unfinished { reason };
     if !view.has_all_digests()? {
         return Err(unfinished("its leader has not yet logged \"finished copying the digests of blocks\"".to_owned()));
@@ -121,7 +132,7 @@ fn operations(view: &View, records: &[ConvertRecords]) -> Result<Vec<Operation>,
     let is_of_client = |owner: &Principal| !matches!(owner, Principal::Node(_) | Principal::Anonymous);
     let sessions = view.find_sessions(|session| session.owner.as_ref().is_none_or(is_of_client))?;
     operations.extend(sessions.iter().map(|session| Operation::CloseSession { session: session.id }));
-    let levels = Levels { level: FLOOR, declared: BTreeMap::new() };
+    let levels = Levels { level: FLOOR, declared: BTreeMap::new(), converted_log_end: Some(log_end) };
     let raise = RecordUpdate::default().put(NAME, &levels, Condition::Any);
     operations.push(raise.audited(Action::RaiseFormatLevel, format!("format level {FLOOR}")).into());
     Ok(operations)
@@ -132,8 +143,10 @@ fn operations(view: &View, records: &[ConvertRecords]) -> Result<Vec<Operation>,
 enum Answer {
     /// It waits for the conversion, with a log that ends here.
     Waiting(Position),
-    /// It runs on a converted state.
-    Converted,
+    /// It runs on a converted state, for which the log of the previous release ended here.
+    Converted(Position),
+    /// It knows that this node has been removed from the cluster.
+    Removed,
     /// It runs the previous release.
     Outdated,
     /// It has not answered, for this reason.
@@ -142,10 +155,12 @@ enum Answer {
 
 impl From<AnnounceResponse> for Answer {
     fn from(response: AnnounceResponse) -> Self {
-        match response.unconverted_log_end {
-            Some(LogPosition { term, leader, index }) => Self::Waiting(Position { term, leader, index }),
-            None if response.format_level >= FLOOR => Self::Converted,
-            None => Self::Outdated,
+        let position = |LogPosition { term, leader, index }| Position { term, leader, index };
+        match (response.unconverted_log_end, response.converted_log_end) {
+            (Some(end), _) => Self::Waiting(position(end)),
+            (None, Some(end)) => Self::Converted(position(end)),
+            (None, None) if response.format_level < FLOOR => Self::Outdated,
+            (None, None) => Self::Silent("it is fetching its own metadata".to_owned()),
         }
     }
 }
@@ -162,26 +177,35 @@ struct Member {
 enum Step<'a> {
     Convert,
     Fetch(&'a Node),
+    /// This node has entries that the state of that converted node lacks.
+    Refuse(&'a Node),
+    Leave,
     /// The text tells an administrator for whom the node waits.
     Wait(String),
 }
 
 /// Decides for the node `own`, whose log ends at `log_end`. Among equal logs, the lowest node ID converts.
 fn next_step(own: NodeId, log_end: Position, others: &[Member]) -> Step<'_> {
-    if let Some(converted) = others.iter().find(|member| member.answer == Answer::Converted) {
-        return Step::Fetch(&converted.node);
+    if others.iter().any(|member| member.answer == Answer::Removed) {
+        return Step::Leave;
+    }
+    for Member { node, answer } in others {
+        if let Answer::Converted(converted_end) = answer {
+            // The position of that node's state would prove nothing, because its terms have advanced since.
+            return if log_end <= *converted_end { Step::Fetch(node) } else { Step::Refuse(node) };
+        }
     }
     let obstacles: Vec<_> = others.iter().filter_map(Member::obstacle).collect();
     if !obstacles.is_empty() {
         return Step::Wait(format!(
-            "{}. Stop holdfastd there, and start it with this release. Nothing has changed yet, so you can also go back \
-             to 0.4.0, for example to remove a lost node; see docs/upgrades.md",
+            "{}. Stop holdfastd there, and start it with this release; if addresses have changed, list them in \
+             `[network.peers]`. Nothing has changed yet, so you can also go back to 0.4.0, for example to remove a lost node; see docs/upgrades.md",
             obstacles.join(", and ")
         ));
     }
     let rank = |member: &Member| match member.answer {
         Answer::Waiting(end) => Some((end, Reverse(member.node.id))),
-        Answer::Converted | Answer::Outdated | Answer::Silent(_) => None,
+        Answer::Converted(_) | Answer::Removed | Answer::Outdated | Answer::Silent(_) => None,
     };
     let newest = others.iter().max_by_key(|member| rank(member));
     match newest.filter(|newest| rank(newest) > Some((log_end, Reverse(own)))) {
@@ -197,7 +221,7 @@ impl Member {
         match &self.answer {
             Answer::Outdated => Some(format!("node {name} still runs release 0.4.0")),
             Answer::Silent(reason) => Some(format!("node {name} does not respond at {address} ({reason})")),
-            Answer::Waiting(_) | Answer::Converted => None,
+            Answer::Waiting(_) | Answer::Converted(_) | Answer::Removed => None,
         }
     }
 }
@@ -207,6 +231,8 @@ impl Member {
 pub enum Progress {
     /// The node's state is converted.
     Done,
+    /// The node is no longer a member, so its state is of no use.
+    Removed,
     /// The text tells an administrator for whom the node waits, and what to do.
     Waiting(String),
 }
@@ -240,12 +266,14 @@ impl Converter {
         let others = join_all(nodes.map(|node| self.ask(node))).await;
         match next_step(self.node, self.log_end, &others) {
             Step::Wait(reason) => Ok(Progress::Waiting(reason)),
-            Step::Fetch(node) => self.fetch(node).await,
+            Step::Fetch(node) => Ok(self.fetch(node).await),
+            Step::Refuse(node) => Err(ConversionError::Overtaken { node: node.name.clone() }),
+            Step::Leave => Ok(Progress::Removed),
             Step::Convert => {
                 let conversion = Arc::clone(&self.conversion);
-                let records = self.records;
+                let Self { records, log_end, .. } = *self;
                 let convert = move || -> Result<(), ConversionError> {
-                    let operations = operations(&conversion.view()?, records)?;
+                    let operations = operations(&conversion.view()?, log_end, records)?;
                     Ok(conversion.convert(operations)?)
                 };
                 blocking(convert).await.map(|()| Progress::Done)
@@ -255,29 +283,27 @@ impl Converter {
 
     async fn ask(&self, node: Node) -> Member {
         let request = AnnounceRequest { address: self.address.clone(), stamp: None, probe: true };
-        let response = match self.peers.channel(&node, Traffic::Urgent) {
-            Ok(channel) => {
-                let mut client = channel.liveness();
-                self.peers
-                    .call(node.id, PROBE_TIMEOUT, client.announce(request))
-                    .await
-                    .map_err(|failure| failure.message)
-            }
-            Err(error) => Err(error.to_string()),
+        let answer = match self.peers.channel(&node, Traffic::Urgent) {
+            Ok(channel) => match self.clock.timeout(PROBE_TIMEOUT, channel.liveness().announce(request)).await {
+                Ok(Ok(response)) => response.into_inner().into(),
+                Ok(Err(status)) if auth::is_removal(&status) => Answer::Removed,
+                Ok(Err(status)) => Answer::Silent(wire::Failure::from(status).message),
+                Err(_) => Answer::Silent("timed out".to_owned()),
+            },
+            Err(error) => Answer::Silent(error.to_string()),
         };
-        Member { node, answer: response.map_or_else(Answer::Silent, Answer::from) }
+        Member { node, answer }
     }
 
-    async fn fetch(&self, from: &Node) -> Result<Progress, ConversionError> {
+    async fn fetch(&self, from: &Node) -> Progress {
         let Node { id, name, address, .. } = from;
         let source = StateSource { from: self.node, node: *id, address, transport: &self.peers, clock: &self.clock };
-        let waiting = |reason: String| Progress::Waiting(format!("cannot fetch it from node {name}: {reason}"));
-        match self.conversion.fetch(&source).await {
-            Ok(Fetched::Installed) => Ok(Progress::Done),
-            Ok(Fetched::Outdated) => Err(ConversionError::Overtaken { node: name.clone() }),
-            Ok(Fetched::Unavailable) => Ok(waiting("it has not supplied an intact copy".to_owned())),
-            Err(error) => Ok(waiting(error.to_string())),
-        }
+        let reason = match self.conversion.fetch(&source).await {
+            Ok(true) => return Progress::Done,
+            Ok(false) => "it has not supplied an intact copy".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        Progress::Waiting(format!("cannot fetch it from node {name}: {reason}"))
     }
 }
 
@@ -320,7 +346,18 @@ mod tests {
 
     #[test]
     fn converted_member_is_fetched_from_whatever_the_others_answer() {
-        let others = members([Answer::Silent("timed out".to_owned()), Answer::Converted]);
+        let others = members([Answer::Silent("timed out".to_owned()), Answer::Converted(at(2, 9))]);
         assert_eq!(next_step(NodeId(3), at(2, 9), &others), Step::Fetch(&others[1].node));
+    }
+
+    #[test]
+    fn node_that_has_run_the_previous_release_again_keeps_its_changes() {
+        let others = members([Answer::Converted(at(2, 9))]);
+        assert_eq!(next_step(NodeId(3), at(3, 5), &others), Step::Refuse(&others[0].node));
+    }
+
+    #[test]
+    fn removed_node_does_not_wait() {
+        assert_eq!(next_step(NodeId(3), at(2, 9), &members([Answer::Outdated, Answer::Removed])), Step::Leave);
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use control::{By, State, StateError};
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
-use types::{Action, Condition, ErrorKind, Node, NodeId, Principal, Record, RecordUpdate, Stored};
+use types::{Action, Condition, Errno, ErrorKind, Node, NodeId, Principal, Record, RecordUpdate, Stored};
 use wire::{AlertCode, ErrorCode, Failure, v1};
 
 use crate::net::{Survey, node_id};
@@ -32,6 +32,9 @@ struct Levels {
     /// The newest level that each node supports.
     #[serde(default)]
     declared: BTreeMap<NodeId, u32>,
+    /// If the cluster has been converted, the last entry of the previous release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    converted_log_end: Option<consensus::Position>,
 }
 
 impl Record for Levels {
@@ -40,7 +43,7 @@ impl Record for Levels {
 
 impl Default for Levels {
     fn default() -> Self {
-        Self { level: FLOOR, declared: BTreeMap::new() }
+        Self { level: FLOOR, declared: BTreeMap::new(), converted_log_end: None }
     }
 }
 
@@ -83,14 +86,20 @@ pub fn check_state(view: &View, supported: u32) -> Result<(), ClusterError> {
 /// Checks that a client may open a session. `supported` is the newest level of its release, or 0 for another user of the API.
 ///
 /// # Errors
-/// `Conflict` if the client is of release 0.4.0.
+/// `Denied` if the client is of release 0.4.0. A running mount of that release then moves its uncommitted changes to its rescue
+/// directory, whereas it would retry for ever after an error that it reports as `EIO`.
 pub fn admit_client(supported: u32) -> Result<(), Failure> {
     if supported == 0 || supported >= FLOOR {
         return Ok(());
     }
     let message = "this client is of release 0.4.0, which cannot use a converted cluster: upgrade Holdfast on this machine, \
                    and mount again";
-    Err(Failure::new(ErrorKind::Conflict, ErrorCode::ReleaseTooOld, message))
+    Err(Failure { errno: Some(Errno::EACCES), ..Failure::new(ErrorKind::Denied, ErrorCode::ReleaseTooOld, message) })
+}
+
+/// Returns whether a node that reports this status can take part in the cluster. One that runs release 0.4.0 cannot.
+pub(crate) const fn takes_part(status: &v1::NodeStatus) -> bool {
+    status.format_level >= FLOOR
 }
 
 /// Returns the error for a node that tries to join a cluster below [`FLOOR`].
@@ -102,7 +111,7 @@ pub fn cluster_too_old() -> Failure {
 
 /// Returns the update that starts a new cluster at the newest level that its first node supports.
 pub fn initial(node: NodeId, level: u32) -> RecordUpdate {
-    let levels = Levels { level, declared: BTreeMap::from([(node, level)]) };
+    let levels = Levels { level, declared: BTreeMap::from([(node, level)]), ..Levels::default() };
     RecordUpdate::default().put(NAME, &levels, Condition::Any)
 }
 
@@ -215,13 +224,16 @@ mod tests {
     #[test]
     fn only_a_client_that_declares_an_earlier_level_is_refused() {
         assert!(admit_client(0).is_ok() && admit_client(FLOOR).is_ok() && admit_client(FLOOR + 1).is_ok());
-        assert_eq!(admit_client(FLOOR - 1).unwrap_err().code, ErrorCode::ReleaseTooOld);
+        let refusal = admit_client(FLOOR - 1).unwrap_err();
+        assert_eq!(refusal.code, ErrorCode::ReleaseTooOld);
+        assert_eq!(refusal.errno, Some(Errno::EACCES), "a running mount would not rescue its changes");
     }
 
     #[test]
     fn node_that_is_downgraded_or_joins_after_the_survey_prevents_a_raise() {
         let survey = [upgraded(1), upgraded(2)];
-        let mut levels = Levels { level: 1, declared: BTreeMap::from([(NodeId(1), 2), (NodeId(2), 2)]) };
+        let mut levels =
+            Levels { level: 1, declared: BTreeMap::from([(NodeId(1), 2), (NodeId(2), 2)]), ..Levels::default() };
         assert!(levels.check_raise(2, &[member(1), member(2)], &survey).is_ok());
 
         let joined = levels.check_raise(2, &[member(1), member(2), member(3)], &survey).unwrap_err();
@@ -234,7 +246,8 @@ mod tests {
 
     #[test]
     fn raise_is_offered_and_accepted_only_while_every_node_is_online() {
-        let levels = Levels { level: 1, declared: BTreeMap::from([(NodeId(1), 2), (NodeId(2), 2)]) };
+        let levels =
+            Levels { level: 1, declared: BTreeMap::from([(NodeId(1), 2), (NodeId(2), 2)]), ..Levels::default() };
         let offline = v1::NodeStatus { reachable: false, format_level: 0, ..upgraded(2) };
         let refusal = levels.check_raise(2, &[member(1), member(2)], &[upgraded(1), offline.clone()]).unwrap_err();
         assert!(refusal.message.contains("node n2 is offline"), "{refusal}");

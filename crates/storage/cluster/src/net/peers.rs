@@ -10,7 +10,7 @@ use types::{ClusterId, ErrorKind, Node, NodeId, OperationError};
 use wire::{Authority, ChannelPool, ConnectError, Connection, ErrorCode, Failure, Identity, v1};
 
 use super::{Links, Liveness, Processes, Registry, node_id};
-use crate::Result;
+use crate::{Result, format_level};
 
 /// Connection pools, one per traffic class: a heartbeat queued behind 64 MiB of blocks would trigger an election.
 #[derive(Debug)]
@@ -139,7 +139,7 @@ impl Peers {
         }
         let mut client = self.channel(node, Traffic::Urgent).ok()?.cluster();
         let response = self.call(node.id, timeout, client.status(v1::ClusterStatusRequest {})).await.ok()?;
-        response.nodes.into_iter().find(|status| node_id(status) == node.id)
+        response.nodes.into_iter().find(|status| node_id(status) == node.id).filter(format_level::takes_part)
     }
 
     /// Awaits an RPC to `node` and returns its response.

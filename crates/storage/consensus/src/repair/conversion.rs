@@ -30,17 +30,6 @@ pub struct Conversion {
     scratch: StateStore,
 }
 
-/// The result of [`Conversion::fetch`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fetched {
-    /// The other member's state is now this member's.
-    Installed,
-    /// The other member has not supplied an intact state. It may do so later.
-    Unavailable,
-    /// This member has entries that the other one's state lacks, because it has run again after that was converted.
-    Outdated,
-}
-
 impl Conversion {
     /// Verifies the member's files, and copies its state as it was last flushed. Performs blocking I/O.
     ///
@@ -118,20 +107,20 @@ impl Conversion {
         Ok(switch_to(&self.found, self.scratch.checkpoint()?)?)
     }
 
-    /// Makes the state of a converted member this member's state.
+    /// Makes the state of a converted member this member's state. Returns false if that has not supplied an intact one.
+    ///
+    /// The caller must know that the log which was converted reaches this member's [log end](Self::log_end).
     ///
     /// # Errors
     /// The transfer has failed, or the disk has no room for the copy. The call can be repeated.
     #[runtime::boxed]
-    pub async fn fetch(&self, source: &StateSource<'_>) -> Result<Fetched> {
-        let Ok(Some(manifest)) = source.verify().await else { return Ok(Fetched::Unavailable) };
-        if manifest.position <= self.log_end() {
-            return Ok(Fetched::Outdated);
-        }
+    pub async fn fetch(&self, source: &StateSource<'_>) -> Result<bool> {
+        let offered = source.verify().await.ok().flatten();
+        let Some(manifest) = offered.filter(|manifest| manifest.position > self.log_end()) else { return Ok(false) };
         let copy = source.download(&self.found, manifest).await?;
         let found = Arc::clone(&self.found);
         blocking(move || switch_to(&found, copy)).await?;
-        Ok(Fetched::Installed)
+        Ok(true)
     }
 
     /// Discards the log that the converted state replaces, so that neither a new member nor a repair ever applies it. Performs

@@ -18,7 +18,7 @@ use std::path::Path;
 use runtime::{FileError, FileOperation, Files};
 use tracing::error;
 
-pub use self::conversion::{Conversion, Fetched};
+pub use self::conversion::Conversion;
 pub use self::fetch::{StateSource, fetch_state};
 pub(crate) use self::markers::{Incomplete, Partner, record_membership};
 pub use self::salvage::Salvage;

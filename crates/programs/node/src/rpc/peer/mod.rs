@@ -6,6 +6,7 @@ mod replicas;
 use std::sync::Arc;
 
 use cluster::ClusterError;
+use cluster::format_level::conversion;
 use cluster::net::Eviction;
 use consensus::ConsensusError;
 use control::secrets::SharedSecret;
@@ -60,13 +61,18 @@ impl Liveness for PeerService {
         let member = self.daemon.member()?;
         let peers = &member.peers;
         if probe {
+            // A running member's probe has a stamp, and must get its answer even if the state cannot be read.
+            let converted_log_end = match stamp {
+                Some(_) => None,
+                None => member.state.read_local(|view| conversion::converted_log_end(&view)).await?,
+            };
             let stamp = Some(peers.processes.answer_probe(caller, stamp.as_ref()));
             let applied_index = member.state.consensus.status().applied.unwrap_or_default();
-            let format_level = crate::format_level();
             return Ok(Response::new(peer::AnnounceResponse {
                 stamp,
                 applied_index,
-                format_level,
+                format_level: crate::format_level(),
+                converted_log_end,
                 ..Default::default()
             }));
         }
