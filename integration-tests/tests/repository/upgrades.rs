@@ -121,6 +121,22 @@ fn recovered_accounts_and_exports_of_earlier_releases_admit_whom_they_did() {
     }
 }
 
+/// The archive has a repository and a kit. Release 0.3.0 wrote them after `export create office /office --allow group:staff=write
+/// --allow user:reader=read`, which it stored only as ACLs. The expected answers are those that it gave.
+#[test]
+fn restricted_export_of_release_0_3_0_admits_the_same_people_after_a_recovery() {
+    let cluster = start(&fixture("0.3.0-restricted.txz"), &["bucket", "kit"]);
+    cluster.form().unwrap();
+    let mut steps = vec![json!({ "command": "cluster recover --kit kit" })];
+    for (user, reads, writes) in [("writer", true, true), ("reader", true, false), ("outsider", false, false)] {
+        for (path, change) in [("/office", "create"), ("/office/note", "edit"), ("/office/note", "delete")] {
+            let rows = json!([{ "action": "read", "allowed": reads }, { "action": change, "allowed": writes }]);
+            steps.push(json!({ "command": format!("fs access {path} --user {user}"), "rows": rows }));
+        }
+    }
+    run_steps(&cluster.cli(1), &cluster.path("n1"), &steps.into());
+}
+
 /// The directories of a fixture's lone node.
 const LONE_NODE: [&str; 6] = ["bucket", "kit", "passphrase", "trees", "data", "volume"];
 
