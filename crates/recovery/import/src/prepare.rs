@@ -351,6 +351,21 @@ pub async fn read_configuration(repository: &Repository, sources: &[Source]) -> 
     newest.ok_or_else(|| RepoError::Missing { name: name(), needed_by: "a cluster recovery".to_owned() })
 }
 
+/// Reads the configuration that a recovery or a promotion restores.
+///
+/// A journal goes on while the next backup runs, so it can overtake that backup. The files then come from the backup before and
+/// its journal, but the overtaken backup has the newer configuration.
+pub async fn restored_configuration(repository: &Repository, job: &Job) -> Result<Configuration> {
+    let mut sources = job.sources.clone();
+    let replayed = Vec::from_iter(job.sources.iter().filter(|source| source.interval.is_some()));
+    if !replayed.is_empty() {
+        let newest = choose_sources(repository, job.scope.until())?;
+        sources
+            .extend(newest.into_iter().filter(|backup| replayed.iter().any(|source| source.policy == backup.policy)));
+    }
+    Ok(read_configuration(repository, &sources).await?)
+}
+
 /// Reads the configuration of the newest backups, whichever ones a job restores.
 pub async fn latest_configuration(repository: &Repository) -> Result<Configuration> {
     Ok(read_configuration(repository, &choose_sources(repository, None)?).await?)

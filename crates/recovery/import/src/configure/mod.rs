@@ -43,7 +43,7 @@ pub use self::withdrawals::{
 use crate::context::import;
 use crate::grant::Grant;
 use crate::job::{Job, Source};
-use crate::prepare::{SKIPPED_LINS, has_last_backup, latest_configuration, read_configuration};
+use crate::prepare::{SKIPPED_LINS, has_last_backup, latest_configuration, restored_configuration};
 use crate::standby::snapshots;
 use crate::{ImportContext, Result};
 
@@ -73,7 +73,7 @@ pub async fn attach_early(context: &ImportContext, job: &mut Job, grant: &Grant)
     }
     // The adoption may have added backups.
     let repository = &grant.open(job, context).await?;
-    let saved = read_configuration(repository, &job.sources).await?;
+    let saved = restored_configuration(repository, job).await?;
     let old_site = saved.sites.iter().find(|site| site.repository == repository.id());
     let site = Configurer { context, job }.attach_site(old_site, grant, repository).await?;
     // The record comes first, because nodes delete a key that has none.
@@ -94,14 +94,14 @@ pub async fn add_placement_early(context: &ImportContext, job: &Job, repository:
     if !job.scope.is_recovery() || job.scope.is_instant() || job.is_repetition() {
         return Ok(());
     }
-    let saved = read_configuration(repository, &job.sources).await?;
+    let saved = restored_configuration(repository, job).await?;
     // Warnings are left to `run`, because a later source may bring a directory that is missing now.
     Box::pin(Configurer { context, job: &mut job.clone() }.add_placement(&saved)).await
 }
 
 /// Restores the saved configuration.
 pub async fn run(context: &ImportContext, job: &mut Job, grant: &Grant, repository: &Repository) -> Result<()> {
-    let mut saved = read_configuration(repository, &job.sources).await?;
+    let mut saved = restored_configuration(repository, job).await?;
     job.warn_all(apply_withdrawals(repository, &mut saved).await?);
     if job.scope.is_instant() {
         // A node that lagged has rejected it the first time, and must have it before clients come.
