@@ -35,5 +35,5 @@ pub use metrics::Metrics;
 pub use seed::Seed;
 pub use tasks::{
     CloseTimeout, OnError, Shutdown, StepError, TaskFailure, TaskOutput, TaskReport, TaskReporter, Tasks, Worker,
-    blocking, blocking_future, blocking_unless, producer_channel, send_blocking,
+    blocking, blocking_future, blocking_unless, map_in_parallel, producer_channel, send_blocking,
 };

@@ -7,6 +7,7 @@
 mod blocking;
 mod dormant;
 mod output;
+mod parallel;
 mod producer;
 mod report;
 mod shutdown;
@@ -30,6 +31,7 @@ use tracing::{Instrument, Span, error, error_span, warn};
 pub use self::blocking::{blocking, blocking_future, blocking_unless};
 use self::dormant::Dormant;
 pub use self::output::TaskOutput;
+pub use self::parallel::map_in_parallel;
 pub use self::producer::{producer_channel, send_blocking};
 use self::report::Reports;
 pub use self::report::{StepError, TaskReport, TaskReporter};
