@@ -24,6 +24,8 @@ const SERIALIZED: &[&str] = &[
     "PoolVolume",
     "PriceChange",
     "RankPrice",
+    "Remedy",
+    "Span",
 ];
 /// The fields of those messages that need a serde attribute.
 const SERDE_ATTRIBUTES: [(&str, &[&str]); 2] = [

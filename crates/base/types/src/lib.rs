@@ -16,6 +16,7 @@ mod fs;
 mod id;
 mod named;
 mod operation;
+pub mod problem;
 mod record;
 mod text;
 mod time;

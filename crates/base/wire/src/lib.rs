@@ -35,6 +35,7 @@ pub use alert::{AlertCode, AlertGroup};
 pub use connection::{BULK_LENGTH_MAX, Connection, MESSAGE_LENGTH_MAX, REQUEST_LENGTH_MAX};
 pub use convert::Numbered;
 pub use convert::file_audit::{actor_message, event_message};
+pub use convert::problem::{received_text, text_message};
 pub use convert::time::{duration_message, seconds_message, whole_seconds};
 pub use endpoint::{ConnectError, Endpoint, FRAME_LENGTH_MAX, REQUEST_TIMEOUT_MAX};
 pub use error_code::ErrorCode;

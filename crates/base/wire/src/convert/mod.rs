@@ -15,6 +15,7 @@ mod fs;
 mod labels;
 mod outcome;
 mod policy;
+pub(crate) mod problem;
 #[cfg(test)]
 mod tests;
 pub(crate) mod time;

@@ -1,0 +1,67 @@
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::{Timestamp, encoding, text};
+
+fn note() -> Problem {
+    let text =
+        text!("{} on {} is unreadable: {}", Span::path("/hr/pay"), Span::node("nas1"), "open /hr/pay".to_owned());
+    Problem { code: "unreadable".to_owned(), text, remedies: vec![Remedy::run_backup("daily")] }
+}
+
+#[test]
+fn viewer_sees_names_of_nodes_but_no_path_and_no_string_of_unknown_content() {
+    let mut note = note();
+    note.remedies.push(Remedy { action: "of_a_later_release".to_owned(), arguments: vec![Span::path("/hr/pay")] });
+    let seen = format!("{:?}", note.for_viewer());
+    assert!(!seen.contains("pay") && seen.contains("nas1") && seen.contains("daily"), "{seen}");
+}
+
+#[test]
+fn subjects_are_the_names_in_a_text() {
+    let subjects: Vec<_> = note().text.subjects().cloned().collect();
+    assert_eq!(subjects, [Span::path("/hr/pay"), Span::node("nas1")]);
+}
+
+#[test]
+fn problem_is_stored_in_both_encodings_and_a_plain_sentence_is_opaque() {
+    assert_eq!(encoding::decode::<Problem>(&encoding::encode(&note())).unwrap(), note());
+    assert_eq!(serde_json::from_value::<Problem>(serde_json::to_value(note()).unwrap()).unwrap(), note());
+    let old: Problem = serde_json::from_str(r#""cannot read /hr/pay""#).unwrap();
+    assert_eq!(old.text.spans(), [Span::detail("cannot read /hr/pay")]);
+}
+
+#[test]
+fn instant_is_shown_in_the_zone_of_the_reader() {
+    let text = text!("since {}", Span::time(Timestamp { seconds: 86_400, nanoseconds: 7 }));
+    assert_eq!(text.to_string(), "since 1970-01-02T00:00:00Z");
+    assert_eq!(text.in_zone(&jiff::tz::TimeZone::posix("CET-1").unwrap()), "since 1970-01-02 01:00 CET");
+}
+
+#[test]
+fn arguments_are_quoted_for_the_shell_and_never_expanded_again() {
+    let remedy = Remedy::run_backup("it's {policy}; rm");
+    assert_eq!(remedy.command().unwrap(), r"holdfast backup run 'it'\''s {policy}; rm'");
+}
+
+#[test]
+fn templates_use_exactly_the_parameters_of_their_action() {
+    for definition in Action::ALL.iter().map(|action| action.definition()) {
+        let shell = match definition.means {
+            Means::Command(template) | Means::Option { option: template, .. } => template,
+            Means::Manual => "",
+        };
+        let names = |template: &'static str| template.split(['{', '}']).skip(1).step_by(2);
+        let used: BTreeSet<_> = names(definition.description).chain(names(shell)).collect();
+        let declared = definition.parameters.iter().map(|parameter| parameter.name).collect();
+        assert_eq!(used, declared, "{}", definition.name);
+    }
+}
+
+#[test]
+fn descriptions_suit_the_console() {
+    for definition in Action::ALL.iter().map(|action| action.definition()) {
+        let is_for_shell = ["`", "--", "docs/"].iter().any(|sign| definition.description.contains(sign));
+        assert!(!is_for_shell && definition.description.ends_with('.'), "{}", definition.name);
+    }
+}
