@@ -44,7 +44,8 @@ pub fn run_server() -> ! {
         reply(&Reply::Failed(problem));
         std::process::exit(1);
     }
-    let threads = tokio::runtime::Runtime::new().map_err(cannot("start threads"));
+    let threads =
+        tokio::runtime::Runtime::new().inspect(runtime::buffers::release_when_idle).map_err(cannot("start threads"));
     let result = threads.as_ref().map_err(Clone::clone).and_then(|threads| threads.block_on(Box::pin(follow_orders())));
     if let Err(problem) = &result {
         reply(&Reply::Failed(problem.clone()));

@@ -7,6 +7,7 @@
 //! This crate has no domain knowledge and depends on no other workspace crate.
 
 mod budget;
+pub mod buffers;
 mod clock;
 mod error_chain;
 mod files;

@@ -87,7 +87,8 @@ fn run_process(arguments: Arguments) -> Result<()> {
     let log_format = if arguments.json { LogFormat::Json } else { LogFormat::Text };
     telemetry::init(&TelemetryOptions { filter, format: log_format })
         .map_err(|error| CliError::usage(format!("$HOLDFAST_LOG: {error}")))?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().enable_all().build().inspect(runtime::buffers::release_when_idle);
     // Never dropped: signals must still be handled during the final flush, and threads blocked on local reads must not
     // delay the exit.
     let runtime = ManuallyDrop::new(runtime.map_err(|source| CliError::Start { source })?);

@@ -50,6 +50,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let confinement = config.confinement.clone();
     runtime::net::restrict_resolution(move |address| confinement.allows(address));
     let threads = polling::build_runtime(config.metadata.busy_poll).map_err(|source| NodeError::Runtime { source })?;
+    runtime::buffers::release_when_idle(&threads);
     let number = instance.as_ref().map(|instance| instance.number);
     let result = threads.block_on(serve(platform, config, arguments, number, None));
     // Any remaining threads are stuck in disk I/O whose result is no longer needed.
