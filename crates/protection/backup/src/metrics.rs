@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use runtime::Metrics;
-use runtime::metrics::{Counter, Family, Gauge, Labels};
+use runtime::metrics::{Counter, CpuTimer, Family, Gauge, Labels};
 use types::JobPhase;
 use wire::v1::Exposure;
 
@@ -68,6 +68,7 @@ pub struct BackupMetrics {
     pub(crate) deduplicated_bytes: Counter,
     pub(crate) uploaded_bytes: Counter,
     pub(crate) objects: Counter,
+    pub(crate) packing: CpuTimer,
     pub(crate) journal_intervals: Counter,
     pub(crate) journal_bytes: Counter,
     pub(crate) exposure: Arc<Gauges<Exposure>>,
@@ -88,6 +89,7 @@ impl BackupMetrics {
                 .counter("backup_deduplicated_bytes", "Uncompressed bytes that the repository already had"),
             uploaded_bytes: metrics.counter("backup_uploaded_bytes", "Object bytes uploaded by this node"),
             objects: metrics.counter("backup_objects", "Objects uploaded by this node"),
+            packing: metrics.cpu_timer("backup_packing_cpu_seconds", "CPU time of filling objects, a serial stage"),
             journal_intervals: metrics.counter("backup_journal_intervals", "Journal intervals written by this node"),
             journal_bytes: metrics.counter("backup_journal_bytes", "Object bytes uploaded by this node for journals"),
             exposure: Arc::new(Gauges::new(metrics, "backup", &EXPOSURE_GAUGES)),

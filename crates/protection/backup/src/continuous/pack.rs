@@ -61,8 +61,8 @@ pub(super) struct Uploaded {
     pub objects: Vec<ObjectSummary>,
 }
 
-/// An object that is ready to upload.
-struct Sealed {
+/// An object that is ready to seal and upload.
+struct Filled {
     packed: Packed,
     /// The differences that it and the earlier objects hold.
     prefix: Prefix,
@@ -155,9 +155,9 @@ impl Packing<'_> {
         let units = self.options.units;
         let find = runtime::blocking(move || compare(&view, &before, to, definition, units, &found_sender));
         // A stage stops when the next one fails, so report the error of the last failed stage.
-        let (found, sealed, uploaded) =
-            futures::join!(find, Box::pin(self.seal(packer, found, packed_sender)), Box::pin(self.upload(packed)));
-        uploaded.and(sealed)?;
+        let (found, filled, uploaded) =
+            futures::join!(find, Box::pin(self.fill(packer, found, packed_sender)), Box::pin(self.upload(packed)));
+        uploaded.and(filled)?;
         let (point, roots) = found?;
         let Unfinished { objects, unreadable, .. } = self.progress.lock().clone();
         if !unreadable.is_empty() {
@@ -168,7 +168,7 @@ impl Packing<'_> {
     }
 
     /// Reads the blocks of the differences that are not uploaded yet, and fills objects.
-    async fn seal(&self, packer: &SharedPacker, mut found: Receiver<Batch>, sender: Sender<Sealed>) -> Result<()> {
+    async fn fill(&self, packer: &SharedPacker, mut found: Receiver<Batch>, sender: Sender<Filled>) -> Result<()> {
         let writer = self.journal.writer(self.context.node, self.context.incarnation);
         let shared_blocks = SharedBlocks::new(MemberCodec::Frames);
         let uploaded = self.progress.lock().packed;
@@ -195,23 +195,23 @@ impl Packing<'_> {
             // Raft records the list of objects, so they grow with their number.
             let least = self.progress.lock().objects.len() << 16;
             let length_max = self.context.object_length(self.policy.target.site).max(least).min(OBJECT_LENGTH_MAX);
-            let sealing = runtime::blocking(move || {
+            let filling = runtime::blocking(move || {
                 let mut packer = packer.lock();
-                let mut sealed = Vec::new();
+                let mut filled = Vec::new();
                 for loaded in loaded {
                     prefix.push(&loaded.difference);
                     packer.add(loaded, writer)?;
-                    let full = packer.take_full(length_max)?;
-                    sealed.extend(full.map(|packed| Sealed { packed, prefix, is_alone: false }));
+                    let full = packer.take_full(length_max);
+                    filled.extend(full.map(|packed| Filled { packed, prefix, is_alone: false }));
                 }
                 if is_last {
-                    sealed.extend(packer.take()?.map(|packed| Sealed { packed, prefix, is_alone: is_first }));
+                    filled.extend(packer.take().map(|packed| Filled { packed, prefix, is_alone: is_first }));
                 }
-                Ok::<_, JournalError>((sealed, prefix))
+                Ok::<_, JournalError>((filled, prefix))
             });
-            let sealed;
-            (sealed, prefix) = sealing.await?;
-            for object in sealed {
+            let filled;
+            (filled, prefix) = filling.await?;
+            for object in filled {
                 is_first = false;
                 sender.send(object).await.map_err(|_| WorkerError::Stopped)?;
             }
@@ -232,19 +232,20 @@ impl Packing<'_> {
         Loaded { difference, content }
     }
 
-    /// Uploads the objects, and adds them to the progress in packing order.
-    async fn upload(&self, sealed: Receiver<Sealed>) -> Result<()> {
-        let put = |sealed: Sealed| async move {
-            if let Some(object) = &sealed.packed.object {
-                self.put(object, if sealed.is_alone { 0 } else { UPLOAD_RETRIES }).await?;
+    /// Seals and uploads the objects, and adds them to the progress in packing order.
+    async fn upload(&self, filled: Receiver<Filled>) -> Result<()> {
+        let put = |mut filled: Filled| async move {
+            let object = filled.packed.seal().await?;
+            if let Some(object) = &object {
+                self.put(object, if filled.is_alone { 0 } else { UPLOAD_RETRIES }).await?;
             }
-            Ok::<_, WorkerError>(sealed)
+            Ok::<_, JournalError>((filled, object.as_ref().map(SealedObject::summary)))
         };
         let uploads = self.connection.record.settings.upload_concurrency.unwrap_or(UPLOADS_DEFAULT) as usize;
-        let mut uploaded = ReceiverStream::new(sealed).map(put).buffered(uploads);
-        while let Some(Sealed { packed, prefix, .. }) = uploaded.try_next().await? {
+        let mut uploaded = ReceiverStream::new(filled).map(put).buffered(uploads);
+        while let Some((Filled { packed, prefix, .. }, summary)) = uploaded.try_next().await? {
             let mut progress = self.progress.lock();
-            progress.objects.extend(packed.object.as_ref().map(SealedObject::summary));
+            progress.objects.extend(summary);
             progress.unreadable.extend(packed.unreadable);
             progress.packed = prefix;
             if progress.unreadable.len() > UNREADABLE_MAX {

@@ -2,8 +2,8 @@
 //!
 //! A worker pulls a unit through its [`client`] and runs it through the [`pipeline`]: [`diff`] finds the changes,
 //! blocks that the repository lacks ([`dedup`](crate::run::dedup)) are read from the nearest replica and verified, and
-//! the [`packer`] seals them into upload objects, bundling small files.
-//! The worker sends each full object, with its metadata tables in the footer, and reports it. A worker that fails
+//! the [`packer`] copies them into upload objects, bundling small files.
+//! The worker seals and sends each full object, with its metadata tables in the footer, and reports it. A worker that fails
 //! or misses heartbeats loses its units to other workers.
 
 mod client;
@@ -170,15 +170,17 @@ impl Worker {
     /// Queues for upload the output that `take` returns, if any.
     async fn queue_upload(
         &self,
-        take: impl FnOnce(&mut Packer) -> Result<Option<Packed>, RepoError> + Send + 'static,
+        take: impl FnOnce(&mut Packer) -> Option<Packed> + Send + 'static,
         sender: &mpsc::Sender<Packed>,
     ) -> Result<()> {
         let packer = Arc::clone(&self.packer);
-        let Some(packed) = runtime::blocking(move || take(&mut packer.lock())).await? else { return Ok(()) };
+        let timer = self.context.metrics.packing.clone();
+        let taken = runtime::blocking(move || timer.time(|| take(&mut packer.lock()))).await;
+        let Some(packed) = taken else { return Ok(()) };
         sender.send(packed).await.map_err(|_| WorkerError::Stopped)
     }
 
-    /// Uploads objects until the channel closes. Reports them in packing order, because a unit is complete only when all of
+    /// Seals and uploads objects until the channel closes. Reports them in packing order, because a unit is complete only when all of
     /// its objects are durable.
     async fn upload_all(&self, packed: mpsc::Receiver<Packed>) -> Result<()> {
         let uploads = self.repository.record.settings.upload_concurrency.unwrap_or(UPLOADS_DEFAULT) as usize;
@@ -211,8 +213,9 @@ impl Worker {
         Ok(())
     }
 
-    async fn upload(&self, packed: Packed) -> Result<Report> {
-        let Packed { object, units, lins, unreadable } = packed;
+    async fn upload(&self, mut packed: Packed) -> Result<Report> {
+        let object = packed.seal().await?;
+        let Packed { units, lins, unreadable, .. } = packed;
         let report = Report { units, lins, ..self.client.empty_report() };
         let Some(object) = object else { return Ok(report) };
         self.repository.site.put_same(&object.name, object.bytes.clone()).await?;

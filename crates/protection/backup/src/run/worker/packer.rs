@@ -1,4 +1,7 @@
 //! Fills upload objects with blocks and rows.
+//!
+//! A worker has one packer, so this stage is serial. It leaves encryption and checksums to [`Packed::seal`], which runs for several
+//! objects at once.
 
 #![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is backed up")]
 
@@ -48,17 +51,25 @@ pub struct Loaded {
     pub content: Option<Content>,
 }
 
-/// Output that is ready to upload and report.
+/// Output that is ready to seal, upload and report.
 #[derive(Debug, Default)]
 pub struct Packed {
     /// The object, or `None` if the units contained no changes.
-    pub object: Option<SealedObject>,
+    object: Option<Box<ObjectWriter>>,
     /// The units that are complete once this object and all earlier ones are uploaded.
     pub units: Vec<UnitName>,
     /// Number of inode rows in the object.
     pub lins: u64,
     /// Extents that could not be read, by file and offset.
     pub unreadable: Vec<(Lin, u64)>,
+}
+
+impl Packed {
+    /// Takes the object, if there is one, and encrypts it on other threads.
+    pub async fn seal(&mut self) -> Result<Option<SealedObject>, RepoError> {
+        let Some(object) = self.object.take() else { return Ok(None) };
+        runtime::blocking(move || object.finish()).await.map(Some)
+    }
 }
 
 /// Packs the units of one worker. Calls are CPU-bound and block.
@@ -142,26 +153,27 @@ impl Packer {
     }
 
     /// Marks a unit as fully packed, and returns the pending output if its report is full.
-    pub fn complete_unit(&mut self, unit: UnitName) -> Result<Option<Packed>, RepoError> {
+    pub fn complete_unit(&mut self, unit: UnitName) -> Option<Packed> {
         self.pending.units.push(unit);
         self.take_full(usize::MAX)
     }
 
     /// Returns the pending output if the object or its report is full, or the object has reached `length_max` bytes.
-    pub fn take_full(&mut self, length_max: usize) -> Result<Option<Packed>, RepoError> {
-        let full = self.open.as_ref().is_some_and(|open| open.is_full() || open.length() >= length_max)
+    pub fn take_full(&mut self, length_max: usize) -> Option<Packed> {
+        let full = self.open.as_mut().is_some_and(|open| open.reaches(length_max))
             || self.pending.units.len() + self.pending.unreadable.len() >= REPORTED_MAX;
-        if full { self.take() } else { Ok(None) }
+        if full { self.take() } else { None }
     }
 
     /// Returns the pending output, however small.
-    pub fn take(&mut self) -> Result<Option<Packed>, RepoError> {
-        let object = self.open.take().map(ObjectWriter::finish).transpose()?;
-        if let Some(object) = &object {
+    pub fn take(&mut self) -> Option<Packed> {
+        let mut object = self.open.take().map(Box::new);
+        if let Some(object) = &mut object {
+            object.flush();
             self.cache_blocks(object);
         }
         let packed = Packed { object, ..std::mem::take(&mut self.pending) };
-        Ok((packed.object.is_some() || !packed.units.is_empty()).then_some(packed))
+        (packed.object.is_some() || !packed.units.is_empty()).then_some(packed)
     }
 
     fn open(&mut self, writer: Writer) -> Result<&mut ObjectWriter, RepoError> {
@@ -203,14 +215,14 @@ impl Packer {
         Ok(ExtentRecord { length: extent.length, digest, block_offset: extent.block_offset, location })
     }
 
-    /// Caches the locations of a finished object's blocks, so that later objects can reference them.
-    fn cache_blocks(&mut self, object: &SealedObject) {
+    /// Caches the locations of a flushed object's blocks, so that later objects can reference them.
+    fn cache_blocks(&mut self, object: &ObjectWriter) {
         if self.block_cache.len() + self.placed.len() > BLOCK_CACHE_MAX {
             self.block_cache.clear();
         }
         let placed = self.placed.drain(..);
-        let located = |location| object.locate(location, ObjectNumber::OWN);
-        self.block_cache.extend(placed.map(|(identity, location)| (identity, (object.writer, located(location)))));
+        self.block_cache
+            .extend(placed.map(|(identity, location)| (identity, (object.writer(), object.locate(location)))));
     }
 }
 

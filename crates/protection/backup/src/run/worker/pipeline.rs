@@ -1,4 +1,4 @@
-//! Packs one unit in three concurrent stages, joined by short queues: diff, deduplicate and read blocks, seal.
+//! Packs one unit in three concurrent stages, joined by short queues: diff, deduplicate and read blocks, fill objects.
 
 #![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is backed up")]
 
@@ -53,9 +53,9 @@ impl Worker {
             Ok::<_, WorkerError>(())
         });
         // A stage stops when the next one fails, so report the error of the last failed stage.
-        let (found, loaded, sealed) =
-            futures::join!(find, self.load(found, resumed, loaded_sender), self.seal(loaded, writer, sender));
-        sealed.and(ignore_stopped(loaded)).and(ignore_stopped(found))
+        let (found, loaded, filled) =
+            futures::join!(find, self.load(found, resumed, loaded_sender), self.fill(loaded, writer, sender));
+        filled.and(ignore_stopped(loaded)).and(ignore_stopped(found))
     }
 
     async fn load(
@@ -123,12 +123,13 @@ impl Worker {
         Ok(None)
     }
 
-    async fn seal(&self, mut loaded: Receiver<Vec<Loaded>>, writer: Writer, sender: &Sender<Packed>) -> Result<()> {
+    async fn fill(&self, mut loaded: Receiver<Vec<Loaded>>, writer: Writer, sender: &Sender<Packed>) -> Result<()> {
         while let Some(batch) = loaded.recv().await {
             let packer = Arc::clone(&self.packer);
             let length_max = self.context.object_length(self.job.site);
-            let sealed = runtime::blocking(move || seal(&packer, batch, writer, length_max)).await?;
-            for packed in sealed {
+            let timer = self.context.metrics.packing.clone();
+            let full = runtime::blocking(move || timer.time(|| fill(&packer, batch, writer, length_max))).await?;
+            for packed in full {
                 sender.send(packed).await.map_err(|_| WorkerError::Stopped)?;
             }
         }
@@ -190,12 +191,12 @@ pub(crate) fn find(differ: &mut Differ, unit: &Unit, sender: &Sender<Batch>) -> 
 }
 
 /// Packs a batch, and returns the objects that it filled.
-fn seal(packer: &Mutex<Packer>, batch: Vec<Loaded>, writer: Writer, length_max: usize) -> Result<Vec<Packed>> {
+fn fill(packer: &Mutex<Packer>, batch: Vec<Loaded>, writer: Writer, length_max: usize) -> Result<Vec<Packed>> {
     let mut packer = packer.lock();
     let mut full = Vec::new();
     for loaded in batch {
         packer.add(loaded, writer)?;
-        full.extend(packer.take_full(length_max)?);
+        full.extend(packer.take_full(length_max));
     }
     Ok(full)
 }

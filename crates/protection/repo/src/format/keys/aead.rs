@@ -1,6 +1,6 @@
 //! AES-256-GCM.
 
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, Tag, UnboundKey};
 
 use super::Secret;
 
@@ -23,9 +23,14 @@ impl Sealer {
 
     /// Encrypts in place and appends the tag. `context` is the associated data.
     pub(crate) fn seal(&self, nonce: [u8; NONCE_LENGTH], context: &[u8], bytes: &mut Vec<u8>) {
-        let nonce = Nonce::assume_unique_for_key(nonce);
-        let sealed = self.0.seal_in_place_append_tag(nonce, Aad::from(context), bytes);
-        sealed.expect("input is below the 64 GiB limit of AES-GCM");
+        let tag = self.seal_detached(nonce, context, bytes);
+        bytes.extend_from_slice(tag.as_ref());
+    }
+
+    /// Encrypts in place and returns the tag. `context` is the associated data.
+    pub(crate) fn seal_detached(&self, nonce: [u8; NONCE_LENGTH], context: &[u8], bytes: &mut [u8]) -> Tag {
+        let tag = self.0.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::from(context), bytes);
+        tag.expect("input is below the 64 GiB limit of AES-GCM")
     }
 
     /// Decrypts in place without authenticating; the caller must authenticate the result by other means.

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use runtime::buffers::Buffer;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use types::{RepositoryId, XATTR_NAME_LENGTH_MAX, XATTR_VALUE_LENGTH_MAX, XATTRS_MAX, encoding};
@@ -100,7 +101,7 @@ fn plain_length(plain: &[u8]) -> Result<u32, &'static str> {
 /// Appends sealed pages of rows to an object.
 pub struct PageWriter<'a> {
     pub key: &'a FooterKey,
-    pub body: &'a mut Vec<u8>,
+    pub body: &'a mut Buffer,
     pub pages: Vec<PagePlace>,
 }
 

@@ -9,6 +9,7 @@
 //! `FORMAT.md` specifies the layout.
 
 pub(crate) mod address;
+mod checksums;
 mod copied_slot;
 pub(crate) mod footer;
 mod key;

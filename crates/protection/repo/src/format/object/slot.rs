@@ -4,13 +4,17 @@
 //! are authenticated cleartext, so a reader knows the output size before it decrypts.
 
 use bytes::Bytes;
+use runtime::buffers::Buffer;
 use types::{BLOCK_LENGTH_MAX, RepositoryId};
 
 use super::OBJECT_VERSION;
 use super::parts::Parts;
 use crate::Decoded;
-use crate::format::keys::{Sealer, Secret, TAG_LENGTH, WriterKeys, slot_nonce};
+use crate::format::keys::{NONCE_LENGTH, Sealer, Secret, TAG_LENGTH, WriterKeys, slot_nonce};
 use crate::tables::rows::{KeyedDigest, Location, MemberCodec, SLOT_LENGTH_MAX};
+
+/// The length of the fields before the nonce.
+const HEAD_LENGTH: usize = 1 + 4;
 
 /// Compression of a slot's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +32,25 @@ impl SlotCodec {
             1 => Some(Self::Zstd),
             _ => None,
         }
+    }
+}
+
+/// A slot that has its place in an object, but is not encrypted yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UnsealedSlot {
+    pub(super) number: u32,
+    pub(super) codec: SlotCodec,
+    pub(super) opened_length: u32,
+}
+
+impl UnsealedSlot {
+    /// Appends the slot with its payload in the clear, and room for the nonce and the tag.
+    pub(super) fn append(self, payload: &[u8], body: &mut Buffer) {
+        body.extend_from_slice(&[self.codec as u8]);
+        body.extend_from_slice(&self.opened_length.to_be_bytes());
+        body.extend_from_slice(&[0; NONCE_LENGTH]);
+        body.extend_from_slice(payload);
+        body.extend_from_slice(&[0; TAG_LENGTH]);
     }
 }
 
@@ -53,11 +76,14 @@ impl SlotContext {
         context
     }
 
-    pub fn seal(&self, key: &Secret, slot: u32, codec: SlotCodec, mut payload: Vec<u8>, opened_length: u32) -> Vec<u8> {
-        let nonce = slot_nonce(key, slot, blake3::hash(&payload).as_bytes());
-        let context = self.associated_data(slot, codec, payload.len(), opened_length);
-        Sealer::new(key).seal(nonce, &context, &mut payload);
-        [&[codec as u8][..], &opened_length.to_be_bytes(), &nonce, &payload].concat()
+    /// Encrypts in place the `bytes` that [`UnsealedSlot::append`] wrote, and fills in the nonce and the tag.
+    pub fn seal(&self, key: &Secret, slot: UnsealedSlot, bytes: &mut [u8]) {
+        let (nonce_field, rest) = bytes.split_at_mut(HEAD_LENGTH).1.split_at_mut(NONCE_LENGTH);
+        let (payload, tag_field) = rest.split_at_mut(rest.len() - TAG_LENGTH);
+        let nonce = slot_nonce(key, slot.number, blake3::hash(payload).as_bytes());
+        let context = self.associated_data(slot.number, slot.codec, payload.len(), slot.opened_length);
+        nonce_field.copy_from_slice(&nonce);
+        tag_field.copy_from_slice(Sealer::new(key).seal_detached(nonce, &context, payload).as_ref());
     }
 
     /// Decrypts and decompresses a slot. The error describes the damage.

@@ -1,17 +1,22 @@
 //! Building an upload object.
+//!
+//! Adding a block only copies it to its place in the object. [`ObjectWriter::finish`] encrypts the slots there and computes the
+//! checksums, on several threads, so a caller can fill its next object meanwhile.
 
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use runtime::Seed;
+use runtime::buffers::Buffer;
+use runtime::{Seed, map_in_parallel};
 use serde::{Deserialize, Serialize};
 use types::{Digest, ObjectReport, RepositoryId};
 
+use super::checksums::Checksums;
 use super::footer::{Directory, FooterKey, PageWriter, SlotPlace};
 use super::key::key_context;
-use super::slot::{SlotCodec, SlotContext};
+use super::slot::{SlotCodec, SlotContext, UnsealedSlot};
 use super::stored_block::{BlockIdentity, StoredBlock};
-use super::trailer::{STRIPE_LENGTH, Trailer};
+use super::trailer::Trailer;
 use super::{CopiedSlot, OBJECT_VERSION, SlotKey};
 use crate::format::keys::{Secret, WrappedKey, wrap_object_key};
 use crate::names::{Name, Writer};
@@ -24,13 +29,17 @@ use crate::{RepoError, Result, WriterKeys};
 const MAGIC: &[u8; 7] = b"HFobjct";
 /// Estimated size of a row in bytes, excluding names, link targets and extended attributes.
 const ROW_LENGTH: usize = 100;
+/// An object that outgrows this many bytes gets a buffer for its whole capacity. Many stay smaller, and need no huge page.
+const SMALL_OBJECT_LENGTH: usize = 1 << 20;
+/// Slots wait until they amount to this fraction of the capacity, and are then compressed in parallel.
+const COMPRESSION_BATCHES: usize = 8;
 
 /// Target sizes of objects and bundles, and their compression.
 #[derive(Clone, Copy, Debug)]
 pub struct ObjectOptions {
     /// Size in bytes at which an object is full. It should fit in one request yet amortize the per-request price.
     pub capacity: usize,
-    /// Size in bytes at which a bundle is sealed. Reading one member fetches the entire bundle.
+    /// Size in bytes at which a bundle is closed. Reading one member fetches the entire bundle.
     pub bundle_length: usize,
     /// The zstd level for data that is added uncompressed.
     pub compression_level: u8,
@@ -62,8 +71,12 @@ pub struct ObjectWriter {
     wrapped_key: WrappedKey,
     salt: [u8; 16],
     options: ObjectOptions,
-    body: Vec<u8>,
+    /// The slots in `unsealed` are still in the clear.
+    body: Buffer,
     slots: Vec<SlotPlace>,
+    /// In the order of their places.
+    unsealed: Vec<UnsealedSlot>,
+    uncompressed: Uncompressed,
     frames: Bundle,
     inline: Bundle,
     members: HashMap<MemberKey, Location>,
@@ -87,6 +100,14 @@ struct MemberKey {
 struct Bundle {
     slot: Option<u32>,
     bytes: Vec<u8>,
+}
+
+/// Slots that wait for compression, and so have no place yet.
+#[derive(Default)]
+struct Uncompressed {
+    slots: Vec<(UnsealedSlot, Vec<u8>)>,
+    /// The sum of their lengths in bytes.
+    length: usize,
 }
 
 #[derive(Default)]
@@ -162,8 +183,7 @@ impl ObjectWriter {
         let context = key_context(id, &salt, &name);
         let wrapped = wrap_object_key(&keys.data_public, &context, &key, seed);
         let wrapped_key = wrapped.map_err(|_| RepoError::WrongKey { name: name.clone() })?;
-        let mut body = Vec::with_capacity(options.capacity.saturating_add(options.capacity / 8));
-        body.push(OBJECT_VERSION);
+        let mut body = Buffer::copy_from_slice(&[OBJECT_VERSION]);
         body.extend_from_slice(MAGIC);
         Ok(Self {
             writer,
@@ -176,6 +196,8 @@ impl ObjectWriter {
             options,
             body,
             slots: Vec::new(),
+            unsealed: Vec::new(),
+            uncompressed: Uncompressed::default(),
             frames: Bundle::default(),
             inline: Bundle::default(),
             members: HashMap::new(),
@@ -185,14 +207,30 @@ impl ObjectWriter {
         })
     }
 
-    /// Returns the estimated size of the object if it were finished now, in bytes.
+    /// Returns the writer that names the object.
+    pub const fn writer(&self) -> Writer {
+        self.writer
+    }
+
+    /// Returns the estimated size of the object if it were finished now, in bytes. Recent data counts as uncompressed.
     pub fn length(&self) -> usize {
-        self.body.len() + self.frames.bytes.len() + self.inline.bytes.len() + self.rows.length
+        let bundles = self.frames.bytes.len() + self.inline.bytes.len();
+        self.body.len() + self.uncompressed.length + bundles + self.rows.length
     }
 
     /// Returns whether the object has reached its capacity.
     pub fn is_full(&self) -> bool {
         self.length() >= self.options.capacity
+    }
+
+    /// Returns whether the object has reached its capacity or `length` bytes. It compresses the waiting slots if the answer
+    /// depends on them.
+    pub fn reaches(&mut self, length: usize) -> bool {
+        let length = length.min(self.options.capacity);
+        if self.length() >= length {
+            self.compress();
+        }
+        self.length() >= length
     }
 
     /// Adds a block, unless the object already contains it. The block joins the open bundle if `is_bundled`, which suits
@@ -212,7 +250,7 @@ impl ObjectWriter {
             self.append_to_bundle(MemberCodec::Frames, block.stored)
         } else {
             let number = self.reserve();
-            self.seal(number, SlotCodec::Plain, block.stored.to_vec(), stored_length);
+            self.place(UnsealedSlot { number, codec: SlotCodec::Plain, opened_length: stored_length }, block.stored);
             (number, 0)
         };
         Ok(self.record_member(member, number, offset, stored_length))
@@ -242,7 +280,7 @@ impl ObjectWriter {
             self.append_to_bundle(MemberCodec::Plain, plain)
         } else {
             let number = self.reserve();
-            self.seal_compressed(number, plain, member.plain_length);
+            self.compress_later(number, plain.to_vec());
             (number, 0)
         };
         Ok((member.digest, self.record_member(member, number, offset, member.plain_length)))
@@ -251,7 +289,8 @@ impl ObjectWriter {
     /// Adds a slot copied from another object. Returns the new location of each of its members.
     pub(crate) fn add_copied_slot(&mut self, copied: &CopiedSlot, members: &[BlockRow]) -> Vec<Location> {
         let number = self.reserve();
-        self.place(number, &copied.encode());
+        let encoded = copied.encode();
+        self.append_slot(number, encoded.len(), |body| body.extend_from_slice(&encoded));
         let record = |BlockRow { location: old, digest }: &BlockRow| {
             let copied = Some((number, old.offset));
             let member = MemberKey { digest: *digest, plain_length: old.plain_length, copied, codec: old.codec };
@@ -298,19 +337,32 @@ impl ObjectWriter {
         self.rows.extents.push(row);
     }
 
-    /// Seals the open bundles and appends footer and trailer.
+    /// Closes the open bundles and gives every slot its place, which [`Self::locate`] needs.
+    pub fn flush(&mut self) {
+        self.close_bundle(MemberCodec::Frames);
+        self.close_bundle(MemberCodec::Plain);
+        self.compress();
+    }
+
+    /// Fills in the slot's byte range of a location that this writer returned before the last [`Self::flush`].
+    pub fn locate(&self, location: Location) -> Location {
+        resolve(&self.slots, location)
+    }
+
+    /// Encrypts the slots, and appends footer and trailer. This is most of an object's CPU time, and blocks the calling thread.
     ///
     /// # Errors
     /// [`RepoError::Limit`] if two rows of a table have the same key or a row is too large.
     pub fn finish(mut self) -> Result<SealedObject> {
-        self.seal_bundle(MemberCodec::Frames);
-        self.seal_bundle(MemberCodec::Plain);
+        self.flush();
+        self.seal_slots();
         let footer_offset = self.body.len();
         let footer_key = FooterKey::new(&self.keys, self.repository, &self.salt, &self.name);
         let directory = self.write_rows(&footer_key)?;
         let directory_offset = self.body.len();
         let sealed = footer_key.seal_directory(&directory).map_err(|limit| RepoError::limit(&self.name, limit))?;
         self.body.extend_from_slice(&sealed);
+        let checksums = Checksums::of(&self.body);
         let trailer = Trailer {
             wrapped_key: self.wrapped_key.clone(),
             salt: self.salt,
@@ -319,14 +371,30 @@ impl ObjectWriter {
             footer_offset: footer_offset as u64,
             directory_offset: directory_offset as u64,
             directory_length: u32::try_from(self.body.len() - directory_offset).unwrap_or(u32::MAX),
-            stripes: self.body.chunks(STRIPE_LENGTH).map(crc32fast::hash).collect(),
+            stripes: checksums.crcs.clone(),
         };
         self.body.extend_from_slice(&trailer.encode());
         let Self { writer, name, body, salt, wrapped_key, bytes_plain, repository, key, slots, .. } = self;
-        let hash = *blake3::hash(&body).as_bytes();
+        let hash = checksums.hash(&body);
         let row = ObjectRow { number: ObjectNumber::OWN, writer, size: trailer.length, hash, salt, wrapped_key };
-        let bytes = body.into();
+        let bytes = body.freeze();
         Ok(SealedObject { writer, name, bytes, hash, bytes_plain, footer_offset, row, repository, key, slots })
+    }
+
+    fn seal_slots(&mut self) {
+        let mut parts = Vec::new();
+        let mut rest: &mut [u8] = &mut self.body;
+        let mut end = 0;
+        for slot in &self.unsealed {
+            let place = self.slots.get(slot.number as usize).expect("the slot was reserved");
+            let (start, length) = (place.offset as usize, place.length as usize);
+            let (bytes, after) = std::mem::take(&mut rest).split_at_mut(start - end).1.split_at_mut(length);
+            parts.push((*slot, bytes));
+            (rest, end) = (after, start + length);
+        }
+        let context = SlotContext { repository: self.repository, salt: self.salt };
+        let key = &self.key;
+        map_in_parallel(parts, |(slot, bytes)| context.seal(key, slot, bytes));
     }
 
     fn write_rows(&mut self, key: &FooterKey) -> Result<Directory> {
@@ -360,30 +428,48 @@ impl ObjectWriter {
         u32::try_from(self.slots.len() - 1).expect("an object has fewer than 2^32 slots")
     }
 
-    fn seal(&mut self, number: u32, codec: SlotCodec, text: Vec<u8>, opened_length: u32) {
-        let context = SlotContext { repository: self.repository, salt: self.salt };
-        let sealed = context.seal(&self.key, number, codec, text, opened_length);
-        self.place(number, &sealed);
+    fn compress_later(&mut self, number: u32, plain: Vec<u8>) {
+        let opened_length = u32::try_from(plain.len()).expect("a slot is at most 8 MiB");
+        self.uncompressed.length += plain.len();
+        self.uncompressed.slots.push((UnsealedSlot { number, codec: SlotCodec::Zstd, opened_length }, plain));
+        if self.uncompressed.length >= self.options.capacity / COMPRESSION_BATCHES {
+            self.compress();
+        }
     }
 
-    fn seal_compressed(&mut self, number: u32, plain: &[u8], opened_length: u32) {
-        let compressed = zstd::bulk::compress(plain, self.options.compression_level.into());
-        self.seal(number, SlotCodec::Zstd, compressed.expect("in-memory zstd compression cannot fail"), opened_length);
+    /// Compresses the waiting slots, and places them.
+    fn compress(&mut self) {
+        let level = i32::from(self.options.compression_level);
+        let waiting = std::mem::take(&mut self.uncompressed).slots;
+        for (slot, payload) in map_in_parallel(waiting, |(slot, plain)| (slot, zstd::bulk::compress(&plain, level))) {
+            self.place(slot, &payload.expect("in-memory zstd compression cannot fail"));
+        }
     }
 
-    fn place(&mut self, number: u32, sealed: &[u8]) {
-        let range = self.slots.get_mut(number as usize).expect("the slot was reserved");
-        range.offset = self.body.len() as u64;
-        range.length = u32::try_from(sealed.len()).expect("a slot is at most 8 MiB");
-        self.body.extend_from_slice(sealed);
+    fn place(&mut self, slot: UnsealedSlot, payload: &[u8]) {
+        self.append_slot(slot.number, payload.len(), |body| slot.append(payload, body));
+        self.unsealed.push(slot);
     }
 
-    /// Appends a member to the bundle for its codec, sealing a full one first. Returns slot and offset.
+    /// Records as the place of a slot what `append` adds to the body, which is about `length` bytes.
+    fn append_slot(&mut self, number: u32, length: usize, append: impl FnOnce(&mut Buffer)) {
+        let offset = self.body.len();
+        if offset + length > SMALL_OBJECT_LENGTH {
+            let length_max = self.options.capacity.saturating_add(self.options.capacity / 8);
+            self.body.reserve(length_max.saturating_sub(offset));
+        }
+        append(&mut self.body);
+        let length = u32::try_from(self.body.len() - offset).expect("a slot is at most 8 MiB");
+        let place = self.slots.get_mut(number as usize).expect("the slot was reserved");
+        *place = SlotPlace { offset: offset as u64, length };
+    }
+
+    /// Appends a member to the bundle for its codec, closing a full one first. Returns slot and offset.
     fn append_to_bundle(&mut self, codec: MemberCodec, member: &[u8]) -> (u32, u32) {
         let length_max = self.options.bundle_length.min(SLOT_LENGTH_MAX);
         let used = self.bundle_of(codec).bytes.len();
         if used > 0 && used + member.len() > length_max {
-            self.seal_bundle(codec);
+            self.close_bundle(codec);
         }
         let number = self.bundle_of(codec).slot.unwrap_or_else(|| self.reserve());
         let bundle = self.bundle_of(codec);
@@ -402,17 +488,17 @@ impl ObjectWriter {
         }
     }
 
-    fn seal_bundle(&mut self, codec: MemberCodec) {
+    fn close_bundle(&mut self, codec: MemberCodec) {
         let Bundle { slot, bytes } = std::mem::take(self.bundle_of(codec));
         let Some(number) = slot else { return };
         let opened_length = u32::try_from(bytes.len()).expect("a bundle is at most 8 MiB");
         match codec {
-            MemberCodec::Frames => self.seal(number, SlotCodec::Plain, bytes, opened_length),
-            MemberCodec::Plain => self.seal_compressed(number, &bytes, opened_length),
+            MemberCodec::Frames => self.place(UnsealedSlot { number, codec: SlotCodec::Plain, opened_length }, &bytes),
+            MemberCodec::Plain => self.compress_later(number, bytes),
         }
     }
 
-    /// Records a member's location. The slot's byte range is filled in after the slot is sealed.
+    /// Records a member's location. The slot's byte range is filled in once the slot has its place.
     fn record_member(&mut self, member: MemberKey, slot: u32, offset: u32, stored_length: u32) -> Location {
         let MemberKey { plain_length, codec, .. } = member;
         let object = ObjectNumber::OWN;
@@ -457,5 +543,98 @@ impl SealedObject {
     /// Returns the object's row in the `objects` table.
     pub fn row(&self, number: ObjectNumber) -> ObjectRow {
         ObjectRow { number, ..self.row.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{Epoch, Fence, Generation, Incarnation, NodeId};
+
+    use super::*;
+    use crate::format::keys::{PrivateKey, Sealer, slot_nonce};
+    use crate::{ReaderKeys, STRIPE_LENGTH};
+
+    fn new_object(options: ObjectOptions) -> ObjectWriter {
+        let seed = Seed::fixed(1);
+        let keys = ReaderKeys::derive(PrivateKey::new(Secret::random(&seed)));
+        let writer = Writer {
+            generation: Generation(1),
+            epoch: Epoch(1),
+            fence: Fence(1),
+            node: NodeId(1),
+            incarnation: Incarnation(1),
+            sequence: 1,
+        };
+        ObjectWriter::new(writer, RepositoryId(seed.uuid()), &keys.writer, &seed, options).unwrap()
+    }
+
+    fn noise(number: u8, length: usize) -> Vec<u8> {
+        let mut bytes = vec![0; length];
+        blake3::Hasher::new().update(&[number]).finalize_xof().fill(&mut bytes);
+        bytes
+    }
+
+    /// Builds a slot field by field, as `FORMAT.md` specifies it.
+    fn specified_slot(object: &SealedObject, number: u32, codec: MemberCodec, opened: &[u8]) -> Vec<u8> {
+        let (code, mut payload) = match codec {
+            MemberCodec::Frames => (0, opened.to_vec()),
+            MemberCodec::Plain => (1, zstd::bulk::compress(opened, 3).unwrap()),
+        };
+        let nonce = slot_nonce(&object.key, number, blake3::hash(&payload).as_bytes());
+        let opened_length = (opened.len() as u32).to_be_bytes();
+        let mut context = vec![1_u8];
+        context.extend(object.repository.0.as_bytes());
+        context.extend(object.row.salt);
+        context.extend(number.to_be_bytes());
+        context.push(code);
+        context.extend((payload.len() as u32).to_be_bytes());
+        context.extend(opened_length);
+        Sealer::new(&object.key).seal(nonce, &context, &mut payload);
+        [&[code][..], &opened_length, &nonce, &payload].concat()
+    }
+
+    #[test]
+    fn object_has_the_specified_slots_and_checksums() {
+        let mut object = new_object(ObjectOptions { capacity: 4 << 20, bundle_length: 1, ..ObjectOptions::default() });
+        let mut added = Vec::new();
+        for number in 0..24 {
+            let bytes = noise(number, if number % 4 < 2 { 300_000 } else { 1000 } + usize::from(number));
+            let digest = block::digest(&bytes);
+            let location = if number % 2 == 0 {
+                object.add_block(&StoredBlock::new(digest, 1, &bytes), number % 4 == 2)
+            } else {
+                object.add_plain(digest, &bytes)
+            };
+            added.push((location.unwrap(), bytes));
+        }
+        object.flush();
+        let places: Vec<_> = added.iter().map(|(location, _)| object.locate(*location)).collect();
+        let object = object.finish().unwrap();
+
+        let mut slots_length = 0;
+        for (place, (location, bytes)) in places.into_iter().zip(added) {
+            assert_eq!(place, object.locate(location, ObjectNumber::OWN));
+            let slot = &object.bytes[place.slot_offset as usize..place.slot_range().end as usize];
+            assert!(slot == specified_slot(&object, place.slot, place.codec, &bytes), "slot {}", place.slot);
+            slots_length += slot.len();
+        }
+        assert_eq!(object.footer_offset, 1 + MAGIC.len() + slots_length);
+        assert_eq!(object.hash, *blake3::hash(&object.bytes).as_bytes());
+        let size = object.bytes.len();
+        let (body, trailer) = object.bytes.split_at(size - Trailer::length_for(size as u64) as usize);
+        let crcs: Vec<_> = body.chunks(STRIPE_LENGTH).map(crc32fast::hash).collect();
+        assert_eq!(Trailer::parse(&object.name, size as u64, trailer).unwrap().stripes, crcs);
+    }
+
+    #[test]
+    fn slots_that_wait_for_compression_do_not_fill_an_object() {
+        let mut object = new_object(ObjectOptions::default());
+        for number in 0..4 {
+            object.add_inline(&vec![number; 1 << 20]).unwrap();
+        }
+        assert!(object.length() > 4 << 20);
+        assert!(!object.reaches(1 << 20));
+        object.add_inline(&noise(0, 1 << 20)).unwrap();
+        assert!(object.reaches(1 << 20));
     }
 }
