@@ -184,9 +184,18 @@ impl Hold {
 
 impl From<Hold> for v1::Hold {
     fn from(hold: Hold) -> Self {
-        let v1::Alert { summary, risk, remedy, .. } = hold.alert();
+        let alert = hold.alert();
+        let v1::Alert { summary, risk, remedy, .. } = alert.clone();
         let kept_bytes = (!hold.kept_bytes.is_empty()).then(|| hold.kept_bytes.values().sum());
-        Self { id: hold.cause.id().to_owned(), start_time: Some(hold.since.into()), kept_bytes, summary, risk, remedy }
+        Self {
+            id: hold.cause.id().to_owned(),
+            start_time: Some(hold.since.into()),
+            kept_bytes,
+            summary,
+            risk,
+            remedy,
+            alert: Some(alert),
+        }
     }
 }
 
