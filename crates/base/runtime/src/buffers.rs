@@ -27,8 +27,9 @@ use crate::Clock;
 const POOLED_BYTES_MIN: usize = 128 << 10;
 /// The size of a transparent huge page on x86-64, and on AArch64 with pages of 4 KiB.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
-/// The most memory that waits for reuse. It covers the batches that a few streams complete at once.
-const IDLE_BYTES_MAX: usize = 64 << 20;
+/// The most memory that waits for reuse. It must exceed the 48 MiB that a volume completes at once, because the next blocks
+/// have other lengths.
+const IDLE_BYTES_MAX: usize = 128 << 20;
 /// One larger buffer of up to this size waits apart from the others, which it would displace. A backup's objects are such buffers.
 const OVERSIZED_BYTES_MAX: usize = 96 << 20;
 /// Memory returns to the kernel after it has been idle for one to two of these intervals.

@@ -8,12 +8,12 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use rustix::buffer::spare_capacity;
 use rustix::fs::{Advice, FallocateFlags, Mode, OFlags, fadvise, fallocate};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::Result;
 use super::hook::OptionalHook;
+use crate::buffers::Buffer;
 use crate::{FileChange, FileOperation};
 
 /// An open file with positional I/O. Clones share the descriptor and can be used from several threads.
@@ -106,7 +106,7 @@ impl File {
     }
 
     /// Like [`File::read_exact_at`], but bypasses the page cache if the file system has direct I/O. That takes a third of the
-    /// CPU time of a read that misses the cache.
+    /// CPU time of a read that misses the cache. The result is a slice of a [`Buffer`].
     pub fn read_direct_at(&self, offset: u64, length: usize) -> Result<Bytes> {
         self.read_direct_after(&mut LastPage::default(), offset, length)
     }
@@ -117,22 +117,24 @@ impl File {
         self.open.hook.read(self.path(), offset, length);
         let skipped = (offset % Self::PAGE_LENGTH as u64) as usize;
         let pages_length = (skipped + length).next_multiple_of(Self::PAGE_LENGTH);
-        // The read fills the spare capacity, which needs no zeroing but must consist of whole pages.
-        let mut buffer = Vec::<u8>::with_capacity(pages_length + Self::PAGE_LENGTH);
+        // Only a short buffer, which comes from the heap, needs the additional page for alignment.
+        let mut buffer = Buffer::with_capacity(pages_length + Self::PAGE_LENGTH);
         let padding = buffer.as_ptr().addr().wrapping_neg() % Self::PAGE_LENGTH;
-        buffer.resize(padding, 0);
-        buffer.shrink_to(padding + pages_length);
+        buffer.resize(padding);
         let start = padding + skipped;
         let first_page = offset - skipped as u64;
         let known: &[u8] = if last.offset == first_page { &last.bytes } else { &[] };
         buffer.extend_from_slice(known);
         self.run(FileOperation::Read, |file| {
-            let read = |direct| rustix::io::pread(direct, spare_capacity(&mut buffer), first_page + known.len() as u64);
+            let read = |direct: &std::fs::File| {
+                let unknown = pages_length.saturating_sub(known.len());
+                buffer.append_with(unknown, |pages| rustix::io::pread(direct, pages, first_page + known.len() as u64))
+            };
             match self.direct().map(read) {
                 Some(Ok(read)) if known.len() + read >= skipped + length => Ok(()),
                 Some(Err(error)) if !matches!(error, Errno::INVAL | Errno::INTR) => Err(error.into()),
                 _ => {
-                    buffer.resize(start + length, 0);
+                    buffer.resize(start + length);
                     file.read_exact_at(buffer.split_at_mut(start).1, offset)
                 }
             }
@@ -140,7 +142,7 @@ impl File {
         let before = pages_length.saturating_sub(Self::PAGE_LENGTH);
         let page = buffer.get(padding + before..padding + pages_length).unwrap_or_default();
         *last = LastPage { offset: first_page + before as u64, bytes: page.to_vec() };
-        Ok(Bytes::from(buffer).slice(start..start + length))
+        Ok(buffer.freeze().slice(start..start + length))
     }
 
     /// Drops the file's synced pages from the page cache, so that the next reads show what the disk has.

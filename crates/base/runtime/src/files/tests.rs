@@ -171,3 +171,15 @@ fn direct_read_takes_any_range_and_sees_unsynced_writes() {
     }
     assert!(file.read_direct_at(9000, 11_001).unwrap_err().is_unexpected_eof());
 }
+
+#[test]
+fn direct_read_into_a_reused_buffer_ends_with_the_file() {
+    const LENGTH: usize = 3 << 20;
+    let dir = dir();
+    let file = Files::real().create(&dir.path().join("file")).unwrap();
+    let bytes: Vec<u8> = (0..251).cycle().take(LENGTH).collect();
+    file.write_all_at(0, &bytes).unwrap();
+    assert!(file.read_direct_at(7, LENGTH - 7).unwrap() == bytes[7..]);
+    file.set_len(LENGTH as u64 - 1).unwrap();
+    assert!(file.read_direct_at(7, LENGTH - 7).unwrap_err().is_unexpected_eof());
+}
