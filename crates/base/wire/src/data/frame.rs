@@ -7,6 +7,7 @@ use std::io::{self, IoSlice};
 
 use bytes::{BufMut as _, Bytes};
 use prost::Message;
+use runtime::buffers::{Buffer, capacity_for};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tonic::Status;
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
@@ -52,9 +53,9 @@ struct Head {
 }
 
 impl Body {
-    /// Returns the length of the message and blocks together, in bytes.
-    pub fn length(&self) -> usize {
-        self.message.len() + self.blocks.iter().map(Bytes::len).sum::<usize>()
+    /// Returns the bytes of memory that the message and the buffers of its blocks take.
+    pub fn memory_bytes(&self) -> usize {
+        self.message.len() + self.blocks.iter().map(|block| capacity_for(block.len())).sum::<usize>()
     }
 
     /// Encodes a message.
@@ -132,9 +133,11 @@ impl FrameHead {
         Ok(Self { head, body_length: length as usize })
     }
 
-    /// Returns the bytes of memory that reading the body takes. One byte of the head can announce a block.
+    /// Returns the bytes of memory that reading the body takes. One byte of the head can announce a block, and a block's buffer
+    /// may be longer than the block.
     pub fn memory_bytes(&self) -> usize {
-        self.body_length + self.head.block_lengths.len() * (size_of::<u64>() + size_of::<Bytes>())
+        let block = |length: &u64| capacity_for(*length as usize) + size_of::<u64>() + size_of::<Bytes>();
+        self.head.message_length as usize + self.head.block_lengths.iter().map(block).sum::<usize>()
     }
 
     /// Discards the body without buffering it.
@@ -156,12 +159,15 @@ impl FrameHead {
         let message = read_bytes(stream, head.message_length as usize).await?;
         let mut blocks = Vec::with_capacity(head.block_lengths.len());
         for length in head.block_lengths {
-            blocks.push(read_bytes(stream, length as usize).await?);
+            let mut block = Buffer::with_capacity(length as usize);
+            block.append_from(stream, length as usize).await?;
+            blocks.push(block.freeze());
         }
         Ok(Frame { path: head.path, metadata, body: Body { message, blocks } })
     }
 }
 
+/// Reads a head or a message. They stay out of the pool, because their decoded fields are slices that may live long.
 async fn read_bytes(stream: &mut (impl AsyncRead + Unpin), length: usize) -> io::Result<Bytes> {
     let mut bytes = Vec::with_capacity(length).limit(length);
     while bytes.has_remaining_mut() {
@@ -240,6 +246,20 @@ mod tests {
         Frame { body, ..Frame::default() }.write(&mut bytes).await.unwrap();
         let head = FrameHead::read(&mut bytes.as_slice(), 1000).await.unwrap();
         assert!(head.memory_bytes() >= 50_000 * size_of::<Bytes>());
+    }
+
+    #[tokio::test]
+    async fn announced_block_counts_with_its_whole_buffer() {
+        let length = (1 << 20) + 1;
+        let body = || Body { message: Bytes::new(), blocks: vec![vec![7; length].into()] };
+        let mut bytes = Vec::new();
+        Frame { body: body(), ..Frame::default() }.write(&mut bytes).await.unwrap();
+        let mut unread = bytes.as_slice();
+        let head = FrameHead::read(&mut unread, length).await.unwrap();
+        assert!(head.memory_bytes() >= Buffer::with_capacity(length).capacity());
+        assert!(head.read_body(&mut unread).await.unwrap().body == body());
+        // The buffer of the first block is free again, and still holds the byte that is missing here.
+        assert!(Frame::read(&mut &bytes[..bytes.len() - 1], length).await.is_err());
     }
 
     #[test]

@@ -59,7 +59,7 @@ struct Length;
 
 impl Weighter<BlockId, Bytes> for Length {
     fn weight(&self, _: &BlockId, block: &Bytes) -> u64 {
-        block.len().max(4096) as u64
+        runtime::buffers::capacity_for(block.len()).max(4096) as u64
     }
 }
 

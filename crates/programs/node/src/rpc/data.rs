@@ -113,7 +113,7 @@ impl DataServer {
         let lists = certificate.allowance.clone().map(decode_budget);
         let Ok(response) = wire::with_decode_budget(lists, self.service.call(request)).await;
         drop(request_charge);
-        match charge(response.body().length()) {
+        match charge(response.body().memory_bytes()) {
             Ok(_charge) => write(response, connection).await,
             Err(refusal) => {
                 drop(response);

@@ -197,8 +197,10 @@ fn unfinished_requests_hold_only_their_users_memory() {
         drop(calls);
         eventually("the memory to be released", || used() == 0);
 
-        let block = v1::StoredBlock { stored: vec![0; length as usize].into(), ..Default::default() };
-        let body = Body::encode(v1::ReplicateRequest { blocks: vec![block], ..Default::default() });
+        // These blocks count with their buffers of 14 MiB and 1.25 MiB, which is about as much as before.
+        let block = |length: usize| v1::StoredBlock { stored: vec![0; length].into(), ..Default::default() };
+        let blocks = vec![block(13_000_000), block(1_100_000)];
+        let body = Body::encode(v1::ReplicateRequest { blocks, ..Default::default() });
         let mut frame = Vec::new();
         runtime
             .block_on(Frame { path: v1::ReplicateRequest::PATH.to_owned(), body, ..Frame::default() }.write(&mut frame))
