@@ -34,6 +34,8 @@ pub struct Encoded {
 pub fn encode(plain: &[u8]) -> Result<Encoded> {
     let too_long = BlockError::TooLong { length: plain.len(), limit: PLAIN_LENGTH_MAX };
     let plain_length = u32::try_from(plain.len()).ok().filter(|_| plain.len() <= PLAIN_LENGTH_MAX).ok_or(too_long)?;
+    // Hashing is slower than memory, so it loads the block into the processor's cache for the other passes at no cost.
+    let digest = digest(plain);
     let mut compressor = Compressor::new(LEVEL).ok();
     let mut frames: Vec<Cow<'_, [u8]>> = Vec::new();
     for frame in plain.chunks(FRAME_LENGTH) {
@@ -49,7 +51,7 @@ pub fn encode(plain: &[u8]) -> Result<Encoded> {
     } else {
         assemble(Layout::Compressible, plain.len(), frames.iter().map(AsRef::as_ref))
     };
-    Ok(Encoded { stored: stored.into(), digest: digest(plain), plain_length })
+    Ok(Encoded { stored, digest, plain_length })
 }
 
 /// Returns `None` if compression fails or saves too little.

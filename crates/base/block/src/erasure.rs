@@ -60,7 +60,7 @@ impl Stripe {
             [&[CODEC, data, parity, index][..], &self.stored_length.to_le_bytes(), &self.digest.0, piece].concat();
         let plain_length = u32::try_from(plain.len()).map_err(|_| bad("the block is too long"))?;
         let stored = assemble(Layout::Raw, plain.len(), plain.chunks(Layout::Raw.frame_length()));
-        Ok(Encoded { stored: stored.into(), digest: digest(&plain), plain_length })
+        Ok(Encoded { stored, digest: digest(&plain), plain_length })
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
+use runtime::buffers::Buffer;
 use types::BLOCK_LENGTH_MAX;
 
 use crate::{BlockError, Result};
@@ -173,10 +175,10 @@ pub(crate) fn assemble<'a>(
     layout: Layout,
     plain_length: usize,
     frames: impl Iterator<Item = &'a [u8]> + Clone,
-) -> Vec<u8> {
+) -> Bytes {
     let stored_length = layout.head_length(plain_length) + frames.clone().map(<[u8]>::len).sum::<usize>();
-    let mut stored = Vec::with_capacity(stored_length);
-    stored.push(layout as u8);
+    let mut stored = Buffer::with_capacity(stored_length);
+    stored.extend_from_slice(&[layout as u8]);
     stored.extend_from_slice(&length_bytes(plain_length));
     for frame in frames.clone() {
         if layout == Layout::Compressible {
@@ -187,7 +189,7 @@ pub(crate) fn assemble<'a>(
     let checksum = crc32fast::hash(&stored);
     stored.extend_from_slice(&checksum.to_le_bytes());
     frames.for_each(|frame| stored.extend_from_slice(frame));
-    stored
+    stored.freeze()
 }
 
 fn length_bytes(length: usize) -> [u8; 4] {
