@@ -1,6 +1,7 @@
 //! Verification and decoding of stored blocks.
 
 use bytes::Bytes;
+use crc32fast::Hasher;
 use types::Digest;
 use zstd::bulk::Decompressor;
 
@@ -27,6 +28,22 @@ pub fn plain_length(stored: &[u8]) -> Result<u32> {
 pub fn check(stored: &[u8]) -> Result<()> {
     let table = block_table(stored)?;
     table.frames(table.all_frames()).try_for_each(|frame| verified_frame(&frame, stored, 0).map(drop))
+}
+
+/// Like [`check`], and returns the CRC-32 of all of `stored`. That follows from the verified CRC-32s of the frames, so their bytes
+/// are read only once.
+///
+/// # Errors
+/// The block is corrupt or has an unknown version.
+pub fn checked_crc(stored: &[u8]) -> Result<u32> {
+    let table = block_table(stored)?;
+    let mut whole = Hasher::new();
+    whole.update(stored.split_at(table.head_length()).0);
+    for frame in table.frames(table.all_frames()) {
+        let length = verified_frame(&frame, stored, 0)?.len();
+        whole.combine(&Hasher::new_with_initial_len(frame.crc, length as u64));
+    }
+    Ok(whole.finalize())
 }
 
 /// Decodes a complete block and verifies its digest.

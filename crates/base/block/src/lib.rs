@@ -23,7 +23,8 @@ mod table;
 
 pub use chunker::{CHUNK_LENGTH_AVERAGE, CHUNK_LENGTH_MAX, CHUNK_LENGTH_MIN, Chunker, ChunkerOptions};
 pub use decode::{
-    check, check_excerpt, decode, decode_excerpt, decode_range, decode_shared, digest, excerpt, plain_length,
+    check, check_excerpt, checked_crc, decode, decode_excerpt, decode_range, decode_shared, digest, excerpt,
+    plain_length,
 };
 pub use encode::{Encoded, encode};
 pub use error::BlockError;

@@ -1,7 +1,7 @@
 //! Property tests of the stored block format with random data and random corruption.
 
 use block::{
-    BlockError, FRAME_LENGTH, FrameTable, STORED_LENGTH_MAX, check, check_excerpt, decode, decode_excerpt,
+    BlockError, FRAME_LENGTH, FrameTable, STORED_LENGTH_MAX, check, check_excerpt, checked_crc, decode, decode_excerpt,
     decode_range, decode_shared, encode, plain_length,
 };
 use proptest::prelude::*;
@@ -31,6 +31,7 @@ proptest! {
         prop_assert_eq!(plain_length(&encoded.stored).unwrap() as usize, plain.len());
         prop_assert_eq!(encoded.plain_length as usize, plain.len());
         prop_assert!(check(&encoded.stored).is_ok());
+        prop_assert_eq!(checked_crc(&encoded.stored).unwrap(), crc32fast::hash(&encoded.stored));
         prop_assert!(encoded.stored.len() <= FrameTable::head_length_max(encoded.plain_length) + plain.len());
     }
 
@@ -40,7 +41,7 @@ proptest! {
         let mut stored = encoded.stored.to_vec();
         let position = position.index(stored.len());
         stored[position] ^= 1 << bit;
-        prop_assert!(check(&stored).is_err());
+        prop_assert!(check(&stored).is_err() && checked_crc(&stored).is_err());
         prop_assert!(decode(&stored, &encoded.digest).is_err());
     }
 
@@ -116,6 +117,12 @@ proptest! {
             prop_assert!(decode_range(&bytes, 0, 1).is_err());
         }
     }
+}
+
+#[test]
+fn crc_of_an_incompressible_block_follows_from_its_frames() {
+    let stored = encode(&noise(1, 3 * FRAME_LENGTH + 5)).unwrap().stored;
+    assert_eq!(checked_crc(&stored).unwrap(), crc32fast::hash(&stored));
 }
 
 #[test]

@@ -480,8 +480,9 @@ fn start(tasks: &Tasks, writer: Writer, queue: Receiver<Command>, commands: Weak
 /// Verifies a block's checksums before it is stored (stored bytes are checked whenever they move).
 fn validate(new: NewBlock) -> Result<NewRecord> {
     let NewBlock { id, pg, digest, stored } = new;
-    let plain_length = block::check(&stored).and_then(|()| block::plain_length(&stored));
-    let plain_length = plain_length.map_err(|source| BlockStoreError::BadBlock { id, source })?;
+    let bad_block = |source| BlockStoreError::BadBlock { id, source };
+    let payload_crc = block::checked_crc(&stored).map_err(bad_block)?;
+    let plain_length = block::plain_length(&stored).map_err(bad_block)?;
     let header = RecordHeader {
         kind: RecordKind::Block,
         id,
@@ -489,7 +490,7 @@ fn validate(new: NewBlock) -> Result<NewRecord> {
         digest,
         plain_length,
         payload_length: u32::try_from(stored.len()).expect("a valid block is little more than 4 MiB"),
-        payload_crc: crc32fast::hash(&stored),
+        payload_crc,
         synced_before: 0,
     };
     Ok(NewRecord { header, payload: stored })
