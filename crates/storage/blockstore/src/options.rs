@@ -22,7 +22,7 @@ pub struct Options {
     pub capacity_bytes: Option<u64>,
     /// Target bytes per group commit. Larger batches increase put latency.
     pub batch_bytes: u64,
-    /// Maximum bytes queued for the writer.
+    /// Maximum bytes of memory that the blocks queued for the writer occupy.
     pub queue_bytes: u64,
     /// Maximum concurrent reads. Each occupies a blocking thread, so this bounds the threads that a hung disk can tie
     /// up.
@@ -39,7 +39,7 @@ impl Options {
             reserve_bytes: 1 << 30,
             capacity_bytes: None,
             batch_bytes: 48 << 20,
-            queue_bytes: 96 << 20,
+            queue_bytes: 112 << 20,
             reads_max: 32,
         }
     }

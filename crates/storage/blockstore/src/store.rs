@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use runtime::buffers::capacity_for;
 use runtime::{ByteBudget, Files, OnError, Seed, Tasks, blocking};
 use tokio::sync::mpsc::{Receiver, WeakSender};
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -181,7 +182,7 @@ impl BlockStore {
     /// Like [`Self::put`], but leaves the reserve of `priority` free.
     pub(crate) async fn put_with(&self, blocks: Vec<NewBlock>, priority: WritePriority) -> Result<()> {
         self.check_not_deleted()?;
-        let bytes = blocks.iter().map(|block| block.stored.len() as u64).sum();
+        let bytes = blocks.iter().map(|block| capacity_for(block.stored.len()) as u64).sum();
         let permit = self.inner.in_flight.acquire(bytes).await;
         let validate_all = move || blocks.into_iter().map(validate).collect::<Result<Vec<_>, _>>();
         let records = runtime::blocking_unless(bytes <= BRIEF_BYTES_MAX, validate_all).await?;

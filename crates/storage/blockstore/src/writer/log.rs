@@ -111,7 +111,7 @@ impl Log {
     }
 
     /// Returns the number of buffered bytes.
-    pub(crate) const fn unwritten(&self) -> u64 {
+    pub(crate) fn unwritten(&self) -> u64 {
         self.active.unwritten()
     }
 

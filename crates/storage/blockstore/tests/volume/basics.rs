@@ -279,7 +279,8 @@ async fn large_puts_are_aligned_for_direct_io() {
     for put in [&blocks[..1], &blocks[1..4], &blocks[4..]] {
         store.put(put.to_vec()).await.unwrap();
     }
-    assert_eq!(*writes.0.lock(), [true, true]);
+    // The second put fills the write buffer twice.
+    assert_eq!(*writes.0.lock(), [true, true, true]);
     assert_contains(&store, &blocks).await;
     close(store).await;
     assert_contains(&BlockStore::open(options, context(Files::real(), testkit::tasks())).await.unwrap(), &blocks).await;

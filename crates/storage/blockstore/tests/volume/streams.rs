@@ -6,10 +6,10 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use blockstore::volumes::{Opener, Volumes};
-use blockstore::{Cache, Context, NewBlock};
+use blockstore::{Cache, Context, NewBlock, Options};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use runtime::{Clock, FileHook, FileOperation, Files};
+use runtime::{Clock, FileChange, FileHook, FileOperation, Files};
 use tokio::sync::Notify;
 use types::{BlockPart, BlockRange, Revision, VolumeId};
 
@@ -212,4 +212,43 @@ async fn puts_that_arrive_during_a_batch_join_it_in_order() {
     let segment = dir.files.read(&dir.last_segment()).unwrap();
     let digests = [1, 2, 3].map(|sequence| noisy_block(sequence, 100).digest.0);
     assert!(digests.map(|digest| segment.windows(32).position(|bytes| bytes == digest).unwrap()).is_sorted());
+}
+
+/// Records the offset at which each write to a segment ends.
+#[derive(Default)]
+struct WriteEnds(Mutex<Vec<u64>>);
+
+impl FileHook for WriteEnds {
+    fn before(&self, _: FileOperation, _: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn after(&self, change: FileChange<'_>) {
+        if let FileChange::Wrote { path, offset, bytes } = change
+            && path.extension().is_some_and(|extension| extension == "segment")
+        {
+            self.0.lock().push(offset + bytes.len() as u64);
+        }
+    }
+}
+
+#[tokio::test]
+async fn long_batch_is_written_in_whole_pages_across_its_records() {
+    let dir = Dir::new();
+    let ends = Arc::new(WriteEnds::default());
+    let options = Options { segment_bytes: 1 << 30, ..dir.options() };
+    let store = dir.open_with(options, Files::with_hook(ends.clone())).await.unwrap();
+    let blocks: Vec<_> = (0..3).map(|sequence| noisy_block(sequence, 3_000_001)).collect();
+    store.put(blocks.clone()).await.unwrap();
+    close(store).await;
+    let length = dir.files.read(&dir.last_segment()).unwrap().len() as u64;
+    assert_eq!(*ends.0.lock(), [SEGMENT_HEADER_LENGTH, 4 << 20, 8 << 20, length]);
+
+    // Rebuilding the index parses every record.
+    dir.delete_index();
+    let store = dir.open().await;
+    for block in blocks {
+        assert!(store.get(block.id).await.unwrap().unwrap().stored == block.stored);
+    }
+    close(store).await;
 }
