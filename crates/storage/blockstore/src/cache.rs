@@ -8,6 +8,7 @@ use block::FrameTable;
 use bytes::Bytes;
 use quick_cache::sync::DefaultLifecycle;
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
+use tokio::sync::Semaphore;
 use types::{BlockId, VolumeId};
 
 use crate::index::Row;
@@ -22,8 +23,10 @@ pub struct Cache {
     /// The tables of the indexes, including their filters.
     pub(crate) index: rocksdb::Cache,
     pub(crate) records: Arc<quick_cache::sync::Cache<Key, Bytes, Length>>,
-    /// The most blocks that may wait for their reader. One takes about 1 MiB, and keeps those of the same request allocated.
+    /// The most blocks that may wait for their reader. One takes about 1 MiB.
     pub(crate) read_ahead_blocks: usize,
+    /// The bytes that the buffers of read-ahead may still take. A single block keeps the whole buffer of its request allocated.
+    pub(crate) read_ahead_bytes: Arc<Semaphore>,
 }
 
 /// Includes the block's row, so an entry is out of reach once the block is removed, rewritten or quarantined.
@@ -55,6 +58,7 @@ impl Cache {
             index: rocksdb::Cache::new_lru_cache((memory_bytes / 16) as usize),
             records: Arc::new(records),
             read_ahead_blocks: (memory_bytes / (32 << 20)) as usize,
+            read_ahead_bytes: Arc::new(Semaphore::new((memory_bytes / 8) as usize)),
         }
     }
 

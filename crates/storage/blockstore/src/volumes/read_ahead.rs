@@ -7,14 +7,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use runtime::buffers::capacity_for;
 use runtime::{Clock, LastPage, OnError};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 use types::{BlockId, BlockPart, VolumeId};
 
 use super::{Requester, Result, Volume, Volumes};
 use crate::StoredBlock;
 use crate::read::Reader;
+use crate::sequential::SEQUENTIAL_BYTES;
 
 /// How long a block waits for its request.
 const LIFETIME: Duration = Duration::from_secs(30);
@@ -22,6 +25,8 @@ const LIFETIME: Duration = Duration::from_secs(30);
 const CONTENDED_LIFETIME: Duration = Duration::from_secs(5);
 /// How long a request waits for its block. It can then still try the disk within the timeout of a remote read.
 const WAIT_MAX: Duration = Duration::from_secs(4);
+/// The memory that a request to the disk reserves. It may exceed [`SEQUENTIAL_BYTES`] by one block, and its buffer by a quarter.
+const REQUEST_BYTES_MAX: u32 = 2 * SEQUENTIAL_BYTES as u32;
 
 type Senders = BTreeMap<BlockId, oneshot::Sender<StoredBlock>>;
 
@@ -29,6 +34,18 @@ type Senders = BTreeMap<BlockId, oneshot::Sender<StoredBlock>>;
 pub(super) struct Announced {
     since: Instant,
     block: oneshot::Receiver<StoredBlock>,
+}
+
+/// A slice of a request's buffer, which counts against the memory of read-ahead until all its slices are dropped.
+struct Counted {
+    stored: Bytes,
+    _memory: Arc<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.stored
+    }
 }
 
 impl Volumes {
@@ -85,7 +102,7 @@ impl Volume {
 }
 
 impl Reader {
-    /// Reads the blocks that the cache lacks in the order of the disk, up to the first request that yields none.
+    /// Reads the blocks that the cache lacks in the order of the disk, until a request yields none or memory is short.
     fn read_uncached(&self, ids: Vec<BlockId>, page: &mut LastPage) -> crate::Result<BTreeMap<BlockId, StoredBlock>> {
         let mut rows = Vec::new();
         for id in ids.into_iter().filter(|id| self.cached(*id).is_none()) {
@@ -93,13 +110,30 @@ impl Reader {
         }
         rows.sort_by_key(|(_, row)| row.location());
         let mut blocks = BTreeMap::new();
-        loop {
+        while !rows.is_empty()
+            && let Ok(memory) =
+                Arc::clone(&self.segments.cache.read_ahead_bytes).try_acquire_many_owned(REQUEST_BYTES_MAX)
+        {
             let found = self.read_in_disk_order(rows.iter().map(|(id, _)| *id).collect(), page)?;
             if found.is_empty() {
-                return Ok(blocks);
+                break;
             }
-            blocks.extend(found);
+            blocks.extend(counted(found, memory));
             rows.retain(|(id, row)| blocks.get(id).inspect(|block| self.keep(*id, *row, &block.stored)).is_none());
         }
+        Ok(blocks)
     }
+}
+
+/// Makes the blocks of one request hold the part of `reserved` that their buffer takes, and releases the rest.
+fn counted(
+    blocks: Vec<(BlockId, StoredBlock)>,
+    mut reserved: OwnedSemaphorePermit,
+) -> impl Iterator<Item = (BlockId, StoredBlock)> {
+    let length = blocks.iter().map(|(_, block)| block.stored.len()).sum();
+    let memory = Arc::new(reserved.split(capacity_for(length)).unwrap_or(reserved));
+    blocks.into_iter().map(move |(id, block)| {
+        let stored = Bytes::from_owner(Counted { stored: block.stored, _memory: Arc::clone(&memory) });
+        (id, StoredBlock { stored, ..block })
+    })
 }

@@ -97,6 +97,30 @@ async fn announced_blocks_share_a_request_as_far_as_memory_allows() {
 }
 
 #[tokio::test]
+async fn block_that_is_kept_counts_with_the_buffer_of_its_request() {
+    let filled = Filled::new().await;
+    let blocks = (10..19).map(|sequence| noisy_block(sequence, 3 << 20)).collect();
+    filled.volumes.put(filled.volume, blocks).await.unwrap();
+    filled.disk.take(FileOperation::Read);
+    let mut kept = Vec::new();
+    let mut requests = Vec::new();
+    for first in [10, 13, 16] {
+        let ids = [first, first + 1, first + 2].map(id);
+        filled.volumes.read_ahead(filled.volume, &ids);
+        kept.push(filled.volumes.get(ids[0]).await.unwrap().unwrap());
+        for id in &ids[1..] {
+            filled.volumes.get(*id).await.unwrap().unwrap();
+        }
+        requests.push(filled.disk.take(FileOperation::Read));
+    }
+    // Two blocks of 3 MiB hold 20 of the 32 MiB, which leaves too little for another request.
+    assert_eq!(requests, [1, 1, 3]);
+    drop(kept);
+    assert_eq!(filled.stream(8).await, 1);
+    filled.volumes.close().await;
+}
+
+#[tokio::test]
 async fn read_ahead_leaves_damage_to_the_ordinary_read() {
     let filled = Filled::new().await;
     filled.damage_first_block();
