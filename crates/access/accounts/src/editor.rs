@@ -7,8 +7,10 @@ use control::{By, State, StateError};
 use namespace::{StoreError, View};
 use service::principal;
 use tonic::Request;
+use types::problem::Span;
 use types::{
     Action, AuditRecord, Condition, ErrorKind, Export, Lin, LocalUser, Principal, RecordUpdate, Stored, User, UserRole,
+    text,
 };
 use wire::{Failure, Numbered as _, RequestId, v1};
 use zeroize::Zeroizing;
@@ -76,10 +78,8 @@ impl<'a> Editor<'a> {
         for account in accounts {
             let name = account.name.clone();
             self.new_request().scope(Box::pin(self.try_create(account))).await.map_err(|error| {
-                let mut failure = Failure::from(error);
-                failure.message =
-                    format!("the import stopped at {name}, and the users before it exist: {}", failure.message);
-                failure
+                Failure::from(error)
+                    .context(text!("the import stopped at {}, and the users before it exist", Span::user(&name)))
             })?;
         }
         self.spread_blocklist().await?;

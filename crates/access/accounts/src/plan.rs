@@ -306,10 +306,11 @@ pub fn is_pinned(user: &User, uid: u32) -> bool {
 fn import_problem(error: ClusterError) -> String {
     match Failure::from(error) {
         Failure { code: ErrorCode::FormerAccount, message, .. } => {
+            let message = message.to_string();
             let fact = message.split(':').next().unwrap_or_default();
             format!("{fact}: create it on its own, under Users, and choose there whether it gets the former files")
         }
-        failure => failure.message,
+        failure => failure.message.to_string(),
     }
 }
 

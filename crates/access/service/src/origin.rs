@@ -94,9 +94,9 @@ impl Origin {
 
     fn audit_failure(&self, audit: AuditContext<'_>, method: &str, failure: Failure) {
         let reason = match failure.code {
-            _ if failure.kind == ErrorKind::Denied => Some(failure.message),
-            ErrorCode::OverLimit | ErrorCode::TooManySessions => Some(failure.message),
-            ErrorCode::BadBlock | ErrorCode::WrongDigest => Some(failure.message),
+            _ if failure.kind == ErrorKind::Denied => Some(failure.message.to_string()),
+            ErrorCode::OverLimit | ErrorCode::TooManySessions => Some(failure.message.to_string()),
+            ErrorCode::BadBlock | ErrorCode::WrongDigest => Some(failure.message.to_string()),
             ErrorCode::NoInode if matches!(self.principal(), Principal::Client(_)) => outside_export(audit, &failure),
             _ => None,
         };

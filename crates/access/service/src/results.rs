@@ -25,7 +25,7 @@ fn named(result: Result<Outcome, OperationError>, directory: Option<&Directory>)
         && let Some(account) = quota_owner(error)
     {
         let mut failure = Failure::from(error);
-        failure.message = failure.message.replacen(&account.to_string(), &directory.account_name(account), 1);
+        failure.message = error.to_string().replacen(&account.to_string(), &directory.account_name(account), 1).into();
         return v1::ChangeResult { result: Some(v1::change_result::Result::Error(failure.into())) };
     }
     result.into()

@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use prost::Message as _;
+use prost_types::Any;
 use thiserror::Error;
 use tonic::{Code, Status};
-use tonic_types::{ErrorInfo, StatusExt as _};
-use types::{Errno, ErrorKind, HeldLock, Lock, LockRange, OperationError};
+use tonic_types::pb;
+use types::problem::{Problem, Remedy, Span, Text};
+use types::{Errno, ErrorKind, HeldLock, Lock, LockRange, OperationError, text};
 
 use crate::convert::Numbered;
-use crate::{ErrorCode, InvalidMessage, REQUEST_HEADER, RequestId, v1};
+use crate::{ErrorCode, InvalidMessage, REQUEST_HEADER, RequestId, received_text, text_message, v1};
 
 /// The field that holds the request ID.
 const REQUEST: &str = "request";
@@ -17,6 +20,12 @@ const DOMAIN: &str = "holdfast";
 /// The `ErrorInfo` metadata keys of the category and the POSIX error number.
 const KIND: &str = "errorKind";
 const ERRNO: &str = "errno";
+/// The type URLs of the details of a status.
+const ERROR_INFO_URL: &str = "type.googleapis.com/google.rpc.ErrorInfo";
+const PROBLEM_URL: &str = "type.googleapis.com/holdfast.v1.Problem";
+/// The most bytes of a status's message, and of its encoded remedies. Clients accept 16 KiB of metadata, in which the message
+/// appears once with percent-encoding, and twice in Base64.
+const STATUS_PART_LENGTH_MAX: usize = 2048;
 /// What tonic reports for a response that ends within its message, or before it. It has no other way to tell those errors.
 const TRUNCATED_RESPONSE: [&str; 2] = ["Unexpected EOF decoding stream.", "Missing response message."];
 
@@ -28,8 +37,10 @@ pub struct Failure {
     pub kind: ErrorKind,
     /// The stable code.
     pub code: ErrorCode,
-    /// The human-readable message.
-    pub message: String,
+    /// What is wrong, and what is at risk. It advises no command or option, and no code decides by its wording.
+    pub message: Text,
+    /// What to do, the best remedy first. They are not displayed with the message: each interface words them itself.
+    pub remedies: Vec<Remedy>,
     /// Structured details, such as the affected inode.
     pub fields: BTreeMap<String, String>,
     /// The POSIX equivalent, if any; see [`OperationError::errno`].
@@ -37,9 +48,47 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Creates an error without structured details.
-    pub fn new(kind: ErrorKind, code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { kind, code, message: message.into(), fields: BTreeMap::new(), errno: None }
+    /// Creates an error without structured details. A message that is a `String` is opaque, and hidden from viewers.
+    pub fn new(kind: ErrorKind, code: ErrorCode, message: impl Into<Text>) -> Self {
+        Self { kind, code, message: message.into(), remedies: Vec::new(), fields: BTreeMap::new(), errno: None }
+    }
+
+    /// Creates an error from a problem that was stored.
+    pub fn from_problem(kind: ErrorKind, problem: Problem) -> Self {
+        Self::new(kind, ErrorCode::of(&problem), problem.text).with_remedies(problem.remedies)
+    }
+
+    /// Adds a remedy after the present ones.
+    #[must_use]
+    pub fn remedy(self, remedy: Remedy) -> Self {
+        self.with_remedies([remedy])
+    }
+
+    /// Adds remedies after the present ones.
+    #[must_use]
+    pub fn with_remedies(mut self, remedies: impl IntoIterator<Item = Remedy>) -> Self {
+        self.remedies.extend(remedies);
+        self
+    }
+
+    /// Puts what was being done, and a colon, before the message.
+    #[must_use]
+    pub fn context(self, context: impl Into<Text>) -> Self {
+        Self { message: Text::join([context.into(), self.message], ": "), ..self }
+    }
+
+    /// Returns the things that the message names, in order.
+    pub fn subjects(&self) -> impl Iterator<Item = &Span> {
+        self.message.subjects()
+    }
+
+    /// Returns the error without paths, opaque details and fields, for a caller who may not see the names of files.
+    #[must_use]
+    pub fn for_viewer(&self) -> Self {
+        let shown = Self::new(self.kind, self.code.clone(), self.message.for_viewer())
+            .with_remedies(self.remedies.iter().map(Remedy::for_viewer));
+        let fields = self.request().map(|request| (REQUEST.to_owned(), request.to_owned())).into_iter().collect();
+        Self { fields, errno: self.errno, ..shown }
     }
 
     /// Adds a structured detail.
@@ -71,6 +120,14 @@ pub fn invalid_setting(reason: impl ToString) -> Failure {
     Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, reason.to_string())
 }
 
+/// The problem's text includes the ID of the request, if the error can only be diagnosed from the node logs.
+impl From<Failure> for Problem {
+    fn from(failure: Failure) -> Self {
+        let suffix = Span::value(failure.request_suffix());
+        failure.code.problem(text!("{}{}", failure.message, suffix)).with_remedies(failure.remedies)
+    }
+}
+
 impl From<types::UnknownAccount> for Failure {
     fn from(error: types::UnknownAccount) -> Self {
         let (kind, code) = match error {
@@ -84,7 +141,7 @@ impl From<types::UnknownAccount> for Failure {
 impl From<&OperationError> for Failure {
     fn from(error: &OperationError) -> Self {
         let (code, fields) = details(error);
-        Self { kind: error.kind(), code, message: error.to_string(), fields, errno: error.errno() }
+        Self { fields, errno: error.errno(), ..Self::new(error.kind(), code, error.to_string()) }
     }
 }
 
@@ -211,11 +268,37 @@ fn details(error: &OperationError) -> (ErrorCode, BTreeMap<String, String>) {
 
 impl From<Failure> for v1::Error {
     fn from(failure: Failure) -> Self {
-        let Failure { kind, code, message, fields, errno } = failure;
+        let Failure { kind, code, message, remedies, fields, errno } = failure;
         let reason = v1::ErrorReason::from_str_name(&format!("ERROR_REASON_{}", code.as_str().to_ascii_uppercase()));
         let reason = reason.unwrap_or_default().into();
         let errno = errno.map_or(0, Errno::number);
-        Self { kind: kind.number(), reason, code: code.to_string(), message, fields, errno }
+        Self {
+            kind: kind.number(),
+            reason,
+            code: code.to_string(),
+            message: message.to_string(),
+            text: spans_unless_opaque(&message),
+            remedies: remedies.iter().map(Into::into).collect(),
+            fields,
+            errno,
+        }
+    }
+}
+
+/// Frequent errors, such as a missing file, have an opaque message, which is then not sent a second time.
+fn spans_unless_opaque(message: &Text) -> Vec<v1::Span> {
+    if message.is_opaque() { Vec::new() } else { text_message(message) }
+}
+
+/// Reverses [`spans_unless_opaque`].
+fn spans_or_opaque(spans: &[v1::Span], message: &str) -> Text {
+    if spans.is_empty() { message.to_owned().into() } else { received_text(spans) }
+}
+
+impl From<&v1::Error> for Problem {
+    fn from(error: &v1::Error) -> Self {
+        let text = spans_or_opaque(&error.text, &error.message);
+        Self { code: error.code.clone(), text, remedies: error.remedies.iter().map(Into::into).collect() }
     }
 }
 
@@ -224,33 +307,63 @@ impl TryFrom<v1::Error> for Failure {
 
     fn try_from(error: v1::Error) -> Result<Self, InvalidMessage> {
         let kind = ErrorKind::from_number("error.kind", error.kind)?;
-        let v1::Error { code, message, fields, errno, .. } = error;
-        Ok(Self { kind, code: ErrorCode::from_name(&code), message, fields, errno: Errno::from_number(errno) })
+        let failure = Self::from_problem(kind, Problem::from(&error));
+        Ok(Self { fields: error.fields, errno: Errno::from_number(error.errno), ..failure })
     }
 }
 
-/// Encodes the error as a `google.rpc.Status` with one `ErrorInfo` detail (AIP-193).
+/// Encodes the error as a `google.rpc.Status` with an `ErrorInfo` detail (AIP-193), and a `Problem` for the parts of the message
+/// and the remedies, if there are any.
 impl From<Failure> for Status {
-    fn from(Failure { kind, code, message, mut fields, errno }: Failure) -> Self {
+    fn from(Failure { kind, code, message, remedies, mut fields, errno }: Failure) -> Self {
         let kind_name = v1::ErrorKind::try_from(kind.number()).unwrap_or_default().as_str_name();
         fields.insert(KIND.to_owned(), kind_name.to_owned());
         fields.extend(errno.map(|errno| (ERRNO.to_owned(), errno.number().to_string())));
         let reason = code.as_str().to_ascii_uppercase();
         let domain = DOMAIN.to_owned();
-        let info = ErrorInfo { reason, domain, metadata: fields.into_iter().collect() };
-        Self::with_error_details_vec(grpc_code(kind), message, [info.into()])
+        let info = pb::ErrorInfo { reason, domain, metadata: fields.into_iter().collect() };
+        let mut details = vec![Any { type_url: ERROR_INFO_URL.to_owned(), value: info.encode_to_vec() }];
+
+        let message = message.truncated(STATUS_PART_LENGTH_MAX);
+        let (text, remedies) = (spans_unless_opaque(&message), remedies_that_fit(&remedies));
+        if !text.is_empty() || !remedies.is_empty() {
+            let problem = v1::Problem { code: code.to_string(), text, remedies };
+            details.push(Any { type_url: PROBLEM_URL.to_owned(), value: problem.encode_to_vec() });
+        }
+        let status = pb::Status { code: grpc_code(kind).into(), message: message.to_string(), details };
+        let encoded = status.encode_to_vec();
+        Self::with_details(grpc_code(kind), status.message, encoded.into())
     }
+}
+
+/// Converts the leading remedies that fit in a status. Skipping one could make a destructive remedy the first.
+fn remedies_that_fit(remedies: &[Remedy]) -> Vec<v1::Remedy> {
+    let mut length = 0;
+    let fits = |remedy: &v1::Remedy| {
+        length += remedy.encoded_len();
+        length <= STATUS_PART_LENGTH_MAX
+    };
+    remedies.iter().map(v1::Remedy::from).take_while(fits).collect()
+}
+
+/// Decodes the detail of a status that has this type URL.
+fn detail<M: prost::Message + Default>(details: &[Any], type_url: &str) -> Option<M> {
+    M::decode(details.iter().find(|detail| detail.type_url == type_url)?.value.as_slice()).ok()
 }
 
 /// Decodes a status that has a valid `ErrorInfo` of our domain.
 fn decode(status: &Status) -> Option<Failure> {
-    let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN)?;
+    let details = pb::Status::decode(status.details()).ok()?.details;
+    let info = detail::<pb::ErrorInfo>(&details, ERROR_INFO_URL).filter(|info| info.domain == DOMAIN)?;
     let mut fields: BTreeMap<_, _> = info.metadata.into_iter().collect();
     let kind = v1::ErrorKind::from_str_name(&fields.remove(KIND)?)?;
     let kind = ErrorKind::from_number(KIND, kind.into()).ok()?;
     let errno = fields.remove(ERRNO).and_then(|errno| errno.parse().ok()).and_then(Errno::from_number);
     let code = ErrorCode::from_name(&info.reason.to_ascii_lowercase());
-    Some(Failure { kind, code, message: status.message().to_owned(), fields, errno })
+    let problem: v1::Problem = detail(&details, PROBLEM_URL).unwrap_or_default();
+    let message = spans_or_opaque(&problem.text, status.message());
+    let remedies = problem.remedies.iter().map(Into::into).collect();
+    Some(Failure { kind, code, message, remedies, fields, errno })
 }
 
 /// A status that did not originate in Holdfast, such as a lost connection, is classified by its gRPC code.
@@ -320,6 +433,7 @@ const fn error_kind(code: Code) -> ErrorKind {
 mod tests {
     use std::collections::BTreeSet;
 
+    use tonic_types::{ErrorInfo, StatusExt as _};
     use types::{BlockId, Lin, Quantity, SessionId};
 
     use super::*;
@@ -347,6 +461,41 @@ mod tests {
                 .with("name", "a");
             assert_eq!(Failure::from(Status::from(failure.clone())), failure);
         }
+    }
+
+    fn advised(path: &str) -> Failure {
+        let message = text!("{} is not on {}", Span::path(path), Span::node("nas1"));
+        Failure::new(ErrorKind::Conflict, ErrorCode::NoEntry, message).remedy(Remedy::remove_node("nas1"))
+    }
+
+    #[test]
+    fn subjects_and_remedies_survive_both_encodings() {
+        let failure = advised("/hr/pay");
+        assert_eq!(Failure::from(Status::from(failure.clone())), failure);
+        assert_eq!(Failure::try_from(v1::Error::from(failure.clone())), Ok(failure));
+    }
+
+    #[test]
+    fn opaque_message_is_not_sent_again_as_parts() {
+        let failure = Failure::from(OperationError::NoEntry { parent: Lin(1), name: "a".to_owned() });
+        assert_eq!(pb::Status::decode(Status::from(failure.clone()).details()).unwrap().details.len(), 1);
+        assert_eq!(v1::Error::from(failure).text, []);
+    }
+
+    #[test]
+    fn status_with_long_names_fits_in_the_metadata_that_clients_accept() {
+        let name = "ä".repeat(4096);
+        let status = Status::from(advised(&name).remedy(Remedy::remove_node(&name)));
+        let mut headers = tonic::codegen::http::HeaderMap::new();
+        status.add_header(&mut headers).unwrap();
+        assert!(headers.values().map(tonic::codegen::http::HeaderValue::len).sum::<usize>() < 15 << 10);
+        assert_eq!(Failure::from(status).remedies, [Remedy::remove_node("nas1")]);
+    }
+
+    #[test]
+    fn viewer_sees_neither_paths_nor_fields() {
+        let seen = format!("{:?}", advised("/hr/pay").with("name", "pay").for_viewer());
+        assert!(!seen.contains("pay") && seen.contains("nas1"), "{seen}");
     }
 
     #[test]

@@ -169,7 +169,7 @@ impl ClientError {
                 Self::OutcomeUnknown { action, reason: format!("no response from {endpoint} within {limit:?}") }
             }
             Self::Rejected { action, failure } if failure.code == ErrorCode::Transport && failure.is_transient() => {
-                Self::OutcomeUnknown { action, reason: failure.message }
+                Self::OutcomeUnknown { action, reason: failure.message.to_string() }
             }
             other => other,
         }

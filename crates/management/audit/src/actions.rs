@@ -63,7 +63,7 @@ impl Context {
             state.propose_for(principal.clone(), Operation::Audit(event.clone())).await?;
             let result = work.await;
             if let Err(failure) = &result {
-                let denial = Some(failure.message.clone());
+                let denial = Some(failure.message.to_string());
                 observations.observe(Observation { principal, address: None, event, denial });
             }
             result

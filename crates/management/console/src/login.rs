@@ -104,7 +104,7 @@ impl Visitor {
     pub fn audit_failure(&self, failure: &Failure) {
         // A name that no account has may be a password in the wrong field, so it is not recorded.
         let resource = failure.fields.get("user").map(|user| format!("password of {user}"));
-        self.audit(Principal::Anonymous, resource.as_deref().unwrap_or("password"), Some(&failure.message));
+        self.audit(Principal::Anonymous, resource.as_deref().unwrap_or("password"), Some(&failure.message.to_string()));
     }
 
     pub fn sign_in_page(&self, reason: &str) -> Response {

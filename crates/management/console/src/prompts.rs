@@ -101,7 +101,7 @@ async fn with_code(visitor: Visitor, Form(Answer { ticket, code }): Form<Answer>
         }
         Err(failure) => {
             let resource = format!("code of {}", prompt.user());
-            visitor.audit(Principal::Anonymous, &resource, Some(failure.message.as_str()));
+            visitor.audit(Principal::Anonymous, &resource, Some(&failure.message.to_string()));
             let problem = format!("Sign-in failed: {}.", failure.message);
             (login::status_of(&failure), code_page(&*prompt, &ticket, Some(&problem))).into_response()
         }

@@ -197,7 +197,7 @@ impl Notifications {
     }
 
     pub(crate) async fn send(&self, to: &Notification, message: &Message, timeout: Duration) -> Result<(), String> {
-        let encoded = self.secret(to).await.map_err(|failure| failure.message)?;
+        let encoded = self.secret(to).await.map_err(|failure| failure.message.to_string())?;
         let secret = encoded.and_then(|encoded| serde_json::from_slice(&encoded).ok());
         let secret = secret.ok_or("this node lacks its secret; if that persists, delete it and create it again")?;
         to.transport.send(&secret, message, &self.clock, timeout).await

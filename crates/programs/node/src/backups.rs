@@ -17,6 +17,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use runtime::{Clock, Files};
 use site::{Operation, Site, SiteError, Veto};
+use types::problem::Text;
 use types::{BlockLocation, BlockPart, BlockRange, ErrorKind, Extent, NodeId};
 use wire::{Connection, ErrorCode, Failure, peer, v1};
 
@@ -134,7 +135,7 @@ impl BackupHost {
     }
 }
 
-fn unavailable(node: NodeId, code: ErrorCode, message: impl Into<String>) -> PeerError {
+fn unavailable(node: NodeId, code: ErrorCode, message: impl Into<Text>) -> PeerError {
     PeerError::new(node, Failure::new(ErrorKind::Unavailable, code, message))
 }
 

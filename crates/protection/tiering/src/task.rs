@@ -217,7 +217,7 @@ impl TieringTask {
                 // Keys stay missing until an administrator acts, and the pass that finds it is complete.
                 let idle =
                     if failure.code == ErrorCode::NoObjectKey { (now - started) * IDLE_FACTOR } else { Duration::ZERO };
-                (now + interval.min(RETRY_DELAY).max(idle), (!is_busy).then_some(failure.message))
+                (now + interval.min(RETRY_DELAY).max(idle), (!is_busy).then(|| failure.message.to_string()))
             }
         }
     }

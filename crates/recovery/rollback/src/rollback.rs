@@ -15,7 +15,8 @@ use import::{Provenance, in_place};
 use namespace::View;
 use runtime::blocking;
 use serde::{Deserialize, Serialize};
-use types::{Action, Change, ErrorKind, Lin, Operation, QuotaOperation};
+use types::problem::Span;
+use types::{Action, Change, ErrorKind, Lin, Operation, QuotaOperation, text};
 use wire::Failure;
 use wire::v1::RollbackJob;
 
@@ -189,7 +190,11 @@ impl Rollback {
     /// Adds the name of the undo snapshot to a fatal error, so that the user can revert a half-finished rollback.
     pub(crate) fn with_undo_snapshot(&self, error: JobError) -> JobError {
         let JobError::Failed(failure) = error else { return error };
-        let message = format!("{failure}; the state before the rollback is in snapshot {}", self.undo_snapshot);
+        let message = text!(
+            "{}; the state before the rollback is in snapshot {}",
+            failure.message,
+            Span::snapshot(&self.undo_snapshot)
+        );
         JobError::Failed(Failure { message, ..failure })
     }
 

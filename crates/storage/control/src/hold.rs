@@ -268,7 +268,7 @@ mod tests {
         let state = cluster.state(1);
         let cause = Cause::MetadataRepaired;
         finding(cause).hold_once(&*state, "report".to_owned()).await.unwrap();
-        assert!(require_none(&*state, "tiering").await.unwrap_err().message.contains(cause.id()));
+        assert!(require_none(&*state, "tiering").await.unwrap_err().to_string().contains(cause.id()));
         release(&*state, Principal::User(0), cause.id()).await.unwrap();
         finding(cause).hold_once(&*state, "report".to_owned()).await.unwrap();
         assert_eq!(release(&*state, Principal::User(0), cause.id()).await.unwrap_err().kind, ErrorKind::NotFound);

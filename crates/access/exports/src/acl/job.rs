@@ -196,7 +196,7 @@ impl JobKind for EditTree {
     async fn run(&self, context: &Arc<ExportContext>, progress: &Progress) -> Result<(), JobError> {
         progress.begin("changing permissions");
         Box::pin(self.walk(context)).await.map_err(|error| match Failure::from(error) {
-            failure if failure.is_transient() => JobError::Interrupted(failure.message),
+            failure if failure.is_transient() => JobError::Interrupted(failure.message.to_string()),
             failure => JobError::Failed(failure),
         })
     }

@@ -21,17 +21,23 @@ mod text;
 
 use std::fmt;
 
-use serde::{Deserialize, Deserializer, Serialize};
+use bytes::Bytes;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use self::actions::Action;
 pub use self::remedy::{Definition, Means, Parameter, Remedy};
 pub use self::text::{Kind, Span, Text, placeholder_count};
+use crate::encoding;
+
+/// The first byte of a problem's binary encoding, unless that is a plain sentence. It never occurs in UTF-8.
+const STRUCTURED: u8 = 0xff;
 
 /// A problem in the form in which it is stored, such as a note of a job.
 ///
-/// In JSON it also decodes from a plain string, which is how release 0.4.0 stored notes. Such a note has no code, and its
-/// text is opaque.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+/// It also decodes from a plain string, which is how release 0.4.0 stored notes. Such a note has no code, and its text is
+/// opaque. The binary encoding is therefore a string of bytes: either that sentence, or the byte 0xff and the encoded fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
     /// The name of a `wire::ErrorCode`, in snake case.
     pub code: String,
@@ -54,6 +60,27 @@ impl Problem {
         self
     }
 
+    /// Adds remedies after the present ones.
+    #[must_use]
+    pub fn with_remedies(mut self, remedies: impl IntoIterator<Item = Remedy>) -> Self {
+        self.remedies.extend(remedies);
+        self
+    }
+
+    /// Puts what was being done, and a colon, before the text.
+    #[must_use]
+    pub fn context(self, context: impl Into<Text>) -> Self {
+        Self { text: Text::join([context.into(), self.text], ": "), ..self }
+    }
+
+    /// Cuts the text off after `length_max` bytes, and the remedies before the first whose arguments are longer than that.
+    #[must_use]
+    pub fn truncated(mut self, length_max: usize) -> Self {
+        let length = |remedy: &Remedy| remedy.arguments.iter().map(|argument| argument.text.len()).sum::<usize>();
+        self.remedies.truncate(self.remedies.iter().take_while(|remedy| length(remedy) <= length_max).count());
+        Self { text: self.text.truncated(length_max), ..self }
+    }
+
     /// Returns the problem without paths and opaque details, for a caller who may not see the names of files.
     #[must_use]
     pub fn for_viewer(&self) -> Self {
@@ -69,29 +96,52 @@ impl fmt::Display for Problem {
     }
 }
 
+/// The stored fields of a [`Problem`].
+#[derive(Serialize, Deserialize)]
+struct Fields {
+    code: String,
+    text: Text,
+    remedies: Vec<Remedy>,
+}
+
+impl From<Fields> for Problem {
+    fn from(Fields { code, text, remedies }: Fields) -> Self {
+        Self { code, text, remedies }
+    }
+}
+
+impl Serialize for Problem {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.code.is_empty() && self.remedies.is_empty() && self.text.is_opaque() {
+            return serializer.serialize_str(&self.text.to_string());
+        }
+        let Self { code, text, remedies } = self.clone();
+        let fields = Fields { code, text, remedies };
+        if serializer.is_human_readable() {
+            return fields.serialize(serializer);
+        }
+        serializer.serialize_bytes(&encoding::append(&fields, vec![STRUCTURED]))
+    }
+}
+
 impl<'de> Deserialize<'de> for Problem {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        #[derive(Deserialize)]
-        struct Fields {
-            code: String,
-            text: Text,
-            remedies: Vec<Remedy>,
-        }
         #[derive(Deserialize)]
         #[serde(untagged)]
         enum Json {
             Sentence(String),
             Fields(Fields),
         }
-        // The binary encoding does not describe itself, so it cannot try two shapes.
-        let stored = if deserializer.is_human_readable() {
-            Json::deserialize(deserializer)?
-        } else {
-            Json::Fields(Fields::deserialize(deserializer)?)
-        };
-        Ok(match stored {
-            Json::Sentence(text) => Self::opaque(text),
-            Json::Fields(Fields { code, text, remedies }) => Self { code, text, remedies },
-        })
+        if deserializer.is_human_readable() {
+            return Ok(match Json::deserialize(deserializer)? {
+                Json::Sentence(text) => Self::opaque(text),
+                Json::Fields(fields) => fields.into(),
+            });
+        }
+        let bytes = Bytes::deserialize(deserializer)?;
+        match bytes.split_first() {
+            Some((&STRUCTURED, fields)) => encoding::decode::<Fields>(fields).map(Self::from).map_err(D::Error::custom),
+            _ => str::from_utf8(&bytes).map(Self::opaque).map_err(D::Error::custom),
+        }
     }
 }

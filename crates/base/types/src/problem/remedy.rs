@@ -80,7 +80,7 @@ impl Remedy {
 
     /// Returns sentences that say what to do, without any command. They are empty for an unknown action.
     pub fn description(&self) -> Text {
-        self.definition().map(|definition| self.fill(definition.description, Span::clone)).unwrap_or_default()
+        self.definition().map(|definition| self.fill(definition.description, Span::clone).collect()).unwrap_or_default()
     }
 
     /// Returns the command line that does it, with the arguments quoted for a POSIX shell.
@@ -112,20 +112,15 @@ impl Remedy {
     }
 
     fn shell_words(&self, template: &'static str) -> String {
-        self.fill(template, |argument| Span::new(argument.kind, shell_word(&argument.text))).to_string()
+        let quoted = |argument: &Span| Span::value(shell_word(&argument.text));
+        self.fill(template, quoted).map(|span| span.text).collect()
     }
 
     /// Replaces each `{name}` of a template by the argument of that name, as `word` presents it.
-    fn fill(&self, template: &'static str, word: impl Fn(&Span) -> Span) -> Text {
-        let mut text = Text::default();
+    fn fill(&self, template: &'static str, word: fn(&Span) -> Span) -> impl Iterator<Item = Span> {
         // The pieces alternate between words and the names of parameters.
-        let mut pieces = template.split(['{', '}']);
-        while let Some(words) = pieces.next() {
-            text.push(words);
-            if let Some(argument) = pieces.next().and_then(|name| self.argument(name)) {
-                text.push(word(argument));
-            }
-        }
-        text
+        template.split(['{', '}']).enumerate().filter_map(move |(position, piece)| {
+            if position % 2 == 0 { Some(Span::new(Kind::Words, piece)) } else { self.argument(piece).map(word) }
+        })
     }
 }

@@ -65,3 +65,19 @@ fn descriptions_suit_the_console() {
         assert!(!is_for_shell && definition.description.ends_with('.'), "{}", definition.name);
     }
 }
+
+#[test]
+fn row_that_held_a_string_decodes_as_a_problem_and_keeps_its_bytes() {
+    for sentence in ["", "cannot read /hr/pay"] {
+        let row = encoding::encode(&(sentence, 7_u8));
+        let decoded: (Problem, u8) = encoding::decode(&row).unwrap();
+        assert_eq!(decoded, (Problem::opaque(sentence), 7));
+        assert_eq!(encoding::encode(&decoded), row);
+    }
+}
+
+#[test]
+fn truncated_text_keeps_the_kinds_of_what_is_left() {
+    let text = text!("{} is {}", Span::node("nas1"), Span::path("/äö")).truncated(12);
+    assert_eq!(text, text!("{} is {}", Span::node("nas1"), Span::path("/ä")));
+}

@@ -1,6 +1,7 @@
 //! Sentences in which every name keeps its kind.
 
 use std::fmt::{self, Display};
+use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
@@ -152,7 +153,10 @@ impl Text {
         more.into().0.into_iter().for_each(|span| self.push_span(span));
     }
 
-    fn push_span(&mut self, span: Span) {
+    fn push_span(&mut self, mut span: Span) {
+        if is_wordless() && matches!(span.kind, Kind::Words | Kind::Detail) && !span.text.is_empty() {
+            "~".clone_into(&mut span.text);
+        }
         match self.0.last_mut() {
             _ if span.text.is_empty() => {}
             Some(last) if last.kind == Kind::Words && span.kind == Kind::Words => last.text += &span.text,
@@ -165,6 +169,11 @@ impl Text {
         self.0.is_empty()
     }
 
+    /// Returns whether the text is no more than one opaque detail, so that a plain string represents it.
+    pub fn is_opaque(&self) -> bool {
+        matches!(self.spans(), [] | [Span { kind: Kind::Detail, .. }])
+    }
+
     /// Returns the parts of the text, in order.
     pub fn spans(&self) -> &[Span] {
         &self.0
@@ -173,6 +182,19 @@ impl Text {
     /// Returns the things that the text names, in order.
     pub fn subjects(&self) -> impl Iterator<Item = &Span> {
         self.0.iter().filter(|span| span.is_subject())
+    }
+
+    /// Returns the text cut off after at most `length_max` bytes. A name that does not fit is cut off too.
+    #[must_use]
+    pub fn truncated(self, length_max: usize) -> Self {
+        let mut left = length_max;
+        let cut = |mut span: Span| {
+            let length = span.text.len();
+            span.text.truncate(span.text.floor_char_boundary(left));
+            left = left.saturating_sub(length);
+            span
+        };
+        self.0.into_iter().map(cut).collect()
     }
 
     /// Returns the text without paths and opaque details, for a caller who may not see the names of files.
@@ -192,6 +214,13 @@ impl Text {
             |time: jiff::Timestamp| time.to_zoned_datetime(zone.clone()).strftime("%Y-%m-%d %H:%M %Z").to_string();
         self.0.iter().map(|span| span.instant().map_or_else(|| span.text.clone(), local)).collect()
     }
+}
+
+/// Returns whether `HOLDFAST_TEST_WORDLESS` is set in a debug build. All wording is then left out of every error, note and alert,
+/// so that code which depends on the wording fails its tests.
+fn is_wordless() -> bool {
+    static IS_SET: LazyLock<bool> = LazyLock::new(|| std::env::var_os("HOLDFAST_TEST_WORDLESS").is_some());
+    cfg!(debug_assertions) && *IS_SET
 }
 
 /// Writes the text with its instants in UTC, for logs and for clients of the API that do not word it themselves.

@@ -70,3 +70,24 @@ impl From<&v1::Problem> for Problem {
         Self { code: problem.code.clone(), text: received_text(&problem.text), remedies }
     }
 }
+
+impl From<Problem> for v1::Problem {
+    fn from(problem: Problem) -> Self {
+        Self::from(&problem)
+    }
+}
+
+impl From<v1::Problem> for Problem {
+    fn from(problem: v1::Problem) -> Self {
+        Self::from(&problem)
+    }
+}
+
+field!(Problem as v1::Problem, Into::into, |_, message| Ok(message.into()));
+
+/// Writes the text without the remedies, as [`Problem`] does.
+impl std::fmt::Display for v1::Problem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.text.iter().try_for_each(|span| f.write_str(&span.text))
+    }
+}

@@ -167,7 +167,7 @@ fn resolve(view: &View, subject: Subject, path: &[Name]) -> Result<Attributes> {
         error => error.to_string(),
     };
     let message = format!("{}: {reason}", display(&RelativePath::from_iter(path).absolute()));
-    Err(wire::Failure { message, ..error.into() }.into())
+    Err(wire::Failure { message: message.into(), ..error.into() }.into())
 }
 
 /// Enforces a creator's limit, and returns the deletes of its oldest ended links.

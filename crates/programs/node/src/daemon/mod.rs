@@ -307,6 +307,6 @@ mod tests {
         stage.is_unjoined.get_or_init(|| ());
         let unjoined = stage.member().map(drop).unwrap_err();
         assert_eq!((unjoined.code.as_str(), unjoined.is_transient()), ("no_cluster", false));
-        assert!(unjoined.message.contains("cluster init"), "{unjoined}");
+        assert!(unjoined.to_string().contains("cluster init"), "{unjoined}");
     }
 }

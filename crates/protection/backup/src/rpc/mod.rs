@@ -50,7 +50,7 @@ impl PeerError {
     /// Attributes an RPC failure to `node`.
     pub fn new(node: NodeId, failure: impl Into<wire::Failure>) -> Self {
         let failure = failure.into();
-        Self { node, kind: failure.kind, reason: failure.message }
+        Self { node, kind: failure.kind, reason: failure.message.to_string() }
     }
 }
 

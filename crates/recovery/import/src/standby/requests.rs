@@ -425,7 +425,9 @@ fn check_new_authority(job: Option<&Job>, request: &PromoteRequest) -> Result<()
 fn advise_no_adopt(error: ImportError, new_authority: bool) -> ImportError {
     let mut failure = error.into_failure();
     let options = if new_authority { "--no-adopt --new-authority" } else { "--no-adopt" };
-    failure.message += &format!("; `holdfast cluster promote {options}` makes the cluster writable without its sites");
+    failure
+        .message
+        .push(format!("; `holdfast cluster promote {options}` makes the cluster writable without its sites"));
     ImportError::Start(failure)
 }
 

@@ -109,7 +109,7 @@ fn check_settings(settings: RecoverySettings) -> Result<()> {
 }
 
 pub(crate) fn invalid_setting(message: &str) -> ClusterError {
-    Failure::new(ErrorKind::InvalidRequest, ErrorCode::BadPoolSetting, message).into()
+    Failure::new(ErrorKind::InvalidRequest, ErrorCode::BadPoolSetting, message.to_owned()).into()
 }
 
 fn no_pool(name: &str) -> OperationError {

@@ -29,9 +29,10 @@ use futures::stream::{self, FuturesUnordered, Stream, StreamExt as _};
 use namespace::View;
 use runtime::Clock;
 use tokio::sync::oneshot;
+use types::problem::{Span, Text};
 use types::{
     BlockId, BlockLocation, BlockPart, BlockRange, CloudCopy, Digest, ErrorKind, NodeId, OperationError, PgId,
-    PlacementGroup, VolumeId,
+    PlacementGroup, VolumeId, text,
 };
 use wire::{ErrorCode, Failure, peer, v1};
 
@@ -365,8 +366,8 @@ fn unreadable(id: BlockId, pg: PgId, failure: Option<ClusterError>) -> Failure {
         permanent @ (ErrorKind::Corrupt | ErrorKind::InvalidRequest) => permanent,
         _ => ErrorKind::Unavailable,
     };
-    let message = format!("block {id} of placement group {pg} is unavailable: {}", failure.message);
-    Failure { kind, message, ..failure }.with("block", id)
+    let context = text!("block {} of placement group {} is unavailable", Span::value(id), Span::value(pg));
+    Failure { kind, ..failure }.context(context).with("block", id)
 }
 
 fn given_up(id: BlockId) -> Failure {
@@ -454,13 +455,13 @@ impl Sources {
         }
         if let Some(node) = self.skipped.first() {
             let text = format!("no reachable replica is intact; offline node {node} may hold a stray replica");
-            record_failure(&mut failure, no_answer(&text));
+            record_failure(&mut failure, no_answer(text));
         }
         failure.map_or(Ok(None), Err)
     }
 }
 
-fn no_answer(text: &str) -> ClusterError {
+fn no_answer(text: impl Into<Text>) -> ClusterError {
     Failure::new(ErrorKind::Unavailable, ErrorCode::NoAnswer, text).into()
 }
 

@@ -151,7 +151,7 @@ impl BlockWriter {
         let failure = Failure::from(error);
         let message =
             format!("{}; the hold {} keeps unused blocks: see `holdfast cluster holds`", failure.message, hold.name);
-        Failure { message, ..failure }.into()
+        Failure { message: message.into(), ..failure }.into()
     }
 
     /// Returns a group's pool and the members that its constraint excludes, if the others are a write quorum.

@@ -287,7 +287,7 @@ impl Converter {
             Ok(channel) => match self.clock.timeout(PROBE_TIMEOUT, channel.liveness().announce(request)).await {
                 Ok(Ok(response)) => response.into_inner().into(),
                 Ok(Err(status)) if auth::is_removal(&status) => Answer::Removed,
-                Ok(Err(status)) => Answer::Silent(wire::Failure::from(status).message),
+                Ok(Err(status)) => Answer::Silent(wire::Failure::from(status).message.to_string()),
                 Err(_) => Answer::Silent("timed out".to_owned()),
             },
             Err(error) => Answer::Silent(error.to_string()),

@@ -237,11 +237,11 @@ mod tests {
         assert!(levels.check_raise(2, &[member(1), member(2)], &survey).is_ok());
 
         let joined = levels.check_raise(2, &[member(1), member(2), member(3)], &survey).unwrap_err();
-        assert!(joined.message.contains("node n3"), "{joined}");
+        assert!(joined.to_string().contains("node n3"), "{joined}");
 
         levels.declared.insert(NodeId(2), 1);
         let downgraded = levels.check_raise(2, &[member(1), member(2)], &survey).unwrap_err();
-        assert!(downgraded.message.contains("node n2"), "{downgraded}");
+        assert!(downgraded.to_string().contains("node n2"), "{downgraded}");
     }
 
     #[test]
@@ -250,7 +250,7 @@ mod tests {
             Levels { level: 1, declared: BTreeMap::from([(NodeId(1), 2), (NodeId(2), 2)]), ..Levels::default() };
         let offline = v1::NodeStatus { reachable: false, format_level: 0, ..upgraded(2) };
         let refusal = levels.check_raise(2, &[member(1), member(2)], &[upgraded(1), offline.clone()]).unwrap_err();
-        assert!(refusal.message.contains("node n2 is offline"), "{refusal}");
+        assert!(refusal.to_string().contains("node n2 is offline"), "{refusal}");
 
         let is_offered = |format_level, second| {
             alert(&v1::ClusterStatus { format_level, nodes: vec![upgraded(1), second], ..Default::default() }).is_some()

@@ -54,10 +54,9 @@ impl MetadataScrub {
     /// `metadata_damaged`, and repairs itself if it can.
     pub(super) async fn run(&self) -> Result<u64, Failure> {
         let identity_bytes = self.heal_identity().await?;
-        self.space.check_growth().map_err(|error| {
-            let message = format!("not verified, because that needs free space: {error}");
-            Failure { message, ..Failure::from(error) }
-        })?;
+        self.space
+            .check_growth()
+            .map_err(|error| Failure::from(error).context("not verified, because that needs free space"))?;
         let consensus = self.state.consensus.clone();
         Ok(identity_bytes + blocking(move || consensus.scrub()).await.map_err(ClusterError::from)?)
     }

@@ -100,7 +100,8 @@ impl Replacement {
         }
         let states = NodeStates::read(view)?;
         let state = states.of(self.node);
-        let stopped = |reason: &str| Err(Failure::new(ErrorKind::Conflict, ErrorCode::CannotDrain, reason).into());
+        let stopped =
+            |reason: &'static str| Err(Failure::new(ErrorKind::Conflict, ErrorCode::CannotDrain, reason).into());
         if !state.is_retiring(self.old) {
             return stopped("the old disk was returned to service: run `holdfast disk replace` again");
         }

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use namespace::View;
 use placement::Topology;
-use types::{Distances, ErrorKind, Labels, NodeId, PlacementGroup, PlacementRule, Pool};
+use types::problem::Span;
+use types::{Distances, ErrorKind, Labels, NodeId, PlacementGroup, PlacementRule, Pool, text};
 use wire::{ErrorCode, Failure};
 
 use crate::balance::read_topology;
@@ -62,6 +63,7 @@ pub(crate) fn with_rule(error: ClusterError, pool: &Pool) -> ClusterError {
         return error;
     }
     let failure = Failure::from(error);
-    let message = format!("{}; only nodes within the placement rule ({}) count", failure.message, pool.constraint);
+    let message =
+        text!("{}; only nodes within the placement rule ({}) count", failure.message, Span::value(&pool.constraint));
     Failure { message, ..failure }.into()
 }

@@ -99,7 +99,7 @@ pub async fn unset(state: &ReplicatedState, principal: Principal, directory: Lin
 /// Checks that a directory can take a rule, and returns its path.
 fn check_new(view: &namespace::View, directory: Lin) -> Result<String> {
     if view.attributes(directory)?.kind != FileKind::Directory {
-        let message = "only a directory can have a placement rule: set it on the parent".to_owned();
+        let message = "only a directory can have a placement rule: set it on the parent".into();
         return Err(Failure { message, ..OperationError::NotDirectory { lin: directory }.into() }.into());
     }
     let rules = view.records::<PlacementRule>()?;

@@ -98,7 +98,7 @@ impl From<Failure> for JobError {
             ErrorCode::Consensus | ErrorCode::QuorumLost | ErrorCode::Leased | ErrorCode::Deferred
         );
         if failure.kind == ErrorKind::Unavailable && is_disturbance {
-            return Self::Interrupted(failure.message);
+            return Self::Interrupted(failure.message.to_string());
         }
         Self::Failed(failure)
     }

@@ -116,8 +116,8 @@ impl Stage {
         Self::Running { phase: name.to_owned(), since, bytes_done, bytes_total }
     }
 
-    pub fn failed(Failure { kind, code, mut message, .. }: Failure) -> Self {
-        message.truncate(message.floor_char_boundary(MESSAGE_LENGTH_MAX));
+    pub fn failed(Failure { kind, code, message, .. }: Failure) -> Self {
+        let message = message.truncated(MESSAGE_LENGTH_MAX).to_string();
         Self::Failed { kind, code: code.to_string(), message }
     }
 }

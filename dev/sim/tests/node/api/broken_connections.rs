@@ -30,6 +30,6 @@ fn request_of_a_suspended_client_fails_with_a_transient_error() {
         world.advance(SUSPENSION);
         process.resume();
         let failure = world.wait(process, SECOND).unwrap();
-        assert!(failure.message.contains("h2 protocol error") && failure.is_transient(), "{failure:?}");
+        assert!(failure.to_string().contains("h2 protocol error") && failure.is_transient(), "{failure:?}");
     });
 }

@@ -69,9 +69,9 @@ fn roles_exports_and_errors_apply_as_with_grpc() {
             Requester { export: "missing".to_owned(), credentials: Credentials::NOBODY, relay: None, caller: None };
         for _ in 0..CALLS {
             let denied = Failure::from(connection.call(peer::RaftMessage::default()).await.unwrap_err());
-            assert!(denied.kind == ErrorKind::Denied && denied.message.contains("may not call"), "{denied}");
+            assert!(denied.kind == ErrorKind::Denied && denied.to_string().contains("may not call"), "{denied}");
             let outside = confined.clone().scope(fetch_unknown_block(&connection)).await;
-            assert!(outside.message.contains("missing"), "{outside}");
+            assert!(outside.to_string().contains("missing"), "{outside}");
             assert_eq!(fetch_unknown_block(&connection).await.code, ErrorCode::NoBlock);
         }
         assert!(data_requests(&daemons, 0).await >= 2 * CALLS);

@@ -70,7 +70,7 @@ fn unauthenticated_request_is_size_limited_and_token_checked_first() {
         let long = peer::JoinRequest { certificate_request_pem: "x".repeat(65 << 10), ..garbage };
         let rejected = Failure::from(peer.enrolment().join(long).await.unwrap_err());
         assert_eq!(rejected.code, ErrorCode::Transport, "{rejected}");
-        assert!(rejected.message.contains("65536"), "{rejected}");
+        assert!(rejected.to_string().contains("65536"), "{rejected}");
     });
 }
 

@@ -29,7 +29,7 @@ fn forming_cluster_rejects_sessions_and_reports_progress() {
         let request = v1::OpenSessionRequest { label: "test".to_owned(), ..Default::default() };
         let rejected = wire::Failure::from(connection.namespace().open_session(request).await.unwrap_err());
         assert_eq!(rejected.code, ErrorCode::ClusterForming);
-        assert!(rejected.message.contains("1 of 3"), "{rejected}");
+        assert!(rejected.to_string().contains("1 of 3"), "{rejected}");
     });
 }
 

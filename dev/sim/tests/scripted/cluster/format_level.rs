@@ -41,7 +41,7 @@ fn node_runs_only_at_the_levels_that_it_supports() {
             cluster.node(node).launch().unwrap();
             eventually("the node to exit", || !cluster.node(node).is_running());
             let failure = cluster.node(node).failure().unwrap();
-            assert!(failure.message.contains(advice), "{failure}");
+            assert!(failure.to_string().contains(advice), "{failure}");
         }
     });
 }

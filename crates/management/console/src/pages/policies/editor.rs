@@ -110,7 +110,7 @@ impl Editor {
                 Err(failure) if failure.status == StatusCode::NOT_FOUND => {
                     errors.insert("paths", format!("{path:?} does not exist in the cluster"));
                 }
-                Err(failure) => errors.extend([("paths", failure.message)]),
+                Err(failure) => errors.extend([("paths", failure.message.to_string())]),
                 Ok(_) => {}
             }
         }
