@@ -99,6 +99,9 @@ pub enum CliError {
     /// A drain ended or stopped making progress before it was complete.
     #[error("{subject} is not drained: {reason}")]
     NotDrained { subject: String, reason: String },
+    /// Another cluster has fenced this one during its promotion.
+    #[error("another cluster has been promoted at the same time, so this one remains a standby, and follows it")]
+    PromotionLost,
     /// Some items failed. Each failure has already been printed.
     #[error("{} failed; see above", plural(*failed, what))]
     Partial { failed: u64, what: &'static str },
@@ -228,6 +231,7 @@ impl CliError {
             Self::Exists { .. } => (Exit::Conflict, ErrorCode::RecordExists),
             Self::SiteInUse { .. } => (Exit::Conflict, ErrorCode::SiteInUse),
             Self::NotDrained { .. } => (Exit::Conflict, ErrorCode::NotDrained),
+            Self::PromotionLost => (Exit::Conflict, ErrorCode::Restore),
             Self::Partial { .. } | Self::IncompleteRecovery { is_damage: false, .. } => {
                 (Exit::Failed, ErrorCode::Partial)
             }

@@ -121,7 +121,7 @@ impl Role {
 
             (Primary | Copying, Follow) => Copying,
             (Primary | Detached | Demoting | Demoted | Superseded(_), Return) | (Returning, Follow) => Returning,
-            (Copying | Returning, Done) | (Following, Follow) => Following,
+            (Copying | Returning, Done) | (Following, Follow) | (Promoting(_), Supersede(_)) => Following,
             (Copying, Cancel) | (Promoting(_), Done) => Primary,
             (Following, Promote(promotion)) => Promoting(*promotion),
             (Promoting(earlier), Promote(later)) => Promoting(Promotion {

@@ -66,7 +66,9 @@ fn refusals_advise_only_commands_that_are_accepted() {
 #[test]
 fn no_later_command_takes_back_a_new_authority() {
     for role in roles().iter().filter(|role| role.has_new_authority()) {
-        for next in events().iter().filter_map(|event| role.after(event).ok()) {
+        // A promotion that has lost to another one is over, with all its options.
+        let keeps_promotion = |event: &&Event| !matches!(event, Event::Supersede(_));
+        for next in events().iter().filter(keeps_promotion).filter_map(|event| role.after(event).ok()) {
             assert!(next.has_new_authority() || is_writable(&next), "{role:?} becomes {next:?}");
         }
     }

@@ -41,6 +41,9 @@ pub enum ImportError {
     /// The job has ended, or the follower of a standby has to start again or leave its work to another node.
     #[error("the job has changed")]
     Superseded,
+    /// Another cluster has written its owner object at the same time, and has won.
+    #[error("another cluster has been promoted at the same time, so this one remains a standby, and follows it")]
+    PromotionLost,
 }
 
 impl ImportError {
@@ -60,7 +63,7 @@ impl ImportError {
     /// only delays the job.
     pub(crate) fn is_permanent(&self) -> bool {
         match self {
-            Self::Rejected { .. } => true,
+            Self::Rejected { .. } | Self::PromotionLost => true,
             Self::Repository(error) => error.is_damage() || matches!(error, RepoError::Fenced { .. }),
             Self::Open(_) | Self::Cluster(_) | Self::Start(_) | Self::Pruned | Self::NoGrant | Self::Superseded => {
                 false
@@ -76,6 +79,7 @@ impl ImportError {
             Self::Rejected { kind, .. } => (kind, ErrorCode::Restore),
             Self::Open(ref error) | Self::Repository(ref error) => (error.kind(), ErrorCode::Repository),
             Self::Pruned | Self::Superseded => (ErrorKind::Unavailable, ErrorCode::Repository),
+            Self::PromotionLost => (ErrorKind::Conflict, ErrorCode::Restore),
             Self::NoGrant => (ErrorKind::Unavailable, ErrorCode::NoGrant),
         };
         Failure::new(kind, code, self.to_string())

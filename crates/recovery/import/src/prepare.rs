@@ -283,8 +283,13 @@ async fn prepare_adoption(
 
 /// Uploads the commit that [`run`] has prepared.
 pub async fn upload_adoption(job: &Job, ticket: &CommitTicket, repository: &Repository) -> Result<(), RepoError> {
-    repo::check_owner(repository.site(), repository.id(), job.site.generation).await?;
+    check_owner(job, repository).await?;
     Ok(repo::mirror::put(repository.site(), &ticket.commit.name, ticket.bytes.clone()).await?)
+}
+
+/// Fails if another owner has fenced the generation with which the job adopts the repository.
+pub async fn check_owner(job: &Job, repository: &Repository) -> Result<(), RepoError> {
+    repo::check_owner(repository.site(), repository.id(), job.site.generation).await
 }
 
 /// Fails unless the cluster is new. Restored inodes keep their LINs, so no trace of any other inode may exist.

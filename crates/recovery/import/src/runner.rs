@@ -117,11 +117,28 @@ impl Runner<'_> {
             };
             if let Err(error) = result
                 && !matches!(error, ImportError::Superseded)
+                && !self.yield_if_fenced(&job, &error).await
                 && !self.report(&job, &error).await
             {
                 self.context.clock.sleep(RETRY_DELAY).await;
             }
         }
+    }
+
+    /// Makes a standby follow again if `error` says that another cluster has fenced its promotion. Returns whether it has.
+    async fn yield_if_fenced(&self, seen: &Job, error: &ImportError) -> bool {
+        let ImportError::Repository(RepoError::Fenced { cluster: owner, .. }) = error else { return false };
+        let is_promoting = seen.standby().is_some() && matches!(seen.work(), Work::Promote | Work::Adopt);
+        if !is_promoting || *owner == self.context.cluster {
+            return false;
+        }
+        let give_way = |job: &mut Job| {
+            // A repeated promotion may have taken a later generation meanwhile.
+            if job.site.generation == seen.site.generation {
+                job.yield_to(*owner);
+            }
+        };
+        self.update(seen, give_way).await.is_ok()
     }
 
     /// Fails the job, or offers this node's units to the others. Returns whether the job has ended.
@@ -219,12 +236,17 @@ impl Runner<'_> {
         match job.work() {
             Work::Prepare => Box::pin(prepare::follow(context, job, &repository)).await?,
             Work::Promote => {
+                prepare::check_owner(job, &repository).await?;
                 return Box::pin(prepare::promote(context, job, &repository)).await.map(Handover::Adoption);
             }
             Work::Adopt => {
                 if let Some(ticket) = job.adoption() {
                     let uploaded = prepare::upload_adoption(job, ticket, &repository).await;
                     uploaded.map_err(|error| prepare::end_if_misconfigured(error.into()))?;
+                    if job.standby().is_some() {
+                        // This is the last moment at which a standby can go back to following.
+                        prepare::check_owner(job, &repository).await?;
+                    }
                     let head = SiteHead::new(&*context.state, &job.site, repository.site(), repository.keys());
                     head.save::<ImportError>(ticket).await?;
                 }

@@ -27,16 +27,27 @@ pub async fn check_owner(site: &Site, repository: RepositoryId, generation: Gene
 /// until the cluster commits.
 ///
 /// # Errors
-/// [`RepoError::TwoOwners`] if another cluster adopted the repository at the same time, or a site request failed.
+/// [`RepoError::TwoOwners`] or [`RepoError::Fenced`] if another cluster has adopted the repository at the same time, and has
+/// won; or a site request failed.
 pub async fn adopt(site: &Site, id: RepositoryId, cluster: ClusterId, newest: Generation) -> Result<Generation> {
     let owners = owners_after(site, id, newest).await?;
-    let generation = match sole_owner(&owners) {
+    let mut generation = match sole_owner(&owners) {
         Ok(Some(owner)) if owner.cluster == cluster => owner.generation,
         _ => owners.first().map_or(newest, |owner| owner.generation).next(),
     };
-    let owner = OwnerObject::new(id, generation, cluster);
-    mirror::put(site, &owner.name().to_string(), owner.encode()).await?;
-    sole_owner(&owners_after(site, id, newest).await?)?;
+    let claim = |generation| async move {
+        let owner = OwnerObject::new(id, generation, cluster);
+        mirror::put(site, &owner.name().to_string(), owner.encode()).await?;
+        owners_after(site, id, newest).await
+    };
+    let mut owners = claim(generation).await?;
+    // Both clusters may see a tie. They list it in the same order, so exactly one of them goes on.
+    let is_first = owners.first().is_some_and(|first| first.cluster == cluster && first.generation == generation);
+    if is_first && sole_owner(&owners).is_err() {
+        generation = generation.next();
+        owners = claim(generation).await?;
+    }
+    sole_owner(&owners)?;
     check_owner(site, id, generation).await.map(|()| generation)
 }
 

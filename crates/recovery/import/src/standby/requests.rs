@@ -281,7 +281,7 @@ impl ImportContext {
     ) -> Result<()> {
         // Another cluster may have adopted the repository since an earlier request.
         let is_owner = job.scope.adopts()
-            && match repo::check_owner(repository.site(), repository.id(), job.site.generation).await {
+            && match prepare::check_owner(job, repository).await {
                 Err(RepoError::Fenced { .. }) => job.work() == Work::Configure,
                 checked => checked.map(|()| true)?,
             };
@@ -292,6 +292,9 @@ impl ImportContext {
             prepare::inherit_checksum(&mut job.site, checksum);
             let repository = grant.open(job, self).await?;
             job.site.generation = prepare::adopt(self, &repository).await.map_err(|error| {
+                if matches!(error, RepoError::TwoOwners { .. } | RepoError::Fenced { .. }) {
+                    return ImportError::PromotionLost;
+                }
                 let advice = if error.kind() == ErrorKind::Denied { "; give credentials that may write" } else { "" };
                 ImportError::rejected(error.kind(), format!("cannot take over the repository: {error}{advice}"))
             })?;
@@ -423,6 +426,10 @@ fn check_new_authority(job: Option<&Job>, request: &PromoteRequest) -> Result<()
 
 /// Adds the way out that needs no site to the error of a promotion. It must not trust a primary that the request distrusts.
 fn advise_no_adopt(error: ImportError, new_authority: bool) -> ImportError {
+    // The site works then, and a second writable cluster is what must not come about.
+    if matches!(error, ImportError::PromotionLost) {
+        return error;
+    }
     let mut failure = error.into_failure();
     let options = if new_authority { "--no-adopt --new-authority" } else { "--no-adopt" };
     failure

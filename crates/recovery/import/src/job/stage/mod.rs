@@ -3,9 +3,9 @@
 //! Each [`Scope`] has its own type of stage, in which a stage carries the data that only it has. A standby's stage also
 //! determines the cluster's role. So a job cannot be in a stage that its scope or role lacks.
 
-use roles::{Event, Promotion, Refusal, Role};
+use roles::{Event, Promotion, Refusal, Role, Takeover};
 use serde::{Deserialize, Serialize};
-use types::{CommitTicket, Revision};
+use types::{ClusterId, CommitTicket, Generation, Revision};
 use wire::JobName;
 
 use super::{Job, PathFailure, PlanSummary, Queue, Recovery, Report, Scope, Undo};
@@ -387,6 +387,20 @@ impl Job {
             self.problem = None;
         }
         Ok(())
+    }
+
+    /// Drops a promotion that `owner` has fenced before it began to restore the configuration, and follows again.
+    pub fn yield_to(&mut self, owner: ClusterId) {
+        let takeover = Takeover { site: self.site.url.clone(), owner };
+        if self.apply(&Event::Supersede(takeover)).is_err() {
+            return;
+        }
+        (self.site.generation, self.commit, self.configuration_time) = (Generation::READ_ONLY, None, None);
+        // A forced promotion has given up changes, which the follower may still get.
+        self.omissions.clear();
+        let Report { restored, bytes_fetched, .. } = self.report;
+        self.report = Report { restored, bytes_fetched, ..Report::default() };
+        self.warn(format!("cluster {owner} took over the site during a promotion, so this cluster went on following"));
     }
 
     /// Makes a promotion continue with another step than the next one. Does nothing to other jobs.

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use sim::cluster::{Cli, Cluster, eventually, simulate, sleep, world};
+use site::Operation;
 
-use super::FOLLOW;
+use super::{DEADLINE, FOLLOW, wait_until_equal};
 use crate::backup::bucket::{Bucket, Refusal};
 use crate::support::{PROMPT_ALERTS, Webhook};
 
@@ -236,4 +237,59 @@ fn promotion_without_the_bucket_keeps_a_site_to_adopt() {
         second.ok("fs mkdir /writable");
         webhook.wait_for("firing", "site_owner_unknown");
     });
+}
+
+/// Promotes two standbys, the second `delay` after the first. The first upload below each of the `slow` prefixes takes ten seconds.
+fn promote_two_standbys(delay: Duration, mut slow: Vec<&'static str>) {
+    let (mut primary_site, primary, bucket) = start_primary(1);
+    let standbys = [start_standby(&primary), start_standby(&primary)];
+    primary_site.node(1).kill().unwrap();
+    bucket.refuse(move |request| {
+        let is_upload = request.operation == Operation::Put;
+        let index = slow.iter().position(|prefix| is_upload && request.name.starts_with(prefix))?;
+        slow.remove(index);
+        Some(Refusal::Delayed)
+    });
+    let clis = standbys.each_ref().map(|(_, cli)| cli);
+    let first = clis[0].start("cluster promote");
+    sleep(delay);
+    let promotions = [first, clis[1].start("cluster promote")];
+    let mut was_writable = [false; 2];
+    eventually("both promotions to end", || {
+        for (cli, was_writable) in clis.iter().zip(&mut was_writable) {
+            *was_writable |= cli.try_ok("fs mkdir /data/early").is_ok();
+        }
+        promotions.iter().all(|promotion| !promotion.is_running())
+    });
+    let outputs = promotions.map(|promotion| promotion.wait(DEADLINE).unwrap());
+    let lost = outputs.iter().position(|output| output.code != Some(0)).expect("only one promotion succeeds");
+    let (winner, loser) = (clis[1 - lost], clis[lost]);
+    outputs[1 - lost].clone().assert_code(0);
+    let refusal = outputs[lost].clone().assert_stderr("remains a standby").stderr;
+    assert!(!refusal.contains("cluster promote") && !refusal.contains("site adopt"), "{refusal}");
+    assert!(!was_writable[lost]);
+    loser.fails("fs mkdir /data/refused", "not the primary");
+
+    // It needs no command, and accepts the one that an administrator would try.
+    winner.all_ok(&["fs put DIR/passphrase /data/new", "backup run p"]);
+    wait_until_equal(loser, winner);
+    loser.ok(FOLLOW);
+    winner.all_ok(&["fs mkdir /data/later", "cluster demote"]);
+    loser.all_ok(&["cluster promote", "fs stat /data/later", "fs mkdir /data/last", "backup run p", "fsck"]);
+    loser.ok("repo check --kit DIR/kit --credentials-file DIR/credentials --deep");
+}
+
+#[test]
+fn standby_that_is_fenced_before_its_commit_goes_on_following() {
+    simulate(|| promote_two_standbys(Duration::from_secs(3), vec!["manifests/"]));
+}
+
+#[test]
+fn standby_that_is_fenced_while_it_uploads_its_commit_goes_on_following() {
+    simulate(|| promote_two_standbys(Duration::from_secs(3), vec!["commits/"]));
+}
+
+#[test]
+fn one_of_two_standbys_that_claim_the_same_generation_wins() {
+    simulate(|| promote_two_standbys(Duration::ZERO, vec!["owner/", "owner/"]));
 }

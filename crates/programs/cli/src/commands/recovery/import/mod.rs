@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use client::{Client, printable};
 use restore::{Estimate, Report};
 use wire::JobName;
-use wire::v1::{self, RestoreJob, RestorePhase, start_restore_request};
+use wire::v1::{self, RestoreJob, RestorePhase, restore_job, start_restore_request};
 
 use self::describe::summary;
 pub use self::describe::{aftermath, counts, value};
@@ -30,6 +30,8 @@ use crate::{CliError, Invocation, Result};
 pub enum Until {
     /// Clients can use the files. A standby that follows has also either caught up or met a problem.
     Serving,
+    /// The job has ended, or its promotion has lost to another one.
+    Promoted,
     Ended,
 }
 
@@ -86,6 +88,7 @@ async fn wait_with(name: &JobName, until: Until, dry_run: &DryRun, client: &Clie
             (Until::Serving, RestorePhase::Following) => job.standby.as_ref().is_some_and(|standby| {
                 standby.caught_up_time.is_some() || (standby.served_time.is_some() && !job.problem.is_empty())
             }),
+            (Until::Promoted, _) => only_follows(&job),
             _ => false,
         };
 
@@ -101,6 +104,9 @@ async fn wait_with(name: &JobName, until: Until, dry_run: &DryRun, client: &Clie
     let job: RestoreJob = described.unpack().unwrap_or_default();
     job.failures.iter().for_each(|failure| progress.warn(printable(failure.as_bytes())));
     progress.finish();
+    if until == Until::Promoted && only_follows(&job) {
+        return Err(CliError::PromotionLost);
+    }
     job.warnings.iter().chain(&aftermath(&job)).for_each(|warning| output.warn(warning));
     let mut lines = summary(&job).unwrap_or_else(|| job::status_line(&described));
     let mut value = job::value(&described, &[]);
@@ -122,4 +128,10 @@ async fn wait_with(name: &JobName, until: Until, dry_run: &DryRun, client: &Clie
     }
     let report = Report { failed: job.failed, damaged: job.damaged, unreadable: job.unreadable, ..Report::default() };
     crate::commands::recovery::restore::outcome(&report, "restore older versions with --backup and --to-cluster")
+}
+
+/// Returns whether the job is that of a standby which follows, and is not being promoted.
+fn only_follows(job: &RestoreJob) -> bool {
+    let adopts = matches!(job.scope, Some(restore_job::Scope::Cluster(v1::RecoverCluster { adopt: true, .. })));
+    job.phase() == RestorePhase::Following && !adopts
 }

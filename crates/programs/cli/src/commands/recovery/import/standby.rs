@@ -115,7 +115,10 @@ pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<
         notify(output.format(), &age);
     }
     // A forced promotion fails although the cluster is promoted.
-    let promoted = wait(&name, Until::Ended, &client, output).await;
+    let promoted = wait(&name, Until::Promoted, &client, output).await;
+    if matches!(promoted, Err(CliError::PromotionLost)) {
+        return promoted;
+    }
     for (kit, options) in others {
         adopt_other_site(&client, &kit, options, output).await;
     }
