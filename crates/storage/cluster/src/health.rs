@@ -46,7 +46,8 @@ pub(crate) fn assess(status: &mut v1::ClusterStatus, view: &View) -> Result<()> 
     let plan = topology.plan();
     redundancy.unreadable_groups = redundancy.unreadable_groups.max(unreadable_groups(view, topology)?);
     let has_quorum = !status.alerts.iter().any(|alert| alert.is(AlertCode::NoQuorum));
-    status.ready = has_quorum && redundancy.writable_groups > 0;
+    // The view is newer than the rest of the status, which may still say that the cluster is forming.
+    status.ready = has_quorum && !status.pools.is_empty() && redundancy.writable_groups > 0;
     status.alerts.extend(data_failures(topology, redundancy, &strict_pools(view)?));
     let lost = lost_blocks(view, topology)?;
     let is_readable = redundancy.unreadable_groups == 0 && lost.is_none();

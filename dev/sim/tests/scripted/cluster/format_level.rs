@@ -5,8 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use namespace::{Family, damage};
-use sim::cluster::{Cluster, eventually, simulate};
+use sim::cluster::{Cluster, eventually, simulate, sleep};
 use types::encoding::FORMAT_LEVEL;
+
+use crate::support::runbooks::stop;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -63,5 +65,29 @@ fn raise_is_offered_until_it_is_made() {
         eventually("the raise", || cli.try_ok(&format!("cluster upgrade --to {next}")).is_ok());
         assert_eq!(cli.json("cluster upgrade")["format_level"], next);
         assert!(!cli.ok("status").contains("upgrade_unfinished"));
+    });
+}
+
+#[test]
+fn waiting_for_the_cluster_outlasts_a_conversion_and_names_the_missing_node() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(3).unwrap();
+        // The node must have applied the declarations, which would otherwise replace the planted record.
+        cluster.cli(1).ok("user list");
+        stop(&mut cluster, &[1, 2, 3]);
+        plant_record(cluster.node(1).dir(), "format level", "cluster", r#"{"level":3}"#);
+        // The node would take the edit for a flipped bit, and restore the copy.
+        fs::remove_file(cluster.path("n1/data/identity.toml.copy")).unwrap();
+        let identity = cluster.path("n1/data/identity.toml");
+        fs::write(&identity, fs::read_to_string(&identity).unwrap().replacen("format = 2", "format = 1", 1)).unwrap();
+        cluster.node(1).start().unwrap();
+
+        let waiting = cluster.cli(1).start("cluster status --wait");
+        sleep(Duration::from_secs(10));
+        let notice = waiting.stderr();
+        assert!(cluster.node(1).is_running(), "{:?}", cluster.node(1).failure());
+        assert!(notice.contains("waits for the conversion") && notice.contains("node n2 does not respond"), "{notice}");
+        sleep(Duration::from_mins(3));
+        assert!(waiting.is_running(), "{}", waiting.stderr());
     });
 }

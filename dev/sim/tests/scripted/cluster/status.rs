@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sim::cluster::{Cluster, simulate};
+use sim::cluster::{Cluster, eventually, simulate, sleep, world};
 
 use super::format_level::plant_record;
 use crate::support::{PROMPT_ALERTS, Webhook};
@@ -57,5 +57,32 @@ fn untouched_root_has_not_been_unprotected_since_1970() {
         cli.ok("policy create p / --site cloud");
         let exposure = &cli.run_json("status").last_row()["exposure"][0];
         assert!(exposure["unprotected_seconds"].as_u64().unwrap() < 60, "{exposure}");
+    });
+}
+
+#[test]
+fn waiting_for_a_forming_cluster_says_so_and_ends_only_when_files_can_be_stored() {
+    simulate(|| {
+        let cluster = Cluster::start(3).unwrap();
+        let cli = cluster.cli(1);
+        cli.ok("cluster init --bootstrap-expect 3");
+        cluster.join(2, 1).unwrap();
+        let first = cli.start("cluster status --wait");
+        eventually("the notice", || first.stderr().contains("2 of 3"));
+
+        // A status then takes longer than the pause between two, so the cluster forms while one of these is being assembled.
+        let [near, far] = [0, 1].map(|index| cluster.nodes()[index].machine());
+        world().set_latency(near, far, Duration::from_millis(100));
+        let start_another = |_| {
+            sleep(Duration::from_millis(70));
+            cli.start("cluster status --wait")
+        };
+        let others = Vec::from_iter((0..4).map(start_another));
+        cluster.join(3, 1).unwrap();
+        for waiting in others.into_iter().chain([first]) {
+            let shown = waiting.wait(Duration::from_mins(2)).unwrap().assert_code(0).text();
+            assert!(!shown.contains("cluster_forming"), "{shown}");
+        }
+        cli.ok("fs put DIR/n1/holdfastd.toml /stored");
     });
 }

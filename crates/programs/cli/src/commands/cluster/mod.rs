@@ -19,10 +19,11 @@ pub mod upgrade;
 use std::time::Duration;
 
 use clap::Subcommand;
+use client::ClientError;
 use runtime::Clock;
 use serde_json::{Value, json};
 use types::Timestamp;
-use wire::{AlertCode, v1};
+use wire::{AlertCode, ErrorCode, v1};
 use zeroize::Zeroizing;
 
 use crate::commands::cluster::labels::LabelOptions;
@@ -34,6 +35,8 @@ use crate::{CliError, Invocation, Result};
 
 /// Polling interval of `cluster status --wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long it waits before it says what for.
+const SILENT_WAIT: Duration = Duration::from_secs(3);
 
 /// Cluster commands.
 #[derive(Debug, Subcommand)]
@@ -65,7 +68,7 @@ pub enum Command {
     /// Also updates the node addresses stored in the context.
     #[command(after_help = examples(&["holdfast cluster status", "holdfast cluster status --wait"]))]
     Status {
-        /// Wait until the cluster accepts writes, and up to two minutes for a node that is starting
+        /// Wait until the cluster accepts writes, and say what for; a node that does not answer gets two minutes
         #[arg(long)]
         wait: bool,
         /// Exit with 1 if the cluster is degraded or unavailable
@@ -252,16 +255,36 @@ async fn join(token: String, labels: LabelOptions, invocation: &mut Invocation) 
     invocation.output.result(line, &json!({ "node": joined.node, "name": name, "cluster": joined.cluster }))
 }
 
-/// Polls until the cluster is ready.
+/// Polls until the cluster is ready. Once that takes a while, it says what it waits for, and again whenever that changes.
 async fn wait_until_ready(invocation: &Invocation) -> Result<v1::ClusterStatus> {
     let client = invocation.wait_for_node().await?;
+    // The usual client retries in silence while a node is starting, which can take as long as the upgrade of the other nodes.
+    let defaults = client::Options::new(invocation.cluster.endpoints()?, invocation.tasks.clone());
+    let impatient = invocation.connect_with(client::Options { retry_timeout: SILENT_WAIT, ..defaults }).await?;
+    let is_starting = |error: &ClientError| error.code() == ErrorCode::Starting;
+    let clock = Clock::real();
+    let silent_until = clock.now() + SILENT_WAIT;
+    let mut announced = None;
     loop {
-        let status = client.status().await?;
-        if status.ready {
-            invocation.update_context(&client).await;
-            return Ok(status);
+        let status = match impatient.status().await {
+            // The node may be restarting.
+            Err(error) if !is_starting(&error) => invocation.wait_for_node().await?.status().await,
+            answer => answer,
+        };
+        let obstacle = match status {
+            Ok(status) if status.ready => {
+                invocation.update_context(&client).await;
+                return Ok(status);
+            }
+            Ok(status) => status.alerts.first().map(|alert| format!("waiting: {}", alert.summary)),
+            Err(error) if is_starting(&error) => Some(format!("waiting: {error}")),
+            Err(error) => return Err(error.into()),
+        };
+        if let Some(obstacle) = obstacle.filter(|new| clock.now() >= silent_until && announced.as_ref() != Some(new)) {
+            notify(invocation.output.format(), &obstacle);
+            announced = Some(obstacle);
         }
-        Clock::real().sleep(POLL_INTERVAL).await;
+        clock.sleep(POLL_INTERVAL).await;
     }
 }
 
