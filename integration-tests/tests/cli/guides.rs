@@ -135,7 +135,7 @@ fn check_protect_again(shell: &mut Shell) {
     let printed = shell.run("holdfast protect / file://$PWD/second --kit second.kit && test ! -e second.kit");
     assert!(printed.contains("second.kit: NOT written"), "{printed}");
     shell.run("holdfast policy pause daily-2");
-    shell.fails("holdfast protect / file://$PWD/second --kit second.kit", 2, "is paused or has no schedule");
+    shell.fails("holdfast protect / file://$PWD/second --kit second.kit", 4, "is paused or has no schedule");
 }
 
 /// A running backup to another of the policy's sites does not count as the backup to this one.
@@ -145,7 +145,7 @@ fn check_protect_beside_another_site(shell: &mut Shell) {
     let options = "--site second --site spare --copies 1 --schedule @yearly --bandwidth-limit 1KiB/s";
     shell.run(&format!("holdfast policy create both /slow {options}"));
     shell.run("holdfast backup run both --detach");
-    shell.fails("holdfast protect /slow file://$PWD/spare --kit spare.kit", 4, "cannot start the backup");
+    shell.fails("holdfast protect /slow file://$PWD/spare --kit spare.kit", 4, "cannot protect the directory");
     shell.run("holdfast policy update both --clear bandwidth-limit");
     eventually("the slow backup", || shell.attempt("holdfast job list --subject both | grep succeeded").0 == 0);
 }

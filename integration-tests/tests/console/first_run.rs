@@ -127,7 +127,7 @@ fn check_link_is_spent_with_the_password(cluster: &Cluster, link: &Link) -> Sess
 
 fn follow_guide(cluster: &Cluster, admin: &Session) {
     let cli = cluster.cli(1);
-    assert_status(&post(admin, "/guide/disks", "replace=on"), 400, "Choose at least one disk");
+    assert_status(&post(admin, "/guide/disks", "unused="), 400, "Choose at least one disk");
     assert_status(&post(admin, "/guide/people", "name0=Admin&password0=second-long-password"), 400, "another name");
     let people = "name0=Ann&full_name0=Ann+M%C3%BCller&password0=Planning-Board-2027&name2=bob&password2=";
     assert_status(&post(admin, "/guide/people", &format!("{people}short")), 400, "<code>bob</code>");

@@ -64,6 +64,12 @@ impl RequestId {
         Self { text: format!("{self}.{number}").into() }
     }
 
+    /// Returns the ID of one step of a request that proposes several audited operations. Under a single ID, the state machine
+    /// would take each later operation for a retry of the first.
+    pub fn step(&self, name: &str) -> Self {
+        Self { text: format!("{self}.{name}").into() }
+    }
+
     /// Returns the ID as a string.
     pub fn as_str(&self) -> &str {
         &self.text

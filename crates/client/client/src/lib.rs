@@ -25,6 +25,7 @@ mod namespace;
 mod session;
 
 pub use admin::mount_commands::{MountCommands, SmbShare};
+pub use admin::policies::Protection;
 pub use admin::quotas::NamedQuota;
 pub use admin::repositories::LostBlocks;
 pub use blocks::fetch::block_extents;

@@ -2,8 +2,7 @@
 
 use types::{PolicySpec, Retention, ScheduleSpec, SiteId, SnapshotSchedule};
 
-/// The name of the default policy.
-pub const POLICY_NAME: &str = "daily";
+const POLICY_NAME: &str = "daily";
 
 /// Returns a nightly policy whose backups reach back a year. `timezone` is an IANA name, or `None` for UTC.
 pub fn policy(site: SiteId, paths: &[&str], timezone: Option<&str>) -> PolicySpec {

@@ -9,7 +9,7 @@ pub(crate) mod mount_commands;
 mod nodes;
 mod permissions;
 mod placement;
-mod policies;
+pub(crate) mod policies;
 pub(crate) mod quotas;
 pub(crate) mod repositories;
 mod restores;

@@ -1,10 +1,23 @@
 //! Backup policies and snapshot schedules.
 
-use types::{Policy, PolicyId, PolicySpec, Revision, SnapshotSchedule};
+use types::{Job, Policy, PolicyId, PolicySpec, Revision, SiteId, SnapshotSchedule};
 use wire::{each, v1};
 
 use super::checked;
 use crate::{Client, Result};
+
+/// What [`Client::protect`] has found or created.
+#[derive(Debug)]
+pub struct Protection {
+    /// The new snapshot schedule, unless the cluster already had one.
+    pub new_schedule: Option<SnapshotSchedule>,
+    /// The policy that backs the directory up.
+    pub policy: Policy,
+    /// Whether the call has created the policy.
+    pub is_new_policy: bool,
+    /// The backup that was started, or that was already running.
+    pub job: Job,
+}
 
 impl Client {
     /// Creates a policy. Fails with `AlreadyExists` if the name is in use.
@@ -83,6 +96,23 @@ impl Client {
     pub async fn snapshot_schedules(&self) -> Result<Vec<SnapshotSchedule>> {
         let action = "list the snapshot schedules";
         checked(action, each(all_pages!(self, action, schedules.list(ListSchedulesRequest).schedules).schedules))
+    }
+
+    /// Gives a directory the default snapshots and nightly backups that it lacks, and starts a backup to `site`. New schedules
+    /// are in the time zone with the IANA name `timezone`, or in UTC. Repeating the call completes an interrupted one.
+    ///
+    /// # Errors
+    /// `Conflict` if the policy for the directory is paused or has no schedule, or if the backup cannot start.
+    pub async fn protect(&self, path: &str, site: SiteId, timezone: Option<&str>) -> Result<Protection> {
+        let action = "protect the directory";
+        let request = v1::ProtectRequest { path: path.to_owned(), site: site.0, timezone: timezone.map(str::to_owned) };
+        let response = call!(self, action, policies.protect(request)).await?;
+        Ok(Protection {
+            new_schedule: checked(action, response.new_schedule.map(TryInto::try_into).transpose())?,
+            policy: checked(action, response.policy.unwrap_or_default().try_into())?,
+            is_new_policy: response.is_new_policy,
+            job: checked(action, response.job.unwrap_or_default().try_into())?,
+        })
     }
 
     rpcs! {

@@ -189,6 +189,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Policies/Get", Access::Viewer),
     rule("/holdfast.v1.Policies/List", Access::Viewer),
     rule("/holdfast.v1.Policies/Delete", Access::Admin),
+    rule("/holdfast.v1.Policies/Protect", Access::Admin),
     rule("/holdfast.v1.Schedules/Create", Access::Operator),
     rule("/holdfast.v1.Schedules/Update", Access::Operator),
     rule("/holdfast.v1.Schedules/Get", Access::Viewer),

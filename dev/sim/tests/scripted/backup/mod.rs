@@ -9,6 +9,7 @@ mod downloads;
 mod long;
 mod moves;
 mod outages;
+mod protect;
 mod restores;
 mod schedules;
 mod sets;

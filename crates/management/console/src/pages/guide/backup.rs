@@ -1,11 +1,11 @@
-//! The step that does what `holdfast protect /` does: it adds a site, has its kit saved, and starts the nightly backups.
+//! The step that adds a site, has its kit saved, and has the node protect all files there.
 
 use axum::Form;
 use axum::extract::Multipart;
 use maud::{Markup, html};
-use types::{Shrinkage, Site};
+use types::Site;
 
-use super::{BACKUP, ensure_snapshots};
+use super::BACKUP;
 use crate::form::Fields;
 use crate::pages::sites::{add, kit};
 use crate::{Page, PageError, PageResult, Result, ui};
@@ -43,13 +43,11 @@ async fn protect(page: &Page, fields: &Fields) -> Result<&'static str> {
     if !site.state.kit_exported {
         kit::confirm_saved(page, &site, fields).await?;
     }
-    ensure_snapshots(page).await?;
-    if !client.policies().await?.is_empty() {
-        return Ok("Snapshots are scheduled. The backup policies are unchanged.");
-    }
-    let policy = client.create_policy(policy::defaults::policy(site.id, &["/"], page.zone_name())).await?;
-    client.run_backup(policy.id, Shrinkage::Reject, false).await?;
-    Ok("The first backup has started. All files will be backed up every night.")
+    Ok(if client.protect("/", site.id, page.zone_name()).await?.is_new_policy {
+        "The first backup has started. All files will be backed up every night."
+    } else {
+        "A backup has started. A policy for all files existed already, and is unchanged."
+    })
 }
 
 async fn render(page: &Page, fields: &Fields) -> PageResult {

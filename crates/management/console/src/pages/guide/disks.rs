@@ -11,13 +11,15 @@ use crate::{Page, PageError, PageResult, Result, ui};
 
 /// The checkbox of a disk is named by this and its mount point.
 const DISK_PREFIX: &str = "disk.";
-/// The checkbox that retires the volume with which the node was installed.
-const REPLACE: &str = "replace";
 
 pub async fn show(page: Page, step: Step) -> PageResult {
+    let status = page.client().await?.status().await?;
     // A volume that has data is probably a disk that an earlier visit has added.
-    let is_unused = own_volumes(&page.client().await?.status().await?).iter().all(|volume| volume.block_bytes == 0);
-    render(&page, step, &Fields::default().checked(REPLACE, is_unused)).await
+    let fields = match own_volumes(&status)[..] {
+        [only] => Fields::default().checked(&replace_checkbox(only), only.block_bytes == 0),
+        _ => Fields::default(),
+    };
+    render(&page, step, &fields).await
 }
 
 pub async fn submit(page: Page, Form(fields): Form<Fields>, step: Step) -> PageResult {
@@ -30,21 +32,27 @@ pub async fn submit(page: Page, Form(fields): Form<Fields>, step: Step) -> PageR
 async fn add(page: &Page, fields: &Fields) -> Result<()> {
     let client = page.client().await?;
     let status = client.status().await?;
-    let dirs = fields.suffixes(DISK_PREFIX);
+    let mut dirs = fields.suffixes(DISK_PREFIX);
     if dirs.is_empty() {
         return Err(PageError::invalid("Choose at least one disk, or skip this step."));
     }
-    for dir in &dirs {
-        client.add_volume(v1::AddVolumeRequest { dir: dir.clone(), ..Default::default() }).await?;
-    }
-    if let [first] = own_volumes(&status)[..]
-        && fields.is_checked(REPLACE)
+    // The replacement comes first, because this step offers it only while the node has a single volume.
+    if let [old] = own_volumes(&status)[..]
+        && fields.is_checked(&replace_checkbox(old))
     {
-        let request =
-            v1::RetireVolumeRequest { node: status.answered_by, volume: first.volume.clone(), accept_loss: false };
-        client.retire_volume(request).await?;
+        let (node, volume, dir) = (status.answered_by, old.volume.clone(), dirs.remove(0));
+        client.replace_volume(v1::ReplaceVolumeRequest { node, volume, dir, ..Default::default() }).await?;
+    }
+    for dir in dirs {
+        client.add_volume(v1::AddVolumeRequest { dir, ..Default::default() }).await?;
     }
     Ok(())
+}
+
+/// Returns the name of the checkbox that replaces a volume. It includes the volume's UUID, so that a form which is submitted
+/// again does not replace the disk that it has just added.
+fn replace_checkbox(volume: &v1::VolumeStatus) -> String {
+    format!("replace.{}", volume.volume)
 }
 
 fn own_volumes(status: &v1::ClusterStatus) -> Vec<&v1::VolumeStatus> {
@@ -59,7 +67,7 @@ async fn render(page: &Page, step: Step, fields: &Fields) -> PageResult {
     let choices = html! {
         p { "Choose the disks to add. One server keeps one copy of each file, so use RAID to outlast the failure of a disk." }
         @for disk in &unused { (choice(fields, disk)) }
-        @if let [first] = volumes[..] { (fields.checkbox(REPLACE, &format!("Use them instead of {}", first.dir))) }
+        @if let [first] = volumes[..] { (fields.checkbox(&replace_checkbox(first), &format!("Use them instead of {}", first.dir))) }
     };
     let body = html! {
         @for volume in &volumes {

@@ -90,15 +90,6 @@ impl Step {
     }
 }
 
-/// Schedules snapshots, unless the cluster has a schedule.
-async fn ensure_snapshots(page: &Page) -> Result<()> {
-    let client = page.client().await?;
-    if client.snapshot_schedules().await?.is_empty() {
-        client.create_snapshot_schedule(policy::defaults::snapshot_schedule(page.zone_name())).await?;
-    }
-    Ok(())
-}
-
 async fn done(page: Page) -> PageResult {
     let client = page.client().await?;
     let shares: Vec<_> = client.exports().await?.into_iter().filter(|export| !export.smb_address.is_empty()).collect();

@@ -5,7 +5,7 @@ use axum::Form;
 use maud::html;
 use wire::v1;
 
-use super::{PEOPLE, SHARE, ensure_snapshots};
+use super::{PEOPLE, SHARE};
 use crate::form::{self, Fields};
 use crate::pages::{access, exports};
 use crate::{Page, PageError, PageResult, Result};
@@ -86,6 +86,15 @@ pub async fn submit_share(page: Page, Form(fields): Form<Fields>) -> PageResult 
         Ok(export) => Ok(page.redirect(SHARE.next(), format!("Created share {}.", export.name))),
         Err(error) => render_share(&page, &fields.rejected(error)).await,
     }
+}
+
+/// Schedules snapshots unless the cluster has a schedule, so that a share has them even if the backup is skipped.
+async fn ensure_snapshots(page: &Page) -> Result<()> {
+    let client = page.client().await?;
+    if client.snapshot_schedules().await?.is_empty() {
+        client.create_snapshot_schedule(policy::defaults::snapshot_schedule(page.zone_name())).await?;
+    }
+    Ok(())
 }
 
 async fn render_share(page: &Page, fields: &Fields) -> PageResult {

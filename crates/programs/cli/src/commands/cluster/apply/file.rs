@@ -197,11 +197,6 @@ impl Source {
         Ok(Self { text: text.map_err(|source| CliError::local("read", &path, source))?, path })
     }
 
-    /// Wraps text that a command has generated. `name` stands for the file in errors.
-    pub fn generated(name: &str, text: String) -> Self {
-        Self { path: name.into(), text }
-    }
-
     /// Parses the file. Local paths in it are relative to its directory.
     pub fn parse(&self) -> Result<Declarations> {
         let mut file =

@@ -1,23 +1,22 @@
-//! `holdfast protect`: applies a default site, policy and snapshot schedule, writes the kit, and runs a backup.
+//! `holdfast protect`: adds a site, writes its kit, and has a node protect a directory there.
 //!
-//! Only what is missing is declared, so running it again completes an interrupted run and undoes no later change.
+//! The site and the kit are made here, so that no node sees the private key. Only what is missing is created, so running the
+//! command again completes an interrupted run and undoes no later change.
 
 use std::path::PathBuf;
 
 use clap::Args;
-use client::Client;
-use policy::{PolicyPatch, RootPath, SchedulePatch, Setting, defaults};
-use types::{Site, SiteId};
-use wire::JobName;
+use client::{Client, Protection};
+use policy::{RootPath, defaults};
+use types::Site;
 
-use super::diff::Action;
-use super::file::Source;
-use super::{execute, plan};
-use crate::commands::cluster::job;
+use super::diff::Diff;
+use super::site_fields;
 use crate::commands::files::mount::is_in_mount;
 use crate::commands::protection::backup;
 use crate::commands::protection::policy::check_root;
-use crate::commands::protection::site::{SiteOptions, update};
+use crate::commands::protection::settings::{policy_fields, snapshot_schedule_fields};
+use crate::commands::protection::site::{SiteOptions, add, update};
 use crate::commands::recovery::repo::kit;
 use crate::ui::passphrase::{PassphraseSource, Prompt};
 use crate::{CliError, Invocation, Result};
@@ -55,29 +54,51 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let client = invocation.connect().await?;
     check_root(&client, &arguments.path.0).await?;
     let sites = client.sites().await?;
-    let existing = sites.iter().find(|site| site.url == url);
-    if let Some(site) = existing {
-        let line = format!("= site {}: exists; `holdfast site update` changes its settings", site.name);
-        invocation.output.line(line)?;
-        Box::pin(ensure_kit(site, &arguments, &client, invocation)).await?;
-        let SiteOptions { bandwidth_limit, bandwidth_timezone, .. } = arguments.options.clone();
-        if let Some(limit) = &bandwidth_limit {
-            invocation.output.line(format!("~ site {}: bandwidth limit {limit}", site.name))?;
-            let options = SiteOptions { bandwidth_limit, bandwidth_timezone, ..SiteOptions::default() };
-            Box::pin(update(&client, site, options.amend(site.into())?, &options)).await?;
-        }
+    let site = if let Some(site) = sites.iter().find(|site| site.url == url) {
+        Box::pin(reuse_site(site, &arguments, &client, invocation)).await?;
+        site.clone()
     } else {
-        // Planning repeats these checks, but would report positions in a file that the user has not written.
-        kit::check_kit_path(&arguments.kit)?;
-        arguments.options.resolve(&url)?;
-        arguments.options.credentials(&location)?;
-    }
-    let (tables, policy) = find_missing(&arguments.path.0, &url, &sites, &client).await?;
-    Box::pin(create(tables, &arguments, &client, invocation)).await?;
-    let advice = "Schedules are in UTC. `holdfast policy update` and `holdfast snapshot schedule update` change them.";
-    invocation.output.line(advice)?;
+        let name = defaults::unused_name(SITE_NAME, |name| sites.iter().any(|site| site.name == name));
+        Box::pin(add_site(&name, &location, &arguments, &client, invocation)).await?
+    };
+    let protection = client.protect(&arguments.path.0, site.id, None).await?;
+    ignore_closed(print_created(&protection, &site, invocation))?;
+    Box::pin(backup::follow(&protection.policy, &protection.job, false, &client, &mut invocation.output)).await
+}
+
+/// Prints the settings of a new site, adds it, and writes its kit.
+async fn add_site(
+    name: &str,
+    location: &site::Location,
+    arguments: &Arguments,
+    client: &Client,
+    invocation: &mut Invocation,
+) -> Result<Site> {
+    let Arguments { kit: file, passphrase, options, .. } = arguments;
+    // Everything that can be checked here is checked before the passphrase is asked for.
+    kit::check_kit_path(file)?;
+    let spec = options.resolve(&location.to_string())?;
+    options.credentials(location)?;
+    ignore_closed(Diff::new("site", name, None, site_fields(&spec, true)).print(&mut invocation.output))?;
     flush(invocation)?;
-    Box::pin(back_up(policy, existing.map(|site| site.id), &client, invocation)).await
+    // Both the repository and its kit need the passphrase.
+    let passphrase = passphrase.remembered(Prompt::Confirm).await?;
+    let site = add(client, name, spec, options, &passphrase).await?;
+    ignore_closed(kit::export(name, file, &passphrase, invocation).await)?;
+    Ok(site)
+}
+
+/// Makes sure that an existing site has a kit, and changes none of its settings but the bandwidth limit.
+async fn reuse_site(site: &Site, arguments: &Arguments, client: &Client, invocation: &mut Invocation) -> Result<()> {
+    invocation.output.line(format!("= site {}: exists; `holdfast site update` changes its settings", site.name))?;
+    Box::pin(ensure_kit(site, arguments, client, invocation)).await?;
+    let SiteOptions { bandwidth_limit, bandwidth_timezone, .. } = arguments.options.clone();
+    if let Some(limit) = &bandwidth_limit {
+        invocation.output.line(format!("~ site {}: bandwidth limit {limit}", site.name))?;
+        let options = SiteOptions { bandwidth_limit, bandwidth_timezone, ..SiteOptions::default() };
+        Box::pin(update(client, site, options.amend(site.into())?, &options)).await?;
+    }
+    Ok(())
 }
 
 /// Verifies the kit of an existing site in `file`, or writes it there if the site has none yet.
@@ -100,87 +121,19 @@ async fn ensure_kit(site: &Site, arguments: &Arguments, client: &Client, invocat
     invocation.output.line(format!("= kit {}: opens the repository", file.display()))
 }
 
-/// Returns an `apply` file with what is still to be created, and the name of the policy, whether or not it exists.
-async fn find_missing(path: &str, url: &str, sites: &[Site], client: &Client) -> Result<(String, String)> {
-    let mut tables = Vec::new();
-    let existing = sites.iter().find(|site| site.url == url);
-    let site_name = if let Some(site) = existing {
-        site.name.clone()
-    } else {
-        let name = defaults::unused_name(SITE_NAME, |name| sites.iter().any(|site| site.name == name));
-        tables.push(format!("[site.{name}]\nurl = {}\n", quoted(url)));
-        name
-    };
-    if client.snapshot_schedules().await?.is_empty() {
-        let schedule = defaults::snapshot_schedule(None);
-        tables.push(format!("[snapshot_schedule.{}]\n{}", schedule.name, keys(SchedulePatch::SETTINGS, &schedule)));
+/// Prints the settings of the schedule and the policy that the node has created, if any.
+fn print_created(protection: &Protection, site: &Site, invocation: &mut Invocation) -> Result<()> {
+    let output = &mut invocation.output;
+    if let Some(schedule) = &protection.new_schedule {
+        Diff::new("snapshot_schedule", &schedule.name, None, snapshot_schedule_fields(schedule)).print(output)?;
     }
-    let policies = client.policies().await?;
-    let covering = policies.iter().map(|policy| &policy.spec).find(|spec| {
-        let has_site = existing.is_some_and(|site| spec.sites.contains(&site.id));
-        has_site && spec.definition.paths.iter().any(|root| root == path)
-    });
-    if let Some(spec) = covering {
-        if spec.schedule.paused || spec.schedule.expression.is_none() {
-            return Err(CliError::usage(format!(
-                "policy {} backs up {path} to this site, but is paused or has no schedule: run `holdfast policy resume` or \
-                 `holdfast policy update --schedule`",
-                spec.name
-            )));
-        }
-        return Ok((tables.concat(), spec.name.clone()));
+    if protection.is_new_policy {
+        let spec = &protection.policy.spec;
+        Diff::new("policy", &spec.name, None, policy_fields(spec, std::slice::from_ref(&site.name))).print(output)?;
     }
-    let name =
-        defaults::unused_name(defaults::POLICY_NAME, |name| policies.iter().any(|policy| policy.spec.name == name));
-    // The site may have no ID yet, so the table names it.
-    let settings = keys(PolicyPatch::SETTINGS, &defaults::policy(SiteId::default(), &[], None));
-    tables.push(format!("[policy.{name}]\nsite = {}\npaths = [{}]\n{settings}", quoted(&site_name), quoted(path)));
-    Ok((tables.concat(), name))
-}
-
-/// Returns a line of TOML for each setting that differs from its default. Each must be a number or plain text.
-fn keys<S>(settings: &[Setting<S>], spec: &S) -> String {
-    let set = settings.iter().filter(|setting| setting.is_set(spec));
-    set.map(|setting| format!("{} = {}\n", setting.key, (setting.json)(spec))).collect::<Vec<_>>().concat()
-}
-
-fn quoted(text: &str) -> String {
-    toml::Value::String(text.to_owned()).to_string()
-}
-
-/// Prints the missing resources with their settings, and creates them.
-async fn create(tables: String, arguments: &Arguments, client: &Client, invocation: &mut Invocation) -> Result<()> {
-    let source = Source::generated("protect", tables);
-    let mut declared = source.parse()?;
-    let has_new_site = !declared.site.is_empty();
-    for entry in declared.site.values_mut() {
-        entry.kit = Some(arguments.kit.clone());
-        entry.options.clone_from(&arguments.options);
-    }
-    let mut steps = plan(&source, declared, client).await?;
-    steps.retain(|(diff, _)| diff.action == Action::Create);
-    for (diff, _) in &steps {
-        ignore_closed(diff.print(&mut invocation.output))?;
-    }
-    flush(invocation)?;
-    // Both the repository and its kit need the passphrase.
-    let given = &arguments.passphrase;
-    let passphrase = if has_new_site { given.remembered(Prompt::Confirm).await? } else { PassphraseSource::default() };
-    for (diff, desired) in steps {
-        Box::pin(execute(&diff, desired, &passphrase, client, invocation)).await?;
-    }
-    Ok(())
-}
-
-/// Waits for the backup that an interrupted run has started, or starts one.
-async fn back_up(name: String, existing: Option<SiteId>, client: &Client, invocation: &mut Invocation) -> Result<()> {
-    let policy = client.policy(&name).await?;
-    let running = existing.and_then(|site| policy.target(site)?.open_job);
-    if let Some(id) = running {
-        return Box::pin(job::wait(&JobName::backup(id), client, &mut invocation.output)).await;
-    }
-    let command = backup::Command::Run { policy: name, full: false, accept_shrunk: false, detach: false };
-    Box::pin(backup::run(command, invocation)).await
+    output
+        .line("Schedules are in UTC. `holdfast policy update` and `holdfast snapshot schedule update` change them.")?;
+    output.flush()
 }
 
 fn flush(invocation: &mut Invocation) -> Result<()> {

@@ -65,11 +65,16 @@ pub async fn run_now(
     output: &mut Output,
 ) -> Result<()> {
     let started = client.run_backup(policy.id, shrinkage, full).await?;
+    follow(policy, &started, detach, client, output).await
+}
+
+/// Waits for all copies of the run to which the job `started` belongs, or only shows their jobs if `detach`.
+pub async fn follow(policy: &Policy, started: &Job, detach: bool, client: &Client, output: &mut Output) -> Result<()> {
     let name = JobName::backup(started.id);
     match (policy.targets.len() == 1, detach) {
         (true, true) => job::show(&client.job(&name).await?, client, output).await,
         (true, false) => job::wait(&name, client, output).await,
-        (false, _) => Box::pin(copies::follow(policy, &started, !detach, client, output)).await,
+        (false, _) => Box::pin(copies::follow(policy, started, !detach, client, output)).await,
     }
 }
 

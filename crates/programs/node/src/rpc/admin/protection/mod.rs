@@ -1,6 +1,7 @@
 //! Services for snapshots, backups and their sites.
 
 mod policies;
+mod protect;
 mod repositories;
 mod restores;
 mod schedules;

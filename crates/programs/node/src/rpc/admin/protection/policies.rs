@@ -67,6 +67,10 @@ impl Policies for AdminService {
         self.daemon.member()?.state.propose_for(principal, Operation::Register(delete)).await?;
         Ok(Response::new(v1::DeletePolicyResponse {}))
     }
+
+    async fn protect(&self, request: Request<v1::ProtectRequest>) -> RpcResult<v1::ProtectResponse> {
+        Ok(Response::new(Box::pin(super::protect::run(self, request)).await?))
+    }
 }
 
 fn validated(message: v1::PolicySpec) -> Result<PolicySpec, Failure> {
