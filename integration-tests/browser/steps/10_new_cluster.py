@@ -35,5 +35,5 @@ def run(b):
     b.press("Sign out")
     b.expect("You are not signed in")
     b.goto(link, status=401)
-    b.expect("expired or has already been used")
+    b.expect("has already been used")
     b.shot("used-link")

@@ -17,12 +17,12 @@ struct Link {
 impl Link {
     fn create(cluster: &Cluster, node: usize) -> Self {
         let url = cluster.cli(node).ok("console");
-        let (origin, token) = url.trim().split_once("/setup?token=").unwrap();
+        let (origin, token) = url.trim().split_once("/login?token=").unwrap();
         Self { origin: origin.to_owned(), token: token.to_owned() }
     }
 
     fn open(&self) -> Reply {
-        curl(&format!("{}/setup?token={}", self.origin, self.token), &[])
+        curl(&format!("{}/login?token={}", self.origin, self.token), &[])
     }
 
     fn submit(&self, values: &str, options: &[&str]) -> Reply {
@@ -97,7 +97,11 @@ fn check_only_the_newest_link_opens_the_form(cluster: &mut Cluster) -> Link {
     for path in ["/", "/guide/disks", "/nodes"] {
         assert_eq!(curl(&format!("{}{path}?token={}", link.origin, link.token), &[]).status, 401, "{path}");
     }
-    assert_eq!(curl(&format!("{}/login?token={}", link.origin, link.token), &[]).status, 401);
+    assert!(!link.open().text.contains("set-cookie"), "a setup link opens no session");
+    let login = cluster.cli(1).ok("console --role viewer");
+    let login = Link { origin: link.origin.clone(), token: login.trim().split_once("token=").unwrap().1.to_owned() };
+    let values = admin_values("new", "admin", PASSWORD);
+    assert_eq!(login.submit(&values, &[]).status, 401, "a link that signs in sets nothing up");
     cluster.node(1).kill().unwrap();
     cluster.node(1).start().unwrap();
     // The console may have another port now.
@@ -119,7 +123,7 @@ fn check_link_is_spent_with_the_password(cluster: &Cluster, link: &Link) -> Sess
             .map(|()| scope.spawn(|| link.create_cluster("new", "/guide/disks")))
             .map(|thread| thread.join().unwrap())
     });
-    assert_status(&link.open(), 401, "has been set up already");
+    assert_status(&link.open(), 401, "has already been used");
     assert_eq!(link.submit(&admin_values("new", "admin", "another-long-password"), &[]).status, 401);
     eventually("the wrong password to be audited", || cluster.cli(1).ok("audit").contains("password of admin"));
     admin

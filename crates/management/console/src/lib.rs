@@ -4,8 +4,8 @@
 //! a browser exchanges for a session. Pages then call the API in the same process as the user who asked for the link, so
 //! authorization and the audit log are those of the CLI. A user who has a password can also sign in with that.
 //!
-//! - `service` starts the listener and issues links; `sessions` holds them.
-//! - `setup` has the link and the form with which a node that has no cluster gets one.
+//! - `service` starts the listener and issues `links`; `login` redeems them, and opens `sessions`.
+//! - `setup` has the form with which a node that has no cluster gets one.
 //! - `guard` checks every request: host, session, origin and CSRF token.
 //! - `pages` has a module for each tab of the `navigation`. A handler receives a `Page` and builds on `ui`.
 
@@ -15,6 +15,7 @@ mod error;
 mod form;
 mod guard;
 mod layout;
+mod links;
 mod login;
 mod navigation;
 mod page;

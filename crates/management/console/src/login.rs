@@ -19,6 +19,7 @@ use serde::Deserialize;
 use types::{Action, AuditEvent, ErrorKind, Observation, Principal};
 use wire::{ErrorCode, Failure};
 
+use crate::links::Grant;
 use crate::prompts::{self, CodePrompt, PasswordPrompt};
 use crate::sessions::SESSION_LIFETIME;
 use crate::{App, guard, layout, setup, ui};
@@ -27,6 +28,8 @@ pub const PATH: &str = "/login";
 /// Fits a ticket and the longest password twice, percent-encoded.
 const FORM_LENGTH_MAX: usize = 8 << 10;
 const TITLE: &str = "Sign in";
+/// The answer to a link that is not valid.
+pub const SPENT_LINK: &str = "This link has expired, has already been used, or has been replaced by a newer one.";
 
 /// Checks the passwords of users (docs/protocols/management.md#console-passwords).
 #[tonic::async_trait]
@@ -107,6 +110,12 @@ impl Visitor {
         self.audit(Principal::Anonymous, resource.as_deref().unwrap_or("password"), Some(&failure.message.to_string()));
     }
 
+    /// Records that a link was not valid, and says so.
+    pub fn refuse_link(&self) -> Response {
+        self.audit(Principal::Anonymous, "console", Some("the link is unknown, has expired or has been used"));
+        self.sign_in_page(SPENT_LINK)
+    }
+
     pub fn sign_in_page(&self, reason: &str) -> Response {
         sign_in_page(&self.app, &self.headers, reason)
     }
@@ -115,25 +124,25 @@ impl Visitor {
 pub fn routes() -> Router<App> {
     prompts::routes()
         .route(PATH, get(with_link).post(with_password))
-        .route(setup::PATH, get(setup::show).post(setup::submit))
+        .route(setup::PATH, get(|| std::future::ready(Redirect::to("/"))).post(setup::submit))
         .layer(DefaultBodyLimit::max(FORM_LENGTH_MAX))
 }
 
-/// Exchanges the token of a link for a session cookie.
+/// Exchanges the token of a link for a session cookie, or for the setup form.
 async fn with_link(visitor: Visitor, method: Method, RawQuery(query): RawQuery) -> Response {
     // Link checkers must not use the link up.
     if method == Method::HEAD {
         return StatusCode::OK.into_response();
     }
-    let Some(link) = web::name::query(&query.unwrap_or_default(), "token") else {
+    let Some(token) = web::name::query(&query.unwrap_or_default(), "token") else {
         return Redirect::to("/").into_response();
     };
-    let Some(delegation) = visitor.app.sessions.links.take(&String::from_utf8_lossy(&link)) else {
-        let denial = "the link is unknown, has expired or has been used";
-        visitor.audit(Principal::Anonymous, "console", Some(denial));
-        return visitor.sign_in_page("This link has expired or has already been used.");
-    };
-    visitor.start_session(delegation, "console", "/")
+    let token = String::from_utf8_lossy(&token);
+    match visitor.app.links.redeem(&token) {
+        Some(Grant::SignIn(delegation)) => visitor.start_session(delegation, "console", "/"),
+        Some(Grant::SetUp { .. }) => setup::show(&token),
+        None => visitor.refuse_link(),
+    }
 }
 
 #[derive(Deserialize)]

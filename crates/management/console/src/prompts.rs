@@ -71,12 +71,12 @@ pub fn routes() -> Router<App> {
 }
 
 pub fn ask_for_code(app: &App, prompt: Arc<dyn CodePrompt>) -> Response {
-    let ticket = app.sessions.tickets.issue(prompt.user().to_owned(), Prompt::Code(Arc::clone(&prompt)));
+    let ticket = app.sessions.ticket(prompt.user(), Prompt::Code(Arc::clone(&prompt)));
     code_page(&*prompt, &ticket, None)
 }
 
 pub fn ask_for_password(app: &App, prompt: Arc<dyn PasswordPrompt>) -> Response {
-    let ticket = app.sessions.tickets.issue(prompt.user().to_owned(), Prompt::Password(Arc::clone(&prompt)));
+    let ticket = app.sessions.ticket(prompt.user(), Prompt::Password(Arc::clone(&prompt)));
     password_page(prompt.user(), &ticket, None)
 }
 

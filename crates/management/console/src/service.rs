@@ -17,8 +17,9 @@ use types::{ErrorKind, UserRole};
 use web::{Tls, TlsError};
 use wire::{Connection, Endpoint, ErrorCode, Failure, Numbered as _, RpcResult, v1};
 
-use crate::sessions::{LINK_LIFETIME, Sessions};
-use crate::{Config, PageError, Result, guard, layout, login, pages, setup};
+use crate::links::{Grant, Links};
+use crate::sessions::Sessions;
+use crate::{Config, PageError, Result, guard, layout, login, pages};
 
 /// Outlasts a leader election, but not the deadline of a page.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -133,7 +134,7 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
     let link = v1::ConsoleLink {
         url: origin.clone(),
         role: v1::UserRole::Unspecified.into(),
-        lifetime: Some(wire::duration_message(LINK_LIFETIME)),
+        lifetime: None,
         node_host: host_of(advertise).to_owned(),
         loopback_address: is_loopback.then(|| bound.to_string()),
         certificate_sha256: tls.as_ref().filter(|_| is_self_signed).map(Tls::fingerprint),
@@ -145,7 +146,10 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
     let policy = Arc::new(RolePolicy::of_protocol());
     let is_https = tls.is_some();
     let setup_turn = Arc::default();
-    let app = App { environment: Arc::clone(&environment), policy, sessions, host, cookie, is_https, setup_turn };
+    let shared = Arc::clone(&environment);
+    let links = Arc::new(blocking(move || Links::load(shared)).await);
+    let app =
+        App { environment: Arc::clone(&environment), policy, links, sessions, host, cookie, is_https, setup_turn };
     let configured_tls = tls.clone().filter(|_| !is_self_signed);
     let server = web::Server { connections: connections.clone(), tls };
     tasks.spawn("console", OnError::Exit, server.serve(listener, app.clone().into_router(), tasks.clone()));
@@ -181,20 +185,18 @@ impl v1::console_server::Console for Console {
         }
         tracing::info!(user = %delegation.caller(), "issued a console link");
         let mut link = v1::ConsoleLink { role: delegation.role().number(), ..link.clone() };
-        let environment = Arc::clone(&app.environment);
-        match *delegation.caller() {
-            Caller::Local { uid } if request.get_ref().role == 0 && (environment.is_unjoined)() => {
-                let token = blocking(move || setup::create_link(&environment, uid)).await;
-                let token = token.map_err(|error| Status::internal(runtime::error_chain(&error)))?;
-                link.url = format!("{}{}?token={token}", link.url, setup::PATH);
-                link.lifetime = Some(wire::duration_message(setup::LINK_LIFETIME));
-                link.is_setup = true;
+        let grant = match *delegation.caller() {
+            Caller::Local { uid } if request.get_ref().role == 0 && (app.environment.is_unjoined)() => {
+                Grant::SetUp { uid }
             }
-            _ => {
-                let token = app.sessions.links.issue(delegation.caller().to_string(), delegation);
-                link.url = format!("{}{}?token={token}", link.url, login::PATH);
-            }
-        }
+            _ => Grant::SignIn(delegation),
+        };
+        link.lifetime = Some(wire::duration_message(grant.lifetime()));
+        link.is_setup = grant.is_setup();
+        let links = Arc::clone(&app.links);
+        let token = blocking(move || links.issue(grant)).await;
+        let token = token.map_err(|error| Status::internal(runtime::error_chain(&error)))?;
+        link.url = format!("{}{}?token={token}", link.url, login::PATH);
         Ok(Response::new(link))
     }
 }
@@ -204,6 +206,7 @@ impl v1::console_server::Console for Console {
 pub struct App {
     pub(crate) environment: Arc<Environment>,
     pub(crate) policy: Arc<RolePolicy>,
+    pub(crate) links: Arc<Links>,
     pub(crate) sessions: Arc<Sessions>,
     /// The host in login links.
     pub(crate) host: Arc<str>,

@@ -1,4 +1,4 @@
-//! Login links, tickets and sessions. All are held in memory, so a restart of the node ends them.
+//! Tickets and sessions, and the table that holds such tokens. It is in memory, so a restart of the node ends them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,13 +10,11 @@ use runtime::{Clock, Seed};
 
 use crate::prompts::Prompt;
 
-/// Long enough to set up an SSH tunnel.
-pub const LINK_LIFETIME: Duration = Duration::from_secs(10 * 60);
 /// A working day. It is not extended by use, because live pages are always in use.
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 /// Long enough to install an authenticator app.
 const TICKET_LIFETIME: Duration = Duration::from_secs(10 * 60);
-/// Of links, of tickets and of sessions.
+/// The most tokens in one table.
 const ENTRIES_MAX: usize = 256;
 
 /// A signed-in browser.
@@ -28,25 +26,27 @@ pub struct Login {
     pub notice: Mutex<Option<String>>,
 }
 
-/// The unused links and the sessions of a node.
+/// The tickets and the sessions of a node.
 pub struct Sessions {
-    pub links: Issuer<Delegation>,
-    /// For the forms that follow a right password, where that does not open a session.
+    /// The permissions for the forms that follow a right password, where that does not open a session.
     pub tickets: Issuer<Prompt>,
     pub logins: Issuer<Arc<Login>>,
 }
 
 impl Sessions {
     pub fn new(clock: &Clock, seed: &Seed) -> Self {
-        let links = Issuer::new(clock, seed, LINK_LIFETIME);
-        let tickets = Issuer::new(clock, seed, TICKET_LIFETIME);
-        Self { links, tickets, logins: Issuer::new(clock, seed, SESSION_LIFETIME) }
+        Self { tickets: Issuer::new(clock, seed), logins: Issuer::new(clock, seed) }
     }
 
     /// Returns the token of a new session.
     pub fn open(&self, delegation: Delegation) -> String {
         let login = Login { delegation, csrf_token: random_token(&self.logins.seed), notice: Mutex::new(None) };
-        self.logins.issue(login.delegation.caller().to_string(), Arc::new(login))
+        self.logins.issue(login.delegation.caller().to_string(), SESSION_LIFETIME, Arc::new(login))
+    }
+
+    /// Returns a new ticket of `user`.
+    pub fn ticket(&self, user: &str, prompt: Prompt) -> String {
+        self.tickets.issue(user.to_owned(), TICKET_LIFETIME, prompt)
     }
 }
 
@@ -58,14 +58,20 @@ pub struct Issuer<T> {
 }
 
 impl<T: Clone> Issuer<T> {
-    fn new(clock: &Clock, seed: &Seed, lifetime: Duration) -> Self {
-        Self { clock: clock.clone(), seed: seed.clone(), tokens: Mutex::new(Tokens::new(lifetime)) }
+    pub fn new(clock: &Clock, seed: &Seed) -> Self {
+        Self { clock: clock.clone(), seed: seed.clone(), tokens: Mutex::new(Tokens::new()) }
     }
 
-    pub fn issue(&self, owner: String, value: T) -> String {
+    fn issue(&self, owner: String, lifetime: Duration, value: T) -> String {
         let token = random_token(&self.seed);
-        self.tokens.lock().insert(&token, owner, value, self.clock.wall().seconds);
+        let expires = self.clock.wall().seconds.saturating_add_unsigned(lifetime.as_secs());
+        self.insert(blake3::hash(token.as_bytes()), owner, expires, value);
         token
+    }
+
+    /// Adds the token with this digest. `expires` is in seconds since the Unix epoch.
+    pub fn insert(&self, digest: blake3::Hash, owner: String, expires: i64, value: T) {
+        self.tokens.lock().insert(digest, Entry { owner, expires, value }, self.clock.wall().seconds);
     }
 
     pub fn find(&self, token: &str) -> Option<T> {
@@ -76,15 +82,19 @@ impl<T: Clone> Issuer<T> {
     pub fn take(&self, token: &str) -> Option<T> {
         self.tokens.lock().remove(token, self.clock.wall().seconds)
     }
+
+    /// Ends every token whose value is selected.
+    pub fn end_all(&self, is_selected: impl Fn(&T) -> bool) {
+        self.tokens.lock().entries.retain(|_, entry| !is_selected(&entry.value));
+    }
 }
 
-fn random_token(seed: &Seed) -> String {
+pub fn random_token(seed: &Seed) -> String {
     hex::encode(seed.bytes::<32>())
 }
 
 /// A bounded map from secret tokens to values that expire. Times are seconds since the Unix epoch.
 struct Tokens<T> {
-    lifetime: Duration,
     /// Keyed by digest, so that the duration of a lookup reveals nothing about a token.
     entries: HashMap<blake3::Hash, Entry<T>>,
 }
@@ -96,17 +106,16 @@ struct Entry<T> {
 }
 
 impl<T> Tokens<T> {
-    fn new(lifetime: Duration) -> Self {
-        Self { lifetime, entries: HashMap::new() }
+    fn new() -> Self {
+        Self { entries: HashMap::new() }
     }
 
-    fn insert(&mut self, token: &str, owner: String, value: T, now: i64) {
+    fn insert(&mut self, digest: blake3::Hash, entry: Entry<T>, now: i64) {
         self.entries.retain(|_, entry| now < entry.expires);
         if self.entries.len() >= ENTRIES_MAX {
             self.evict();
         }
-        let expires = now.saturating_add_unsigned(self.lifetime.as_secs());
-        self.entries.insert(blake3::hash(token.as_bytes()), Entry { owner, expires, value });
+        self.entries.insert(digest, entry);
     }
 
     /// Removes the oldest entry of the owner who has the most, so that one user cannot sign the others out.
@@ -132,19 +141,23 @@ impl<T> Tokens<T> {
 mod tests {
     use super::*;
 
+    fn insert<T>(tokens: &mut Tokens<T>, token: &str, owner: &str, value: T, expires: i64) {
+        tokens.insert(blake3::hash(token.as_bytes()), Entry { owner: owner.to_owned(), expires, value }, 0);
+    }
+
     #[test]
     fn token_expires() {
-        let mut tokens = Tokens::new(Duration::from_secs(10));
-        tokens.insert("a", "ada".to_owned(), 1, 100);
+        let mut tokens = Tokens::new();
+        insert(&mut tokens, "a", "ada", 1, 110);
         assert_eq!((tokens.get("a", 109), tokens.get("a", 110), tokens.get("b", 100)), (Some(&1), None, None));
         assert_eq!(tokens.remove("a", 110), None);
     }
 
     #[test]
     fn flood_evicts_only_its_owners_oldest_entries() {
-        let mut tokens = Tokens::new(SESSION_LIFETIME);
-        tokens.insert("first", "ada".to_owned(), (), 0);
-        (1..=300).for_each(|time| tokens.insert(&time.to_string(), "eve".to_owned(), (), time));
+        let mut tokens = Tokens::new();
+        insert(&mut tokens, "first", "ada", (), 1000);
+        (1..=300_i64).for_each(|time| insert(&mut tokens, &time.to_string(), "eve", (), 1000 + time));
         assert_eq!(tokens.entries.len(), ENTRIES_MAX);
         assert_eq!(["first", "45", "46"].map(|token| tokens.get(token, 300).is_some()), [true, false, true]);
     }

@@ -1,88 +1,35 @@
-//! The setup link, and the form to which it leads: it creates a cluster and its first admin, or joins one
-//! (docs/protocols/management.md#setup-links).
+//! The form to which a setup link leads: it creates a cluster and its first admin, or joins one
+//! (docs/protocols/management.md#console-links).
 //!
 //! The link opens no session. Its holder may submit this one form as the user who asked for the link, and then signs in with
 //! the new password like any remote admin.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{Caller, Delegation};
 use axum::Form;
-use axum::extract::RawQuery;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::response::{IntoResponse as _, Response};
 use client::Client;
 use maud::{Markup, html};
-use runtime::{FileError, OnError, blocking};
+use runtime::OnError;
 use tokio::sync::oneshot;
 use types::Principal;
 use wire::v1;
 
 use crate::form::{self, Fields};
-use crate::login::Visitor;
+use crate::links::Grant;
+use crate::login::{SPENT_LINK, Visitor};
 use crate::pages::guide;
-use crate::{App, Environment, Result, SignInStep, guard, layout, ui};
+use crate::{App, Result, SignInStep, guard, layout, ui};
 
 pub const PATH: &str = "/setup";
-/// Lets an admin install the package in the evening, and go on the next morning.
-pub const LINK_LIFETIME: Duration = Duration::from_hours(24);
 const TITLE: &str = "Set up this server";
-const SPENT: &str = "This setup link has expired or has been replaced, or this server has been set up already.";
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a node remembers of its setup link. It is stored as one line, with the fields in this order.
-#[derive(derive_more::Display)]
-#[display("{uid} {expires} {digest}")]
-struct StoredLink {
-    /// The user of the admin socket who asked for it.
-    uid: u32,
-    /// In seconds since the Unix epoch.
-    expires: i64,
-    /// Of the token.
-    digest: blake3::Hash,
-}
-
-impl StoredLink {
-    fn parse(line: &str) -> Option<Self> {
-        let mut words = line.split(' ');
-        let uid = words.next()?.parse().ok()?;
-        Some(Self { uid, expires: words.next()?.parse().ok()?, digest: words.next()?.parse().ok()? })
-    }
-
-    /// Digests compare in constant time.
-    fn accepts(&self, token: &str, now: i64) -> bool {
-        now < self.expires && self.digest == blake3::hash(token.as_bytes())
-    }
-}
-
-/// Replaces the node's setup link, and returns the new token. Performs blocking I/O.
-pub fn create_link(environment: &Environment, uid: u32) -> Result<String, FileError> {
-    let token = hex::encode(environment.seed.bytes::<32>());
-    let expires = environment.clock.wall().seconds.saturating_add_unsigned(LINK_LIFETIME.as_secs());
-    let link = StoredLink { uid, expires, digest: blake3::hash(token.as_bytes()) };
-    environment.files.write_atomic(&environment.setup_link_path, link.to_string().as_bytes(), 0o600)?;
-    Ok(token)
-}
-
-/// Returns the user who asked for the link, if it is valid. A link ends when the node gets a cluster by any means, so one that
-/// stays in the log of an installation is worthless.
-async fn creator_of_link(app: &App, token: &str) -> Option<u32> {
-    let environment = Arc::clone(&app.environment);
-    let bytes = blocking(move || environment.files.read(&environment.setup_link_path)).await.ok()?;
-    let link = StoredLink::parse(&String::from_utf8_lossy(&bytes))?;
-    ((app.environment.is_unjoined)() && link.accepts(token, app.environment.clock.wall().seconds)).then_some(link.uid)
-}
-
-pub async fn show(visitor: Visitor, RawQuery(query): RawQuery) -> Response {
-    let Some(token) = web::name::query(&query.unwrap_or_default(), "token") else {
-        return Redirect::to("/").into_response();
-    };
-    let token = String::from_utf8_lossy(&token);
-    match creator_of_link(&visitor.app, &token).await {
-        Some(_) => render(&Fields::of(&[("token", &token), ("user", "admin"), ("purpose", "new")])),
-        None => refuse(&visitor),
-    }
+/// Returns the empty form for the holder of a setup link.
+pub fn show(token: &str) -> Response {
+    render(&Fields::of(&[("token", token), ("user", "admin"), ("purpose", "new")]))
 }
 
 pub async fn submit(visitor: Visitor, Form(fields): Form<Fields>) -> Response {
@@ -100,7 +47,7 @@ pub async fn submit(visitor: Visitor, Form(fields): Form<Fields>) -> Response {
 async fn respond(visitor: &Visitor, fields: Fields) -> Response {
     let app = &visitor.app;
     let turn = app.setup_turn.lock().await;
-    if let Some(uid) = creator_of_link(app, fields.text("token")).await {
+    if let Some(Grant::SetUp { uid }) = app.links.redeem(fields.text("token")) {
         visitor.audit(Principal::User(uid), "setup link", None);
         if let Err(error) = Box::pin(set_up(app, uid, &fields)).await {
             return render(&fields.rejected(error));
@@ -117,10 +64,10 @@ async fn respond(visitor: &Visitor, fields: Fields) -> Response {
         Ok(SignInStep::Done(delegation)) => {
             visitor.start_session(delegation, "password", guide::start(fields.text("purpose") == "recover"))
         }
-        Ok(_) => refuse(visitor),
+        Ok(_) => visitor.refuse_link(),
         Err(failure) => {
             visitor.audit_failure(&failure);
-            visitor.sign_in_page(SPENT)
+            visitor.sign_in_page(SPENT_LINK)
         }
     }
 }
@@ -146,11 +93,6 @@ async fn create_cluster(app: &App, client: &Client, name: &str, password: &str) 
         app.environment.clock.sleep(READY_POLL_INTERVAL).await;
     }
     Ok(())
-}
-
-fn refuse(visitor: &Visitor) -> Response {
-    visitor.audit(Principal::Anonymous, "setup link", Some("the link is not valid"));
-    visitor.sign_in_page(SPENT)
 }
 
 fn render(fields: &Fields) -> Response {
@@ -184,18 +126,4 @@ pub fn ask_for_link() -> Markup {
     let advice =
         "Open the link that the installation has printed. For a new one, run `sudo holdfast console` on the server.";
     ui::empty("This server has not been set up", ui::message(advice))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stored_link_accepts_only_its_token_until_it_expires() {
-        let line = StoredLink { uid: 0, expires: 100, digest: blake3::hash(b"secret") }.to_string();
-        let link = StoredLink::parse(&line).unwrap();
-        assert!(link.accepts("secret", 99));
-        assert!(!link.accepts("secret", 100) && !link.accepts("", 99) && !link.accepts(&link.digest.to_string(), 99));
-        assert!(StoredLink::parse(&line[..line.len() - 1]).is_none() && StoredLink::parse("").is_none());
-    }
 }

@@ -13,7 +13,7 @@ const RAW: [&str; 4] = ["generate fish", "fs cat", "repo cat", "repo show --duck
 const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "cluster init --bootstrap-expect 1", &["address", "cluster", "context", "tokens"]),
     (1, "cluster status --wait", &["cluster", "leader", "nodes", "ready"]),
-    (1, "console --role viewer", &["role", "url", "valid_seconds"]),
+    (1, "console --role viewer", &["role", "setup", "url", "valid_seconds"]),
     (1, "fs mkdir -p /a/b", &[]),
     (1, "fs put -r DIR/tree /a", &["bytes", "failed", "files"]),
     (1, "fs sync DIR/tree /a/tree", &["bytes", "deleted", "failed", "unchanged", "updated"]),

@@ -22,6 +22,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let value = json!({
         "url": link.url,
         "role": link.role().name(),
+        "setup": link.is_setup,
         "valid_seconds": valid_seconds,
         "certificate_sha256": link.certificate_sha256,
     });
