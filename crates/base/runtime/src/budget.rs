@@ -36,6 +36,13 @@ impl ByteBudget {
         BytePermit { _permit: permit.ok() }
     }
 
+    /// Like [`Self::acquire`], but returns `None` instead of waiting.
+    pub fn try_acquire(&self, bytes: u64) -> Option<BytePermit> {
+        let wanted = permits_for(bytes).min(self.permits);
+        let permit = Arc::clone(&self.semaphore).try_acquire_many_owned(wanted).ok()?;
+        Some(BytePermit { _permit: Some(permit) })
+    }
+
     /// Returns the number of reserved bytes.
     pub fn used(&self) -> u64 {
         u64::from(self.permits).saturating_sub(self.semaphore.available_permits() as u64) * PERMIT_BYTES
@@ -57,6 +64,7 @@ mod tests {
         let budget = ByteBudget::new(4096);
         let first = budget.acquire(3000).await;
         assert!(budget.acquire(2048).now_or_never().is_none());
+        assert!(budget.try_acquire(2048).is_none() && budget.try_acquire(1024).is_some());
         drop(first);
         assert!(budget.acquire(4096).now_or_never().is_some());
         assert_eq!(budget.used(), 0);

@@ -49,13 +49,25 @@ impl Connection {
 
     /// Calls a method of the data path, over a [`data`] connection if one is available and otherwise over gRPC. The caller
     /// must set a timeout.
-    pub async fn call<M: data::Method>(&self, request: M) -> Result<Response<M::Response>, Status> {
+    pub fn call<M: data::Method>(&self, request: M) -> impl Future<Output = Result<Response<M::Response>, Status>> {
+        self.call_expecting(request, 0)
+    }
+
+    /// Like [`Self::call`], for a response of about `response_length` bytes. A long response is kept off the gRPC channel, where
+    /// it would delay other calls.
+    pub async fn call_expecting<M: data::Method>(
+        &self,
+        mut request: M,
+        response_length: usize,
+    ) -> Result<Response<M::Response>, Status> {
         if let Some(DataPath::InProcess(handler)) = &self.data {
             return data::call_in_process(handler, request).await.map(Response::new);
         }
         let length = request.encoded_len();
+        let blocks = request.blocks().map(|block| block.len()).sum();
+        let size = data::CallSize { longer_message: length.max(response_length), sent_blocks: blocks };
         if let Some(DataPath::Pool(pool)) = self.data.as_ref().filter(|_| length <= data::BODY_LENGTH_MAX)
-            && let Some(connection) = pool.take(length).await
+            && let Some(connection) = pool.take(size).await
         {
             return connection.call(request).await.map(Response::new);
         }

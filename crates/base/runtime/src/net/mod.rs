@@ -15,7 +15,7 @@ use tokio::net::{UdpSocket, UnixDatagram};
 use self::listener::Listener;
 pub use self::listener::{TcpListener, UnixListener};
 use self::stream::Stream;
-pub use self::stream::{PeerCredentials, ReadHalf, TcpStream, UnixStream, WriteHalf, limit_silence};
+pub use self::stream::{PeerCredentials, ReadHalf, TcpStream, UnixStream, WriteHalf, limit_silence, limit_unsent};
 use crate::host::{self, Host};
 
 /// A failed socket operation.

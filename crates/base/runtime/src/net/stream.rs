@@ -114,6 +114,19 @@ pub fn limit_silence(stream: &TcpStream, limit: Duration) -> io::Result<()> {
     stream.set_send_timeout(limit)
 }
 
+/// Makes writes wait while the kernel holds `bytes` that it has not sent yet (`TCP_NOTSENT_LOWAT`). The end of a long write
+/// then shows that the link is about to become free. Otherwise the kernel may accept several MiB at once.
+///
+/// # Errors
+/// The kernel refuses the option.
+pub fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
+    match &stream.0 {
+        Stream::Real(socket) => socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes),
+        // A simulated socket has a small buffer anyway.
+        Stream::Simulated(_) => Ok(()),
+    }
+}
+
 impl UnixStream {
     /// Identifies the process that made the other end of the connection.
     pub fn peer_credentials(&self) -> io::Result<PeerCredentials> {

@@ -7,6 +7,7 @@
 
 mod frame;
 mod pool;
+mod turns;
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use tonic::codegen::http;
 use tonic::{Request, Response, Status};
 
 pub use self::frame::{BODY_LENGTH_MAX, Body, Frame, FrameHead};
-pub(crate) use self::pool::Pool;
+pub(crate) use self::pool::{CallSize, Pool};
 use crate::request_id::attach_metadata;
 use crate::{Connection, peer, v1};
 
