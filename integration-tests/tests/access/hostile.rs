@@ -100,7 +100,7 @@ impl Attack {
     async fn execute(&mut self, change: Change) -> Result<Outcome, Failure> {
         self.sequence += 1;
         let changes = vec![v1::NumberedChange { sequence: self.sequence, change: Some(change.try_into().unwrap()) }];
-        let request = v1::ExecuteRequest { session: self.session.0, low_water: 1, changes };
+        let request = v1::ExecuteRequest { session: self.session.0, low_water: 1, changes, ..Default::default() };
         let result = self.to.namespace().execute(request).await?.into_inner().results.remove(0);
         client::ChangeResult::try_from(result).unwrap()
     }
@@ -278,7 +278,7 @@ impl Attack {
         let codes = [
             code(to.close_session(v1::CloseSessionRequest { session }).await),
             code(to.raise_block_mark(v1::RaiseBlockMarkRequest { session, mark: u64::MAX }).await),
-            code(to.execute(v1::ExecuteRequest { session, low_water: 9, changes: Vec::new() }).await),
+            code(to.execute(v1::ExecuteRequest { session, low_water: 9, ..Default::default() }).await),
             code(self.to.leases().apply_log(v1::ApplyLogRequest { session, ..Default::default() }).await),
             code(self.to.leases().poll_recalls(v1::PollRecallsRequest { session }).await),
             code(self.to.leases().reset(v1::ResetLeasesRequest { session, ..Default::default() }).await),
@@ -357,8 +357,10 @@ impl Attack {
         let extent = Extent { block: own, pg: PgId(group.id), ..victim.clone() };
         let forged = NewExtent { extent, pg_version: PgVersion(group.version), acknowledged: ReplicaSet(0b111) };
         let changes = vec![v1::NumberedChange { sequence: 1, change: write(lin, forged).try_into().ok() }];
-        let executed =
-            to.namespace().execute(v1::ExecuteRequest { session: own.session.0, low_water: 1, changes }).await;
+        let executed = to
+            .namespace()
+            .execute(v1::ExecuteRequest { session: own.session.0, low_water: 1, changes, ..Default::default() })
+            .await;
         let result = client::ChangeResult::try_from(executed.unwrap().into_inner().results.remove(0)).unwrap();
         assert_eq!(result.unwrap_err().code.as_str(), "too_few_replicas");
 

@@ -8,8 +8,8 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use namespace::{Need, View};
 use tonic::{Request, Response};
 use types::{
-    BlockId, BlockPart, ErrorKind, FileExtent, Lin, OperationError, PgId, PgVersion, PlacementGroup, Principal,
-    SnapshotId,
+    BlockId, BlockLocation, BlockPart, ErrorKind, FileExtent, Lin, OperationError, PgId, PgVersion, PlacementGroup,
+    Principal, SnapshotId,
 };
 use wire::v1::blocks_server::Blocks;
 use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, v1};
@@ -59,15 +59,16 @@ impl Blocks for BlocksService {
         }
         let bytes = blocks.iter().map(|block| block.stored.len()).sum();
         let put = Put { group, blocks };
+        let node = context.state.node.0;
         #[cfg(debug_assertions)]
         if let Some(claimed) = super::early_ack::replicate(context, &put) {
             context.acknowledgements.record(&verified, PgId(pg), PgVersion(pg_version), claimed);
-            return Ok(Response::new(v1::ReplicateResponse { pg_version, acknowledged: claimed.0.into() }));
+            return Ok(Response::new(v1::ReplicateResponse { pg_version, acknowledged: claimed.0.into(), node }));
         }
         let acknowledged = context.writer.replicate(put).await?;
         context.acknowledgements.record(&verified, PgId(pg), PgVersion(pg_version), acknowledged);
         context.io_history.record(IoKind::Write, started, bytes);
-        Ok(Response::new(v1::ReplicateResponse { pg_version, acknowledged: acknowledged.0.into() }))
+        Ok(Response::new(v1::ReplicateResponse { pg_version, acknowledged: acknowledged.0.into(), node }))
     }
 
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> RpcResult<v1::FetchResponse> {
@@ -75,7 +76,7 @@ impl Blocks for BlocksService {
         let started = context.clock.now();
         let admission = admit(context, &request).await?;
         let allowance = budget::allowance(request.extensions().get());
-        let v1::FetchRequest { ids, pg, ranges, used_by, read_ahead } = request.into_inner();
+        let v1::FetchRequest { ids, pg, ranges, used_by, read_ahead, unless_tiered } = request.into_inner();
         let parts = block_parts(ids, ranges)?;
         if read_ahead.len() > READ_AHEAD_MAX {
             return Err(too_many("read_ahead", read_ahead.len()).into());
@@ -90,6 +91,10 @@ impl Blocks for BlocksService {
                 None => check_unpublished(view, &admission, &ids),
             };
             if is_single { check_cached(context, test).await? } else { check(context, test).await? }
+        }
+        if unless_tiered && parts.first().is_some_and(|part| is_tiered(context, part.id)) {
+            let remaining = u32::try_from(parts.len()).unwrap_or(u32::MAX);
+            return Ok(Response::new(v1::FetchResponse { blocks: Vec::new(), remaining }));
         }
         if parts.len() > 1 {
             read_ahead
@@ -119,6 +124,11 @@ impl Blocks for BlocksService {
         context.io_history.record(IoKind::Read, started, blocks.iter().map(|block| block.stored.len()).sum());
         Ok(Response::new(v1::FetchResponse { blocks, remaining }))
     }
+}
+
+/// Returns whether a block is only on a site, as far as this node knows. An error is left to the read.
+fn is_tiered(context: &FileContext, block: BlockId) -> bool {
+    matches!(context.state.peek(|view| view.block_location(block)), Ok(Some(BlockLocation::Cloud(_))))
 }
 
 /// Checks that the blocks of an upload belong to the writer's own sessions, and may still be *published*, that is, made

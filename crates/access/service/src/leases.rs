@@ -147,13 +147,14 @@ async fn admit_log(
     if let Some(subject) = subject.as_mut().filter(|_| !is_pinned) {
         subject.unconfirmed_groups.clear();
     }
+    let put_nodes = request.get_ref().put_nodes.clone();
     let mut requests = logged_requests(request.into_inner(), subject.as_ref())?;
     admission.check_session(context, session).await?;
     if admission.has_former_terms {
         Box::pin(allowances::check_covered(context, session, &requests)).await?;
         allowances::withhold_exclusive_leases(&mut requests);
     }
-    check_changes(context, &admission, session, &mut requests).await?;
+    check_changes(context, &admission, session, &put_nodes, &mut requests).await?;
     Ok((admission, requests))
 }
 

@@ -9,7 +9,7 @@ use namespace::{FileExtents, NamedLock, Need, SeekResult, View};
 use runtime::blocking;
 use tonic::{Request, Response, Status};
 use types::{
-    Change, ClusterRole, EndedTest, Errno, ErrorKind, FileKind, Lin, Lock, Name, NewExtent, Operation, Outcome,
+    Change, ClusterRole, EndedTest, Errno, ErrorKind, FileKind, Lin, Lock, Name, NewExtent, NodeId, Operation, Outcome,
     RenameMode, RequestKey, Revision, Seek, SessionId, SnapshotId, Subject,
 };
 use wire::v1::namespace_server::Namespace;
@@ -25,6 +25,8 @@ use crate::{FileContext, IoKind, Origin, Provider, Result, budget, principal, to
 pub const CHANGES_MAX: usize = 1024;
 /// The most inode numbers (LINs) or names in one request.
 const LINS_MAX: usize = 1024;
+/// The most nodes that are asked about the blocks of one request. The replicas are asked about the remaining blocks.
+const PUT_NODES_MAX: usize = 32;
 /// The most directory entries or extents in one response.
 const PAGE_MAX: u32 = 4096;
 
@@ -139,6 +141,7 @@ impl Namespace for NamespaceService {
         }
         let session = SessionId(request.session);
         let count = request.changes.len();
+        let put_nodes = request.put_nodes.clone();
         let mut requests = keyed_requests(request, admission.subject.as_ref())?;
         match admission.check_session(context, session).await {
             // The session has expired. That is reported as the result of each change, as the state machine would report
@@ -149,7 +152,7 @@ impl Namespace for NamespaceService {
             }
             checked => checked?,
         }
-        check_changes(context, &admission, session, &mut requests).await?;
+        check_changes(context, &admission, session, &put_nodes, &mut requests).await?;
         #[cfg(debug_assertions)]
         if let Some(response) = super::early_ack::execute(context, &requests) {
             return Ok(Response::new(response));
@@ -368,13 +371,14 @@ fn keyed_requests(call: v1::ExecuteRequest, subject: Option<&Subject>) -> Result
 ///
 /// - It refuses reserved names, and the changes of a blocked user.
 /// - It sets their author, for the file audit.
-/// - It verifies and corrects what an untrusted caller says about its blocks.
+/// - It verifies and corrects what an untrusted caller says about its blocks, with the help of the `put_nodes` that it names.
 /// - It withholds leases from a client that has been slow to return others.
 /// - It refuses growth while metadata space is low, unless the session has reserved room for these changes in advance.
 pub async fn check_changes(
     context: &FileContext,
     admission: &Admission,
     session: SessionId,
+    put_nodes: &[u64],
     requests: &mut [types::Request],
 ) -> Result<()> {
     if admission.subject.is_some() {
@@ -394,7 +398,8 @@ pub async fn check_changes(
             // caller has the client role, so those need no verification.
             extents.extend(new.iter_mut().filter(|new| !is_client || new.extent.block.session == session));
         }
-        Box::pin(context.acknowledgements.verify(extents, &context.reader)).await?;
+        let put_nodes: Vec<_> = put_nodes.iter().take(PUT_NODES_MAX).copied().map(NodeId).collect();
+        Box::pin(context.acknowledgements.verify(extents, &put_nodes, &context.reader)).await?;
     }
     check_lease_requests(context, admission, session, requests).await?;
     let space = check_space(context, context.metadata_space.check(requests));

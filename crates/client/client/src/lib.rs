@@ -10,7 +10,7 @@
 //! **Sessions** are kept alive in the background. A client that is disconnected or suspended for longer than the lease
 //! (one hour by default) gets [`ClientError::SessionExpired`]; changes in flight may or may not have been applied.
 //!
-//! **Memory** is bounded: a request holds at most 256 changes, 8 MiB of metadata or about 8 MiB of blocks, and a fixed
+//! **Memory** is bounded: a request holds at most 256 changes, 8 MiB of metadata or a few MiB of blocks, and a fixed
 //! number of requests are in flight.
 
 #[macro_use]

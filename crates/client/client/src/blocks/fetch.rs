@@ -10,6 +10,7 @@ use wire::{Failure, Requester, v1};
 
 use crate::blocks::publish::Unpublished;
 use crate::blocks::put::EncodedBlock;
+use crate::connection::placement::Transfer;
 use crate::connection::router::TimeoutClass;
 use crate::error::{check_count, served};
 use crate::{Client, ClientError, PlacementKey, Result, Session};
@@ -38,9 +39,18 @@ pub(crate) struct BlockUse {
     pub snapshot: Option<SnapshotId>,
     /// A file offset that is mapped to each block.
     pub offsets: BTreeMap<BlockId, u64>,
+    /// The uncompressed bytes that are fetched.
+    pub length: usize,
 }
 
 impl BlockUse {
+    fn transfer(&self) -> Transfer {
+        match self.offsets.values().min() {
+            Some(&offset) if self.length >= block::CHUNK_LENGTH_MIN => Transfer::large_read(self.lin, offset),
+            _ => Transfer::SmallRead,
+        }
+    }
+
     fn message(&self, parts: &[BlockPart]) -> v1::BlockUse {
         let offsets = parts.iter().filter_map(|part| self.offsets.get(&part.id).copied()).collect();
         v1::BlockUse { lin: self.lin.0, snapshot: self.snapshot.map(SnapshotId::get), offsets }
@@ -64,16 +74,19 @@ impl Client {
         }
         let client = self.clone();
         let announce = async move {
+            // Each node must learn of the blocks that will be fetched from it.
+            client.await_neighbours().await;
+            let source = |extent: &Extent| (extent.pg, Transfer::large_read(lin, extent.offset));
             let runs: Vec<_> =
-                extents.chunk_by(|a, b| a.pg == b.pg).flat_map(|run| run.chunks(ANNOUNCED_IDS)).collect();
+                extents.chunk_by(|a, b| source(a) == source(b)).flat_map(|run| run.chunks(ANNOUNCED_IDS)).collect();
             for run in runs {
-                let [Extent { pg, .. }, ..] = run else { continue };
+                let Some((pg, transfer)) = run.first().map(source) else { continue };
                 let offsets = run.iter().map(|extent| extent.offset).collect();
                 let used_by = Some(v1::BlockUse { lin: lin.0, snapshot: at.map(SnapshotId::get), offsets });
                 let read_ahead = run.iter().map(|extent| extent.block.into()).collect();
                 let request = v1::FetchRequest { pg: pg.0, used_by, read_ahead, ..Default::default() };
                 let send = send_data!(request);
-                if client.transfer_directly(*pg, FETCH, &send).await.is_none() {
+                if client.transfer_directly(pg, transfer, FETCH, &send).await.is_none() {
                     let _ = client.router().attempt_within(TimeoutClass::Transfer, FETCH, send).await;
                 }
             }
@@ -95,13 +108,9 @@ impl Client {
             let parts = pending.get(..REQUEST_IDS).unwrap_or(pending);
             let ids = parts.iter().map(|part| part.id.into()).collect();
             let ranges = parts.iter().map(|part| part.range.into()).collect();
-            let used_by = used_by.map(|file| file.message(parts));
-            let request = v1::FetchRequest { ids, ranges, pg: pg.0, used_by, read_ahead: Vec::new() };
-            let send = send_data!(request);
-            let response = match self.transfer_directly(pg, FETCH, &send).await {
-                Some(response) => response?,
-                None => self.router().call_within(TimeoutClass::Transfer, FETCH, send).await?,
-            };
+            let message = used_by.map(|file| file.message(parts));
+            let request = v1::FetchRequest { ids, ranges, pg: pg.0, used_by: message, ..Default::default() };
+            let response = self.send_fetch(request, used_by).await?;
             let served = served(FETCH, parts, response.remaining)?;
             check_count(FETCH, response.blocks.len(), served.len())?;
             for (part, block) in served.iter().zip(response.blocks) {
@@ -110,6 +119,22 @@ impl Client {
             pending = pending.get(served.len()..).unwrap_or_default();
         }
         Ok(blocks)
+    }
+
+    /// Sends a request to the member whose turn it is, or else to the current node.
+    async fn send_fetch(&self, request: v1::FetchRequest, used_by: Option<&BlockUse>) -> Result<v1::FetchResponse> {
+        let length = used_by.map_or(0, |file| file.length);
+        let transfer = used_by.map_or(Transfer::SmallRead, BlockUse::transfer);
+        let send = |to: wire::Connection, unless_tiered: bool| {
+            let request = v1::FetchRequest { unless_tiered, ..request.clone() };
+            async move { to.call_expecting(request, length).await }
+        };
+        let direct =
+            self.transfer_directly(PgId(request.pg), transfer, FETCH, |to| send(to, true)).await.transpose()?;
+        match direct.filter(|response| !response.blocks.is_empty()) {
+            Some(response) => Ok(response),
+            None => self.router().call_within(TimeoutClass::Transfer, FETCH, |to| send(to, false)).await,
+        }
     }
 }
 

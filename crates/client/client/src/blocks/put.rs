@@ -13,11 +13,11 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use placement::Group;
 use runtime::blocking;
-use types::{Digest, ErrorKind, Extent, NewExtent, PgVersion, ReplicaSet};
+use types::{Digest, ErrorKind, Extent, NewExtent, NodeId, PgVersion, ReplicaSet};
 use wire::{ErrorCode, InvalidMessage, v1};
 
 use crate::blocks::publish::Unpublished;
-use crate::connection::placement::is_stale_placement;
+use crate::connection::placement::{Transfer, is_stale_placement};
 use crate::connection::router::TimeoutClass;
 use crate::connection::uploads::UploadSize;
 use crate::session::block_ids::{ReportMark, Reserved};
@@ -27,7 +27,10 @@ use crate::{ClientError, Piece, PlacementKey, Result, Session};
 const GROUPS_TRIED: u32 = 4;
 /// How often a write is repeated after a placement rule refused it, since the cached pool may be outdated.
 const REFUSALS_MAX: u32 = 2;
-/// A request is closed once it holds this many stored bytes.
+/// A request is closed once it holds this many stored bytes of large blocks. Each node passes a request on only when it has all of
+/// it, so longer ones would leave the links idle for longer at the start and the end of a stream.
+const REQUEST_LARGE_LENGTH: usize = 2 << 20;
+/// Or this many stored bytes in all. Small files thus share a request, and with it a sync.
 const REQUEST_LENGTH: usize = 8 << 20;
 /// Or this many uncompressed bytes, which the node must verify.
 const REQUEST_PLAIN_LENGTH: u32 = 64 << 20;
@@ -102,9 +105,9 @@ impl Session {
         loop {
             let response = batch.send_with_fallback(first.saturating_add(retries.number)).await;
             match response.inspect_err(|_| upload.fail()) {
-                Ok(acknowledged) => {
+                Ok(receipt) => {
                     upload.finish(indices.len());
-                    return Ok(indices.into_iter().zip(batch.accepted(acknowledged)).collect());
+                    return Ok(indices.into_iter().zip(batch.accepted(receipt)).collect());
                 }
                 // The placement map is stale. The retry refreshes it and assigns new block IDs.
                 Err(error) if matches!(&error, ClientError::Rejected { failure, .. } if is_stale_placement(failure)) => {
@@ -127,6 +130,14 @@ impl Session {
     }
 }
 
+/// The answer to a successful put.
+#[derive(Clone, Copy)]
+struct Receipt {
+    /// The node that has taken the put.
+    node: NodeId,
+    acknowledged: ReplicaSet,
+}
+
 /// A batch of blocks that is sent to successive placement groups until one accepts it.
 struct PutBatch<'a> {
     session: &'a Session,
@@ -137,7 +148,7 @@ struct PutBatch<'a> {
 
 impl PutBatch<'_> {
     /// Falls back to other placement groups, on other disks if there are any, when one is out of space.
-    async fn send_with_fallback(&mut self, mut attempt: u32) -> Result<ReplicaSet> {
+    async fn send_with_fallback(&mut self, mut attempt: u32) -> Result<Receipt> {
         let mut response = self.replicate(attempt).await;
         let mut full = Vec::new();
         for _ in 1..GROUPS_TRIED {
@@ -153,17 +164,17 @@ impl PutBatch<'_> {
         response
     }
 
-    async fn replicate(&mut self, attempt: u32) -> Result<ReplicaSet> {
+    async fn replicate(&mut self, attempt: u32) -> Result<Receipt> {
         let client = self.session.client();
         let keys: Vec<PlacementKey> = self.blocks.iter().map(|block| block.key).collect();
         let group = client.choose_common_group(&keys, attempt).await?;
         let request =
             v1::ReplicateRequest { pg: group.id.0, pg_version: group.version.0, blocks: self.messages(group) };
         let send = send_data!(request);
-        // The node that receives the change must probe the replicas of each block that did not pass through it, which
-        // costs more than forwarding a small block.
+        // The node that receives the change must ask another about the blocks that did not pass through it, which costs more
+        // than forwarding a small block.
         let is_large = self.blocks.iter().any(|block| block.stored.len() >= CHUNK_LENGTH_MIN);
-        let direct = if is_large { client.transfer_directly(group.id, PUT, &send).await } else { None };
+        let direct = if is_large { client.transfer_directly(group.id, Transfer::Put, PUT, &send).await } else { None };
         let response = match direct {
             Some(response) => response,
             None => client.router().attempt_within(TimeoutClass::Transfer, PUT, send).await,
@@ -175,7 +186,8 @@ impl PutBatch<'_> {
             return Err(wrong("pg_version", response.pg_version));
         }
         let acknowledged = u16::try_from(response.acknowledged);
-        Ok(ReplicaSet(acknowledged.map_err(|_| wrong("acknowledged", response.acknowledged.into()))?))
+        let acknowledged = ReplicaSet(acknowledged.map_err(|_| wrong("acknowledged", response.acknowledged.into()))?);
+        Ok(Receipt { node: NodeId(response.node), acknowledged })
     }
 
     /// Builds the messages for `group`, reserving new IDs if the group or its version has changed.
@@ -194,12 +206,13 @@ impl PutBatch<'_> {
     }
 
     /// Returns the extents after the latest attempt has succeeded.
-    fn accepted(self, acknowledged: ReplicaSet) -> Vec<Unpublished> {
+    fn accepted(self, Receipt { node, acknowledged }: Receipt) -> Vec<Unpublished> {
         let Some((group, ids)) = self.to else { return Vec::new() };
         let unpublished = |(EncodedBlock { offset, length, digest, .. }, reserved): (EncodedBlock, Reserved)| {
             let block = reserved.id();
             let extent = Extent { offset, length, block, block_offset: 0, block_length: length, digest, pg: group.id };
-            Unpublished { new: NewExtent { extent, pg_version: group.version, acknowledged }, _reserved: reserved }
+            let new = NewExtent { extent, pg_version: group.version, acknowledged };
+            Unpublished { new, _reserved: reserved.taken_by(node) }
         };
         self.blocks.into_iter().zip(ids).map(unpublished).collect()
     }
@@ -210,14 +223,20 @@ fn requests(blocks: Vec<(usize, EncodedBlock)>) -> Vec<Vec<(usize, EncodedBlock)
     let mut requests = Vec::new();
     let mut request = Vec::new();
     let mut length = 0;
+    let mut large_length = 0;
     let mut plain_length = 0;
     for (index, block) in blocks {
         length += block.stored.len();
+        if block.length as usize >= CHUNK_LENGTH_MIN {
+            large_length += block.stored.len();
+        }
         plain_length += block.length;
         request.push((index, block));
-        if length >= REQUEST_LENGTH || plain_length >= REQUEST_PLAIN_LENGTH || request.len() >= REQUEST_BLOCKS {
+        let is_long = large_length >= REQUEST_LARGE_LENGTH || length >= REQUEST_LENGTH;
+        if is_long || plain_length >= REQUEST_PLAIN_LENGTH || request.len() >= REQUEST_BLOCKS {
             requests.push(mem::take(&mut request));
             length = 0;
+            large_length = 0;
             plain_length = 0;
         }
     }

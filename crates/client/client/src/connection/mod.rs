@@ -1,5 +1,6 @@
 //! The connection to a cluster: endpoint failover, retries, the cached placement map and background requests.
 
+mod neighbours;
 pub(crate) mod placement;
 pub(crate) mod router;
 pub(crate) mod uploads;

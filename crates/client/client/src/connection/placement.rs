@@ -7,9 +7,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use placement::{Group, PlacementKey, PlacementMap};
+use runtime::OnError;
 use types::{Lin, PgId, PlacementGroup, PoolId};
-use wire::{ErrorCode, Failure, each, v1};
+use wire::{ErrorCode, Failure, Requester, each, v1};
 
+use crate::connection::neighbours::Neighbour;
 use crate::connection::router::TimeoutClass;
 use crate::error::{check_count, checked};
 use crate::{Client, ClientError, Result};
@@ -18,6 +20,32 @@ const CACHED_POOLS_MAX: usize = 16_384;
 const LINS_PER_CALL: usize = 1024;
 /// In a cluster of up to this many nodes, each normally has a replica of every block.
 const SMALL_CLUSTER_NODES: usize = 3;
+/// Each member of a group serves this many bytes of a file in turn. A stream's read-ahead then spans several nodes, and a hard
+/// disk still reads for several times as long as it seeks.
+pub const READ_UNIT: u64 = 8 << 20;
+
+/// The kind of a block transfer, which decides which member of the placement group makes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transfer {
+    /// A large put. Every member must receive each byte anyway, and forwarding makes each send it at most once. Changing the first
+    /// hop would thus gain nothing, and make flows compete for the links. So the current node takes it if it is a member.
+    Put,
+    /// A small read, for which a warm connection matters most. The current node takes it if it is a member.
+    SmallRead,
+    /// A large read, which the members serve in turn.
+    LargeRead {
+        /// Selects the member.
+        turn: u64,
+    },
+}
+
+impl Transfer {
+    /// Returns the large read of the block that starts at `offset` of a file. All clients choose the same node for it, so that only
+    /// one caches it.
+    pub const fn large_read(lin: Lin, offset: u64) -> Self {
+        Self::LargeRead { turn: lin.0.wrapping_add(offset / READ_UNIT) }
+    }
+}
 
 /// Returns whether a request failed because a placement group has changed, is gone, or is in the wrong pool.
 pub fn is_stale_placement(failure: &Failure) -> bool {
@@ -32,7 +60,7 @@ pub struct PlacementTable {
     cached: Mutex<Option<Arc<PlacementMap>>>,
     pools: Mutex<BTreeMap<Lin, PoolId>>,
     /// The addresses of each group's active replicas, nearest first. Only a hint, so it outlives the map.
-    addresses: Mutex<Option<BTreeMap<PgId, Vec<String>>>>,
+    addresses: Mutex<BTreeMap<PgId, Vec<String>>>,
 }
 
 impl PlacementTable {
@@ -56,11 +84,12 @@ impl Client {
         Ok(placement)
     }
 
-    /// Attempts a block transfer with a node of the placement group, which saves the current node from forwarding it.
+    /// Attempts a block transfer with a near member of the placement group (docs/protocols/storage-data.md#choice-of-node).
     /// Returns `None` if the current node should make it.
     pub(crate) async fn transfer_directly<T, F, Fut>(
         &self,
         pg: PgId,
+        transfer: Transfer,
         action: &'static str,
         send: F,
     ) -> Option<Result<T>>
@@ -68,23 +97,64 @@ impl Client {
         F: FnOnce(wire::Connection) -> Fut,
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     {
-        if self.router().endpoint_count() <= SMALL_CLUSTER_NODES {
+        let nodes_min = if transfer == Transfer::SmallRead { SMALL_CLUSTER_NODES + 1 } else { 2 };
+        if self.router().endpoint_count() < nodes_min {
             return None;
         }
+        let member = self.choose_member(pg, transfer)?;
         // Boxed to keep the futures of all transfers small.
-        let addresses = Box::pin(self.replica_addresses(pg)).await;
-        let response = Box::pin(self.router().attempt_direct(&addresses, send)).await?;
+        let response = Box::pin(self.router().attempt_direct(member, send)).await?;
         Some(response.map_err(|failure| ClientError::Rejected { action, failure }))
     }
 
-    async fn replica_addresses(&self, pg: PgId) -> Vec<String> {
-        let addresses = &self.shared.placement.addresses;
-        if addresses.lock().is_none() {
-            // Only the first request asks, and it does without the hint after an error.
-            addresses.lock().get_or_insert_default();
-            let _hint_only = self.fetch_placement().await;
+    /// Returns the member of a group that should make a transfer, or `None` for the current node.
+    fn choose_member(&self, pg: PgId, transfer: Transfer) -> Option<Neighbour> {
+        let router = self.router();
+        let endpoints = router.endpoints();
+        let current = router.current_endpoint();
+        let mut addresses = self.shared.placement.addresses.lock().get(&pg).cloned().unwrap_or_default();
+        if matches!(transfer, Transfer::LargeRead { .. }) {
+            // The order of nearness differs between clients, and over time.
+            addresses.sort();
         }
-        addresses.lock().as_ref().and_then(|known| known.get(&pg).cloned()).unwrap_or_default()
+        let index_of = |address: &String| endpoints.iter().position(|endpoint| endpoint.name() == *address);
+        let mut members: Vec<usize> = addresses.iter().filter_map(index_of).collect();
+        let turn = match transfer {
+            Transfer::LargeRead { turn } => turn,
+            Transfer::Put | Transfer::SmallRead if members.contains(&current) => return None,
+            Transfer::Put | Transfer::SmallRead => 0,
+        };
+        self.survey_if_due();
+        members.retain(|member| *member == current || router.neighbours.get(*member).is_some());
+        let chosen = *members.get(usize::try_from(turn.checked_rem(members.len() as u64)?).ok()?)?;
+        if chosen == current { None } else { router.neighbours.get(chosen) }
+    }
+
+    /// Starts to look for near nodes in the background, unless that has happened recently. It first fetches the members' addresses,
+    /// because a client that only reads would never learn that a node has joined or returned.
+    fn survey_if_due(&self) {
+        if !self.router().neighbours.begin_survey() {
+            return;
+        }
+        let client = self.clone();
+        let shutdown = self.shared.tasks.shutdown();
+        let survey = Box::pin(async move {
+            let _hint_only = client.fetch_placement().await;
+            let router = client.router();
+            router.neighbours.survey(&router.endpoints(), router.current_endpoint()).await;
+        });
+        let work = async move {
+            let _: Option<()> = shutdown.unless_cancelled(survey).await;
+        };
+        self.shared.tasks.spawn("find near nodes", OnError::Log, Requester::propagate(work));
+    }
+
+    /// Waits briefly until the client knows which nodes are near. Only background work may do so.
+    pub(crate) async fn await_neighbours(&self) {
+        if self.router().endpoint_count() > 1 {
+            self.survey_if_due();
+            self.router().neighbours.first_results().await;
+        }
     }
 
     /// Returns the group for each key, in the pool that the rule of its owner assigns.
@@ -139,7 +209,7 @@ impl Client {
         let pools = checked(action, each(response.pools))?;
         let groups: Vec<PlacementGroup> = checked(action, each(response.groups))?;
         let addresses = groups.iter().map(|group| (group.id, active_addresses(group, &response.nodes)));
-        *self.shared.placement.addresses.lock() = Some(addresses.collect());
+        *self.shared.placement.addresses.lock() = addresses.collect();
         let small_file_groups = response.small_file_groups.into_iter().map(PgId).collect();
         Ok(PlacementMap::new(&pools, &groups).with_small_file_groups(small_file_groups))
     }

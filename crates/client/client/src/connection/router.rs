@@ -6,7 +6,6 @@
 //! once, and a lost response is reported as an unknown outcome.
 
 use std::any::Any;
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -20,6 +19,7 @@ use tonic::{Response, Status};
 use tracing::debug;
 use wire::{ConnectError, Connection, Endpoint, ErrorCode, Failure, RequestId, Requester};
 
+use crate::connection::neighbours::{Neighbour, Neighbours};
 use crate::connection::uploads::Uploads;
 use crate::connection::watchdog::Watchdog;
 use crate::{ClientError, Result};
@@ -41,8 +41,6 @@ const LONG_MAX: Duration = Duration::from_secs(180);
 /// How often a request is repeated while another client's lease is recalled. A node waits 13 seconds each time, which is
 /// enough unless the leader changes.
 const LEASE_WAITS_MAX: u32 = 10;
-/// How long blocks take the detour through the current node after a direct transfer has failed.
-const DETOUR: Duration = Duration::from_secs(60);
 
 type AnyMessage = Box<dyn Any + Send>;
 type WarningHandler = Box<dyn Fn(&str) + Send + Sync>;
@@ -96,8 +94,7 @@ pub struct Router {
     clock: Clock,
     seed: Seed,
     current: Mutex<Current>,
-    /// The state of direct transfers, by the index of the endpoint.
-    direct: Mutex<BTreeMap<usize, Direct>>,
+    pub neighbours: Neighbours,
     watchdog: Watchdog,
     pub uploads: Uploads,
     /// Applies to requests that are made outside any [`Requester::scope`].
@@ -118,11 +115,6 @@ struct Current {
     connection: Option<Connection>,
 }
 
-enum Direct {
-    Connected(Connection),
-    AvoidedUntil(Instant),
-}
-
 impl Router {
     pub fn new(endpoints: Vec<Endpoint>, limits: Limits, clock: Clock, seed: Seed) -> Self {
         Self {
@@ -130,18 +122,23 @@ impl Router {
             limits,
             watchdog: Watchdog::new(clock.clone()),
             uploads: Uploads::new(clock.clone()),
+            neighbours: Neighbours::new(clock.clone()),
             clock,
             seed,
             current: Mutex::new(Current { failovers: Failovers(0), endpoint: 0, connection: None }),
-            direct: Mutex::default(),
             requester: OnceLock::new(),
             reading_session: Mutex::default(),
             on_warning: OnceLock::new(),
         }
     }
 
-    fn endpoints(&self) -> Arc<Vec<Endpoint>> {
+    pub fn endpoints(&self) -> Arc<Vec<Endpoint>> {
         Arc::clone(&self.endpoints.lock())
+    }
+
+    /// Returns the index of the endpoint that requests go to.
+    pub fn current_endpoint(&self) -> usize {
+        self.current.lock().endpoint
     }
 
     pub fn endpoint_count(&self) -> usize {
@@ -168,7 +165,7 @@ impl Router {
 
     pub fn reconnect(&self) {
         self.current.lock().connection = None;
-        self.direct.lock().clear();
+        self.neighbours.forget();
     }
 
     /// Returns the requester that a request of the current task is made for.
@@ -357,46 +354,30 @@ impl Router {
         limit + grace
     }
 
-    /// Attempts a block transfer with the first usable endpoint among `addresses`. Returns `None` if the current node
-    /// should make it instead: because it is among them, none is usable, or the attempt failed.
-    pub async fn attempt_direct<T, F, Fut>(&self, addresses: &[String], send: F) -> Option<Result<T, Failure>>
+    /// Attempts a block transfer with another node than the current one. Returns `None` if the current node should make it
+    /// instead, because the attempt has failed.
+    pub async fn attempt_direct<T, F, Fut>(&self, neighbour: Neighbour, send: F) -> Option<Result<T, Failure>>
     where
         F: FnOnce(Connection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
+        let Neighbour { endpoint, connection } = neighbour;
         let endpoints = self.endpoints();
-        let (endpoint, connection) = self.direct_connection(&endpoints, addresses)?;
-        let exchange = Requester::scope_of(self.current_requester(), async { send(connection).await });
+        // The session's allowance admits the writes that were accepted before its export became read-only.
+        let session = *self.reading_session.lock();
+        let sent = wire::read_as(session, async { send(connection).await });
         let response = tokio::select! {
             biased;
-            response = exchange => Some(response),
+            response = Requester::scope_of(self.current_requester(), sent) => Some(response),
             _ = self.time_out(self.limits.transfer) => None,
             _ = self.watchdog.watch(&endpoints, endpoint) => None,
         };
         let response = response.map(|response| response.map(Response::into_inner).map_err(Failure::from));
         let response = response.filter(|response| !response.as_ref().is_err_and(Failure::is_transient));
         if response.is_none() {
-            self.direct.lock().insert(endpoint, Direct::AvoidedUntil(self.clock.now() + DETOUR));
+            self.neighbours.avoid(endpoint);
         }
         response
-    }
-
-    fn direct_connection(&self, endpoints: &[Endpoint], addresses: &[String]) -> Option<(usize, Connection)> {
-        let index_of = |address: &String| endpoints.iter().position(|endpoint| endpoint.name() == *address);
-        let candidates: Vec<usize> = addresses.iter().filter_map(index_of).collect();
-        if candidates.contains(&self.current.lock().endpoint) {
-            return None;
-        }
-        let mut direct = self.direct.lock();
-        candidates.into_iter().find_map(|index| match direct.get(&index) {
-            Some(Direct::Connected(connection)) => Some((index, connection.clone())),
-            Some(Direct::AvoidedUntil(end)) if self.clock.now() < *end => None,
-            _ => {
-                let connection = endpoints.get(index)?.connect_lazily().ok()?;
-                direct.insert(index, Direct::Connected(connection.clone()));
-                Some((index, connection))
-            }
-        })
     }
 
     /// Completes only if the node at index `endpoint` stops serving, after switching to one that serves.

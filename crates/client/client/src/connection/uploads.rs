@@ -26,6 +26,9 @@ const WINDOW_MAX: u64 = 96 << 20;
 const SMALL_BYTES_MAX: u64 = 256 << 10;
 /// This much may be in flight whatever the window, since a block cannot be split.
 const IN_FLIGHT_MIN: u64 = 2 << 20;
+/// No more is in flight whatever the window. A node sends no more to one replica at a time, and further puts would find no data
+/// connection, and delay the small requests on the gRPC channel.
+const IN_FLIGHT_MAX: u64 = 128 << 20;
 /// The slowest link that timeouts allow for, in bytes per second.
 const RATE_MIN: u64 = 32 << 10;
 /// The longest extension of a timeout. Added to the timeout of a transfer, it equals a node's limit for one request.
@@ -78,7 +81,7 @@ impl State {
     /// Returns whether another upload may start. All may during an outage, so that their retry timeouts run
     /// concurrently.
     fn has_room(&self) -> bool {
-        self.in_flight < self.window.0.max(IN_FLIGHT_MIN) || self.failing > 0
+        self.in_flight < self.window.0.clamp(IN_FLIGHT_MIN, IN_FLIGHT_MAX) || self.failing > 0
     }
 }
 

@@ -15,6 +15,7 @@ use types::{BlockId, BlockPart, BlockRange, Extent, FileExtent, FileKind, Lin, R
 use wire::ErrorCode;
 
 use crate::blocks::fetch::{BlockUse, Fetched, block_extents};
+use crate::connection::placement::READ_UNIT;
 use crate::{Client, ClientError, Inode, Parts, Pending, Result, StoredContent};
 
 /// The uncompressed bytes fetched per RPC.
@@ -23,7 +24,8 @@ const FETCH_LENGTH: u64 = 8 << 20;
 const FETCH_BLOCKS: usize = 64;
 /// The maximum number of extents per batch. Tails can be as short as one byte.
 const FETCH_EXTENTS: usize = 1024;
-const FETCHES_IN_FLIGHT: usize = 3;
+/// Consecutive fetches go to different nodes, so this many keep three busy while the oldest is consumed.
+const FETCHES_IN_FLIGHT: usize = 4;
 
 /// How often to list extents again at one offset after its block has been overwritten or merged away.
 const RELISTS_MAX: u32 = 8;
@@ -248,10 +250,10 @@ impl FileReader {
         self.client.announce_reads(self.lin, self.snapshot, extents);
     }
 
-    /// Takes the next extents whose blocks share a placement group, along with any tails between them.
+    /// Takes the next extents whose blocks share a placement group and a node to read from, along with any tails between them.
     fn next_batch(&mut self) -> Vec<FileExtent> {
         let mut batch = Vec::new();
-        let mut group = None;
+        let mut source = None;
         let mut blocks = BTreeMap::<BlockId, u64>::new();
         while let Some(extent) = self.extents.front() {
             let length: u64 = blocks.values().sum();
@@ -259,7 +261,8 @@ impl FileReader {
                 break;
             }
             if let FileExtent::Block(extent) = extent {
-                if *group.get_or_insert(extent.pg) != extent.pg {
+                let own = (extent.pg, extent.offset / READ_UNIT);
+                if *source.get_or_insert(own) != own {
                     break;
                 }
                 blocks.insert(extent.block, extent.block_length.into());
@@ -281,8 +284,10 @@ impl Client {
         let parts: Vec<_> = ranges_to_fetch(&extents).into_iter().map(|(id, range)| BlockPart { id, range }).collect();
         let group = block_extents(&extents).next().map(|extent| extent.pg);
         let offsets = block_extents(&extents).map(|extent| (extent.block, extent.offset)).collect();
+        let length = block_extents(&extents).map(|extent| extent.length as usize).sum();
+        let file = BlockUse { lin, snapshot, offsets, length };
         let blocks = match group {
-            Some(group) => self.fetch_blocks(&parts, group, Some(&BlockUse { lin, snapshot, offsets })).await?,
+            Some(group) => self.fetch_blocks(&parts, group, Some(&file)).await?,
             None => BTreeMap::new(),
         };
         let is_small = match (&parts[..], &extents[..]) {

@@ -25,7 +25,7 @@ const PUT_LENGTH: usize = 8 << 20;
 /// The maximum number of chunks per batch. Sparse files can produce many tiny chunks.
 const PUT_PIECES: usize = 1024;
 /// Each batch in flight holds both its uncompressed and its encoded bytes in memory.
-const PUTS_IN_FLIGHT: usize = 3;
+const PUTS_IN_FLIGHT: usize = 4;
 /// The number of extents published per change, at about 100 bytes each.
 const EXTENTS_PER_CHANGE: usize = 2048;
 

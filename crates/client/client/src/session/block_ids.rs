@@ -5,11 +5,11 @@
 //! (docs/protocols/storage-data.md#orphans). Even a session with too many gaps accepts the block at the mark, so some
 //! writer always makes progress.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use types::{BlockId, SessionId};
+use types::{BlockId, NodeId, SessionId};
 
 /// How far the mark may advance before it is reported. Each report costs a Raft operation.
 const MARK_STEP: u64 = 4096;
@@ -35,6 +35,8 @@ struct Numbers {
     next: u64,
     /// Sequence numbers that may still be published; bounded by the writes in flight.
     reserved: BTreeSet<u64>,
+    /// How many of the reserved blocks each node has taken.
+    put_nodes: BTreeMap<NodeId, usize>,
     /// The highest mark that the cluster has acknowledged.
     reported: u64,
     /// A write has failed, and may abandon blocks below this sequence number.
@@ -53,23 +55,38 @@ impl Numbers {
 pub struct Reserved {
     ids: Arc<BlockIds>,
     sequence: u64,
+    /// The node that has taken the block's put.
+    put_node: Option<NodeId>,
 }
 
 impl Reserved {
     pub fn id(&self) -> BlockId {
         BlockId { session: self.ids.session, sequence: self.sequence }
     }
+
+    /// Records the node that has taken the block's put, which the session names until the block is published or abandoned.
+    pub fn taken_by(mut self, node: NodeId) -> Self {
+        debug_assert!(self.put_node.is_none(), "a block is stored once");
+        *self.ids.numbers.lock().put_nodes.entry(node).or_default() += 1;
+        self.put_node = Some(node);
+        self
+    }
 }
 
 impl Drop for Reserved {
     fn drop(&mut self) {
-        self.ids.numbers.lock().reserved.remove(&self.sequence);
+        let mut numbers = self.ids.numbers.lock();
+        numbers.reserved.remove(&self.sequence);
+        if let Some(count) = self.put_node.and_then(|node| numbers.put_nodes.get_mut(&node)) {
+            *count -= 1;
+        }
     }
 }
 
 impl BlockIds {
     pub fn new(session: SessionId) -> Arc<Self> {
-        let numbers = Numbers { next: 1, reserved: BTreeSet::new(), reported: 1, failed_below: None };
+        let numbers =
+            Numbers { next: 1, reserved: BTreeSet::new(), put_nodes: BTreeMap::new(), reported: 1, failed_below: None };
         Arc::new(Self { session, numbers: Mutex::new(numbers) })
     }
 
@@ -79,7 +96,12 @@ impl BlockIds {
         let sequence = numbers.next;
         numbers.next += 1;
         numbers.reserved.insert(sequence);
-        Reserved { ids: Arc::clone(self), sequence }
+        Reserved { ids: Arc::clone(self), sequence, put_node: None }
+    }
+
+    /// Returns the IDs of the nodes that have taken the puts of unpublished blocks.
+    pub fn put_nodes(&self) -> Vec<u64> {
+        self.numbers.lock().put_nodes.iter().filter(|(_, count)| **count > 0).map(|(node, _)| node.0).collect()
     }
 
     pub fn mark(&self) -> u64 {
@@ -132,6 +154,15 @@ mod tests {
         assert_eq!(ids.mark_to_report(ReportMark::Now), Some(3));
         drop(third);
         assert_eq!(ids.mark_to_report(ReportMark::Now), Some(4));
+    }
+
+    #[test]
+    fn nodes_are_named_while_their_blocks_are_unpublished() {
+        let ids = BlockIds::new(SessionId(7));
+        let [first, second, _third] = [2, 3, 3].map(|node| ids.reserve().taken_by(NodeId(node)));
+        assert_eq!(ids.put_nodes(), [2, 3]);
+        drop((first, second));
+        assert_eq!(ids.put_nodes(), [3]);
     }
 
     #[test]

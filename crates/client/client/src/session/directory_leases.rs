@@ -93,7 +93,8 @@ impl Session {
         let changes = checked(action, changes.into_iter().map(ReplayedChange::into_message).collect())?;
         let session = self.id().0;
         let LogPosition { epoch, index } = position;
-        let request = v1::ApplyLogRequest { session, epoch, index, changes, requesters };
+        let put_nodes = self.shared.blocks.put_nodes();
+        let request = v1::ApplyLogRequest { session, epoch, index, changes, requesters, put_nodes };
         let send = send_data!(request);
         let sent = self.shared.lease.now();
         let length = request.encoded_len() as u64;

@@ -171,7 +171,8 @@ impl Client {
         let action = EXECUTE;
         let change = Some(checked(action, v1::Change::try_from(change))?);
         let changes = vec![v1::NumberedChange { sequence: key.sequence, change }];
-        let request = v1::ExecuteRequest { session: key.session.0, low_water: key.low_water, changes };
+        let request =
+            v1::ExecuteRequest { session: key.session.0, low_water: key.low_water, changes, put_nodes: Vec::new() };
         let send = send_data!(request);
         let result = self.router().call(action, send).await?.results.pop();
         let result = result.ok_or(ClientError::missing(action, "results"))?;
@@ -271,7 +272,8 @@ impl Session {
         let numbers = shared.begin(count).await;
         let number = |(sequence, change)| v1::NumberedChange { sequence, change: Some(change) };
         let changes = (numbers.first..).zip(changes).map(number).collect();
-        let request = v1::ExecuteRequest { session: shared.id.0, low_water: numbers.low_water, changes };
+        let put_nodes = shared.blocks.put_nodes();
+        let request = v1::ExecuteRequest { session: shared.id.0, low_water: numbers.low_water, changes, put_nodes };
         let send = send_data!(request);
         let sent = shared.lease.now();
         let response = shared.client.router().call(action, send).await?;

@@ -10,7 +10,8 @@ use crate::cluster::{Cluster, content, read, target};
 async fn block_gets_new_id_in_each_group() {
     let cluster = Cluster::start();
     let session = cluster.session().await;
-    let bytes = content(1, 3_000_000);
+    // The blocks fit in one request, which thus meets both failures.
+    let bytes = content(1, 2_000_000);
     cluster.state().puts_without_quorum = 2;
 
     let mut writer = session.write_file(target("file"));

@@ -257,6 +257,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.peer.v1.Probes/Measure", Access::Node),
     rule("/holdfast.peer.v1.Probes/CheckAddress", Access::Node),
     rule("/holdfast.peer.v1.Replicas/Put", Access::Node),
+    rule("/holdfast.peer.v1.Replicas/TakeAcknowledgements", Access::Node),
     rule("/holdfast.peer.v1.Replicas/Get", Access::Node),
     rule("/holdfast.peer.v1.Replicas/Find", Access::Node),
     rule("/holdfast.peer.v1.Replicas/Scrub", Access::Node),

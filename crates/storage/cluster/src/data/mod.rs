@@ -2,6 +2,7 @@
 
 mod acknowledgements;
 mod background;
+mod forward;
 mod in_flight;
 mod mover;
 mod prefetch;

@@ -10,6 +10,8 @@
 //! wait for it, and it is sent only one at a time unless the quorum needs it. It gets the other blocks by repair, at
 //! its own pace, and stops lagging with its first timely response.
 //!
+//! A large write travels along a chain of the replicas (`forward`), so that this node sends it only once.
+//!
 //! A replica whose memory budget stays exhausted for five seconds counts as failed. So does one that a placement rule
 //! excludes, which is sent nothing (docs/protocols/storage-data.md#pool-assignment).
 
@@ -30,7 +32,7 @@ use types::{
 use wire::{ErrorCode, Failure, InvalidMessage, peer, v1};
 
 use super::background::empty_request;
-use super::in_flight::{InFlight, ReplicaWrites};
+use super::in_flight::{InFlight, LARGE_BYTES, ReplicaWrites};
 use super::invalid_block;
 use crate::net::{Peers, Traffic, timed_out};
 use crate::{ClusterError, ReplicatedState, Result, rules};
@@ -111,7 +113,7 @@ pub struct BlockWriter {
     pub(super) peers: Peers,
     pub(super) volumes: Arc<Volumes>,
     tasks: Tasks,
-    in_flight: Arc<InFlight>,
+    pub(super) in_flight: Arc<InFlight>,
 }
 
 impl BlockWriter {
@@ -132,12 +134,13 @@ impl BlockWriter {
     pub(super) async fn replicate_with(&self, put: Put, priority: WritePriority) -> Result<ReplicaSet> {
         let (pool, excluded) = self.check_rule(&put.group).await?;
         let needed = put.group.write_quorum(&pool);
-        let send = |put: Arc<Put>, replica: Replica| {
-            let writer = self.clone();
-            async move { writer.write_replica(&put, &replica, priority).await }
+        let overdue = self.peers.liveness.overdue();
+        let chain = self.chain(&put, priority, &(&excluded | &overdue));
+        let send = move |put: Arc<Put>, replica: Replica| {
+            let (writer, chain) = (self.clone(), chain.clone());
+            async move { writer.write_member(&put, &replica, chain, priority).await }
         };
-        let Self { tasks, state, in_flight, peers, .. } = self;
-        let overdue = peers.liveness.overdue();
+        let Self { tasks, state, in_flight, .. } = self;
         let write = QuorumWrite { tasks, clock: &state.clock, in_flight, needed, overdue, excluded };
         write.run(put, send).await.map_err(|error| rules::with_rule(self.with_hold(error), &pool))
     }
@@ -170,19 +173,46 @@ impl BlockWriter {
     }
 
     pub(super) async fn write_replica(&self, put: &Put, replica: &Replica, priority: WritePriority) -> Result<()> {
-        let write = async {
-            if replica.node == self.state.node {
-                let blocks = put.blocks.iter().map(|block| block.clone().into_new(put.group.id)).collect();
-                let requester = Requester::of_put(&put.group);
-                return Ok(self.volumes.put_for(replica.volume, blocks, priority, requester).await?);
-            }
-            let connection = self.peers.connect(replica.node, Traffic::Bulk)?;
-            let blocks = put.blocks.iter().map(v1::StoredBlock::from).collect();
-            connection.call(peer::PutRequest { blocks, ..empty_request(&put.group, priority) }).await?;
-            Ok(())
-        };
-        self.state.clock.timeout(WRITE_TIMEOUT, write).await.map_err(|_| timed_out(replica.node))?
+        if replica.node != self.state.node {
+            return self.send(put, replica, &[], priority).await.map(drop);
+        }
+        let writing = self.write_locally(put, replica, priority);
+        self.state.clock.timeout(WRITE_TIMEOUT, writing).await.map_err(|_| timed_out(replica.node))?
     }
+
+    pub(super) async fn write_locally(&self, put: &Put, replica: &Replica, priority: WritePriority) -> Result<()> {
+        let blocks = put.blocks.iter().map(|block| block.clone().into_new(put.group.id)).collect();
+        Ok(self.volumes.put_for(replica.volume, blocks, priority, Requester::of_put(&put.group)).await?)
+    }
+
+    /// Sends a put to a replica on another node, which passes it on to `forward_to`.
+    #[runtime::boxed]
+    pub(super) async fn send(
+        &self,
+        put: &Put,
+        replica: &Replica,
+        forward_to: &[NodeId],
+        priority: WritePriority,
+    ) -> Result<peer::PutResponse> {
+        let connection = self.peers.connect(replica.node, Traffic::Bulk)?;
+        let blocks = put.blocks.iter().map(v1::StoredBlock::from).collect();
+        let forward_to = forward_to.iter().map(|node| node.0).collect();
+        let request = peer::PutRequest { blocks, forward_to, ..empty_request(&put.group, priority) };
+        let response = self.peers.call(replica.node, WRITE_TIMEOUT, connection.call(request)).await?;
+        if put.bytes() >= LARGE_BYTES {
+            self.in_flight.replica(replica).record_answer(self.state.clock.now());
+        }
+        Ok(response)
+    }
+}
+
+/// How a replica has acknowledged a write.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Acknowledgement {
+    /// By a response of its own, which is late if it comes long after the quorum.
+    Direct,
+    /// As a member of a chain. All members are reported at once, so only the report tells which of them were late.
+    Chained { is_late: bool },
 }
 
 /// The fan-out of one write to its replicas.
@@ -201,9 +231,9 @@ struct QuorumWrite<'a> {
 impl QuorumWrite<'_> {
     async fn run<C>(&self, put: Put, send: impl Fn(Arc<Put>, Replica) -> C) -> Result<ReplicaSet>
     where
-        C: Future<Output = Result<()>> + Send + 'static,
+        C: Future<Output = Result<Acknowledgement>> + Send + 'static,
     {
-        let _permit = self.in_flight.total.acquire(put.bytes()).await;
+        let _permit = self.in_flight.total.for_write(put.bytes()).acquire(put.bytes()).await;
         let put = Arc::new(put);
         let (sender, mut responses) = mpsc::channel(put.group.replicas.len().max(1));
         let started = self.clock.now();
@@ -266,7 +296,7 @@ struct ReplicaWrite {
 }
 
 impl ReplicaWrite {
-    async fn run(self, send: impl Future<Output = Result<()>>, request: mpsc::Sender<ReplicaResponse>) {
+    async fn run(self, send: impl Future<Output = Result<Acknowledgement>>, request: mpsc::Sender<ReplicaResponse>) {
         let budget = &self.writes.budget;
         let is_behind = self.writes.is_lagging() && budget.used() > 0;
         if is_behind && self.clock.timeout(GRACE, request.closed()).await.is_ok() {
@@ -274,7 +304,7 @@ impl ReplicaWrite {
         }
         let permit = tokio::select! {
             biased;
-            permit = self.clock.timeout(BUDGET_WAIT_MAX, budget.acquire(self.bytes)) => permit,
+            permit = self.clock.timeout(BUDGET_WAIT_MAX, budget.for_write(self.bytes).acquire(self.bytes)) => permit,
             // No budget accounts for the blocks any more.
             () = request.closed() => return,
         };
@@ -283,9 +313,10 @@ impl ReplicaWrite {
             Ok(_permit) => send.await,
             Err(_) => Err(ClusterError::BusyReplica { node, volume, bytes: budget.used() }),
         };
-        if response.is_ok() {
-            self.writes.record(self.is_late());
-        }
+        let response = response.map(|acknowledgement| match acknowledgement {
+            Acknowledgement::Direct => self.writes.record(self.is_late()),
+            Acknowledgement::Chained { is_late } => self.writes.record(is_late),
+        });
         // The request may already have reached its quorum and returned.
         let _gone = request.send((self.index, self.replica, response)).await;
     }
@@ -408,7 +439,7 @@ mod tests {
                         sent.fetch_add(put.bytes(), Ordering::Relaxed);
                         let _open = gate.wait_for(|open| *open).await;
                     }
-                    Ok(())
+                    Ok(Acknowledgement::Direct)
                 }
             })
         };
@@ -438,11 +469,41 @@ mod tests {
         let block = StoredBlock { id: BlockId::default(), digest: Digest::default(), stored: vec![0; 8 << 20].into() };
         let store = |_, _| async {
             Clock::real().sleep(Duration::from_secs(1)).await;
-            Ok(())
+            Ok(Acknowledgement::Direct)
         };
         let puts = (0..100).map(|_| write.run(Put { group: group(), blocks: vec![block.clone()] }, store));
         let all = ReplicaSet::default().with(0).with(1).with(2);
         assert_eq!(futures::future::try_join_all(puts).await.unwrap(), [all; 100]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_write_does_not_wait_for_the_budgets_of_a_stream() {
+        let tasks = Tasks::new("test");
+        let clock = Clock::real();
+        let in_flight = InFlight::default();
+        let write = quorum_of_two(&tasks, &clock, &in_flight);
+        let put = |length: usize| {
+            let stored = Bytes::from(vec![0; length]);
+            Put {
+                group: group(),
+                blocks: vec![StoredBlock { id: BlockId::default(), digest: Digest::default(), stored }],
+            }
+        };
+        let store = |put: Arc<Put>, _| async move {
+            Clock::real().sleep(Duration::from_millis(if put.bytes() < LARGE_BYTES { 1 } else { 1000 })).await;
+            Ok(Acknowledgement::Direct)
+        };
+        let large = put(8 << 20);
+        let stream = futures::future::try_join_all((0..100).map(|_| write.run(large.clone(), store)));
+        let small = async {
+            clock.sleep(Duration::from_millis(10)).await;
+            let started = clock.now();
+            write.run(put(4096), store).await.unwrap();
+            clock.now() - started
+        };
+        let (stream, waited) = futures::future::join(stream, small).await;
+        stream.unwrap();
+        assert_eq!(waited, Duration::from_millis(1));
     }
 
     #[tokio::test(start_paused = true)]
@@ -462,7 +523,10 @@ mod tests {
                     let is_third = replica.node == NodeId(3);
                     sent.fetch_add(is_third.into(), Ordering::Relaxed);
                     Clock::real().sleep(Duration::from_millis(if is_third { third_ms } else { 1 })).await;
-                    if second_fails && replica.node == NodeId(2) { rejected(ErrorKind::Unavailable) } else { Ok(()) }
+                    if second_fails && replica.node == NodeId(2) {
+                        rejected(ErrorKind::Unavailable)?;
+                    }
+                    Ok(Acknowledgement::Direct)
                 }
             })
         };

@@ -105,6 +105,8 @@ impl Attack {
             session: self.session.0,
             low_water,
             changes,
+            // A client may name any nodes, and each of those is asked about its blocks.
+            put_nodes: (0..100).collect(),
         })) {
             Ok(response) => {
                 let results = response.into_inner().results.into_iter();

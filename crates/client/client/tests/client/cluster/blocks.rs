@@ -24,7 +24,7 @@ impl Blocks for Node {
     ) -> Result<Response<v1::ReplicateResponse>, Status> {
         let v1::ReplicateRequest { pg, pg_version, blocks } = request.into_inner();
         self.state().put((PgId(pg), PgVersion(pg_version)), blocks)?;
-        Ok(Response::new(v1::ReplicateResponse { pg_version, acknowledged: 0b111 }))
+        Ok(Response::new(v1::ReplicateResponse { pg_version, acknowledged: 0b111, node: 1 }))
     }
 
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> Result<Response<v1::FetchResponse>, Status> {

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use blockstore::volumes::Requester;
 use cluster::ClusterError;
-use cluster::data::{priority_of, to_message};
+use cluster::data::{Put, priority_of, to_message};
 use cluster::maintenance::{Totals, scrub_node};
 use service::blocks::{Page, block_parts, placement_group, read_until_full, stored_blocks};
 use tonic::{Request, Response};
-use types::{BlockPart, NodeId, OperationError, PgId, PgVersion, PlacementGroup};
+use types::{BlockPart, NodeId, OperationError, PgId, PgVersion, PlacementGroup, Replica};
 use wire::peer::replicas_server::Replicas;
 use wire::{RpcResult, peer, v1};
 
@@ -24,17 +24,26 @@ impl Replicas for PeerService {
         calling_node(&request)?;
         let member = self.daemon.member()?;
         let priority = priority_of(request.get_ref());
-        let peer::PutRequest { pg, pg_version, blocks, probe_bytes, .. } = request.into_inner();
+        let peer::PutRequest { pg, pg_version, blocks, probe_bytes, forward_to, .. } = request.into_inner();
         let group = placement_group(&member.files, PgId(pg), PgVersion(pg_version)).await?;
-        let replica = local_volume(&group, member.node())?;
+        let own = local_replica(&group, member.node())?;
         if probe_bytes > 0 {
-            member.volumes.check_room(replica, probe_bytes, priority).await.map_err(ClusterError::from)?;
-            return Ok(Response::new(peer::PutResponse {}));
+            member.volumes.check_room(own.volume, probe_bytes, priority).await.map_err(ClusterError::from)?;
+            return Ok(Response::new(peer::PutResponse::default()));
         }
-        let blocks = stored_blocks(blocks)?.into_iter().map(|block| block.into_new(group.id)).collect();
-        let requester = Requester::of_put(&group);
-        member.volumes.put_for(replica, blocks, priority, requester).await.map_err(ClusterError::from)?;
-        Ok(Response::new(peer::PutResponse {}))
+        let put = Put { group, blocks: stored_blocks(blocks)? };
+        let forward_to: Vec<_> = forward_to.into_iter().map(NodeId).collect();
+        let times = member.files.writer.store_and_forward(&put, &own, &forward_to, priority).await?;
+        let micros = times.into_iter().map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+        Ok(Response::new(peer::PutResponse { stored_after_micros: micros.collect() }))
+    }
+
+    async fn take_acknowledgements(
+        &self,
+        request: Request<peer::TakeAcknowledgementsRequest>,
+    ) -> RpcResult<peer::TakeAcknowledgementsResponse> {
+        calling_node(&request)?;
+        Ok(Response::new(self.daemon.member()?.files.acknowledgements.take(request.into_inner())))
     }
 
     async fn get(&self, request: Request<peer::GetRequest>) -> RpcResult<peer::GetResponse> {
@@ -115,7 +124,6 @@ impl Replicas for PeerService {
     }
 }
 
-fn local_volume(group: &PlacementGroup, node: NodeId) -> Result<types::VolumeId, ClusterError> {
-    let replica = group.replicas.iter().find(|replica| replica.node == node).map(|replica| replica.volume);
-    Ok(replica.ok_or(OperationError::NoReplica { pg: group.id, node })?)
+fn local_replica(group: &PlacementGroup, node: NodeId) -> Result<Replica, ClusterError> {
+    Ok(group.replica_of(node).cloned().ok_or(OperationError::NoReplica { pg: group.id, node })?)
 }

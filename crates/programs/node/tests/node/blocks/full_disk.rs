@@ -57,6 +57,13 @@ async fn node_recovers_from_full_disk_without_loss() {
     let (files, error) = fill(&session, 48).await;
     assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}");
     assert!(disk.free() >= 90 << 20, "the reserve is untouched: {} bytes are free", disk.free());
+    // The refused file has several puts, of which one may have fit.
+    let is_cleared = || async {
+        let stored = client.status().await.unwrap().nodes[0].block_bytes;
+        let of_files = files * (FILE_LENGTH as u64 + (16 << 10));
+        if stored <= of_files { Ok(()) } else { Err(format!("{stored} bytes are stored for {files} files")) }
+    };
+    daemons.until("the blocks of the refused file are deleted", is_cleared).await;
     session.create_small_files(vec![small("metadata", b"still fits")]).await.unwrap();
 
     let snapshot = client.create_snapshot("before").await.unwrap().id;
