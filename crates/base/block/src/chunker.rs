@@ -5,6 +5,8 @@
 //!
 //! The chunker buffers at most twice the maximum chunk length.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use fastcdc::v2020::{Normalization, cut_gear, select_masks};
 use types::BLOCK_LENGTH_MAX;
@@ -15,6 +17,9 @@ pub const CHUNK_LENGTH_MIN: usize = 256 << 10;
 pub const CHUNK_LENGTH_AVERAGE: usize = 1 << 20;
 /// Maximum chunk length in bytes.
 pub const CHUNK_LENGTH_MAX: usize = BLOCK_LENGTH_MAX as usize;
+
+/// The rolling hash shifts by one bit for each byte, so it depends only on this many of the latest bytes.
+const HASH_WINDOW: usize = u64::BITS as usize;
 
 const GEAR_CONTEXT: &str = "holdfast block gear table v1";
 
@@ -83,6 +88,27 @@ impl Chunker {
         }
     }
 
+    /// Returns the lengths of the chunks that [`Self::split`] would find in the concatenation of `parts`, which is not made.
+    pub fn lengths<'a>(options: ChunkerOptions, parts: impl IntoIterator<Item = &'a [u8]>) -> Vec<usize> {
+        let mut parts: VecDeque<&[u8]> = parts.into_iter().collect();
+        let mut lengths = Vec::new();
+        if parts.iter().map(|part| part.len()).sum::<usize>() <= CHUNK_LENGTH_MIN {
+            return lengths;
+        }
+        let gear = Gear::new(options.seed);
+        while let Some(length) = gear.boundary_across(parts.make_contiguous()) {
+            lengths.push(length);
+            let mut consumed = length;
+            while let Some(part) = parts.pop_front_if(|part| part.len() <= consumed) {
+                consumed -= part.len();
+            }
+            if let Some(part) = parts.front_mut() {
+                *part = part.split_at(consumed).1;
+            }
+        }
+        lengths
+    }
+
     fn drain_chunks(&mut self, length_min: usize, chunks: &mut Vec<Bytes>) {
         let mut begin = 0;
         while let Some(rest) = self.buffer.get(begin..).filter(|rest| rest.len() >= length_min) {
@@ -122,6 +148,30 @@ impl Gear {
             &self.shifted,
         );
         length
+    }
+
+    /// Returns the length of the first chunk in consecutive parts, or `None` if it depends on the bytes that follow them.
+    fn boundary_across(&self, parts: &[&[u8]]) -> Option<usize> {
+        let first = parts.first()?;
+        let length = self.boundary(first);
+        if length < first.len() || length == CHUNK_LENGTH_MAX {
+            return Some(length);
+        }
+        // `cut_gear` examines pairs of bytes, and so ignores an odd last one.
+        let paired = |length: usize| length - length % 2;
+        let total: usize = parts.iter().map(|part| part.len()).sum();
+        let unexamined = paired(first.len());
+        let start = unexamined.saturating_sub(HASH_WINDOW).max(CHUNK_LENGTH_MIN);
+        let end = paired(total).min(CHUNK_LENGTH_MAX);
+        let mut hash = 0_u64;
+        #[expect(clippy::indexing_slicing, reason = "the table has an entry for each value of a byte")]
+        let is_boundary = |&(index, byte): &(usize, &u8)| {
+            hash = (hash << 1).wrapping_add(self.table[usize::from(*byte)]);
+            let mask = if index < CHUNK_LENGTH_AVERAGE { self.mask_strict } else { self.mask_loose };
+            hash & mask == 0 && index >= unexamined
+        };
+        let found = parts.iter().copied().flatten().enumerate().take(end).skip(start).find(is_boundary);
+        found.map(|(index, _)| index).or((total >= CHUNK_LENGTH_MAX).then_some(CHUNK_LENGTH_MAX))
     }
 }
 
@@ -173,6 +223,19 @@ mod tests {
             }
             chunks.push(rest);
             assert!(chunks == split(7, &bytes, 1 << 20));
+        }
+    }
+
+    #[test]
+    fn lengths_do_not_depend_on_how_the_bytes_are_divided() {
+        let options = ChunkerOptions { seed: 7 };
+        for bytes in [noise(2, 11 << 20), vec![0; 8 << 20]] {
+            let (chunks, _) = Chunker::split(options, bytes.clone().into());
+            let expected: Vec<_> = chunks.iter().map(Bytes::len).collect();
+            let near_a_boundary = [-65, -1, 0, 1, 2, 3].map(|distance| expected[0].saturating_add_signed(distance));
+            for step in [40, 100_003, 1 << 20, 5 << 20, usize::MAX].into_iter().chain(near_a_boundary) {
+                assert_eq!(Chunker::lengths(options, bytes.chunks(step)), expected, "parts of {step} bytes");
+            }
         }
     }
 

@@ -29,6 +29,7 @@ pub use admin::policies::Protection;
 pub use admin::quotas::NamedQuota;
 pub use admin::repositories::LostBlocks;
 pub use blocks::fetch::block_extents;
+pub use blocks::pack::{concatenate, runs};
 pub use connection::{Client, Options, Pending};
 pub use error::{ClientError, PathError};
 pub use file::random_access::ExtentMap;

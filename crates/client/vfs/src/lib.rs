@@ -82,7 +82,8 @@ use crate::log::Signals;
 use crate::session::Sessions;
 use crate::xattr::ListedFiles;
 
-/// One client's view of the file system. Caches and write buffers together stay below about 400 MiB.
+/// One client's view of the file system. With the default of [`client::Options::buffer_bytes`], caches and write buffers together
+/// stay below about 400 MiB.
 ///
 /// Locks are taken in this order: `client_caches`, `open_files`, a file's own state, `local`, any other.
 pub struct Vfs {
@@ -152,7 +153,7 @@ impl Vfs {
             details: details_cache(),
             listed: ListedFiles::default(),
             extents: ExtentCache::new(&clock),
-            blocks: BlockCache::new(),
+            blocks: BlockCache::new(client.buffer_bytes() as u64),
             fragments: Fragments::default(),
             accesses: AccessTracker::new(),
             access_lists: Mutex::default(),

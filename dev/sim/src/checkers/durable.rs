@@ -1,8 +1,12 @@
 //! Every synced byte is readable. A killed mount leaves a prefix of its changes, and a living one loses none (docs/semantics.md).
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use client::TEMPORARY_PREFIX;
+
+/// The length of each write of a stream. All other writes are shorter.
+pub(crate) const STREAM_WRITE_BYTES: usize = 1 << 20;
 
 /// The content of each file, by path.
 pub(crate) type Tree = BTreeMap<String, Vec<u8>>;
@@ -175,8 +179,15 @@ impl History {
         for step in self.steps.iter().take(self.accepted) {
             let Step::Grow { file, start, length } = *step else { continue };
             let Some((path, _)) = self.names().iter().find(|(_, named)| **named == file) else { continue };
-            let written = self.content(file).get(start..length);
-            if !found.values().chain(rescued).any(|bytes| bytes.get(start..length) == written) {
+            let is_kept = |part: Range<usize>| {
+                let written = self.content(file).get(part.clone());
+                found.values().chain(rescued).any(|bytes| bytes.get(part.clone()) == written)
+            };
+            // A batch of a stream ends at the boundary of a chunk, so the cluster may have only the start of one write.
+            let mut cuts = found.values().map(Vec::len).filter(|end| (start + 1..length).contains(end));
+            let is_of_stream = length - start == STREAM_WRITE_BYTES;
+            let is_cut = is_of_stream && cuts.any(|cut| is_kept(start..cut) && is_kept(cut..length));
+            if !is_cut && !is_kept(start..length) {
                 return Err(format!("bytes {start}..{length} of {path} are neither in the cluster nor rescued"));
             }
         }

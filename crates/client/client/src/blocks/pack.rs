@@ -6,11 +6,12 @@
 use std::mem;
 use std::ops::Range;
 
-use block::{CHUNK_LENGTH_AVERAGE, CHUNK_LENGTH_MIN};
+use block::{CHUNK_LENGTH_AVERAGE, CHUNK_LENGTH_MIN, Chunker, ChunkerOptions};
 use bytes::Bytes;
+use runtime::buffers::Buffer;
 use types::{Extent, NewExtent};
 
-use crate::blocks::put::{PlainBlock, chunk};
+use crate::blocks::put::PlainBlock;
 use crate::{Piece, PlacementKey};
 
 /// For each block, the file ranges that it holds, in order.
@@ -21,6 +22,11 @@ impl Layout {
     /// Returns the number of blocks.
     pub const fn blocks(&self) -> usize {
         self.0.len()
+    }
+
+    /// Moves the blocks of `later` behind its own.
+    pub fn append(&mut self, later: &mut Self) {
+        self.0.append(&mut later.0);
     }
 
     /// Returns the extent of each range, given for each block an extent that covers it.
@@ -39,9 +45,36 @@ impl Layout {
     }
 }
 
-/// Splits ranges into content-defined chunks.
+/// Returns the runs of sorted pieces that touch each other.
+pub fn runs(pieces: &[Piece]) -> impl Iterator<Item = &[Piece]> {
+    pieces.chunk_by(|piece, next| piece.range().end == next.offset)
+}
+
+/// Returns the file offsets at which the complete content-defined chunks of a run end.
+pub fn chunk_ends(run: &[Piece], gear_seed: u64) -> Vec<u64> {
+    let mut end = run.first().map_or(0, |first| first.offset);
+    let advance = |length: usize| {
+        end += length as u64;
+        end
+    };
+    let parts = run.iter().map(|piece| &piece.bytes[..]);
+    Chunker::lengths(ChunkerOptions { seed: gear_seed }, parts).into_iter().map(advance).collect()
+}
+
+/// Splits sorted pieces into content-defined chunks. Pieces that touch count as one.
 pub fn chunk_pieces(pieces: &[Piece], gear_seed: u64) -> Vec<Piece> {
-    pieces.iter().flat_map(|piece| Piece::consecutive(piece.offset, chunk(&piece.bytes, gear_seed))).collect()
+    runs(pieces).flat_map(|run| cut(run, &chunk_ends(run, gear_seed))).collect()
+}
+
+/// Divides a run at ascending file offsets. Only a chunk that spans several pieces is copied.
+pub fn cut(run: &[Piece], ends: &[u64]) -> Vec<Piece> {
+    let mut start = 0;
+    let chunk = |end: &u64| {
+        let from = mem::replace(&mut start, *end);
+        let parts: Vec<_> = run.iter().filter_map(|piece| piece.clip(from, *end)).collect();
+        Some(Piece { offset: parts.first()?.offset, bytes: concatenate(&parts) })
+    };
+    ends.iter().chain(&[u64::MAX]).filter_map(chunk).collect()
 }
 
 /// Arranges sorted chunks in blocks. A block holds only chunks with the same placement key.
@@ -74,7 +107,11 @@ pub fn pack(chunks: Vec<Piece>, key: impl Fn(u64) -> PlacementKey) -> (Vec<Plain
 pub fn concatenate(pieces: &[Piece]) -> Bytes {
     match pieces {
         [only] => only.bytes.clone(),
-        _ => pieces.iter().map(|piece| &piece.bytes[..]).collect::<Vec<_>>().concat().into(),
+        _ => {
+            let mut joined = Buffer::with_capacity(pieces.iter().map(|piece| piece.bytes.len()).sum());
+            pieces.iter().for_each(|piece| joined.extend_from_slice(&piece.bytes));
+            joined.freeze()
+        }
     }
 }
 

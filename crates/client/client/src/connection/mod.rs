@@ -26,6 +26,8 @@ pub struct Options {
     pub retry_timeout: Duration,
     /// Shortens `retry_timeout` once a node has reported that the quorum is lost, for callers that a person waits for.
     pub no_quorum_timeout: Option<Duration>,
+    /// The memory for data that is written but not committed, in bytes. A caller that caches data may use as much again for that.
+    pub buffer_bytes: usize,
     /// The time source.
     pub clock: Clock,
     /// The source of randomness for backoff jitter and request IDs.
@@ -35,10 +37,21 @@ pub struct Options {
 }
 
 impl Options {
+    /// The default of [`Self::buffer_bytes`], with which a mount stays under 512 MiB.
+    pub const BUFFER_BYTES: usize = 96 << 20;
+
     /// Returns defaults for interactive use, with a retry timeout of 30 seconds.
     pub fn new(endpoints: Vec<Endpoint>, tasks: Tasks) -> Self {
         let retry_timeout = Duration::from_secs(30);
-        Self { endpoints, retry_timeout, no_quorum_timeout: None, clock: Clock::real(), seed: Seed::from_os(), tasks }
+        Self {
+            endpoints,
+            retry_timeout,
+            no_quorum_timeout: None,
+            buffer_bytes: Self::BUFFER_BYTES,
+            clock: Clock::real(),
+            seed: Seed::from_os(),
+            tasks,
+        }
     }
 }
 
@@ -54,6 +67,7 @@ pub struct Shared {
     pub placement: PlacementTable,
     pub attachment: OnceLock<Attachment>,
     pub local_socket: OnceLock<std::path::PathBuf>,
+    pub buffer_bytes: usize,
     pub clock: Clock,
     pub tasks: Tasks,
 }
@@ -65,14 +79,21 @@ impl Client {
     /// Returns the last endpoint's [`ClientError::Connect`] if none is reachable.
     #[runtime::boxed]
     pub async fn connect(options: Options) -> Result<Self> {
-        let Options { endpoints, retry_timeout, no_quorum_timeout, clock, seed, tasks } = options;
+        let Options { endpoints, retry_timeout, no_quorum_timeout, buffer_bytes, clock, seed, tasks } = options;
         let no_quorum_timeout = no_quorum_timeout.unwrap_or(retry_timeout);
         let limits = Limits { no_quorum_timeout, ..Limits::with_retry_timeout(retry_timeout) };
         let router = Router::new(endpoints, limits, clock.clone(), seed);
         router.connect_nearest().await?;
         let placement = PlacementTable::default();
-        let shared =
-            Shared { router, placement, attachment: OnceLock::new(), local_socket: OnceLock::new(), clock, tasks };
+        let shared = Shared {
+            router,
+            placement,
+            attachment: OnceLock::new(),
+            local_socket: OnceLock::new(),
+            buffer_bytes,
+            clock,
+            tasks,
+        };
         Ok(Self { shared: Arc::new(shared) })
     }
 

@@ -20,7 +20,7 @@ const GROWTH_MAX: u64 = 3;
 const WINDOW_MIN: u64 = 64 << 10;
 /// Four seconds at 500 kbit/s. Three full windows on a fast link raise it to 16 MiB.
 const WINDOW_INITIAL: u64 = 256 << 10;
-const WINDOW_MAX: u64 = 96 << 20;
+const WINDOW_MAX: u64 = 1 << 30;
 
 /// Uploads up to this size never wait. A recalled lease may depend on them.
 const SMALL_BYTES_MAX: u64 = 256 << 10;
@@ -163,10 +163,16 @@ impl Drop for Upload<'_> {
 }
 
 impl Client {
-    /// Returns how many bytes the cluster takes from this client in about two seconds: from 64 KiB to 96 MiB. The estimate
-    /// starts small, and follows the rate of stored blocks and logged changes.
+    /// Returns how many bytes the cluster takes from this client in about two seconds: from 64 KiB to
+    /// [`Self::buffer_bytes`]. The estimate starts small, and follows the rate of stored blocks and logged changes.
     pub fn upload_window(&self) -> usize {
-        usize::try_from(self.router().uploads.state.borrow().window.0).unwrap_or(usize::MAX)
+        let window = self.router().uploads.state.borrow().window.0;
+        usize::try_from(window).unwrap_or(usize::MAX).min(self.buffer_bytes())
+    }
+
+    /// Returns [`crate::Options::buffer_bytes`].
+    pub fn buffer_bytes(&self) -> usize {
+        self.shared.buffer_bytes
     }
 
     /// Returns how long the uploads in flight may occupy a slow link. Timeouts are extended by this.
@@ -197,8 +203,8 @@ mod tests {
 
     #[test]
     fn window_opens_within_a_few_rounds_on_a_fast_link() {
-        let after = |rounds| (0..rounds).fold(Window(WINDOW_INITIAL), |window, _| round(window, 100 * MIB));
-        assert_eq!([after(3), after(5), after(9)], [Window(16 * MIB), Window(WINDOW_MAX), Window(WINDOW_MAX)]);
+        let after = |rounds| (0..rounds).fold(Window(WINDOW_INITIAL), |window, _| round(window, 1000 * MIB));
+        assert_eq!([after(3), after(6), after(9)], [Window(16 * MIB), Window(WINDOW_MAX), Window(WINDOW_MAX)]);
     }
 
     #[test]

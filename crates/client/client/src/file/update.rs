@@ -5,7 +5,6 @@
 
 use std::iter::once;
 
-use block::{Chunker, ChunkerOptions};
 use bytes::Bytes;
 use runtime::blocking_unless;
 use types::{
@@ -13,7 +12,7 @@ use types::{
 };
 use wire::{ErrorCode, Failure};
 
-use crate::blocks::pack::{Layout, chunk_pieces, pack};
+use crate::blocks::pack::{Layout, chunk_ends, chunk_pieces, cut, pack, runs};
 use crate::blocks::publish::{PublishRetries, Remedy, Unpublished};
 use crate::blocks::put::encode;
 use crate::{ClientError, Piece, PlacementKey, Result, SMALL_FILE_LENGTH_MAX, Session, attributes_of};
@@ -25,6 +24,8 @@ pub const UPDATE_RANGES_MAX: usize = 2048;
 const PATCH_LENGTH_MAX: usize = 32 << 10;
 /// Up to this many bytes are encoded without a change of thread.
 const BRIEF_LENGTH_MAX: usize = 32 << 10;
+/// An update absorbs others up to this many bytes. A rejection for its placement stores all of them again.
+const ABSORBED_LENGTH_MAX: usize = 128 << 20;
 
 const WRITE: &str = "write the file";
 
@@ -71,11 +72,11 @@ pub struct Published {
     pub extents: Vec<FileExtent>,
 }
 
-/// Whether the ranges of an update are chunks already.
-#[derive(Clone, Copy)]
+/// Whether the boundaries of an update's chunks are known already.
 enum Chunking {
     Needed,
-    Done,
+    /// The file offsets at which the chunks end.
+    Done(Vec<u64>),
 }
 
 impl FileUpdate {
@@ -134,6 +135,34 @@ impl StagedUpdate {
         }
     }
 
+    /// Returns the update that it publishes.
+    pub const fn update(&self) -> &FileUpdate {
+        &self.update
+    }
+
+    /// Takes over the data of the same session's next update of the file, so that one change publishes both. Returns whether it
+    /// did, which requires that both are stored in blocks, and that `next` begins where this one ends.
+    pub fn absorb(&mut self, next: &mut Self) -> bool {
+        let (Form::Blocks(blocks, layout), Form::Blocks(next_blocks, next_layout)) = (&mut self.form, &mut next.form)
+        else {
+            return false;
+        };
+        let (update, later) = (&mut self.update, &mut next.update);
+        let end = update.ranges.last().map(|last| last.range().end);
+        let can_absorb = end == later.ranges.first().map(|first| first.offset)
+            && update.attributes.is_none()
+            && update.ranges.len() + later.ranges.len() <= UPDATE_RANGES_MAX
+            && update.length() + later.length() <= ABSORBED_LENGTH_MAX;
+        if can_absorb {
+            blocks.append(next_blocks);
+            layout.append(next_layout);
+            update.ranges.append(&mut later.ranges);
+            update.mtime = later.mtime;
+            update.attributes = later.attributes.take();
+        }
+        can_absorb
+    }
+
     fn tails(&self) -> impl Iterator<Item = Tail> {
         self.update.ranges.iter().map(|range| Tail { offset: range.offset, bytes: range.bytes.clone() })
     }
@@ -152,23 +181,24 @@ impl Session {
         self.stage_with(updates, Chunking::Needed).await
     }
 
-    /// Splits off the chunks at the start of a sequential write whose boundaries do not depend on what follows. A writer
-    /// that carries the remainder into its next batch stores the same blocks as any other writer of that content.
+    /// Returns the file offsets at which the chunks of a sequential write end, as far as they do not depend on what follows. The
+    /// pieces must touch each other. A writer that carries the remainder into its next update stores the same blocks as any other
+    /// writer of that content.
     ///
     /// This reads every byte, so call it on a blocking thread.
-    pub fn complete_chunks(&self, piece: Piece) -> Vec<Piece> {
-        let (chunks, _) = Chunker::split(ChunkerOptions { seed: self.gear_seed() }, piece.bytes);
-        Piece::consecutive(piece.offset, chunks).collect()
+    pub fn chunk_ends(&self, pieces: &[Piece]) -> Vec<u64> {
+        chunk_ends(pieces, self.gear_seed())
     }
 
-    /// Like [`Session::stage`], for an update whose ranges come from [`Session::complete_chunks`].
+    /// Like [`Session::stage`], for an update that consists of the chunks that [`Session::chunk_ends`] has found.
     ///
     /// # Errors
     /// As for [`Session::stage`].
-    pub async fn stage_chunks(&self, update: FileUpdate) -> Result<StagedUpdate> {
-        let is_chunked = update.ranges.iter().all(|range| range.bytes.len() <= block::CHUNK_LENGTH_MAX);
-        let chunking = if is_chunked { Chunking::Done } else { Chunking::Needed };
-        let staged = self.stage_with(vec![update], chunking).await?.pop();
+    ///
+    /// # Panics
+    /// Panics if `ends` leave a chunk longer than a block can be.
+    pub async fn stage_chunks(&self, update: FileUpdate, ends: Vec<u64>) -> Result<StagedUpdate> {
+        let staged = self.stage_with(vec![update], Chunking::Done(ends)).await?.pop();
         staged.ok_or(ClientError::ResponseCount { action: WRITE, found: 0, expected: 1 })
     }
 
@@ -190,9 +220,9 @@ impl Session {
         }
         let gear_seed = self.gear_seed();
         let encode_update = move |update: FileUpdate| {
-            let chunks = match chunking {
+            let chunks = match &chunking {
                 Chunking::Needed => chunk_pieces(&update.ranges, gear_seed),
-                Chunking::Done => update.ranges.clone(),
+                Chunking::Done(ends) => runs(&update.ranges).flat_map(|run| cut(run, ends)).collect(),
             };
             let (blocks, layout) = pack(chunks, |offset| update.placement_key(offset));
             (encode(blocks), layout)

@@ -16,6 +16,7 @@ mod mapped;
 mod range;
 mod read;
 mod stateless;
+mod stream;
 mod write;
 mod write_back;
 
@@ -69,6 +70,10 @@ pub struct OpenFile {
     pub(crate) writes: Mutex<WriteState>,
     /// The number of write-back batches that have ended.
     batches_ended: watch::Sender<u64>,
+    /// Signals that the chunker has finished a search.
+    chunked: watch::Sender<()>,
+    /// Admits the writers that wait for room in the order of their arrival, which keeps the concurrent calls of a stream sequential.
+    throttled: tokio::sync::Mutex<()>,
     /// Serializes changes of locks.
     locking: tokio::sync::Mutex<()>,
     /// Serializes writes to the conflict copy.

@@ -2,21 +2,22 @@
 
 #![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is committed")]
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use client::{Piece, UPDATE_RANGES_MAX};
 use futures::future::BoxFuture;
+use runtime::buffers::Buffer;
 use rustix::io::Errno;
 use tokio::time::Instant;
 use types::{AttributeChanges, Attributes, Headroom, Lin, Timestamp};
 
 use super::buffer::{BUFFER_BYTES_MAX, WriteBuffer};
 use super::mapped::{Destination, Mappings};
-use super::write_back::{Batch, Purpose};
+use super::stream::Waiting;
+use super::write_back::Batch;
 use super::{FileHandle, OpenFile};
 use crate::allowance::PLACE_TTL;
 use crate::attributes::SET_ID;
@@ -26,8 +27,9 @@ use crate::{Error, Requester, Result, Vfs};
 
 /// A writer waits while this many of its file's batches are being committed. A disk syncs half of them while the rest arrive.
 const BATCHES_IN_FLIGHT_MAX: usize = 12;
-/// Above this many uncommitted bytes over all files, writers wait for their own file's write-back.
-const DIRTY_BYTES_MAX: usize = 96 << 20;
+/// A file without write-back in progress may exceed the memory for uncommitted bytes by one part in this many. A stream keeps that
+/// memory full, and would otherwise make every small write wait for a commit.
+const RESERVE_PARTS: usize = 3;
 
 /// Where a write goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +65,10 @@ pub struct WriteState {
     /// The batches that are being committed, oldest first, and how many have been started.
     pub(super) in_flight: VecDeque<Arc<Batch>>,
     pub(super) batches_started: u64,
+    /// The batches that are stored and wait for their turn, by number.
+    pub(super) waiting: BTreeMap<u64, Waiting>,
+    /// Whether the chunker is searching the buffer for boundaries.
+    pub(super) is_chunking: bool,
     /// The numbers of the latest batch that has been appended to the log, and of the latest that has bypassed it.
     pub(super) last_logged: u64,
     pub(super) last_bypassing: u64,
@@ -111,7 +117,7 @@ impl WriteState {
     /// Returns the end of the last uncommitted byte.
     fn end(&self) -> Option<u64> {
         let in_flight = self.in_flight.iter().filter_map(|batch| batch.update.ranges.last().map(Piece::range));
-        in_flight.chain(self.buffer.span()).map(|span| span.end).max()
+        in_flight.map(|span| span.end).chain(self.buffer.end()).max()
     }
 
     fn pending(&self) -> Option<Pending> {
@@ -147,7 +153,17 @@ impl WriteState {
             && (self.end().is_none() || (self.appending == appending && self.writer == Requester::current()))
     }
 
-    fn is_full(&self) -> bool {
+    /// Returns whether some of the uncommitted writes are on their way to the cluster.
+    pub(super) fn is_writing_back(&self) -> bool {
+        self.is_chunking || !self.in_flight.is_empty()
+    }
+
+    /// Returns whether the writer has filled a second buffer while the chunker searches the first.
+    const fn is_ahead_of_chunker(&self) -> bool {
+        self.is_chunking && self.buffer.bytes() >= 2 * BUFFER_BYTES_MAX
+    }
+
+    pub(super) fn is_full(&self) -> bool {
         let has_many_bytes = self.buffer.bytes() >= BUFFER_BYTES_MAX << u8::from(self.expects_more);
         has_many_bytes || self.buffer.range_count() >= UPDATE_RANGES_MAX
     }
@@ -285,7 +301,7 @@ impl Vfs {
         if is_withdrawn() {
             return Ok(false);
         }
-        let piece = Piece { offset: range.start, bytes: Bytes::copy_from_slice(data) };
+        let piece = Piece { offset: range.start, bytes: Buffer::copy_from_slice(data).freeze() };
         Box::pin(self.write_through(file, tenure, piece, !matches!(mode, WriteMode::At(_)), usage.bytes)).await?;
         Ok(true)
     }
@@ -309,26 +325,34 @@ impl Vfs {
     }
 
     fn must_wait(&self, state: &WriteState) -> bool {
-        // A buffer may always fill while none of its file is in flight, so that it is cut at content-defined boundaries.
-        let window = if state.in_flight.is_empty() { usize::MAX } else { self.client.upload_window() };
-        let budget = DIRTY_BYTES_MAX.min(window);
+        // Without write-back, the window does not apply, so that a buffer can fill and be cut at content-defined boundaries.
+        let memory = self.client.buffer_bytes();
+        let budget =
+            if state.is_writing_back() { self.client.upload_window() } else { memory + memory / RESERVE_PARTS };
         let is_over_budget = self.dirty_bytes.load(Ordering::Relaxed) > budget && !state.expects_more;
-        state.in_flight.len() >= BATCHES_IN_FLIGHT_MAX || is_over_budget
+        state.in_flight.len() >= BATCHES_IN_FLIGHT_MAX || is_over_budget || state.is_ahead_of_chunker()
     }
 
-    /// Slows a fast writer down. The handle reports any failure.
+    /// Slows a fast writer down. It waits only for its own file's write-back. The handle reports any failure.
     async fn make_room(&self, file: &Arc<OpenFile>, mode: WriteMode) {
-        let oldest = {
-            let state = file.writes.lock();
-            match (state.can_combine(mode), state.in_flight.front()) {
-                (true, _) if !self.must_wait(&state) => return,
-                (true, Some(oldest)) => Some(oldest.number),
-                _ => None,
+        let _turn = file.throttled.lock().await;
+        let mut chunked = file.chunked.subscribe();
+        loop {
+            let (oldest, awaits_chunker) = {
+                let state = file.writes.lock();
+                let oldest = state.in_flight.front().map(|oldest| oldest.number);
+                match state.can_combine(mode) {
+                    true if !self.must_wait(&state) => return,
+                    true => (oldest, state.is_ahead_of_chunker() || (state.is_chunking && oldest.is_none())),
+                    false => (None, false),
+                }
+            };
+            match oldest {
+                // The sender is a field of the file, so it cannot have been dropped.
+                _ if awaits_chunker => chunked.changed().await.unwrap_or(()),
+                Some(number) => return file.wait_for_batch(number).await,
+                None => return self.write_back(file).await.unwrap_or(()),
             }
-        };
-        match oldest {
-            Some(number) => file.wait_for_batch(number).await,
-            None => drop(self.write_back(file).await),
         }
     }
 
@@ -367,9 +391,7 @@ impl Vfs {
         if let Some(changes) = &mut state.attributes {
             changes.mtime = None;
         }
-        if state.is_full() {
-            self.start_write_back(file, state, Purpose::MakeRoom);
-        }
+        self.write_back_if_full(file, state);
         Ok(())
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! A small buffer of a file under an exclusive lease moves to the change log. Any other becomes a *batch*. A file's batches
 //! store their blocks concurrently, and each is published atomically and in order, so a crash or a snapshot always sees a prefix
-//! of the file's writes. Under an exclusive lease, the log [publishes](super::leased) them.
+//! of the file's writes. Under an exclusive lease, the log [publishes](super::leased) them. The stored batches of a
+//! [sequential write](super::stream) share one commit.
 
 #![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is committed")]
 
@@ -11,12 +12,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::{ClientError, FileUpdate, Parts, Piece, Published, Session};
+use client::{ClientError, FileUpdate, Parts, Piece, Published, Session, concatenate};
 use runtime::OnError;
 use rustix::io::Errno;
 use tokio::sync::oneshot;
 use types::{Change, FileExtent, Lin, Tail};
 
+use super::stream::Turn;
 use super::write::WriteState;
 use super::{FileHandle, OpenFile};
 use crate::allowance::WriteThrough;
@@ -29,8 +31,6 @@ use crate::{Error, Node, Requester, Result, Vfs};
 /// The largest buffer that moves to the change log, in bytes and ranges.
 const LOGGED_BYTES_MAX: usize = 1 << 20;
 const LOGGED_RANGES_MAX: usize = 64;
-/// A write counts as sequential in spite of this many gaps near its end. NFS clients send their writes concurrently.
-const EARLY_RANGES_MAX: usize = 16;
 /// A buffer is committed once its first write is this old.
 const BUFFER_AGE_MAX: Duration = Duration::from_millis(750);
 pub const WRITE_BACK_INTERVAL: Duration = Duration::from_millis(250);
@@ -42,8 +42,6 @@ type Report = oneshot::Sender<Result<()>>;
 /// Why a buffer is written back.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// More writes will probably follow.
-    MakeRoom,
     Flush,
     /// A program waits for it to be durable.
     Sync,
@@ -52,20 +50,21 @@ pub enum Purpose {
 }
 
 /// Writes that commit together.
+#[derive(Clone)]
 pub struct Batch {
-    /// Its position among the file's batches, starting at 1.
+    /// Its position among the file's batches, starting at 1. A batch that absorbs another takes over its number.
     pub number: u64,
     pub update: FileUpdate,
     pub appending: bool,
-    /// Whether the ranges are content-defined chunks.
-    is_chunked: bool,
+    /// The file offsets at which its content-defined chunks end, if the chunker has found them.
+    pub(super) chunk_ends: Option<Vec<u64>>,
     pub(super) writer: Option<Requester>,
     /// The newest record of the log when it was started.
     pub(super) follows: u64,
     /// The number of the file's failures before this batch. After another, committing it would leave a gap.
     pub(super) failures: u64,
     /// Set for a single write whose caller waits for the result.
-    write_through: Option<WriteThrough>,
+    pub(super) write_through: Option<WriteThrough>,
 }
 
 impl Batch {
@@ -96,6 +95,15 @@ impl OpenFile {
     pub(super) async fn wait_for_batch(&self, number: u64) {
         // The sender is a field of the file, so it cannot have been dropped.
         let _ = self.batches_ended.subscribe().wait_for(|ended| *ended >= number).await;
+    }
+
+    /// Returns the batch that has the data of the one with this number, which must not have ended.
+    fn batch(&self, number: u64) -> Option<Arc<Batch>> {
+        self.writes.lock().in_flight.iter().find(|batch| batch.number >= number).cloned()
+    }
+
+    pub(super) fn has_ended(&self, number: u64) -> bool {
+        *self.batches_ended.borrow() >= number
     }
 }
 
@@ -255,13 +263,12 @@ impl Vfs {
             self.dirty_bytes.fetch_sub(bytes, Ordering::SeqCst);
             return;
         }
-        let is_chunked = purpose == Purpose::MakeRoom && self.keep_unfinished_chunk(state, &mut update);
-        let batch = Batch { is_chunked, ..self.new_batch(state, update) };
+        let batch = self.new_batch(state, update);
         self.start_batch(file, state, batch, None);
     }
 
     /// Numbers a file's next batch, and describes it as one of buffered writes.
-    fn new_batch(&self, state: &mut WriteState, update: FileUpdate) -> Batch {
+    pub(super) fn new_batch(&self, state: &mut WriteState, update: FileUpdate) -> Batch {
         state.batches_started += 1;
         let follows = self.local.lock().log.appended();
         Batch {
@@ -269,29 +276,11 @@ impl Vfs {
             follows,
             update,
             appending: state.appending,
-            is_chunked: false,
+            chunk_ends: None,
             writer: state.writer.clone(),
             failures: state.failures,
             write_through: None,
         }
-    }
-
-    /// Returns the last, unfinished chunk of a sequential write to the buffer, so that the file is cut into the same blocks as
-    /// any other copy of it. A few writes that have overtaken their predecessors go back too. Returns whether it did.
-    fn keep_unfinished_chunk(&self, state: &mut WriteState, update: &mut FileUpdate) -> bool {
-        let [piece, early @ ..] = update.ranges.as_slice() else { return false };
-        let early_bytes: usize = early.iter().map(|piece| piece.bytes.len()).sum();
-        let is_sequential = early.len() <= EARLY_RANGES_MAX && early_bytes <= piece.bytes.len();
-        if !is_sequential || state.appending || update.attributes.is_some() {
-            return false;
-        }
-        let chunks = self.sessions.current().complete_chunks(piece.clone());
-        let Some(end) = chunks.last().map(|last| last.range().end) else { return false };
-        state.buffer.write(end, &piece.bytes.slice((end - piece.offset) as usize..));
-        early.iter().for_each(|piece| state.buffer.write(piece.offset, &piece.bytes));
-        state.first_write = state.last_write;
-        update.ranges = chunks;
-        true
     }
 
     /// Applies an update to the leased tree and appends it to the log, if it can be. Otherwise leaves it unchanged.
@@ -366,16 +355,24 @@ impl Vfs {
     }
 
     /// Commits a batch in the background. If that fails and nobody takes the result, see [`Self::fail_batch`].
-    fn start_batch(&self, file: &Arc<OpenFile>, state: &mut WriteState, batch: Batch, report: Option<Report>) {
-        let batch = Arc::new(batch);
-        state.in_flight.push_back(Arc::clone(&batch));
+    pub(super) fn start_batch(
+        &self,
+        file: &Arc<OpenFile>,
+        state: &mut WriteState,
+        batch: Batch,
+        report: Option<Report>,
+    ) {
+        let (number, writer) = (batch.number, batch.writer.clone());
+        state.in_flight.push_back(Arc::new(batch));
         let vfs = self.shared();
         let file = Arc::clone(file);
         self.tasks.spawn("write-back", OnError::Log, async move {
             let started = vfs.attributes.stamp();
-            let result = Requester::scope_of(batch.writer.clone(), Box::pin(vfs.commit_batch(&file, &batch))).await;
-            file.wait_for_batch(batch.number - 1).await;
+            let result = Requester::scope_of(writer, Box::pin(vfs.commit_batch(&file, number))).await;
+            file.wait_for_batch(number - 1).await;
             let mut state = file.writes.lock();
+            // A predecessor that has absorbed the batch has ended it too.
+            let Some(batch) = state.in_flight.front().filter(|_| !file.has_ended(number)).cloned() else { return };
             // Before the batch leaves `in_flight`, so that no reader combines stale cache entries with a clean state.
             let is_cached =
                 matches!(&result, Ok(Some(published)) if vfs.learn_write(&batch, published, started).is_some());
@@ -438,15 +435,16 @@ impl Vfs {
     }
 
     /// Returns `None` if the extents are unknown, as after an append or a replay.
-    async fn commit_batch(&self, file: &OpenFile, batch: &Batch) -> Result<Option<Published>> {
+    async fn commit_batch(&self, file: &OpenFile, number: u64) -> Result<Option<Published>> {
         // The log may create the file. Its later records include the earlier batches, which must not hold up the upload.
         let follows = file.writes.lock().in_flight.front().map(|oldest| oldest.follows);
         self.wait_for_log(|_| follows).await?;
-        let commit = |session: Session| self.commit_batch_in(session, file, batch);
+        let commit = |session: Session| self.commit_batch_in(session, file, number);
         let first_session = self.sessions.id();
         let result = self.sessions.run(commit).await;
         // It is unknown whether the expired session has committed the batch, but only an append would take effect twice.
-        let may_repeat = !batch.appending || self.has_lost_tenure(file);
+        let is_append = file.batch(number).is_some_and(|batch| batch.appending);
+        let may_repeat = !is_append || self.has_lost_tenure(file);
         if result.is_err() && self.sessions.id() != first_session && may_repeat && self.can_rescue() {
             return self.sessions.run(commit).await.flatten();
         }
@@ -457,15 +455,19 @@ impl Vfs {
         &self,
         session: Session,
         file: &OpenFile,
-        batch: &Batch,
+        number: u64,
     ) -> Result<Result<Option<Published>>, ClientError> {
-        let is_replayed = file.writes.lock().is_logged(batch);
-        let mut staged = match (batch.appending || is_replayed, batch.is_chunked) {
+        let Some(batch) = file.batch(number) else { return Ok(Ok(None)) };
+        let is_replayed = file.writes.lock().is_logged(&batch);
+        let staged = match (batch.appending || is_replayed, &batch.chunk_ends) {
             (true, _) => None,
-            (false, true) => Some(session.stage_chunks(batch.update.clone()).await?),
-            (false, false) => session.stage(vec![batch.update.clone()]).await?.pop(),
+            (false, Some(ends)) => Some(session.stage_chunks(batch.update.clone(), ends.clone()).await?),
+            (false, None) => session.stage(vec![batch.update.clone()]).await?.pop(),
         };
-        file.wait_for_batch(batch.number - 1).await;
+        let Some(Turn { batch, mut staged }) = file.wait_for_turn(number, session.id(), staged).await else {
+            return Ok(Ok(None));
+        };
+        let batch = &*batch;
         let logged = self.log_oldest_batch(file, batch, session.id(), &mut staged);
         let may_bypass = if logged.is_some() { Ok(false) } else { self.bypass_log(file, batch).await };
         let published = match (may_bypass, staged) {
@@ -477,13 +479,12 @@ impl Vfs {
             }
             (Ok(true), Some(staged)) => Some(session.publish_update(staged).await?),
             (Ok(true), None) => {
-                for piece in &batch.update.ranges {
-                    session.append(file.lin, piece.bytes.clone()).await?;
-                }
+                // Separate appends would let those of other clients come between the parts of one write.
+                session.append(file.lin, concatenate(&batch.update.ranges)).await?;
                 None
             }
         };
-        if published.is_some() && !batch.is_chunked {
+        if published.is_some() && batch.chunk_ends.is_none() {
             self.fragments.record(&batch.update, batch.writer.as_ref(), self.clock.now());
         }
         Ok(Ok(published))
@@ -527,7 +528,7 @@ impl Vfs {
             let mut state = file.writes.lock();
             let is_old = state.first_write.is_some_and(|first| first + BUFFER_AGE_MAX <= now);
             let is_partial = state.expects_more && state.last_write.is_some_and(|last| now < last + APPEND_PART_DELAY);
-            if is_old && !is_partial && state.in_flight.is_empty() {
+            if is_old && !is_partial && !state.is_writing_back() {
                 self.start_write_back(&file, &mut state, Purpose::Flush);
             }
         }
@@ -548,7 +549,7 @@ mod tests {
             follows: 0,
             update: FileUpdate { lin: Lin(2), created_in: None, ranges, mtime: Timestamp::default(), attributes: None },
             appending: false,
-            is_chunked: false,
+            chunk_ends: None,
             writer: None,
             failures: 0,
             write_through,

@@ -14,6 +14,7 @@ use vfs::{FileHandle, FrontEnd, NewFile, Node, OpenMode, Vfs, WriteMode};
 use super::revocation::Revocation;
 use super::shared::SharedWrite;
 use super::{Journal, tree};
+use crate::checkers::durable::STREAM_WRITE_BYTES;
 use crate::run::pick;
 use crate::workloads::name;
 use crate::{Machine, Run};
@@ -27,6 +28,9 @@ const NAMES: u64 = 6;
 const NEW: &str = "new";
 /// Upper bounds of a write, for content in the namespace, in blocks, and in blocks that can be erasure-coded.
 const WRITE_BYTES: [u64; 4] = [100, 4000, 20_000, 200_000];
+/// One file in this many gets a stream, whose writes fill the buffer and so start the chunker.
+const STREAM_ONE_IN: u64 = 200;
+const STREAM_WRITES: usize = 9;
 /// Operations that follow within 20 ms share a request of the change log.
 const PAUSES_MS: [u64; 4] = [1, 5, 100, 500];
 const VISIT_MS_MAX: u64 = 12_000;
@@ -230,12 +234,17 @@ impl Writer<'_> {
     }
 
     async fn write_and_close(&self, handle: &FileHandle, file: usize) -> vfs::Result<()> {
-        let mut bytes = vec![0; 1 + self.seed.below(pick(self.seed, &WRITE_BYTES)) as usize];
-        self.seed.fill(&mut bytes);
-        let offset = self.journal.history.borrow_mut().append(file, &bytes);
-        let mode = pick(self.seed, &[WriteMode::At(offset), WriteMode::Append]);
-        Box::pin(self.vfs.write(handle, mode, &bytes)).await?;
-        self.journal.history.borrow_mut().accept();
+        if self.seed.below(STREAM_ONE_IN) == 0 {
+            self.run.world.trace().tally("stream".to_owned());
+            // A stream that is one write shorter is flushed while the chunker is still at work.
+            for _ in self.seed.below(2) as usize..STREAM_WRITES {
+                self.write(handle, file, STREAM_WRITE_BYTES, WriteMode::At).await?;
+            }
+        } else {
+            let length = 1 + self.seed.below(pick(self.seed, &WRITE_BYTES)) as usize;
+            let mode = |offset| pick(self.seed, &[WriteMode::At(offset), WriteMode::Append]);
+            self.write(handle, file, length, mode).await?;
+        }
         if self.seed.below(10) == 0 {
             let began = self.run.world.now();
             Box::pin(self.vfs.sync(handle)).await?;
@@ -243,6 +252,22 @@ impl Writer<'_> {
         }
         Box::pin(self.vfs.flush(handle)).await?;
         Box::pin(self.vfs.release(handle)).await;
+        Ok(())
+    }
+
+    /// Adds random bytes to the end of a file. `mode` gets their offset.
+    async fn write(
+        &self,
+        handle: &FileHandle,
+        file: usize,
+        length: usize,
+        mode: impl FnOnce(u64) -> WriteMode,
+    ) -> vfs::Result<()> {
+        let mut bytes = vec![0; length];
+        self.seed.fill(&mut bytes);
+        let offset = self.journal.history.borrow_mut().append(file, &bytes);
+        Box::pin(self.vfs.write(handle, mode(offset), &bytes)).await?;
+        self.journal.history.borrow_mut().accept();
         Ok(())
     }
 

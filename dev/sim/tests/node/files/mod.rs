@@ -17,4 +17,5 @@ mod rescue;
 mod server;
 mod sessions;
 mod snapshots;
+mod streams;
 mod updates;

@@ -251,9 +251,12 @@ fn batches_that_carry_their_remainder_store_the_blocks_of_a_stream() {
         let mut extents = Vec::new();
         let mut offset = 0;
         for end in [8 * MIB, 16 * MIB] {
-            let chunks = session.complete_chunks(piece(offset, end));
-            offset = chunks.last().unwrap().range().end;
-            extents.extend(session.stage_chunks(update(fixture.lin, chunks)).await.unwrap().extents());
+            let middle = offset + 3 * MIB;
+            let ends = session.chunk_ends(&[piece(offset, middle), piece(middle, end)]);
+            let last = *ends.last().unwrap();
+            let chunks = update(fixture.lin, vec![piece(offset, middle), piece(middle, last)]);
+            extents.extend(session.stage_chunks(chunks, ends).await.unwrap().extents());
+            offset = last;
         }
         extents.extend(
             session.stage(vec![update(fixture.lin, vec![piece(offset, 20 * MIB)])]).await.unwrap()[0].extents(),

@@ -18,10 +18,10 @@ use types::{Change, Extent, FileExtent, Lin, NewExtent, Revision, Rewrite};
 use wire::ErrorCode;
 
 use self::plan::{Listing, WINDOW_EXTENTS_MAX, WINDOW_LENGTH, window_of};
-use crate::blocks::pack::{chunk_pieces, concatenate, pack};
+use crate::blocks::pack::{chunk_pieces, pack};
 use crate::blocks::put::encode;
 use crate::file::reader::FileReader;
-use crate::{ClientError, Piece, PlacementKey, Result, Session};
+use crate::{ClientError, PlacementKey, Result, Session};
 
 /// Written ranges closer than this share a listing, in bytes.
 const LISTING_GAP_MAX: u64 = 8 << 20;
@@ -123,7 +123,7 @@ impl Session {
         let key = move |offset| PlacementKey::of_file(lin, offset);
         let gear_seed = self.gear_seed();
         let (blocks, layout) = blocking(move || {
-            let (blocks, layout) = pack(chunk_pieces(&join_adjacent(&pieces), gear_seed), key);
+            let (blocks, layout) = pack(chunk_pieces(&pieces, gear_seed), key);
             (encode(blocks), layout)
         })
         .await;
@@ -152,11 +152,6 @@ fn spans(written: &[Range<u64>]) -> VecDeque<Range<u64>> {
         }
     }
     spans
-}
-
-fn join_adjacent(pieces: &[Piece]) -> Vec<Piece> {
-    let join = |run: &[Piece]| Some(Piece { offset: run.first()?.offset, bytes: concatenate(run) });
-    pieces.chunk_by(|piece, next| piece.range().end == next.offset).filter_map(join).collect()
 }
 
 /// Divides an extent into parts that conflict separately. The cluster joins them again.
