@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use runtime::OnError;
+use runtime::buffers::Buffer;
 use rustix::io::Errno;
 use types::{BlockId, Extent, FileExtent, FileKind, Lin};
 use wire::{ErrorCode, Requester};
@@ -23,14 +24,18 @@ use crate::cache::Stamp;
 use crate::lease::tree::Entry;
 use crate::{Node, Result, Stat, Version, Vfs};
 
-const BLOCK_CACHE_BYTES: u64 = 96 << 20;
-/// The maximum read-ahead in bytes. It grows with the read offset, so that reading a file's header prefetches little.
-const READ_AHEAD_MAX: u64 = 16 << 20;
+/// The blocks of a longer file leave the cache behind its sequential reader, in bytes.
+const CACHED_FILE_BYTES_MAX: u64 = 96 << 20;
+/// The read-ahead that any reader may have, in bytes. It grows with the read offset, so that reading a file's header prefetches little.
+const READ_AHEAD_BASE: u64 = 16 << 20;
+/// The read-ahead of a long sequential run, in bytes. It spans several stripes, so that several nodes send at once.
+const READ_AHEAD_MAX: u64 = 3 * Client::ANNOUNCE_STEP;
 /// The most bytes by which one read advances the read-ahead, which bounds the extents that it examines.
 const READ_AHEAD_STEP: u64 = 4 << 20;
 /// The nodes do not read ahead for a sequential run of up to this many bytes, which may be a header or one random read.
 const UNANNOUNCED_BYTES: u64 = 2 << 20;
-const PREFETCHES_MAX: usize = 16;
+/// The blocks in flight. They cover the read-ahead of a long run, and are fewer than the data connections to one node.
+const PREFETCHES_MAX: usize = 48;
 /// The kernel reorders its own read-ahead requests, so a read within this many of its own lengths of the previous one counts as
 /// sequential.
 const SEQUENTIAL_DISTANCE: u64 = 8;
@@ -49,6 +54,10 @@ const SIBLINGS_IN_FLIGHT: usize = 4;
 /// Decoded blocks.
 pub struct BlockCache {
     blocks: Cache<BlockId, Bytes, Length>,
+    /// The capacity in bytes.
+    bytes: u64,
+    /// Each handle in a long sequential run holds a clone, which counts it.
+    streams: Arc<()>,
     prefetching: Mutex<HashSet<BlockId>>,
     /// The files whose next page of extents is being prefetched.
     listing: Mutex<HashSet<Node>>,
@@ -64,13 +73,25 @@ impl Weighter<BlockId, Bytes> for Length {
 }
 
 impl BlockCache {
-    pub fn new() -> Self {
-        // Prefetched blocks wait in the cold part until they are read, so that part must hold all read-ahead windows.
+    pub fn new(bytes: u64) -> Self {
+        // Prefetched blocks wait in the cold part until they are read, so that part must hold all read-ahead windows, and the
+        // blocks behind the readers.
         let mut options = OptionsBuilder::new();
-        options.shards(1).hot_allocation(0.5).estimated_items_capacity(8192).weight_capacity(BLOCK_CACHE_BYTES);
-        let options = options.build().expect("the options are constants");
+        options.shards(1).hot_allocation(0.33).estimated_items_capacity(8192).weight_capacity(bytes);
+        let options = options.build().expect("the options are complete and in range");
         let blocks = Cache::with_options(options, Length, DefaultHashBuilder::default(), DefaultLifecycle::default());
-        Self { blocks, prefetching: Mutex::default(), listing: Mutex::default() }
+        Self { blocks, bytes, streams: Arc::default(), prefetching: Mutex::default(), listing: Mutex::default() }
+    }
+
+    /// Returns how many bytes to prefetch beyond a sequential read at `offset`. Long runs share half of the cache.
+    fn read_ahead_window(&self, reads: &mut ReadHistory, offset: u64) -> u64 {
+        let run = offset.saturating_sub(reads.origin);
+        if run <= READ_AHEAD_BASE {
+            return offset.saturating_mul(4).min(READ_AHEAD_BASE);
+        }
+        reads.stream.get_or_insert_with(|| Arc::clone(&self.streams));
+        let streams = Arc::strong_count(&self.streams) as u64 - 1;
+        (self.bytes / 2 / streams).min(run).clamp(READ_AHEAD_BASE, READ_AHEAD_MAX)
     }
 }
 
@@ -91,6 +112,8 @@ pub(super) struct ReadHistory {
     announced: u64,
     /// The offset of the last random read, from which the reads have been sequential.
     origin: u64,
+    /// See [`BlockCache::streams`].
+    stream: Option<Arc<()>>,
     /// The last blocks that were read to their end, oldest first.
     finished: VecDeque<BlockId>,
 }
@@ -99,9 +122,13 @@ impl ReadHistory {
     /// Records a read for which the caller asked `length` bytes.
     fn record(&mut self, range: &Range<u64>, length: u32) -> Pattern {
         let previous = std::mem::replace(&mut self.position, range.end);
-        if previous.abs_diff(range.start) <= SEQUENTIAL_DISTANCE * u64::from(length) {
+        let distance = previous.abs_diff(range.start);
+        // Samba's threads each read a different part of a stream at once.
+        let is_in_stream = self.stream.is_some() && distance <= READ_AHEAD_MAX && range.start < self.prefetched;
+        if is_in_stream || distance <= SEQUENTIAL_DISTANCE * u64::from(length) {
             return Pattern::Sequential;
         }
+        self.stream = None;
         self.prefetched = 0;
         self.announced = 0;
         self.origin = range.start;
@@ -262,13 +289,13 @@ impl Vfs {
     fn follow_reader(&self, handle: &FileHandle, stat: &Stat, range: &Range<u64>, parts: &[FileExtent]) {
         let mut reads = handle.reads.lock();
         let start = reads.prefetched.max(range.end);
-        let end = range.end.saturating_add(range.start.saturating_mul(4).min(READ_AHEAD_MAX));
+        let end = range.end.saturating_add(self.blocks.read_ahead_window(&mut reads, range.start));
         if start < end {
             reads.prefetched = self.read_ahead(stat, start..end.min(start.saturating_add(READ_AHEAD_STEP)));
         }
         self.announce_reads(stat, &mut reads);
         // A file that does not fit would only displace other files, and new memory costs a fault for each page.
-        if stat.attributes.size > BLOCK_CACHE_BYTES {
+        if stat.attributes.size > CACHED_FILE_BYTES_MAX {
             for block in reads.pass(parts) {
                 self.blocks.blocks.remove(&block);
             }
@@ -410,14 +437,15 @@ fn assemble(range: Range<u64>, mut committed: Vec<Piece>, uncommitted: Vec<Piece
         committed.sort_unstable_by_key(|piece| piece.offset);
         return committed.into_iter().map(|piece| piece.bytes).collect();
     }
-    let mut data = vec![0; length];
+    let mut data = Buffer::with_capacity(length);
+    data.resize(length);
     for Piece { offset, bytes } in committed.into_iter().chain(uncommitted) {
         let start = (offset - range.start) as usize;
         if let Some(target) = data.get_mut(start..start + bytes.len()) {
             target.copy_from_slice(&bytes);
         }
     }
-    vec![data.into()]
+    vec![data.freeze()]
 }
 
 #[cfg(test)]
@@ -458,6 +486,25 @@ mod tests {
                 >> 20
         };
         assert_eq!([0..2, 0..3, 100..103, 100..200].map(mebibytes), [0, 48, 12, 128]);
+    }
+
+    #[test]
+    fn long_runs_share_the_read_ahead() {
+        let cache = BlockCache::new(96 << 20);
+        let mebibytes = |reads: &mut ReadHistory, offset: u64| cache.read_ahead_window(reads, offset << 20) >> 20;
+        let [mut first, mut second] = [ReadHistory::default(), ReadHistory::default()];
+        assert_eq!([1, 16, 30, 100].map(|offset| mebibytes(&mut first, offset)), [4, 16, 30, 48]);
+        assert_eq!([mebibytes(&mut second, 100), mebibytes(&mut first, 100)], [24, 24]);
+        assert!(second.record(&(500 << 20..501 << 20), 1 << 20) == Pattern::Random);
+        assert_eq!([mebibytes(&mut second, 501), mebibytes(&mut first, 100)], [16, 48]);
+    }
+
+    #[test]
+    fn concurrent_reads_within_the_read_ahead_continue_a_stream() {
+        let stream = Some(Arc::default());
+        let mut reads = ReadHistory { position: 100 << 20, prefetched: 148 << 20, stream, ..ReadHistory::default() };
+        let is_sequential = |at: u64| reads.record(&(at << 20..(at + 1) << 20), 1 << 20) == Pattern::Sequential;
+        assert_eq!([124, 101, 140, 10].map(is_sequential), [true, true, true, false]);
     }
 
     #[test]
