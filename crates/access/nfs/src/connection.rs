@@ -15,6 +15,7 @@ use bytes::{Buf as _, Bytes};
 use gateway::AddressLease;
 use nfs3_types::rpc::{accept_stat_data, fragment_header};
 use parking_lot::Mutex;
+use runtime::buffers::{Buffer, capacity_for};
 use runtime::limits::{Connections, PeerAddress, PerKey, Slot};
 use runtime::net::{ReadHalf, TcpListener, WriteHalf};
 use runtime::{ByteBudget, OnError, Shutdown, Tasks};
@@ -121,7 +122,7 @@ impl Connection {
                 let _ = self.callbacks.lock().remove(&xid).map(|sender| sender.send(record));
                 continue;
             }
-            let record_bytes = record.len();
+            let record_bytes = capacity_for(record.len());
             self.server.calls.inc();
             let request = match rpc::decode(record) {
                 Some(Ok(request)) => request,
@@ -202,7 +203,7 @@ struct Reader {
 impl Reader {
     /// Reads and joins the fragments of a record. For an address without an export, it discards all but the start.
     async fn read_record(&mut self, connection: &Connection) -> io::Result<Bytes> {
-        let mut record = Vec::new();
+        let mut record = Buffer::default();
         let mut total = 0;
         loop {
             let mark = fragment_header { header: self.stream.read_u32().await? };
@@ -212,19 +213,17 @@ impl Reader {
                 return Err(io::Error::new(ErrorKind::InvalidData, "the record is too large"));
             }
             let is_kept = total <= SMALL_BYTES || self.is_admitted(connection).await;
-            let mut fragment = (&mut self.stream).take(length as u64);
-            if is_kept {
-                record.reserve(length);
-                fragment.read_to_end(&mut record).await?;
-            } else {
-                (&mut fragment).take(SMALL_BYTES.saturating_sub(record.len()) as u64).read_to_end(&mut record).await?;
-                tokio::io::copy(&mut fragment, &mut tokio::io::sink()).await?;
+            let kept = if is_kept { length } else { length.min(SMALL_BYTES.saturating_sub(record.len())) };
+            record.append_from(&mut self.stream, kept).await?;
+            let mut discarded = (&mut self.stream).take((length - kept) as u64);
+            if !is_kept {
+                tokio::io::copy(&mut discarded, &mut tokio::io::sink()).await?;
             }
-            if fragment.limit() > 0 {
+            if discarded.limit() > 0 {
                 return Err(ErrorKind::UnexpectedEof.into());
             }
             if mark.eof() {
-                return Ok(record.into());
+                return Ok(record.freeze());
             }
         }
     }

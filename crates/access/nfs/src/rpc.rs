@@ -6,6 +6,7 @@ use nfs3_types::rpc::{
     rejected_reply, reply_body, rpc_msg,
 };
 use nfs3_types::xdr_codec::{Pack, Unpack};
+use runtime::buffers::Buffer;
 use types::Credentials;
 
 use crate::call::Call;
@@ -138,12 +139,12 @@ pub fn encode(value: &impl Pack) -> Bytes {
 }
 
 /// Appends variable-length data that is given in parts.
-pub fn append_opaque(output: &mut Vec<u8>, parts: &[Bytes]) {
+pub fn append_opaque(output: &mut Buffer, parts: &[Bytes]) {
     let length: usize = parts.iter().map(Bytes::len).sum();
     output.reserve(size_of::<u32>() + length.next_multiple_of(4));
     output.extend_from_slice(&(length as u32).to_be_bytes());
     parts.iter().for_each(|part| output.extend_from_slice(part));
-    output.resize(output.len().next_multiple_of(4), 0);
+    output.resize(output.len().next_multiple_of(4));
 }
 
 /// Reads XDR (RFC 4506). `nfs3_types` allocates whatever length the input claims, so it decodes only types without one.

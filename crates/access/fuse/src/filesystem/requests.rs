@@ -11,6 +11,7 @@ use fuser::{
     Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
     ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
+use runtime::buffers::Buffer;
 use rustix::fs::{FallocateFlags, OFlags};
 use rustix::io::Errno;
 use types::{AttributeChanges, FileKind, Lock, LockKind, LockRange, Permissions, Removal};
@@ -267,7 +268,7 @@ impl fuser::Filesystem for Filesystem {
         let length = data.len() as u32;
         let call = self.opener(request, fh).changing();
         if source.contains(WriteFlags::FUSE_WRITE_CACHE) {
-            let pages = Bytes::copy_from_slice(data);
+            let pages = Buffer::copy_from_slice(data).freeze();
             serve!(call, reply, |fs| fs.vfs.write_pages(&file.handle, offset, pages).await, |()| reply.written(length));
             return;
         }
@@ -287,7 +288,7 @@ impl fuser::Filesystem for Filesystem {
                 reply.error(convert::errno(error));
             }
             None => {
-                let data = data.to_vec();
+                let data = Buffer::copy_from_slice(data);
                 let unprivileged = source.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID).then(|| Process::of(request));
                 serve!(call, reply, |fs| fs.write(&file, mode, &data, unprivileged, syncs).await, |()| reply
                     .written(length));

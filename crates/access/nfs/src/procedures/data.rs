@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use nfs3_types::nfs3::{COMMIT3resok, READLINK3resok, WRITE3resok, nfsstat3, stable_how, writeverf3};
+use runtime::buffers::Buffer;
 use rustix::io::Errno;
 use vfs::Node;
 
@@ -20,10 +21,10 @@ impl Context<'_> {
         let (stat, data) = self.access.read(node, offset, count).await?;
         let length = data.iter().map(Bytes::len).sum::<usize>() as u32;
         let eof = length < count || offset.saturating_add(length.into()) >= stat.attributes.size;
-        let mut results =
-            [encode(&nfsstat3::NFS3_OK), encode(&self.post_op(&stat)), encode(&length), encode(&eof)].concat();
+        let head = [encode(&nfsstat3::NFS3_OK), encode(&self.post_op(&stat)), encode(&length), encode(&eof)].concat();
+        let mut results = Buffer::copy_from_slice(&head);
         append_opaque(&mut results, &data);
-        Ok(results.into())
+        Ok(results.freeze())
     }
 
     pub(super) async fn write(&self, node: Node, offset: u64, stable: stable_how, data: &[u8]) -> Result<WRITE3resok> {

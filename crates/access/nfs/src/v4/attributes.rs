@@ -154,7 +154,7 @@ impl Description {
                 _ => unreachable!("attribute {number} is listed as readable"),
             };
         }
-        (mask, output.0)
+        (mask, output.0.freeze().into())
     }
 }
 

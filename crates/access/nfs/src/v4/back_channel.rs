@@ -160,7 +160,7 @@ impl BackChannel {
         call.opaque(tag).u32(self.minor_version).u32(callback_ident).u32(OPERATIONS).u32(CB_SEQUENCE);
         self.session.encode(&mut call).u32(sequence).u32(slot).u32(slot).bool(must_cache).u32(referring_calls);
         call.u32(CB_NOTIFY_LOCK).opaque(&waiter.handle).u64(self.session.client).opaque(&waiter.owner);
-        call.0.into()
+        call.0.freeze()
     }
 }
 

@@ -1,13 +1,21 @@
 //! The encoding of results, and the small types that arguments and results share.
 
+use runtime::buffers::Buffer;
 use types::Timestamp;
 
 use super::status::{Result, Status};
 use crate::rpc::Decoder;
 
 /// Writes XDR (RFC 4506).
-#[derive(Default)]
-pub struct Encoder(pub Vec<u8>);
+pub struct Encoder(pub Buffer);
+
+impl Default for Encoder {
+    fn default() -> Self {
+        /// Most replies without file or directory data fit.
+        const USUAL_BYTES: usize = 512;
+        Self(Buffer::with_capacity(USUAL_BYTES))
+    }
+}
 
 impl Encoder {
     pub fn u32(&mut self, value: u32) -> &mut Self {
@@ -30,7 +38,7 @@ impl Encoder {
 
     pub fn opaque(&mut self, bytes: &[u8]) -> &mut Self {
         self.u32(bytes.len() as u32).raw(bytes);
-        self.0.resize(self.0.len().next_multiple_of(4), 0);
+        self.0.resize(self.0.len().next_multiple_of(4));
         self
     }
 
@@ -53,7 +61,7 @@ impl Encoder {
         self.bool(false).u64(before).u64(after)
     }
 
-    pub const fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.0.len()
     }
 

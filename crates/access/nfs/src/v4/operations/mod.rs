@@ -82,7 +82,7 @@ pub async fn execute(connection: &Arc<Connection>, credentials: Credentials, mut
     let count_position = output.len() - 4;
     if !matches!(request.minor_version, 1 | 2) {
         output.set_u32(0, Status::MINOR_VERS_MISMATCH.0);
-        return output.0.into();
+        return output.0.freeze();
     }
     let removal = transmission_of_removal(&operations).map(|transmission| {
         server.removals.begin(connection.client.ip(), credentials.uid, &request.fingerprint, &transmission)
@@ -117,7 +117,7 @@ pub async fn execute(connection: &Arc<Connection>, credentials: Credentials, mut
         session.finish(sequence.slot, &compound.output.0);
     }
     server.removals.finish(removal, matches!(status, Status::BADSESSION | Status::DELAY));
-    compound.output.0.into()
+    compound.output.0.freeze()
 }
 
 /// Returns the session, slot and sequence number of a request that removes or renames something.
@@ -126,7 +126,7 @@ fn transmission_of_removal(operations: &[(u32, Operation)]) -> Option<Vec<u8>> {
     operations.iter().any(|(code, _)| matches!(*code, opcode::REMOVE | opcode::RENAME)).then(|| {
         let mut transmission = Encoder::default();
         sequence.session.encode(&mut transmission).u32(sequence.slot).u32(sequence.number);
-        transmission.0
+        transmission.0.to_vec()
     })
 }
 

@@ -234,7 +234,7 @@ fn callback_credentials(input: &mut Decoder) -> Result<Option<Bytes>> {
             body.truncate(body.len() - input.rest.len());
             let mut credentials = Encoder::default();
             credentials.u32(AUTH_SYS).opaque(&body);
-            Ok((body.len() <= AUTH_BYTES_MAX).then(|| credentials.0.into()))
+            Ok((body.len() <= AUTH_BYTES_MAX).then(|| credentials.0.freeze()))
         }
         RPCSEC_GSS => {
             let _service = input.fixed::<u32>()?;
