@@ -55,8 +55,8 @@ const CAPABILITIES: [(&str, u32); 10] = [
 /// A message to the child, which answers each with one [`Reply`].
 #[derive(Serialize, Deserialize)]
 pub enum Order {
-    /// Opens the session, through the node's admin socket.
-    Open { socket: PathBuf, label: String },
+    /// Opens the session, through the node's admin socket. See [`client::Options::buffer_bytes`].
+    Open { socket: PathBuf, label: String, buffer_bytes: usize },
     /// Starts Samba, or updates it. The address and the domain must stay the same.
     Apply(Box<Settings>),
     /// Closes the connections whose sockets have these inodes.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -76,8 +76,10 @@ async fn follow_orders() -> Result<(), Problem> {
         let mut server = None;
         while let Some(order) = orders.recv().await {
             reply(&match (order, &mut server) {
-                (Order::Open { socket, label }, None) => {
-                    let opened = Box::pin(Server::open(socket, label, tasks.clone(), exits.clone())).await?;
+                (Order::Open { socket, label, buffer_bytes }, None) => {
+                    let defaults = Options::new(vec![Endpoint::Unix(socket)], tasks.clone());
+                    let options = Options { retry_timeout: RETRY_TIMEOUT, buffer_bytes, ..defaults };
+                    let opened = Box::pin(Server::open(options, label, exits.clone())).await?;
                     Reply::Opened(server.insert(opened).vfs.session_id())
                 }
                 (Order::Apply(settings), Some(server)) => {
@@ -133,9 +135,8 @@ struct Server {
 }
 
 impl Server {
-    async fn open(socket: PathBuf, label: String, tasks: Tasks, exits: mpsc::Sender<Problem>) -> Result<Self, Problem> {
-        let options =
-            Options { retry_timeout: RETRY_TIMEOUT, ..Options::new(vec![Endpoint::Unix(socket)], tasks.clone()) };
+    async fn open(options: Options, label: String, exits: mpsc::Sender<Problem>) -> Result<Self, Problem> {
+        let tasks = options.tasks.clone();
         let client = Client::connect(options).await.map_err(cannot("connect to the node"))?;
         let vfs = Vfs::new(client, label.clone(), FrontEnd::SmbServer, Clock::real(), tasks.clone()).await;
         let vfs = vfs.map_err(cannot("open a session"))?;

@@ -260,7 +260,8 @@ impl Context {
         let former = self.smb.state.read(former).await.map_err(cannot("find the former server's session"))?;
         let mut process = Process::spawn()?;
         let label = gateway::address_session_label(self.smb.state.node, ip);
-        let reply = self.call(&mut process, Order::Open { socket: self.socket.clone(), label }).await?;
+        let buffer_bytes = self.gateway.client_options().buffer_bytes;
+        let reply = self.call(&mut process, Order::Open { socket: self.socket.clone(), label, buffer_bytes }).await?;
         let Reply::Opened(session) = reply else { return Err(UNEXPECTED.to_owned()) };
         // In this order: the address's move then fences the session, and no successor's session is among the former ones.
         while lease.remaining().is_zero() {

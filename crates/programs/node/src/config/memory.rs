@@ -8,6 +8,9 @@ use super::{MetadataConfig, mebibytes};
 
 /// The metadata cache gets one part in this many. The rest is for blocks, requests, backups, Samba and the page cache.
 const MEMORY_PARTS: u64 = 8;
+/// A file server's buffered writes get one part in this many, up to a limit in bytes. Its block cache gets as much.
+const FILE_SERVER_PARTS: u64 = 64;
+const FILE_SERVER_BYTES_MAX: usize = 1 << 30;
 
 impl MetadataConfig {
     /// Returns the size of the metadata cache. It reads only from `/proc` and `/sys`, so it waits for no disk.
@@ -26,6 +29,15 @@ impl MetadataConfig {
 /// Creates the caches that the node's volumes share.
 pub(crate) fn volume_cache(files: &Files) -> blockstore::Cache {
     usable_memory(|path| read_kernel_file(files, path)).map(blockstore::Cache::new).unwrap_or_default()
+}
+
+/// Returns [`client::Options::buffer_bytes`] for the node's NFS and SMB servers, which serve many users at once.
+pub(crate) fn file_server_buffer_bytes(files: &Files) -> usize {
+    buffer_bytes_of(usable_memory(|path| read_kernel_file(files, path)).unwrap_or(0))
+}
+
+fn buffer_bytes_of(memory: u64) -> usize {
+    ((memory / FILE_SERVER_PARTS) as usize).clamp(client::Options::BUFFER_BYTES, FILE_SERVER_BYTES_MAX)
 }
 
 fn read_kernel_file(files: &Files, path: &Path) -> Option<String> {
@@ -70,6 +82,11 @@ mod tests {
         let read =
             |path: &Path| files.iter().find(|(name, _)| path == Path::new(name)).map(|(_, text)| (*text).to_owned());
         MetadataConfig { cache_mib, ..MetadataConfig::default() }.cache_bytes_with(read) >> 20
+    }
+
+    #[test]
+    fn file_servers_buffer_more_on_a_larger_machine() {
+        assert_eq!([0, 2, 16, 512].map(|gibibytes| buffer_bytes_of(gibibytes << 30) >> 20), [96, 96, 256, 1024]);
     }
 
     #[test]

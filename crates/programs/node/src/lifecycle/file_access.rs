@@ -32,8 +32,14 @@ pub fn new_gateway(daemon: &Arc<Daemon>, state: ReplicatedState) -> Gateway {
     let socket = socket.expect("only the address and TLS settings of a TCP endpoint can be invalid");
     let endpoints = vec![Endpoint::InProcess(socket.with_data_handler(crate::rpc::in_process(daemon)))];
     let tasks = Tasks::new("gateway");
-    let options =
-        client::Options { clock, seed, retry_timeout: RETRY_TIMEOUT, ..client::Options::new(endpoints, tasks) };
+    let buffer_bytes = crate::config::memory::file_server_buffer_bytes(&daemon.platform.files);
+    let options = client::Options {
+        clock,
+        seed,
+        buffer_bytes,
+        retry_timeout: RETRY_TIMEOUT,
+        ..client::Options::new(endpoints, tasks)
+    };
     let manage_gids = daemon.config.nfs.as_ref().is_some_and(|nfs| nfs.manage_gids);
     Gateway::new(state, options, manage_gids, Arc::clone(&daemon.accesses) as _)
 }
