@@ -9,6 +9,8 @@ use crate::node::SNAPSHOT_ALIAS;
 use crate::{Job, Node, Requester, Result, SNAPSHOT_DIRECTORY, Stat, Vfs, View};
 
 const PAGE_ENTRIES: u32 = 1024;
+/// Samba looks up each name that it lists. This many lookups in the cluster take longer than the request for a lease.
+const ENTRIES_WORTH_A_LEASE: usize = 8;
 
 /// Consecutive entries of a directory, and whether more follow.
 pub type Listing = (Vec<DirectoryEntry>, bool);
@@ -184,8 +186,13 @@ impl Vfs {
             return Ok(page);
         }
         self.drain_changes_to(directory.lin).await?;
-        let (entries, more) = Box::pin(self.fetch_page(directory, after, limit)).await?;
+        let (mut entries, mut more) = Box::pin(self.fetch_page(directory, after, limit)).await?;
         if directory.view == View::Head {
+            // The listing has downgraded any exclusive lease. Only a page that is requested after the grant can be cached.
+            let is_worth_a_lease = self.is_smb_server() && entries.len() >= ENTRIES_WORTH_A_LEASE;
+            if is_worth_a_lease && Box::pin(self.acquire_despite_refusal(directory.lin)).await {
+                (entries, more) = Box::pin(self.fetch_page(directory, after, limit)).await?;
+            }
             let subdirectories = entries.iter().filter(|entry| entry.attributes.kind == FileKind::Directory);
             self.request_subdirectories(directory.lin, subdirectories.map(|entry| entry.node.lin).collect());
         }

@@ -331,6 +331,17 @@ impl Vfs {
         self.leases().is_some_and(|local| local.holds(directory, mode))
     }
 
+    /// Asks for a shared lease although it has just been refused or recalled. Returns `false` if it has not, or is refused again.
+    pub(crate) async fn acquire_despite_refusal(&self, directory: Lin) -> bool {
+        let now = self.clock.now();
+        let is_in_force = |refusal: &&mut Refusal| refusal.mode == LeaseMode::Shared && now < refusal.until;
+        match self.local.lock().refusals.get_mut(&directory).filter(is_in_force) {
+            Some(refusal) => refusal.mode = LeaseMode::Exclusive,
+            None => return false,
+        }
+        self.acquire(directory, LeaseMode::Shared).await
+    }
+
     /// Tries to make sure that changes to an inode can be logged: its lease is exclusive, its attributes are cached, and the
     /// log has room. Returns the attributes.
     pub(crate) async fn own(&self, lin: Lin) -> Option<Attributes> {

@@ -105,6 +105,32 @@ fn closed_files_share_a_commit_keep_their_authors_and_outlast_the_server() {
 }
 
 #[test]
+fn names_that_a_mount_has_just_created_need_no_lookup_after_a_listing() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let front_end = FrontEnd::Mount(types::LeaseMode::Exclusive);
+        let client = office.daemons.client(0).await;
+        let mount = Vfs::new(client, "test".to_owned(), front_end, Clock::real(), Tasks::new("test")).await.unwrap();
+        let new = |kind| NewFile::new(kind, 0o755, FileOwner { uid: 0, gid: 0 });
+        let folder = mount.create(ROOT, name("folder"), new(FileKind::Directory)).await.unwrap().node;
+        for number in 0..10 {
+            mount.create(folder, name(&number.to_string()), new(FileKind::File)).await.unwrap();
+        }
+        mount.sync_directory(folder).await.unwrap();
+
+        let server = serve(&office).await;
+        let (entries, _) = server.list(folder, None, 100).await.unwrap();
+        assert_eq!(entries.len(), 10);
+        let before = calls(&office, "Namespace/Lookup").await;
+        for entry in entries {
+            assert!(!server.name_ttl(folder, &entry.name, Some(entry.node)).is_zero());
+            server.lookup(folder, &entry.name).await.unwrap();
+        }
+        assert_eq!(calls(&office, "Namespace/Lookup").await, before);
+    });
+}
+
+#[test]
 fn file_takes_one_commit_again_soon_after_another_clients_visit() {
     simulate(async || {
         let office = Box::pin(Office::new()).await;
