@@ -18,6 +18,7 @@ from harness.systems import ADDRESS
 
 NAME = "bench"
 NFS_PORT = 2049
+NFS_SETTINGS = f'[nfs]\nlisten = "0.0.0.0:{NFS_PORT}"\n'
 SMB_PORT = 445
 FLOATING_ADDRESS = "192.0.2.51"
 PASSWORD = "Long pass word 1"
@@ -58,16 +59,21 @@ def is_listening(port):
 
 def serving_cluster(work):
     """The nodes share one network namespace, so only the first serves clients."""
-    return Cluster(work, first_settings=f'[nfs]\nlisten = "0.0.0.0:{NFS_PORT}"\n')
+    return Cluster(work, first_settings=NFS_SETTINGS)
+
+
+def create_nfs_export(cluster, name, server, clients):
+    """Returns its URL on the node whose address is `server`."""
+    cluster.cli("fs", "mkdir", f"/{name}")
+    cluster.cli("export", "create", name, f"/{name}", "--nfs", "--clients", clients, "--no-root-squash")
+    return f"nfs://{server}/{name}?nfsport={NFS_PORT}&mountport={NFS_PORT}"
 
 
 @contextmanager
 def holdfast_nfs(work, file_audit=True):
     cluster = serving_cluster(work)
     with systems.running(cluster, file_audit):
-        cluster.cli("fs", "mkdir", f"/{NAME}")
-        cluster.cli("export", "create", NAME, f"/{NAME}", "--nfs", "--clients", f"{ADDRESS}/32", "--no-root-squash")
-        yield f"nfs://{ADDRESS}/{NAME}?nfsport={NFS_PORT}&mountport={NFS_PORT}"
+        yield create_nfs_export(cluster, NAME, ADDRESS, f"{ADDRESS}/32")
 
 
 @contextmanager
@@ -110,19 +116,24 @@ def share_directory(command, work):
         yield mount.path / NAME
 
 
+def create_share(cluster, interface):
+    """Follows docs/smb.md, and returns the name of the share's user."""
+    Path("/run/samba").mkdir(exist_ok=True)
+    password = cluster.directory / "password"
+    password.touch(0o600)
+    password.write_text(PASSWORD)
+    cluster.cli("address", "create", f"{FLOATING_ADDRESS}/24", "--interface", interface)
+    cluster.cli("group", "create", "finance")
+    cluster.cli("user", "create", "ann", "--group", "finance", "--password-file", password)
+    cluster.cli("export", "create", NAME, f"/{NAME}", "--smb", "--address", FLOATING_ADDRESS, "--allow", "group:finance=write")
+    return "ann"
+
+
 @contextmanager
 def holdfast_smb(work, file_audit=True):
-    """Follows docs/smb.md."""
-    Path("/run/samba").mkdir(exist_ok=True)
-    (work / "password").touch(0o600)
-    (work / "password").write_text(PASSWORD)
     cluster = serving_cluster(work)
     with systems.running(cluster, file_audit) as program:
-        cluster.cli("address", "create", f"{FLOATING_ADDRESS}/24", "--interface", systems.INTERFACE)
-        cluster.cli("group", "create", "finance")
-        cluster.cli("user", "create", "ann", "--group", "finance", "--password-file", work / "password")
-        cluster.cli("export", "create", NAME, f"/{NAME}", "--smb", "--address", FLOATING_ADDRESS, "--allow", "group:finance=write")
-        yield Share(FLOATING_ADDRESS, "ann", lambda: share_directory([*program, "mount"], work))
+        yield Share(FLOATING_ADDRESS, create_share(cluster, systems.INTERFACE), lambda: share_directory([*program, "mount"], work))
 
 
 @contextmanager

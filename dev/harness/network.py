@@ -15,6 +15,7 @@ import struct
 import subprocess
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
 from harness.cluster import Cluster, is_listening, programs, run, wait_until
@@ -80,6 +81,11 @@ class Network:
             if ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) != 0:
                 raise OSError(f"cannot enter the namespace of host {host}")
 
+    def call_on(self, host, function):
+        """Returns the result of `function`, whose sockets and child processes stay on a host."""
+        with ThreadPoolExecutor(1, initializer=self.move_thread_to, initargs=[host]) as pool:
+            return pool.submit(function).result()
+
     @contextmanager
     def throttled(self, host, kilobits_per_second):
         """Limits the rate at which a host sends. A kernel without a token bucket filter delays and drops its packets instead."""
@@ -109,11 +115,21 @@ class Lan:
     INTERFACE = "eth1"
     NETWORKS = ["192.0.2.0/24", "2001:db8::/64"]
 
+    # A limited link queues this much of its traffic, and may send this much at once to catch up with a late timer.
+    QUEUE_SECONDS, BURST_SECONDS = 0.02, 0.002
+    # A smaller bucket would have to split the packets of segmentation offload, which costs CPU time.
+    BURST_BYTES_MIN = 80 << 10
+
     def __init__(self, network, hosts):
+        self.network, self.hosts = network, hosts
         ip(["link add name lan up type bridge mcast_snooping 0", *self.configuration(CLIENTS, "lan")])
         for host in hosts:
             ip([f"link add port{host} master lan up type veth peer name {self.INTERFACE} netns {network.namespace(host)}"])
             ip([f"link set {self.INTERFACE} up", *self.configuration(host, self.INTERFACE)], network.enter(host))
+
+    @staticmethod
+    def address(host):
+        return f"192.0.2.{host + 1}"
 
     @staticmethod
     def with_prefix(address):
@@ -121,7 +137,30 @@ class Lan:
 
     @staticmethod
     def configuration(host, interface):
-        return [f"address add 192.0.2.{host + 1}/24 dev {interface}", f"address add 2001:db8::{host + 1}/64 dev {interface} nodad"]
+        return [f"address add {Lan.address(host)}/24 dev {interface}", f"address add 2001:db8::{host + 1}/64 dev {interface} nodad"]
+
+    def carry_all_traffic(self):
+        """Routes the traffic between the hosts over this network too, so that each has one link to the others."""
+        for host in self.hosts:
+            others = [other for other in self.hosts if other != host]
+            ip([f"route add {address(other)} via {self.address(other)} src {address(host)}" for other in others], self.network.enter(host))
+
+    @contextmanager
+    def limited(self, bytes_per_second):
+        """Limits what each host sends, and what the bridge sends to it. The rate includes the headers of the packets."""
+        burst = max(int(bytes_per_second * self.BURST_SECONDS), self.BURST_BYTES_MIN)
+        bucket = ["tbf", "rate", f"{bytes_per_second}bps", "burst", str(burst), "latency", f"{self.QUEUE_SECONDS}s"]
+        ends = [end for host in self.hosts for end in [([], f"port{host}"), (self.network.enter(host), self.INTERFACE)]]
+        for prefix, device in ends:
+            run([*prefix, "tc", "qdisc", "add", "dev", device, "root", *bucket])
+        yield
+        for prefix, device in ends:
+            run([*prefix, "tc", "qdisc", "delete", "dev", device, "root"])
+
+    def sent_bytes(self):
+        """Returns the bytes that each host has sent so far."""
+        devices = {device["ifname"]: device for device in json.loads(run(["ip", "-json", "-statistics", "link"]))}
+        return {host: devices[f"port{host}"]["stats64"]["rx"]["bytes"] for host in self.hosts}
 
     def add_tap(self):
         """Returns the name of a device for a virtual machine."""

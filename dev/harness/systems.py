@@ -52,6 +52,10 @@ def drop_page_cache():
     Path("/proc/sys/vm/drop_caches").write_text("3")
 
 
+def admin_command(cluster):
+    return ["env", f"XDG_CONFIG_HOME={cluster.environment['XDG_CONFIG_HOME']}", programs() / "holdfast", "--quiet"]
+
+
 @contextmanager
 def running(cluster, file_audit):
     """Starts a Holdfast cluster, and yields the command of its admin's CLI."""
@@ -59,7 +63,7 @@ def running(cluster, file_audit):
         cluster.bootstrap()
         if not file_audit:
             cluster.cli("audit", "--files", "--set-size", "0")
-        yield ["env", f"XDG_CONFIG_HOME={cluster.environment['XDG_CONFIG_HOME']}", programs() / "holdfast", "--quiet"]
+        yield admin_command(cluster)
     finally:
         cluster.stop()
 

@@ -11,7 +11,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections import namedtuple
+from collections import Counter, namedtuple
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
@@ -20,6 +20,7 @@ from pathlib import Path
 from harness import systems
 from harness.cluster import run
 from harness.hard_disks import hard_disks, total
+from harness.nas import cpu
 from harness.nas.rows import (
     LOCAL,
     MIB,
@@ -31,7 +32,9 @@ from harness.nas.rows import (
     is_peer,
     ratio_cells,
     report_audit_cost,
+    report_baseline,
     run_rounds,
+    started,
     table_header,
     table_row,
     verdict,
@@ -59,7 +62,7 @@ DEFAULT_SYSTEMS = ["holdfast", "glusterfs", "cephfs"]
 GIT = "env GIT_CONFIG_GLOBAL=/dev/null git -c user.name=bench -c user.email=bench@example.com -c gc.auto=0".split()
 
 ROWS = {
-    "write": Row("sequential write", "MiB", target=1),
+    "write": Row("sequential write", "MiB", target=1.25),
     "read": Row("sequential read, cold", "MiB", "write", target=1),
     "random-read": Row("random 4 KiB reads, cold", "reads", "write"),
     "synced-write": Row("random 4 KiB writes, each synced", "writes", "random-read"),
@@ -91,20 +94,24 @@ ROWS |= {
     "photos-out": Row("copy them out, cold", "files", "photos-in"),
 }
 HARD_DISK_ROWS = "write read random-read synced-write create untar ls grep four-writers four-readers photos-in photos-out".split()
+# In these, every system keeps all data on the hard disks.
+DATA_ROWS = "write read random-read four-writers four-readers photos-in photos-out".split()
+DATA_MEAN_TARGET = 1.4
 HARD_DISK_TARGET = 0.9
 HARD_DISK_MEAN_TARGET = 2.5
 DEFAULT_TARGET = 0.7
 MEAN_TARGET = 2.3
 MEMORY_TARGET_MIB = 512
 
-# Of one system in one round. `rates` and `seeks` are by row; `peak_mib` is the client's resident memory.
-Result = namedtuple("Result", "rates seeks peak_mib")
+# Of one system in one round. `rates`, `seeks` and `cpu` are by row; `peak_mib` is the client's resident memory.
+Result = namedtuple("Result", "rates seeks cpu peak_mib")
 
 
 class MountWorkloads(Workloads):
     def __init__(self, mount, disks, source, arguments):
         super().__init__(ROWS, arguments)
         self.disks = disks
+        self.counts_cpu = arguments.cpu
         self.mount = mount
         self.source = source
         self.large = mount.path / "large"
@@ -116,13 +123,15 @@ class MountWorkloads(Workloads):
     def timed(self):
         with super().timed():
             before = total(self.disks)
+            cpu_before = self.counts_cpu and cpu.used(self.mount)
             yield
         self.seeks = (total(self.disks) - before)["seeks"]
+        self.cpu_seconds = cpu.used_since(cpu_before, self.mount) if self.counts_cpu else {}
 
     def sync(self, paths):
-        started = time.monotonic()
+        begun = time.monotonic()
         sync_all(list(paths))
-        self.sync_seconds = time.monotonic() - started
+        self.sync_seconds = time.monotonic() - begun
 
     def random_pages(self, count):
         return [page * PAGE for page in self.rng.sample(range(self.size // PAGE), count)]
@@ -406,7 +415,8 @@ def mounted(system, work, disks, arguments):
         yield systems.LocalDisk(disks[0].format() if disks else work)
         return
     options = ["--sync"] if arguments.sync and not is_peer(system) else []
-    with SYSTEMS[system](work, disks) as command, systems.Mount([*command, *options], work / "mnt") as mount:
+    prefix = ["env", f"HOLDFAST_LOG={cpu.LOG_FILTER}"] if arguments.cpu else []
+    with started(SYSTEMS, system, arguments, work, disks) as command, systems.Mount([*prefix, *command, *options], work / "mnt") as mount:
         yield mount
 
 
@@ -420,7 +430,7 @@ def benchmark(system, source, arguments):
         # Waits until the system accepts writes.
         for path in create_files(mount.path / "first", 8):
             fsync(path)
-        workloads, rates, seeks = MountWorkloads(mount, disks, source, arguments), {}, {}
+        workloads, rates, seeks, per_gib = MountWorkloads(mount, disks, source, arguments), {}, {}, {}
         names = with_prerequisites(ROWS, arguments.rows)
         if disks:
             # After a sequential read, Ceph's servers would answer most random reads from their memory.
@@ -428,10 +438,11 @@ def benchmark(system, source, arguments):
         for name in names:
             rates[name] = workloads.measure(name)
             seeks[name] = workloads.seeks
+            per_gib[name] = Counter({part: seconds * 1024 / arguments.size_mib for part, seconds in workloads.cpu_seconds.items()})
         if arguments.keep:
             print(f"process {mount.client.pid} serves {mount.path} until {os.getpid()} is terminated", file=sys.stderr)
             signal.pause()
-    return Result(rates, seeks, mount.peak_mib)
+    return Result(rates, seeks, per_gib, mount.peak_mib)
 
 
 def report(rounds, rows, has_hard_disks):
@@ -457,11 +468,14 @@ def report(rounds, rows, has_hard_disks):
         table_row(row.title, row.unit, *cells)
         return ratio
 
-    ratios = [report_row(name) for name in rows if name not in SHARED_ROWS]
+    ratios = {name: report_row(name) for name in rows if name not in SHARED_ROWS}
     if is_comparison and ratios:
-        mean = statistics.geometric_mean(ratios)
+        mean = statistics.geometric_mean(ratios.values())
         target = HARD_DISK_MEAN_TARGET if has_hard_disks else MEAN_TARGET
         table_row("geometric mean", "", *[""] * (len(rounds) + len(roles)), *ratio_cells(mean, target))
+    if is_comparison and has_hard_disks and ratios.keys() >= set(DATA_ROWS):
+        mean = statistics.geometric_mean(ratios[name] for name in DATA_ROWS)
+        table_row("the same, of the rows that move file data", "", *[""] * (len(rounds) + len(roles)), *ratio_cells(mean, DATA_MEAN_TARGET))
     for name in rows:
         if name in SHARED_ROWS:
             report_row(name)
@@ -477,4 +491,9 @@ def compare(arguments):
         run(["tar", "-cf", source.with_suffix(".tar"), "-C", root, source.name])
         rounds = run_rounds(arguments, lambda system: benchmark(system, source, arguments))
     report({system: [results[system] for results in rounds] for system in arguments.systems}, arguments.rows, arguments.hard_disks)
-    report_audit_cost([{system: result.rates for system, result in results.items()} for results in rounds], arguments.rows)
+    if arguments.cpu:
+        streams = {name: ROWS[name] for name in arguments.rows if ROWS[name].unit == "MiB"}
+        cpu.report({system: [results[system].cpu for results in rounds] for system in arguments.systems}, streams)
+    rates = [{system: result.rates for system, result in results.items()} for results in rounds]
+    report_baseline(rates, ROWS, arguments.rows)
+    report_audit_cost(rates, arguments.rows)

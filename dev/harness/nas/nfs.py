@@ -7,7 +7,17 @@ from functools import partial
 
 from harness import file_servers, libnfs, nfs4
 from harness.nas import remote
-from harness.nas.rows import MIB, SMALL_FILE_BYTES, UNAUDITED, Row, check, report_audit_cost, run_rounds, with_prerequisites
+from harness.nas.rows import (
+    MIB,
+    SMALL_FILE_BYTES,
+    UNAUDITED,
+    Row,
+    check,
+    report_audit_cost,
+    report_baseline,
+    run_rounds,
+    with_prerequisites,
+)
 
 CONCURRENT_CLIENTS = 16
 # The clients split a transfer into calls that they send at once, as a kernel's read-ahead and write-back do.
@@ -38,10 +48,11 @@ class Copying:
         super().__init__(url)
         self.buffer = bytearray(MIB)
 
-    def put(self, source, path):
+    def put(self, source, path, buffer=None):
+        buffer = memoryview(buffer or self.buffer)
         with open(source, "rb") as original, self.create(path) as file:
-            while length := original.readinto(self.buffer):
-                self.write(file, bytes(self.buffer[:length]))
+            while length := original.readinto(buffer):
+                self.write(file, bytes(buffer[:length]))
 
     def get(self, path, target):
         with self.open(path) as file, open(target, "wb") as copy:
@@ -109,4 +120,5 @@ def compare(arguments):
         print(f"\nVersion {version}:\n")
         of_version = [{system: rates[version] for system, rates in results.items()} for results in rounds]
         remote.report(ROWS, arguments.rows, of_version)
+        report_baseline(of_version, ROWS, arguments.rows)
         report_audit_cost(of_version, arguments.rows)

@@ -15,7 +15,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from harness import systems
-from harness.nas.rows import SMALL_FILE_BYTES, Workloads, check, is_peer, ratio_cells, table_header, table_row, walk
+from harness.nas.rows import SMALL_FILE_BYTES, Workloads, check, is_peer, ratio_cells, started, table_header, table_row, walk
 
 # The client's own files are on a tmpfs, so that they do not compete with the servers for the disk.
 LOCAL = Path("/run/nas")
@@ -157,7 +157,7 @@ def prepare_local_files(tree):
 @contextmanager
 def serving(known, system, arguments):
     print(system, file=sys.stderr)
-    with tempfile.TemporaryDirectory(prefix="holdfast-nas-") as work, known[system](Path(work)) as server:
+    with tempfile.TemporaryDirectory(prefix="holdfast-nas-") as work, started(known, system, arguments, Path(work)) as server:
         yield server
         if arguments.keep:
             print(f"the cluster in {work} runs until it is interrupted; reach it with `nsenter --all --target PID`", file=sys.stderr)

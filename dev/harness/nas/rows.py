@@ -8,12 +8,16 @@ import time
 from collections import namedtuple
 from contextlib import contextmanager
 from pathlib import Path
+from unittest import mock
 
 MIB = 1 << 20
 SMALL_FILE_BYTES = 1000
 LOCAL = "local-disk"
 UNAUDITED = "holdfast-unaudited"
 AUDIT_TARGET = 0.95
+# Holdfast with the programs of `--baseline`.
+BASELINE = "holdfast-baseline"
+BASELINE_TARGET = 0.9
 
 # `after` names the row that leaves the files and caches that this one starts from. `target` is the lowest ratio to the better peer,
 # or to Holdfast's own rate in the row `baseline`.
@@ -80,6 +84,14 @@ def is_peer(system):
     return not system.startswith("holdfast") and system != LOCAL
 
 
+@contextmanager
+def started(known, system, arguments, *parameters):
+    """Enters one of the `known` systems, or the baseline."""
+    variables = {"HOLDFAST_PROGRAMS": str(arguments.baseline.resolve())} if system == BASELINE else {}
+    with mock.patch.dict(os.environ, variables), known["holdfast" if system == BASELINE else system](*parameters) as server:
+        yield server
+
+
 def run_rounds(arguments, benchmark):
     """Returns the results of `benchmark` by system, for each round. Every second round reverses the order of the systems."""
     rounds = []
@@ -88,6 +100,17 @@ def run_rounds(arguments, benchmark):
         results = {system: benchmark(system) for system in order}
         rounds.append({system: results[system] for system in arguments.systems})
     return rounds
+
+
+def report_baseline(rounds, rows, names):
+    """Prints Holdfast's median rates as fractions of the baseline's, if `rounds` has both, by system and row."""
+    if not {"holdfast", BASELINE} <= rounds[0].keys():
+        return
+    print()
+    table_header("workload", "Holdfast / baseline", "target")
+    for name in names:
+        now, before = (statistics.median(rates[system][name] for rates in rounds) for system in ("holdfast", BASELINE))
+        table_row(rows[name].title, *ratio_cells(now / before, BASELINE_TARGET))
 
 
 def report_audit_cost(rounds, names):

@@ -11,7 +11,7 @@ from functools import partial
 from harness import file_servers
 from harness.nas import remote
 from harness.nas.remote import LOCAL
-from harness.nas.rows import MIB, UNAUDITED, Row, check, is_peer, report_audit_cost, run_rounds, with_prerequisites
+from harness.nas.rows import MIB, UNAUDITED, Row, check, is_peer, report_audit_cost, report_baseline, run_rounds, with_prerequisites
 from harness.workload import fsync
 
 CONCURRENT_CLIENTS = 8
@@ -25,7 +25,7 @@ SYSTEMS = {
 }
 DEFAULT_SYSTEMS = ["holdfast", "samba-glusterfs", "samba-cephfs"]
 ROW_TARGET = 0.9
-MEAN_TARGET = 2
+MEAN_TARGET = 2.2
 MEAN_ROWS = {
     "write": Row("sequential write", "MiB", None, ROW_TARGET),
     "read": Row("sequential read, cold", "MiB", "write", ROW_TARGET),
@@ -173,4 +173,5 @@ def compare(arguments):
         first = [ratios[name] for name in MEAN_ROWS]
         remote.summary_row(f"geometric mean of the first {len(first)} rows", rounds, statistics.geometric_mean(first), MEAN_TARGET)
         remote.summary_row("the worst of them", rounds, min(first), ROW_TARGET)
+    report_baseline(rounds, ROWS, arguments.rows)
     report_audit_cost(rounds, arguments.rows)
