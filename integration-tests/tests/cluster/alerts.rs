@@ -6,7 +6,7 @@ use serde_json::Value;
 use testkit::cluster::{Cli, Cluster, eventually};
 use wire::AlertCode;
 
-use crate::support::{PROMPT_ALERTS, Webhook, files_under};
+use crate::support::{PROMPT_ALERTS, Webhook};
 
 fn subscribe(cli: &Cli, name: &str) -> Webhook {
     Webhook::subscribe(cli, name)
@@ -26,22 +26,6 @@ fn every_code_is_documented() {
     }
     let rows = guide.split_once("## Codes").unwrap().1.lines().filter(|line| line.starts_with("| `"));
     assert_eq!(rows.count(), AlertCode::ALL.len(), "a documented code does not exist");
-}
-
-/// Some function of the real or simulated tests must name each code, and look for firing alerts unless the code is never sent.
-#[test]
-fn every_code_has_a_test() {
-    let paths = ["tests", "../dev/sim/tests/scripted"].into_iter().flat_map(|dir| files_under(dir.as_ref()));
-    let sources: Vec<_> = paths.map(|path| fs::read_to_string(path).unwrap()).collect();
-    let functions: Vec<_> = sources.iter().flat_map(|source| source.split("\n}\n")).collect();
-    let is_tested = |code: &AlertCode| {
-        let is_sent = code.alert("", "").severity() > wire::v1::Severity::Info;
-        let literals = ['"', ' '].map(|end| format!("\"{}{end}", code.name()));
-        let mut naming = functions.iter().filter(|function| literals.iter().any(|literal| function.contains(literal)));
-        naming.any(|function| !is_sent || function.contains("\"firing\""))
-    };
-    let untested: Vec<_> = AlertCode::ALL.iter().filter(|code| !is_tested(code)).collect();
-    assert!(untested.is_empty(), "no test provokes and receives {untested:?}");
 }
 
 #[test]

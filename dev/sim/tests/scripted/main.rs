@@ -10,6 +10,7 @@ mod cluster;
 mod files;
 mod nfs;
 mod recovery;
+mod remedies;
 mod repository;
 mod security;
 mod services;

@@ -213,7 +213,7 @@ fn expiring_certificates_are_sent() {
 }
 
 /// Writes a certificate and its key to one file. It is valid from 2025 until the given day of 2026, in which a world begins.
-fn write_certificate(path: &Path, month: u8, day: u8) {
+pub fn write_certificate(path: &Path, month: u8, day: u8) {
     let mut params = rcgen::CertificateParams::new(["nas.example".to_owned()]).unwrap();
     params.not_before = rcgen::date_time_ymd(2025, 1, 1);
     params.not_after = rcgen::date_time_ymd(2026, month, day);

@@ -50,7 +50,7 @@ fn damaged_entry_costs_a_lone_node_nothing_after_a_minute() {
 const FIRST_ROW: usize = 10;
 
 /// Damages a node's tables of a versioned column family, and returns them. A table names its family.
-fn damage_family(cluster: &Cluster, node: usize, family: &str) -> Vec<PathBuf> {
+pub fn damage_family(cluster: &Cluster, node: usize, family: &str) -> Vec<PathBuf> {
     let state = cluster.path(&format!("n{node}/data/raft/state"));
     let current = fs::read_to_string(state.join("CURRENT")).unwrap();
     let mut tables = files_under(&state.join(current.trim()));
@@ -64,7 +64,7 @@ fn damage_family(cluster: &Cluster, node: usize, family: &str) -> Vec<PathBuf> {
 }
 
 /// Stores the file `precious`, and leaves the nodes with logs that cannot rebuild it: a repaired log begins after the state.
-fn store_and_shorten_logs(cluster: &mut Cluster, nodes: &[usize]) {
+pub fn store_and_shorten_logs(cluster: &mut Cluster, nodes: &[usize]) {
     put(&cluster.cli(1), "precious");
     nodes.iter().for_each(|&node| until_stored(cluster, node, "precious"));
     stop(cluster, nodes);

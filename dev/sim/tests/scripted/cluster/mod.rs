@@ -1,12 +1,12 @@
 //! Nodes and disks: failures, growth, placement and monitoring.
 
-mod alert_codes;
+pub mod alert_codes;
 mod alerts;
 mod billing;
 mod block_digests;
 mod clocks;
 mod clones;
-mod damaged_metadata;
+pub mod damaged_metadata;
 mod disk_commands;
 mod diverged;
 mod erasure;
@@ -20,7 +20,7 @@ mod membership;
 mod placement;
 mod power;
 mod rebuild;
-mod rollbacks;
+pub mod rollbacks;
 pub mod runbooks;
 mod scrub;
 mod space;

@@ -8,9 +8,12 @@ use std::time::Duration;
 use serde_json::Value;
 use sim::cluster::patient::{eventually, wait_for};
 use sim::cluster::{Cli, Cluster, PASSPHRASE, Runtime, simulate, sleep};
+use types::problem::Action;
 use types::{Create, FileKind, Lin, Name, NewInode};
+use wire::AlertCode;
 
 use super::runbooks::{lin, shell};
+use crate::remedies::Admin;
 use crate::support::runbooks::{assert_stored, blocks, start, stop};
 use crate::support::{PROMPT_ALERTS, Webhook, write_random};
 
@@ -369,43 +372,43 @@ fn older_data_directories_on_all_nodes_stop_deletion_on_each() {
     });
 }
 
-#[test]
-fn rolled_back_voter_elects_no_leader_that_lacks_a_file() {
-    simulate(|| {
-        let mut cluster = cluster_with_older_copy();
-        let cli = cluster.cli(1);
-        let webhook = Webhook::subscribe(&cli, "hook");
-        // The third node announces its progress when it has caught up after a start.
-        cluster.node(3).terminate(DEADLINE).unwrap();
-        let known = stored_mark(&cluster, 2, 3);
-        cluster.node(3).start().unwrap();
-        eventually("an announcement", || stored_mark(&cluster, 2, 3) > known);
+/// The table in `remedies` runs this test.
+pub fn rolled_back_voter_elects_no_leader_that_lacks_a_file() {
+    let mut cluster = cluster_with_older_copy();
+    let cli = cluster.cli(1);
+    let webhook = Webhook::subscribe(&cli, "hook");
+    // The third node announces its progress when it has caught up after a start.
+    cluster.node(3).terminate(DEADLINE).unwrap();
+    let known = stored_mark(&cluster, 2, 3);
+    cluster.node(3).start().unwrap();
+    eventually("an announcement", || stored_mark(&cluster, 2, 3) > known);
 
-        cluster.node(2).terminate(DEADLINE).unwrap();
-        cli.ok("fs mkdir /acknowledged");
-        [1, 3].into_iter().for_each(|node| cluster.node(node).kill().unwrap());
-        copy(&cluster, "old-data", "n3/data");
-        copy(&cluster, "old-volume", "n3/volume");
-        [2, 3].into_iter().for_each(|node| cluster.node(node).start().unwrap());
-        let listed = cluster.cli(2).run("fs ls /");
-        assert_ne!(listed.code, Some(0), "{listed:?}");
-        assert!(cluster.node(3).log().contains("the data directory is an older copy"));
-        let status = cluster.cli(2).run("status").text();
-        assert!(status.contains("older copy on n3") && status.contains("every voter"), "{status}");
+    cluster.node(2).terminate(DEADLINE).unwrap();
+    cli.ok("fs mkdir /acknowledged");
+    [1, 3].into_iter().for_each(|node| cluster.node(node).kill().unwrap());
+    copy(&cluster, "old-data", "n3/data");
+    copy(&cluster, "old-volume", "n3/volume");
+    [2, 3].into_iter().for_each(|node| cluster.node(node).start().unwrap());
+    let listed = cluster.cli(2).run("fs ls /");
+    assert_ne!(listed.code, Some(0), "{listed:?}");
+    assert!(cluster.node(3).log().contains("the data directory is an older copy"));
+    let status = cluster.cli(2).run("status").text();
+    assert!(status.contains("older copy on n3") && status.contains("every voter"), "{status}");
 
-        // Reconciliation needs a leader, and then cannot finish while the segments cannot be listed.
-        let segments = cluster.path("n3/volume/segments");
-        fs::rename(&segments, cluster.path("segments")).unwrap();
-        cluster.node(1).start().unwrap();
-        webhook.wait_for("firing", "volume_unreconciled n3");
-        cli.exits(1, "status");
-        fs::rename(cluster.path("segments"), &segments).unwrap();
-        assert_eq!(files_when_healthy(&cli), 2);
+    // Reconciliation needs a leader, and then cannot finish while the segments cannot be listed.
+    let segments = cluster.path("n3/volume/segments");
+    fs::rename(&segments, cluster.path("segments")).unwrap();
+    cluster.node(1).start().unwrap();
+    webhook.wait_for("firing", "volume_unreconciled n3");
+    cli.exits(1, "status");
+    let alert = Admin::on(&cluster, 1).sees(AlertCode::VolumeUnreconciled);
+    alert.by_hand(Action::WaitForRepair, || fs::rename(cluster.path("segments"), &segments).unwrap());
+    assert_eq!(files_when_healthy(&cli), 2);
+    alert.assert_cured(|| stored_files(&cli, 3) == 2);
 
-        // It votes again.
-        cluster.node(1).kill().unwrap();
-        eventually("a leader", || cluster.cli(3).try_ok("fs stat /acknowledged").is_ok());
-    });
+    // It votes again.
+    cluster.node(1).kill().unwrap();
+    eventually("a leader", || cluster.cli(3).try_ok("fs stat /acknowledged").is_ok());
 }
 
 #[test]
