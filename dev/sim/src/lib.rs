@@ -33,6 +33,6 @@ pub use locks::locks;
 pub use net::DEFAULT_LATENCY;
 pub use nodes::Nodes;
 pub use roles::roles;
-pub use run::{Bug, FAULT_NAMES, Fault, Length, Run, Workload, backups, disks, images, random};
+pub use run::{Bug, FAULT_NAMES, Fault, Length, Run, Workload, backups, disks, images, random, streams};
 pub use trace::Trace;
 pub use world::{Failure, Machine, Options, Process, World};

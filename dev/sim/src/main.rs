@@ -80,6 +80,8 @@ enum Scenario {
     Access,
     /// Promote, test, demote and recover clusters that share their sites, with a fault in the middle of each command
     Roles,
+    /// Write large files over limited links while forwarders die or stall, a client lies, and the export becomes read-only
+    Streams,
     /// Store and read 200 small files
     Store,
     /// Leave a cluster idle for a minute
@@ -99,6 +101,7 @@ impl Scenario {
             Self::Backups => sim::backups(world, bug),
             Self::Access => sim::access(world),
             Self::Roles => sim::roles(world, bug),
+            Self::Streams => sim::streams(world),
             Self::Store => scenarios::store(world),
             Self::Idle => scenarios::idle(world),
             Self::Restart => scenarios::restart(world),

@@ -21,8 +21,8 @@ const PROBE_BYTES: usize = 8 << 10;
 /// Large enough to be erasure-coded, and too small to be split.
 const LARGE_PROBE_BYTES: usize = 130 << 10;
 /// Segments are sampled at this distance.
-const STRIDE: usize = 256;
-const SAMPLE_BYTES: usize = 16;
+pub(crate) const STRIDE: usize = 256;
+pub(crate) const SAMPLE_BYTES: usize = 16;
 /// How long the status may take to show a loss.
 const DETECTION_TIME: Duration = Duration::from_secs(20);
 
@@ -163,7 +163,7 @@ fn samples(probes: &[u64]) -> BTreeMap<Vec<u8>, u64> {
 }
 
 /// Returns the probes that the segments contain.
-fn found(segments: &[PathBuf], samples: &BTreeMap<Vec<u8>, u64>) -> BTreeSet<u64> {
+pub(crate) fn found(segments: &[PathBuf], samples: &BTreeMap<Vec<u8>, u64>) -> BTreeSet<u64> {
     let mut probes = BTreeSet::new();
     for path in segments {
         let bytes = std::fs::read(path).unwrap_or_default();

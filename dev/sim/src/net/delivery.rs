@@ -45,7 +45,10 @@ impl State {
     pub(super) fn send(&mut self, id: SocketId, payload: Payload) {
         let Some(endpoint) = self.endpoints.get(&id) else { return };
         let is_within_process = self.endpoints.get(&endpoint.peer).is_some_and(|peer| peer.owner == endpoint.owner);
-        let due = self.now + self.draw_latency(endpoint);
+        let from = endpoint.owner.machine;
+        let to = endpoint.tcp.and_then(|tcp| self.routes.holder(from, tcp.remote.ip())).unwrap_or(from);
+        let bytes = if let Payload::Data(bytes) = &payload { bytes.len() } else { 0 };
+        let due = self.links.transmit(from, to, bytes, self.now) + self.draw_latency(from, to);
         if let Some(endpoint) = self.endpoints.get_mut(&id) {
             endpoint.outgoing.push_back(Segment { due, payload });
         }
@@ -71,9 +74,7 @@ impl State {
     }
 
     /// Returns between one and two times the link's latency.
-    fn draw_latency(&self, endpoint: &Endpoint) -> Duration {
-        let from = endpoint.owner.machine;
-        let to = endpoint.tcp.and_then(|tcp| self.routes.holder(from, tcp.remote.ip())).unwrap_or(from);
+    fn draw_latency(&self, from: MachineId, to: MachineId) -> Duration {
         let least = self.routes.latency(from, to);
         least + Duration::from_micros(self.seed.below(u64::try_from(least.as_micros()).unwrap_or(u64::MAX)))
     }

@@ -148,7 +148,7 @@ impl State {
             self.wakers.register(&mut endpoint.writer, waker);
             return Poll::Pending;
         }
-        let bytes = concatenate(slices, WINDOW - endpoint.unread);
+        let bytes = concatenate(slices, (WINDOW - endpoint.unread).min(self.links.segment_max()));
         let length = bytes.len();
         if length > 0 {
             endpoint.unread += length;

@@ -6,6 +6,7 @@
 mod delivery;
 mod endpoint;
 mod handles;
+mod links;
 mod listening;
 mod routes;
 
@@ -20,6 +21,7 @@ use parking_lot::Mutex;
 use runtime::Seed;
 
 use self::endpoint::{Endpoint, Payload};
+use self::links::Links;
 use self::listening::Listening;
 pub use self::routes::DEFAULT_LATENCY;
 use self::routes::Routes;
@@ -47,6 +49,7 @@ pub(crate) struct Network(Arc<Mutex<State>>);
 /// The state behind a [`Network`].
 pub(crate) struct State {
     pub(crate) routes: Routes,
+    pub(crate) links: Links,
     endpoints: BTreeMap<SocketId, Endpoint>,
     listeners: BTreeMap<SocketId, Listening>,
     /// The endpoints that may have segments to deliver.
@@ -84,6 +87,7 @@ impl Network {
     pub(crate) fn new(seed: Seed, trace: Trace) -> Self {
         Self(Arc::new(Mutex::new(State {
             routes: Routes::default(),
+            links: Links::default(),
             endpoints: BTreeMap::new(),
             listeners: BTreeMap::new(),
             sending: BTreeSet::new(),

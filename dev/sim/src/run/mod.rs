@@ -7,6 +7,7 @@ mod lost_quorum;
 mod plan;
 mod planted;
 mod random;
+mod streams;
 mod twin;
 
 use std::cell::{Cell, RefCell};
@@ -27,6 +28,7 @@ pub use self::plan::FAULT_NAMES;
 pub use self::planted::Bug;
 pub(crate) use self::random::form;
 pub use self::random::{Length, random};
+pub use self::streams::streams;
 use self::twin::Twin;
 use crate::disk::{VOLUME, files_below};
 use crate::{Drive, Failure, Image, Machine, Nodes, World};

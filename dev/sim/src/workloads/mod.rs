@@ -8,6 +8,7 @@ pub(crate) mod operator;
 mod registers;
 mod rotations;
 mod snapshots;
+mod streams;
 mod undo;
 
 pub use admin::Admin;
@@ -17,6 +18,7 @@ pub use nfs::Nfs;
 pub use registers::Registers;
 pub use rotations::Rotations;
 pub use snapshots::Snapshots;
+pub(crate) use streams::Streams;
 use types::Name;
 pub use undo::Undo;
 

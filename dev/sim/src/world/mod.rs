@@ -244,6 +244,17 @@ impl World {
         self.0.shared.network.with(|state| state.routes.set_latency(from.id(), to.id(), latency));
     }
 
+    /// Limits what each machine can send to others, and separately what it can receive, in bytes per second. `None` lifts the limit.
+    pub fn set_link_rate(&self, bytes_per_second: Option<u64>) {
+        self.record(format_args!("the links have a rate of {bytes_per_second:?} bytes per second"));
+        self.0.shared.network.with(|state| state.links.set_rate(bytes_per_second));
+    }
+
+    /// Returns how many bytes one machine has written to its connections with another, including those of TLS.
+    pub fn sent_bytes(&self, from: &Machine, to: &Machine) -> u64 {
+        self.0.shared.network.with(|state| state.links.sent(from.id(), to.id()))
+    }
+
     /// Connects on behalf of the test itself: from a machine, or else from the one that listens on the port.
     pub(crate) fn connect(
         &self,

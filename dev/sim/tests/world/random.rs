@@ -70,6 +70,12 @@ fn access_agrees_with_its_model() {
 }
 
 #[test]
+fn streams_survive_their_forwarders() {
+    let (has_passed, report) = simulate("--scenario streams --seed 1 --seeds 8 --jobs 1");
+    assert!(has_passed && report.contains("-forwarder") && report.contains("rejected-lie"), "{report}");
+}
+
+#[test]
 fn clusters_change_roles() {
     let (has_passed, report) = simulate("--scenario roles --seed 5");
     assert!(has_passed && report.contains("checked a standby") && report.contains("fault during"), "{report}");
