@@ -336,6 +336,7 @@ fn message(view: &View, directory: &Directory, export: Stored<Export>) -> Result
         allow: lists::allowed(view, directory, root)?,
         has_access_list: view.access_lists()?.of(root).is_some_and(|list| list.is_enforced),
         limited_by_acl: if export.value.homes { Vec::new() } else { lists::limited_by_acl(view, directory, root)? },
+        effective_access: lists::effective_access(view, directory, &export.value)?,
         etag: export.modified.to_string(),
         ..export.value.into()
     })

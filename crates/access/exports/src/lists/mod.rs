@@ -68,6 +68,46 @@ pub fn limited_by_acl(view: &View, accounts: &Directory, root: Lin) -> Result<Ve
     Ok(list.entries.iter().filter_map(limited).collect())
 }
 
+/// Returns who can open the directory of an export, and with which access. In an export of homes, that is the access to one's
+/// own home. Entries that add nothing to the others are left out.
+pub fn effective_access(view: &View, accounts: &Directory, export: &Export) -> Result<Vec<v1::AclEntry>> {
+    let Some(acls) = control::optional(Acls::read(view, export.root))? else { return Ok(Vec::new()) };
+    let grants = acls.grants();
+    let granted = |trustee: Trustee| match grants.iter().find(|grant| grant.trustee == Trustee::Owner) {
+        Some(owner) if trustee == Trustee::User(acls.file.uid) => owner.permissions,
+        _ => acls.granted(&grants, trustee, accounts),
+    };
+    // A home belongs to its user, so the ACL of the parent only decides who can reach one.
+    let by_acl = |trustee: Trustee| match granted(trustee) {
+        granted if export.homes && granted.contains(Permissions::EXECUTE) => Permissions::ALL,
+        _ if export.homes => Permissions::NONE,
+        granted => granted,
+    };
+    let limits = match view.access_lists()?.of(export.root).filter(|list| list.is_enforced) {
+        Some(list) => list.entries.clone(),
+        None => grants.iter().filter_map(|grant| convert::listable(&acls, grant.trustee)).map(writer).collect(),
+    };
+    let access: BTreeMap<_, _> =
+        limits.iter().map(|limit| (limit.trustee, by_acl(limit.trustee) & limit.permissions)).collect();
+    let grants = access.iter().map(|(&trustee, &permissions)| Grant { trustee, permissions });
+    Ok(grants.filter(|grant| is_telling(*grant, &access)).map(|grant| entry(accounts, grant, true)).collect())
+}
+
+/// Returns whether an entry says something that the entries for every account and for everyone do not.
+fn is_telling(grant: Grant, all: &BTreeMap<Trustee, Permissions>) -> bool {
+    let of = |trustee: Trustee| all.get(&trustee).copied();
+    let otherwise = match grant.trustee {
+        Trustee::Everyone => None,
+        Trustee::Group(AUTHENTICATED_GID) => of(Trustee::Everyone),
+        // A user's own entry also overrides those of groups.
+        Trustee::User(_) => return true,
+        Trustee::Group(_) | Trustee::Owner | Trustee::OwningGroup => {
+            of(Trustee::Group(AUTHENTICATED_GID)).or_else(|| of(Trustee::Everyone))
+        }
+    };
+    grant.permissions != otherwise.unwrap_or(Permissions::NONE)
+}
+
 fn entries(view: &View, root: Lin) -> Result<Vec<Grant>> {
     if let Some(list) = view.access_lists()?.of(root) {
         return Ok(list.entries.clone());

@@ -255,11 +255,14 @@ fn edit_blocked(mut blocked: Vec<String>, block: &[Network], unblock: &[Network]
     Ok(blocked)
 }
 
+/// Says who has access. A list that is not enforced may differ from the permissions that decide, so it is not shown.
 fn allowed(export: &v1::Export) -> String {
-    match &export.allow[..] {
-        [] if export.has_access_list => "nobody".to_owned(),
-        [] => "only the directory's owner".to_owned(),
-        entries => entries.iter().map(acl::entry_text).collect::<Vec<_>>().join(", "),
+    let entries = if export.has_access_list && !export.homes { &export.allow } else { &export.effective_access };
+    let listed = entries.iter().map(acl::entry_text).collect::<Vec<_>>().join(", ");
+    match (entries.is_empty(), export.homes) {
+        (true, _) => "nobody".to_owned(),
+        (false, true) => format!("only to their own home folders: {listed}"),
+        (false, false) => listed,
     }
 }
 
@@ -299,8 +302,7 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     let MountCommands { fuse, nfs, smb } = MountCommands::new(export, &servers);
     let field = |(heading, cell): (&&str, String)| format!("{:9}{cell}", heading.to_lowercase() + ":");
     let mut lines: Vec<_> = HEADINGS.iter().zip(cells(export)).map(field).collect();
-    let remark = if export.has_access_list { "" } else { " (not enforced: only the permissions of the files decide)" };
-    lines.push(format!("allow:   {}{remark}", allowed(export)));
+    lines.push(format!("allow:   {}", allowed(export)));
     if !export.limited_by_acl.is_empty() {
         let entries = export.limited_by_acl.iter().map(acl::entry_text).collect::<Vec<_>>().join(", ");
         lines.push(format!("         The directory's own permissions give only {entries}: see `holdfast fs acl`."));
@@ -381,6 +383,7 @@ fn value(export: &v1::Export) -> Result<Value> {
         "allow": export.allow,
         "has_access_list": export.has_access_list,
         "limited_by_acl": export.limited_by_acl,
+        "effective_access": export.effective_access,
     });
     Ok(text::merged(fields.collect(), others))
 }
